@@ -7,7 +7,7 @@
 //! | `world.rs` | the *world*: all processes, virtual time and the event queue |
 //! | `random.rs` | the seed, split by purpose; the digest by which two runs are compared |
 //! | `clock.rs` | every host's own clock |
-//! | `power.rs` | applies faults to processes, disks, links and streams |
+//! | `injection.rs` | applies faults to processes, disks, links and streams |
 //! | `network.rs` | links that delay, lose and duplicate messages |
 //! | `streams.rs` | ordered, breakable streams over the links |
 //! | `faults.rs` | fault plans and their coverage |
@@ -25,9 +25,9 @@ pub mod checkers;
 pub mod clock;
 pub mod cluster;
 pub mod faults;
+mod injection;
 pub mod log;
 pub mod network;
-mod power;
 pub mod process;
 pub mod random;
 pub mod report;

@@ -23,7 +23,7 @@ pub fn report(seed: u64, test: &str, violation: &Violation, history: &History) -
         let (at, by) = (entry.at.0, entry.by.0);
         let _ = writeln!(text, "  {at:>12} {by:>3} {:?}", entry.fact);
     }
-    text + &again(seed, test)
+    text + &repeat_command(seed, test)
 }
 
 /// Returns the seeds in `GLOCKWORK_SEED` (`7` or `100..200`), or the first `count` if it is unset.
@@ -32,12 +32,12 @@ pub fn report(seed: u64, test: &str, violation: &Violation, history: &History) -
 /// If the variable is malformed.
 pub fn seeds(count: u64) -> std::ops::Range<u64> {
     std::env::var(SEED).map_or(0..count, |text| {
-        let named = named(&text);
-        named.unwrap_or_else(|| panic!("{SEED} is `7` or `100..200`, and not `{text}`"))
+        let parsed = parse_seeds(&text);
+        parsed.unwrap_or_else(|| panic!("{SEED} is `7` or `100..200`, and not `{text}`"))
     })
 }
 
-fn named(text: &str) -> Option<std::ops::Range<u64>> {
+fn parse_seeds(text: &str) -> Option<std::ops::Range<u64>> {
     if let Some((first, end)) = text.split_once("..") {
         return Some(first.parse().ok()?..end.parse().ok()?);
     }
@@ -52,7 +52,7 @@ pub fn loud() -> bool {
 }
 
 /// Formats the command that repeats a seed.
-fn again(seed: u64, test: &str) -> String {
+fn repeat_command(seed: u64, test: &str) -> String {
     format!(
         "run it again: {SEED}={seed} {LOUD}=1 cargo test -p glockwork-sim {test} -- --nocapture"
     )
@@ -62,7 +62,7 @@ fn again(seed: u64, test: &str) -> String {
 pub fn attempt<T>(seed: u64, test: &str, run: impl FnOnce() -> T) -> T {
     let result = std::panic::catch_unwind(std::panic::AssertUnwindSafe(run));
     result.unwrap_or_else(|panic| {
-        eprintln!("seed {seed} panics; {}", again(seed, test));
+        eprintln!("seed {seed} panics; {}", repeat_command(seed, test));
         std::panic::resume_unwind(panic)
     })
 }
@@ -88,8 +88,13 @@ mod tests {
 
     #[test]
     fn seeds_are_one_or_a_range() {
-        let named = [named("7"), named("100..200"), named("x"), named("1..")];
-        assert_eq!(named, [Some(7..8), Some(100..200), None, None]);
+        let parsed = [
+            parse_seeds("7"),
+            parse_seeds("100..200"),
+            parse_seeds("x"),
+            parse_seeds("1.."),
+        ];
+        assert_eq!(parsed, [Some(7..8), Some(100..200), None, None]);
     }
 
     #[test]

@@ -9,7 +9,7 @@ use crate::{ProcessId, StreamKey};
 
 /// An item in flight on a stream.
 #[derive(Clone, Debug)]
-pub(crate) enum Parcel<M> {
+pub(crate) enum Segment<M> {
     /// The stream is opened, with its first message.
     Open(M),
     Message(M),
@@ -19,29 +19,29 @@ pub(crate) enum Parcel<M> {
 
 /// One direction of a stream.
 #[derive(Clone, Debug)]
-struct Way<M> {
-    /// Parcels in flight, oldest first, each with its earliest arrival time.
-    under_way: VecDeque<(Tick, Parcel<M>)>,
+struct Direction<M> {
+    /// Segments in flight, oldest first, each with its earliest arrival time.
+    in_flight: VecDeque<(Tick, Segment<M>)>,
     /// When the newest of them arrives, unless the link is shut.
     last: Tick,
 }
 
-impl<M> Default for Way<M> {
+impl<M> Default for Direction<M> {
     fn default() -> Self {
-        let (under_way, last) = (VecDeque::new(), Tick(0));
-        Self { under_way, last }
+        let (in_flight, last) = (VecDeque::new(), Tick(0));
+        Self { in_flight, last }
     }
 }
 
-/// A stream with its parcels in flight.
+/// A stream with its segments in flight.
 #[derive(Clone, Debug)]
 struct Stream<M> {
     acceptor: ProcessId,
-    forth: Way<M>,
-    back: Way<M>,
+    from_opener: Direction<M>,
+    to_opener: Direction<M>,
 }
 
-/// All streams that are open or still have parcels in flight.
+/// All streams that are open or still have segments in flight.
 #[derive(Clone, Debug)]
 pub(crate) struct Streams<M> {
     streams: BTreeMap<StreamKey, Stream<M>>,
@@ -56,8 +56,8 @@ impl<M> Streams<M> {
     pub(crate) fn open(&mut self, key: StreamKey, acceptor: ProcessId) {
         let stream = Stream {
             acceptor,
-            forth: Way::default(),
-            back: Way::default(),
+            from_opener: Direction::default(),
+            to_opener: Direction::default(),
         };
         let before = self.streams.insert(key, stream);
         assert!(before.is_none(), "{key:?} is opened once");
@@ -73,27 +73,39 @@ impl<M> Streams<M> {
         })
     }
 
-    /// Queues a parcel from `from`, and returns its earliest arrival time, which is never before that of earlier
-    /// parcels.
+    /// Queues a segment from `from`, and returns its earliest arrival time, which is never before that of earlier
+    /// segments.
     pub(crate) fn put(
         &mut self,
         key: StreamKey,
         from: ProcessId,
         arrives: Tick,
-        parcel: Parcel<M>,
+        segment: Segment<M>,
     ) -> Option<Tick> {
-        let way = self.way(key, from)?;
-        way.last = way.last.max(arrives);
-        way.under_way.push_back((way.last, parcel));
-        Some(way.last)
+        let direction = self.direction(key, from)?;
+        direction.last = direction.last.max(arrives);
+        direction.in_flight.push_back((direction.last, segment));
+        Some(direction.last)
     }
 
-    /// Takes the oldest parcel from `from`, if it is due by `now`.
-    pub(crate) fn take(&mut self, key: StreamKey, from: ProcessId, now: Tick) -> Option<Parcel<M>> {
-        let way = self.way(key, from)?;
-        let due = way.under_way.front().is_some_and(|(at, _)| *at <= now);
-        let taken = if due { way.under_way.pop_front() } else { None };
-        taken.map(|(_, parcel)| parcel)
+    /// Takes the oldest segment from `from`, if it is due by `now`.
+    pub(crate) fn take(
+        &mut self,
+        key: StreamKey,
+        from: ProcessId,
+        now: Tick,
+    ) -> Option<Segment<M>> {
+        let direction = self.direction(key, from)?;
+        let due = direction
+            .in_flight
+            .front()
+            .is_some_and(|(at, _)| *at <= now);
+        let taken = if due {
+            direction.in_flight.pop_front()
+        } else {
+            None
+        };
+        taken.map(|(_, segment)| segment)
     }
 
     /// Removes a stream once both ends have seen it close, or one of them is gone.
@@ -101,20 +113,20 @@ impl<M> Streams<M> {
         self.streams.remove(&key);
     }
 
-    /// Drops a stream's parcels in both directions.
+    /// Drops a stream's segments in both directions.
     pub(crate) fn lose(&mut self, key: StreamKey) {
         if let Some(stream) = self.streams.get_mut(&key) {
-            stream.forth.under_way.clear();
-            stream.back.under_way.clear();
+            stream.from_opener.in_flight.clear();
+            stream.to_opener.in_flight.clear();
         }
     }
 
     /// Returns a process's streams, each with its other end.
     pub(crate) fn of(&self, process: ProcessId) -> Vec<(StreamKey, ProcessId)> {
         let streams = self.streams.iter();
-        let mine =
+        let own =
             streams.filter(|(key, stream)| key.opener == process || stream.acceptor == process);
-        mine.map(|(&key, stream)| {
+        own.map(|(&key, stream)| {
             let opener = key.opener == process;
             (key, if opener { stream.acceptor } else { key.opener })
         })
@@ -124,31 +136,31 @@ impl<M> Streams<M> {
     /// Returns whether the stream's `Open` is still in flight.
     pub(crate) fn is_opening(&self, key: StreamKey) -> bool {
         let stream = self.streams.get(&key);
-        let first = stream.and_then(|stream| stream.forth.under_way.front());
-        matches!(first, Some((_, Parcel::Open(_))))
+        let first = stream.and_then(|stream| stream.from_opener.in_flight.front());
+        matches!(first, Some((_, Segment::Open(_))))
     }
 
-    /// Returns the streams with parcels in flight from `from` to `to`.
+    /// Returns the streams with segments in flight from `from` to `to`.
     pub(crate) fn waiting(&self, from: ProcessId, to: ProcessId) -> Vec<StreamKey> {
         let streams = self.streams.iter();
         let waiting = streams.filter_map(|(&key, stream)| {
-            let way = match (key.opener, stream.acceptor) {
-                (opener, acceptor) if (opener, acceptor) == (from, to) => &stream.forth,
-                (opener, acceptor) if (opener, acceptor) == (to, from) => &stream.back,
+            let direction = match (key.opener, stream.acceptor) {
+                (opener, acceptor) if (opener, acceptor) == (from, to) => &stream.from_opener,
+                (opener, acceptor) if (opener, acceptor) == (to, from) => &stream.to_opener,
                 _ => return None,
             };
-            (!way.under_way.is_empty()).then_some(key)
+            (!direction.in_flight.is_empty()).then_some(key)
         });
         waiting.collect()
     }
 
-    fn way(&mut self, key: StreamKey, from: ProcessId) -> Option<&mut Way<M>> {
+    fn direction(&mut self, key: StreamKey, from: ProcessId) -> Option<&mut Direction<M>> {
         let stream = self.streams.get_mut(&key)?;
-        let forth = from == key.opener;
-        Some(if forth {
-            &mut stream.forth
+        let from_opener = from == key.opener;
+        Some(if from_opener {
+            &mut stream.from_opener
         } else {
-            &mut stream.back
+            &mut stream.to_opener
         })
     }
 }

@@ -1,5 +1,5 @@
-//! The core of the cluster simulator: the hosts (*places*), virtual time, and the queue of events for the processes. A
-//! *life* is one run of a process from start to death, and a *parcel* an item on a TCP-like stream. A *fact* is an
+//! The core of the cluster simulator: the hosts, virtual time, and the queue of events for the processes. A
+//! *life* is one run of a process from start to death, and a *segment* an item on a TCP-like stream. A *fact* is an
 //! event that is recorded for the checkers, and an *order* is a test's instruction to a process.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -11,7 +11,7 @@ use crate::faults::Coverage;
 use crate::network::Fate;
 use crate::process::{Birth, Device, InputOf, OutputOf};
 use crate::random::Digest;
-use crate::streams::{Parcel, Streams};
+use crate::streams::{Segment, Streams};
 use crate::{Clock, Fault, Input, Network, Output, Process, ProcessId, Purpose, Random, StreamKey};
 
 /// How long a stream may take to be opened before it is given up, in microseconds.
@@ -76,22 +76,22 @@ pub(crate) struct Host<P: Process> {
 /// An event that reaches a process, or its host if the process is dead.
 pub(crate) enum Arrival<P: Process> {
     /// An input for the process.
-    Told(InputOf<P>),
-    Parcel(StreamKey, Parcel<P::Message>),
+    Input(InputOf<P>),
+    Segment(StreamKey, Segment<P::Message>),
 }
 
 /// A scheduled event. A `u32` numbers the life in which it was scheduled, so that a restart voids the event.
-pub(crate) enum Due<P: Process> {
+pub(crate) enum Event<P: Process> {
     /// A datagram from the first process arrives at the second.
     Datagram(ProcessId, ProcessId, P::Message),
-    /// A parcel that this process sent over this stream may have arrived.
+    /// A segment that this process sent over this stream may have arrived.
     Stream(StreamKey, ProcessId),
     /// The opening of a stream times out.
-    GiveUp(StreamKey),
+    OpenTimesOut(StreamKey),
     /// The alarm with this sequence number fires.
     Wake(ProcessId, u32, u64),
     /// A long step is over.
-    Free(ProcessId, u32),
+    LongStepEnds(ProcessId, u32),
     /// A write is done.
     Disk(ProcessId, u32),
     /// A suspended process may have reached the time from `Process::expires`.
@@ -105,9 +105,9 @@ pub(crate) enum Due<P: Process> {
 pub struct World<P: Process> {
     pub(crate) now: Tick,
     pub(crate) seed: u64,
-    pub(crate) places: Vec<Host<P>>,
+    pub(crate) hosts: Vec<Host<P>>,
     /// The event queue. Events with the same time are ordered by `sequence`, which counts all scheduled events.
-    due: BTreeMap<(Tick, u64), Due<P>>,
+    events: BTreeMap<(Tick, u64), Event<P>>,
     sequence: u64,
     pub network: Network,
     pub(crate) streams: Streams<P::Message>,
@@ -116,7 +116,7 @@ pub struct World<P: Process> {
     /// This and the next two fields supply random numbers: for clocks, for disks, and for the seeds of new processes.
     pub(crate) clocks: Random,
     pub(crate) disks: Random,
-    pub(crate) lives: Random,
+    pub(crate) seeds: Random,
     /// The factor by which write times are multiplied.
     pub(crate) disk_slowness: u64,
     trace: Digest,
@@ -134,15 +134,15 @@ impl<P: Process> World<P> {
         Self {
             now: Tick(1_000_000),
             seed,
-            places: Vec::new(),
-            due: BTreeMap::new(),
+            hosts: Vec::new(),
+            events: BTreeMap::new(),
             sequence: 0,
             network: Network::new(Random::of(seed, Purpose::Network)),
             streams: Streams::new(),
             held: BTreeMap::new(),
             clocks: Random::of(seed, Purpose::Clocks),
             disks: Random::of(seed, Purpose::Disks),
-            lives: Random::of(seed, Purpose::Processes),
+            seeds: Random::of(seed, Purpose::Processes),
             disk_slowness: 1,
             trace: Digest::default(),
             loud: false,
@@ -154,7 +154,7 @@ impl<P: Process> World<P> {
     /// Adds a host without starting its process.
     pub fn add(&mut self, setup: P::Setup, disk: P::Disk) -> ProcessId {
         let clock = Clock::new(self.now, &mut self.clocks);
-        self.places.push(Host {
+        self.hosts.push(Host {
             setup,
             disk,
             clock,
@@ -171,7 +171,7 @@ impl<P: Process> World<P> {
             disk_state: DiskState::Works,
             moves: 0,
         });
-        ProcessId(self.places.len() as u32 - 1)
+        ProcessId(self.hosts.len() as u32 - 1)
     }
 
     /// Returns world time, which no process can see.
@@ -187,29 +187,29 @@ impl<P: Process> World<P> {
     }
 
     pub fn ids(&self) -> impl Iterator<Item = ProcessId> + use<P> {
-        (0..self.places.len() as u32).map(ProcessId)
+        (0..self.hosts.len() as u32).map(ProcessId)
     }
 
     #[must_use]
     pub fn state(&self, id: ProcessId) -> State {
-        self.place(id).state
+        self.host(id).state
     }
 
     /// Returns a process, if it is alive.
     #[must_use]
     pub fn process(&self, id: ProcessId) -> Option<&P> {
-        self.place(id).process.as_ref()
+        self.host(id).process.as_ref()
     }
 
     /// Reads a process's own clock.
     #[must_use]
     pub fn clock(&self, id: ProcessId) -> Tick {
-        self.place(id).clock.read(self.now)
+        self.host(id).clock.read(self.now)
     }
 
     /// Delivers an order to a process after `micros`.
     pub fn order(&mut self, micros: u64, to: ProcessId, order: P::Order) {
-        self.later(micros, Due::Order(to, order));
+        self.schedule_after(micros, Event::Order(to, order));
     }
 
     /// Records a fact at the current time.
@@ -220,74 +220,74 @@ impl<P: Process> World<P> {
     /// Advances the simulation by `micros`.
     pub fn run(&mut self, micros: u64) {
         let until = self.now.plus(micros);
-        while self.happen(until) {}
+        while self.handle_next_event(until) {}
         self.now = until;
     }
 
     /// Handles the next event. Returns false if none is due by `until`.
-    fn happen(&mut self, until: Tick) -> bool {
-        let Some(first) = self.due.first_entry() else {
+    fn handle_next_event(&mut self, until: Tick) -> bool {
+        let Some(first) = self.events.first_entry() else {
             return false;
         };
         if first.key().0 > until {
             return false;
         }
-        let ((at, sequence), due) = first.remove_entry();
+        let ((at, sequence), event) = first.remove_entry();
         assert!(
             sequence < EVENTS_MAX,
             "seed {}: the run does not end",
             self.seed
         );
         self.now = at;
-        match due {
-            Due::Datagram(from, to, message) => {
-                self.arrive(to, Arrival::Told(Input::Datagram { from, message }));
+        match event {
+            Event::Datagram(from, to, message) => {
+                self.arrive(to, Arrival::Input(Input::Datagram { from, message }));
             }
-            Due::Stream(key, from) => self.carry(key, from),
-            Due::GiveUp(key) => self.give_up(key),
-            Due::Wake(id, life, number) => self.wake(id, life, number),
-            Due::Free(id, life) => self.free(id, life),
-            Due::Disk(id, life) => self.written(id, life),
-            Due::Expiry(id, life) => self.expire(id, life),
-            Due::Order(to, order) => self.arrive(to, Arrival::Told(Input::Order(order))),
-            Due::Fault(fault) => self.inflict(&fault),
+            Event::Stream(key, from) => self.deliver_segments(key, from),
+            Event::OpenTimesOut(key) => self.time_out_open(key),
+            Event::Wake(id, life, number) => self.wake(id, life, number),
+            Event::LongStepEnds(id, life) => self.end_long_step(id, life),
+            Event::Disk(id, life) => self.written(id, life),
+            Event::Expiry(id, life) => self.expire(id, life),
+            Event::Order(to, order) => self.arrive(to, Arrival::Input(Input::Order(order))),
+            Event::Fault(fault) => self.inject(&fault),
         }
         true
     }
 
     /// Delivers an arrival, or queues it while the process is suspended or busy.
     pub(crate) fn arrive(&mut self, to: ProcessId, arrival: Arrival<P>) {
-        let place = self.place_mut(to);
-        match (place.state, arrival) {
-            (State::Stopped, arrival) => place.inbox.push_back(arrival),
-            (State::Running, arrival) if place.busy.1 => place.inbox.push_back(arrival),
-            (State::Running, Arrival::Told(input)) => self.tell(to, input),
-            (State::Dead | State::Off, Arrival::Told(_)) => {}
-            (_, Arrival::Parcel(key, parcel)) => self.unpack(to, key, parcel),
+        let host = self.host_mut(to);
+        match (host.state, arrival) {
+            (State::Stopped, arrival) => host.inbox.push_back(arrival),
+            (State::Running, arrival) if host.busy.1 => host.inbox.push_back(arrival),
+            (State::Running, Arrival::Input(input)) => self.step_process(to, input),
+            (State::Dead | State::Off, Arrival::Input(_)) => {}
+            (_, Arrival::Segment(key, segment)) => self.receive_segment(to, key, segment),
         }
     }
 
-    /// Handles a parcel that reached a host that is on.
-    fn unpack(&mut self, to: ProcessId, stream: StreamKey, parcel: Parcel<P::Message>) {
-        let place = self.place_mut(to);
-        let runs = place.state == State::Running;
-        let input = match parcel {
-            Parcel::Open(message) if runs => {
-                place.known.insert(stream);
+    /// Handles a segment that reached a host that is on.
+    fn receive_segment(&mut self, to: ProcessId, stream: StreamKey, segment: Segment<P::Message>) {
+        let host = self.host_mut(to);
+        let runs = host.state == State::Running;
+        let input = match segment {
+            Segment::Open(message) if runs => {
+                host.known.insert(stream);
                 Input::Opened { stream, message }
             }
-            Parcel::Message(message) if place.known.contains(&stream) => {
+            Segment::Message(message) if host.known.contains(&stream) => {
                 Input::Message { stream, message }
             }
             // The host does not know the stream, so it closes it.
-            Parcel::Open(_) | Parcel::Message(_) => {
-                self.put(stream, to, Parcel::Close);
+            Segment::Open(_) | Segment::Message(_) => {
+                self.send_segment(stream, to, Segment::Close);
                 return;
             }
-            Parcel::Close => {
-                let known = place.known.remove(&stream);
+            Segment::Close => {
+                let known = host.known.remove(&stream);
                 let other = self.streams.other_end(stream, to);
-                if !other.is_some_and(|other| self.place(other).known.contains(&stream)) {
+                if !other.is_some_and(|other| self.host(other).known.contains(&stream)) {
                     self.streams.forget(stream);
                 }
                 if !known {
@@ -296,87 +296,92 @@ impl<P: Process> World<P> {
                 Input::Closed { stream }
             }
         };
-        self.tell(to, input);
+        self.step_process(to, input);
     }
 
-    /// Delivers the parcels from one end of a stream that are due.
-    fn carry(&mut self, key: StreamKey, from: ProcessId) {
+    /// Delivers the segments from one end of a stream that are due.
+    fn deliver_segments(&mut self, key: StreamKey, from: ProcessId) {
         while let Some(to) = self.streams.other_end(key, from) {
-            // Blocked parcels stay queued, as if retransmitted.
+            // Blocked segments stay queued, as if retransmitted.
             if !self.network.is_open(from, to) || self.state(to) == State::Off {
                 self.network.traffic.held += 1;
                 return;
             }
-            let Some(parcel) = self.streams.take(key, from, self.now) else {
+            let Some(segment) = self.streams.take(key, from, self.now) else {
                 return;
             };
-            self.arrive(to, Arrival::Parcel(key, parcel));
+            self.arrive(to, Arrival::Segment(key, segment));
         }
     }
 
-    /// Sends a parcel from one end of a stream, and schedules its arrival.
-    pub(crate) fn put(&mut self, key: StreamKey, from: ProcessId, parcel: Parcel<P::Message>) {
+    /// Sends a segment from one end of a stream, and schedules its arrival.
+    pub(crate) fn send_segment(
+        &mut self,
+        key: StreamKey,
+        from: ProcessId,
+        segment: Segment<P::Message>,
+    ) {
         let Some(to) = self.streams.other_end(key, from) else {
             return;
         };
         self.network.traffic.sent += 1;
         let micros = self.network.delay_us(from, to);
         let arrives = self.now.plus(micros);
-        if let Some(at) = self.streams.put(key, from, arrives, parcel) {
-            self.at(at, Due::Stream(key, from));
+        if let Some(at) = self.streams.put(key, from, arrives, segment) {
+            self.schedule(at, Event::Stream(key, from));
         }
     }
 
-    /// Schedules the delivery of the parcels that wait on a link.
-    pub(crate) fn unblock(&mut self, from: ProcessId, to: ProcessId) {
+    /// Schedules the delivery of the segments that wait on a link.
+    pub(crate) fn resume_segments(&mut self, from: ProcessId, to: ProcessId) {
         for key in self.streams.waiting(from, to) {
             let micros = self.network.delay_us(from, to);
-            self.later(micros, Due::Stream(key, from));
+            self.schedule_after(micros, Event::Stream(key, from));
         }
     }
 
     /// Ends a stream whose opening has not reached the other host in time, and notifies the opener.
-    fn give_up(&mut self, key: StreamKey) {
+    fn time_out_open(&mut self, key: StreamKey) {
         if self.streams.is_opening(key) {
             self.streams.forget(key);
-            if self.place_mut(key.opener).known.remove(&key) {
-                self.arrive(key.opener, Arrival::Told(Input::Closed { stream: key }));
+            if self.host_mut(key.opener).known.remove(&key) {
+                self.arrive(key.opener, Arrival::Input(Input::Closed { stream: key }));
             }
         }
     }
 
     fn wake(&mut self, id: ProcessId, life: u32, number: u64) {
-        let place = self.place_mut(id);
-        let current = place.life == life && place.alarm.0 == number;
-        if current && place.alarm.1.take().is_some() {
-            self.arrive(id, Arrival::Told(Input::Wake));
+        let host = self.host_mut(id);
+        let current = host.life == life && host.alarm.0 == number;
+        if current && host.alarm.1.take().is_some() {
+            self.arrive(id, Arrival::Input(Input::Wake));
         }
     }
 
     /// Sets the alarm to `at` on the process's clock, assuming its current rate.
     pub(crate) fn set_alarm(&mut self, id: ProcessId, at: Tick) {
         let now = self.now;
-        let place = self.place_mut(id);
-        place.alarm = (place.alarm.0 + 1, Some(at));
-        let (number, life) = (place.alarm.0, place.life);
-        let when = place.clock.when(now, at);
-        self.at(when, Due::Wake(id, life, number));
+        let host = self.host_mut(id);
+        host.alarm = (host.alarm.0 + 1, Some(at));
+        let (number, life) = (host.alarm.0, host.life);
+        let when = host.clock.when(now, at);
+        self.schedule(when, Event::Wake(id, life, number));
     }
 
     /// Completes the oldest pending write. A failed write kills the process.
     fn written(&mut self, id: ProcessId, life: u32) {
-        let place = self.place_mut(id);
-        if place.life != life || place.disk_state == DiskState::Hangs {
+        let host = self.host_mut(id);
+        if host.life != life || host.disk_state == DiskState::Hangs {
             return;
         }
-        let Some((number, write)) = place.writes.pop_front() else {
+        let Some((number, write)) = host.writes.pop_front() else {
             return;
         };
-        if place.disk_state == DiskState::Broken {
-            place.disk.fail(true);
+        if host.disk_state == DiskState::Broken {
+            host.disk.fail(true);
         }
-        if place.disk.write(&write) {
-            self.arrive(id, Arrival::Told(Input::Written { number }));
+        if host.disk.write(&write) {
+            self.arrive(id, Arrival::Input(Input::Written { number }));
         } else {
             self.coverage.died_of_disk += 1;
             self.kill(id, State::Dead);
@@ -384,63 +389,63 @@ impl<P: Process> World<P> {
     }
 
     /// Steps a process with one input, and carries out its outputs.
-    fn tell(&mut self, id: ProcessId, input: InputOf<P>) {
-        let own = self.clock(id);
+    fn step_process(&mut self, id: ProcessId, input: InputOf<P>) {
+        let local_time = self.clock(id);
         let now = self.now;
-        self.note(id, &input);
-        let place = self.place_mut(id);
-        let Some(process) = &mut place.process else {
+        self.digest_input(id, &input);
+        let host = self.host_mut(id);
+        let Some(process) = &mut host.process else {
             return;
         };
         let mut out = Vec::new();
-        process.step(own, input, &mut out);
-        let until = place.busy.0.max(now).plus(process.step_us());
-        place.busy = (until, until.since(now) > BEHIND_US_MAX);
-        if place.busy.1 {
-            let life = place.life;
-            self.at(until, Due::Free(id, life));
+        process.step(local_time, input, &mut out);
+        let until = host.busy.0.max(now).plus(process.step_us());
+        host.busy = (until, until.since(now) > BEHIND_US_MAX);
+        if host.busy.1 {
+            let life = host.life;
+            self.schedule(until, Event::LongStepEnds(id, life));
         }
-        self.act(id, out);
+        self.carry_out_all(id, out);
     }
 
     /// Delivers the arrivals that queued up during a long step.
-    fn free(&mut self, id: ProcessId, life: u32) {
-        let place = self.place_mut(id);
-        if place.life == life {
-            place.busy.1 = false;
-            for arrival in std::mem::take(&mut place.inbox) {
+    fn end_long_step(&mut self, id: ProcessId, life: u32) {
+        let host = self.host_mut(id);
+        if host.life == life {
+            host.busy.1 = false;
+            for arrival in std::mem::take(&mut host.inbox) {
                 self.arrive(id, arrival);
             }
         }
     }
 
     /// Starts a new life of a process.
-    pub(crate) fn live(&mut self, id: ProcessId) {
-        let own = self.clock(id);
-        let seed = self.lives.draw();
-        let place = self.place_mut(id);
-        place.life += 1;
-        place.busy = (Tick(0), false);
-        place.state = State::Running;
-        let life = place.life;
+    pub(crate) fn spawn(&mut self, id: ProcessId) {
+        let local_time = self.clock(id);
+        let seed = self.seeds.draw();
+        let host = self.host_mut(id);
+        host.life += 1;
+        host.busy = (Tick(0), false);
+        host.state = State::Running;
+        let life = host.life;
         let birth = Birth {
             id,
             life,
             seed,
-            moves: place.moves,
+            moves: host.moves,
         };
         let mut out = Vec::new();
-        let process = P::start(own, birth, &place.setup, &mut place.disk, &mut out);
-        place.process = Some(process);
-        self.act(id, out);
+        let process = P::start(local_time, birth, &host.setup, &mut host.disk, &mut out);
+        host.process = Some(process);
+        self.carry_out_all(id, out);
     }
 
     /// Carries out a process's outputs in order, and adds them to the run's digest.
-    fn act(&mut self, id: ProcessId, out: Vec<OutputOf<P>>) {
-        let life = self.place(id).life;
+    fn carry_out_all(&mut self, id: ProcessId, out: Vec<OutputOf<P>>) {
+        let life = self.host(id).life;
         for output in out {
             // An earlier output may have ended the process.
-            if self.place(id).process.is_none() || self.place(id).life != life {
+            if self.host(id).process.is_none() || self.host(id).life != life {
                 return;
             }
             let (now, loud) = (self.now.0, self.loud);
@@ -448,11 +453,11 @@ impl<P: Process> World<P> {
             if loud {
                 println!("{now:>12} {:>3} says {output:?}", id.0);
             }
-            self.act_one(id, life, output);
+            self.carry_out(id, life, output);
         }
     }
 
-    fn act_one(&mut self, id: ProcessId, life: u32, output: OutputOf<P>) {
+    fn carry_out(&mut self, id: ProcessId, life: u32, output: OutputOf<P>) {
         match output {
             Output::WakeAt(at) => self.set_alarm(id, at),
             Output::Datagram { to, message } => self.send(id, to, message),
@@ -468,28 +473,28 @@ impl<P: Process> World<P> {
                     number,
                 };
                 self.streams.open(key, to);
-                self.place_mut(id).known.insert(key);
-                self.put(key, id, Parcel::Open(message));
-                self.later(OPEN_US_MAX, Due::GiveUp(key));
+                self.host_mut(id).known.insert(key);
+                self.send_segment(key, id, Segment::Open(message));
+                self.schedule_after(OPEN_US_MAX, Event::OpenTimesOut(key));
             }
             Output::Message { stream, message } => {
-                if self.place(id).known.contains(&stream) {
-                    self.put(stream, id, Parcel::Message(message));
+                if self.host(id).known.contains(&stream) {
+                    self.send_segment(stream, id, Segment::Message(message));
                 }
             }
             Output::Close { stream } => {
-                if self.place_mut(id).known.remove(&stream) {
-                    self.put(stream, id, Parcel::Close);
+                if self.host_mut(id).known.remove(&stream) {
+                    self.send_segment(stream, id, Segment::Close);
                 }
             }
             Output::Write { number, write } => {
                 let micros = self.disks.between(100, 3_000) * self.disk_slowness;
                 let now = self.now;
-                let place = self.place_mut(id);
-                place.writes.push_back((number, write));
-                place.disk_busy = place.disk_busy.max(now.plus(micros));
-                let at = place.disk_busy;
-                self.at(at, Due::Disk(id, life));
+                let host = self.host_mut(id);
+                host.writes.push_back((number, write));
+                host.disk_busy = host.disk_busy.max(now.plus(micros));
+                let at = host.disk_busy;
+                self.schedule(at, Event::Disk(id, life));
             }
             Output::Fact(fact) => self.fact(id, fact),
             Output::Exit => self.exit(id),
@@ -502,14 +507,14 @@ impl<P: Process> World<P> {
             Fate::Waits => self.held.entry((from, to)).or_default().push(message),
             Fate::Arrives(delays) => {
                 for micros in delays {
-                    self.later(micros, Due::Datagram(from, to, message.clone()));
+                    self.schedule_after(micros, Event::Datagram(from, to, message.clone()));
                 }
             }
         }
     }
 
     /// Adds an input to the digest. Message contents were already added when they were sent.
-    fn note(&mut self, id: ProcessId, input: &InputOf<P>) {
+    fn digest_input(&mut self, id: ProcessId, input: &InputOf<P>) {
         let now = self.now.0;
         if self.loud {
             println!("{now:>12} {:>3} hears {input:?}", id.0);
@@ -524,20 +529,20 @@ impl<P: Process> World<P> {
         }
     }
 
-    pub(crate) fn later(&mut self, micros: u64, due: Due<P>) {
-        self.at(self.now.plus(micros), due);
+    pub(crate) fn schedule_after(&mut self, micros: u64, event: Event<P>) {
+        self.schedule(self.now.plus(micros), event);
     }
 
-    pub(crate) fn at(&mut self, at: Tick, due: Due<P>) {
+    pub(crate) fn schedule(&mut self, at: Tick, event: Event<P>) {
         self.sequence += 1;
-        self.due.insert((at, self.sequence), due);
+        self.events.insert((at, self.sequence), event);
     }
 
-    pub(crate) fn place(&self, id: ProcessId) -> &Host<P> {
-        &self.places[id.0 as usize]
+    pub(crate) fn host(&self, id: ProcessId) -> &Host<P> {
+        &self.hosts[id.0 as usize]
     }
 
-    pub(crate) fn place_mut(&mut self, id: ProcessId) -> &mut Host<P> {
-        &mut self.places[id.0 as usize]
+    pub(crate) fn host_mut(&mut self, id: ProcessId) -> &mut Host<P> {
+        &mut self.hosts[id.0 as usize]
     }
 }

@@ -14,28 +14,30 @@ const PROPERTY: &str = "exclusion";
 
 /// A lock as its session knows it.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Known {
+pub(super) struct KnownLock {
     /// The mode last reported to the session.
     pub(super) mode: Option<Mode>,
     /// Unanswered operations, each with the strongest mode that the session may rely on meanwhile.
-    pub(super) under_way: BTreeMap<Ticket, Option<Mode>>,
+    pub(super) pending: BTreeMap<Ticket, Option<Mode>>,
 }
 
-impl Known {
+impl KnownLock {
     /// Returns the mode that the session relies on.
-    pub(super) fn relied(&self) -> Option<Mode> {
-        let left = self.under_way.values();
-        left.fold(self.mode, |relied, &left| Some(both(relied?, left?)))
+    pub(super) fn relied_mode(&self) -> Option<Mode> {
+        let limit = self.pending.values();
+        limit.fold(self.mode, |relied, &limit| {
+            Some(common_mode(relied?, limit?))
+        })
     }
 }
 
 /// All locks as their sessions know them, while a history is read.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Book(pub(super) BTreeMap<Lock, Known>);
+pub(super) struct KnownLocks(pub(super) BTreeMap<Lock, KnownLock>);
 
-impl Book {
-    /// Applies the next fact and returns the lock that it changed.
-    pub(super) fn take(&mut self, fact: &Fact) -> Option<Lock> {
+impl KnownLocks {
+    /// Applies the next fact, and returns the lock that it changed.
+    pub(super) fn apply(&mut self, fact: &Fact) -> Option<Lock> {
         if let Some(gone) = fact.gone() {
             self.0.retain(|lock, _| lock.client != gone);
             return None;
@@ -49,19 +51,19 @@ impl Book {
                 ..
             } => {
                 let known = self.0.entry(lock).or_default();
-                let left = match want {
+                let limit = match want {
                     Want::Request { .. } | Want::Cancel => Some(Mode::Ex),
                     Want::Convert { .. } if flags.contains(RequestFlags::CONVDEADLK) => {
                         Some(Mode::Nl)
                     }
-                    Want::Convert { mode } => Some(alternatives(*flags).fold(*mode, both)),
+                    Want::Convert { mode } => Some(alternatives(*flags).fold(*mode, common_mode)),
                     Want::Unlock => None,
                 };
-                known.under_way.insert(*ticket, left);
+                known.pending.insert(*ticket, limit);
             }
             Fact::Ended { ticket, end, .. } => {
                 let known = self.0.entry(lock).or_default();
-                known.under_way.remove(ticket);
+                known.pending.remove(ticket);
                 known.mode = end.mode;
             }
             Fact::Weakened { mode, .. } => self.0.entry(lock).or_default().mode = Some(*mode),
@@ -79,7 +81,7 @@ pub(super) fn alternatives(flags: RequestFlags) -> impl Iterator<Item = Mode> {
 }
 
 /// Returns the strongest mode that is no stronger than either.
-fn both(one: Mode, other: Mode) -> Mode {
+fn common_mode(one: Mode, other: Mode) -> Mode {
     let modes = Mode::ALL.into_iter().rev();
     let mut weaker = modes.filter(|mode| one.is_down_to(*mode) && other.is_down_to(*mode));
     weaker.next().unwrap_or(Mode::Nl)
@@ -87,10 +89,10 @@ fn both(one: Mode, other: Mode) -> Mode {
 
 /// Reports the first two incompatible locks that were held together.
 pub fn check(history: &History) -> Result<(), Violation> {
-    let mut book = Book::default();
+    let mut known_locks = KnownLocks::default();
     let mut relied: BTreeMap<&Resource, BTreeMap<Lock, Mode>> = BTreeMap::new();
     for entry in history.entries() {
-        let changed = book.take(&entry.fact);
+        let changed = known_locks.apply(&entry.fact);
         if let Some(gone) = entry.fact.gone() {
             let of_resources = relied.values_mut();
             of_resources.for_each(|locks| locks.retain(|lock, _| lock.client != gone));
@@ -101,7 +103,7 @@ pub fn check(history: &History) -> Result<(), Violation> {
         };
         let others = relied.entry(resource).or_default();
         others.remove(&lock);
-        if let Some(mode) = book.0[&lock].relied() {
+        if let Some(mode) = known_locks.0[&lock].relied_mode() {
             if let Some((other, held)) = others.iter().find(|(_, held)| !mode.compatible(**held)) {
                 let text = format!("{lock:?} has {mode:?} while {other:?} has {held:?}");
                 return Err(Violation::new(PROPERTY, entry.at, Some(resource), text));

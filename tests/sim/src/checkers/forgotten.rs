@@ -5,47 +5,51 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use dlm_core::{Mode, Tick};
 
-use super::exclusion::Book;
+use super::exclusion::KnownLocks;
 use super::{ClientId, Fact, History, Lock, Resource, Ticket, Violation};
 
 const PROPERTY: &str = "forgotten";
 
 /// Reports the first forgotten waiter or lock.
 pub fn check(history: &History) -> Result<(), Violation> {
-    waiters(history)?;
-    locks(history)
+    check_waiters(history)?;
+    check_locks(history)
 }
 
 /// Unanswered requests by session and ticket, each with its start time and lock.
-pub(super) type Open = BTreeMap<(ClientId, Ticket), (Tick, Option<Lock>)>;
+pub(super) type Unanswered = BTreeMap<(ClientId, Ticket), (Tick, Option<Lock>)>;
 
-/// Applies the next fact to `open`, and returns the request that it answers, if any.
-pub(super) fn follow(open: &mut Open, at: Tick, fact: &Fact) -> Option<(Tick, Option<Lock>)> {
+/// Applies the next fact to `unanswered`, and returns the request that it answers, if any.
+pub(super) fn track(
+    unanswered: &mut Unanswered,
+    at: Tick,
+    fact: &Fact,
+) -> Option<(Tick, Option<Lock>)> {
     if let Some(gone) = fact.gone() {
-        open.retain(|(client, _), _| *client != gone);
+        unanswered.retain(|(client, _), _| *client != gone);
         return None;
     }
     match fact {
         Fact::Asked { lock, ticket, .. } => {
-            open.insert((lock.client, *ticket), (at, Some(*lock)));
+            unanswered.insert((lock.client, *ticket), (at, Some(*lock)));
             None
         }
         Fact::Called { client, ticket, .. } => {
-            open.insert((*client, *ticket), (at, None));
+            unanswered.insert((*client, *ticket), (at, None));
             None
         }
-        Fact::Ended { lock, ticket, .. } => open.remove(&(lock.client, *ticket)),
-        Fact::Answered { client, ticket, .. } => open.remove(&(*client, *ticket)),
+        Fact::Ended { lock, ticket, .. } => unanswered.remove(&(lock.client, *ticket)),
+        Fact::Answered { client, ticket, .. } => unanswered.remove(&(*client, *ticket)),
         _ => None,
     }
 }
 
-fn waiters(history: &History) -> Result<(), Violation> {
-    let mut open = Open::new();
+fn check_waiters(history: &History) -> Result<(), Violation> {
+    let mut unanswered = Unanswered::new();
     for entry in history.entries() {
-        follow(&mut open, entry.at, &entry.fact);
+        track(&mut unanswered, entry.at, &entry.fact);
     }
-    let Some(((client, ticket), (at, lock))) = open.into_iter().next() else {
+    let Some(((client, ticket), (at, lock))) = unanswered.into_iter().next() else {
         return Ok(());
     };
     let resource = lock.and_then(|lock| history.resource(lock));
@@ -53,38 +57,40 @@ fn waiters(history: &History) -> Result<(), Violation> {
     Err(Violation::new(PROPERTY, at, resource, text))
 }
 
-fn locks(history: &History) -> Result<(), Violation> {
-    let mut book = Book::default();
-    let mut left = BTreeSet::new();
+fn check_locks(history: &History) -> Result<(), Violation> {
+    let mut known_locks = KnownLocks::default();
+    let mut closed = BTreeSet::new();
     let mut tables: BTreeMap<Lock, (Option<Mode>, &Resource)> = BTreeMap::new();
-    let mut read = None;
+    let mut read_at = None;
     for entry in history.entries() {
-        book.take(&entry.fact);
+        known_locks.apply(&entry.fact);
         match &entry.fact {
             Fact::InTable {
                 lock,
                 resource,
                 mode,
             } => drop(tables.insert(*lock, (*mode, resource))),
-            Fact::TablesRead => read = Some(entry.at),
-            Fact::Left { client } => drop(left.insert(*client)),
+            Fact::TablesRead => read_at = Some(entry.at),
+            Fact::Left { client } => drop(closed.insert(*client)),
             _ => {}
         }
     }
-    let Some(at) = read else { return Ok(()) };
-    for (lock, known) in &book.0 {
+    let Some(at) = read_at else { return Ok(()) };
+    for (lock, known) in &known_locks.0 {
         let resource = history.resource(*lock);
-        let there = tables.get(lock).and_then(|(mode, _)| *mode);
-        if known.under_way.is_empty() && known.mode != there {
+        let in_table = tables.get(lock).and_then(|(mode, _)| *mode);
+        if known.pending.is_empty() && known.mode != in_table {
             let text = format!(
-                "{lock:?} has {:?}, and its master knows of {there:?}",
+                "{lock:?} has {:?}, and its master knows of {in_table:?}",
                 known.mode
             );
             return Err(Violation::new(PROPERTY, at, resource, text));
         }
     }
-    let ghost = tables.iter().find(|(lock, _)| left.contains(&lock.client));
-    let Some((lock, (_, resource))) = ghost else {
+    let leftover = tables
+        .iter()
+        .find(|(lock, _)| closed.contains(&lock.client));
+    let Some((lock, (_, resource))) = leftover else {
         return Ok(());
     };
     let text = format!("{lock:?} is still there, and its session said goodbye");
@@ -154,11 +160,11 @@ mod tests {
         gave_back.granted(1, Mode::Pr, 1);
         let unlock = gave_back.ask(1, Want::Unlock);
         gave_back.end_without(1, unlock);
-        let mut left = gave_back.clone();
-        left.fact(Fact::Left {
+        let mut closed = gave_back.clone();
+        closed.fact(Fact::Left {
             client: ClientId(1),
         });
-        for mut story in [gave_back, left] {
+        for mut story in [gave_back, closed] {
             let mut good = story.clone();
             good.fact(Fact::TablesRead);
             assert_eq!(check(&good.history), Ok(()));

@@ -14,7 +14,7 @@ const PROPERTY: &str = "holders";
 
 /// A glock's current holders and past tokens.
 #[derive(Debug, Default)]
-struct Known {
+struct GlockHolders {
     held: BTreeMap<(ClientId, Ticket), Mode>,
     /// The largest token of any holder so far, by node and mode.
     tokens: BTreeMap<(ClientId, Mode), Token>,
@@ -22,7 +22,7 @@ struct Known {
 
 /// Reports the first holder that conflicts with another or whose token is too small.
 pub fn check(history: &History) -> Result<(), Violation> {
-    let mut glocks: BTreeMap<&Resource, Known> = BTreeMap::new();
+    let mut glocks: BTreeMap<&Resource, GlockHolders> = BTreeMap::new();
     for entry in history.entries() {
         if let Some(gone) = entry.fact.gone() {
             let known = glocks.values_mut();
@@ -51,7 +51,7 @@ pub fn check(history: &History) -> Result<(), Violation> {
     Ok(())
 }
 
-impl Known {
+impl GlockHolders {
     fn holds(&mut self, who: (ClientId, Ticket), mode: Mode, token: Token) -> Result<(), String> {
         let mut held = self.held.iter();
         if let Some((other, theirs)) = held.find(|(_, theirs)| !mode.compatible(**theirs)) {

@@ -54,7 +54,7 @@ struct Granted {
 }
 
 /// The epochs in which a slot was recovered.
-type Anew = BTreeSet<Epoch>;
+type RecoveryEpochs = BTreeSet<Epoch>;
 
 /// Returns the epoch in which a token was issued: its upper 24 bits.
 const fn epoch_of(token: Token) -> Epoch {
@@ -63,18 +63,24 @@ const fn epoch_of(token: Token) -> Epoch {
 
 impl Request {
     fn is_before(&self, other: &Self) -> bool {
-        let Some((told, serial)) = self.queued else {
+        let Some((queued_at, serial)) = self.queued else {
             return false;
         };
-        let place = other.queued.is_some_and(|(_, later)| serial < later);
-        told < other.asked || place
+        let is_ahead = other.queued.is_some_and(|(_, later)| serial < later);
+        queued_at < other.asked || is_ahead
     }
 
     /// Returns whether the first exception explains that this request (A) got `token`, although a later one (B) was
     /// granted `mode` with the token `smaller`.
-    fn is_granted_anew(&self, token: Token, smaller: Token, mode: Mode, anew: &Anew) -> bool {
+    fn is_regranted(
+        &self,
+        token: Token,
+        smaller: Token,
+        mode: Mode,
+        recoveries: &RecoveryEpochs,
+    ) -> bool {
         let (lost, now) = (epoch_of(smaller), epoch_of(token));
-        let was_lost = anew.iter().any(|&epoch| lost < epoch && epoch <= now);
+        let was_lost = recoveries.iter().any(|&epoch| lost < epoch && epoch <= now);
         let together = self.wanted.compatible(mode)
             || alternatives(self.flags).any(|other| other.compatible(mode));
         was_lost && together
@@ -86,10 +92,14 @@ pub fn check(history: &History) -> Result<(), Violation> {
     let recovered = recovered(history);
     for (resource, requests) in requests(history) {
         let slot = resource.slot();
-        let anew = recovered.get(&slot).unwrap_or(const { &Anew::new() });
+        let recoveries = recovered
+            .get(&slot)
+            .unwrap_or(const { &RecoveryEpochs::new() });
         for (lock, one) in &requests {
             let Some(Granted {
-                at: heard, token, ..
+                at: granted_at,
+                token,
+                ..
             }) = one.granted
             else {
                 continue;
@@ -97,8 +107,8 @@ pub fn check(history: &History) -> Result<(), Violation> {
             let overtakes = |other: &Request| {
                 let later = other.granted.filter(|later| later.token < token)?;
                 let is_fair = !one.is_before(other)
-                    || heard < other.asked
-                    || one.is_granted_anew(token, later.token, later.mode, anew);
+                    || granted_at < other.asked
+                    || one.is_regranted(token, later.token, later.mode, recoveries);
                 (!is_fair).then_some(later.at)
             };
             let mut others = requests.iter();
@@ -114,8 +124,8 @@ pub fn check(history: &History) -> Result<(), Violation> {
 }
 
 /// Returns the epochs in which each slot was recovered, by slot number.
-fn recovered(history: &History) -> BTreeMap<u32, Anew> {
-    let mut found: BTreeMap<u32, Anew> = BTreeMap::new();
+fn recovered(history: &History) -> BTreeMap<u32, RecoveryEpochs> {
+    let mut found: BTreeMap<u32, RecoveryEpochs> = BTreeMap::new();
     for entry in history.entries() {
         if let Fact::Recovered { slot, epoch } = entry.fact {
             found.entry(slot).or_default().insert(epoch);
@@ -127,7 +137,7 @@ fn recovered(history: &History) -> BTreeMap<u32, Anew> {
 /// Collects the plain requests that were granted, by resource.
 fn requests(history: &History) -> BTreeMap<&Resource, BTreeMap<Lock, Request>> {
     let mut found: BTreeMap<&Resource, BTreeMap<Lock, Request>> = BTreeMap::new();
-    let mut under_way: BTreeMap<(Lock, Ticket), Request> = BTreeMap::new();
+    let mut pending: BTreeMap<(Lock, Ticket), Request> = BTreeMap::new();
     for (at, entry) in history.entries().iter().enumerate() {
         match &entry.fact {
             Fact::Asked {
@@ -144,20 +154,20 @@ fn requests(history: &History) -> BTreeMap<&Resource, BTreeMap<Lock, Request>> {
                     queued: None,
                     granted: None,
                 };
-                under_way.insert((*lock, *ticket), request);
+                pending.insert((*lock, *ticket), request);
             }
             Fact::Queued {
                 lock,
                 ticket,
                 serial,
             } => {
-                if let Some(request) = under_way.get_mut(&(*lock, *ticket)) {
-                    let told = request.queued.map_or(at, |(told, _)| told);
-                    request.queued = Some((told, *serial));
+                if let Some(request) = pending.get_mut(&(*lock, *ticket)) {
+                    let queued_at = request.queued.map_or(at, |(queued_at, _)| queued_at);
+                    request.queued = Some((queued_at, *serial));
                 }
             }
             Fact::Ended { lock, ticket, end } => {
-                let request = under_way.remove(&(*lock, *ticket));
+                let request = pending.remove(&(*lock, *ticket));
                 let (Some(mut request), Some(resource)) = (request, history.resource(*lock)) else {
                     continue;
                 };
@@ -194,12 +204,12 @@ mod tests {
 
     #[test]
     fn queue_positions_decide_the_order_not_reply_times() {
-        for (places, good) in [([5, 6], true), ([6, 5], false)] {
+        for (positions, good) in [([5, 6], true), ([6, 5], false)] {
             let mut story = Story::new();
             let two = story.request(2, Mode::Pr);
             let one = story.request(1, Mode::Pr);
-            story.queued(2, two, places[1]);
-            story.queued(1, one, places[0]);
+            story.queued(2, two, positions[1]);
+            story.queued(1, one, positions[0]);
             // The answers come in the other order.
             story.end(2, two, Mode::Pr, 8);
             story.end(1, one, Mode::Pr, 7);
@@ -212,7 +222,7 @@ mod tests {
     fn a_grant_repeated_after_recovery_may_have_a_larger_token() {
         let token = |epoch: u64, count: u64| (epoch << 40) + count;
         let pr = (Mode::Pr, RequestFlags::empty());
-        for (anew, (mode, flags), again, good) in [
+        for (recoveries, (mode, flags), again, good) in [
             (Some(3), pr, token(3, 1), true),
             (None, pr, token(3, 1), false),
             (Some(2), pr, token(3, 1), false),
@@ -237,29 +247,33 @@ mod tests {
             story.end(2, two, Mode::Pr, token(2, 8));
             let unlock = story.ask(2, Want::Unlock);
             story.end_without(2, unlock);
-            if let Some(epoch) = anew {
+            if let Some(epoch) = recoveries {
                 let slot = story.resource().slot();
                 story.recovered(slot ^ 1, 3);
                 story.recovered(slot, epoch);
             }
             story.end(1, one, mode, again);
             let found = check(&story.history);
-            assert_eq!(found.is_ok(), good, "{anew:?} {mode} {flags:?} {again}");
+            assert_eq!(
+                found.is_ok(),
+                good,
+                "{recoveries:?} {mode} {flags:?} {again}"
+            );
         }
     }
 
     /// Covers a first holder that left and whose master was lost, so that the second gets a remaining holder's token.
     #[test]
     fn a_grant_received_before_the_next_request_is_in_order() {
-        for (heard_first, good) in [(true, true), (false, false)] {
+        for (granted_first, good) in [(true, true), (false, false)] {
             let mut story = Story::new();
             let one = story.request(1, Mode::Pr);
             story.queued(1, one, 5);
-            if heard_first {
+            if granted_first {
                 story.end(1, one, Mode::Pr, 8);
             }
             let two = story.request(2, Mode::Nl);
-            if !heard_first {
+            if !granted_first {
                 story.end(1, one, Mode::Pr, 8);
             }
             story.end(2, two, Mode::Nl, 7);

@@ -14,23 +14,25 @@ const PROPERTY: &str = "pauses";
 /// Copies the history, with `Lost` in place of each `Paused` from which the session never resumes.
 #[must_use]
 pub fn with_losses(history: &History) -> History {
-    let mut open = BTreeMap::new();
-    for (place, entry) in history.entries().iter().enumerate() {
+    let mut unresumed = BTreeMap::new();
+    for (index, entry) in history.entries().iter().enumerate() {
         match entry.fact {
-            Fact::Paused { client } => drop(open.entry(client).or_insert(place)),
-            Fact::Resumed { client } => drop(open.remove(&client)),
+            Fact::Paused { client } => drop(unresumed.entry(client).or_insert(index)),
+            Fact::Resumed { client } => drop(unresumed.remove(&client)),
             _ => {}
         }
     }
-    let mut judged = History::default();
-    for (place, entry) in history.entries().iter().enumerate() {
+    let mut rewritten = History::default();
+    for (index, entry) in history.entries().iter().enumerate() {
         let fact = match entry.fact {
-            Fact::Paused { client } if open.get(&client) == Some(&place) => Fact::Lost { client },
+            Fact::Paused { client } if unresumed.get(&client) == Some(&index) => {
+                Fact::Lost { client }
+            }
             _ => entry.fact.clone(),
         };
-        judged.push(entry.at, entry.by, fact);
+        rewritten.push(entry.at, entry.by, fact);
     }
-    judged
+    rewritten
 }
 
 /// Reports the first session that considered itself dead although no server had declared that.

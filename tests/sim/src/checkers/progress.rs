@@ -5,7 +5,7 @@
 
 use dlm_core::Tick;
 
-use super::forgotten::{Open, follow};
+use super::forgotten::{Unanswered, track};
 use super::{Fact, History, Lock, Violation};
 
 const PROPERTY: &str = "progress";
@@ -26,9 +26,9 @@ pub fn check(history: &History, until: Tick, bound_us: u64) -> Result<(), Violat
         return Err(violation(until, None, text));
     };
     let due = |asked: Tick| asked.max(healed).plus(bound_us);
-    let mut open = Open::new();
+    let mut unanswered = Unanswered::new();
     for entry in history.entries() {
-        let Some((asked, lock)) = follow(&mut open, entry.at, &entry.fact) else {
+        let Some((asked, lock)) = track(&mut unanswered, entry.at, &entry.fact) else {
             continue;
         };
         if entry.at > due(asked) {
@@ -37,7 +37,7 @@ pub fn check(history: &History, until: Tick, bound_us: u64) -> Result<(), Violat
             return Err(violation(entry.at, lock, text));
         }
     }
-    for ((client, ticket), (asked, lock)) in open {
+    for ((client, ticket), (asked, lock)) in unanswered {
         if until > due(asked) {
             let text = format!("{client:?} asked {ticket:?} at {} and waits still", asked.0);
             return Err(violation(until, lock, text));

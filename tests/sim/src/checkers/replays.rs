@@ -8,24 +8,24 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use dlm_core::{LockspaceId, Mode, SessionId};
 
-use super::exclusion::Book;
+use super::exclusion::KnownLocks;
 use super::{ClientId, Fact, History, Lock, Resource, Violation};
 
 const PROPERTY: &str = "replays";
 
 /// The locks that dead sessions relied on when they ended.
-type Left = BTreeMap<Lock, Mode>;
+type Abandoned = BTreeMap<Lock, Mode>;
 
 /// Reports the first lock granted too early, or the first replay ordered too late. All lockspaces in the history must
 /// require replay.
 pub fn check(history: &History) -> Result<(), Violation> {
     // Tracks the mode that each live session can rely on for each of its locks.
-    let mut book = Book::default();
+    let mut known_locks = KnownLocks::default();
     let mut sessions: BTreeMap<ClientId, SessionId> = BTreeMap::new();
-    let mut left: BTreeMap<&Resource, Left> = BTreeMap::new();
+    let mut abandoned: BTreeMap<&Resource, Abandoned> = BTreeMap::new();
     let mut replayed: BTreeSet<(SessionId, LockspaceId)> = BTreeSet::new();
     // The dead sessions whose locks have gone to others, each with the lockspace. It is too late to replay these.
-    let mut given: BTreeSet<(SessionId, LockspaceId)> = BTreeSet::new();
+    let mut given_away: BTreeSet<(SessionId, LockspaceId)> = BTreeSet::new();
     for entry in history.entries() {
         match &entry.fact {
             Fact::Joined { client, session } => drop(sessions.insert(*client, *session)),
@@ -34,7 +34,7 @@ pub fn check(history: &History) -> Result<(), Violation> {
             } => drop(replayed.insert((*dead, *lockspace))),
             Fact::ReplayWanted {
                 dead, lockspace, ..
-            } if given.contains(&(*dead, *lockspace)) => {
+            } if given_away.contains(&(*dead, *lockspace)) => {
                 let text = format!("the journal of session {} is wanted too late", dead.0);
                 return Err(Violation::new(PROPERTY, entry.at, None, text));
             }
@@ -42,20 +42,20 @@ pub fn check(history: &History) -> Result<(), Violation> {
             Fact::Left { .. } => {}
             fact => {
                 if let Some(gone) = fact.gone() {
-                    leaves(history, &book, gone, &mut left);
+                    record_abandoned(history, &known_locks, gone, &mut abandoned);
                 }
             }
         }
-        let Some(lock) = book.take(&entry.fact) else {
+        let Some(lock) = known_locks.apply(&entry.fact) else {
             continue;
         };
         let Some(resource) = history.resource(lock) else {
             continue;
         };
-        let Some(mode) = book.0[&lock].relied() else {
+        let Some(mode) = known_locks.0[&lock].relied_mode() else {
             continue;
         };
-        let of_dead = left.entry(resource).or_default();
+        let of_dead = abandoned.entry(resource).or_default();
         let excluded = of_dead.iter().filter(|(_, held)| !held.compatible(mode));
         for other in excluded.map(|(&lock, _)| lock).collect::<Vec<_>>() {
             of_dead.remove(&other);
@@ -64,7 +64,7 @@ pub fn check(history: &History) -> Result<(), Violation> {
                 let text = format!("{lock:?} has {mode:?}, and nobody replayed {other:?}");
                 return Err(Violation::new(PROPERTY, entry.at, Some(resource), text));
             }
-            given.insert(key);
+            given_away.insert(key);
         }
     }
     Ok(())
@@ -79,15 +79,15 @@ pub fn count(history: &History) -> usize {
 }
 
 /// Records the locks of a session that ended without releasing them.
-fn leaves<'a>(
+fn record_abandoned<'a>(
     history: &'a History,
-    book: &Book,
+    known_locks: &KnownLocks,
     gone: ClientId,
-    left: &mut BTreeMap<&'a Resource, Left>,
+    abandoned: &mut BTreeMap<&'a Resource, Abandoned>,
 ) {
-    for (&lock, known) in book.0.iter().filter(|(lock, _)| lock.client == gone) {
-        if let (Some(mode), Some(resource)) = (known.relied(), history.resource(lock)) {
-            left.entry(resource).or_default().insert(lock, mode);
+    for (&lock, known) in known_locks.0.iter().filter(|(lock, _)| lock.client == gone) {
+        if let (Some(mode), Some(resource)) = (known.relied_mode(), history.resource(lock)) {
+            abandoned.entry(resource).or_default().insert(lock, mode);
         }
     }
 }

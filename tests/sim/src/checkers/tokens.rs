@@ -10,21 +10,21 @@ use std::collections::BTreeMap;
 
 use dlm_core::{LockspaceBase, Mode, ResourceName, Status, Token};
 
-use super::exclusion::Book;
+use super::exclusion::KnownLocks;
 use super::{Fact, History, Lock, Violation};
 
 const PROPERTY: &str = "tokens";
 
 /// The scope of a token sequence. The sequence continues if a lockspace ends and is reopened under the same name.
-type Named<'a> = (LockspaceBase, &'a ResourceName);
+type Scope<'a> = (LockspaceBase, &'a ResourceName);
 
 /// Reports the first grant whose token is too small.
 pub fn check(history: &History) -> Result<(), Violation> {
     // The largest token of each lock in each mode.
-    let mut grants: BTreeMap<Named<'_>, BTreeMap<(Lock, Mode), Token>> = BTreeMap::new();
-    let mut book = Book::default();
+    let mut grants: BTreeMap<Scope<'_>, BTreeMap<(Lock, Mode), Token>> = BTreeMap::new();
+    let mut known_locks = KnownLocks::default();
     for entry in history.entries() {
-        book.take(&entry.fact);
+        known_locks.apply(&entry.fact);
         let Fact::Ended { lock, end, .. } = &entry.fact else {
             continue;
         };
@@ -35,12 +35,12 @@ pub fn check(history: &History) -> Result<(), Violation> {
         let Some(resource) = history.resource(*lock) else {
             continue;
         };
-        let named = (resource.lockspace.base(), &resource.name);
-        let before = grants.entry(named).or_default();
-        let relied = book
+        let scope = (resource.lockspace.base(), &resource.name);
+        let before = grants.entry(scope).or_default();
+        let relied = known_locks
             .0
             .get(lock)
-            .is_some_and(|known| known.relied().is_some());
+            .is_some_and(|known| known.relied_mode().is_some());
         for ((other, held), token) in before.iter() {
             let grows = end.token > *token || !relied && end.token != *token;
             if other != lock && !mode.compatible(*held) && !grows {

@@ -1,4 +1,4 @@
-//! Checks the reads of lock value blocks in the history of a simulated run. A `place` is an index into that history.
+//! Checks the reads of lock value blocks in the history of a simulated run. Times are indices into that history.
 //!
 //! **A valid read** must return the last store that completed before the read was requested, or a later store, even a
 //! pending one. Only PW and EX locks store, and they exclude each other, so stores take effect in request order.
@@ -19,7 +19,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use dlm_core::{Mode, RequestFlags, Status};
 
-use super::exclusion::Book;
+use super::exclusion::KnownLocks;
 use super::{ClientId, End, Fact, History, Lock, Resource, Stored, Ticket, Violation, Want};
 
 const PROPERTY: &str = "values";
@@ -40,7 +40,7 @@ struct Store {
 /// Whether a lock has `IVVALBLK` from its last request or conversion. After a failed try, the checker cannot always
 /// tell, and sets only `perhaps`.
 #[derive(Clone, Copy, Debug, Default)]
-struct Marks {
+struct InvalidateFlag {
     surely: bool,
     perhaps: bool,
 }
@@ -50,7 +50,7 @@ struct Marks {
 struct Value {
     stores: Vec<Store>,
     /// The times at which the value may have become invalid, each with the invalidating operation, if any.
-    reasons: Vec<(usize, Option<(Lock, Ticket)>)>,
+    invalidations: Vec<(usize, Option<(Lock, Ticket)>)>,
     /// The last time at which the resource may have had no locks.
     empty: usize,
 }
@@ -62,23 +62,23 @@ impl Value {
         self.stores.iter().rev().find(done)
     }
 
-    /// Returns whether a read requested at `asked` may return `read`. `anew` has the end of each recovery of the
+    /// Returns whether a read requested at `asked` may return `read`. `recoveries` has the end of each recovery of the
     /// resource's slot.
-    fn allows(&self, read: &Stored, asked: usize, anew: &[usize]) -> bool {
+    fn allows(&self, read: &Stored, asked: usize, recoveries: &[usize]) -> bool {
         let last = self.settled(asked);
         let settled = last.map(|store| store.asked);
-        // Whether an event at `place` can still affect the read, because no completed store came after it.
-        let after = |place: usize| settled.is_none_or(|settled| settled <= place);
+        // Whether an event at `index` can still affect the read, because no completed store came after it.
+        let after = |index: usize| settled.is_none_or(|settled| settled <= index);
         match read {
             Stored::NotValid => {
                 let unsure = last.is_some_and(|store| store.unsure);
-                let mut reasons = self.reasons.iter().map(|(reason, _)| reason).chain(anew);
-                unsure || reasons.any(|&reason| after(reason))
+                let invalidations = self.invalidations.iter().map(|(time, _)| time);
+                unsure || invalidations.chain(recoveries).any(|&time| after(time))
             }
             Stored::Valid(bytes) => {
-                let begins = bytes.iter().all(|&byte| byte == 0) && after(self.empty);
+                let is_initial = bytes.iter().all(|&byte| byte == 0) && after(self.empty);
                 let mut stores = self.stores.iter();
-                begins || stores.any(|store| store.value == *bytes && after(store.asked))
+                is_initial || stores.any(|store| store.value == *bytes && after(store.asked))
             }
         }
     }
@@ -87,49 +87,48 @@ impl Value {
 /// The checker's state while it reads a history.
 struct Reader<'a> {
     history: &'a History,
-    book: Book,
+    known_locks: KnownLocks,
     values: BTreeMap<&'a Resource, Value>,
     /// Locks that certainly exist.
-    there: BTreeMap<&'a Resource, BTreeSet<Lock>>,
-    lives: Lives,
+    existing: BTreeMap<&'a Resource, BTreeSet<Lock>>,
+    lifetimes: Lifetimes,
     /// For each recovery of a slot, the time until which it explains an invalid value.
-    anew: BTreeMap<u32, Vec<usize>>,
+    recoveries: BTreeMap<u32, Vec<usize>>,
     /// Pending operations, with their start times.
     asked: BTreeMap<(Lock, Ticket), (usize, &'a Want)>,
-    /// The marks from each lock's last request or conversion.
-    marking: BTreeMap<Lock, Marks>,
-    /// For each pending request or conversion, the marks that its lock had before. A failed try may leave them in
-    /// place.
-    marked: BTreeMap<(Lock, Ticket), Marks>,
+    /// The `IVVALBLK` flag from each lock's last request or conversion.
+    flags_now: BTreeMap<Lock, InvalidateFlag>,
+    /// For each pending request or conversion, the flag that its lock had before. A failed try may leave it set.
+    flags_before: BTreeMap<(Lock, Ticket), InvalidateFlag>,
 }
 
 /// Reports the first read of an impossible value.
 pub fn check(history: &History) -> Result<(), Violation> {
     let mut reader = Reader {
         history,
-        book: Book::default(),
+        known_locks: KnownLocks::default(),
         values: BTreeMap::new(),
-        there: BTreeMap::new(),
-        anew: BTreeMap::new(),
-        lives: Lives::of(history),
+        existing: BTreeMap::new(),
+        recoveries: BTreeMap::new(),
+        lifetimes: Lifetimes::of(history),
         asked: BTreeMap::new(),
-        marking: BTreeMap::new(),
-        marked: BTreeMap::new(),
+        flags_now: BTreeMap::new(),
+        flags_before: BTreeMap::new(),
     };
-    for (place, entry) in history.entries().iter().enumerate() {
-        let read = reader.before(place, &entry.fact);
+    for (index, entry) in history.entries().iter().enumerate() {
+        let read = reader.before(index, &entry.fact);
         if let Some((resource, text)) = read {
             return Err(Violation::new(PROPERTY, entry.at, Some(resource), text));
         }
-        reader.book.take(&entry.fact);
-        reader.after(place, &entry.fact);
+        reader.known_locks.apply(&entry.fact);
+        reader.after(index, &entry.fact);
     }
     Ok(())
 }
 
 /// When sessions began, ended, and were purged by the last server, as indices into the history.
 #[derive(Clone, Debug, Default)]
-struct Lives {
+struct Lifetimes {
     began: BTreeMap<ClientId, usize>,
     gone: BTreeMap<ClientId, usize>,
     purged: BTreeMap<ClientId, usize>,
@@ -137,99 +136,101 @@ struct Lives {
     served: BTreeMap<u32, Vec<usize>>,
 }
 
-impl Lives {
+impl Lifetimes {
     fn of(history: &History) -> Self {
-        let mut lives = Self::default();
+        let mut lifetimes = Self::default();
         let mut sessions = BTreeMap::new();
-        for (place, entry) in history.entries().iter().enumerate() {
+        for (index, entry) in history.entries().iter().enumerate() {
             if let Some(gone) = entry.fact.gone() {
-                lives.gone.entry(gone).or_insert(place);
+                lifetimes.gone.entry(gone).or_insert(index);
             }
             match &entry.fact {
                 Fact::Joined { client, session } => {
                     sessions.insert(*session, *client);
-                    lives.began.insert(*client, place);
+                    lifetimes.began.insert(*client, index);
                 }
                 Fact::Purged { session } => {
-                    let client = sessions.get(session);
-                    lives.purged.extend(client.map(|client| (*client, place)));
+                    let purged = sessions.get(session).map(|client| (*client, index));
+                    lifetimes.purged.extend(purged);
                 }
-                Fact::Served { slot } => lives.served.entry(*slot).or_default().push(place),
+                Fact::Served { slot } => lifetimes.served.entry(*slot).or_default().push(index),
                 _ => {}
             }
         }
-        lives
+        lifetimes
     }
 
     fn purged(&self, client: ClientId) -> usize {
         self.purged.get(&client).copied().unwrap_or(usize::MAX)
     }
 
-    /// Returns until when a recovery of `slot` that begins at `place` explains an invalid value. A session that ends
+    /// Returns until when a recovery of `slot` that begins at `index` explains an invalid value. A session that ends
     /// before the slot is served again may not have claimed, so its locks are unknown until the servers purge it.
-    fn unknown_until(&self, slot: u32, place: usize) -> usize {
+    fn unknown_until(&self, slot: u32, index: usize) -> usize {
         let mut served = self.served.get(&slot).into_iter().flatten();
-        let served = served.find(|served| **served > place).copied();
+        let served = served.find(|served| **served > index).copied();
         let served = served.unwrap_or(usize::MAX);
         let gone = self.gone.iter().filter(|(client, gone)| {
             let began = self.began.get(client);
-            began.is_some_and(|began| *began < place) && **gone < served
+            began.is_some_and(|began| *began < index) && **gone < served
         });
         let purged = gone.map(|(client, _)| self.purged(*client));
-        purged.max().unwrap_or(place).max(place)
+        purged.max().unwrap_or(index).max(index)
     }
 }
 
 impl<'a> Reader<'a> {
-    /// Processes a fact before it is applied to `book`. Returns the violation if it is an impossible read.
-    fn before(&mut self, place: usize, fact: &'a Fact) -> Option<(&'a Resource, String)> {
+    /// Processes a fact before it is applied to `known_locks`. Returns the violation if it is an impossible read.
+    fn before(&mut self, index: usize, fact: &'a Fact) -> Option<(&'a Resource, String)> {
         match fact {
-            Fact::Asked { lock, ticket, .. } => self.asks(place, *lock, *ticket, fact),
-            Fact::Ended { lock, ticket, end } => return self.ends(place, *lock, *ticket, end),
+            Fact::Asked { lock, ticket, .. } => self.operation_began(index, *lock, *ticket, fact),
+            Fact::Ended { lock, ticket, end } => {
+                return self.operation_ended(index, *lock, *ticket, end);
+            }
             Fact::Recovered { slot, .. } => {
-                let until = self.lives.unknown_until(*slot, place);
-                self.anew.entry(*slot).or_default().push(until);
+                let until = self.lifetimes.unknown_until(*slot, index);
+                self.recoveries.entry(*slot).or_default().push(until);
             }
             Fact::Claimed { client, slot } => self.claims(*client, *slot),
             _ => {}
         }
         if let Some(gone) = fact.gone() {
-            self.goes(place, gone);
+            self.session_ended(index, gone);
         }
         None
     }
 
     /// Records the start of an operation, and the store or invalidation that it may cause.
-    fn asks(&mut self, place: usize, lock: Lock, ticket: Ticket, fact: &'a Fact) {
+    fn operation_began(&mut self, index: usize, lock: Lock, ticket: Ticket, fact: &'a Fact) {
         let Fact::Asked {
             want, flags, value, ..
         } = fact
         else {
             return;
         };
-        self.asked.insert((lock, ticket), (place, want));
+        self.asked.insert((lock, ticket), (index, want));
         // A lock keeps the flags of its last request or conversion, and an unlock adds its own, as in fs/dlm
         // (`lkb_exflags`). With IVVALBLK in either, the unlock invalidates the value and stores nothing. A failed
         // conversion also leaves its flags if it reached the lock. A try on an unserved slot fails earlier and leaves
         // the lock unchanged.
-        let ours = flags.contains(RequestFlags::IVVALBLK);
-        let mut marks = Marks {
-            surely: ours,
-            perhaps: ours,
+        let has_flag = flags.contains(RequestFlags::IVVALBLK);
+        let mut invalidates = InvalidateFlag {
+            surely: has_flag,
+            perhaps: has_flag,
         };
         match want {
             Want::Request { .. } | Want::Convert { .. } => {
-                let before = self.marking.insert(lock, marks).unwrap_or_default();
-                self.marked.insert((lock, ticket), before);
+                let before = self.flags_now.insert(lock, invalidates).unwrap_or_default();
+                self.flags_before.insert((lock, ticket), before);
             }
             Want::Unlock => {
-                let before = self.marking.get(&lock).copied().unwrap_or_default();
-                marks.surely |= before.surely;
-                marks.perhaps |= before.perhaps;
+                let before = self.flags_now.get(&lock).copied().unwrap_or_default();
+                invalidates.surely |= before.surely;
+                invalidates.perhaps |= before.perhaps;
             }
             Want::Cancel => {}
         }
-        let held = self.book.0.get(&lock).and_then(|known| known.mode);
+        let held = self.known_locks.0.get(&lock).and_then(|known| known.mode);
         let Some(resource) = self.history.resource(lock) else {
             return;
         };
@@ -237,35 +238,35 @@ impl<'a> Reader<'a> {
         if !writes(held, want) {
             return;
         }
-        if marks.surely {
-            of.reasons.push((place, Some((lock, ticket))));
+        if invalidates.surely {
+            of.invalidations.push((index, Some((lock, ticket))));
         } else if let (true, Some(value)) = (flags.contains(RequestFlags::VALBLK), value) {
             of.stores.push(Store {
                 value: value.clone(),
                 by: (lock, ticket),
-                asked: place,
+                asked: index,
                 done: None,
-                unsure: marks.perhaps,
+                unsure: invalidates.perhaps,
             });
-        } else if marks.perhaps {
-            of.reasons.push((place, Some((lock, ticket))));
+        } else if invalidates.perhaps {
+            of.invalidations.push((index, Some((lock, ticket))));
         }
     }
 
     /// Records the result of an operation. Returns the resource and an error text if it read an impossible value.
-    fn ends(
+    fn operation_ended(
         &mut self,
-        place: usize,
+        index: usize,
         lock: Lock,
         ticket: Ticket,
         end: &End,
     ) -> Option<(&'a Resource, String)> {
         let (asked, _) = self.asked.remove(&(lock, ticket))?;
-        let before = self.marked.remove(&(lock, ticket));
+        let before = self.flags_before.remove(&(lock, ticket));
         if let (Status::TryFailed, Some(before)) = (end.status, before) {
-            let marks = self.marking.entry(lock).or_default();
-            marks.surely &= before.surely;
-            marks.perhaps |= before.perhaps;
+            let invalidates = self.flags_now.entry(lock).or_default();
+            invalidates.surely &= before.surely;
+            invalidates.perhaps |= before.perhaps;
         }
         let resource = self.history.resource(lock)?;
         let value = self.values.entry(resource).or_default();
@@ -275,16 +276,18 @@ impl<'a> Reader<'a> {
             .position(|store| store.by == (lock, ticket));
         let done = matches!(end.status, Status::Granted | Status::Unlocked);
         if let Some(store) = store.filter(|_| done) {
-            value.stores[store].done = Some(place);
+            value.stores[store].done = Some(index);
         } else if !done {
             // A failed operation leaves the value unchanged.
             value.stores.retain(|store| store.by != (lock, ticket));
-            value.reasons.retain(|(_, by)| *by != Some((lock, ticket)));
+            value
+                .invalidations
+                .retain(|(_, by)| *by != Some((lock, ticket)));
         }
         let read = end.value.as_ref()?;
         let slot = resource.slot();
-        let anew = self.anew.get(&slot).map_or(&[][..], Vec::as_slice);
-        let allowed = value.allows(read, asked, anew);
+        let recoveries = self.recoveries.get(&slot).map_or(&[][..], Vec::as_slice);
+        let allowed = value.allows(read, asked, recoveries);
         let last = value.settled(asked).map(|store| &store.value);
         let text = format!("{lock:?} read {read:?}; what was stored before is {last:?}");
         (!allowed).then_some((resource, text))
@@ -305,67 +308,67 @@ impl<'a> Reader<'a> {
     }
 
     /// Records that the values an ended session may have been writing may be invalid. Released locks do not count.
-    fn goes(&mut self, place: usize, gone: ClientId) {
+    fn session_ended(&mut self, index: usize, gone: ClientId) {
         let wrote = |mode: Option<Mode>| matches!(mode, Some(Mode::Pw | Mode::Ex));
-        for (lock, known) in &self.book.0 {
-            let under_way = self.asked.iter().any(|((of, _), (_, want))| {
+        for (lock, known) in &self.known_locks.0 {
+            let pending = self.asked.iter().any(|((of, _), (_, want))| {
                 let wanted = match want {
                     Want::Request { mode, .. } | Want::Convert { mode } => Some(*mode),
                     Want::Unlock | Want::Cancel => None,
                 };
                 of == lock && wrote(wanted)
             });
-            let wrote = wrote(known.mode) || under_way;
+            let wrote = wrote(known.mode) || pending;
             if lock.client != gone || !wrote {
                 continue;
             }
-            let until = if under_way {
-                self.lives.purged(gone).max(place)
+            let until = if pending {
+                self.lifetimes.purged(gone).max(index)
             } else {
-                place
+                index
             };
             if let Some(resource) = self.history.resource(*lock) {
                 let value = self.values.entry(resource).or_default();
-                value.reasons.push((until, None));
+                value.invalidations.push((until, None));
             }
         }
         self.asked.retain(|(lock, _), _| lock.client != gone);
     }
 
     /// Updates which resources may have no locks after a fact.
-    fn after(&mut self, place: usize, fact: &Fact) {
+    fn after(&mut self, index: usize, fact: &Fact) {
         if let Some(lock) = fact.lock() {
             let Some(resource) = self.history.resource(lock) else {
                 return;
             };
-            let known = self.book.0.get(&lock);
-            let there = self.there.entry(resource).or_default();
-            if known.is_some_and(|known| known.relied().is_some()) {
-                there.insert(lock);
+            let known = self.known_locks.0.get(&lock);
+            let existing = self.existing.entry(resource).or_default();
+            if known.is_some_and(|known| known.relied_mode().is_some()) {
+                existing.insert(lock);
             } else {
-                there.remove(&lock);
+                existing.remove(&lock);
             }
-            self.is_empty(place, resource);
+            self.update_empty(index, resource);
         } else if let Some(gone) = fact.gone() {
-            let of_resources = self.there.values_mut();
-            of_resources.for_each(|there| there.retain(|lock| lock.client != gone));
+            let of_resources = self.existing.values_mut();
+            of_resources.for_each(|existing| existing.retain(|lock| lock.client != gone));
             let resources: Vec<&Resource> = self.values.keys().copied().collect();
             for resource in resources {
-                self.is_empty(place, resource);
+                self.update_empty(index, resource);
             }
         }
     }
 
     /// Updates `Value::empty`, the last time at which the resource may have had no locks.
-    fn is_empty(&mut self, place: usize, resource: &'a Resource) {
-        let there = self.there.get(resource);
-        let there = there.is_some_and(|there| !there.is_empty());
+    fn update_empty(&mut self, index: usize, resource: &'a Resource) {
+        let existing = self.existing.get(resource);
+        let existing = existing.is_some_and(|existing| !existing.is_empty());
         let value = self.values.entry(resource).or_default();
         // `usize::MAX` means still empty. The next fact that shows a lock ends the interval.
-        if !there {
+        if !existing {
             value.empty = usize::MAX;
         } else if value.empty == usize::MAX {
-            value.empty = place;
+            value.empty = index;
         }
     }
 }
@@ -419,12 +422,12 @@ mod tests {
         let mut story = stored();
         story.granted(3, Mode::Pw, 3);
         let second = story.stores(3, Some(b"two"));
-        let mut under_way = story.clone();
+        let mut pending = story.clone();
         // A pending store may or may not have taken effect.
         for value in [b"one", b"two"] {
-            under_way.reads(u64::from(value[0]), Mode::Nl, valid(value));
+            pending.reads(u64::from(value[0]), Mode::Nl, valid(value));
         }
-        assert_eq!(check(&under_way.history), Ok(()));
+        assert_eq!(check(&pending.history), Ok(()));
         story.end_without(3, second);
         story.reads(4, Mode::Nl, valid(b"two"));
         assert_eq!(check(&story.history), Ok(()));
@@ -462,14 +465,14 @@ mod tests {
             story.granted(3, Mode::Ex, 3);
             let want = || Want::Convert { mode: Mode::Pr };
             let flags = RequestFlags::NOQUEUE | RequestFlags::IVVALBLK;
-            let marks = story.ask_with(3, want(), flags, None);
+            let invalidates = story.ask_with(3, want(), flags, None);
             let mut end = End {
                 status: Status::TryFailed,
                 mode: Some(Mode::Ex),
                 token: Token(3),
                 value: None,
             };
-            story.ended(3, marks, end.clone());
+            story.ended(3, invalidates, end.clone());
             if another {
                 let want = Want::Convert { mode: Mode::Ex };
                 let convert = story.ask_with(3, want, RequestFlags::NOQUEUE, None);

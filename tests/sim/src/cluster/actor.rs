@@ -1,5 +1,5 @@
 //! The random workload of a client in the cluster simulator: its *actor* chooses the next lock operation, based on the
-//! client's record of its locks (the `Book`). There are few resources, so that clients contend.
+//! client's `Records` of its locks. There are few resources, so that clients contend.
 
 use dlm_core::cluster::{ClusterOptions, Name};
 use dlm_core::link::{EverywhereKind, OperationKind};
@@ -8,7 +8,7 @@ use dlm_core::{LockId, Mode, Owner, RequestFlags, ResourceName, Tick, ValueBlock
 use glock_core::session::Input;
 
 use super::super::Random;
-use super::book::Book;
+use super::records::Records;
 use crate::checkers::Fact;
 
 /// The number of lockspaces, and of resources in each.
@@ -26,7 +26,7 @@ const PATIENCE_US_MAX: u64 = 1_500_000;
 
 /// The clients' mix of operations.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Taste {
+pub enum Workload {
     /// All lock operations.
     Any,
     /// Clients keep their locks and convert them, even into deadlock.
@@ -39,7 +39,7 @@ pub enum Taste {
     Journals,
 }
 
-impl Taste {
+impl Workload {
     /// Derives the mix from a seed.
     pub(super) const fn of(seed: u64) -> Self {
         match seed / 16 % 4 {
@@ -51,7 +51,7 @@ impl Taste {
     }
 
     /// Returns how many of ten actions on a held lock convert it, and how many either convert or unlock it.
-    const fn acts(self) -> (u64, u64) {
+    const fn odds(self) -> (u64, u64) {
         match self {
             Self::Any | Self::Spaces | Self::Glocks | Self::Journals => (3, 5),
             Self::Converts => (8, 9),
@@ -62,7 +62,7 @@ impl Taste {
 /// Generates a client's operations.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Actor {
-    taste: Taste,
+    workload: Workload,
     /// When the client acts next.
     pub(super) next: Tick,
     /// The client is releasing all its locks to close its session.
@@ -70,30 +70,30 @@ pub(super) struct Actor {
     /// The run is ending, so the client requests no more locks.
     pub(super) finishing: bool,
     /// The number of value blocks generated so far. Each contains this count, so that no two are equal.
-    values: u64,
+    value_count: u64,
 }
 
 impl Actor {
-    pub(super) const fn new(now: Tick, taste: Taste) -> Self {
+    pub(super) const fn new(now: Tick, workload: Workload) -> Self {
         Self {
-            taste,
+            workload,
             next: now,
             leaving: false,
             finishing: false,
-            values: 0,
+            value_count: 0,
         }
     }
 
     /// Resets the actor for a new session.
-    pub(super) const fn begins(&mut self, now: Tick) {
+    pub(super) const fn reset(&mut self, now: Tick) {
         self.next = now;
         self.leaving = false;
     }
 
     /// Returns whether tasks may request glocks now.
-    pub(super) fn has_glocks(&self, book: &Book) -> bool {
-        let ready = book.joined && book.spaces.len() >= LOCKSPACES;
-        self.taste == Taste::Glocks && ready && !self.finishing
+    pub(super) fn has_glocks(&self, records: &Records) -> bool {
+        let ready = records.joined && records.lockspaces.len() >= LOCKSPACES;
+        self.workload == Workload::Glocks && ready && !self.finishing
     }
 
     /// Chooses the session's next input.
@@ -101,57 +101,57 @@ impl Actor {
         &mut self,
         now: Tick,
         random: &mut Random,
-        book: &mut Book,
+        records: &mut Records,
         facts: &mut Vec<Fact>,
     ) -> Option<Input> {
         self.next = now.plus(random.between(5_000, PAUSE_US_MAX));
-        if !book.joined || book.waits_for_calls() {
+        if !records.joined || records.waits_for_calls() {
             return None;
         }
-        if book.spaces.len() < LOCKSPACES && !self.finishing {
-            return Some(self.opens(book, facts));
+        if records.lockspaces.len() < LOCKSPACES && !self.finishing {
+            return Some(self.open_lockspace(records, facts));
         }
-        if self.taste == Taste::Glocks {
+        if self.workload == Workload::Glocks {
             return None;
         }
-        if self.taste == Taste::Spaces
-            && let Some(input) = self.comes_and_goes(random, book, facts)
+        if self.workload == Workload::Spaces
+            && let Some(input) = self.open_or_leave(random, records, facts)
         {
             return Some(input);
         }
         if !self.finishing && random.per_mille(4) {
             self.leaving = true;
         }
-        if self.leaving && book.locks.is_empty() {
+        if self.leaving && records.locks.is_empty() {
             return Some(Input::Goodbye);
         }
-        let (kind, patience_us) = self.operation(now, random, book)?;
-        let ticket = book.asks(now, &kind, patience_us, facts);
+        let (kind, patience_us) = self.operation(now, random, records)?;
+        let ticket = records.record_operation(now, &kind, patience_us, facts);
         Some(Input::Operate { ticket, kind })
     }
 
     /// Sometimes opens the extra lockspace, or leaves it if the client has no locks in it.
-    fn comes_and_goes(
+    fn open_or_leave(
         self,
         random: &mut Random,
-        book: &mut Book,
+        records: &mut Records,
         facts: &mut Vec<Fact>,
     ) -> Option<Input> {
-        if book.spaces.len() <= LOCKSPACES {
+        if records.lockspaces.len() <= LOCKSPACES {
             let wants = !self.finishing && !self.leaving && random.per_mille(60);
-            return wants.then(|| self.opens(book, facts));
+            return wants.then(|| self.open_lockspace(records, facts));
         }
-        let lockspace = book.unused().filter(|_| random.per_mille(200))?;
+        let lockspace = records.unused().filter(|_| random.per_mille(200))?;
         Some(Input::Everywhere {
-            ticket: book.leaves(facts),
+            ticket: records.record_leave(facts),
             kind: EverywhereKind::LeaveLockspace { lockspace },
         })
     }
 
     /// Opens the next lockspace.
-    fn opens(self, book: &mut Book, facts: &mut Vec<Fact>) -> Input {
-        let text = format!("lockspace {}", book.spaces.len());
-        let ticket = book.called(format!("opens {text}"), facts);
+    fn open_lockspace(self, records: &mut Records, facts: &mut Vec<Fact>) -> Input {
+        let text = format!("lockspace {}", records.lockspaces.len());
+        let ticket = records.record_call(format!("opens {text}"), facts);
         let journals = ClusterOptions {
             replayed: true,
             ..ClusterOptions::default()
@@ -159,7 +159,7 @@ impl Actor {
         Input::OpenLockspace {
             ticket,
             name: Name::new(text).expect("a name"),
-            options: (self.taste == Taste::Journals).then_some(journals),
+            options: (self.workload == Workload::Journals).then_some(journals),
         }
     }
 
@@ -168,21 +168,26 @@ impl Actor {
         &mut self,
         now: Tick,
         random: &mut Random,
-        book: &mut Book,
+        records: &mut Records,
     ) -> Option<(OperationKind, u64)> {
         let patience_us = random.between(50_000, PATIENCE_US_MAX);
         let kind = self
-            .gives_up(now, random, book)
-            .or_else(|| self.gives_way(random, book))
-            .or_else(|| self.wants_more(random, book))?;
+            .abandon_wait(now, random, records)
+            .or_else(|| self.release_blocker(random, records))
+            .or_else(|| self.random_operation(random, records))?;
         Some((kind, patience_us))
     }
 
     /// Abandons a wait that took too long, unless the run is finishing.
-    fn gives_up(&self, now: Tick, random: &mut Random, book: &Book) -> Option<OperationKind> {
-        let mut waits = book.locks.iter();
+    fn abandon_wait(
+        &self,
+        now: Tick,
+        random: &mut Random,
+        records: &Records,
+    ) -> Option<OperationKind> {
+        let mut waits = records.locks.iter();
         let is_over = |since: Tick, us| now.since(since) > us && !self.finishing;
-        let late = waits.find(|(_, mine)| mine.waits() && is_over(mine.since, mine.patience_us));
+        let late = waits.find(|(_, own)| own.is_waiting() && is_over(own.since, own.patience_us));
         let (&lock, _) = late?;
         Some(if random.per_mille(600) {
             OperationKind::Cancel { lock }
@@ -192,39 +197,43 @@ impl Actor {
     }
 
     /// Releases or demotes a lock that blocks another request. A leaving client releases any lock.
-    fn gives_way(&mut self, random: &mut Random, book: &Book) -> Option<OperationKind> {
-        let mut idle = book.locks.iter().filter(|(_, mine)| mine.is_idle());
-        let all = self.leaving && !self.finishing;
-        let (&lock, mine) = idle.find(|(_, mine)| mine.blocked || all)?;
-        let held = mine.held()?;
-        if !all && !self.finishing && random.per_mille(700) {
+    fn release_blocker(&mut self, random: &mut Random, records: &Records) -> Option<OperationKind> {
+        let mut idle = records.locks.iter().filter(|(_, own)| own.is_idle());
+        let releases_all = self.leaving && !self.finishing;
+        let (&lock, own) = idle.find(|(_, own)| own.blocked || releases_all)?;
+        let held = own.held()?;
+        if !releases_all && !self.finishing && random.per_mille(700) {
             return None;
         }
-        if !all && !self.finishing && held.0 != Mode::Nl && random.per_mille(300) {
+        if !releases_all && !self.finishing && held.0 != Mode::Nl && random.per_mille(300) {
             return Some(self.convert(random, lock, held, Mode::Nl));
         }
         Some(self.unlock(random, lock, held))
     }
 
     /// Converts or unlocks a random idle lock, or requests a new one.
-    fn wants_more(&mut self, random: &mut Random, book: &mut Book) -> Option<OperationKind> {
+    fn random_operation(
+        &mut self,
+        random: &mut Random,
+        records: &mut Records,
+    ) -> Option<OperationKind> {
         if self.leaving || self.finishing {
             return None;
         }
-        let idle = book.locks.iter().filter(|(_, mine)| mine.is_idle());
+        let idle = records.locks.iter().filter(|(_, own)| own.is_idle());
         let idle: Vec<(LockId, (Mode, bool))> = idle
-            .filter_map(|(&lock, mine)| Some((lock, mine.held()?)))
+            .filter_map(|(&lock, own)| Some((lock, own.held()?)))
             .collect();
         let wanted = random.below(10);
         // Of ten draws, those below `converts` convert, the others below `ends` unlock, and the rest request.
-        let (converts, ends) = self.taste.acts();
+        let (converts, ends) = self.workload.odds();
         match random.pick(&idle) {
             Some((lock, held)) if wanted < converts => {
                 let to = self.mode(random);
                 Some(self.convert(random, lock, held, to))
             }
             Some((lock, held)) if wanted < ends => Some(self.unlock(random, lock, held)),
-            _ if book.locks.len() < LOCKS_MAX => Some(self.request(random, book)),
+            _ if records.locks.len() < LOCKS_MAX => Some(self.request(random, records)),
             _ => None,
         }
     }
@@ -244,9 +253,9 @@ impl Actor {
         random.pick(&modes).unwrap_or(Mode::Ex)
     }
 
-    fn request(self, random: &mut Random, book: &mut Book) -> OperationKind {
+    fn request(self, random: &mut Random, records: &mut Records) -> OperationKind {
         let mode = self.mode(random);
-        let space = random.below(book.spaces.len() as u64) as usize;
+        let space = random.below(records.lockspaces.len() as u64) as usize;
         let name = format!("resource {}", random.below(RESOURCES));
         let mut flags = RequestFlags::empty();
         match random.below(20) {
@@ -263,8 +272,8 @@ impl Actor {
         }
         flags.set(RequestFlags::VALBLK, random.per_mille(600));
         OperationKind::Request {
-            lockspace: book.spaces[space],
-            lock: book.new_lock(),
+            lockspace: records.lockspaces[space],
+            lock: records.new_lock(),
             name: ResourceName::new(name.as_bytes()).expect("a name"),
             mode,
             flags,
@@ -272,13 +281,13 @@ impl Actor {
         }
     }
 
-    /// Builds a conversion with random flags. `from` is the held mode, and `values` says whether the lock was requested
-    /// with a value block. Only such a lock reads or stores values.
+    /// Builds a conversion with random flags. `from` is the held mode, and `has_value` says whether the lock was
+    /// requested with a value block. Only such a lock reads or stores values.
     fn convert(
         &mut self,
         random: &mut Random,
         lock: LockId,
-        (from, values): (Mode, bool),
+        (from, has_value): (Mode, bool),
         to: Mode,
     ) -> OperationKind {
         let mut flags = RequestFlags::empty();
@@ -295,14 +304,17 @@ impl Actor {
         let mut value = None;
         // Cases 7 and 8 may ask for an alternative mode. They leave the value block alone.
         if kind != 7 && kind != 8 {
-            value = self.values(random, (writes, values), &mut flags);
+            value = self.choose_value(random, (writes, has_value), &mut flags);
             // A lock keeps the flags of its last conversion. If it stayed in PW or EX with `IVVALBLK`, its unlock would
             // invalidate the value instead of storing one. So only conversions to weaker modes keep the flag.
             flags.set(
                 RequestFlags::IVVALBLK,
                 flags.contains(RequestFlags::IVVALBLK) && to < Mode::Pw,
             );
-            flags.set(RequestFlags::VALBLK, value.is_some() || values && !writes);
+            flags.set(
+                RequestFlags::VALBLK,
+                value.is_some() || has_value && !writes,
+            );
         }
         OperationKind::Convert {
             lock,
@@ -318,33 +330,33 @@ impl Actor {
         &mut self,
         random: &mut Random,
         lock: LockId,
-        (from, values): (Mode, bool),
+        (from, has_value): (Mode, bool),
     ) -> OperationKind {
         let mut flags = RequestFlags::empty();
         let writes = matches!(from, Mode::Pw | Mode::Ex);
-        let value = self.values(random, (writes, values), &mut flags);
+        let value = self.choose_value(random, (writes, has_value), &mut flags);
         unlock(lock, flags, value)
     }
 
     /// Chooses whether an operation stores a unique value, invalidates the value, or does neither, and sets `flags` to
-    /// match. `writes` says whether the operation can change the value, and `values` whether the lock has a value
+    /// match. `writes` says whether the operation can change the value, and `has_value` whether the lock has a value
     /// block.
-    fn values(
+    fn choose_value(
         &mut self,
         random: &mut Random,
-        (writes, values): (bool, bool),
+        (writes, has_value): (bool, bool),
         flags: &mut RequestFlags,
     ) -> Option<ValueBlock> {
         if !writes {
             return None;
         }
         match random.below(10) {
-            0..5 if values => {
+            0..5 if has_value => {
                 *flags |= RequestFlags::VALBLK;
-                self.values += 1;
+                self.value_count += 1;
                 let mut bytes = [0; VALUE_BYTES_DEFAULT];
                 bytes[..8].copy_from_slice(&random.draw().to_le_bytes());
-                bytes[8..16].copy_from_slice(&self.values.to_le_bytes());
+                bytes[8..16].copy_from_slice(&self.value_count.to_le_bytes());
                 Some(ValueBlock::new(&bytes).expect("the value fits a value block"))
             }
             5 => {

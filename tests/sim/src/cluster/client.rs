@@ -1,6 +1,7 @@
 //! A client in the cluster simulator. It runs one real [`Session`] after another, and records their events (*facts*)
-//! for the checkers. Its `actor` chooses random lock operations, and its `book` tracks the resulting locks and pending
-//! requests. Its `glocks` are cached locks. Its `sabotage` can imitate a bug, to prove that the checkers find it.
+//! for the checkers. Its `actor` chooses random lock operations, and its `records` track the resulting locks and
+//! pending requests. Its `glocks` are cached locks. Its `sabotage` can imitate a bug, to prove that the checkers find
+//! it.
 //!
 //! A session may be allowed to *pause*: to outlive its lease and wait for a new one. The session then keeps running.
 //! The actor and the glocks do nothing, and get no events until it resumes.
@@ -19,12 +20,14 @@ use glock_core::session::{
 use super::super::process::Birth;
 use super::super::{Input, Output, ProcessId, Random, StreamKey};
 use super::actor::Actor;
-use super::book::Book;
-use super::coverage::{CoveragePoint, Reply, Said};
-use super::glocks::{Around, Glocks};
-use super::sabotage::AtClient;
+use super::coverage::{CoveragePoint, Reply, Route};
+use super::glocks::{Context, Glocks};
+use super::records::Records;
+use super::sabotage::ClientSabotage;
 use super::setup::{In, Out};
-use super::{Borrowers, Message, Moved, Order, Setup, TIMING, Tally, endpoint, place_at};
+use super::{
+    Borrowers, Counters, Message, NewAddresses, Order, Setup, TIMING, endpoint, process_at,
+};
 use crate::checkers::{ClientId, Fact, Lock, Ticket};
 
 /// The longest time between two sessions.
@@ -37,14 +40,14 @@ const REPLAY_US_MAX: u64 = 400_000;
 pub struct Client {
     birth: Birth,
     servers: u32,
-    tally: Tally,
+    counters: Counters,
     /// The current addresses of the servers, which a fault can change.
-    moved: Moved,
+    new_addresses: NewAddresses,
     random: Random,
-    sabotage: AtClient,
+    sabotage: ClientSabotage,
     sessions: u64,
     session: Option<Session>,
-    book: Book,
+    records: Records,
     actor: Actor,
     glocks: Glocks,
     /// Creates a user of the glocks for each session, such as a model of a mount.
@@ -52,14 +55,14 @@ pub struct Client {
     /// The running journal replays, each with the time at which it ends.
     replays: Vec<(Tick, ReplayOrder)>,
     /// When the next session begins.
-    begins: Tick,
+    next_session_at: Tick,
     streams: BTreeMap<StreamId, StreamKey>,
     /// Sent operations, each with the coverage point to count if its first reply is lost, and the ticket of the lock's
     /// pending request or conversion.
     sent: BTreeMap<OpId, (CoveragePoint, Option<Ticket>)>,
     /// If a slot (hash partition of the resources) loses its master, the session reports (*claims*) its locks to the
     /// next one, which has a higher epoch. This is the epoch of each slot's last claim. Older messages are stale.
-    floors: BTreeMap<SlotId, Epoch>,
+    claim_epochs: BTreeMap<SlotId, Epoch>,
     alarm: Option<Tick>,
     /// The time limit for a pause. With 0, the session ends with its lease.
     pause_us_max: u64,
@@ -71,25 +74,25 @@ pub struct Client {
 
 impl Client {
     pub(super) fn start(now: Tick, birth: Birth, setup: &Setup, out: &mut Out) -> Self {
-        let tally = setup.tally.clone();
+        let counters = setup.counters.clone();
         let mut client = Self {
             birth,
             servers: setup.servers,
-            moved: setup.moved.clone(),
+            new_addresses: setup.new_addresses.clone(),
             random: Random::new(birth.seed),
-            sabotage: AtClient::new(setup.sabotage, birth.id),
+            sabotage: ClientSabotage::new(setup.sabotage, birth.id),
             sessions: 0,
             session: None,
-            book: Book::new(ClientId(0), tally.clone()),
-            tally,
-            actor: Actor::new(now, setup.taste),
+            records: Records::new(ClientId(0), counters.clone()),
+            counters,
+            actor: Actor::new(now, setup.workload),
             glocks: Glocks::default(),
             borrowers: setup.borrowers.clone(),
             replays: Vec::new(),
-            begins: now,
+            next_session_at: now,
             streams: BTreeMap::new(),
             sent: BTreeMap::new(),
-            floors: BTreeMap::new(),
+            claim_epochs: BTreeMap::new(),
             alarm: None,
             pause_us_max: setup.pause_us_max,
             paused_since: None,
@@ -151,23 +154,23 @@ impl Client {
                 ..
             } if of == self.id().0 => {
                 let answer = self.sabotage.answer(answer);
-                self.tell(now, SessionInput::Answered { call, answer }, out);
+                self.step_session(now, SessionInput::Answered { call, answer }, out);
             }
             Input::Message {
                 stream,
                 message: Message::Down(message),
             } => {
                 if let Some(ours) = self.stream(stream) {
-                    let message = self.sabotage.hears(message);
-                    self.heard(stream, &message, out);
+                    let message = self.sabotage.incoming(message);
+                    self.observe(stream, &message, out);
                     let stream = ours;
-                    self.tell(now, SessionInput::Received { stream, message }, out);
+                    self.step_session(now, SessionInput::Received { stream, message }, out);
                 }
             }
             Input::Closed { stream } => {
                 if let Some(ours) = self.stream(stream) {
                     self.streams.remove(&ours);
-                    self.tell(now, SessionInput::Closed { stream: ours }, out);
+                    self.step_session(now, SessionInput::Closed { stream: ours }, out);
                 }
             }
             Input::Order(Order::Finish) => self.actor.finishing = true,
@@ -176,7 +179,7 @@ impl Client {
         while self.paused_since.is_none()
             && let Some(output) = self.deferred.pop_front()
         {
-            self.act(now, output, out);
+            self.carry_out(now, output, out);
         }
         self.set_alarm(out);
     }
@@ -190,12 +193,12 @@ impl Client {
         let since = (now >= ends).then_some(ends);
         match (std::mem::replace(&mut self.paused_since, since), since) {
             (None, Some(_)) => {
-                self.tally.saw(CoveragePoint::Paused);
+                self.counters.increment(CoveragePoint::Paused);
                 out.push(Output::Fact(Fact::Paused { client }));
             }
             (Some(_), None) => {
-                if !self.book.locks.is_empty() {
-                    self.tally.saw(CoveragePoint::Resumed);
+                if !self.records.locks.is_empty() {
+                    self.counters.increment(CoveragePoint::Resumed);
                 }
                 out.push(Output::Fact(Fact::Resumed { client }));
             }
@@ -205,14 +208,14 @@ impl Client {
 
     /// Returns whether to hold an output back: during a pause, and afterwards until all earlier ones are delivered.
     fn defers(&self, output: &SessionOutput) -> bool {
-        let is_news = matches!(
+        let concerns_locks = matches!(
             output,
             SessionOutput::Answer { .. }
                 | SessionOutput::Blocking { .. }
                 | SessionOutput::Weakened { .. }
                 | SessionOutput::ReplayWanted(_)
         );
-        is_news && (self.paused_since.is_some() || !self.deferred.is_empty())
+        concerns_locks && (self.paused_since.is_some() || !self.deferred.is_empty())
     }
 
     fn stream(&self, key: StreamKey) -> Option<StreamId> {
@@ -236,7 +239,7 @@ impl Client {
                 let others = all.into_iter().flatten();
                 others.fold(self.actor.next, Tick::min)
             }
-            None => self.begins,
+            None => self.next_session_at,
         };
         if self.alarm != Some(wake) {
             self.alarm = Some(wake);
@@ -246,28 +249,30 @@ impl Client {
 
     /// Does the work that is due: starts a session, runs its timers, and lets the actor and the glocks act.
     fn wake(&mut self, now: Tick, out: &mut Out) {
-        if self.session.is_none() && self.begins <= now {
+        if self.session.is_none() && self.next_session_at <= now {
             self.begin(now, out);
         }
         let wakes = self.session.as_ref().and_then(Session::wake_at);
         if wakes.is_some_and(|at| at <= now) {
-            self.tell(now, SessionInput::Clock, out);
+            self.step_session(now, SessionInput::Clock, out);
         }
         if self.paused_since.is_some() {
             if let Some(state) = self.sabotage.uses_in_pause() {
-                self.with_glocks(now, out, |glocks, around| glocks.use_cached(state, around));
+                self.with_glocks(now, out, |glocks, context| {
+                    glocks.use_cached(state, context)
+                });
             }
             return;
         }
         if self.session.is_some() && self.actor.next <= now {
             let mut facts = Vec::new();
-            let (random, book) = (&mut self.random, &mut self.book);
-            let input = self.actor.act(now, random, book, &mut facts);
+            let (random, records) = (&mut self.random, &mut self.records);
+            let input = self.actor.act(now, random, records, &mut facts);
             out.extend(facts.into_iter().map(Output::Fact));
             if let Some(input) = input {
-                self.tell(now, input, out);
+                self.step_session(now, input, out);
             }
-            if self.actor.has_glocks(&self.book) {
+            if self.actor.has_glocks(&self.records) {
                 self.with_glocks(now, out, Glocks::act);
             }
         }
@@ -287,14 +292,16 @@ impl Client {
                 dead,
                 lockspace,
             }];
-            let ticket = self.book.called(format!("replayed {}", dead.0), &mut facts);
+            let ticket = self
+                .records
+                .record_call(format!("replayed {}", dead.0), &mut facts);
             out.extend(facts.into_iter().map(Output::Fact));
             let report = SessionInput::Replayed {
                 ticket,
                 lockspace,
                 dead,
             };
-            self.tell(now, report, out);
+            self.step_session(now, report, out);
         }
     }
 
@@ -303,22 +310,22 @@ impl Client {
         &mut self,
         now: Tick,
         out: &mut Out,
-        step: impl FnOnce(&mut Glocks, &mut Around<'_>),
+        step: impl FnOnce(&mut Glocks, &mut Context<'_>),
     ) {
         let mut facts = Vec::new();
-        let mut around = Around {
+        let mut context = Context {
             now,
             random: &mut self.random,
-            book: &mut self.book,
-            tally: &self.tally,
+            records: &mut self.records,
+            counters: &self.counters,
             facts: &mut facts,
-            wants: Vec::new(),
+            session_inputs: Vec::new(),
         };
-        step(&mut self.glocks, &mut around);
-        let wants = around.wants;
+        step(&mut self.glocks, &mut context);
+        let session_inputs = context.session_inputs;
         out.extend(facts.into_iter().map(Output::Fact));
-        for input in wants {
-            self.tell(now, input, out);
+        for input in session_inputs {
+            self.step_session(now, input, out);
         }
     }
 
@@ -326,15 +333,15 @@ impl Client {
         self.sessions += 1;
         self.streams.clear();
         self.sent.clear();
-        self.floors.clear();
+        self.claim_epochs.clear();
         self.replays.clear();
-        self.book = Book::new(self.id(), self.tally.clone());
-        self.actor.begins(now);
+        self.records = Records::new(self.id(), self.counters.clone());
+        self.actor.reset(now);
         if let Some(borrowers) = &self.borrowers {
             self.glocks = Glocks::lent_to(borrowers.begin(Random::new(self.random.draw())));
         }
         let mut facts = Vec::new();
-        self.book.called("joins".to_owned(), &mut facts);
+        self.records.record_call("joins".to_owned(), &mut facts);
         out.extend(facts.into_iter().map(Output::Fact));
         let config = Config {
             name: Name::new(format!("client {}", self.birth.id.0)).expect("a name"),
@@ -349,42 +356,42 @@ impl Client {
         };
         let session = self.session.insert(Session::new(now, config));
         session.allow_pause(self.pause_us_max);
-        self.tell(now, SessionInput::Clock, out);
+        self.step_session(now, SessionInput::Clock, out);
     }
 
     /// Steps the session with one input and handles its outputs. Calls and streams to an outdated address fail at once.
-    fn tell(&mut self, now: Tick, input: SessionInput, out: &mut Out) {
+    fn step_session(&mut self, now: Tick, input: SessionInput, out: &mut Out) {
         let Some(session) = &mut self.session else {
             return;
         };
-        let mut said = Vec::new();
-        session.step(now, input, &mut said);
+        let mut outputs = Vec::new();
+        session.step(now, input, &mut outputs);
         self.watch_lease(now, out);
         let mut refused = Vec::new();
-        for output in said {
+        for output in outputs {
             match output {
                 SessionOutput::Call { call, endpoint, .. }
-                    if !self.moved.client_reaches(&endpoint) =>
+                    if !self.new_addresses.client_reaches(&endpoint) =>
                 {
                     let answer = CallAnswer::Failed;
                     refused.push(SessionInput::Answered { call, answer });
                 }
                 SessionOutput::Open {
                     stream, endpoint, ..
-                } if !self.moved.client_reaches(&endpoint) => {
+                } if !self.new_addresses.client_reaches(&endpoint) => {
                     refused.push(SessionInput::Closed { stream });
                 }
                 output if self.defers(&output) => self.deferred.push_back(output),
-                output => self.act(now, output, out),
+                output => self.carry_out(now, output, out),
             }
         }
         for input in refused {
-            self.tell(now, input, out);
+            self.step_session(now, input, out);
         }
     }
 
     /// Records facts and coverage from a server's message, before the session receives it.
-    fn heard(&mut self, over: StreamKey, message: &FromServer, out: &mut Out) {
+    fn observe(&mut self, stream: StreamKey, message: &FromServer, out: &mut Out) {
         let Some(session) = self.session.as_ref().and_then(Session::id) else {
             return;
         };
@@ -392,29 +399,29 @@ impl Client {
             return;
         };
         // Whether the session accepts a message with this slot and epoch, rather than dropping it as stale.
-        let counts = |of: Option<(SlotId, Epoch)>| {
-            let floor = |slot| self.floors.get(&slot).copied().unwrap_or_default();
+        let is_current = |of: Option<(SlotId, Epoch)>| {
+            let floor = |slot| self.claim_epochs.get(&slot).copied().unwrap_or_default();
             of.is_none_or(|(slot, epoch)| epoch >= floor(slot))
         };
         // Whether an earlier copy of the reply, sent on the stream `first`, may still arrive and be accepted.
-        let comes =
-            |(first, of): Said| counts(of) && self.streams.values().any(|open| *open == first);
+        let may_arrive =
+            |(first, of): Route| is_current(of) && self.streams.values().any(|open| *open == first);
         match event {
             Event::Done(done) => {
                 if let Some(&(kind, _)) = self.sent.get(&done.op) {
                     let what = Reply::Op(session, done.op);
-                    self.tally.heard(what, over, kind, comes);
+                    self.counters.reply_received(what, stream, kind, may_arrive);
                 }
             }
             Event::ClaimsTaken { slot, epoch } => {
                 let what = Reply::Claims(session, *slot, *epoch);
                 let kind = CoveragePoint::LostClaimsReply;
-                self.tally.heard(what, over, kind, comes);
+                self.counters.reply_received(what, stream, kind, may_arrive);
             }
             Event::Queued { op, lock, serial } => {
-                if let (Some(&(_, Some(ticket))), true) = (self.sent.get(op), counts(*slot)) {
+                if let (Some(&(_, Some(ticket))), true) = (self.sent.get(op), is_current(*slot)) {
                     let mut facts = Vec::new();
-                    self.book.queued(*lock, ticket, *serial, &mut facts);
+                    self.records.queued(*lock, ticket, *serial, &mut facts);
                     out.extend(facts.into_iter().map(Output::Fact));
                 }
             }
@@ -422,8 +429,8 @@ impl Client {
         }
     }
 
-    /// Carries out one output of the session: sends a message, or passes news to the book and the glocks.
-    fn act(&mut self, now: Tick, output: SessionOutput, out: &mut Out) {
+    /// Carries out one output of the session: sends a message, or passes an event to the records and the glocks.
+    fn carry_out(&mut self, now: Tick, output: SessionOutput, out: &mut Out) {
         let mut facts = Vec::new();
         match output {
             SessionOutput::Call {
@@ -431,7 +438,7 @@ impl Client {
                 endpoint,
                 request,
             } => {
-                let (to, of, asked) = (place_at(&endpoint), self.id().0, *request);
+                let (to, of, asked) = (process_at(&endpoint), self.id().0, *request);
                 let message = Message::Call { of, call, asked };
                 out.push(Output::Datagram { to, message });
             }
@@ -439,7 +446,7 @@ impl Client {
                 stream,
                 endpoint,
                 hello,
-            } => self.open(stream, place_at(&endpoint), hello, out),
+            } => self.open(stream, process_at(&endpoint), hello, out),
             SessionOutput::Send { stream, message } => self.send(stream, message, out),
             SessionOutput::Close { stream } => {
                 if let Some(stream) = self.streams.remove(&stream) {
@@ -449,27 +456,27 @@ impl Client {
             SessionOutput::Joined { session, .. } => {
                 let client = self.id();
                 facts.push(Fact::Joined { client, session });
-                self.book.has_joined(&mut facts);
+                self.records.record_join(&mut facts);
             }
             SessionOutput::Answer { ticket, answer } => {
-                self.book.answered(ticket, answer.clone(), &mut facts);
+                self.records.answered(ticket, answer.clone(), &mut facts);
                 out.extend(facts.drain(..).map(Output::Fact));
                 if let Answer::Lock(completion) = &answer {
-                    self.with_glocks(now, out, |glocks, around| {
-                        glocks.answered(ticket, completion, around);
+                    self.with_glocks(now, out, |glocks, context| {
+                        glocks.answered(ticket, completion, context);
                     });
                 }
             }
             SessionOutput::Blocking { lock, mode } => {
-                self.book.blocked(lock, mode, &mut facts);
+                self.records.blocked(lock, mode, &mut facts);
                 out.extend(facts.drain(..).map(Output::Fact));
-                self.with_glocks(now, out, |glocks, around| {
-                    glocks.blocked(lock, mode, around);
+                self.with_glocks(now, out, |glocks, context| {
+                    glocks.blocked(lock, mode, context);
                 });
             }
             // This client never ends individual tasks.
             SessionOutput::Orphaned { .. } => {}
-            SessionOutput::Weakened { lock, mode } => self.book.weakened(lock, mode, &mut facts),
+            SessionOutput::Weakened { lock, mode } => self.records.weakened(lock, mode, &mut facts),
             SessionOutput::ReplayWanted(order) => {
                 let (client, dead, lockspace) = (self.id(), order.dead, order.lockspace);
                 facts.push(Fact::ReplayWanted {
@@ -486,38 +493,38 @@ impl Client {
                 self.with_glocks(now, out, Glocks::lost);
             }
             SessionOutput::Ended => {
-                self.tally.saw(CoveragePoint::Goodbye);
+                self.counters.increment(CoveragePoint::Goodbye);
                 facts.push(Fact::Left { client: self.id() });
-                self.over(now);
+                self.end_session(now);
             }
         }
         out.extend(facts.into_iter().map(Output::Fact));
     }
 
     fn lost(&mut self, now: Tick, why: &Loss, facts: &mut Vec<Fact>) {
-        self.tally.saw(CoveragePoint::SessionLost);
+        self.counters.increment(CoveragePoint::SessionLost);
         facts.push(Fact::Lost { client: self.id() });
         let paused_us = self.paused_since.map(|since| now.since(since));
         if paused_us.is_some_and(|us| us >= self.pause_us_max) {
-            self.tally.saw(CoveragePoint::PauseRanOut);
-        } else if self.pause_us_max > 0 && self.book.joined {
+            self.counters.increment(CoveragePoint::PauseRanOut);
+        } else if self.pause_us_max > 0 && self.records.joined {
             // The session may pause and has not reached the limit, so only a notice of its death can have ended it.
             facts.push(Fact::HeardDead { client: self.id() });
             if paused_us.is_some() {
-                self.tally.saw(CoveragePoint::DeadInPause);
+                self.counters.increment(CoveragePoint::DeadInPause);
             }
         }
         if *why == Loss::Numbers {
             facts.push(Fact::Miscounted { client: self.id() });
         }
-        self.over(now);
+        self.end_session(now);
     }
 
     /// Drops the ended session and schedules the next one.
-    fn over(&mut self, now: Tick) {
+    fn end_session(&mut self, now: Tick) {
         (self.session, self.paused_since) = (None, None);
         self.deferred.clear();
-        self.begins = now.plus(self.random.below(GAP_US_MAX));
+        self.next_session_at = now.plus(self.random.below(GAP_US_MAX));
     }
 
     fn open(&mut self, id: StreamId, to: ProcessId, hello: dlm_core::link::Hello, out: &mut Out) {
@@ -544,19 +551,19 @@ impl Client {
                     OperationKind::Unlock { .. } => CoveragePoint::LostUnlockReply,
                     OperationKind::Cancel { .. } => CoveragePoint::LostCancelReply,
                 };
-                let ticket = self.book.main(lock);
+                let ticket = self.records.pending_acquire(lock);
                 self.sent.insert(*op, (kind, ticket));
             }
             ToServer::Claims { slot, epoch, .. } => self.claims((*slot, *epoch), out),
             _ => {}
         }
-        let message = Message::Up(self.sabotage.says(message));
+        let message = Message::Up(self.sabotage.outgoing(message));
         out.push(Output::Message { stream, message });
     }
 
     /// Records a claim once per slot and epoch, even if it spans several messages or is resent on another stream.
     fn claims(&mut self, (slot, epoch): (SlotId, Epoch), out: &mut Out) {
-        if self.floors.insert(slot, epoch) != Some(epoch) {
+        if self.claim_epochs.insert(slot, epoch) != Some(epoch) {
             let (client, slot) = (self.id(), slot.number());
             out.push(Output::Fact(Fact::Claimed { client, slot }));
         }

@@ -87,7 +87,7 @@ pub enum CoveragePoint {
 
 impl CoveragePoint {
     /// The minimum count of each required point over the runs of one test.
-    pub const LEAST: [(Self, u64); 28] = [
+    pub const MINIMUMS: [(Self, u64); 28] = [
         (Self::GlockHeld, 1000),
         (Self::GlockWanted, 1000),
         (Self::GlockFailed, 100),
@@ -132,42 +132,43 @@ pub enum Reply {
 struct Counts {
     seen: BTreeMap<CoveragePoint, u64>,
     /// How each reply was first sent.
-    said: BTreeMap<Reply, Said>,
+    first_routes: BTreeMap<Reply, Route>,
 }
 
 /// How a reply was sent: the stream, and the slot with its epoch (a counter that grows with each new master).
-pub(super) type Said = (StreamKey, Option<(SlotId, Epoch)>);
+pub(super) type Route = (StreamKey, Option<(SlotId, Epoch)>);
 
 /// Counters shared by all processes of a run. They belong to the scenario: processes must not communicate through them.
 #[derive(Clone, Debug, Default)]
-pub struct Tally(Rc<RefCell<Counts>>);
+pub struct Counters(Rc<RefCell<Counts>>);
 
-impl Tally {
+impl Counters {
     /// Counts one occurrence.
-    pub fn saw(&self, what: CoveragePoint) {
+    pub fn increment(&self, what: CoveragePoint) {
         *self.0.borrow_mut().seen.entry(what).or_default() += 1;
     }
 
     /// Records that a server sent a reply.
-    pub fn said(&self, what: Reply, said: Said) {
-        self.0.borrow_mut().said.entry(what).or_insert(said);
+    pub fn reply_sent(&self, what: Reply, route: Route) {
+        let mut counts = self.0.borrow_mut();
+        counts.first_routes.entry(what).or_insert(route);
     }
 
-    /// Records that a client received a reply on the stream `over`, and counts `kind` if the reply's first copy was
+    /// Records that a client received a reply on `stream`, and counts `kind` if the reply's first copy was
     /// lost.
     ///
     /// A first copy that was sent on another stream is not always lost: if a slot moves to another server, both servers
-    /// send the reply. So the caller's `comes` decides whether that copy may still arrive.
-    pub fn heard(
+    /// send the reply. So the caller's `may_arrive` decides whether that copy may still arrive.
+    pub fn reply_received(
         &self,
         what: Reply,
-        over: StreamKey,
+        stream: StreamKey,
         kind: CoveragePoint,
-        comes: impl Fn(Said) -> bool,
+        may_arrive: impl Fn(Route) -> bool,
     ) {
-        let first = self.0.borrow_mut().said.remove(&what);
-        if first.is_some_and(|first| first.0 != over && !comes(first)) {
-            self.saw(kind);
+        let first = self.0.borrow_mut().first_routes.remove(&what);
+        if first.is_some_and(|first| first.0 != stream && !may_arrive(first)) {
+            self.increment(kind);
         }
     }
 
@@ -180,29 +181,29 @@ impl Tally {
 }
 
 /// Counts the points that no single process can see, such as two leaders at once, from the run's recorded events.
-fn from_history(tally: &Tally, history: &History) {
+fn from_history(counters: &Counters, history: &History) {
     let mut recovering = std::collections::BTreeSet::new();
     let mut leading = std::collections::BTreeSet::new();
     for entry in history.entries() {
         match &entry.fact {
             Fact::Recovered { slot, .. } => {
                 recovering.insert(*slot);
-                tally.saw(CoveragePoint::Recovered);
+                counters.increment(CoveragePoint::Recovered);
             }
             Fact::Served { slot } => {
                 recovering.remove(slot);
             }
             Fact::Died { .. } | Fact::Lost { .. } if !recovering.is_empty() => {
-                tally.saw(CoveragePoint::DeathInRecovery);
+                counters.increment(CoveragePoint::DeathInRecovery);
             }
             Fact::Leads { server, .. } => {
                 leading.remove(server);
                 if !leading.is_empty() {
-                    tally.saw(CoveragePoint::StaleLeader);
+                    counters.increment(CoveragePoint::StaleLeader);
                 }
                 leading.insert(*server);
                 if !recovering.is_empty() {
-                    tally.saw(CoveragePoint::LeaderChangeInRecovery);
+                    counters.increment(CoveragePoint::LeaderChangeInRecovery);
                 }
             }
             Fact::Deposed { server } => drop(leading.remove(server)),
@@ -231,9 +232,9 @@ impl Covered {
     /// Returns the points that are below their minimum, with their counts.
     #[must_use]
     pub fn missing(&self) -> Vec<(CoveragePoint, u64)> {
-        let least = CoveragePoint::LEAST.into_iter();
-        least
-            .filter(|&(what, least)| self.count(what) < least)
+        let minimum = CoveragePoint::MINIMUMS.into_iter();
+        minimum
+            .filter(|&(what, minimum)| self.count(what) < minimum)
             .map(|(what, _)| (what, self.count(what)))
             .collect()
     }

@@ -1,7 +1,7 @@
 //! A simulated client's *glocks*, the cluster locks that a node caches for its tasks (*holders*). The real state
 //! machines run on the real session. Their *hooks*, which write back, invalidate or read data, only take time here.
 //!
-//! A glock's lock operations go through the client's [`Book`], which records them in the run's history for the
+//! A glock's lock operations go through the client's [`Records`], which adds them to the run's history for the
 //! checkers. Glock holders are recorded as separate events (*facts*).
 //!
 //! A test can also run its own model of a cache on each session, to expose that model to the cluster's faults. The
@@ -20,8 +20,8 @@ use glock_core::glock::{Glock, GlockValue, HoldTime, HolderId, Input, Message, O
 use glock_core::session::{Completion, Input as SessionInput, Ticket as SessionTicket};
 
 use super::super::Random;
-use super::book::Book;
-use super::coverage::{CoveragePoint, Tally};
+use super::coverage::{Counters, CoveragePoint};
+use super::records::Records;
 use crate::checkers::{Fact, Resource, Ticket};
 
 /// The number of glocks. It is small, so that glocks move between clients.
@@ -39,21 +39,21 @@ const HOOK_US_MAX: u64 = 6_000;
 const PATIENCE_US: (u64, u64) = (100_000, 2_000_000);
 
 /// The context of a step.
-pub(super) struct Around<'a> {
+pub(super) struct Context<'a> {
     pub(super) now: Tick,
     pub(super) random: &'a mut Random,
-    pub(super) book: &'a mut Book,
-    pub(super) tally: &'a Tally,
+    pub(super) records: &'a mut Records,
+    pub(super) counters: &'a Counters,
     pub(super) facts: &'a mut Vec<Fact>,
     /// Inputs to pass to the session.
-    pub(super) wants: Vec<SessionInput>,
+    pub(super) session_inputs: Vec<SessionInput>,
 }
 
 /// A session's glocks.
 #[derive(Debug, Default)]
 pub(super) struct Glocks {
     /// The glocks by number. In this file, `number` is always a glock's number.
-    all: BTreeMap<u64, Cached>,
+    by_number: BTreeMap<u64, Cached>,
     holders: BTreeMap<HolderId, Holding>,
     /// Pending operations, each with its glock.
     sent: BTreeMap<SessionTicket, u64>,
@@ -101,98 +101,98 @@ impl Glocks {
 
     /// Returns the next deadline of a hook, timer or holder.
     pub(super) fn next(&self) -> Option<Tick> {
-        let cached = self.all.values();
-        let hooks = cached.clone().filter_map(|one| Some(one.hook?.0));
-        let timers = cached.filter_map(|one| one.timer);
-        let holders = self.holders.values().filter_map(|one| one.until);
-        let borrower = self.borrower.as_ref().and_then(|one| one.next());
+        let cached = self.by_number.values();
+        let hooks = cached.clone().filter_map(|entry| Some(entry.hook?.0));
+        let timers = cached.filter_map(|entry| entry.timer);
+        let holders = self.holders.values().filter_map(|entry| entry.until);
+        let borrower = self.borrower.as_ref().and_then(|entry| entry.next());
         hooks.chain(timers).chain(holders).chain(borrower).min()
     }
 
     /// Handles the hooks, timers and holders that are due.
-    pub(super) fn wake(&mut self, around: &mut Around<'_>) {
-        let now = around.now;
-        for number in self.all.keys().copied().collect::<Vec<_>>() {
-            let Some(one) = self.all.get_mut(&number) else {
+    pub(super) fn wake(&mut self, context: &mut Context<'_>) {
+        let now = context.now;
+        for number in self.by_number.keys().copied().collect::<Vec<_>>() {
+            let Some(entry) = self.by_number.get_mut(&number) else {
                 continue;
             };
-            if let Some((_, done)) = one.hook.take_if(|(at, _)| *at <= now) {
-                self.step(number, done, around);
+            if let Some((_, done)) = entry.hook.take_if(|(at, _)| *at <= now) {
+                self.step(number, done, context);
             }
-            let due = self.all.get_mut(&number);
-            if due.is_some_and(|one| one.timer.take_if(|at| *at <= now).is_some()) {
-                self.step(number, Input::Timer, around);
+            let due = self.by_number.get_mut(&number);
+            if due.is_some_and(|entry| entry.timer.take_if(|at| *at <= now).is_some()) {
+                self.step(number, Input::Timer, context);
             }
         }
         let due = self.holders.iter();
-        let due = due.filter(|(_, one)| one.until.is_some_and(|until| until <= now));
-        for (holder, one) in due.map(|(&id, &one)| (id, one)).collect::<Vec<_>>() {
-            self.ends(holder, one, around);
+        let due = due.filter(|(_, entry)| entry.until.is_some_and(|until| until <= now));
+        for (holder, entry) in due.map(|(&id, &entry)| (id, entry)).collect::<Vec<_>>() {
+            self.end_holder(holder, entry, context);
         }
         if let Some(borrower) = &mut self.borrower
             && borrower.next().is_some_and(|at| at <= now)
         {
             borrower.wake(now);
             // The borrower may now have an input for its glock, and `step` asks for it.
-            self.step(LENT, Input::Timer, around);
+            self.step(LENT, Input::Timer, context);
         }
     }
 
     /// Releases a holder's glock, or cancels its wait.
-    fn ends(&mut self, holder: HolderId, one: Holding, around: &mut Around<'_>) {
-        if !one.granted {
+    fn end_holder(&mut self, holder: HolderId, entry: Holding, context: &mut Context<'_>) {
+        if !entry.granted {
             if let Some(waits) = self.holders.get_mut(&holder) {
                 waits.until = None;
             }
-            return self.step(one.glock, Input::CancelWait { holder }, around);
+            return self.step(entry.glock, Input::CancelWait { holder }, context);
         }
         self.holders.remove(&holder);
-        around.book.lets_go(one.ticket, around.facts);
-        let release = match around.random.per_mille(100) {
+        context.records.record_release(entry.ticket, context.facts);
+        let release = match context.random.per_mille(100) {
             true => Release::Yield,
             false => Release::Normal,
         };
-        self.step(one.glock, Input::Dequeue { holder, release }, around);
+        self.step(entry.glock, Input::Dequeue { holder, release }, context);
     }
 
     /// Starts a task that requests a glock, or demotes or frees an unused glock.
-    pub(super) fn act(&mut self, around: &mut Around<'_>) {
+    pub(super) fn act(&mut self, context: &mut Context<'_>) {
         if let Some(borrower) = &mut self.borrower {
-            borrower.act(around.now);
+            borrower.act(context.now);
             // Usually start no task: tasks hold glocks for so long that the borrower would rarely get its own.
-            if around.random.per_mille(700) {
+            if context.random.per_mille(700) {
                 return;
             }
         }
-        let number = around.random.below(GLOCKS);
-        let held = self.holders.values().any(|one| one.glock == number);
-        if !held && self.all.contains_key(&number) && around.random.per_mille(80) {
-            let given_back = match around.random.per_mille(500) {
+        let number = context.random.below(GLOCKS);
+        let held = self.holders.values().any(|entry| entry.glock == number);
+        if !held && self.by_number.contains_key(&number) && context.random.per_mille(80) {
+            let given_back = match context.random.per_mille(500) {
                 true => Input::Demote,
                 false => Input::Free,
             };
-            return self.step(number, given_back, around);
+            return self.step(number, given_back, context);
         }
         if self.holders.len() >= HOLDERS_MAX {
             return;
         }
         let states = [State::Sh, State::Sh, State::Df, State::Ex];
-        let state = around.random.pick(&states).unwrap_or(State::Ex);
-        let flags = match around.random.below(10) {
+        let state = context.random.pick(&states).unwrap_or(State::Ex);
+        let flags = match context.random.below(10) {
             0..2 => HolderFlags::TRY,
             2..5 => HolderFlags::FAULT,
             _ => HolderFlags::empty(),
         };
         self.next_holder += 1;
         let holder = HolderId(self.next_holder);
-        let patience_us = around.random.between(PATIENCE_US.0, PATIENCE_US.1);
-        let gives_up = around.random.per_mille(100);
+        let patience_us = context.random.between(PATIENCE_US.0, PATIENCE_US.1);
+        let gives_up = context.random.per_mille(100);
         let what = format!("holds glock {number} in {state:?}");
         let holding = Holding {
             glock: number,
             state,
-            ticket: around.book.waits(what, around.facts),
-            until: gives_up.then(|| around.now.plus(patience_us)),
+            ticket: context.records.record_wait(what, context.facts),
+            until: gives_up.then(|| context.now.plus(patience_us)),
             granted: false,
         };
         self.holders.insert(holder, holding);
@@ -203,25 +203,25 @@ impl Glocks {
             flags,
             owner,
         };
-        self.step(number, enqueue, around);
+        self.step(number, enqueue, context);
     }
 
     /// Briefly uses each idle glock that is cached in `state`, bypassing the glock's state machine. Only a deliberately
     /// injected bug does this.
-    pub(super) fn use_cached(&self, state: State, around: &mut Around<'_>) {
-        for (&number, one) in &self.all {
+    pub(super) fn use_cached(&self, state: State, context: &mut Context<'_>) {
+        for (&number, entry) in &self.by_number {
             let is_asking = self.sent.values().any(|&glock| glock == number);
             let is_held = self.holders.values().any(|holder| holder.glock == number);
-            if one.glock.state() == state && one.token != Token(0) && !is_asking && !is_held {
+            if entry.glock.state() == state && entry.token != Token(0) && !is_asking && !is_held {
                 let what = format!("uses glock {number} in {state:?}");
-                let ticket = around.book.waits(what, around.facts);
+                let ticket = context.records.record_wait(what, context.facts);
                 let resource = Resource {
-                    lockspace: around.book.spaces[0],
+                    lockspace: context.records.lockspaces[0],
                     name: GlockName::inode(number).resource(),
                 };
-                let held = (resource, state.mode(), one.token);
-                around.book.holds(ticket, held, around.facts);
-                around.book.lets_go(ticket, around.facts);
+                let held = (resource, state.mode(), entry.token);
+                context.records.record_hold(ticket, held, context.facts);
+                context.records.record_release(ticket, context.facts);
             }
         }
     }
@@ -231,11 +231,11 @@ impl Glocks {
         &mut self,
         ticket: SessionTicket,
         completion: &Completion,
-        around: &mut Around<'_>,
+        context: &mut Context<'_>,
     ) {
         if let Some(number) = self.sent.remove(&ticket) {
-            if let Some(one) = self.all.get_mut(&number) {
-                one.token = Token(0);
+            if let Some(entry) = self.by_number.get_mut(&number) {
+                entry.token = Token(0);
             }
             let reply = Input::Reply {
                 status: completion.status,
@@ -246,81 +246,89 @@ impl Glocks {
                     valid: !completion.flags.contains(StatusFlags::VALNOTVALID),
                 }),
             };
-            self.step(number, reply, around);
+            self.step(number, reply, context);
         }
         if let Some((lock, number)) = self.cancels.remove(&ticket) {
             for kind in self.cancelling.remove(&lock).unwrap_or_default() {
-                self.ask(number, kind, around);
+                self.submit(number, kind, context);
             }
         }
     }
 
     /// Passes a blocking callback to the lock's glock.
-    pub(super) fn blocked(&mut self, lock: LockId, wanted: Mode, around: &mut Around<'_>) {
-        let mut all = self.all.iter();
-        if let Some((&number, _)) = all.find(|(_, one)| one.lock == lock) {
-            around.tally.saw(CoveragePoint::GlockWanted);
-            self.step(number, Input::Callback { wanted }, around);
+    pub(super) fn blocked(&mut self, lock: LockId, wanted: Mode, context: &mut Context<'_>) {
+        let mut by_number = self.by_number.iter();
+        if let Some((&number, _)) = by_number.find(|(_, entry)| entry.lock == lock) {
+            context.counters.increment(CoveragePoint::GlockWanted);
+            self.step(number, Input::Callback { wanted }, context);
         }
     }
 
     /// Reports the loss of the session to every glock, which fails all waiters.
-    pub(super) fn lost(&mut self, around: &mut Around<'_>) {
+    pub(super) fn lost(&mut self, context: &mut Context<'_>) {
         self.borrower = None;
-        for number in self.all.keys().copied().collect::<Vec<_>>() {
-            self.step(number, Input::SessionLost, around);
+        for number in self.by_number.keys().copied().collect::<Vec<_>>() {
+            self.step(number, Input::SessionLost, context);
         }
-        let waits = self.holders.values().find(|one| !one.granted);
+        let waits = self.holders.values().find(|entry| !entry.granted);
         assert!(waits.is_none(), "{waits:?} still waits after the loss");
         *self = Self::default();
-        around.wants.clear();
+        context.session_inputs.clear();
     }
 
     /// Steps a glock, creating it if necessary, and carries out its outputs. Then lets the borrower give it an input.
-    fn step(&mut self, number: u64, input: Input, around: &mut Around<'_>) {
-        let one = self.all.entry(number).or_insert_with(|| Cached {
+    fn step(&mut self, number: u64, input: Input, context: &mut Context<'_>) {
+        let entry = self.by_number.entry(number).or_insert_with(|| Cached {
             glock: Glock::new(GlockName::inode(number), HoldTime::GLOCKWORK),
             lock: LockId(0),
             hook: None,
             timer: None,
             token: Token(0),
         });
-        let mut said = Vec::new();
-        one.glock.step(around.now, input, &mut said);
+        let mut outputs = Vec::new();
+        entry.glock.step(context.now, input, &mut outputs);
         // A glock also considers itself lost if it gets a reply that it finds impossible. That would be a bug.
-        let told = input == Input::SessionLost;
-        assert!(told || !one.glock.is_lost(), "{input:?}: {:?}", one.glock);
-        if let Err(violation) = glock_core::invariants::check(&one.glock) {
-            panic!("{violation}: {:?}", one.glock);
+        let is_loss = input == Input::SessionLost;
+        assert!(
+            is_loss || !entry.glock.is_lost(),
+            "{input:?}: {:?}",
+            entry.glock
+        );
+        if let Err(violation) = glock_core::invariants::check(&entry.glock) {
+            panic!("{violation}: {:?}", entry.glock);
         }
-        for output in said {
-            self.heed(number, output, around);
+        for output in outputs {
+            self.carry_out(number, output, context);
         }
-        if let (LENT, Some(borrower), Some(one)) =
-            (number, &mut self.borrower, self.all.get_mut(&number))
-            && let Some(input) = borrower.call(around.now, &mut one.glock)
+        if let (LENT, Some(borrower), Some(entry)) =
+            (number, &mut self.borrower, self.by_number.get_mut(&number))
+            && let Some(input) = borrower.call(context.now, &mut entry.glock)
         {
-            return self.step(number, input, around);
+            return self.step(number, input, context);
         }
-        if self.all.get(&number).is_some_and(|one| one.glock.is_free()) {
-            self.all.remove(&number);
+        if self
+            .by_number
+            .get(&number)
+            .is_some_and(|entry| entry.glock.is_free())
+        {
+            self.by_number.remove(&number);
         }
     }
 
     /// Carries out one output of a glock.
-    fn heed(&mut self, number: u64, output: Output, around: &mut Around<'_>) {
-        let Some(one) = self.all.get_mut(&number) else {
+    fn carry_out(&mut self, number: u64, output: Output, context: &mut Context<'_>) {
+        let Some(entry) = self.by_number.get_mut(&number) else {
             return;
         };
-        let mut hook = |done, around: &mut Around<'_>| {
-            assert!(one.hook.is_none(), "two hooks of glock {number}");
-            let ends = around.now.plus(around.random.below(HOOK_US_MAX));
-            one.hook = Some((ends, done));
+        let mut hook = |done, context: &mut Context<'_>| {
+            assert!(entry.hook.is_none(), "two hooks of glock {number}");
+            let ends = context.now.plus(context.random.below(HOOK_US_MAX));
+            entry.hook = Some((ends, done));
         };
         match output {
             Output::Granted { holder, .. } if holder.0 < self.first_holder => {
                 let borrower = self.borrower.as_mut().expect("the client has a borrower");
-                borrower.granted(around.now, holder);
+                borrower.granted(context.now, holder);
             }
             Output::Failed { holder, why } if holder.0 < self.first_holder => {
                 assert!(self.borrower.is_none(), "the borrower failed: {why}");
@@ -330,67 +338,69 @@ impl Glocks {
                     .holders
                     .get_mut(&holder)
                     .expect("the holder is waiting");
-                one.token = token;
-                let held_us = around.random.between(HOLD_US.0, HOLD_US.1);
-                (holding.granted, holding.until) = (true, Some(around.now.plus(held_us)));
+                entry.token = token;
+                let held_us = context.random.between(HOLD_US.0, HOLD_US.1);
+                (holding.granted, holding.until) = (true, Some(context.now.plus(held_us)));
                 let resource = Resource {
-                    lockspace: around.book.spaces[0],
+                    lockspace: context.records.lockspaces[0],
                     name: GlockName::inode(number).resource(),
                 };
                 let (ticket, mode) = (holding.ticket, holding.state.mode());
-                around.tally.saw(CoveragePoint::GlockHeld);
+                context.counters.increment(CoveragePoint::GlockHeld);
                 // Set a unique value. The glock refuses it if its state does not allow that.
                 let mut bytes = [0; VALUE_BYTES];
                 bytes[..8].copy_from_slice(&token.0.to_le_bytes());
                 bytes[8..16].copy_from_slice(&holder.0.to_le_bytes());
-                let _ = one.glock.set_value(bytes);
-                around
-                    .book
-                    .holds(ticket, (resource, mode, token), around.facts);
+                let _ = entry.glock.set_value(bytes);
+                context
+                    .records
+                    .record_hold(ticket, (resource, mode, token), context.facts);
             }
             Output::Failed { holder, why } => {
                 let holding = self.holders.remove(&holder).expect("the holder is waiting");
-                around.tally.saw(CoveragePoint::GlockFailed);
+                context.counters.increment(CoveragePoint::GlockFailed);
                 let why = why.to_string();
-                around.book.waited(holding.ticket, why, around.facts);
+                context
+                    .records
+                    .record_answer(holding.ticket, why, context.facts);
             }
-            Output::Sync => hook(Input::HookDone, around),
-            Output::Invalidate { .. } => hook(Input::HookDone, around),
-            Output::Instantiate => hook(Input::Instantiated { ok: true }, around),
-            Output::Dlm(message) => self.say(number, message, around),
-            Output::ArmTimer { at } => one.timer = Some(at),
+            Output::Sync => hook(Input::HookDone, context),
+            Output::Invalidate { .. } => hook(Input::HookDone, context),
+            Output::Instantiate => hook(Input::Instantiated { ok: true }, context),
+            Output::Dlm(message) => self.send_message(number, message, context),
+            Output::ArmTimer { at } => entry.timer = Some(at),
         }
     }
 
     /// Translates a glock's message for the lock manager into an operation of the session, and submits it.
-    fn say(&mut self, number: u64, message: Message, around: &mut Around<'_>) {
-        let Some(one) = self.all.get_mut(&number) else {
+    fn send_message(&mut self, number: u64, message: Message, context: &mut Context<'_>) {
+        let Some(entry) = self.by_number.get_mut(&number) else {
             return;
         };
-        let value = one.glock.unstored_value();
+        let value = entry.glock.unstored_value();
         let value =
             value.map(|bytes| ValueBlock::new(bytes).expect("the value fits a value block"));
         let kind = match message {
             Message::Request { mode, flags, owner } => {
-                one.lock = around.book.new_lock();
+                entry.lock = context.records.new_lock();
                 OperationKind::Request {
-                    lockspace: around.book.spaces[0],
-                    lock: one.lock,
-                    name: one.glock.name().resource(),
+                    lockspace: context.records.lockspaces[0],
+                    lock: entry.lock,
+                    name: entry.glock.name().resource(),
                     mode,
                     flags,
                     owner,
                 }
             }
             Message::Convert { mode, flags, owner } => OperationKind::Convert {
-                lock: one.lock,
+                lock: entry.lock,
                 mode,
                 flags,
                 owner,
                 value,
             },
             Message::Unlock => OperationKind::Unlock {
-                lock: one.lock,
+                lock: entry.lock,
                 flags: match value {
                     Some(_) => RequestFlags::VALBLK,
                     None => RequestFlags::empty(),
@@ -398,25 +408,29 @@ impl Glocks {
                 value,
                 quiet: false,
             },
-            Message::Cancel => OperationKind::Cancel { lock: one.lock },
+            Message::Cancel => OperationKind::Cancel { lock: entry.lock },
         };
-        self.ask(number, kind, around);
+        self.submit(number, kind, context);
     }
 
     /// Records an operation and passes it to the session, or queues it while a cancel of its lock is pending.
-    fn ask(&mut self, number: u64, kind: OperationKind, around: &mut Around<'_>) {
+    fn submit(&mut self, number: u64, kind: OperationKind, context: &mut Context<'_>) {
         let lock = kind.lock();
         if let Some(waiting) = self.cancelling.get_mut(&lock) {
             return waiting.push_back(kind);
         }
-        let ticket = around.book.asks(around.now, &kind, 0, around.facts);
+        let ticket = context
+            .records
+            .record_operation(context.now, &kind, 0, context.facts);
         if let OperationKind::Cancel { .. } = kind {
             self.cancels.insert(ticket, (lock, number));
             self.cancelling.insert(lock, VecDeque::new());
         } else {
             self.sent.insert(ticket, number);
         }
-        around.wants.push(SessionInput::Operate { ticket, kind });
+        context
+            .session_inputs
+            .push(SessionInput::Operate { ticket, kind });
     }
 }
 

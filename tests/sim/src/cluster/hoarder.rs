@@ -5,13 +5,13 @@ use dlm_core::cluster::{Name, Versions};
 use dlm_core::link::{EverywhereKind, OperationKind};
 use dlm_core::{LockId, LockspaceId, Mode, Owner, RequestFlags, ResourceName, Status, Tick};
 use glock_core::session::{
-    Answer, Config, Input as Told, Output as Said, Session, StreamId, Ticket,
+    Answer, Config, Input as SessionInput, Output as SessionOutput, Session, StreamId, Ticket,
 };
 
 use super::super::process::Birth;
 use super::super::{Input, Output, ProcessId};
 use super::setup::{Effect, Ending, In, Out};
-use super::{CoveragePoint, Message, Setup, TIMING, Tally, endpoint, place_at};
+use super::{Counters, CoveragePoint, Message, Setup, TIMING, endpoint, process_at};
 
 /// How many locks the hoarder takes, and how many it asks for at once.
 const LOCKS: u64 = 64_000;
@@ -24,7 +24,7 @@ const LIFE_US: u64 = 10_000_000;
 pub struct Hoarder {
     birth: Birth,
     session: Session,
-    tally: Tally,
+    counters: Counters,
     lockspace: LockspaceId,
     held: u64,
     ends: Option<(Tick, Ending)>,
@@ -51,7 +51,7 @@ impl Hoarder {
         Self {
             birth,
             session: Session::new(now, config),
-            tally: setup.tally.clone(),
+            counters: setup.counters.clone(),
             lockspace: LockspaceId(0),
             held: 0,
             ends: Some((now.plus(LIFE_US), ending)),
@@ -59,108 +59,112 @@ impl Hoarder {
     }
 
     pub(super) fn step(&mut self, now: Tick, input: In, out: &mut Out) {
-        let told = match input {
+        let input = match input {
             Input::Wake => {
                 out.push(Output::WakeAt(now.plus(TIMING.tick_us)));
                 match self.ends.take_if(|(at, _)| *at <= now) {
-                    None => Told::Clock,
-                    Some((_, Ending::Goodbye)) => Told::Goodbye,
+                    None => SessionInput::Clock,
+                    Some((_, Ending::Goodbye)) => SessionInput::Goodbye,
                     Some((_, Ending::Death)) => return out.push(Output::Exit),
                     Some((_, Ending::Leave)) => {
                         let (ticket, lockspace) = (Ticket(0), self.lockspace);
                         let kind = EverywhereKind::LeaveLockspace { lockspace };
-                        Told::Everywhere { ticket, kind }
+                        SessionInput::Everywhere { ticket, kind }
                     }
                 }
             }
             Input::Datagram {
                 message: Message::Answer { call, answer, .. },
                 ..
-            } => Told::Answered { call, answer },
+            } => SessionInput::Answered { call, answer },
             Input::Message {
                 stream,
                 message: Message::Down(message),
-            } => Told::Received {
+            } => SessionInput::Received {
                 stream: StreamId(stream.number),
                 message,
             },
-            Input::Closed { stream } => Told::Closed {
+            Input::Closed { stream } => SessionInput::Closed {
                 stream: StreamId(stream.number),
             },
             _ => return,
         };
-        let mut told = vec![told];
-        while let Some(input) = told.pop() {
-            let mut said = Vec::new();
-            self.session.step(now, input, &mut said);
-            for output in said {
-                out.extend(self.act(output, &mut told));
+        let mut inputs = vec![input];
+        while let Some(input) = inputs.pop() {
+            let mut outputs = Vec::new();
+            self.session.step(now, input, &mut outputs);
+            for output in outputs {
+                out.extend(self.carry_out(output, &mut inputs));
             }
         }
     }
 
-    fn act(&mut self, said: Said, next: &mut Vec<Told>) -> Option<Effect> {
-        match said {
-            Said::Call {
+    fn carry_out(
+        &mut self,
+        output: SessionOutput,
+        inputs: &mut Vec<SessionInput>,
+    ) -> Option<Effect> {
+        match output {
+            SessionOutput::Call {
                 call,
                 endpoint,
                 request,
             } => {
-                let (to, asked) = (place_at(&endpoint), *request);
+                let (to, asked) = (process_at(&endpoint), *request);
                 let message = Message::Call { of: 0, call, asked };
                 return Some(Output::Datagram { to, message });
             }
-            Said::Open {
+            SessionOutput::Open {
                 stream,
                 endpoint,
                 hello,
             } => {
                 return Some(Output::Open {
-                    to: place_at(&endpoint),
+                    to: process_at(&endpoint),
                     number: stream.0,
                     message: Message::Hello(hello),
                 });
             }
-            Said::Send { stream, message } => {
+            SessionOutput::Send { stream, message } => {
                 let (stream, message) = (self.birth.stream_key(stream.0), Message::Up(message));
                 return Some(Output::Message { stream, message });
             }
-            Said::Close { stream } => {
+            SessionOutput::Close { stream } => {
                 let stream = self.birth.stream_key(stream.0);
                 return Some(Output::Close { stream });
             }
-            Said::Joined { .. } => next.push(Told::OpenLockspace {
+            SessionOutput::Joined { .. } => inputs.push(SessionInput::OpenLockspace {
                 ticket: Ticket(0),
                 name: Name::new("hoard").expect("a name"),
                 options: None,
             }),
-            Said::Answer { answer, .. } => self.answered(&answer, next),
-            Said::Lost { .. } => self.tally.saw(CoveragePoint::SessionLost),
+            SessionOutput::Answer { answer, .. } => self.answered(&answer, inputs),
+            SessionOutput::Lost { .. } => self.counters.increment(CoveragePoint::SessionLost),
             _ => {}
         }
         None
     }
 
-    fn answered(&mut self, answer: &Answer, next: &mut Vec<Told>) {
+    fn answered(&mut self, answer: &Answer, inputs: &mut Vec<SessionInput>) {
         match answer {
             Answer::Opened { lockspace, .. } => {
                 self.lockspace = *lockspace;
-                next.extend((1..=WINDOW).map(|number| self.request(number)));
+                inputs.extend((1..=WINDOW).map(|number| self.request(number)));
             }
             Answer::Lock(completion) if completion.status == Status::Granted => {
                 self.held += 1;
                 if self.held + WINDOW <= LOCKS {
-                    next.push(self.request(self.held + WINDOW));
+                    inputs.push(self.request(self.held + WINDOW));
                 } else if self.held == LOCKS {
-                    self.tally.saw(CoveragePoint::Hoarded);
+                    self.counters.increment(CoveragePoint::Hoarded);
                 }
             }
-            Answer::Purged { .. } => next.push(Told::Goodbye),
+            Answer::Purged { .. } => inputs.push(SessionInput::Goodbye),
             _ => {}
         }
     }
 
-    fn request(&self, number: u64) -> Told {
+    fn request(&self, number: u64) -> SessionInput {
         let kind = OperationKind::Request {
             lockspace: self.lockspace,
             lock: LockId(number),
@@ -170,6 +174,6 @@ impl Hoarder {
             owner: Owner(0),
         };
         let ticket = Ticket(number);
-        Told::Operate { ticket, kind }
+        SessionInput::Operate { ticket, kind }
     }
 }

@@ -85,10 +85,10 @@ fn map(known: &SlotMap, f: &mut fmt::Formatter<'_>) -> fmt::Result {
     if known.slots.len() > SLOTS_PRINTED_MAX {
         return Ok(());
     }
-    for place in &known.slots {
-        let (slot, epoch, serves) = (place.slot.number(), place.epoch.0, place.serving);
-        let server = place.master.as_ref().map_or(0, |master| master.server.0);
-        write!(f, " ({slot} {epoch} {:?} {server} {serves})", place.origin)?;
+    for entry in &known.slots {
+        let (slot, epoch, serves) = (entry.slot.number(), entry.epoch.0, entry.serving);
+        let server = entry.master.as_ref().map_or(0, |master| master.server.0);
+        write!(f, " ({slot} {epoch} {:?} {server} {serves})", entry.origin)?;
     }
     Ok(())
 }
@@ -115,9 +115,9 @@ fn peer(message: &PeerMessage, f: &mut fmt::Formatter<'_>) -> fmt::Result {
 /// The addresses of the servers that have moved. All processes share this table. It decides which addresses are
 /// reachable, and gives a starting server its peers' current addresses, as an operator would.
 #[derive(Clone, Debug, Default)]
-pub struct Moved(Rc<RefCell<BTreeMap<ProcessId, Endpoint>>>);
+pub struct NewAddresses(Rc<RefCell<BTreeMap<ProcessId, Endpoint>>>);
 
-impl Moved {
+impl NewAddresses {
     /// Returns the address at which a starting server listens.
     pub(super) fn listen(&self, birth: Birth) -> Endpoint {
         if birth.moves > 0 {
@@ -127,9 +127,9 @@ impl Moved {
         self.address(birth.id)
     }
 
-    pub(super) fn address(&self, place: ProcessId) -> Endpoint {
-        let moved = self.0.borrow().get(&place).cloned();
-        moved.unwrap_or_else(|| endpoint(place))
+    pub(super) fn address(&self, process: ProcessId) -> Endpoint {
+        let new_addresses = self.0.borrow().get(&process).cloned();
+        new_addresses.unwrap_or_else(|| endpoint(process))
     }
 
     pub(super) fn any(&self) -> bool {
@@ -139,20 +139,20 @@ impl Moved {
     /// Returns whether a client reaches a server at this address. The host names in a client's settings follow a server
     /// that moves.
     pub(super) fn client_reaches(&self, at: &Endpoint) -> bool {
-        let place = place_at(at);
-        *at == endpoint(place) || *at == self.address(place)
+        let process = process_at(at);
+        *at == endpoint(process) || *at == self.address(process)
     }
 }
 
 /// Returns a server's original address.
 #[must_use]
-pub fn endpoint(place: ProcessId) -> Endpoint {
-    Endpoint::new(format!("server:{}", place.0)).expect("an endpoint")
+pub fn endpoint(process: ProcessId) -> Endpoint {
+    Endpoint::new(format!("server:{}", process.0)).expect("an endpoint")
 }
 
 /// Returns the process that an address belongs to.
 #[must_use]
-pub fn place_at(endpoint: &Endpoint) -> ProcessId {
+pub fn process_at(endpoint: &Endpoint) -> ProcessId {
     let number = endpoint.as_str().rsplit(':').next();
     let number = number.and_then(|number| number.parse().ok());
     ProcessId(number.expect("the simulator made this address"))

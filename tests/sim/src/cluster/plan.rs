@@ -1,5 +1,5 @@
-//! Fault plans for the cluster simulator that each target one situation (*course*), as opposed to the random mix. Each
-//! course has a function that adds faults from the time `at` on, and returns the time for the next call.
+//! Fault plans for the cluster simulator that each target one situation, as opposed to the random mix. Each `PlanKind`
+//! has a function that adds faults from the time `at` on, and returns the time for the next call.
 //!
 //! A *slot* is a hash partition of the resources. If its master is lost, the next one *recovers* it from the clients'
 //! *claims*, their reports of the locks that they have.
@@ -8,7 +8,7 @@ use crate::{Delay, Fault, Faults, Gate, Kind, Plan, ProcessId, Purpose, Random};
 
 /// The situation that a plan targets.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Course {
+pub enum PlanKind {
     /// A random mix of faults.
     Any,
     /// One master after the other is lost.
@@ -20,9 +20,9 @@ pub enum Course {
     /// Connections between clients and servers break, and replies are lost.
     Breaks,
     /// A lost master's messages arrive late.
-    Late,
+    LateMessages,
     /// Failures during slot recovery.
-    Anew,
+    DuringRecovery,
     /// Disks fail or hang, and servers change their addresses. Odd seeds add the random mix.
     Machines,
     /// A session with very many locks ends, while the servers list all locks continuously. Odd seeds add a
@@ -31,25 +31,25 @@ pub enum Course {
     /// Outages of all servers or links, which outlast a lease and end for all processes at the same time.
     Outage,
     /// One client after the other is cut off or suspended, for about a lease.
-    Alone,
+    ClientAway,
 }
 
-impl Course {
-    /// The targeted courses that a seed can select.
-    const APT: [Self; 6] = [
+impl PlanKind {
+    /// The targeted kinds that a seed can select.
+    const TARGETED: [Self; 6] = [
         Self::Masters,
         Self::Restarts,
         Self::Split,
         Self::Breaks,
-        Self::Late,
-        Self::Anew,
+        Self::LateMessages,
+        Self::DuringRecovery,
     ];
 
-    /// Derives the course from a seed. Even seeds get a targeted one.
+    /// Derives the kind of plan from a seed. Even seeds get a targeted one.
     pub(super) fn of(seed: u64) -> Self {
-        let one = seed / 2 % Self::APT.len() as u64;
+        let one = seed / 2 % Self::TARGETED.len() as u64;
         if seed.is_multiple_of(2) {
-            Self::APT[one as usize]
+            Self::TARGETED[one as usize]
         } else {
             Self::Any
         }
@@ -59,33 +59,33 @@ impl Course {
 /// The time of the first fault. Clients hold locks by then.
 const FIRST_US: (u64, u64) = (1_200_000, 2_500_000);
 
-/// Draws the plan for a seed and course.
-pub(super) fn draw(seed: u64, course: Course, faults: &Faults) -> Plan {
-    let trouble = match course {
-        Course::Any => return Plan::draw(seed, faults),
-        Course::Masters => masters,
-        Course::Restarts => restarts,
-        Course::Split => split,
-        Course::Breaks => breaks,
-        Course::Late => late,
-        Course::Anew => anew,
-        Course::Machines => machines,
-        Course::Outage => outage,
-        Course::Alone => alone,
-        Course::Large if seed.is_multiple_of(2) => calm,
-        Course::Large => failover,
+/// Draws the plan for a seed and kind of plan.
+pub(super) fn draw(seed: u64, plan_kind: PlanKind, faults: &Faults) -> Plan {
+    let add_faults = match plan_kind {
+        PlanKind::Any => return Plan::draw(seed, faults),
+        PlanKind::Masters => masters,
+        PlanKind::Restarts => restarts,
+        PlanKind::Split => split,
+        PlanKind::Breaks => breaks,
+        PlanKind::LateMessages => late_messages,
+        PlanKind::DuringRecovery => during_recovery,
+        PlanKind::Machines => machines,
+        PlanKind::Outage => outage,
+        PlanKind::ClientAway => client_away,
+        PlanKind::Large if seed.is_multiple_of(2) => calm,
+        PlanKind::Large => failover,
     };
-    let mut troubles = Troubles {
+    let mut builder = PlanBuilder {
         random: Random::of(seed, Purpose::Faults),
         faults,
         planned: Vec::new(),
     };
-    let mut at = troubles.between(FIRST_US);
+    let mut at = builder.between(FIRST_US);
     while at < faults.phase_us {
-        at = trouble(&mut troubles, at);
+        at = add_faults(&mut builder, at);
     }
-    let mut planned = troubles.planned;
-    if course == Course::Machines && !seed.is_multiple_of(2) {
+    let mut planned = builder.planned;
+    if plan_kind == PlanKind::Machines && !seed.is_multiple_of(2) {
         planned.extend(Plan::draw(seed, faults).faults);
     }
     planned.retain(|(at, _)| *at < faults.phase_us);
@@ -96,10 +96,10 @@ pub(super) fn draw(seed: u64, course: Course, faults: &Faults) -> Plan {
 
 /// Masters are lost one at a time: servers die, are suspended or are cut off. Most slots are recovered several times
 /// while clients request locks in them.
-fn masters(plan: &mut Troubles<'_>, at: u64) -> u64 {
+fn masters(plan: &mut PlanBuilder<'_>, at: u64) -> u64 {
     // How long a server is away, and the pause before the next fault.
     const AWAY_US: (u64, u64) = (300_000, 1_500_000);
-    const THERE_US: (u64, u64) = (200_000, 900_000);
+    const PAUSE_US: (u64, u64) = (200_000, 900_000);
     // How long a server is cut off from its peers only: longer than a session's lease.
     const SPLIT_US: (u64, u64) = (3_600_000, 4_600_000);
 
@@ -109,7 +109,7 @@ fn masters(plan: &mut Troubles<'_>, at: u64) -> u64 {
     let all = [servers.clone(), links(&[one], &plan.faults.clients)].concat();
     let mut until = end;
     match plan.random.below(5) {
-        0 => plan.dies(one, at, end),
+        0 => plan.crash(one, at, end),
         1 => {
             plan.add(at, Fault::Stop(one));
             plan.add(end, Fault::Resume(one));
@@ -121,29 +121,29 @@ fn masters(plan: &mut Troubles<'_>, at: u64) -> u64 {
             plan.shut(Kind::CutBoth, servers, Gate::Cut, at, until);
         }
     }
-    until + plan.between(THERE_US)
+    until + plan.between(PAUSE_US)
 }
 
 /// Servers die and restart at once, usually before their leases end, so that the cluster has not yet detected the loss
 /// of their tables.
-fn restarts(plan: &mut Troubles<'_>, at: u64) -> u64 {
+fn restarts(plan: &mut PlanBuilder<'_>, at: u64) -> u64 {
     // How long a server is down, and the pause before the next fault.
     const AWAY_US: (u64, u64) = (1_000, 400_000);
-    const THERE_US: (u64, u64) = (100_000, 900_000);
+    const PAUSE_US: (u64, u64) = (100_000, 900_000);
 
     let one = plan.server();
     let end = at + plan.between(AWAY_US);
-    plan.dies(one, at, end);
-    end + plan.between(THERE_US)
+    plan.crash(one, at, end);
+    end + plan.between(PAUSE_US)
 }
 
 /// A partition separates one server and some clients from the rest. If it outlasts a session's lease, the majority
 /// grants the minority's locks to others. A short partition is enough to produce two leaders.
-fn split(plan: &mut Troubles<'_>, at: u64) -> u64 {
+fn split(plan: &mut PlanBuilder<'_>, at: u64) -> u64 {
     // How long a partition lasts (long and short are equally likely), and the pause before the next.
     const LONG_US: (u64, u64) = (3_600_000, 5_000_000);
     const SHORT_US: (u64, u64) = (300_000, 1_000_000);
-    const WHOLE_US: (u64, u64) = (300_000, 1_000_000);
+    const PAUSE_US: (u64, u64) = (300_000, 1_000_000);
 
     let one = plan.server();
     // `small` is the side of the partition with one server, and `large` the side with the majority.
@@ -168,7 +168,7 @@ fn split(plan: &mut Troubles<'_>, at: u64) -> u64 {
     let long = plan.random.per_mille(500);
     let end = at + plan.between(if long { LONG_US } else { SHORT_US });
     plan.shut(kind, links(&small, &large), gate, at, end);
-    end + plan.between(WHOLE_US)
+    end + plan.between(PAUSE_US)
 }
 
 /// The pause after a broken stream.
@@ -176,10 +176,10 @@ const AFTER_BREAK_US: (u64, u64) = (20_000, 300_000);
 
 /// Streams break. Usually the links from servers to the client are cut first, so that replies are lost. Sometimes a
 /// server dies meanwhile.
-fn breaks(plan: &mut Troubles<'_>, at: u64) -> u64 {
+fn breaks(plan: &mut PlanBuilder<'_>, at: u64) -> u64 {
     // How long the links to the client are cut. If a server dies, the cut lasts long enough for its slots to recover.
-    const DEAF_US: (u64, u64) = (20_000, 400_000);
-    const DEAF_LONG_US: (u64, u64) = (500_000, 1_200_000);
+    const CUT_US: (u64, u64) = (20_000, 400_000);
+    const CUT_LONG_US: (u64, u64) = (500_000, 1_200_000);
     // How long before the end of the cut the server restarts.
     const BACK_US: (u64, u64) = (0, 200_000);
 
@@ -193,28 +193,28 @@ fn breaks(plan: &mut Troubles<'_>, at: u64) -> u64 {
         return break_during_claims(plan, at, client);
     }
     let lost = plan.random.per_mille(450).then(|| plan.server());
-    let lasts = lost.map_or(DEAF_US, |_| DEAF_LONG_US);
+    let lasts = lost.map_or(CUT_US, |_| CUT_LONG_US);
     let end = at + plan.between(lasts);
     if let Some(server) = lost {
         let back = end - plan.between(BACK_US);
-        plan.dies(server, at, back);
+        plan.crash(server, at, back);
     }
     // One server stays connected, so that the client learns of the failover.
-    let heard = plan.server();
+    let connected = plan.server();
     let servers = plan.faults.servers.iter();
-    let deaf = servers.filter(|server| **server != heard && Some(**server) != lost);
-    let deaf: Vec<_> = deaf.map(|&server| (server, client)).collect();
-    for &(server, client) in &deaf {
+    let cut_links = servers.filter(|server| **server != connected && Some(**server) != lost);
+    let cut_links: Vec<_> = cut_links.map(|&server| (server, client)).collect();
+    for &(server, client) in &cut_links {
         plan.add(end, Fault::Break(server, client));
     }
-    plan.shut(Kind::CutOneWay, deaf, Gate::Cut, at, end);
+    plan.shut(Kind::CutOneWay, cut_links, Gate::Cut, at, end);
     end + plan.between(AFTER_BREAK_US)
 }
 
 /// Loses the replies to a client's claims. Cutting the links would not do that: the client sends claims only to a
 /// server whose messages reach it. So a server dies, the links to the client are made slow, and the streams break while
 /// the replies are still in flight.
-fn break_during_claims(plan: &mut Troubles<'_>, at: u64, client: ProcessId) -> u64 {
+fn break_during_claims(plan: &mut PlanBuilder<'_>, at: u64, client: ProcessId) -> u64 {
     // The delay of a slow link, and the time after a server's death at which replies to claims are on it.
     const SLOW_US: u64 = 200_000;
     const CLAIMED_US: (u64, u64) = (600_000, 720_000);
@@ -226,7 +226,7 @@ fn break_during_claims(plan: &mut Troubles<'_>, at: u64, client: ProcessId) -> u
         late_per_mille: 0,
         late_us_max: SLOW_US,
     };
-    plan.dies(lost, at, end + SLOW_US);
+    plan.crash(lost, at, end + SLOW_US);
     for server in plan.faults.servers.clone() {
         plan.add(at, Fault::LinkDelay(server, client, Some(slow)));
         plan.add(end, Fault::Break(server, client));
@@ -237,11 +237,11 @@ fn break_during_claims(plan: &mut Troubles<'_>, at: u64, client: ProcessId) -> u
 
 /// A lost master's messages arrive late. A server is cut off from its peers and keeps granting until its lease ends,
 /// while its replies are stalled. They arrive after another master has the slots and the clients' claims.
-fn late(plan: &mut Troubles<'_>, at: u64) -> u64 {
+fn late_messages(plan: &mut PlanBuilder<'_>, at: u64) -> u64 {
     // How long the stall lasts: longer than the slots take to recover.
     const LATE_US: (u64, u64) = (600_000, 1_600_000);
     // The pause before the next fault.
-    const WELL_US: (u64, u64) = (200_000, 600_000);
+    const PAUSE_US: (u64, u64) = (200_000, 600_000);
 
     let one = plan.server();
     let end = at + plan.between(LATE_US);
@@ -250,12 +250,12 @@ fn late(plan: &mut Troubles<'_>, at: u64) -> u64 {
     let clients = plan.faults.clients.iter();
     let late: Vec<(ProcessId, ProcessId)> = clients.map(|&client| (one, client)).collect();
     plan.shut(Kind::CutOneWay, late, Gate::Stalled, at, end);
-    end + plan.between(WELL_US)
+    end + plan.between(PAUSE_US)
 }
 
 /// Servers and clients fail during slot recovery. A dead or suspended client sends no claims, so a lost server's slots
 /// wait until its lease expires. Meanwhile more clients and servers die, one after another.
-fn anew(plan: &mut Troubles<'_>, at: u64) -> u64 {
+fn during_recovery(plan: &mut PlanBuilder<'_>, at: u64) -> u64 {
     // The delay from the client's failure to the first server's, and the delay before each later failure.
     const FIRST_US: (u64, u64) = (10_000, 200_000);
     const LATER_US: (u64, u64) = (400_000, 1_000_000);
@@ -264,7 +264,7 @@ fn anew(plan: &mut Troubles<'_>, at: u64) -> u64 {
     // How long the silent client is away, which may be more or less than its lease.
     const SILENT_US: (u64, u64) = (1_000_000, 4_000_000);
     // The pause before the next fault.
-    const WELL_US: (u64, u64) = (200_000, 700_000);
+    const PAUSE_US: (u64, u64) = (200_000, 700_000);
 
     let silent = plan.client();
     let end = at + plan.between(SILENT_US);
@@ -272,38 +272,38 @@ fn anew(plan: &mut Troubles<'_>, at: u64) -> u64 {
         plan.add(at, Fault::Stop(silent));
         plan.add(end, Fault::Resume(silent));
     } else {
-        plan.dies(silent, at, end);
+        plan.crash(silent, at, end);
     }
     let mut lost = at + plan.between(FIRST_US);
     while lost < end {
         let server = plan.server();
         let back = lost + plan.between(AWAY_US);
-        plan.dies(server, lost, back);
+        plan.crash(server, lost, back);
         if plan.random.per_mille(800) {
             let other = plan.client();
             let dies = lost + plan.between(LATER_US);
             let back = dies + plan.between(AWAY_US);
             if other != silent {
-                plan.dies(other, dies, back);
+                plan.crash(other, dies, back);
             }
         }
         lost = back + plan.between(LATER_US);
     }
-    end.max(lost) + plan.between(WELL_US)
+    end.max(lost) + plan.between(PAUSE_US)
 }
 
 /// Faults of the servers' hosts: disks fail once, fail persistently or hang, and servers change address.
-fn machines(plan: &mut Troubles<'_>, at: u64) -> u64 {
+fn machines(plan: &mut PlanBuilder<'_>, at: u64) -> u64 {
     // How long a fault lasts, and the time from its start to the next one's. Faults may overlap.
     const LASTS_US: (u64, u64) = (1_000, 3_500_000);
     const NEXT_US: (u64, u64) = (200_000, 2_500_000);
 
     let kind = plan.between((0, 4));
-    let struck = match plan.random.per_mille(200) {
+    let victims = match plan.random.per_mille(200) {
         true => plan.faults.servers.clone(),
         false => vec![plan.server()],
     };
-    for one in struck {
+    for one in victims {
         let lasts_us = plan.between(LASTS_US);
         let fault = match kind {
             0 => Fault::DiskFails(one),
@@ -321,10 +321,10 @@ fn machines(plan: &mut Troubles<'_>, at: u64) -> u64 {
 }
 
 /// No server has a majority. Sometimes one has died just before, so that its slots still wait for claims.
-fn outage(plan: &mut Troubles<'_>, at: u64) -> u64 {
+fn outage(plan: &mut PlanBuilder<'_>, at: u64) -> u64 {
     // How long an outage lasts, and the time until the next one, which is enough for every session to be renewed.
     const LASTS_US: (u64, u64) = (2_000_000, 9_000_000);
-    const WELL_US: (u64, u64) = (2_500_000, 4_000_000);
+    const PAUSE_US: (u64, u64) = (2_500_000, 4_000_000);
     // How long before the outage a server dies.
     const BEFORE_US: (u64, u64) = (0, 600_000);
 
@@ -333,7 +333,7 @@ fn outage(plan: &mut Troubles<'_>, at: u64) -> u64 {
     let all = [servers.clone(), plan.faults.clients.clone()].concat();
     if plan.random.per_mille(400) {
         let (one, before) = (plan.server(), plan.between(BEFORE_US));
-        plan.dies(one, at - before, end);
+        plan.crash(one, at - before, end);
     }
     let mut each = |ids: &[ProcessId], begins: fn(_) -> _, ends: fn(_) -> _| {
         for &one in ids {
@@ -349,11 +349,11 @@ fn outage(plan: &mut Troubles<'_>, at: u64) -> u64 {
         5 => plan.shut(Kind::Stall, links(&all, &all), Gate::Stalled, at, end),
         _ => plan.shut(Kind::CutBoth, links(&servers, &servers), Gate::Cut, at, end),
     }
-    end + plan.between(WELL_US)
+    end + plan.between(PAUSE_US)
 }
 
 /// A client is away while the cluster goes on, so that it resumes just in time or is declared dead.
-fn alone(plan: &mut Troubles<'_>, at: u64) -> u64 {
+fn client_away(plan: &mut PlanBuilder<'_>, at: u64) -> u64 {
     const AWAY_US: (u64, u64) = (2_200_000, 5_000_000);
     // The time from one fault's start to the next one's. Faults may overlap.
     const NEXT_US: (u64, u64) = (500_000, 2_500_000);
@@ -371,29 +371,29 @@ fn alone(plan: &mut Troubles<'_>, at: u64) -> u64 {
 }
 
 /// Adds no fault.
-fn calm(plan: &mut Troubles<'_>, _at: u64) -> u64 {
+fn calm(plan: &mut PlanBuilder<'_>, _at: u64) -> u64 {
     plan.faults.phase_us
 }
 
 /// One server dies with its share of a large session's locks, and later gets them back.
-fn failover(plan: &mut Troubles<'_>, _at: u64) -> u64 {
+fn failover(plan: &mut PlanBuilder<'_>, _at: u64) -> u64 {
     // When the server dies, which is after the locks were taken, and when it is back.
     const AWAY_US: (u64, u64) = (3_500_000, 6_500_000);
 
     let one = plan.server();
-    plan.dies(one, AWAY_US.0, AWAY_US.1);
+    plan.crash(one, AWAY_US.0, AWAY_US.1);
     plan.faults.phase_us
 }
 
 /// A plan under construction.
-struct Troubles<'a> {
+struct PlanBuilder<'a> {
     random: Random,
     faults: &'a Faults,
     /// Each fault with its time from the start of the run, in microseconds.
     planned: Vec<(u64, Fault)>,
 }
 
-impl Troubles<'_> {
+impl PlanBuilder<'_> {
     const fn between(&mut self, (least, most): (u64, u64)) -> u64 {
         self.random.between(least, most)
     }
@@ -413,7 +413,7 @@ impl Troubles<'_> {
     }
 
     /// Crashes a process at `at` and restarts it at `end`.
-    fn dies(&mut self, one: ProcessId, at: u64, end: u64) {
+    fn crash(&mut self, one: ProcessId, at: u64, end: u64) {
         self.add(at, Fault::Crash(one));
         self.add(end, Fault::Start(one));
     }

@@ -14,8 +14,8 @@ use super::super::process::{Birth, InputOf, OutputOf};
 use super::super::{Faults, Process, ProcessId, World, report};
 use super::coverage::Covered;
 use super::{
-    Borrowers, Client, Course, CoveragePoint, Ending, Hoarder, Message, Moved, Order, Role,
-    Sabotage, Server, Setup, TIMING, Tally, Taste, plan,
+    Borrowers, Client, Counters, CoveragePoint, Ending, Hoarder, Message, NewAddresses, Order,
+    PlanKind, Role, Sabotage, Server, Setup, TIMING, Workload, plan,
 };
 use crate::checkers::{
     Fact, Violation, check_safety, faultless, forgotten, pauses, progress, replays,
@@ -42,14 +42,14 @@ const ANSWER_US_MAX: u64 = 10_000_000;
 
 /// A process of this cluster.
 #[derive(Debug)]
-pub enum Part {
+pub enum AnyProcess {
     Server(Box<Server>),
     Client(Box<Client>),
     /// A client with very many locks.
     Hoarder(Box<Hoarder>),
 }
 
-impl Process for Part {
+impl Process for AnyProcess {
     type Message = Message;
     type Order = Order;
     type Disk = LogDisk;
@@ -115,9 +115,9 @@ pub struct Scenario {
     /// Inject no faults.
     pub calm: bool,
     /// The kind of fault plan. `None` derives it from the seed.
-    pub course: Option<Course>,
+    pub plan_kind: Option<PlanKind>,
     /// The clients' mix of operations. `None` derives it from the seed.
-    pub taste: Option<Taste>,
+    pub workload: Option<Workload>,
     /// Whether three of the four clients pause at the end of a lease, instead of losing their sessions.
     pub pauses: bool,
     /// A deliberate bug.
@@ -140,30 +140,30 @@ pub struct Outcome {
     pub replayed: usize,
 }
 
-type Verdict = Result<Outcome, (Violation, Box<World<Part>>)>;
+type Verdict = Result<Outcome, (Violation, Box<World<AnyProcess>>)>;
 
 /// Starts the servers and clients of a seed.
 #[must_use]
-pub fn world(seed: u64, scenario: Scenario, tally: &Tally) -> World<Part> {
-    world_with(seed, scenario, tally, None)
+pub fn world(seed: u64, scenario: Scenario, counters: &Counters) -> World<AnyProcess> {
+    world_with(seed, scenario, counters, None)
 }
 
 fn world_with(
     seed: u64,
     scenario: Scenario,
-    tally: &Tally,
+    counters: &Counters,
     borrowers: Option<&Rc<dyn Borrowers>>,
-) -> World<Part> {
-    let moved = Moved::default();
-    let large = scenario.course == Some(Course::Large);
+) -> World<AnyProcess> {
+    let new_addresses = NewAddresses::default();
+    let large = scenario.plan_kind == Some(PlanKind::Large);
     let setup = |role| Setup {
         large,
-        moved: moved.clone(),
+        new_addresses: new_addresses.clone(),
         role,
         servers: SERVERS,
         pause_us_max: 0,
-        taste: scenario.taste.unwrap_or_else(|| Taste::of(seed)),
-        tally: tally.clone(),
+        workload: scenario.workload.unwrap_or_else(|| Workload::of(seed)),
+        counters: counters.clone(),
         sabotage: scenario.sabotage,
         borrowers: borrowers.cloned(),
     };
@@ -195,19 +195,19 @@ pub fn run(seed: u64, scenario: Scenario) -> Verdict {
 /// Runs a seed whose clients hold glocks (cached locks). `borrowers` puts a test's cache on top of one of the glocks.
 pub fn run_borrowers(seed: u64, borrowers: Rc<dyn Borrowers>) -> Verdict {
     let scenario = Scenario {
-        taste: Some(Taste::Glocks),
+        workload: Some(Workload::Glocks),
         ..Scenario::default()
     };
     run_with(seed, scenario, Some(&borrowers))
 }
 
 fn run_with(seed: u64, scenario: Scenario, borrowers: Option<&Rc<dyn Borrowers>>) -> Verdict {
-    let tally = Tally::default();
-    let mut world = world_with(seed, scenario, &tally, borrowers);
+    let counters = Counters::default();
+    let mut world = world_with(seed, scenario, &counters, borrowers);
     let (servers, clients) = world.ids().partition(|id| id.0 < SERVERS);
-    let course = scenario.course.unwrap_or_else(|| Course::of(seed));
-    let phase_us = match course {
-        Course::Outage => OUTAGES_US,
+    let plan_kind = scenario.plan_kind.unwrap_or_else(|| PlanKind::of(seed));
+    let phase_us = match plan_kind {
+        PlanKind::Outage => OUTAGES_US,
         _ => PHASE_US,
     };
     let faults = Faults {
@@ -217,26 +217,26 @@ fn run_with(seed: u64, scenario: Scenario, borrowers: Option<&Rc<dyn Borrowers>>
         pause_us: 250_000,
         lasts_us_max: 4_500_000,
     };
-    let mut plan = plan::draw(seed, course, &faults);
+    let mut plan = plan::draw(seed, plan_kind, &faults);
     if scenario.calm {
         plan.faults.drain(..plan.faults.len() - 1);
     }
-    world.follow(&plan);
+    world.schedule_plan(&plan);
     for client in faults.clients {
         world.order(phase_us + HEALED_US - FINISH_US, client, Order::Finish);
     }
     world.run(phase_us + HEALED_US);
     read_tables(&mut world);
-    let covered = tally.counts(&world.history);
-    let kept = match (course, borrowers) {
-        (Course::Large, _) => leases(&world, &covered),
-        (Course::Outage, _) => outlasted(&world),
+    let covered = counters.counts(&world.history);
+    let extra_check = match (plan_kind, borrowers) {
+        (PlanKind::Large, _) => check_leases(&world, &covered),
+        (PlanKind::Outage, _) => check_outage(&world),
         (_, Some(borrowers)) => borrowers
             .check()
             .map_err(|text| Violation::new("loans", world.now(), None, text)),
         _ => Ok(()),
     };
-    match kept.and_then(|()| check(&world, scenario.taste == Some(Taste::Journals))) {
+    match extra_check.and_then(|()| check(&world, scenario.workload == Some(Workload::Journals))) {
         Err(violation) => Err((violation, Box::new(world))),
         Ok(answered) => Ok(Outcome {
             trace: world.trace(),
@@ -250,12 +250,12 @@ fn run_with(seed: u64, scenario: Scenario, borrowers: Option<&Rc<dyn Borrowers>>
 }
 
 /// Checks a finished run and returns the number of answered operations.
-fn check(world: &World<Part>, journals: bool) -> Result<u64, Violation> {
+fn check(world: &World<AnyProcess>, journals: bool) -> Result<u64, Violation> {
     let history = &pauses::with_losses(&world.history);
     check_safety(history)?;
     pauses::check(history)?;
     faultless::check(history)?;
-    converged(world)?;
+    check_converged(world)?;
     progress::check(history, world.now(), ANSWER_US_MAX)?;
     forgotten::check(history)?;
     if journals {
@@ -268,15 +268,15 @@ fn check(world: &World<Part>, journals: bool) -> Result<u64, Violation> {
 
 /// Checks that no session or running server was declared lost. A server's lease may lapse only after a fault, because
 /// no leader renews it during an election.
-fn leases(world: &World<Part>, covered: &Covered) -> Result<(), Violation> {
-    let paused = world
+fn check_leases(world: &World<AnyProcess>, covered: &Covered) -> Result<(), Violation> {
+    let lease_lapse = world
         .coverage
         .faults
         .is_empty()
         .then_some(CoveragePoint::ServerLeaseRanOut);
     let mut losses = [CoveragePoint::SessionLost, CoveragePoint::ServerBeganAgain]
         .into_iter()
-        .chain(paused);
+        .chain(lease_lapse);
     match losses.find(|&loss| covered.count(loss) > 0) {
         None => Ok(()),
         Some(loss) => {
@@ -288,7 +288,7 @@ fn leases(world: &World<Part>, covered: &Covered) -> Result<(), Violation> {
 }
 
 /// Checks that no session that may pause was declared dead.
-fn outlasted(world: &World<Part>) -> Result<(), Violation> {
+fn check_outage(world: &World<AnyProcess>) -> Result<(), Violation> {
     let mut entries = world.history.entries().iter();
     let dead = entries.find(|entry| matches!(entry.fact, Fact::HeardDead { .. }));
     dead.map_or(Ok(()), |entry| {
@@ -297,45 +297,47 @@ fn outlasted(world: &World<Part>) -> Result<(), Violation> {
     })
 }
 
-fn servers(world: &World<Part>) -> impl Iterator<Item = &Server> {
+fn servers(world: &World<AnyProcess>) -> impl Iterator<Item = &Server> {
     world.ids().filter_map(|id| match world.process(id)? {
-        Part::Server(server) => Some(&**server),
-        Part::Client(_) | Part::Hoarder(_) => None,
+        AnyProcess::Server(server) => Some(&**server),
+        AnyProcess::Client(_) | AnyProcess::Hoarder(_) => None,
     })
 }
 
-fn clients(world: &World<Part>) -> impl Iterator<Item = &Client> {
+fn clients(world: &World<AnyProcess>) -> impl Iterator<Item = &Client> {
     world.ids().filter_map(|id| match world.process(id)? {
-        Part::Server(_) | Part::Hoarder(_) => None,
-        Part::Client(client) => Some(&**client),
+        AnyProcess::Server(_) | AnyProcess::Hoarder(_) => None,
+        AnyProcess::Client(client) => Some(&**client),
     })
 }
 
 /// Checks that the servers end in the same state, all servers and sessions are live, and every slot (hash partition of
 /// the resources) has a master that serves it.
-fn converged(world: &World<Part>) -> Result<(), Violation> {
-    let not = |text| Err(Violation::new("converged", world.now(), None, text));
-    let states: Vec<&ClusterState> = servers(world).map(|server| server.node().state()).collect();
+fn check_converged(world: &World<AnyProcess>) -> Result<(), Violation> {
+    let violated = |text| Err(Violation::new("converged", world.now(), None, text));
+    let states: Vec<&ClusterState> = servers(world)
+        .map(|server| server.machine().state())
+        .collect();
     if states.iter().any(|state| *state != states[0]) {
-        return not("the servers' states differ at the end".to_owned());
+        return violated("the servers' states differ at the end".to_owned());
     }
     let state = states[0];
     let running = state.running().count();
     if running != SERVERS as usize {
-        return not(format!("the log lists {running} running servers"));
+        return violated(format!("the log lists {running} running servers"));
     }
     let unserved = state.slots().find(|(_, slot)| !slot.serving);
     if let Some((slot, at)) = unserved {
-        return not(format!("slot {} is not served: {at:?}", slot.number()));
+        return violated(format!("slot {} is not served: {at:?}", slot.number()));
     }
     if !state.moves_due().is_empty() {
-        return not(format!("{} moves are due", state.moves_due().len()));
+        return violated(format!("{} moves are due", state.moves_due().len()));
     }
     let mut theirs: Vec<SessionId> = clients(world).filter_map(Client::session).collect();
     theirs.sort_unstable();
     let known: Vec<SessionId> = state.sessions().keys().copied().collect();
     if theirs != known || known.len() != CLIENTS as usize {
-        return not(format!(
+        return violated(format!(
             "clients are {theirs:?}, and servers know {known:?}"
         ));
     }
@@ -343,14 +345,14 @@ fn converged(world: &World<Part>) -> Result<(), Violation> {
 }
 
 /// Records the final contents of the masters' tables. Skips the locks of sessions that no live client has.
-fn read_tables(world: &mut World<Part>) {
+fn read_tables(world: &mut World<AnyProcess>) {
     let sessions: BTreeMap<SessionId, &Client> = clients(world)
         .filter_map(|client| Some((client.session()?, client)))
         .collect();
     let mut facts = Vec::new();
     for server in servers(world) {
-        for master in server.node().masters() {
-            let at = server.node().state().slot(master.slot());
+        for master in server.machine().masters() {
+            let at = server.machine().state().slot(master.slot());
             if at.epoch != master.epoch() {
                 continue;
             }

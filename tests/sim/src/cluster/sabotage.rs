@@ -14,7 +14,7 @@ use dlm_core::{
     Epoch, Incarnation, LockId, LockspaceId, LogIndex, RequestFlags, ResourceName, ServerId,
     SessionId, SlotId, Status, Tick, Token,
 };
-use dlm_server::machine::{Input as ServerInput, PeerMessage, ServerMachine, StreamId};
+use dlm_server::machine::{Input as MachineInput, PeerMessage, ServerMachine, StreamId};
 use dlm_server::replica::Role;
 use glock_core::State;
 
@@ -60,27 +60,27 @@ pub enum Sabotage {
 const TOO_LONG_US: u64 = 600_000;
 
 /// The client that claims no held lock under `ClaimsNothing`.
-const SILENT: ProcessId = ProcessId(3);
+const FORGETFUL_CLIENT: ProcessId = ProcessId(3);
 
 /// Applies sabotage to a server.
 #[derive(Clone, Debug)]
-pub(super) struct AtServer {
-    what: Option<Sabotage>,
-    frames: Frames,
+pub(super) struct ServerSabotage {
+    bug: Option<Sabotage>,
+    repeats: Repeats,
     tokens: Tokens,
 }
 
-impl AtServer {
-    pub(super) fn new(what: Option<Sabotage>) -> Self {
+impl ServerSabotage {
+    pub(super) fn new(bug: Option<Sabotage>) -> Self {
         Self {
-            what,
-            frames: Frames::default(),
+            bug,
+            repeats: Repeats::default(),
             tokens: Tokens::default(),
         }
     }
 
-    pub(super) fn is(&self, what: Sabotage) -> bool {
-        self.what == Some(what)
+    pub(super) fn is(&self, bug: Sabotage) -> bool {
+        self.bug == Some(bug)
     }
 
     /// Returns the nonce that identifies the server's process.
@@ -93,36 +93,41 @@ impl AtServer {
     }
 
     /// Returns whether this server is the leader and has the `NoRound` bug.
-    fn leads(&self, node: &ServerMachine) -> bool {
-        self.is(Sabotage::NoRound) && node.replica().role().0 == Role::Leader
+    fn leads(&self, machine: &ServerMachine) -> bool {
+        self.is(Sabotage::NoRound) && machine.replica().role().0 == Role::Leader
     }
 
     /// Forges a renewal of the leader's own lease, to be delivered with a tick.
-    pub(super) fn tick(&self, now: Tick, node: &ServerMachine, id: ServerId) -> Vec<ServerInput> {
-        let incarnation = node.incarnation().filter(|_| self.leads(node));
-        let renewed = incarnation.map(|incarnation| ServerInput::Peer {
+    pub(super) fn forge_own_renewal(
+        &self,
+        now: Tick,
+        machine: &ServerMachine,
+        id: ServerId,
+    ) -> Vec<MachineInput> {
+        let incarnation = machine.incarnation().filter(|_| self.leads(machine));
+        let renewed = incarnation.map(|incarnation| MachineInput::Peer {
             from: id,
             message: Box::new(PeerMessage::Renewed {
                 incarnation,
                 sent: now,
-                applied: node.state().applied(),
+                applied: machine.state().applied(),
             }),
         });
         renewed.into_iter().collect()
     }
 
     /// Forges the reply to a peer's renewal, without a majority round.
-    pub(super) fn renews(
+    pub(super) fn forge_peer_renewal(
         &self,
-        node: &ServerMachine,
+        machine: &ServerMachine,
         message: &PeerMessage,
     ) -> Option<PeerMessage> {
         match *message {
-            PeerMessage::Renew { incarnation, sent } if self.leads(node) => {
+            PeerMessage::Renew { incarnation, sent } if self.leads(machine) => {
                 Some(PeerMessage::Renewed {
                     incarnation,
                     sent,
-                    applied: node.state().applied(),
+                    applied: machine.state().applied(),
                 })
             }
             _ => None,
@@ -130,11 +135,15 @@ impl AtServer {
     }
 
     /// Forges the reply to a keepalive, without a majority round.
-    pub(super) fn answers(&self, node: &ServerMachine, asked: &Call) -> Option<CallAnswer> {
+    pub(super) fn forge_keepalive(
+        &self,
+        machine: &ServerMachine,
+        asked: &Call,
+    ) -> Option<CallAnswer> {
         let is_renewal = matches!(asked, Call::KeepAlive { .. });
         let acknowledges = is_renewal && self.is(Sabotage::NoRound);
         acknowledges.then(|| CallAnswer::Alive {
-            map_index: node.state().applied(),
+            map_index: machine.state().applied(),
             replays: Vec::new(),
         })
     }
@@ -142,34 +151,34 @@ impl AtServer {
     /// Records a new stream.
     pub(super) fn opened(&mut self, hello: &Hello, stream: StreamId) {
         if self.is(Sabotage::OldFrame) {
-            self.frames.opened(hello.session, stream);
+            self.repeats.opened(hello.session, stream);
         }
     }
 
     /// Tampers with an incoming message.
-    pub(super) fn hears(
+    pub(super) fn incoming(
         &mut self,
         session: SessionId,
         stream: StreamId,
         message: ToServer,
     ) -> Vec<(StreamId, ToServer)> {
         if self.is(Sabotage::OldFrame) {
-            self.frames.hears(session, stream, message)
+            self.repeats.incoming(session, stream, message)
         } else {
             vec![(stream, message)]
         }
     }
 
     /// Tampers with an outgoing message.
-    pub(super) fn says(
+    pub(super) fn outgoing(
         &mut self,
         session: SessionId,
         message: FromServer,
-        node: &ServerMachine,
+        machine: &ServerMachine,
     ) -> FromServer {
-        match self.what {
-            Some(Sabotage::OldFrame) => self.frames.says(session, message),
-            Some(Sabotage::TokensAgain) => self.tokens.says(session, message, node),
+        match self.bug {
+            Some(Sabotage::OldFrame) => self.repeats.outgoing(session, message),
+            Some(Sabotage::TokensAgain) => self.tokens.outgoing(session, message, machine),
             _ => message,
         }
     }
@@ -177,20 +186,20 @@ impl AtServer {
 
 /// Applies sabotage to a client.
 #[derive(Clone, Debug)]
-pub(super) struct AtClient {
-    what: Option<Sabotage>,
+pub(super) struct ClientSabotage {
+    bug: Option<Sabotage>,
     id: ProcessId,
 }
 
-impl AtClient {
-    pub(super) const fn new(what: Option<Sabotage>, id: ProcessId) -> Self {
-        Self { what, id }
+impl ClientSabotage {
+    pub(super) const fn new(bug: Option<Sabotage>, id: ProcessId) -> Self {
+        Self { bug, id }
     }
 
     /// Tampers with the answer to a call.
     pub(super) fn answer(&self, mut answer: CallAnswer) -> CallAnswer {
         if let (Some(Sabotage::LongLease), CallAnswer::Joined { lease_us, .. }) =
-            (self.what, &mut answer)
+            (self.bug, &mut answer)
         {
             *lease_us += TOO_LONG_US;
         }
@@ -198,7 +207,7 @@ impl AtClient {
             answer,
             CallAnswer::Refused(CommandRefusal::NoSuchSession | CommandRefusal::SessionDead)
         );
-        if is_death && self.what == Some(Sabotage::ResumesDead) {
+        if is_death && self.bug == Some(Sabotage::ResumesDead) {
             let (map_index, replays) = (LogIndex(0), Vec::new());
             return CallAnswer::Alive { map_index, replays };
         }
@@ -207,7 +216,7 @@ impl AtClient {
 
     /// Returns the state in which a paused client uses its cached glocks.
     pub(super) const fn uses_in_pause(&self) -> Option<State> {
-        match self.what {
+        match self.bug {
             Some(Sabotage::WritesInPause) => Some(State::Ex),
             Some(Sabotage::ReadsInPause) => Some(State::Sh),
             _ => None,
@@ -215,20 +224,19 @@ impl AtClient {
     }
 
     /// Tampers with an incoming message.
-    pub(super) fn hears(&self, mut message: FromServer) -> FromServer {
+    pub(super) fn incoming(&self, mut message: FromServer) -> FromServer {
         if let (
             Some(Sabotage::NoFloor),
             FromServer::Event {
                 slot: Some((_, epoch)),
                 ..
             },
-        ) = (self.what, &mut message)
+        ) = (self.bug, &mut message)
         {
             // With the highest epoch, no message looks stale to the session.
             *epoch = Epoch(u32::MAX);
         }
-        if let (Some(Sabotage::ResumesDead), FromServer::Refused { why }) =
-            (self.what, &mut message)
+        if let (Some(Sabotage::ResumesDead), FromServer::Refused { why }) = (self.bug, &mut message)
         {
             // The refusal might say that the session is dead. After `Full`, the session only reconnects.
             *why = StreamRefusal::Full;
@@ -237,10 +245,10 @@ impl AtClient {
     }
 
     /// Tampers with an outgoing message.
-    pub(super) fn says(&self, mut message: ToServer) -> ToServer {
+    pub(super) fn outgoing(&self, mut message: ToServer) -> ToServer {
         if let ToServer::Claims { claims, .. } = &mut message {
-            match self.what {
-                Some(Sabotage::ClaimsNothing) if self.id == SILENT => {
+            match self.bug {
+                Some(Sabotage::ClaimsNothing) if self.id == FORGETFUL_CLIENT => {
                     claims.retain(|claim| claim.held().is_none());
                 }
                 Some(Sabotage::OldMode) => claims.iter_mut().for_each(in_old_mode),
@@ -269,7 +277,7 @@ const fn without_place(claim: &mut Claim) {
 
 /// The state that `OldFrame` carries from one stream of a session to the next.
 #[derive(Clone, Debug, Default)]
-struct Frame {
+struct Repeat {
     /// The server's incarnation in its last `Welcome`. A new incarnation starts without a request to repeat.
     process: Option<Incarnation>,
     stream: Option<StreamId>,
@@ -282,57 +290,57 @@ struct Frame {
 }
 
 /// Makes a server repeat the last request of a session's old stream as the first message of the new one. The copy uses
-/// up a sequence number that the client does not know about. To hide that, `hears` raises the numbers of later
-/// messages, and `says` lowers the last accepted number that the server reports in its `Welcome`.
+/// up a sequence number that the client does not know about. To hide that, `incoming` raises the numbers of later
+/// messages, and `outgoing` lowers the last accepted number that the server reports in its `Welcome`.
 #[derive(Clone, Debug, Default)]
-struct Frames(BTreeMap<SessionId, Frame>);
+struct Repeats(BTreeMap<SessionId, Repeat>);
 
-impl Frames {
+impl Repeats {
     fn opened(&mut self, session: SessionId, stream: StreamId) {
-        let frame = self.0.entry(session).or_default();
-        (frame.stream, frame.due) = (Some(stream), None);
+        let repeat = self.0.entry(session).or_default();
+        (repeat.stream, repeat.due) = (Some(stream), None);
     }
 
-    fn hears(
+    fn incoming(
         &mut self,
         session: SessionId,
         stream: StreamId,
         mut message: ToServer,
     ) -> Vec<(StreamId, ToServer)> {
-        let frame = self.0.entry(session).or_default();
-        if frame.stream != Some(stream) {
+        let repeat = self.0.entry(session).or_default();
+        if repeat.stream != Some(stream) {
             return vec![(stream, message)];
         }
         let mut messages = Vec::new();
-        if let (Some(due), Some(mut again)) = (frame.due.take(), frame.last.take())
+        if let (Some(due), Some(mut again)) = (repeat.due.take(), repeat.last.take())
             && let Some(number) = number(&mut again)
         {
             *number = due;
-            frame.extra += 1;
+            repeat.extra += 1;
             messages.push((stream, again));
         }
         if let Some(number) = number(&mut message) {
-            *number += frame.extra;
+            *number += repeat.extra;
         }
         if let ToServer::Operation {
             kind: OperationKind::Request { .. },
             ..
         } = &message
         {
-            frame.last = Some(message.clone());
+            repeat.last = Some(message.clone());
         }
         messages.push((stream, message));
         messages
     }
 
-    fn says(&mut self, session: SessionId, mut message: FromServer) -> FromServer {
-        let frame = self.0.entry(session).or_default();
+    fn outgoing(&mut self, session: SessionId, mut message: FromServer) -> FromServer {
+        let repeat = self.0.entry(session).or_default();
         if let FromServer::Welcome(welcome) = &mut message {
-            if frame.process.replace(welcome.incarnation) == Some(welcome.incarnation) {
-                frame.due = Some(welcome.last_number + 1).filter(|_| frame.last.is_some());
-                welcome.last_number -= frame.extra;
+            if repeat.process.replace(welcome.incarnation) == Some(welcome.incarnation) {
+                repeat.due = Some(welcome.last_number + 1).filter(|_| repeat.last.is_some());
+                welcome.last_number -= repeat.extra;
             } else {
-                (frame.last, frame.due, frame.extra) = (None, None, 0);
+                (repeat.last, repeat.due, repeat.extra) = (None, None, 0);
             }
         }
         message
@@ -359,11 +367,11 @@ struct Tokens {
 }
 
 impl Tokens {
-    fn says(
+    fn outgoing(
         &mut self,
         session: SessionId,
         mut message: FromServer,
-        node: &ServerMachine,
+        machine: &ServerMachine,
     ) -> FromServer {
         if let FromServer::Event {
             slot: Some((slot, _)),
@@ -372,7 +380,7 @@ impl Tokens {
         } = &mut message
             && done.status == Status::Granted
         {
-            self.lower(node, *slot, (session, done.lock), &mut done.token);
+            self.lower(machine, *slot, (session, done.lock), &mut done.token);
         }
         message
     }
@@ -381,12 +389,12 @@ impl Tokens {
     /// resource's only lock is taken as that creation.
     fn lower(
         &mut self,
-        node: &ServerMachine,
+        machine: &ServerMachine,
         slot: SlotId,
         (session, lock): (SessionId, LockId),
         token: &mut Token,
     ) {
-        let master = node.masters().find(|master| master.slot() == slot);
+        let master = machine.masters().find(|master| master.slot() == slot);
         let views = master.map(|master| master.table().view(None));
         let mut views = views.into_iter().flatten();
         let view = views.find(|view| {

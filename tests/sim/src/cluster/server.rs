@@ -10,7 +10,7 @@ use dlm_core::link::{Event, FromServer, Hello};
 use dlm_core::recovery::{EvictReason, PhaseName, SlotMaster};
 use dlm_core::{Epoch, Limits, LogIndex, ServerId, SessionId, SlotId, Tick};
 use dlm_server::machine::{
-    Input as ServerInput, MachineConfig, Notice, Output as NodeOutput, ServerMachine, StreamId,
+    Input as MachineInput, MachineConfig, Notice, Output as MachineOutput, ServerMachine, StreamId,
 };
 use dlm_server::members::Addresses;
 use dlm_server::replica::{Config, Replica, Role};
@@ -18,14 +18,14 @@ use dlm_server::storage::Identity;
 use dlm_server::view::listing::Listing;
 use glockwork_proto::render;
 
-use super::super::log::{Batch, LogDisk, place_of, server_at};
+use super::super::log::{Batch, LogDisk, process_of, server_of};
 use super::super::process::Birth;
 use super::super::random::Digest;
 use super::super::{Input, Output, ProcessId, StreamKey};
 use super::coverage::{CoveragePoint, Reply};
-use super::sabotage::AtServer;
+use super::sabotage::ServerSabotage;
 use super::setup::{In, Out};
-use super::{Message, Moved, Sabotage, Setup, TIMING, Tally};
+use super::{Counters, Message, NewAddresses, Sabotage, Setup, TIMING};
 use crate::checkers::Fact;
 
 /// Takes frequent snapshots, so that they coincide with every kind of fault.
@@ -49,18 +49,18 @@ const UNIT_NS: u64 = 500;
 const LARGE_SCALE: u64 = 16;
 
 /// The pause between two pieces of a listing of all locks, which such runs repeat as extra load.
-const LOOK_PAUSE_US: u64 = 30_000;
+const LISTING_PAUSE_US: u64 = 30_000;
 
 #[derive(Debug)]
 pub struct Server {
-    node: ServerMachine,
+    machine: ServerMachine,
     id: ServerId,
-    tally: Tally,
-    /// The new network addresses of servers that have changed theirs. The method `moved` is about slots instead.
-    moved: Moved,
+    counters: Counters,
+    /// The new network addresses of servers that have changed theirs.
+    new_addresses: NewAddresses,
     addresses: Addresses,
     greets_at: Tick,
-    pub(super) sabotage: AtServer,
+    pub(super) sabotage: ServerSabotage,
     streams: BTreeMap<StreamKey, StreamId>,
     /// The reverse of `streams`: the simulator's key for each of the machine's stream IDs, and the stream's session.
     keys: BTreeMap<StreamId, (StreamKey, SessionId)>,
@@ -68,7 +68,7 @@ pub struct Server {
     /// Pending calls, each with the caller's process, session and call ID.
     calls: BTreeMap<CallId, (ProcessId, u64, CallId)>,
     next_call: u64,
-    /// This and the next four fields hold the state as `look` last saw it.
+    /// This and the next four fields hold the state as `record_changes` last saw it.
     applied: LogIndex,
     digested: LogIndex,
     /// For each slot (hash partition of the resources), its epoch and whether its master serves requests.
@@ -76,7 +76,7 @@ pub struct Server {
     sessions: Vec<SessionId>,
     /// The sessions that are not dead.
     live: Vec<SessionId>,
-    /// The Raft term in which this server leads, if `look` last saw it as the leader.
+    /// The Raft term in which this server leads, if `record_changes` last saw it as the leader.
     leads: Option<u64>,
     /// Whether one session of this run has very many locks.
     large: bool,
@@ -84,7 +84,7 @@ pub struct Server {
     work: u64,
     ticks_at: Tick,
     /// Whether the alarm is set for unfinished work rather than for the next tick.
-    hurries: bool,
+    has_work_alarm: bool,
     listing: Option<Listing<ResourceDetail>>,
     lists_at: Tick,
 }
@@ -103,11 +103,11 @@ impl Server {
         let mut actions = Vec::new();
         let replica = Replica::new(now, REPLICA, stored, birth.seed, &mut actions);
         let replica = replica.expect("the configuration is sound");
-        let sabotage = AtServer::new(setup.sabotage);
-        let endpoint = setup.moved.listen(birth);
+        let sabotage = ServerSabotage::new(setup.sabotage);
+        let endpoint = setup.new_addresses.listen(birth);
         let peers = (0..setup.servers)
             .map(ProcessId)
-            .map(|place| (server_at(place), setup.moved.address(place)));
+            .map(|process| (server_of(process), setup.new_addresses.address(process)));
         let config = MachineConfig {
             server: identity.server,
             nonce: sabotage.nonce(birth),
@@ -118,13 +118,13 @@ impl Server {
             fence_command: false,
             seed: birth.seed,
         };
-        let mut said = Vec::new();
-        let node = ServerMachine::new(now, config, replica, actions, &mut said);
+        let mut outputs = Vec::new();
+        let machine = ServerMachine::new(now, config, replica, actions, &mut outputs);
         let mut server = Self {
-            node,
+            machine,
             id: identity.server,
-            tally: setup.tally.clone(),
-            moved: setup.moved.clone(),
+            counters: setup.counters.clone(),
+            new_addresses: setup.new_addresses.clone(),
             addresses: Addresses::new(peers.collect()),
             greets_at: now,
             sabotage,
@@ -142,11 +142,11 @@ impl Server {
             large: setup.large,
             work: 0,
             ticks_at: now.plus(TIMING.tick_us),
-            hurries: false,
+            has_work_alarm: false,
             listing: None,
             lists_at: now,
         };
-        server.act(said, out);
+        server.carry_out_all(outputs, out);
         out.push(Output::WakeAt(now.plus(TIMING.tick_us)));
         server
     }
@@ -157,40 +157,40 @@ impl Server {
     }
 
     #[must_use]
-    pub const fn node(&self) -> &ServerMachine {
-        &self.node
+    pub const fn machine(&self) -> &ServerMachine {
+        &self.machine
     }
 
     /// Handles one input and sets the next alarm. The machine splits long work into pieces, and `is_behind` while some
     /// remain. The one alarm therefore serves two purposes: it fires at once for the next piece, or else at the next
     /// tick.
     pub(super) fn step(&mut self, now: Tick, input: In, out: &mut Out) {
-        let before = self.node.work_done();
+        let before = self.machine.work_done();
         self.work = 0;
         let is_woken = matches!(input, Input::Wake);
-        let resumes = is_woken && std::mem::take(&mut self.hurries) && now < self.ticks_at;
+        let resumes = is_woken && std::mem::take(&mut self.has_work_alarm) && now < self.ticks_at;
         let ticks = is_woken && !resumes;
         if resumes {
             self.resume(now, out);
         } else {
             for input in self.inputs(now, input, out) {
-                self.tell(now, input, out);
+                self.step_machine(now, input, out);
             }
         }
-        while self.sabotage.is(Sabotage::LongStep) && self.node.is_behind() {
+        while self.sabotage.is(Sabotage::LongStep) && self.machine.is_behind() {
             self.resume(now, out);
         }
-        let (ticks_at, due) = (self.ticks_at, self.node.tick_due());
+        let (ticks_at, due) = (self.ticks_at, self.machine.tick_due());
         self.ticks_at = if ticks { due } else { due.min(ticks_at) };
-        if self.node.is_behind() && !std::mem::replace(&mut self.hurries, true) {
+        if self.machine.is_behind() && !std::mem::replace(&mut self.has_work_alarm, true) {
             out.push(Output::WakeAt(now));
-        } else if !self.hurries && (is_woken || self.ticks_at != ticks_at) {
+        } else if !self.has_work_alarm && (is_woken || self.ticks_at != ticks_at) {
             out.push(Output::WakeAt(self.ticks_at.max(now)));
         }
-        self.work += self.node.work_done() - before;
+        self.work += self.machine.work_done() - before;
         if self.large && is_woken && self.lists_at <= now {
             self.list();
-            self.lists_at = now.plus(self.step_us() + LOOK_PAUSE_US);
+            self.lists_at = now.plus(self.step_us() + LISTING_PAUSE_US);
         }
     }
 
@@ -200,77 +200,82 @@ impl Server {
     }
 
     fn resume(&mut self, now: Tick, out: &mut Out) {
-        let mut said = Vec::new();
-        self.node.resume(now, &mut said);
-        self.act(said, out);
+        let mut outputs = Vec::new();
+        self.machine.resume(now, &mut outputs);
+        self.carry_out_all(outputs, out);
     }
 
     /// Runs one piece of a listing of all locks, and adds its cost to `work`. The lock tables count the accesses too,
     /// and the larger count is charged, so that a listing cannot hide work by reporting too little.
     fn list(&mut self) {
-        let node = &self.node;
-        let touched = || node.masters().map(|it| it.table().touched()).sum::<u64>();
+        let machine = &self.machine;
+        let touched = || {
+            machine
+                .masters()
+                .map(|it| it.table().touched())
+                .sum::<u64>()
+        };
         let before = touched();
         if self.sabotage.is(Sabotage::LongLook) {
-            node.served().for_each(|it| drop(it.table().view(None)));
+            machine.served().for_each(|it| drop(it.table().view(None)));
         }
-        let all = || Listing::of_locks(node.state().lockspaces().keys().copied().collect());
+        let all = || Listing::of_locks(machine.state().lockspaces().keys().copied().collect());
         let listing = self.listing.get_or_insert_with(all);
-        self.work += (listing.step(node) as u64).max(touched() - before);
+        self.work += (listing.step(machine) as u64).max(touched() - before);
         drop(listing.take());
         if listing.is_done() {
             self.listing = None;
-            self.tally.saw(CoveragePoint::Listed);
+            self.counters.increment(CoveragePoint::Listed);
         }
     }
 
     /// Steps the machine with one input, and carries out its outputs.
-    fn tell(&mut self, now: Tick, input: ServerInput, out: &mut Out) {
-        let mut said = Vec::new();
-        self.node.step(now, input, &mut said);
-        self.act(said, out);
+    fn step_machine(&mut self, now: Tick, input: MachineInput, out: &mut Out) {
+        let mut outputs = Vec::new();
+        self.machine.step(now, input, &mut outputs);
+        self.carry_out_all(outputs, out);
     }
 
     /// Translates an input from the world into inputs for the machine.
     #[allow(clippy::too_many_lines, reason = "a line for each kind")]
-    fn inputs(&mut self, now: Tick, input: In, out: &mut Out) -> Vec<ServerInput> {
+    fn inputs(&mut self, now: Tick, input: In, out: &mut Out) -> Vec<MachineInput> {
         match input {
             Input::Wake => {
                 self.greet(now, out);
-                let mut inputs = self.sabotage.tick(now, &self.node, self.id);
-                inputs.push(ServerInput::Tick);
+                let mut inputs = self.sabotage.forge_own_renewal(now, &self.machine, self.id);
+                inputs.push(MachineInput::Tick);
                 inputs
             }
             Input::Datagram {
                 from,
                 message: Message::Peer(message),
             } => {
-                if let Some(answer) = self.sabotage.renews(&self.node, &message) {
+                if let Some(answer) = self.sabotage.forge_peer_renewal(&self.machine, &message) {
                     let message = Message::Peer(answer);
                     out.push(Output::Datagram { to: from, message });
                 }
-                let from = server_at(from);
+                let from = server_of(from);
                 let message = Box::new(message);
-                vec![ServerInput::Peer { from, message }]
+                vec![MachineInput::Peer { from, message }]
             }
             Input::Datagram {
                 from,
                 message: Message::Call { of, call, asked },
             } => {
-                if let Some(answer) = self.sabotage.answers(&self.node, &asked) {
+                if let Some(answer) = self.sabotage.forge_keepalive(&self.machine, &asked) {
                     let message = Message::Answer { of, call, answer };
                     out.push(Output::Datagram { to: from, message });
                 }
                 let ours = CallId(self.next_call);
                 self.next_call += 1;
                 self.calls.insert(ours, (from, of, call));
-                vec![ServerInput::Call { call: ours, asked }]
+                vec![MachineInput::Call { call: ours, asked }]
             }
             Input::Datagram {
                 from,
                 message: Message::Greeting(identity, at),
             } => {
-                self.addresses.greeted(server_at(from), identity, at);
+                self.addresses.greeted(server_of(from), identity, at);
                 Vec::new()
             }
             Input::Opened {
@@ -285,19 +290,19 @@ impl Server {
                     return Vec::new();
                 };
                 let session = self.keys[&ours].1;
-                let messages = self.sabotage.hears(session, ours, message).into_iter();
-                let tell = messages
-                    .map(|(stream, message)| ServerInput::StreamMessage { stream, message });
-                tell.collect()
+                let messages = self.sabotage.incoming(session, ours, message).into_iter();
+                let inputs = messages
+                    .map(|(stream, message)| MachineInput::StreamMessage { stream, message });
+                inputs.collect()
             }
             Input::Closed { stream } => {
                 let Some(ours) = self.streams.remove(&stream) else {
                     return Vec::new();
                 };
                 self.keys.remove(&ours);
-                vec![ServerInput::StreamClosed { stream: ours }]
+                vec![MachineInput::StreamClosed { stream: ours }]
             }
-            Input::Written { number } => vec![ServerInput::Persisted { number }],
+            Input::Written { number } => vec![MachineInput::Persisted { number }],
             Input::Datagram { .. }
             | Input::Opened { .. }
             | Input::Message { .. }
@@ -307,71 +312,73 @@ impl Server {
 
     /// Returns whether a server listens at one of the addresses that this one would try.
     fn reaches(&self, server: ServerId) -> bool {
-        let (members, state) = (self.node.replica().members(), self.node.state());
-        !self.moved.any()
+        let (members, state) = (self.machine.replica().members(), self.machine.state());
+        !self.new_addresses.any()
             || self
                 .addresses
                 .of(server, members, state)
-                .contains(&self.moved.address(place_of(server)))
+                .contains(&self.new_addresses.address(process_of(server)))
     }
 
     /// Sends peers the greeting that opens a connection and tells them this server's address. That is unnecessary until
     /// some server has changed its address.
     fn greet(&mut self, now: Tick, out: &mut Out) {
-        if !self.moved.any() || now < self.greets_at {
+        if !self.new_addresses.any() || now < self.greets_at {
             return;
         }
         self.greets_at = now.plus(GREETING_US);
-        let replica = self.node.replica();
+        let replica = self.machine.replica();
         for (other, _) in replica.members().iter() {
             if other != self.id && self.reaches(other) {
-                let at = self.moved.address(place_of(self.id));
+                let at = self.new_addresses.address(process_of(self.id));
                 let message = Message::Greeting(replica.identity().server_identity, at);
                 out.push(Output::Datagram {
-                    to: place_of(other),
+                    to: process_of(other),
                     message,
                 });
             }
         }
     }
 
-    fn opened(&mut self, key: StreamKey, hello: Hello) -> ServerInput {
+    fn opened(&mut self, key: StreamKey, hello: Hello) -> MachineInput {
         let stream = StreamId(self.next_stream);
         self.next_stream += 1;
         self.streams.insert(key, stream);
         self.keys.insert(stream, (key, hello.session));
         self.sabotage.opened(&hello, stream);
-        ServerInput::StreamOpened { stream, hello }
+        MachineInput::StreamOpened { stream, hello }
     }
 
     /// Carries out the machine's outputs.
-    fn act(&mut self, said: Vec<NodeOutput>, out: &mut Out) {
+    fn carry_out_all(&mut self, outputs: Vec<MachineOutput>, out: &mut Out) {
         // Record an entry's facts before sending the messages that it causes.
-        self.look(out);
-        for output in said {
-            self.act_one(output, out);
+        self.record_changes(out);
+        for output in outputs {
+            self.carry_out(output, out);
         }
     }
 
-    fn act_one(&mut self, output: NodeOutput, out: &mut Out) {
+    fn carry_out(&mut self, output: MachineOutput, out: &mut Out) {
         match output {
-            NodeOutput::Persist(write) => out.push(Output::Write {
+            MachineOutput::Persist(write) => out.push(Output::Write {
                 number: write.number,
                 write: Batch(*write),
             }),
-            NodeOutput::Send { to, .. } if !self.reaches(to) => {}
-            NodeOutput::Send { to, message } => out.push(Output::Datagram {
-                to: place_of(to),
+            MachineOutput::Send { to, .. } if !self.reaches(to) => {}
+            MachineOutput::Send { to, message } => out.push(Output::Datagram {
+                to: process_of(to),
                 message: Message::Peer(*message),
             }),
-            NodeOutput::Answer { call, answer } => {
+            MachineOutput::Answer { call, answer } => {
                 if let Some((to, of, call)) = self.calls.remove(&call) {
                     let message = Message::Answer { of, call, answer };
                     out.push(Output::Datagram { to, message });
                 }
             }
-            NodeOutput::StreamSend { stream, message } => self.say(stream, message, out),
-            NodeOutput::StreamEnd { stream, why } => {
+            MachineOutput::StreamSend { stream, message } => {
+                self.send_to_session(stream, message, out)
+            }
+            MachineOutput::StreamEnd { stream, why } => {
                 let Some((key, _)) = self.keys.remove(&stream) else {
                     return;
                 };
@@ -384,15 +391,15 @@ impl Server {
                 out.push(Output::Close { stream: key });
             }
             // No fence command is configured.
-            NodeOutput::Fence { session, .. } => panic!("unexpected fence for {session:?}"),
+            MachineOutput::Fence { session, .. } => panic!("unexpected fence for {session:?}"),
             // The simulation issues no operator orders.
-            NodeOutput::Ordered { order, .. } => panic!("unexpected order {order:?}"),
-            NodeOutput::Log(notice) => self.notice(&notice, out),
+            MachineOutput::Ordered { order, .. } => panic!("unexpected order {order:?}"),
+            MachineOutput::Log(notice) => self.notice(&notice, out),
         }
     }
 
     /// Sends a message to a session. Notes each reply in the coverage counters, which detect replies that get lost.
-    fn say(&mut self, stream: StreamId, message: FromServer, out: &mut Out) {
+    fn send_to_session(&mut self, stream: StreamId, message: FromServer, out: &mut Out) {
         let Some(&(key, session)) = self.keys.get(&stream) else {
             return;
         };
@@ -400,17 +407,17 @@ impl Server {
             event, slot: of, ..
         } = &message
         {
-            let said = (key, *of);
+            let route = (key, *of);
             match event {
-                Event::Done(done) => self.tally.said(Reply::Op(session, done.op), said),
+                Event::Done(done) => self.counters.reply_sent(Reply::Op(session, done.op), route),
                 Event::ClaimsTaken { slot, epoch } => {
                     let claims = Reply::Claims(session, *slot, *epoch);
-                    self.tally.said(claims, said);
+                    self.counters.reply_sent(claims, route);
                 }
                 _ => {}
             }
         }
-        let message = self.sabotage.says(session, message, &self.node);
+        let message = self.sabotage.outgoing(session, message, &self.machine);
         out.push(Output::Message {
             stream: key,
             message: Message::Down(message),
@@ -420,10 +427,10 @@ impl Server {
     /// Turns the machine's log messages into coverage counts and facts.
     fn notice(&mut self, notice: &Notice, out: &mut Out) {
         match notice {
-            Notice::LeaseRanOut => self.tally.saw(CoveragePoint::ServerLeaseRanOut),
-            Notice::Lost { .. } => self.tally.saw(CoveragePoint::ServerBeganAgain),
+            Notice::LeaseRanOut => self.counters.increment(CoveragePoint::ServerLeaseRanOut),
+            Notice::Lost { .. } => self.counters.increment(CoveragePoint::ServerBeganAgain),
             Notice::Evicts { why, session, .. } => {
-                self.tally.saw(CoveragePoint::Evicted);
+                self.counters.increment(CoveragePoint::Evicted);
                 if *why != EvictReason::NoAnswer {
                     let why = format!("{session:?}: {why}");
                     out.push(Output::Fact(Fact::Contradicted {
@@ -438,8 +445,8 @@ impl Server {
     }
 
     /// Records changes of role and cluster state as facts.
-    fn look(&mut self, out: &mut Out) {
-        let (role, term, _) = self.node.replica().role();
+    fn record_changes(&mut self, out: &mut Out) {
+        let (role, term, _) = self.machine.replica().role();
         let leads = (role == Role::Leader).then_some(term);
         if leads != self.leads {
             let server = self.id;
@@ -449,29 +456,29 @@ impl Server {
             }));
             self.leads = leads;
         }
-        let applied = self.node.state().applied();
+        let applied = self.machine.state().applied();
         if applied == self.applied {
             return;
         }
         self.applied = applied;
-        let known = self.node.state().sessions().iter();
+        let known = self.machine.state().sessions().iter();
         let live = known.filter(|(_, one)| one.is_live()).map(|(&id, _)| id);
         for session in std::mem::replace(&mut self.live, live.collect()) {
             if self.live.binary_search(&session).is_err() {
                 out.push(Output::Fact(Fact::Declared { session }));
             }
         }
-        let sessions: Vec<SessionId> = self.node.state().sessions().keys().copied().collect();
+        let sessions: Vec<SessionId> = self.machine.state().sessions().keys().copied().collect();
         let before = std::mem::replace(&mut self.sessions, sessions);
         for session in before {
             if self.sessions.binary_search(&session).is_err() {
                 out.push(Output::Fact(Fact::Purged { session }));
             }
         }
-        for (number, (slot, at)) in self.node.state().slots().enumerate() {
+        for (number, (slot, at)) in self.machine.state().slots().enumerate() {
             let before = std::mem::replace(&mut self.slots[number], (at.epoch, at.serving));
             let ours = at.master.is_some_and(|master| {
-                master.server == self.id && Some(master.incarnation) == self.node.incarnation()
+                master.server == self.id && Some(master.incarnation) == self.machine.incarnation()
             });
             if !ours || before == (at.epoch, at.serving) {
                 continue;
@@ -488,7 +495,7 @@ impl Server {
             if at.serving {
                 out.push(Output::Fact(Fact::Served { slot: slot_number }));
                 if at.origin != Origin::Lost {
-                    self.moved(slot);
+                    self.count_planned_move(slot);
                 }
             }
         }
@@ -496,13 +503,14 @@ impl Server {
     }
 
     /// Counts the planned move of a slot (a hash partition of the resources) to this server.
-    fn moved(&self, slot: SlotId) {
-        self.tally.saw(CoveragePoint::PlannedMove);
+    fn count_planned_move(&self, slot: SlotId) {
+        self.counters.increment(CoveragePoint::PlannedMove);
         let serves =
             |master: &&SlotMaster| master.slot() == slot && master.phase() == PhaseName::Serving;
-        let master = self.node.masters().find(serves);
+        let master = self.machine.masters().find(serves);
         if master.is_some_and(|master| master.table().waiting() > 0) {
-            self.tally.saw(CoveragePoint::PlannedMoveWithWaiters);
+            self.counters
+                .increment(CoveragePoint::PlannedMoveWithWaiters);
         }
     }
 
@@ -512,7 +520,7 @@ impl Server {
     fn digest(&mut self, out: &mut Out) {
         if self.applied.0.is_multiple_of(DIGEST_ENTRIES) && self.applied != self.digested {
             self.digested = self.applied;
-            let digest = Digest::of_bytes(&render::snapshot(self.node.state()));
+            let digest = Digest::of_bytes(&render::snapshot(self.machine.state()));
             out.push(Output::Fact(Fact::Applied {
                 server: self.id,
                 index: self.applied,

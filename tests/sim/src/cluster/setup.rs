@@ -7,7 +7,7 @@ use dlm_server::storage::Identity;
 
 use super::super::log::Batch;
 use super::super::{Input, Output};
-use super::{Borrowers, Message, Moved, Sabotage, Tally, Taste};
+use super::{Borrowers, Counters, Message, NewAddresses, Sabotage, Workload};
 
 pub(super) type In = Input<Message, Order>;
 pub(super) type Effect = Output<Message, Batch>;
@@ -33,15 +33,15 @@ pub struct Setup {
     /// How many servers there are; server n is process n - 1.
     pub servers: u32,
     /// The clients' mix of operations.
-    pub taste: Taste,
+    pub workload: Workload,
     /// How long a client may keep its session after its lease has ended, while it waits for a new lease.
     pub pause_us_max: u64,
-    /// Whether the run has a client with very many locks ([`Course::Large`](super::Course::Large)).
+    /// Whether the run has a client with very many locks ([`PlanKind::Large`](super::PlanKind::Large)).
     pub large: bool,
     /// The coverage counters.
-    pub tally: Tally,
+    pub counters: Counters,
     /// The new addresses of the servers whose address has changed during the run.
-    pub moved: Moved,
+    pub new_addresses: NewAddresses,
     /// A deliberate bug that the checkers must find.
     pub sabotage: Option<Sabotage>,
     /// Lets a test add a model of a cache, such as a mount's pages, to each session. That model uses one of the

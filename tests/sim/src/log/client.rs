@@ -7,17 +7,17 @@ use glockwork_proto::render;
 
 use super::super::process::Birth;
 use super::super::{Input, Output, ProcessId, Random, StreamKey};
-use super::{Batch, Bytes, Message, place_of};
+use super::{Batch, Bytes, Message, process_of};
 use crate::checkers::{ClientId, Fact, Ticket};
 
 /// How long the client waits for an answer before it asks another server.
-const PATIENCE_US: u64 = 300_000;
+const TIMEOUT_US: u64 = 300_000;
 
 /// The longest pause between two calls.
 const PAUSE_US_MAX: u64 = 700_000;
 
 /// The longest wait before a retry after a redirect or a closed stream.
-const AGAIN_US_MAX: u64 = 50_000;
+const RETRY_US_MAX: u64 = 50_000;
 
 /// The number of lockspaces. There are fewer than clients, so that clients share them.
 const LOCKSPACES: u64 = 3;
@@ -32,13 +32,13 @@ enum Step {
 
 /// The client's current activity.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Doing {
+enum Activity {
     /// It pauses until the next call.
     Pausing,
     /// It waits for an answer.
     Waiting,
     /// It waits briefly before it repeats the call, possibly turning to another server.
-    Turning,
+    Retrying,
 }
 
 #[derive(Clone, Debug)]
@@ -50,7 +50,7 @@ pub struct Client {
     sessions: u64,
     nonce: u64,
     step: Step,
-    doing: Doing,
+    activity: Activity,
     /// The stream to `server`, reused while it works.
     stream: Option<StreamKey>,
     /// The current call's number, and the number of streams opened so far.
@@ -73,7 +73,7 @@ impl Client {
             sessions: 1,
             nonce,
             step: Step::Join,
-            doing: Doing::Pausing,
+            activity: Activity::Pausing,
             stream: None,
             call: 0,
             streams: 0,
@@ -90,30 +90,30 @@ impl Client {
 
     pub(super) fn step(&mut self, now: Tick, input: Input<Message, ()>, out: &mut Out) {
         match input {
-            Input::Wake => match self.doing {
-                Doing::Pausing => self.begin(now, out),
-                Doing::Waiting => {
-                    self.hang_up(out);
+            Input::Wake => match self.activity {
+                Activity::Pausing => self.begin(now, out),
+                Activity::Waiting => {
+                    self.close_stream(out);
                     self.server = ProcessId(self.random.below(self.servers.into()) as u32);
-                    self.ask(now, out);
+                    self.send_call(now, out);
                 }
-                Doing::Turning => self.ask(now, out),
+                Activity::Retrying => self.send_call(now, out),
             },
             Input::Message { stream, message } if self.stream == Some(stream) => {
-                self.hears(now, message, out);
+                self.receive(now, message, out);
             }
             Input::Closed { stream } if self.stream == Some(stream) => {
                 self.stream = None;
-                if self.doing == Doing::Waiting {
-                    self.turn(now, out);
+                if self.activity == Activity::Waiting {
+                    self.retry_soon(now, out);
                 }
             }
             _ => {}
         }
     }
 
-    fn hears(&mut self, now: Tick, message: Message, out: &mut Out) {
-        if self.doing != Doing::Waiting {
+    fn receive(&mut self, now: Tick, message: Message, out: &mut Out) {
+        if self.activity != Activity::Waiting {
             return;
         }
         match message {
@@ -121,25 +121,27 @@ impl Client {
                 self.answered(now, reply, out);
             }
             Message::Elsewhere { number, leader } if number == self.call => {
-                let next = leader.map(place_of).filter(|place| *place != self.server);
+                let next = leader
+                    .map(process_of)
+                    .filter(|process| *process != self.server);
                 if let Some(next) = next {
-                    self.hang_up(out);
+                    self.close_stream(out);
                     self.server = next;
                 }
-                self.turn(now, out);
+                self.retry_soon(now, out);
             }
             _ => {}
         }
     }
 
-    fn turn(&mut self, now: Tick, out: &mut Out) {
-        self.doing = Doing::Turning;
-        let micros = self.random.below(AGAIN_US_MAX);
+    fn retry_soon(&mut self, now: Tick, out: &mut Out) {
+        self.activity = Activity::Retrying;
+        let micros = self.random.below(RETRY_US_MAX);
         out.push(Output::WakeAt(now.plus(micros)));
     }
 
     fn pause(&mut self, now: Tick, out: &mut Out) {
-        self.doing = Doing::Pausing;
+        self.activity = Activity::Pausing;
         let micros = self.random.below(PAUSE_US_MAX);
         out.push(Output::WakeAt(now.plus(micros)));
     }
@@ -151,11 +153,11 @@ impl Client {
             ticket: Ticket(self.call),
             what: format!("{:?}", self.step),
         }));
-        self.ask(now, out);
+        self.send_call(now, out);
     }
 
-    fn ask(&mut self, now: Tick, out: &mut Out) {
-        self.doing = Doing::Waiting;
+    fn send_call(&mut self, now: Tick, out: &mut Out) {
+        self.activity = Activity::Waiting;
         let command = Bytes(render::command(&self.command()));
         let number = self.call;
         let message = Message::Ask { number, command };
@@ -163,7 +165,7 @@ impl Client {
             Some(stream) => Output::Message { stream, message },
             None => self.open(message),
         });
-        out.push(Output::WakeAt(now.plus(PATIENCE_US)));
+        out.push(Output::WakeAt(now.plus(TIMEOUT_US)));
     }
 
     fn open(&mut self, message: Message) -> Output<Message, Batch> {
@@ -177,7 +179,7 @@ impl Client {
         }
     }
 
-    fn hang_up(&mut self, out: &mut Out) {
+    fn close_stream(&mut self, out: &mut Out) {
         let stream = self.stream.take();
         out.extend(stream.map(|stream| Output::Close { stream }));
     }
@@ -205,7 +207,7 @@ impl Client {
                 Step::Open(*session, self.random.below(LOCKSPACES))
             }
             (Step::Join, Reply::Refused(CommandRefusal::NotRunning)) => {
-                self.turn(now, out);
+                self.retry_soon(now, out);
                 return;
             }
             (Step::Open(session, _), Reply::LockspaceOpened { .. }) => {

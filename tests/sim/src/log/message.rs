@@ -54,12 +54,12 @@ impl fmt::Debug for Batch {
 
 /// Returns a server's process.
 #[must_use]
-pub const fn place_of(server: ServerId) -> ProcessId {
+pub const fn process_of(server: ServerId) -> ProcessId {
     ProcessId(server.0 as u32 - 1)
 }
 
-/// Returns the ID of the server that runs in process `place`.
+/// Returns the ID of the server that runs in `process`.
 #[must_use]
-pub const fn server_at(place: ProcessId) -> ServerId {
-    ServerId(place.0 as u64 + 1)
+pub const fn server_of(process: ProcessId) -> ServerId {
+    ServerId(process.0 as u64 + 1)
 }

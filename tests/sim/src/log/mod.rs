@@ -14,6 +14,6 @@ mod run;
 mod server;
 
 pub use client::Client;
-pub use message::{Batch, Bytes, Message, place_of, server_at};
-pub use run::{Outcome, Part, Setup, run};
+pub use message::{Batch, Bytes, Message, process_of, server_of};
+pub use run::{AnyProcess, Outcome, Setup, run};
 pub use server::{LogDisk, Server};

@@ -37,12 +37,12 @@ pub enum Setup {
 
 /// A process of this cluster.
 #[derive(Debug)]
-pub enum Part {
+pub enum AnyProcess {
     Server(Box<Server>),
     Client(Client),
 }
 
-impl Process for Part {
+impl Process for AnyProcess {
     type Message = Message;
     type Order = ();
     type Disk = LogDisk;
@@ -93,7 +93,7 @@ pub struct Outcome {
     pub answered: u64,
 }
 
-fn world(seed: u64) -> World<Part> {
+fn world(seed: u64) -> World<AnyProcess> {
     let mut world = World::new(seed);
     world.loud = report::loud();
     for (identity, disk) in LogDisk::found(SERVERS) {
@@ -109,7 +109,7 @@ fn world(seed: u64) -> World<Part> {
 }
 
 /// Runs a seed. On a violation, also returns the world for the report.
-pub fn run(seed: u64) -> Result<Outcome, (Violation, Box<World<Part>>)> {
+pub fn run(seed: u64) -> Result<Outcome, (Violation, Box<World<AnyProcess>>)> {
     let mut world = world(seed);
     let (servers, clients) = world.ids().partition(|id| id.0 < SERVERS);
     let faults = Faults {
@@ -119,7 +119,7 @@ pub fn run(seed: u64) -> Result<Outcome, (Violation, Box<World<Part>>)> {
         pause_us: 150_000,
         lasts_us_max: 2_000_000,
     };
-    world.follow(&Plan::draw(seed, &faults));
+    world.schedule_plan(&Plan::draw(seed, &faults));
     world.run(PHASE_US + HEALED_US);
     match check(&world) {
         Err(violation) => Err((violation, Box::new(world))),
@@ -133,7 +133,7 @@ pub fn run(seed: u64) -> Result<Outcome, (Violation, Box<World<Part>>)> {
 }
 
 /// Checks a finished run and returns the number of answered calls.
-fn check(world: &World<Part>) -> Result<u64, Violation> {
+fn check(world: &World<AnyProcess>) -> Result<u64, Violation> {
     let history = &world.history;
     check_safety(history)?;
     progress::check(history, world.now(), ANSWER_US_MAX)?;
@@ -144,12 +144,12 @@ fn check(world: &World<Part>) -> Result<u64, Violation> {
 }
 
 /// Checks that servers that end at the same log index have equal states.
-fn same_states(world: &World<Part>) -> Result<(), Violation> {
+fn same_states(world: &World<AnyProcess>) -> Result<(), Violation> {
     let states: Vec<&ClusterState> = world
         .ids()
         .filter_map(|id| match world.process(id)? {
-            Part::Server(server) => Some(server.state()),
-            Part::Client(_) => None,
+            AnyProcess::Server(server) => Some(server.state()),
+            AnyProcess::Client(_) => None,
         })
         .collect();
     let differ = states.iter().any(|one| {

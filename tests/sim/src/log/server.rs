@@ -12,7 +12,7 @@ use glockwork_proto::{convert, render};
 use super::super::process::{Birth, Device};
 use super::super::random::Digest;
 use super::super::{Input, Output, ProcessId, StreamKey};
-use super::{Batch, Bytes, Message, place_of, server_at};
+use super::{Batch, Bytes, Message, process_of, server_of};
 use crate::checkers::Fact;
 
 /// Takes frequent snapshots, so that they coincide with every kind of fault.
@@ -32,10 +32,10 @@ pub struct LogDisk(pub Option<MemoryStorage>);
 impl LogDisk {
     /// Creates the identities and disks of `servers` servers that found a cluster together.
     pub(crate) fn found(servers: u32) -> impl Iterator<Item = (Identity, Self)> {
-        let identities = (0..servers).map(|place| Identity {
+        let identities = (0..servers).map(|process| Identity {
             cluster: ClusterId(1),
-            server: server_at(ProcessId(place)),
-            server_identity: ServerIdentity(u128::from(place) + 1000),
+            server: server_of(ProcessId(process)),
+            server_identity: ServerIdentity(u128::from(process) + 1000),
         });
         let members = Members::new(identities.clone().map(|one| {
             let member = Member {
@@ -133,7 +133,7 @@ impl Server {
                 from,
                 message: Message::Raft(Bytes(bytes)),
             } => {
-                let from = server_at(from);
+                let from = server_of(from);
                 self.event(now, Event::Message { from, bytes }, out);
             }
             Input::Written { number } => self.event(now, Event::Persisted { number }, out),
@@ -163,7 +163,7 @@ impl Server {
 
     /// Carries out the actions in order, and only then handles the events that they cause.
     fn act(&mut self, now: Tick, actions: Vec<Action>, out: &mut Out) {
-        let mut then = Vec::new();
+        let mut follow_ups = Vec::new();
         for action in actions {
             match action {
                 Action::Persist(write) => out.push(Output::Write {
@@ -171,7 +171,7 @@ impl Server {
                     write: Batch(write),
                 }),
                 Action::Send { to, bytes } => out.push(Output::Datagram {
-                    to: place_of(to),
+                    to: process_of(to),
                     message: Message::Raft(Bytes(bytes)),
                 }),
                 Action::Apply {
@@ -182,12 +182,12 @@ impl Server {
                 Action::Restore { index, bytes } => self.restore(index, &bytes, out),
                 Action::SnapshotWanted { index } => {
                     let bytes = render::snapshot(&self.state);
-                    then.push(Event::SnapshotMade { index, bytes });
+                    follow_ups.push(Event::SnapshotMade { index, bytes });
                 }
                 Action::ProposalDropped { context, why } => self.dropped(context, why, out),
                 Action::RoleChanged {
                     role: Role::Leader, ..
-                } => then.extend(self.introduce()),
+                } => follow_ups.extend(self.startup_proposals()),
                 Action::MessageRefused { from, why } => panic!("from {from:?}: {why}"),
                 Action::RoleChanged { .. }
                 | Action::MembershipChanged { .. }
@@ -195,7 +195,7 @@ impl Server {
                 | Action::ReadDropped { .. } => {}
             }
         }
-        for event in then {
+        for event in follow_ups {
             self.event(now, event, out);
         }
     }
@@ -251,7 +251,7 @@ impl Server {
     }
 
     /// Returns a new leader's proposals to add the servers and mark itself as running. No client can join before that.
-    fn introduce(&mut self) -> Vec<Event> {
+    fn startup_proposals(&mut self) -> Vec<Event> {
         let endpoint = |server: u64, port: u64| {
             Endpoint::new(format!("10.0.0.{server}:{port}")).expect("an endpoint")
         };

@@ -1,5 +1,5 @@
 //! Runs the simulated lock cluster with many seeds, with and without faults, and checks exclusion, queue order,
-//! progress, and that no lock or value is lost. A `Course` is a kind of fault plan, and a `Taste` a mix of operations.
+//! progress, and that no lock or value is lost. A `Scenario` selects the faults and the mix of operations.
 
 mod large;
 mod machines;
@@ -13,27 +13,27 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use glockwork_testing::effort::{is_long, pick};
 
 use super::reaches_everything;
-use crate::cluster::{Course, CoveragePoint, Covered, Outcome, Scenario, Taste, run};
+use crate::cluster::{CoveragePoint, Covered, Outcome, PlanKind, Scenario, Workload, run};
 use crate::faults::Coverage;
 use crate::report::{assert_passes, attempt, report, seeds};
 
 /// The full names of the tests, for the command that a failure prints to repeat a seed.
-const CALM: &str = "tests::cluster::no_session_or_server_is_lost_without_faults";
-const LOST: &str = "tests::cluster::nothing_is_lost";
-const JOURNALS: &str =
+const CALM_TEST: &str = "tests::cluster::no_session_or_server_is_lost_without_faults";
+const LOSS_TEST: &str = "tests::cluster::nothing_is_lost";
+const JOURNALS_TEST: &str =
     "tests::cluster::no_lock_is_given_away_before_its_dead_holders_journal_is_replayed";
-const SAME: &str = "tests::cluster::the_same_seed_makes_the_same_run";
-const ONCE: &str = "tests::cluster::regression_seeds_pass";
+const SAME_SEED_TEST: &str = "tests::cluster::the_same_seed_makes_the_same_run";
+const REGRESSIONS_TEST: &str = "tests::cluster::regression_seeds_pass";
 
 /// The number of seeds in a thorough run, and in a long one.
 const SEEDS: u64 = 250;
 const SEEDS_LONG: u64 = 10_000;
 
 /// The number of seeds between progress reports in a long run.
-const SAID_EVERY: u64 = 100;
+const PROGRESS_EVERY: u64 = 100;
 
 /// Runs the seeds on all processors, reports each failure at once, and panics at the end if any seed failed.
-fn all(seeds: std::ops::Range<u64>, scenario: Scenario, test: &'static str) -> Vec<Outcome> {
+fn run_seeds(seeds: std::ops::Range<u64>, scenario: Scenario, test: &'static str) -> Vec<Outcome> {
     let threads = std::thread::available_parallelism().map_or(1, std::num::NonZero::get);
     let next = AtomicU64::new(seeds.start);
     let failed = Mutex::new(Vec::new());
@@ -53,7 +53,7 @@ fn all(seeds: std::ops::Range<u64>, scenario: Scenario, test: &'static str) -> V
                 }
                 Err(_) => failed.lock().expect("no worker has panicked").push(seed),
             }
-            if is_long() && (seed + 1).is_multiple_of(SAID_EVERY) {
+            if is_long() && (seed + 1).is_multiple_of(PROGRESS_EVERY) {
                 let failed = failed.lock().expect("no worker has panicked");
                 eprintln!("{test}: {} of {}; failed {failed:?}", seed + 1, seeds.end);
             }
@@ -75,7 +75,7 @@ fn all(seeds: std::ops::Range<u64>, scenario: Scenario, test: &'static str) -> V
 fn nothing_is_lost() {
     let seeds = seeds(pick(12, SEEDS, SEEDS_LONG));
     let (mut faults, mut covered, mut answered) = (Coverage::default(), Covered::default(), 0);
-    for outcome in all(seeds.clone(), Scenario::default(), LOST) {
+    for outcome in run_seeds(seeds.clone(), Scenario::default(), LOSS_TEST) {
         faults.add(&outcome.coverage);
         covered.add(&outcome.covered);
         answered += outcome.answered;
@@ -88,29 +88,29 @@ fn nothing_is_lost() {
     }
 }
 
-/// Regression cases: the seed, course and operation mix of runs that exposed a bug.
-const KEPT: [(u64, Course, Taste); 6] = [
+/// Regression cases: the seed, kind of plan and operation mix of runs that exposed a bug.
+const REGRESSIONS: [(u64, PlanKind, Workload); 6] = [
     // A grant whose reply is lost with its master is granted again.
-    (71, Course::Any, Taste::Any),
-    (95, Course::Any, Taste::Any),
+    (71, PlanKind::Any, Workload::Any),
+    (95, PlanKind::Any, Workload::Any),
     // An unlock stores a value after the loss of its master, before the client reports its locks to the next master.
-    (2, Course::Split, Taste::Any),
-    (47, Course::Split, Taste::Any),
+    (2, PlanKind::Split, Workload::Any),
+    (47, PlanKind::Split, Workload::Any),
     // A down-conversion on a closed resource must not be refused as a deadlock.
-    (149, Course::Any, Taste::Glocks),
+    (149, PlanKind::Any, Workload::Glocks),
     // A conversion between SH and DF is left with CR when its master is lost. The glock must survive that.
-    (85, Course::Any, Taste::Glocks),
+    (85, PlanKind::Any, Workload::Glocks),
 ];
 
 #[test]
 fn regression_seeds_pass() {
-    for (seed, course, taste) in KEPT {
+    for (seed, plan_kind, workload) in REGRESSIONS {
         let scenario = Scenario {
-            course: Some(course),
-            taste: Some(taste),
+            plan_kind: Some(plan_kind),
+            workload: Some(workload),
             ..Scenario::default()
         };
-        assert_passes(seed, ONCE, || run(seed, scenario));
+        assert_passes(seed, REGRESSIONS_TEST, || run(seed, scenario));
     }
 }
 
@@ -120,7 +120,7 @@ fn no_session_or_server_is_lost_without_faults() {
         calm: true,
         ..Scenario::default()
     };
-    for outcome in all(seeds(10), calm, CALM) {
+    for outcome in run_seeds(seeds(10), calm, CALM_TEST) {
         let none = [
             CoveragePoint::SessionLost,
             CoveragePoint::Evicted,
@@ -147,18 +147,18 @@ fn no_session_or_server_is_lost_without_faults() {
 #[test]
 fn no_lock_is_given_away_before_its_dead_holders_journal_is_replayed() {
     let scenario = Scenario {
-        taste: Some(Taste::Journals),
+        workload: Some(Workload::Journals),
         ..Scenario::default()
     };
     let seeds = seeds(pick(8, 30, SEEDS_LONG / 10));
-    let outcomes = all(seeds, scenario, JOURNALS);
+    let outcomes = run_seeds(seeds, scenario, JOURNALS_TEST);
     let replayed: usize = outcomes.iter().map(|outcome| outcome.replayed).sum();
     assert!(replayed > outcomes.len(), "{replayed} journals");
 }
 
 #[test]
 fn the_same_seed_makes_the_same_run() {
-    let one = |seed| all(seed..seed + 1, Scenario::default(), SAME).remove(0);
+    let one = |seed| run_seeds(seed..seed + 1, Scenario::default(), SAME_SEED_TEST).remove(0);
     for seed in seeds(3) {
         assert_eq!(one(seed), one(seed), "seed {seed}");
         assert_ne!(one(seed).trace, one(seed + 1000).trace, "seeds differ");

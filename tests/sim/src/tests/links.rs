@@ -19,9 +19,9 @@ enum Order {
 
 /// A process that logs its inputs, with the time by its own clock.
 #[derive(Debug, Default)]
-struct Notes(Vec<(Tick, String)>);
+struct Logger(Vec<(Tick, String)>);
 
-impl Process for Notes {
+impl Process for Logger {
     type Message = u64;
     type Order = Order;
     type Disk = NoDisk;
@@ -81,7 +81,7 @@ const KEY: StreamKey = StreamKey {
 };
 
 /// Starts two processes with a stream from the first to the second.
-fn two() -> World<Notes> {
+fn connected_pair() -> World<Logger> {
     let mut world = World::new(5);
     for _ in 0..2 {
         let id = world.add((), NoDisk);
@@ -89,24 +89,24 @@ fn two() -> World<Notes> {
     }
     world.order(0, A, Order::Open(B, 7));
     world.run(100_000);
-    assert_eq!(notes(&world, B), ["opened"]);
+    assert_eq!(inputs(&world, B), ["opened"]);
     world
 }
 
-fn notes(world: &World<Notes>, id: ProcessId) -> Vec<&str> {
-    let notes = world.process(id).expect("the process is alive");
-    let notes = notes.0.iter().map(|(_, note)| note.as_str());
-    notes.filter(|note| *note != "wake").collect()
+fn inputs(world: &World<Logger>, id: ProcessId) -> Vec<&str> {
+    let inputs = world.process(id).expect("the process is alive");
+    let inputs = inputs.0.iter().map(|(_, note)| note.as_str());
+    inputs.filter(|note| *note != "wake").collect()
 }
 
-fn say(world: &mut World<Notes>, from: ProcessId, what: std::ops::Range<u64>) {
+fn send(world: &mut World<Logger>, from: ProcessId, what: std::ops::Range<u64>) {
     what.for_each(|message| world.order(0, from, Order::Over(KEY, message)));
     world.run(200_000);
 }
 
 #[test]
 fn a_stream_keeps_its_order_and_waits_for_its_link() {
-    let mut world = two();
+    let mut world = connected_pair();
     let expected = |count| {
         let said = (0..count).map(|number| format!("message {number}"));
         ["opened".to_owned()]
@@ -114,101 +114,101 @@ fn a_stream_keeps_its_order_and_waits_for_its_link() {
             .chain(said)
             .collect::<Vec<_>>()
     };
-    say(&mut world, A, 0..20);
-    assert_eq!(notes(&world, B), expected(20));
+    send(&mut world, A, 0..20);
+    assert_eq!(inputs(&world, B), expected(20));
     for gate in [Gate::Cut, Gate::Stalled] {
-        let before = notes(&world, B).len() as u64 - 1;
+        let before = inputs(&world, B).len() as u64 - 1;
         world.set_gate(A, B, gate);
-        say(&mut world, A, before..before + 5);
-        assert_eq!(notes(&world, B), expected(before), "nothing arrives");
-        say(&mut world, B, 100..101);
+        send(&mut world, A, before..before + 5);
+        assert_eq!(inputs(&world, B), expected(before), "nothing arrives");
+        send(&mut world, B, 100..101);
         assert!(
-            notes(&world, A).contains(&"message 100"),
+            inputs(&world, A).contains(&"message 100"),
             "the other direction is open"
         );
         world.set_gate(A, B, Gate::Open);
         world.run(100_000);
-        assert_eq!(notes(&world, B), expected(before + 5));
+        assert_eq!(inputs(&world, B), expected(before + 5));
     }
 }
 
 #[test]
 fn datagrams_over_a_cut_link_are_lost_and_over_a_stalled_one_wait() {
-    let mut world = two();
+    let mut world = connected_pair();
     for (gate, arrives) in [(Gate::Cut, false), (Gate::Stalled, true)] {
         world.set_gate(A, B, gate);
         world.order(0, A, Order::To(B, 9));
         world.run(200_000);
-        assert!(!notes(&world, B).contains(&"datagram 9"));
+        assert!(!inputs(&world, B).contains(&"datagram 9"));
         world.set_gate(A, B, Gate::Open);
         world.run(200_000);
-        assert_eq!(notes(&world, B).contains(&"datagram 9"), arrives);
+        assert_eq!(inputs(&world, B).contains(&"datagram 9"), arrives);
     }
 }
 
 #[test]
 fn a_break_is_noticed_when_the_reset_gets_through() {
-    let mut world = two();
+    let mut world = connected_pair();
     world.set_gate(A, B, Gate::Cut);
     world.break_streams(A, B);
     world.run(500_000);
-    assert_eq!(notes(&world, A), ["closed"]);
-    assert_eq!(notes(&world, B), ["opened"], "the reset has not arrived");
+    assert_eq!(inputs(&world, A), ["closed"]);
+    assert_eq!(inputs(&world, B), ["opened"], "the reset has not arrived");
     world.set_gate(A, B, Gate::Open);
     world.run(100_000);
-    assert_eq!(notes(&world, B), ["opened", "closed"]);
+    assert_eq!(inputs(&world, B), ["opened", "closed"]);
 }
 
 #[test]
 fn a_close_arrives_after_the_messages_sent_before_it() {
-    let mut world = two();
+    let mut world = connected_pair();
     world.order(0, A, Order::Over(KEY, 1));
     world.order(0, A, Order::Close(KEY));
     world.run(200_000);
-    assert_eq!(notes(&world, B), ["opened", "message 1", "closed"]);
-    assert!(notes(&world, A).is_empty());
+    assert_eq!(inputs(&world, B), ["opened", "message 1", "closed"]);
+    assert!(inputs(&world, A).is_empty());
 }
 
 #[test]
 fn peers_notice_a_dead_process_but_not_a_host_that_is_off() {
-    let mut world = two();
+    let mut world = connected_pair();
     world.kill(B, State::Dead);
     world.run(100_000);
-    assert_eq!(notes(&world, A), ["closed"]);
+    assert_eq!(inputs(&world, A), ["closed"]);
 
-    let mut world = two();
+    let mut world = connected_pair();
     world.kill(B, State::Off);
-    say(&mut world, A, 0..2);
+    send(&mut world, A, 0..2);
     world.run(10_000_000);
-    assert!(notes(&world, A).is_empty());
+    assert!(inputs(&world, A).is_empty());
     // The host boots and refuses the retransmitted messages.
     world.start(B);
     world.run(100_000);
-    assert_eq!(notes(&world, A), ["closed"]);
-    assert!(notes(&world, B).is_empty());
+    assert_eq!(inputs(&world, A), ["closed"]);
+    assert!(inputs(&world, B).is_empty());
 }
 
 #[test]
 fn opening_a_stream_to_a_host_that_is_off_times_out() {
-    let mut world = two();
+    let mut world = connected_pair();
     world.kill(B, State::Off);
     world.order(0, A, Order::Open(B, 8));
     world.run(1_000_000);
-    assert!(notes(&world, A).is_empty());
+    assert!(inputs(&world, A).is_empty());
     world.run(2_000_000);
-    assert_eq!(notes(&world, A), ["closed"]);
+    assert_eq!(inputs(&world, A), ["closed"]);
 }
 
 #[test]
 fn a_resumed_process_gets_its_queued_inputs_and_its_clock_has_advanced() {
-    let mut world = two();
+    let mut world = connected_pair();
     let before = world.clock(B);
     world.stop(B);
-    say(&mut world, A, 0..3);
+    send(&mut world, A, 0..3);
     world.run(5_000_000);
-    assert_eq!(notes(&world, B), ["opened"]);
+    assert_eq!(inputs(&world, B), ["opened"]);
     world.resume(B);
-    assert_eq!(notes(&world, B).len(), 4);
+    assert_eq!(inputs(&world, B).len(), 4);
     let heard = &world.process(B).expect("the process is alive").0;
     let (at, _) = heard.last().expect("a note");
     let passed = at.since(before);

@@ -3,15 +3,15 @@
 
 use glockwork_testing::effort::pick;
 
-use super::{all, seeds};
-use crate::cluster::{Course, CoveragePoint, Sabotage, Scenario, run};
+use super::{run_seeds, seeds};
+use crate::cluster::{CoveragePoint, PlanKind, Sabotage, Scenario, run};
 
 /// The test's full name, for the command that a failure prints to repeat a seed.
-const KEPT: &str = "tests::cluster::large::no_lease_is_lost";
+const LEASE_TEST: &str = "tests::cluster::large::no_lease_is_lost";
 
 fn scenario(sabotage: Option<Sabotage>) -> Scenario {
     Scenario {
-        course: Some(Course::Large),
+        plan_kind: Some(PlanKind::Large),
         sabotage,
         ..Scenario::default()
     }
@@ -19,23 +19,23 @@ fn scenario(sabotage: Option<Sabotage>) -> Scenario {
 
 #[test]
 fn no_lease_is_lost() {
-    for outcome in all(seeds(pick(1, 3, 60)), scenario(None), KEPT) {
+    for outcome in run_seeds(seeds(pick(1, 3, 60)), scenario(None), LEASE_TEST) {
         assert_eq!(outcome.covered.count(CoveragePoint::Hoarded), 1);
         assert!(outcome.covered.count(CoveragePoint::Listed) > 0);
     }
 }
 
-fn is_found(sabotage: Sabotage) {
+fn assert_loses_a_lease(sabotage: Sabotage) {
     let found = run(0, scenario(Some(sabotage))).err();
     assert_eq!(found.map(|(it, _)| it.property), Some("leases"));
 }
 
 #[test]
 fn releasing_all_locks_of_a_session_in_one_step_loses_a_lease() {
-    is_found(Sabotage::LongStep);
+    assert_loses_a_lease(Sabotage::LongStep);
 }
 
 #[test]
 fn listing_all_locks_in_one_step_loses_a_lease() {
-    is_found(Sabotage::LongLook);
+    assert_loses_a_lease(Sabotage::LongLook);
 }

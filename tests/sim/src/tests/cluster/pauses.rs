@@ -1,27 +1,34 @@
 //! Tests sessions that *pause* in the simulated lock cluster: when their lease ends, they stop using their locks and
-//! wait for a new lease, instead of giving up. A `Course` is a kind of fault plan, and a `Taste` a mix of operations.
+//! wait for a new lease, instead of giving up.
 
 use glockwork_testing::effort::pick;
 
-use super::{SEEDS_LONG, all, seeds};
+use super::{SEEDS_LONG, run_seeds, seeds};
 use crate::checkers::{Entry, Fact};
-use crate::cluster::{Course, CoveragePoint, Covered, Scenario, TIMING, Tally, Taste, world};
+use crate::cluster::{
+    Counters, CoveragePoint, Covered, PlanKind, Scenario, TIMING, Workload, world,
+};
 use crate::report::SEED;
 use crate::{Fault, Gate, Kind, ProcessId};
 
 /// The full names of the tests, for the command that a failure prints to repeat a seed.
-const OUTAGE: &str = "tests::cluster::pauses::every_session_outlasts_a_general_outage";
-const ALONE: &str =
+const OUTAGE_TEST: &str = "tests::cluster::pauses::every_session_outlasts_a_general_outage";
+const CUT_OFF_TEST: &str =
     "tests::cluster::pauses::a_cut_off_client_resumes_or_learns_that_it_was_declared_dead";
-const LOST: &str = "tests::cluster::pauses::nothing_is_lost";
+const LOSS_TEST: &str = "tests::cluster::pauses::nothing_is_lost";
 
 /// Runs `count` seeds with each mix of operations, and checks that each situation in `points` occurs.
-fn reach(course: Option<Course>, count: u64, test: &'static str, points: &[CoveragePoint]) {
+fn assert_covers(
+    plan_kind: Option<PlanKind>,
+    count: u64,
+    test: &'static str,
+    points: &[CoveragePoint],
+) {
     let mut covered = Covered::default();
-    for (round, taste) in (0..).zip([None, Some(Taste::Glocks), Some(Taste::Journals)]) {
+    for (round, workload) in (0..).zip([None, Some(Workload::Glocks), Some(Workload::Journals)]) {
         let scenario = Scenario {
-            course,
-            taste,
+            plan_kind,
+            workload,
             pauses: true,
             ..Scenario::default()
         };
@@ -29,7 +36,7 @@ fn reach(course: Option<Course>, count: u64, test: &'static str, points: &[Cover
         if std::env::var_os(SEED).is_none() {
             seeds = round * count..(round + 1) * count;
         }
-        for outcome in all(seeds, scenario, test) {
+        for outcome in run_seeds(seeds, scenario, test) {
             covered.add(&outcome.covered);
         }
     }
@@ -43,16 +50,16 @@ fn reach(course: Option<Course>, count: u64, test: &'static str, points: &[Cover
 fn every_session_outlasts_a_general_outage() {
     let points = [CoveragePoint::Resumed, CoveragePoint::PauseRanOut];
     let count = pick(2, 12, SEEDS_LONG / 30);
-    reach(Some(Course::Outage), count, OUTAGE, &points);
+    assert_covers(Some(PlanKind::Outage), count, OUTAGE_TEST, &points);
 }
 
 #[test]
 fn a_cut_off_client_resumes_or_learns_that_it_was_declared_dead() {
     let count = pick(1, 6, SEEDS_LONG / 30);
-    reach(
-        Some(Course::Alone),
+    assert_covers(
+        Some(PlanKind::ClientAway),
         count,
-        ALONE,
+        CUT_OFF_TEST,
         &[CoveragePoint::DeadInPause],
     );
 }
@@ -61,7 +68,7 @@ fn a_cut_off_client_resumes_or_learns_that_it_was_declared_dead() {
 #[test]
 fn nothing_is_lost() {
     let count = pick(2, 12, SEEDS_LONG / 30);
-    reach(None, count, LOST, &[CoveragePoint::Paused]);
+    assert_covers(None, count, LOSS_TEST, &[CoveragePoint::Paused]);
 }
 
 /// The outage begins just as a new master starts to wait for the clients to report (*claim*) their locks, and outlasts
@@ -73,10 +80,10 @@ fn an_outage_does_not_count_against_the_deadline_for_claims() {
         ..Scenario::default()
     };
     for seed in seeds(4) {
-        let mut world = world(seed, scenario, &Tally::default());
+        let mut world = world(seed, scenario, &Counters::default());
         world.run(2_000_000);
         let before = world.history.entries().len();
-        world.inflict(&Fault::PowerOff(ProcessId((seed % 3) as u32)));
+        world.inject(&Fault::PowerOff(ProcessId((seed % 3) as u32)));
         let recovers = |entry: &Entry| matches!(entry.fact, Fact::Recovered { .. });
         while !world.history.entries()[before..].iter().any(recovers) {
             world.run(100);
@@ -88,12 +95,12 @@ fn an_outage_does_not_count_against_the_deadline_for_claims() {
         let (kind, links, gate) = (Kind::Isolate, Vec::from_iter(links), Gate::Cut);
         let mut of_servers = links.clone();
         of_servers.retain(|(from, to)| from.0.max(to.0) < 3);
-        world.inflict(&Fault::Shut { kind, links, gate });
+        world.inject(&Fault::Shut { kind, links, gate });
         let stopped = &all[..if seed % 2 == 0 { 0 } else { 3 }];
         stopped.iter().for_each(|&id| world.stop(id));
         world.run(2 * TIMING.reassert_us_max);
         stopped.iter().for_each(|&id| world.resume(id));
-        world.inflict(&Fault::Open(of_servers));
+        world.inject(&Fault::Open(of_servers));
         world.run(TIMING.session_lease_us / 2);
         world.heal();
         world.run(2 * TIMING.session_lease_us);

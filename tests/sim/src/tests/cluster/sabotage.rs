@@ -1,14 +1,15 @@
-//! Tests that the simulator's checkers find each deliberate bug, under a suitable fault plan (`Course`) and mix of
-//! operations (`Taste`). To *claim* is to report one's locks to a new master. A *paused* client has outlived its lease.
+//! Tests that the simulator's checkers find each deliberate bug, under a suitable fault plan (`PlanKind`) and mix of
+//! operations (`Workload`). To *claim* is to report one's locks to a new master. A *paused* client has outlived its
+//! lease.
 
-use crate::cluster::{Course, Sabotage, Scenario, Taste, run};
+use crate::cluster::{PlanKind, Sabotage, Scenario, Workload, run};
 use crate::report::seeds;
 
 /// Each bug must be found within this many seeds.
 const SEEDS_MAX: u64 = 1000;
 
 /// The properties that a doubly granted or forgotten lock may violate.
-const HELD: [&str; 2] = ["exclusion", "tokens"];
+const EXCLUSION: [&str; 2] = ["exclusion", "tokens"];
 
 /// Returns the seed to try first, which saves a minute for each rare bug. A stale seed only slows the search.
 const fn likely_seed(sabotage: Sabotage) -> u64 {
@@ -25,11 +26,11 @@ const fn likely_seed(sabotage: Sabotage) -> u64 {
 
 /// Searches for a seed on which the sabotage violates one of `properties`. The same seed must pass without the
 /// sabotage, or the violation proves nothing.
-fn found(sabotage: Sabotage, course: Course, taste: Taste, properties: &[&str]) {
+fn assert_found(sabotage: Sabotage, plan_kind: PlanKind, workload: Workload, properties: &[&str]) {
     let honest = Scenario {
-        course: Some(course),
-        taste: Some(taste),
-        pauses: course == Course::Alone,
+        plan_kind: Some(plan_kind),
+        workload: Some(workload),
+        pauses: plan_kind == PlanKind::ClientAway,
         ..Scenario::default()
     };
     let broken = Scenario {
@@ -42,9 +43,9 @@ fn found(sabotage: Sabotage, course: Course, taste: Taste, properties: &[&str]) 
         let Err((violation, _)) = run(seed, broken) else {
             continue;
         };
-        let is_apt = properties.contains(&violation.property);
+        let is_expected = properties.contains(&violation.property);
         println!("{sabotage:?}, seed {seed}: {violation}");
-        if is_apt && run(seed, honest).is_ok() {
+        if is_expected && run(seed, honest).is_ok() {
             return;
         }
     }
@@ -53,66 +54,111 @@ fn found(sabotage: Sabotage, course: Course, taste: Taste, properties: &[&str]) 
 
 #[test]
 fn a_lease_that_is_too_long_is_found() {
-    found(Sabotage::LongLease, Course::Split, Taste::Any, &HELD);
+    assert_found(
+        Sabotage::LongLease,
+        PlanKind::Split,
+        Workload::Any,
+        &EXCLUSION,
+    );
 }
 
 #[test]
 fn lease_renewals_without_a_quorum_are_found() {
-    found(Sabotage::NoRound, Course::Split, Taste::Any, &HELD);
+    assert_found(
+        Sabotage::NoRound,
+        PlanKind::Split,
+        Workload::Any,
+        &EXCLUSION,
+    );
 }
 
 #[test]
 fn a_server_that_keeps_its_incarnation_after_a_restart_is_found() {
-    let course = Course::Restarts;
-    found(Sabotage::SameProcess, course, Taste::Any, &["faultless"]);
+    let plan_kind = PlanKind::Restarts;
+    assert_found(
+        Sabotage::SameProcess,
+        plan_kind,
+        Workload::Any,
+        &["faultless"],
+    );
 }
 
 #[test]
 fn accepting_messages_of_an_older_epoch_is_found() {
-    found(Sabotage::NoFloor, Course::Late, Taste::Any, &HELD);
+    assert_found(
+        Sabotage::NoFloor,
+        PlanKind::LateMessages,
+        Workload::Any,
+        &EXCLUSION,
+    );
 }
 
 #[test]
 fn a_session_that_does_not_claim_what_it_holds_is_found() {
-    let course = Course::Masters;
-    found(Sabotage::ClaimsNothing, course, Taste::Any, &HELD);
+    let plan_kind = PlanKind::Masters;
+    assert_found(
+        Sabotage::ClaimsNothing,
+        plan_kind,
+        Workload::Any,
+        &EXCLUSION,
+    );
 }
 
 #[test]
 fn a_request_repeated_from_an_older_stream_is_found() {
-    let left = ["forgotten", "progress"];
-    found(Sabotage::OldFrame, Course::Breaks, Taste::Any, &left);
+    let properties = ["forgotten", "progress"];
+    assert_found(
+        Sabotage::OldFrame,
+        PlanKind::Breaks,
+        Workload::Any,
+        &properties,
+    );
 }
 
 #[test]
 fn a_claim_in_the_mode_before_a_demotion_is_found() {
-    let (course, taste) = (Course::Masters, Taste::Converts);
-    found(Sabotage::OldMode, course, taste, &["faultless"]);
+    let (plan_kind, workload) = (PlanKind::Masters, Workload::Converts);
+    assert_found(Sabotage::OldMode, plan_kind, workload, &["faultless"]);
 }
 
 #[test]
 fn a_lost_queue_position_is_found() {
-    found(Sabotage::NoPlace, Course::Masters, Taste::Any, &["order"]);
+    assert_found(
+        Sabotage::NoPlace,
+        PlanKind::Masters,
+        Workload::Any,
+        &["order"],
+    );
 }
 
 #[test]
 fn a_paused_client_that_writes_is_found() {
-    let (course, taste) = (Course::Alone, Taste::Glocks);
-    found(Sabotage::WritesInPause, course, taste, &["holders"]);
+    let (plan_kind, workload) = (PlanKind::ClientAway, Workload::Glocks);
+    assert_found(Sabotage::WritesInPause, plan_kind, workload, &["holders"]);
 }
 
 #[test]
 fn a_paused_client_that_reads_from_its_cache_is_found() {
-    let (course, taste) = (Course::Alone, Taste::Glocks);
-    found(Sabotage::ReadsInPause, course, taste, &["holders"]);
+    let (plan_kind, workload) = (PlanKind::ClientAway, Workload::Glocks);
+    assert_found(Sabotage::ReadsInPause, plan_kind, workload, &["holders"]);
 }
 
 #[test]
 fn a_dead_session_that_resumes_is_found() {
-    found(Sabotage::ResumesDead, Course::Alone, Taste::Any, &HELD);
+    assert_found(
+        Sabotage::ResumesDead,
+        PlanKind::ClientAway,
+        Workload::Any,
+        &EXCLUSION,
+    );
 }
 
 #[test]
 fn fencing_tokens_that_restart_are_found() {
-    found(Sabotage::TokensAgain, Course::Any, Taste::Any, &["tokens"]);
+    assert_found(
+        Sabotage::TokensAgain,
+        PlanKind::Any,
+        Workload::Any,
+        &["tokens"],
+    );
 }

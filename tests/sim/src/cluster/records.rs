@@ -8,23 +8,23 @@ use dlm_core::{LockId, LockspaceId, Mode, RequestFlags, ResourceName, Status};
 use dlm_core::{StatusFlags, Tick, Token};
 use glock_core::session::{Answer, Completion, Failure, Ticket as SessionTicket};
 
-use super::coverage::{CoveragePoint, Tally};
+use super::coverage::{Counters, CoveragePoint};
 use crate::checkers::{ClientId, End, Fact, Lock, Resource, Stored, Ticket, Want};
 
 /// The kind of operation that a ticket belongs to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum What {
+enum OperationClass {
     /// A request or a conversion.
-    Main,
+    Acquire,
     Cancel,
     Unlock,
 }
 
 /// One of the client's locks, with the tickets of its pending operations.
 #[derive(Clone, Debug)]
-pub(super) struct Mine {
+pub(super) struct OwnLock {
     pub(super) mode: Option<Mode>,
-    main: Option<Ticket>,
+    acquire: Option<Ticket>,
     cancel: Option<Ticket>,
     unlock: Option<Ticket>,
     /// When the request or conversion was asked for, and how long it may wait.
@@ -34,75 +34,81 @@ pub(super) struct Mine {
     pub(super) blocked: bool,
     space: Option<LockspaceId>,
     /// Whether the lock was requested with a value block. Without one, it never stores a value.
-    pub(super) values: bool,
+    pub(super) has_value: bool,
 }
 
-impl Mine {
+impl OwnLock {
     /// Returns whether the lock is held and has no pending operation.
     pub(super) const fn is_idle(&self) -> bool {
-        self.mode.is_some() && self.main.is_none() && self.cancel.is_none() && self.unlock.is_none()
+        self.mode.is_some()
+            && self.acquire.is_none()
+            && self.cancel.is_none()
+            && self.unlock.is_none()
     }
 
     /// Returns the held mode, and whether the lock may store values.
     pub(super) fn held(&self) -> Option<(Mode, bool)> {
-        Some((self.mode?, self.values))
+        Some((self.mode?, self.has_value))
     }
 
     /// Returns whether a request or conversion is pending, with no cancel or unlock.
-    pub(super) const fn waits(&self) -> bool {
-        self.main.is_some() && self.cancel.is_none() && self.unlock.is_none()
+    pub(super) const fn is_waiting(&self) -> bool {
+        self.acquire.is_some() && self.cancel.is_none() && self.unlock.is_none()
     }
 
     const fn is_gone(&self) -> bool {
-        self.mode.is_none() && self.main.is_none() && self.cancel.is_none() && self.unlock.is_none()
+        self.mode.is_none()
+            && self.acquire.is_none()
+            && self.cancel.is_none()
+            && self.unlock.is_none()
     }
 }
 
 /// A client's view of its session.
 #[derive(Clone, Debug)]
-pub(super) struct Book {
+pub(super) struct Records {
     client: ClientId,
     /// Counts the rare situations that the run reaches.
-    tally: Tally,
+    counters: Counters,
     pub(super) joined: bool,
     /// The lockspaces that are open, in the order in which they were asked for.
-    pub(super) spaces: Vec<LockspaceId>,
-    pub(super) locks: BTreeMap<LockId, Mine>,
+    pub(super) lockspaces: Vec<LockspaceId>,
+    pub(super) locks: BTreeMap<LockId, OwnLock>,
     /// The pending operations on locks.
-    tickets: BTreeMap<Ticket, (LockId, What)>,
+    tickets: BTreeMap<Ticket, (LockId, OperationClass)>,
     /// The other pending calls to the cluster, such as joining it or opening a lockspace.
     calls: BTreeSet<Ticket>,
     /// The pending call that leaves the last lockspace.
-    leaves: Option<Ticket>,
+    leave_call: Option<Ticket>,
     next_ticket: u64,
     next_lock: u64,
 }
 
-impl Book {
-    pub(super) const fn new(client: ClientId, tally: Tally) -> Self {
+impl Records {
+    pub(super) const fn new(client: ClientId, counters: Counters) -> Self {
         Self {
             client,
-            tally,
+            counters,
             joined: false,
-            spaces: Vec::new(),
+            lockspaces: Vec::new(),
             locks: BTreeMap::new(),
             tickets: BTreeMap::new(),
             calls: BTreeSet::new(),
-            leaves: None,
+            leave_call: None,
             next_ticket: 1,
             next_lock: 1,
         }
     }
 
     /// Records a call to the cluster, described by `what`.
-    pub(super) fn called(&mut self, what: String, facts: &mut Vec<Fact>) -> SessionTicket {
-        let ticket = self.waits(what, facts);
+    pub(super) fn record_call(&mut self, what: String, facts: &mut Vec<Fact>) -> SessionTicket {
+        let ticket = self.record_wait(what, facts);
         self.calls.insert(ticket);
         SessionTicket(ticket.0)
     }
 
     /// Records the start of a wait: a task's for a glock, or the session's for the answer to a call.
-    pub(super) fn waits(&mut self, what: String, facts: &mut Vec<Fact>) -> Ticket {
+    pub(super) fn record_wait(&mut self, what: String, facts: &mut Vec<Fact>) -> Ticket {
         let (client, ticket) = (self.client, self.ticket());
         facts.push(Fact::Called {
             client,
@@ -113,7 +119,7 @@ impl Book {
     }
 
     /// Records the end of a wait.
-    pub(super) fn waited(&self, ticket: Ticket, how: String, facts: &mut Vec<Fact>) {
+    pub(super) fn record_answer(&self, ticket: Ticket, how: String, facts: &mut Vec<Fact>) {
         let client = self.client;
         facts.push(Fact::Answered {
             client,
@@ -123,13 +129,13 @@ impl Book {
     }
 
     /// Records that a task holds a glock.
-    pub(super) fn holds(
+    pub(super) fn record_hold(
         &self,
         holder: Ticket,
         (resource, mode, token): (Resource, Mode, Token),
         facts: &mut Vec<Fact>,
     ) {
-        self.waited(holder, "holds".to_owned(), facts);
+        self.record_answer(holder, "holds".to_owned(), facts);
         facts.push(Fact::Holds {
             client: self.client,
             holder,
@@ -140,32 +146,32 @@ impl Book {
     }
 
     /// Records that a task released a glock.
-    pub(super) fn lets_go(&self, holder: Ticket, facts: &mut Vec<Fact>) {
+    pub(super) fn record_release(&self, holder: Ticket, facts: &mut Vec<Fact>) {
         let client = self.client;
         facts.push(Fact::LetGo { client, holder });
     }
 
     /// Returns the lockspace opened last, if the client has no locks in it.
     pub(super) fn unused(&self) -> Option<LockspaceId> {
-        let last = self.spaces.last().copied()?;
+        let last = self.lockspaces.last().copied()?;
         let mut locks = self.locks.values();
-        (!locks.any(|mine| mine.space == Some(last))).then_some(last)
+        (!locks.any(|own| own.space == Some(last))).then_some(last)
     }
 
     /// Records a call to leave the last lockspace.
-    pub(super) fn leaves(&mut self, facts: &mut Vec<Fact>) -> SessionTicket {
-        let ticket = self.called("leaves a lockspace".to_owned(), facts);
-        self.leaves = Some(Ticket(ticket.0));
+    pub(super) fn record_leave(&mut self, facts: &mut Vec<Fact>) -> SessionTicket {
+        let ticket = self.record_call("leaves a lockspace".to_owned(), facts);
+        self.leave_call = Some(Ticket(ticket.0));
         ticket
     }
 
     /// Records the answer to the join call.
-    pub(super) fn has_joined(&mut self, facts: &mut Vec<Fact>) {
+    pub(super) fn record_join(&mut self, facts: &mut Vec<Fact>) {
         self.joined = true;
         // Joining is always a session's first call.
         let ticket = Ticket(1);
         self.calls.remove(&ticket);
-        self.waited(ticket, "joined".to_owned(), facts);
+        self.record_answer(ticket, "joined".to_owned(), facts);
     }
 
     pub(super) fn waits_for_calls(&self) -> bool {
@@ -190,7 +196,7 @@ impl Book {
     }
 
     /// Records the start of an operation on a lock.
-    pub(super) fn asks(
+    pub(super) fn record_operation(
         &mut self,
         now: Tick,
         kind: &OperationKind,
@@ -199,10 +205,10 @@ impl Book {
     ) -> SessionTicket {
         let ticket = self.ticket();
         let id = kind.lock();
-        let (want, flags, value, what) = as_wanted(kind);
-        let mine = self.locks.entry(id).or_insert_with(|| Mine {
+        let (want, flags, value, what) = for_history(kind);
+        let own = self.locks.entry(id).or_insert_with(|| OwnLock {
             mode: None,
-            main: None,
+            acquire: None,
             cancel: None,
             unlock: None,
             since: now,
@@ -212,15 +218,15 @@ impl Book {
                 OperationKind::Request { lockspace, .. } => Some(*lockspace),
                 _ => None,
             },
-            values: flags.contains(RequestFlags::VALBLK),
+            has_value: flags.contains(RequestFlags::VALBLK),
         });
         match what {
-            What::Main => {
-                mine.main = Some(ticket);
-                (mine.since, mine.patience_us) = (now, patience_us);
+            OperationClass::Acquire => {
+                own.acquire = Some(ticket);
+                (own.since, own.patience_us) = (now, patience_us);
             }
-            What::Cancel => mine.cancel = Some(ticket),
-            What::Unlock => mine.unlock = Some(ticket),
+            OperationClass::Cancel => own.cancel = Some(ticket),
+            OperationClass::Unlock => own.unlock = Some(ticket),
         }
         self.tickets.insert(ticket, (id, what));
         facts.push(Fact::Asked {
@@ -251,19 +257,19 @@ impl Book {
             answer => {
                 assert!(self.calls.remove(&ticket), "{ticket:?} {answer:?}");
                 if let Answer::Opened { lockspace, .. } = answer {
-                    self.spaces.push(lockspace);
+                    self.lockspaces.push(lockspace);
                     if lockspace.generation() > 1 {
-                        self.tally.saw(CoveragePoint::LockspaceAgain);
+                        self.counters.increment(CoveragePoint::LockspaceAgain);
                     }
                 }
-                if self.leaves == Some(ticket) {
+                if self.leave_call == Some(ticket) {
                     let left = matches!(answer, Answer::Purged { .. });
                     assert!(left, "leaving an open lockspace succeeds: {answer:?}");
-                    self.leaves = None;
-                    self.spaces.pop();
-                    self.tally.saw(CoveragePoint::LockspaceLeft);
+                    self.leave_call = None;
+                    self.lockspaces.pop();
+                    self.counters.increment(CoveragePoint::LockspaceLeft);
                 }
-                self.waited(ticket, format!("{answer:?}"), facts);
+                self.record_answer(ticket, format!("{answer:?}"), facts);
             }
         }
     }
@@ -275,17 +281,17 @@ impl Book {
             .expect("an answer has a pending ticket");
         self.count(&completion);
         let key = self.key(id);
-        let mine = self
+        let own = self
             .locks
             .get_mut(&id)
             .expect("a pending ticket's lock exists");
-        mine.mode = completion.mode;
+        own.mode = completion.mode;
         match what {
-            What::Main => mine.main = None,
-            What::Cancel => mine.cancel = None,
-            What::Unlock => mine.unlock = None,
+            OperationClass::Acquire => own.acquire = None,
+            OperationClass::Cancel => own.cancel = None,
+            OperationClass::Unlock => own.unlock = None,
         }
-        if mine.is_gone() {
+        if own.is_gone() {
             self.locks.remove(&id);
         }
         let not_valid = completion.flags.contains(StatusFlags::VALNOTVALID);
@@ -312,29 +318,29 @@ impl Book {
     /// Counts the rare situations that a result shows.
     fn count(&self, completion: &Completion) {
         match completion.status {
-            Status::Cancelled => self.tally.saw(CoveragePoint::Cancelled),
-            Status::Deadlock => self.tally.saw(CoveragePoint::Deadlock),
-            Status::TryFailed => self.tally.saw(CoveragePoint::TryFailed),
+            Status::Cancelled => self.counters.increment(CoveragePoint::Cancelled),
+            Status::Deadlock => self.counters.increment(CoveragePoint::Deadlock),
+            Status::TryFailed => self.counters.increment(CoveragePoint::TryFailed),
             _ => {}
         }
         if let Some(value) = &completion.value {
             if completion.flags.contains(StatusFlags::VALNOTVALID) {
-                self.tally.saw(CoveragePoint::NotValid);
+                self.counters.increment(CoveragePoint::NotValid);
             } else if value.as_bytes().iter().any(|byte| *byte != 0) {
-                self.tally.saw(CoveragePoint::ValueRead);
+                self.counters.increment(CoveragePoint::ValueRead);
             }
         }
         let other = StatusFlags::DEMOTED | StatusFlags::ALTMODE;
         if completion.flags.intersects(other) {
-            self.tally.saw(CoveragePoint::OtherMode);
+            self.counters.increment(CoveragePoint::OtherMode);
         }
     }
 
     /// Records that a lock's mode was weakened.
     pub(super) fn weakened(&mut self, id: LockId, mode: Mode, facts: &mut Vec<Fact>) {
-        self.tally.saw(CoveragePoint::Weakened);
-        if let Some(mine) = self.locks.get_mut(&id) {
-            mine.mode = Some(mode);
+        self.counters.increment(CoveragePoint::Weakened);
+        if let Some(own) = self.locks.get_mut(&id) {
+            own.mode = Some(mode);
         }
         let lock = self.key(id);
         facts.push(Fact::Weakened { lock, mode });
@@ -342,21 +348,21 @@ impl Book {
 
     /// Records a blocking callback.
     pub(super) fn blocked(&mut self, id: LockId, mode: Mode, facts: &mut Vec<Fact>) {
-        if let Some(mine) = self.locks.get_mut(&id) {
-            mine.blocked = true;
+        if let Some(own) = self.locks.get_mut(&id) {
+            own.blocked = true;
             let lock = self.key(id);
             facts.push(Fact::Blocked { lock, mode });
         }
     }
 
     /// Returns the ticket of a lock's pending request or conversion.
-    pub(super) fn main(&self, lock: LockId) -> Option<Ticket> {
-        self.locks.get(&lock)?.main
+    pub(super) fn pending_acquire(&self, lock: LockId) -> Option<Ticket> {
+        self.locks.get(&lock)?.acquire
     }
 
     /// Records a queue position, if the operation is still pending.
     pub(super) fn queued(&self, id: LockId, of: Ticket, serial: u64, facts: &mut Vec<Fact>) {
-        if self.main(id) == Some(of) {
+        if self.pending_acquire(id) == Some(of) {
             facts.push(Fact::Queued {
                 lock: self.key(id),
                 ticket: of,
@@ -367,7 +373,7 @@ impl Book {
 }
 
 /// Translates an operation for the history. Returns the operation, its flags, the value to store, and its kind.
-fn as_wanted(kind: &OperationKind) -> (Want, RequestFlags, Option<Vec<u8>>, What) {
+fn for_history(kind: &OperationKind) -> (Want, RequestFlags, Option<Vec<u8>>, OperationClass) {
     let none = RequestFlags::empty();
     match kind {
         OperationKind::Request {
@@ -378,20 +384,30 @@ fn as_wanted(kind: &OperationKind) -> (Want, RequestFlags, Option<Vec<u8>>, What
             ..
         } => {
             let (mode, resource) = (*mode, resource(*lockspace, name));
-            (Want::Request { resource, mode }, *flags, None, What::Main)
+            (
+                Want::Request { resource, mode },
+                *flags,
+                None,
+                OperationClass::Acquire,
+            )
         }
         OperationKind::Convert {
             mode, flags, value, ..
         } => {
             let value = value.as_ref().map(|value| value.as_bytes().to_vec());
             let mode = *mode;
-            (Want::Convert { mode }, *flags, value, What::Main)
+            (
+                Want::Convert { mode },
+                *flags,
+                value,
+                OperationClass::Acquire,
+            )
         }
         OperationKind::Unlock { flags, value, .. } => {
             let value = value.as_ref().map(|value| value.as_bytes().to_vec());
-            (Want::Unlock, *flags, value, What::Unlock)
+            (Want::Unlock, *flags, value, OperationClass::Unlock)
         }
-        OperationKind::Cancel { .. } => (Want::Cancel, none, None, What::Cancel),
+        OperationKind::Cancel { .. } => (Want::Cancel, none, None, OperationClass::Cancel),
     }
 }
 

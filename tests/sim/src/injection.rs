@@ -1,22 +1,22 @@
 //! Applies faults in the cluster simulator (the `World`): starts, kills, stops and resumes processes, and breaks disks,
-//! links and streams. A *place* is a simulated host, and a *life* one run of its process, from start to death.
+//! links and streams. A *life* is one run of a simulated host's process, from start to death.
 
 use crate::checkers::Fact;
 use crate::process::Device;
-use crate::streams::Parcel;
-use crate::world::{DiskState, Due};
+use crate::streams::Segment;
+use crate::world::{DiskState, Event};
 use crate::{Fault, Gate, Plan, Process, ProcessId, State, World};
 
 impl<P: Process> World<P> {
     /// Schedules a plan's faults relative to the current time.
-    pub fn follow(&mut self, plan: &Plan) {
+    pub fn schedule_plan(&mut self, plan: &Plan) {
         for (after, fault) in &plan.faults {
-            self.later(*after, Due::Fault(fault.clone()));
+            self.schedule_after(*after, Event::Fault(fault.clone()));
         }
     }
 
     /// Applies a fault, or the end of one, at once.
-    pub fn inflict(&mut self, fault: &Fault) {
+    pub fn inject(&mut self, fault: &Fault) {
         if let Some(kind) = fault.kind() {
             *self.coverage.faults.entry(kind).or_default() += 1;
         }
@@ -26,7 +26,7 @@ impl<P: Process> World<P> {
         match fault {
             Fault::Crash(one) => self.kill(*one, State::Dead),
             Fault::PowerOff(one) => self.kill(*one, State::Off),
-            Fault::Start(one) if self.place(*one).killed => self.start(*one),
+            Fault::Start(one) if self.host(*one).killed => self.start(*one),
             Fault::Start(_) => {}
             Fault::Stop(one) => self.stop(*one),
             Fault::Resume(one) => self.resume(*one),
@@ -45,13 +45,13 @@ impl<P: Process> World<P> {
             Fault::Delay(delay) => self.network.delay = *delay,
             Fault::LinkDelay(from, to, delay) => self.network.set_delay(*from, *to, *delay),
             Fault::Break(one, other) => self.break_streams(*one, *other),
-            Fault::DiskFails(one) => self.place_mut(*one).disk.fail(true),
+            Fault::DiskFails(one) => self.host_mut(*one).disk.fail(true),
             Fault::DiskBreaks(one) => self.set_disk(*one, DiskState::Broken),
             Fault::DiskHangs(one) => self.set_disk(*one, DiskState::Hangs),
             Fault::DiskWorks(one) => self.set_disk(*one, DiskState::Works),
             Fault::Move(one) => {
                 self.kill(*one, State::Dead);
-                self.place_mut(*one).moves += 1;
+                self.host_mut(*one).moves += 1;
             }
             Fault::DiskSlow(times) => self.disk_slowness = *times,
             Fault::Drift(one) => self.drift(*one),
@@ -60,19 +60,19 @@ impl<P: Process> World<P> {
     }
 
     fn set_disk(&mut self, one: ProcessId, state: DiskState) {
-        let place = self.place_mut(one);
-        if std::mem::replace(&mut place.disk_state, state) == DiskState::Hangs {
-            let (waiting, life) = (place.writes.len(), place.life);
-            (0..waiting).for_each(|_| self.later(1, Due::Disk(one, life)));
+        let host = self.host_mut(one);
+        if std::mem::replace(&mut host.disk_state, state) == DiskState::Hangs {
+            let (waiting, life) = (host.writes.len(), host.life);
+            (0..waiting).for_each(|_| self.schedule_after(1, Event::Disk(one, life)));
         }
     }
 
     fn drift(&mut self, one: ProcessId) {
         let (now, clocks) = (self.now, &mut self.clocks);
-        let place = &mut self.places[one.0 as usize];
-        place.clock.slew(now, clocks);
+        let host = &mut self.hosts[one.0 as usize];
+        host.clock.slew(now, clocks);
         // An alarm's true time depends on the clock's rate.
-        if let Some(at) = place.alarm.1 {
+        if let Some(at) = host.alarm.1 {
             self.set_alarm(one, at);
         }
         self.await_expiry(one);
@@ -84,16 +84,16 @@ impl<P: Process> World<P> {
         self.disk_slowness = 1;
         let ids: Vec<ProcessId> = self.ids().collect();
         for &id in &ids {
-            self.place_mut(id).disk.fail(false);
+            self.host_mut(id).disk.fail(false);
             self.set_disk(id, DiskState::Works);
             self.resume(id);
-            if self.place(id).killed {
+            if self.host(id).killed {
                 self.start(id);
             }
         }
         for &from in &ids {
             for &to in &ids {
-                self.release(from, to);
+                self.release_held(from, to);
             }
         }
         let first = ProcessId(0);
@@ -106,18 +106,18 @@ impl<P: Process> World<P> {
         match self.state(id) {
             State::Running | State::Stopped => return,
             State::Dead => {}
-            State::Off if self.place(id).life == 0 => {}
+            State::Off if self.host(id).life == 0 => {}
             State::Off => {
                 let clocks = &mut self.clocks;
-                let place = &mut self.places[id.0 as usize];
-                place.clock.boot(now, clocks);
+                let host = &mut self.hosts[id.0 as usize];
+                host.clock.boot(now, clocks);
             }
         }
-        self.place_mut(id).killed = false;
-        self.live(id);
+        self.host_mut(id).killed = false;
+        self.spawn(id);
         // Peers retransmit what they sent while the machine was off, on streams that it no longer knows.
         for (_, other) in self.streams.of(id) {
-            self.unblock(other, id);
+            self.resume_segments(other, id);
         }
     }
 
@@ -125,8 +125,8 @@ impl<P: Process> World<P> {
     /// Some unsynced writes survive.
     pub fn kill(&mut self, id: ProcessId, state: State) {
         let ended = self.end(id, state);
-        let place = self.place_mut(id);
-        place.killed |= ended;
+        let host = self.host_mut(id);
+        host.killed |= ended;
     }
 
     /// Handles a process's own exit.
@@ -136,23 +136,23 @@ impl<P: Process> World<P> {
 
     /// Ends a process, and returns whether one was alive.
     fn end(&mut self, id: ProcessId, state: State) -> bool {
-        let place = &mut self.places[id.0 as usize];
-        let Some(process) = place.process.take() else {
+        let host = &mut self.hosts[id.0 as usize];
+        let Some(process) = host.process.take() else {
             return false;
         };
-        place.state = state;
-        place.known.clear();
-        place.inbox.clear();
-        place.writes.clear();
-        place.alarm.1 = None;
-        let kept = self.disks.below(place.disk.unsynced() + 1);
-        place.disk.crash(kept);
+        host.state = state;
+        host.known.clear();
+        host.inbox.clear();
+        host.writes.clear();
+        host.alarm.1 = None;
+        let kept = self.disks.below(host.disk.unsynced() + 1);
+        host.disk.crash(kept);
         if let Some(fact) = process.died() {
             self.fact(id, fact);
         }
         if state == State::Dead {
             for (key, _) in self.streams.of(id) {
-                self.put(key, id, Parcel::Close);
+                self.send_segment(key, id, Segment::Close);
             }
         }
         true
@@ -160,33 +160,33 @@ impl<P: Process> World<P> {
 
     /// Suspends a process.
     pub fn stop(&mut self, id: ProcessId) {
-        let place = self.place_mut(id);
-        if place.state == State::Running {
-            place.state = State::Stopped;
+        let host = self.host_mut(id);
+        if host.state == State::Running {
+            host.state = State::Stopped;
             self.await_expiry(id);
         }
     }
 
     /// Schedules the expiry of a stopped process's lease, which the process cannot record itself.
     pub(crate) fn await_expiry(&mut self, id: ProcessId) {
-        let place = self.place(id);
-        let expires = place.process.as_ref().and_then(Process::expires);
-        let Some((at, _)) = expires.filter(|_| place.state == State::Stopped) else {
+        let host = self.host(id);
+        let expires = host.process.as_ref().and_then(Process::expires);
+        let Some((at, _)) = expires.filter(|_| host.state == State::Stopped) else {
             return;
         };
-        let (when, life) = (place.clock.when(self.now, at), place.life);
-        self.at(when, Due::Expiry(id, life));
+        let (when, life) = (host.clock.when(self.now, at), host.life);
+        self.schedule(when, Event::Expiry(id, life));
     }
 
     /// Records the expiry once, unless the process has resumed or its clock has slowed down.
     pub(crate) fn expire(&mut self, id: ProcessId, life: u32) {
-        let own = self.clock(id);
-        let place = self.place(id);
-        if place.state != State::Stopped || place.life != life {
+        let local_time = self.clock(id);
+        let host = self.host(id);
+        if host.state != State::Stopped || host.life != life {
             return;
         }
-        match place.process.as_ref().and_then(Process::expires) {
-            Some((at, fact)) if at <= own => self.fact(id, fact),
+        match host.process.as_ref().and_then(Process::expires) {
+            Some((at, fact)) if at <= local_time => self.fact(id, fact),
             Some(_) => self.await_expiry(id),
             None => {}
         }
@@ -194,12 +194,12 @@ impl<P: Process> World<P> {
 
     /// Resumes a process and delivers everything that arrived meanwhile.
     pub fn resume(&mut self, id: ProcessId) {
-        let place = self.place_mut(id);
-        if place.state != State::Stopped {
+        let host = self.host_mut(id);
+        if host.state != State::Stopped {
             return;
         }
-        place.state = State::Running;
-        let inbox = std::mem::take(&mut place.inbox);
+        host.state = State::Running;
+        let inbox = std::mem::take(&mut host.inbox);
         for arrival in inbox {
             self.arrive(id, arrival);
         }
@@ -209,16 +209,16 @@ impl<P: Process> World<P> {
     pub fn set_gate(&mut self, from: ProcessId, to: ProcessId, gate: Gate) {
         self.network.set_gate(from, to, gate);
         if gate == Gate::Open {
-            self.release(from, to);
+            self.release_held(from, to);
         }
     }
 
-    pub(crate) fn release(&mut self, from: ProcessId, to: ProcessId) {
+    pub(crate) fn release_held(&mut self, from: ProcessId, to: ProcessId) {
         for message in self.held.remove(&(from, to)).unwrap_or_default() {
             let micros = self.network.delay_us(from, to);
-            self.later(micros, Due::Datagram(from, to, message));
+            self.schedule_after(micros, Event::Datagram(from, to, message));
         }
-        self.unblock(from, to);
+        self.resume_segments(from, to);
     }
 
     /// Breaks the streams between two processes. Messages in flight are lost. Each end notices when the reset reaches
@@ -228,8 +228,8 @@ impl<P: Process> World<P> {
             if end == other {
                 self.network.traffic.broken += 1;
                 self.streams.lose(key);
-                self.put(key, one, Parcel::Close);
-                self.put(key, other, Parcel::Close);
+                self.send_segment(key, one, Segment::Close);
+                self.send_segment(key, other, Segment::Close);
             }
         }
     }
