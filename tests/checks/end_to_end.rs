@@ -140,7 +140,7 @@ impl Mounted {
         let mut node = node.expect("fs-node starts");
         let device = |path: &Path| fs::metadata(path).expect("a directory").dev();
         while device(&path) == device(servers.dir()) {
-            assert_eq!(node.ended(), None, "{}", node.last_words());
+            assert_eq!(node.ended(), None, "{}", node.log_tail());
             sleep(Duration::from_millis(50)).await;
         }
         Self { node, path }
@@ -178,7 +178,7 @@ async fn one_mount_reads_the_other_mounts_writes() {
         }
         for mut mounted in [one, other] {
             let status = mounted.node.terminate().await;
-            assert!(status.success(), "{}", mounted.node.last_words());
+            assert!(status.success(), "{}", mounted.node.log_tail());
         }
     })
     .await;

@@ -18,7 +18,7 @@ use dlm_core::recovery::{Begin, Config, Member, SlotInput, SlotMaster, SlotOutpu
 use dlm_core::{Epoch, Input, Limits, LockspaceOptions, Output, ResourceName, SessionId, SlotId};
 use dlm_core::{LockId, Tick, invariants};
 use glockwork_testing::repository;
-use tests::oracle::desk::{Desk, LOCKSPACE, Locks, SESSION};
+use tests::oracle::device::{Device, LOCKSPACE, Locks, SESSION};
 use tests::oracle::{ComparedReply, Event, Kernel, Operation, Scenario, read};
 
 const DATA: &str = "tests/data/kernel-dlm";
@@ -97,10 +97,10 @@ impl Cluster {
         let mut out = Vec::new();
         master.step(self.now, input, &mut out);
         invariants::check(master.table()).unwrap_or_else(|violation| panic!("{violation}"));
-        self.hear(out);
+        self.take_outputs(out);
     }
 
-    fn hear(&mut self, out: Vec<SlotOutput>) {
+    fn take_outputs(&mut self, out: Vec<SlotOutput>) {
         for output in out {
             let SlotOutput::Table(output) = output else {
                 assert_eq!(output, SlotOutput::Serving);
@@ -194,8 +194,8 @@ fn recover(slot: SlotId, epoch: Epoch, members: Vec<Member>) -> (SlotMaster, Vec
     (master, out)
 }
 
-/// Connects a `Desk`, which emulates the kernel's dlm device, to the cluster as one node. Replaces the session ID,
-/// because every `Desk` uses the same one.
+/// Connects a `Device`, which emulates the kernel's dlm device, to the cluster as one node. Replaces the session ID,
+/// because every `Device` uses the same one.
 struct Node {
     cluster: Rc<RefCell<Cluster>>,
     session: SessionId,
@@ -229,10 +229,10 @@ fn recording(name: &str) -> Scenario {
 }
 
 /// Replays these steps of the recording, and asserts that the answers match.
-fn play(desk: &mut Desk<Node>, scenario: &Scenario, numbers: std::ops::RangeInclusive<u64>) {
+fn play(device: &mut Device<Node>, scenario: &Scenario, numbers: std::ops::RangeInclusive<u64>) {
     for step in &scenario.steps {
         if numbers.contains(&step.number) {
-            let (ret, events) = desk.step(&step.operation);
+            let (ret, events) = device.step(&step.operation);
             let lossy = step.text.contains("R5") && step.number == 25;
             let expected = if lossy {
                 kept(&step.events)
@@ -269,7 +269,7 @@ fn a_node_death_matches_the_kernels_recording() {
     let cluster = Rc::new(RefCell::new(Cluster::new()));
     let [mut survivor, mut dead] = [SURVIVOR, DEAD].map(|session| {
         let cluster = Rc::clone(&cluster);
-        Desk::new(Node { cluster, session })
+        Device::new(Node { cluster, session })
     });
     let [node1, node2] = ["node_death.node1.jsonl", "node_death.node2.jsonl"].map(recording);
     play(&mut survivor, &node1, 1..=6);
@@ -292,12 +292,12 @@ fn a_node_death_matches_the_kernels_recording() {
         0,
         "closed until the purge"
     );
-    survivor.hear(early);
+    survivor.take_outputs(early);
     let (session, dirty) = (DEAD, true);
     let purged = SlotInput::Purged { session, dirty };
     cluster.borrow_mut().tell_all(&purged);
     let outputs = survivor.locks().take();
-    let events = survivor.hear(outputs);
+    let events = survivor.take_outputs(outputs);
     let step = &node1.steps[19];
     assert_eq!((step.number, step.text.as_str()), (20, "wait 500"));
     let expected = kept(&step.events);

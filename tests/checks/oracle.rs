@@ -1,7 +1,7 @@
 //! Checks our lock manager against recordings of Linux's fs/dlm: scenarios of lock operations, with the kernel's
 //! answers. The tests replay them on the lock table, on its model (a slow but simple second implementation), and on a
-//! server through the client library. All three must also agree on random scenarios. A `Desk` emulates the kernel's dlm
-//! device in front of each of them. The last tests cover the replay itself and its program, `oracle`.
+//! server through the client library. All three must also agree on random scenarios. A `Device` emulates the kernel's
+//! dlm device in front of each of them. The last tests cover the replay itself and its program, `oracle`.
 //!
 //! `GLOCKWORK_LONG=1` runs a hundred times as many random scenarios. `GLOCKWORK_SEED=N` replays one.
 
@@ -15,20 +15,20 @@ use std::collections::{BTreeMap, BTreeSet};
 use dlm_core::{Input, Limits, Output, RequestFlags, Tick};
 use glockwork_testing::effort::pick;
 use model::table::Model;
-use tests::oracle::desk::{Desk, LOCKSPACE, Locks, SESSION};
+use tests::oracle::device::{Device, LOCKSPACE, Locks, SESSION};
 use tests::oracle::random::{Random, scenario};
 use tests::oracle::{
     ComparedReply, Kernel, Operation, Outcome, Server, Table, read, recordings, replay,
 };
 
-/// The model, as a backend for `Desk`.
+/// The model, as a backend for `Device`.
 struct Slow {
     model: Model,
     now: Tick,
 }
 
 impl Slow {
-    fn desk() -> Desk<Self> {
+    fn device() -> Device<Self> {
         let mut slow = Self {
             model: Model::new(Limits::DEFAULT),
             now: Tick(0),
@@ -38,7 +38,7 @@ impl Slow {
             session: SESSION,
             lockspace: LOCKSPACE,
         });
-        Desk::new(slow)
+        Device::new(slow)
     }
 }
 
@@ -70,18 +70,18 @@ fn assert_pass<K: Kernel>(stride: usize, fresh: impl Fn() -> K) {
 
 #[test]
 fn the_table_answers_as_the_kernel_did() {
-    assert_pass(1, Table::desk);
+    assert_pass(1, Table::device);
 }
 
 #[test]
 fn the_model_answers_as_the_kernel_did() {
-    assert_pass(1, Slow::desk);
+    assert_pass(1, Slow::device);
 }
 
 #[test]
 fn a_server_answers_as_the_kernel_did() {
     let server = Server::start().expect("a server");
-    assert_pass(pick(20, 1, 1), || server.desk());
+    assert_pass(pick(20, 1, 1), || server.device());
 }
 
 /// Returns the seeds to try: the one in `GLOCKWORK_SEED`, or else `normally` of them in a thorough run, a tenth as many
@@ -109,7 +109,7 @@ fn assert_agree(seed: u64, lines: &[String], mut ours: impl Kernel, mut expected
 fn the_table_and_the_model_agree_on_random_scenarios() {
     for seed in seeds(2_000) {
         let lines = scenario(&mut Random::new(seed));
-        assert_agree(seed, &lines, Table::desk(), Slow::desk());
+        assert_agree(seed, &lines, Table::device(), Slow::device());
     }
 }
 
@@ -120,7 +120,7 @@ fn a_server_and_the_table_agree_on_random_scenarios() {
         let mut lines = scenario(&mut Random::new(seed));
         // On a server a `wait` takes real time, and the test never waits for a blocked lock.
         lines.retain(|line| !line.starts_with("wait"));
-        assert_agree(seed, &lines, server.desk(), Table::desk());
+        assert_agree(seed, &lines, server.device(), Table::device());
     }
 }
 
@@ -149,7 +149,7 @@ fn random_scenarios_use_the_whole_language() {
     missing.extend(words.map(str::to_owned));
     let mut seen: BTreeMap<String, usize> = BTreeMap::new();
     for seed in 0..1_000 {
-        let mut table = Table::desk();
+        let mut table = Table::device();
         for line in scenario(&mut Random::new(seed)) {
             missing.retain(|word| !line.contains(word.as_str()));
             let (ret, events) = table.step(&Operation::parse(&line).expect("a valid operation"));
@@ -207,7 +207,7 @@ fn a_mismatch_with_the_recording_is_reported() {
         passed,
         failed,
         disagreements,
-    } = replay(&read(&path).expect("a recording"), Table::desk);
+    } = replay(&read(&path).expect("a recording"), Table::device);
     assert_eq!((passed, failed, disagreements.len()), (1, 1, 2));
     assert_eq!(
         disagreements[1].to_string(),
@@ -332,14 +332,14 @@ fn every_form_of_nobast_suppresses_blocking_callbacks() {
         (scenario("", "\"nobast\":true,"), 1),
     ] {
         std::fs::write(&path, &text).expect("a file");
-        let outcome = replay(&read(&path).expect("a recording"), Table::desk);
+        let outcome = replay(&read(&path).expect("a recording"), Table::device);
         assert_eq!(outcome.passed, passed, "{text}");
     }
     std::fs::write(&path, scenario("", "")).expect("a file");
     let list = directory.path().join("silent.scenarios.txt");
     std::fs::write(list, "scenario x\nnobast\nlock 1 a R EX\nlock 2 b R EX\n").expect("a file");
     assert_eq!(
-        replay(&read(&path).expect("a recording"), Table::desk).passed,
+        replay(&read(&path).expect("a recording"), Table::device).passed,
         1
     );
 }

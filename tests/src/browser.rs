@@ -74,11 +74,11 @@ impl Browser {
             .expect("a shell");
         let input = child.stdin.take().expect("a pipe");
         let output = child.stdout.take().expect("a pipe");
-        let (tells, messages) = channel();
+        let (sender, messages) = channel();
         std::thread::spawn(move || {
             for message in BufReader::new(output).split(0).map_while(Result::ok) {
                 let message = serde_json::from_slice(&message).expect("JSON from the browser");
-                if tells.send(message).is_err() {
+                if sender.send(message).is_err() {
                     return;
                 }
             }
@@ -124,18 +124,19 @@ impl Browser {
         let until = Instant::now() + ANSWER_WAIT_MAX;
         loop {
             let left = until.saturating_duration_since(Instant::now());
-            let said = self.messages.recv_timeout(left);
-            let said = said.unwrap_or_else(|_| panic!("the browser does not answer {method}"));
-            if said["id"] == self.calls {
-                assert!(said["error"].is_null(), "{method}: {}", said["error"]);
-                return said["result"].clone();
+            let message = self.messages.recv_timeout(left);
+            let message =
+                message.unwrap_or_else(|_| panic!("the browser does not answer {method}"));
+            if message["id"] == self.calls {
+                assert!(message["error"].is_null(), "{method}: {}", message["error"]);
+                return message["result"].clone();
             }
-            self.events.push(said);
+            self.events.push(message);
         }
     }
 
     /// Navigates to a URL.
-    pub fn show(&mut self, url: &str) {
+    pub fn navigate(&mut self, url: &str) {
         let shown = self.call("Page.navigate", &json!({ "url": url }));
         assert!(shown["errorText"].is_null(), "{url}: {shown}");
     }
@@ -179,7 +180,7 @@ impl Browser {
 
     /// Returns the page's exceptions, console messages and log entries.
     #[must_use]
-    pub fn complaints(&self) -> Vec<&Value> {
+    pub fn console_events(&self) -> Vec<&Value> {
         let complains = |event: &&Value| {
             matches!(
                 event["method"].as_str(),

@@ -84,17 +84,17 @@ impl Collector {
         let is = |one: &(String, Span), (service, name): (&str, &str)| {
             one.0 == service && one.1.name == name
         };
-        let way = |one: &(String, Span)| {
-            let mut way = vec![one.1.clone()];
+        let chain = |one: &(String, Span)| {
+            let mut chain = vec![one.1.clone()];
             let mut at = one;
             while !is(at, highest) {
                 at = by_number.get(&at.1.parent_span_id[..])?;
-                way.push(at.1.clone());
+                chain.push(at.1.clone());
             }
-            Some(way)
+            Some(chain)
         };
         let lowest = all.iter().filter(|one| is(one, lowest));
-        lowest.filter_map(way).collect()
+        lowest.filter_map(chain).collect()
     }
 
     /// Counts the spans by service and name, to help diagnose a missing one.

@@ -52,7 +52,7 @@ fn number_pages(node: &Node, mapping: &Mapping) -> Vec<u64> {
     words(mapping)
 }
 
-fn whole(result: Result<Outcome, IoError>, bytes: usize) -> Outcome {
+fn assert_complete(result: Result<Outcome, IoError>, bytes: usize) -> Outcome {
     let outcome = result.expect("the I/O ends well");
     assert_eq!(outcome.bytes, bytes);
     outcome
@@ -64,7 +64,7 @@ fn a_read_into_a_mapping_of_the_range_that_is_read() {
     under(&Policy::ALL, |node, task| {
         let mapping = map(node, file(1), Share::Shared);
         let before = number_pages(node, &mapping);
-        whole(
+        assert_complete(
             task.direct_read(file(1), 0, &[mapping.buf(0, FILE_BYTES)]),
             FILE_BYTES,
         );
@@ -78,7 +78,7 @@ fn a_write_of_a_mapping_onto_itself() {
         let mapping = map(node, file(1), Share::Shared);
         let before = number_pages(node, &mapping);
         mapping.store_u64(0, 7);
-        whole(
+        assert_complete(
             task.direct_write(file(1), 0, &[mapping.buf(0, FILE_BYTES)]),
             FILE_BYTES,
         );
@@ -92,14 +92,14 @@ fn direct_io_copies_between_ranges_of_one_file_through_its_mapping() {
     under(&Policy::ALL, |node, task| {
         let mapping = map(node, file(1), Share::Shared);
         let mut expected = number_pages(node, &mapping);
-        whole(
+        assert_complete(
             task.direct_read(file(1), 0, &[mapping.buf(8 * PAGE_BYTES, 2 * PAGE_BYTES)]),
             2 * PAGE_BYTES,
         );
         expected.copy_within(0..2, 8);
         assert_eq!(words(&mapping), expected);
         let target = 12 * PAGE_BYTES as u64;
-        whole(
+        assert_complete(
             task.direct_write(file(1), target, &[mapping.buf(3 * PAGE_BYTES, PAGE_BYTES)]),
             PAGE_BYTES,
         );
@@ -120,7 +120,7 @@ fn sequential_access_to_a_mapping_triggers_read_ahead() {
                 page * PAGE_BYTES,
                 [mapping.buf(page * PAGE_BYTES, PAGE_BYTES)],
             );
-            whole(task.direct_write(file(1), at as u64, &from), PAGE_BYTES);
+            assert_complete(task.direct_write(file(1), at as u64, &from), PAGE_BYTES);
         };
         (0..2).for_each(write);
         // The watchdog fails the test if this never ends.
@@ -140,14 +140,14 @@ fn the_ordered_policy_bounces_only_buffers_that_map_the_target_file() {
             map(node, file(1), Share::Shared),
             map(node, file(2), Share::Shared),
         );
-        let same = whole(
+        let same = assert_complete(
             task.direct_read(file(1), 0, &[own.buf(0, PAGE_BYTES)]),
             PAGE_BYTES,
         );
         assert!(same.bounced && !same.fallback);
         let mixed = [other.buf(0, PAGE_BYTES), own.buf(0, PAGE_BYTES)];
-        assert!(whole(task.direct_write(file(1), 0, &mixed), 2 * PAGE_BYTES).bounced);
-        let cross = whole(
+        assert!(assert_complete(task.direct_write(file(1), 0, &mixed), 2 * PAGE_BYTES).bounced);
+        let cross = assert_complete(
             task.direct_write(file(1), 0, &[other.buf(0, FILE_BYTES)]),
             FILE_BYTES,
         );
@@ -159,7 +159,7 @@ fn the_ordered_policy_bounces_only_buffers_that_map_the_target_file() {
 fn a_read_into_its_own_mapping_ends_in_a_fallback_under_nofault() {
     under(&[Policy::Nofault], |node, task| {
         let mapping = map(node, file(1), Share::Shared);
-        let outcome = whole(
+        let outcome = assert_complete(
             task.direct_read(file(1), 0, &[mapping.buf(0, FILE_BYTES)]),
             FILE_BYTES,
         );
@@ -185,14 +185,16 @@ fn one_buffer_list_may_mix_shared_private_and_plain_memory() {
             shared.buf(512, 1024),
         ];
         let total = 4 * PAGE_BYTES + 1024;
-        assert!(whole(task.direct_write(file(1), PAGE_BYTES as u64, &list), total).bounced);
+        assert!(
+            assert_complete(task.direct_write(file(1), PAGE_BYTES as u64, &list), total).bounced
+        );
         let seen = map(node, file(1), Share::Shared);
         assert_eq!(words(&seen)[..5], [0, 1, 2, 0, 3]);
 
         seen.store_u64(PAGE_BYTES, 11);
         seen.store_u64(2 * PAGE_BYTES, 12);
         seen.store_u64(4 * PAGE_BYTES, 13);
-        whole(task.direct_read(file(1), PAGE_BYTES as u64, &list), total);
+        assert_complete(task.direct_read(file(1), PAGE_BYTES as u64, &list), total);
         assert_eq!((shared.load_u64(0), private.load_u64(PAGE_BYTES)), (11, 12));
         assert_eq!(plain[..8], 13u64.to_le_bytes());
         let file = map(node, file(3), Share::Shared);
@@ -218,12 +220,12 @@ fn a_direct_io_of_24_mib_transfers_every_page() {
     for page in 0..bytes / PAGE_BYTES {
         mapping.store_u64(page * PAGE_BYTES, page as u64);
     }
-    whole(
+    assert_complete(
         task.direct_write(file(1), 0, &[mapping.buf(0, bytes)]),
         bytes,
     );
     let mut plain = AlignedBuf::new(bytes);
-    whole(
+    assert_complete(
         task.direct_read(file(1), 0, &[UserBuf::of(&mut plain)]),
         bytes,
     );
@@ -322,11 +324,11 @@ fn buffered_io_on_its_own_mapping() {
     under(&DEADLOCK_FREE, |node, task| {
         let mapping = map(node, file(1), Share::Shared);
         let before = number_pages(node, &mapping);
-        whole(
+        assert_complete(
             task.write(file(1), 10, &[mapping.buf(4 * PAGE_BYTES, 8)]),
             8,
         );
-        whole(task.read(file(1), 10, &[mapping.buf(5 * PAGE_BYTES, 8)]), 8);
+        assert_complete(task.read(file(1), 10, &[mapping.buf(5 * PAGE_BYTES, 8)]), 8);
         assert_eq!(mapping.load_u64(5 * PAGE_BYTES), before[4]);
     });
 }

@@ -27,7 +27,7 @@ async fn stop_and_fsck(nodes: &mut Nodes) {
         assert!(
             process.terminate().await.success(),
             "{}",
-            process.last_words()
+            process.log_tail()
         );
     }
     volume::check(nodes.volume());

@@ -5,7 +5,7 @@ use std::fs;
 use std::time::Duration;
 
 use glockwork_testing::needs::has_strace;
-use tests::process::{Process, Servers, Stage, StageOptions, alone, until};
+use tests::process::{Process, Servers, Stage, StageOptions, run_alone, until};
 use tokio::process::Command;
 
 const LIMIT: Duration = Duration::from_secs(180);
@@ -23,8 +23,15 @@ async fn inject(servers: &mut Servers, server: usize, fault: &str) -> Process {
         .arg("-p")
         .arg(&thread);
     let strace = Process::start("strace", &mut command, &servers.dir().join(thread)).unwrap();
-    until("strace attaches", async || strace.said().contains("attach")).await;
-    assert!(strace.said().contains("attached"), "{}", strace.said());
+    until("strace attaches", async || {
+        strace.log_text().contains("attach")
+    })
+    .await;
+    assert!(
+        strace.log_text().contains("attached"),
+        "{}",
+        strace.log_text()
+    );
     strace
 }
 
@@ -56,7 +63,7 @@ async fn a_leader_whose_sync_fails_once_ends_and_names_its_disk() {
     if !has_strace() {
         return;
     }
-    alone(LIMIT, "a failed sync", async {
+    run_alone(LIMIT, "a failed sync", async {
         let mut stage = Stage::start(StageOptions::default()).await;
         // A commit first syncs the Raft log, and then the file that counts the log's durable batches.
         for fault in ["error=EIO:when=1", "error=EIO:when=2"] {
@@ -64,11 +71,11 @@ async fn a_leader_whose_sync_fails_once_ends_and_names_its_disk() {
             let _strace = inject(&mut stage.servers, leader, fault).await;
             token(&stage.servers).await;
             assert_eq!(stage.servers.process(leader).wait().await.code(), Some(1));
-            let said = stage.servers.process(leader).said();
+            let said = stage.servers.process(leader).log_text();
             let line = format!("server{leader}: Input/output error");
             assert!(said.contains(&line) && !said.contains("panicked"), "{said}");
             stage.servers.restart(leader);
-            stage.even().await;
+            stage.until_balanced().await;
         }
         nothing_was_lost(stage).await;
     })
@@ -80,18 +87,18 @@ async fn a_server_whose_disk_hangs_loses_its_locks_to_other_masters_and_later_re
     if !has_strace() {
         return;
     }
-    alone(LIMIT, "a disk that hangs", async {
+    run_alone(LIMIT, "a disk that hangs", async {
         let mut stage = Stage::start(StageOptions::default()).await;
         for leads in [true, false] {
             let hung = stage.server(leads).await;
             let strace = inject(&mut stage.servers, hung, "delay_enter=1000s").await;
             token(&stage.servers).await;
-            stage.gone(hung).await;
-            stage.all_granted_anew("while a disk hangs").await;
-            let said = stage.servers.process(hung).said();
+            stage.until_drained(hung).await;
+            stage.until_all_granted("while a disk hangs").await;
+            let said = stage.servers.process(hung).log_text();
             assert!(said.contains("does not keep up"), "{said}");
             drop(strace);
-            stage.even().await;
+            stage.until_balanced().await;
         }
         nothing_was_lost(stage).await;
     })
@@ -100,17 +107,17 @@ async fn a_server_whose_disk_hangs_loses_its_locks_to_other_masters_and_later_re
 
 #[tokio::test]
 async fn a_server_with_a_new_address_is_found_and_counts_for_the_majority() {
-    alone(LIMIT, "a server that moves", async {
+    run_alone(LIMIT, "a server that moves", async {
         let mut stage = Stage::start(StageOptions::default()).await;
         stage.servers.kill(2).await;
-        stage.gone(2).await;
+        stage.until_drained(2).await;
         stage.servers.readdress(2);
         stage.servers.restart(2);
-        stage.even().await;
+        stage.until_balanced().await;
         stage.servers.kill(1).await;
         token(&stage.servers).await;
         stage
-            .all_granted_anew("by the moved server and one more")
+            .until_all_granted("by the moved server and one more")
             .await;
         nothing_was_lost(stage).await;
     })
@@ -119,7 +126,7 @@ async fn a_server_with_a_new_address_is_found_and_counts_for_the_majority() {
 
 #[tokio::test]
 async fn all_servers_move_at_once_and_serve() {
-    alone(LIMIT, "all servers move", async {
+    run_alone(LIMIT, "all servers move", async {
         let mut servers = Servers::new(3, &[]).await;
         let before = token(&servers).await;
         for server in servers.numbers() {
@@ -136,7 +143,7 @@ async fn all_servers_move_at_once_and_serve() {
 #[tokio::test]
 async fn a_server_without_data_repeats_no_token_and_waits_for_its_former_clients() {
     const WAITS: &str = "may still hold locks";
-    alone(LIMIT, "a restart in memory", async {
+    run_alone(LIMIT, "a restart in memory", async {
         let mut servers = Servers::new(1, &[]).await;
         let first = token(&servers).await;
         servers.kill(1).await;
@@ -145,7 +152,7 @@ async fn a_server_without_data_repeats_no_token_and_waits_for_its_former_clients
         let second = token(&servers).await;
         assert!(second > first);
         assert!(
-            !servers.process(1).said().contains(WAITS),
+            !servers.process(1).log_text().contains(WAITS),
             "no client held a lock"
         );
 
@@ -163,7 +170,7 @@ async fn a_server_without_data_repeats_no_token_and_waits_for_its_former_clients
         ]);
         let holder = Process::start("holder", &mut command, &servers.dir().join("holder")).unwrap();
         until("the command holds the lock", async || {
-            holder.said().contains("held")
+            holder.log_text().contains("held")
         })
         .await;
         // The holder does not notice the restarts; its watchdog ends the command when the lease expires.
@@ -171,7 +178,7 @@ async fn a_server_without_data_repeats_no_token_and_waits_for_its_former_clients
         for waits in 1..=2 {
             servers.kill(1).await;
             servers.restart(1);
-            let said_so = async || servers.process(1).said().matches(WAITS).count() == waits;
+            let said_so = async || servers.process(1).log_text().matches(WAITS).count() == waits;
             until(WAITS, said_so).await;
         }
         locked(&servers, &format!("flock --nonblock {file} true")).await;

@@ -103,14 +103,14 @@ impl Stage {
     /// Processes the new output of all nodes.
     fn read_reports(&mut self) {
         for child in &mut self.children {
-            let text = child.process.said();
+            let text = child.process.log_text();
             let new = &text[child.bytes_read..];
             // The last line may be half written.
             let whole = new.rfind('\n').map_or(0, |end| end + 1);
             child.bytes_read += whole;
             for report in new[..whole].lines().filter_map(|line| line.parse().ok()) {
                 if let Err(wrong) = self.ledger.record(&report) {
-                    panic!("{wrong}\n{}", child.process.last_words());
+                    panic!("{wrong}\n{}", child.process.log_tail());
                 }
                 match report {
                     Report::Mounted { dirty } => assert_eq!(
@@ -126,7 +126,7 @@ impl Stage {
                         println!("{} lost its session: {why}", child.process.name());
                         child.is_lost = true;
                     }
-                    Report::Failed(what) => panic!("{what}\n{}", child.process.last_words()),
+                    Report::Failed(what) => panic!("{what}\n{}", child.process.log_tail()),
                     _ => {}
                 }
             }
@@ -143,7 +143,7 @@ impl Stage {
             self.supervise();
             if since.elapsed() > PATIENCE {
                 for child in &self.children {
-                    eprintln!("{}", child.process.last_words());
+                    eprintln!("{}", child.process.log_tail());
                 }
                 panic!("{what}: not within {PATIENCE:?}");
             }

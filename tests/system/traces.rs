@@ -65,7 +65,7 @@ async fn until(
             assert!(
                 process.ended().is_none(),
                 "{}{counts:?}",
-                process.last_words()
+                process.log_tail()
             );
         }
         sleep(Duration::from_millis(100)).await;

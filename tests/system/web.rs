@@ -104,7 +104,7 @@ fn deadlock_is_shown_in_red_until_it_ends() {
     // This name would run a script if the page did not escape it.
     let stage = Stage::new(["<img src=x onerror=alert(1)>", "node2"]);
     let origin = stage.origin();
-    browser.show(&origin);
+    browser.navigate(&origin);
     browser.until("document.getElementById('live')?.textContent === 'live'");
     browser.until("document.getElementById('graph').textContent.includes('No deadlock')");
     assert_eq!(browser.value(RED_LINES), 0);
@@ -148,9 +148,9 @@ fn deadlock_is_shown_in_red_until_it_ends() {
         assert!(requests.contains(&&url[..]), "{url} in {requests:?}");
     }
     assert!(
-        browser.complaints().is_empty(),
+        browser.console_events().is_empty(),
         "{:?}",
-        browser.complaints()
+        browser.console_events()
     );
 }
 
@@ -161,20 +161,20 @@ fn page_works_without_scripts_and_reports_a_lost_server() {
     };
     let mut stage = Stage::new(["node1", "node2"]);
     let waits = stage.deadlock(["left", "right"]);
-    browser.show(&stage.origin());
+    browser.navigate(&stage.origin());
     browser.until("document.getElementById('graph')?.textContent.includes('Deadlock of 2 tasks')");
 
     // Without scripts the page never updates, so the deadlock must exist before it loads.
     let off = serde_json::json!({ "value": true });
     browser.call("Emulation.setScriptExecutionDisabled", &off);
-    browser.show(&stage.origin());
+    browser.navigate(&stage.origin());
     browser.until("!['live', undefined].includes(document.getElementById('live')?.textContent)");
     browser.until("document.getElementById('graph')?.textContent.includes('Deadlock of 2 tasks')");
     browser.until("document.getElementById('status').textContent.includes('node2')");
 
     let on = serde_json::json!({ "value": false });
     browser.call("Emulation.setScriptExecutionDisabled", &on);
-    browser.show(&stage.origin());
+    browser.navigate(&stage.origin());
     browser.until("document.getElementById('live')?.textContent === 'live'");
     for wait in waits {
         wait.abort();
@@ -194,7 +194,7 @@ fn page_is_not_live_while_its_server_is_frozen() {
     command.args(["--listen", "127.0.0.1:0", "--http-listen", &page]);
     let server = Process::start(command.env("XDG_STATE_HOME", state.path()));
     until("the page is served", || TcpStream::connect(&page).is_ok());
-    browser.show(&format!("http://{page}/"));
+    browser.navigate(&format!("http://{page}/"));
     let is_live = "document.getElementById('live')?.textContent === 'live'";
     browser.until(is_live);
     server.signal(Signal::STOP);

@@ -15,7 +15,7 @@ use tests::oracle::{Event, Kernel, Operation, Table, What};
 
 /// Runs the script on an empty lock table, and compares every line.
 pub(crate) fn play(script: &str) {
-    let mut table = Table::desk();
+    let mut table = Table::device();
     let lines = script
         .lines()
         .map(str::trim)

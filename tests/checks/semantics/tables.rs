@@ -47,7 +47,7 @@ fn at(table: [&str; 6], row: Mode, column: Mode) -> char {
 
 /// Runs the operations and returns the last one's result.
 fn last_of(operations: &[String]) -> String {
-    let mut table = Table::desk();
+    let mut table = Table::device();
     let answers = operations.iter().map(|one| answer(&mut table, one));
     answers.last().expect("an operation")
 }
@@ -114,7 +114,7 @@ fn quecvt_is_for_conversions_upwards() {
 fn a_conversion_reads_or_writes_the_value_by_its_two_modes() {
     for held in Mode::ALL {
         for wanted in Mode::ALL {
-            let mut table = Table::desk();
+            let mut table = Table::device();
             for operation in [
                 "lock 9 k R EX VALBLK".to_owned(),
                 "conv 9 k NL VALBLK lvb=OLD".to_owned(),
@@ -145,7 +145,7 @@ fn each_flag_is_accepted_as_the_table_says() {
     ];
     for (flag, accepted) in FLAGS {
         for ((before, operation), expected) in operations.into_iter().zip(accepted.chars()) {
-            let mut table = Table::desk();
+            let mut table = Table::device();
             for operation in before {
                 answer(&mut table, operation);
             }

@@ -40,9 +40,9 @@ fn main() -> ExitCode {
     };
     let scenarios = recordings.concat();
     let outcome = match cli.over {
-        Over::Table => replay(&scenarios, Table::desk),
+        Over::Table => replay(&scenarios, Table::device),
         Over::Grpc => match Server::start() {
-            Ok(server) => replay(&scenarios, || server.desk()),
+            Ok(server) => replay(&scenarios, || server.device()),
             Err(error) => return fails(1, &*error),
         },
     };

@@ -1,5 +1,5 @@
 //! Lets tests replay recordings of Linux' lock manager against a real lock server, through the client library's
-//! event-level interface. The operations come from the *desk*, an emulation of the kernel's DLM device.
+//! event-level interface. The operations come from `Device`, an emulation of the kernel's DLM device.
 //!
 //! A step sends one operation and then, as a barrier, reopens the lockspace. The server answers in order, so all
 //! results of the operation arrive before that reply. Nothing depends on time.
@@ -15,15 +15,15 @@ use dlm_core::{Input, OpId, Output};
 use dlm_server::embedded;
 use tokio::runtime::{Builder, Runtime};
 
-use super::desk::{Desk, LOCKSPACE, Locks, SESSION};
+use super::device::{Device, LOCKSPACE, Locks, SESSION};
 use crate::cluster::connect;
 
 /// A server on a free port of loopback, and the runtime that everything runs on.
 pub struct Server {
     runtime: Runtime,
     server: embedded::Server,
-    /// The number of desks created so far.
-    desks: Cell<u64>,
+    /// The number of devices created so far.
+    devices: Cell<u64>,
 }
 
 impl Server {
@@ -34,22 +34,22 @@ impl Server {
         Ok(Self {
             runtime,
             server,
-            desks: Cell::new(0),
+            devices: Cell::new(0),
         })
     }
 
-    /// Returns a desk in front of a new session in a new lockspace.
+    /// Returns a device in front of a new session in a new lockspace.
     #[must_use]
-    pub fn desk(&self) -> Desk<Grpc<'_>> {
-        let number = self.desks.get() + 1;
-        self.desks.set(number);
+    pub fn device(&self) -> Device<Grpc<'_>> {
+        let number = self.devices.get() + 1;
+        self.devices.set(number);
         let name = format!("scenario {number}");
         let endpoint = self.server.addr().to_string();
         let client = self.runtime.block_on(connect(&endpoint, &name));
         let lockspace = self.runtime.block_on(client.lockspace(&name));
         let lockspace = lockspace.expect(ANSWERS);
         let (asts, events) = client.asts();
-        Desk::new(Grpc {
+        Device::new(Grpc {
             server: self,
             client: Some(client),
             lockspace,
@@ -69,7 +69,7 @@ pub struct Grpc<'a> {
     lockspace: Lockspace,
     asts: Asts,
     events: AstEvents,
-    /// The desk's numbers of operations that are not answered yet.
+    /// The device's numbers of operations that are not answered yet.
     operations: BTreeMap<Ticket, OpId>,
 }
 
@@ -115,7 +115,7 @@ impl Grpc<'_> {
             }
             Input::Cancel { op, lock, .. } => (op, asts.cancel(lock)?),
             Input::OwnerEnded { op, owner, .. } => (op, asts.owner_ended(owner)?),
-            other => unreachable!("the desk never sends {other:?}"),
+            other => unreachable!("the device never sends {other:?}"),
         })
     }
 
@@ -171,7 +171,7 @@ impl Grpc<'_> {
 impl Locks for Grpc<'_> {
     fn step(&mut self, input: Input) -> Vec<Output> {
         if let Input::Request { lockspace, .. } = &input {
-            assert_eq!(*lockspace, LOCKSPACE, "the desk has one lockspace");
+            assert_eq!(*lockspace, LOCKSPACE, "the device has one lockspace");
         }
         let barrier = async {
             let (op, ticket) = self.ask(input)?;

@@ -4,16 +4,16 @@
 //! |---|---|
 //! | `language.rs` | the operations of a recording |
 //! | `recording.rs` | a recording: scenarios of steps, each with what the kernel answered |
-//! | `desk.rs` | the layer between a program and the lock manager: lock ids, tags, buffers, closed clients |
+//! | `device.rs` | the layer between a program and the lock manager: lock ids, tags, buffers, closed clients |
 //! | `table.rs` | the lock table of `dlm-core` behind that layer |
 //! | `grpc.rs` | a lock server behind that layer, reached through the client library |
 //! | `compare.rs` | the replay, and where the answers differ |
 //! | `random.rs` | random scenarios in the same language |
 //!
-//! A [`Kernel`] answers operations. To add a backend, implement [`desk::Locks`] and wrap it in [`desk::Desk`].
+//! A [`Kernel`] answers operations. To add a backend, implement [`device::Locks`] and wrap it in [`device::Device`].
 
 pub mod compare;
-pub mod desk;
+pub mod device;
 pub mod grpc;
 pub mod language;
 pub mod random;

@@ -238,8 +238,8 @@ impl Lines {
         let value = value(random, number);
         self.tags.push((client, tag.clone()));
         // Try adoptions mainly in scenarios that create orphans.
-        let looks = self.kind.bias.0 == " PERSISTENT" && random.percent(35);
-        let flags = if looks { " ORPHAN" } else { &flags };
+        let adopts = self.kind.bias.0 == " PERSISTENT" && random.percent(35);
+        let flags = if adopts { " ORPHAN" } else { &flags };
         format!("lock {client} {tag} {resource} {mode}{flags}{value}")
     }
 

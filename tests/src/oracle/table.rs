@@ -1,10 +1,10 @@
-//! Makes the lock table of `dlm-core` a backend for replaying recordings of the kernel's fs/dlm. A `Desk` is the
+//! Makes the lock table of `dlm-core` a backend for replaying recordings of the kernel's fs/dlm. A `Device` is the
 //! adapter that translates recorded operations into the table's inputs, and its outputs into return values and
 //! callbacks.
 
 use dlm_core::{Input, Limits, LockTable, Output, Tick, invariants};
 
-use super::desk::{Desk, LOCKSPACE, Locks, SESSION};
+use super::device::{Device, LOCKSPACE, Locks, SESSION};
 
 /// A lock table with one session, and its clock. After every step its invariants are checked.
 pub struct Table {
@@ -13,9 +13,9 @@ pub struct Table {
 }
 
 impl Table {
-    /// Creates a desk in front of an empty table.
+    /// Creates a device in front of an empty table.
     #[must_use]
-    pub fn desk() -> Desk<Self> {
+    pub fn device() -> Device<Self> {
         let mut table = Self {
             table: LockTable::new(Limits::DEFAULT, 0),
             now: Tick(0),
@@ -25,7 +25,7 @@ impl Table {
             session: SESSION,
             lockspace: LOCKSPACE,
         });
-        Desk::new(table)
+        Device::new(table)
     }
 }
 

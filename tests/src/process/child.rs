@@ -101,15 +101,15 @@ impl Process {
 
     /// Returns the whole log.
     #[must_use]
-    pub fn said(&self) -> String {
+    pub fn log_text(&self) -> String {
         let said = fs::read(&self.log).unwrap_or_default();
         String::from_utf8_lossy(&said).into_owned()
     }
 
     /// Returns the last lines of the log, headed by the process's name.
     #[must_use]
-    pub fn last_words(&self) -> String {
-        let said = self.said();
+    pub fn log_tail(&self) -> String {
+        let said = self.log_text();
         let lines: Vec<&str> = said.lines().collect();
         let last = &lines[lines.len().saturating_sub(LOG_LINES_SHOWN)..];
         format!(

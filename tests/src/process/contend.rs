@@ -3,7 +3,7 @@
 //!
 //! Holders write to a shared *witness* file, which tests check for conflicts. A contender may also have *kept* locks,
 //! which it takes once and holds throughout, to show whether a server failure loses locks. It prints a line for each
-//! event of its session; see [`Said`](super::Said). If it loses its session, it joins again.
+//! event of its session; see [`Reports`](super::Reports). If it loses its session, it joins again.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -86,7 +86,7 @@ pub async fn contend(options: ContendOptions) -> Result<(), String> {
         match connected {
             Ok(client) => {
                 println!("joined {}", client.id().0);
-                live(&options, client, stopped.clone()).await?;
+                run_session(&options, client, stopped.clone()).await?;
             }
             Err(error) => {
                 println!("outside {error}");
@@ -98,7 +98,7 @@ pub async fn contend(options: ContendOptions) -> Result<(), String> {
 }
 
 /// Runs one session until it ends.
-async fn live(
+async fn run_session(
     options: &Arc<ContendOptions>,
     client: Client,
     stopped: watch::Receiver<bool>,
@@ -136,7 +136,7 @@ async fn live(
     let ended: Result<(), LockError> = tokio::select! {
         ended = contending => ended,
         // After SIGTERM, do not keep waiting for a lock that a suspended client holds.
-        () = ends(stopped.clone()) => Ok(()),
+        () = grace_period(stopped.clone()) => Ok(()),
     };
     match ended {
         Ok(()) if *stopped.borrow() => {
@@ -154,7 +154,7 @@ async fn live(
 }
 
 /// Returns two seconds after the contender was told to stop.
-async fn ends(mut stopped: watch::Receiver<bool>) {
+async fn grace_period(mut stopped: watch::Receiver<bool>) {
     // An error means that the sender is gone, so there is nothing left to wait for.
     let _ = stopped.wait_for(|stop| *stop).await;
     sleep(Duration::from_secs(2)).await;
@@ -220,22 +220,24 @@ impl Contender {
     async fn hold(&self, witness: &Witness, guard: &Guard) {
         let (me, lock) = (&self.options.name, &self.lock);
         let (token, mode) = (guard.token(), guard.mode());
-        let deed = |act: &dyn Fn() -> std::io::Result<()>| {
+        let record = |act: &dyn Fn() -> std::io::Result<()>| {
             let done = witness.moment(|| (!guard.is_lost()).then(act).transpose());
             done.and_then(|done| done)
                 .expect("a line for the witness")
                 .is_some()
         };
-        if !deed(&|| witness.grant(token, me, lock, mode)) {
+        if !record(&|| witness.grant(token, me, lock, mode)) {
             return;
         }
         sleep(Duration::from_millis(self.options.hold_ms)).await;
-        if !deed(&|| {
+        if !record(&|| {
             witness.write(token, me, lock)?;
             witness.release(token, me, lock)
         }) {
-            let told = witness.moment(|| witness.lost(token, me, lock));
-            told.and_then(|told| told).expect("a line for the witness");
+            let recorded = witness.moment(|| witness.lost(token, me, lock));
+            recorded
+                .and_then(|recorded| recorded)
+                .expect("a line for the witness");
         }
     }
 }

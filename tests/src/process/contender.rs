@@ -40,7 +40,7 @@ pub struct Contender {
 
 /// A contender's reports about its sessions, parsed from its output.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Said {
+pub struct Reports {
     /// The sessions that it had, in order.
     pub sessions: Vec<u64>,
     /// The reason for each lost session.
@@ -55,24 +55,24 @@ pub struct Said {
     pub broken: Vec<String>,
 }
 
-impl Said {
+impl Reports {
     fn read(text: &str) -> Self {
-        let mut said = Self::default();
+        let mut reports = Self::default();
         for line in text.lines() {
             match line.split_once(' ').unwrap_or((line, "")) {
-                ("joined", session) => said.sessions.extend(session.parse::<u64>().ok()),
-                ("lost", why) => said.lost.push(why.to_owned()),
-                ("keeps", count) => said.keeps.extend(count.parse::<usize>().ok()),
+                ("joined", session) => reports.sessions.extend(session.parse::<u64>().ok()),
+                ("lost", why) => reports.lost.push(why.to_owned()),
+                ("keeps", count) => reports.keeps.extend(count.parse::<usize>().ok()),
                 ("kept", counts) => {
                     let lost = counts.rsplit(' ').next();
-                    said.kept_lost += lost.and_then(|lost| lost.parse().ok()).unwrap_or(0);
+                    reports.kept_lost += lost.and_then(|lost| lost.parse().ok()).unwrap_or(0);
                 }
-                ("closed", _) => said.closed = true,
+                ("closed", _) => reports.closed = true,
                 ("outside", _) => {}
-                _ => said.broken.push(line.to_owned()),
+                _ => reports.broken.push(line.to_owned()),
             }
         }
-        said
+        reports
     }
 }
 
@@ -127,8 +127,8 @@ impl Contender {
 
     /// Parses the contender's output so far.
     #[must_use]
-    pub fn said(&self) -> Said {
-        Said::read(&self.process.said())
+    pub fn reports(&self) -> Reports {
+        Reports::read(&self.process.log_text())
     }
 
     /// Kills the contender with SIGKILL, and records its death in the witness.
@@ -167,27 +167,27 @@ impl Contender {
                 self.resume();
             }
             let ended = tokio::time::timeout(super::PATIENCE, self.process.terminate()).await;
-            let words = self.process.last_words();
+            let words = self.process.log_tail();
             let ended = ended.unwrap_or_else(|_| panic!("it does not end when told to: {words}"));
             assert!(ended.success(), "{ended}: {words}");
         }
-        let said = self.said();
-        assert!(said.broken.is_empty(), "{}: {said:?}", self.name);
+        let reports = self.reports();
+        assert!(reports.broken.is_empty(), "{}: {reports:?}", self.name);
     }
 
     /// Waits until the contender's output satisfies `is_so`.
     ///
     /// # Panics
     /// If that takes too long, or the contender exits.
-    pub async fn until(&mut self, what: &str, is_so: impl Fn(&Said) -> bool) {
+    pub async fn until(&mut self, what: &str, is_so: impl Fn(&Reports) -> bool) {
         let before = tokio::time::Instant::now();
-        while !is_so(&self.said()) {
+        while !is_so(&self.reports()) {
             let ended = self.process.ended();
             assert!(
                 ended.is_none() && before.elapsed() < super::PATIENCE,
                 "{}: {what} was not seen (ended: {ended:?}): {}",
                 self.name,
-                self.process.last_words()
+                self.process.log_tail()
             );
             sleep(Duration::from_millis(10)).await;
         }
@@ -211,11 +211,11 @@ mod tests {
 
     #[test]
     fn output_is_parsed() {
-        let said = Said::read(
+        let reports = Reports::read(
             "joined 5\nkeeps 10\nlost the lease ran out\noutside nobody there\njoined 9\nkeeps 10\nkept 9 lost 1\n\
              closed\nthread panicked\n",
         );
-        let expected = Said {
+        let expected = Reports {
             sessions: vec![5, 9],
             lost: vec!["the lease ran out".into()],
             keeps: vec![10, 10],
@@ -223,6 +223,6 @@ mod tests {
             closed: true,
             broken: vec!["thread panicked".into()],
         };
-        assert_eq!(said, expected);
+        assert_eq!(reports, expected);
     }
 }

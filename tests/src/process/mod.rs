@@ -19,7 +19,7 @@ mod witness;
 
 pub use child::Process;
 pub use contend::{ContendOptions, LOCKSPACE, contend, kept_name};
-pub use contender::{Contender, Contending, Said};
+pub use contender::{Contender, Contending, Reports};
 pub use glockwork_testing::wait::PATIENCE;
 pub use masters::{Masters, master_of, not_served, slots_of};
 pub use nodes::Nodes;
@@ -41,7 +41,7 @@ pub async fn within<T>(limit: Duration, what: &str, body: impl Future<Output = T
 
 /// Works like [`within`], but runs only one body at a time. Several clusters under load could overload the machine and
 /// make sessions expire.
-pub async fn alone<T>(limit: Duration, what: &str, body: impl Future<Output = T>) -> T {
+pub async fn run_alone<T>(limit: Duration, what: &str, body: impl Future<Output = T>) -> T {
     static TURN: Mutex<()> = Mutex::const_new(());
     let _turn = TURN.lock().await;
     within(limit, what, body).await

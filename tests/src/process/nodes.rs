@@ -95,7 +95,7 @@ impl Nodes {
             let mut ended = Vec::new();
             for process in &mut self.processes {
                 if process.ended().is_some() {
-                    ended.push(process.last_words());
+                    ended.push(process.log_tail());
                 }
             }
             assert!(self.processes.len() - ended.len() >= count, "{ended:?}");

@@ -196,7 +196,7 @@ impl Servers {
     /// # Panics
     /// If it serves none.
     pub async fn metrics(&mut self, number: usize) -> String {
-        let said = self.process(number).said();
+        let said = self.process(number).log_text();
         let at = said.rsplit("metrics are at http://").next();
         let at = at.and_then(|rest| rest.split('/').next());
         let at = at.expect("the server says where they are").to_owned();
@@ -284,7 +284,7 @@ impl Drop for Servers {
     fn drop(&mut self) {
         if std::thread::panicking() {
             for process in self.processes.iter().flatten() {
-                eprintln!("{}", process.last_words());
+                eprintln!("{}", process.log_tail());
             }
         }
     }

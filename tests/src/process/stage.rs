@@ -20,7 +20,7 @@ use super::{Contender, Contending, PATIENCE, Pulse, Servers, ServersOptions, Wit
 use crate::cluster::connect;
 
 /// The polling interval.
-const LOOK_AGAIN: Duration = Duration::from_millis(10);
+const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
 /// How many locks are tried at once.
 const TRIES_AT_ONCE: usize = 4096;
@@ -90,8 +90,8 @@ impl Stage {
             locks: Vec::new(),
             keep: options.keep,
         };
-        stage.whole().await;
-        stage.choose(options.locks_per_server).await;
+        stage.until_all_served().await;
+        stage.choose_locks(options.locks_per_server).await;
         let with = Contending {
             locks: stage.locks.clone(),
             hold_ms: options.hold_ms,
@@ -109,12 +109,12 @@ impl Stage {
                 .until("that it has its locks", |said| !said.keeps.is_empty())
                 .await;
         }
-        stage.all_granted_anew("at first").await;
+        stage.until_all_granted("at first").await;
         stage
     }
 
     /// Picks `per_server` lock names that each server masters.
-    async fn choose(&mut self, per_server: usize) {
+    async fn choose_locks(&mut self, per_server: usize) {
         let client = self.client("chooser").await;
         let lockspace = client.lockspace(LOCKSPACE).await.expect("the lockspace");
         self.lockspace = lockspace.id();
@@ -214,13 +214,13 @@ impl Stage {
     }
 
     /// Waits until every slot is served.
-    pub async fn whole(&self) {
+    pub async fn until_all_served(&self) {
         self.until_map("that all slots are served", |map| not_served(map) == 0)
             .await;
     }
 
     /// Waits until every slot is served, and every server has an even share.
-    pub async fn even(&self) {
+    pub async fn until_balanced(&self) {
         let servers = self.servers.numbers().count();
         let least = dlm_core::slot::SLOTS as usize / servers;
         let is_even = |map: &SlotMap| {
@@ -232,7 +232,7 @@ impl Stage {
     }
 
     /// Waits until every slot is served by a server other than `server`.
-    pub async fn gone(&self, server: usize) {
+    pub async fn until_drained(&self, server: usize) {
         let is_gone = |map: &SlotMap| not_served(map) == 0 && slots_of(map, server) == 0;
         self.until_map("that it masters nothing any more", is_gone)
             .await;
@@ -251,12 +251,12 @@ impl Stage {
                 "{what}: not seen within {PATIENCE:?} ({unserved:?} slots are not served); logs are in {}",
                 self.servers.dir().display()
             );
-            sleep(LOOK_AGAIN).await;
+            sleep(POLL_INTERVAL).await;
         }
     }
 
     /// Waits until every contended lock was granted once more.
-    pub async fn all_granted_anew(&self, when: &str) {
+    pub async fn until_all_granted(&self, when: &str) {
         let from = self.witness.text().len();
         let before = Instant::now();
         loop {
@@ -277,7 +277,7 @@ impl Stage {
                 "{when}: no grant of {missing:?} within {PATIENCE:?}; logs and the witness are in {}",
                 self.servers.dir().display()
             );
-            sleep(LOOK_AGAIN).await;
+            sleep(POLL_INTERVAL).await;
         }
     }
 
@@ -293,14 +293,14 @@ impl Stage {
     /// # Panics
     /// If a client does not end.
     pub async fn judge(&mut self) -> Verdict {
-        self.whole().await;
+        self.until_all_served().await;
         let mut verdict = Verdict {
-            locks_lost: self.taken_away().await,
+            locks_lost: self.count_lost_locks().await,
             ..Verdict::default()
         };
         for contender in &mut self.contenders {
             contender.end().await;
-            let said = contender.said();
+            let said = contender.reports();
             verdict.locks_lost += said.kept_lost;
             if let Some(why) = said.lost.first() {
                 let name = contender.name().to_owned();
@@ -317,12 +317,12 @@ impl Stage {
     }
 
     /// Counts the kept locks of live sessions that a new client does not find locked.
-    async fn taken_away(&mut self) -> usize {
+    async fn count_lost_locks(&mut self) -> usize {
         let client = self.client("thief").await;
         let lockspace = client.lockspace(LOCKSPACE).await.expect("the lockspace");
         let mut taken = 0;
         for contender in &mut self.contenders {
-            if contender.process().ended().is_some() || contender.said().sessions.len() != 1 {
+            if contender.process().ended().is_some() || contender.reports().sessions.len() != 1 {
                 continue;
             }
             for from in (0..self.keep).step_by(TRIES_AT_ONCE) {

@@ -62,14 +62,18 @@ impl Worker {
                 .split_once(" with token ")?;
             Some((time.parse().ok()?, token.parse().ok()?))
         };
-        self.0.said().lines().filter_map(parse).collect()
+        self.0.log_text().lines().filter_map(parse).collect()
     }
 
     /// Waits until the program has held the lock for this many more seconds.
     async fn works_for(&self, seconds: f64) {
         let known = self.checks().len();
         until("the program works", async || {
-            assert!(!self.0.said().contains("is lost"), "{}", self.0.said());
+            assert!(
+                !self.0.log_text().contains("is lost"),
+                "{}",
+                self.0.log_text()
+            );
             matches!(self.checks()[known..], [(first, _), .., (last, _)] if last - first > seconds)
         })
         .await;
@@ -85,8 +89,12 @@ impl Worker {
             last.0 < first.0 && last.1 < first.1,
             "{last:?} and {first:?}"
         );
-        assert!(self.0.said().contains("is lost"), "{}", self.0.said());
-        self.0.said()
+        assert!(
+            self.0.log_text().contains("is lost"),
+            "{}",
+            self.0.log_text()
+        );
+        self.0.log_text()
     }
 }
 

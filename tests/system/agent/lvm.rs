@@ -59,7 +59,7 @@ impl Host {
                 .args(["-m", "sh", "-ec", HOST]),
         );
         until("the host is ready", async || {
-            namespace.said().contains("ready")
+            namespace.log_text().contains("ready")
         })
         .await;
         let mut host = Self {
@@ -88,7 +88,7 @@ impl Host {
         self.retry(stage, "lvmlockctl --info").await;
     }
 
-    async fn tries(&self, stage: &Stage, line: &str) -> Result<(), String> {
+    async fn try_run(&self, stage: &Stage, line: &str) -> Result<(), String> {
         let ended = output(&mut self.command(stage, line)).await;
         ended
             .status
@@ -100,16 +100,16 @@ impl Host {
     /// Repeats a command until it succeeds.
     async fn retry(&self, stage: &Stage, line: &str) {
         let what = format!("{line} succeeds on host {}", self.name);
-        until(&what, async || self.tries(stage, line).await.is_ok()).await;
+        until(&what, async || self.try_run(stage, line).await.is_ok()).await;
     }
 
-    async fn does(&self, stage: &Stage, line: &str) {
+    async fn must_run(&self, stage: &Stage, line: &str) {
         run(&mut self.command(stage, line)).await;
     }
 
-    async fn is_kept_out(&self, stage: &Stage) {
+    async fn assert_locked_out(&self, stage: &Stage) {
         let refusal = self
-            .tries(stage, ACTIVATE)
+            .try_run(stage, ACTIVATE)
             .await
             .expect_err("both hosts have activated the volume");
         assert!(refusal.contains("locked by other host"), "{refusal}");
@@ -120,7 +120,7 @@ const ACTIVATE: &str = "lvchange -aey shared/volume";
 const DEACTIVATE: &str = "lvchange -an shared/volume";
 
 /// Makes the volume group with one volume, which the first host has activated.
-async fn shared(servers: usize) -> Option<(Stage, [Host; 2], Loop)> {
+async fn shared_volume_group(servers: usize) -> Option<(Stage, [Host; 2], Loop)> {
     if !has_program(
         "lvmlockd",
         "lvmlockd --version && unshare -m true && losetup --find",
@@ -141,19 +141,19 @@ async fn shared(servers: usize) -> Option<(Stage, [Host; 2], Loop)> {
         Host::new(&stage, "one", &device.0).await,
         Host::new(&stage, "two", &device.0).await,
     ];
-    one.does(&stage, &format!("vgcreate --shared shared {}", device.0))
+    one.must_run(&stage, &format!("vgcreate --shared shared {}", device.0))
         .await;
-    two.does(&stage, "vgchange --lockstart").await;
-    one.does(&stage, "lvcreate -an -Zn -L 8m -n volume shared")
+    two.must_run(&stage, "vgchange --lockstart").await;
+    one.must_run(&stage, "lvcreate -an -Zn -L 8m -n volume shared")
         .await;
-    one.does(&stage, ACTIVATE).await;
-    two.is_kept_out(&stage).await;
+    one.must_run(&stage, ACTIVATE).await;
+    two.assert_locked_out(&stage).await;
     Some((stage, [one, two], device))
 }
 
 #[tokio::test]
 async fn lvm_commands_work_while_lock_servers_are_killed() {
-    let Some((mut stage, [mut one, two], _device)) = shared(3).await else {
+    let Some((mut stage, [mut one, two], _device)) = shared_volume_group(3).await else {
         return;
     };
     for (round, [active, other]) in [[&one, &two], [&two, &one], [&one, &two]]
@@ -161,26 +161,26 @@ async fn lvm_commands_work_while_lock_servers_are_killed() {
         .enumerate()
     {
         stage.servers.kill(round + 1).await;
-        assert!(other.tries(&stage, ACTIVATE).await.is_err());
+        assert!(other.try_run(&stage, ACTIVATE).await.is_err());
         // lvmlockd only tries its locks, and a try fails while its slot recovers.
         other.retry(&stage, "vgchange --addtag tag shared").await;
-        other.is_kept_out(&stage).await;
-        active.does(&stage, DEACTIVATE).await;
+        other.assert_locked_out(&stage).await;
+        active.must_run(&stage, DEACTIVATE).await;
         other.retry(&stage, ACTIVATE).await;
-        assert!(active.tries(&stage, ACTIVATE).await.is_err());
+        assert!(active.try_run(&stage, ACTIVATE).await.is_err());
         stage.servers.restart(round + 1);
         stage.servers.ready().await;
     }
     assert!(
-        one.tries(&stage, "lvremove -y shared/volume")
+        one.try_run(&stage, "lvremove -y shared/volume")
             .await
             .is_err()
     );
-    two.does(&stage, DEACTIVATE).await;
-    one.does(&stage, "lvremove -y shared/volume").await;
-    let refusal = one.tries(&stage, "vgremove shared").await.unwrap_err();
+    two.must_run(&stage, DEACTIVATE).await;
+    one.must_run(&stage, "lvremove -y shared/volume").await;
+    let refusal = one.try_run(&stage, "vgremove shared").await.unwrap_err();
     assert!(refusal.contains("not stopped on other hosts"), "{refusal}");
-    two.does(&stage, "vgchange --lockstop shared").await;
+    two.must_run(&stage, "vgchange --lockstop shared").await;
     // A restarted agent must not mistake its own session for another host's.
     one.agent.crash().await;
     one.retry(&stage, "vgremove shared").await;
@@ -188,32 +188,32 @@ async fn lvm_commands_work_while_lock_servers_are_killed() {
 
 #[tokio::test]
 async fn no_failure_lets_both_hosts_activate_a_volume() {
-    let Some((stage, [mut one, two], _device)) = shared(1).await else {
+    let Some((stage, [mut one, two], _device)) = shared_volume_group(1).await else {
         return;
     };
     // lvmlockd is killed. Its lock stays as an orphan, which only an lvmlockd with a device mapper would adopt.
     one.lvmlockd.take().unwrap().kill().await;
     stage.until_dlm_says("locks", "orphan").await;
-    two.is_kept_out(&stage).await;
+    two.assert_locked_out(&stage).await;
     for lockspace in ["lvm_global", "lvm_shared"] {
         let mut leave = stage.dlm(&format!("agent leave --force {lockspace}"));
         run(leave.env("GLOCKWORK_AGENT", &one.agent.directory)).await;
     }
     one.start_lvmlockd(&stage).await;
-    one.does(&stage, "vgchange --lockstart").await;
-    one.does(&stage, ACTIVATE).await;
+    one.must_run(&stage, "vgchange --lockstart").await;
+    one.must_run(&stage, ACTIVATE).await;
     // The agent is killed, and the next one continues.
     one.agent.process.kill().await;
-    two.is_kept_out(&stage).await;
+    two.assert_locked_out(&stage).await;
     one.agent.start_again().await;
-    two.is_kept_out(&stage).await;
-    one.does(&stage, DEACTIVATE).await;
-    two.does(&stage, ACTIVATE).await;
+    two.assert_locked_out(&stage).await;
+    one.must_run(&stage, DEACTIVATE).await;
+    two.must_run(&stage, ACTIVATE).await;
     // The active host is cut off. Its lock outlasts its session.
     stage.cut("two").await;
-    one.is_kept_out(&stage).await;
+    one.assert_locked_out(&stage).await;
     stage.until_dead("two").await;
-    one.is_kept_out(&stage).await;
+    one.assert_locked_out(&stage).await;
     two.agent
         .until_it_says("NOTHING STOPS THIS MACHINE'S WRITING", 1)
         .await;
@@ -221,12 +221,12 @@ async fn no_failure_lets_both_hosts_activate_a_volume() {
     stage.fence("two").await;
     one.retry(&stage, ACTIVATE).await;
     // The fenced host joins again, and the agent of the active one dies for good.
-    let _ = two.tries(&stage, DEACTIVATE).await;
-    two.does(&stage, "lvmlockctl --drop shared").await;
-    two.does(&stage, "lvmlockctl -S -w 1").await;
+    let _ = two.try_run(&stage, DEACTIVATE).await;
+    two.must_run(&stage, "lvmlockctl --drop shared").await;
+    two.must_run(&stage, "lvmlockctl -S -w 1").await;
     until("the host has rejoined", async || {
-        let _ = two.tries(&stage, "vgchange --lockstart").await;
-        two.tries(&stage, ACTIVATE)
+        let _ = two.try_run(&stage, "vgchange --lockstart").await;
+        two.try_run(&stage, ACTIVATE)
             .await
             .expect_err("both have activated")
             .contains("locked by other host")
@@ -234,19 +234,19 @@ async fn no_failure_lets_both_hosts_activate_a_volume() {
     .await;
     one.agent.process.signal(Signal::KILL);
     stage.until_dead("one").await;
-    two.is_kept_out(&stage).await;
+    two.assert_locked_out(&stage).await;
     stage.fence("one").await;
     two.retry(&stage, ACTIVATE).await;
 }
 
 #[tokio::test]
 async fn the_lockstart_script_starts_a_volume_group_once_a_lock_server_answers() {
-    let Some((mut stage, [one, two], _device)) = shared(1).await else {
+    let Some((mut stage, [one, two], _device)) = shared_volume_group(1).await else {
         return;
     };
-    one.does(&stage, DEACTIVATE).await;
+    one.must_run(&stage, DEACTIVATE).await;
     for host in [&one, &two] {
-        host.does(&stage, "lvmlockctl -S -w 1").await;
+        host.must_run(&stage, "lvmlockctl -S -w 1").await;
     }
     stage.servers.kill(1).await;
     // The agent still considers its session live, so the first vgchange succeeds without joining.
@@ -257,12 +257,12 @@ async fn the_lockstart_script_starts_a_volume_group_once_a_lock_server_answers()
     command.arg(repository("deploy/systemd/glockwork-lockstart"));
     let mut starting = stage.start("lockstart", &mut command);
     until("the start waits", async || {
-        starting.said().contains("no session")
+        starting.log_text().contains("no session")
     })
     .await;
     stage.servers.restart(1);
     let status = within(5 * PATIENCE, "the start ends", starting.wait()).await;
-    assert!(status.success(), "{}", starting.said());
+    assert!(status.success(), "{}", starting.log_text());
     let started = run(&mut two.command(&stage, "lvmlockctl --info")).await;
     assert!(started.contains("LS dlm lvm_shared"), "{started}");
     two.retry(&stage, ACTIVATE).await;

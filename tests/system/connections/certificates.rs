@@ -7,7 +7,9 @@ use rustix::process::Signal;
 use tests::cluster::has_userfaultfd;
 use tests::process::{PATIENCE, Process};
 
-use super::site::{AGENT, SERVER, Site, authority, free, member, says, shows, tls};
+use super::site::{
+    AGENT, SERVER, Site, authority, certificate_flags, free, member, tls, word_after,
+};
 
 async fn node(site: &Site, server: &str, options: &str) -> (Process, String) {
     site.succeeds("fs-node mkfs -q -j 1 -J 8 -t test:glockwork volume 64m")
@@ -15,7 +17,7 @@ async fn node(site: &Site, server: &str, options: &str) -> (Process, String) {
     let mut node = site.start(&format!(
         "fs-node run --volume volume --endpoints {server} {options}"
     ));
-    let at = says(&mut node, "takes orders at ").await;
+    let at = word_after(&mut node, "takes orders at ").await;
     (node, at)
 }
 
@@ -25,19 +27,22 @@ async fn a_server_an_agent_and_a_client_take_renewed_files_by_themselves() {
     site.issue(&authority(), &["server", "agent", "client", "former"]);
     let (at, mut server) = site.tls_server().await;
     let mut agent = site.start(&format!("{AGENT} --endpoints {at} {}", tls("agent")));
-    let agent_at = says(&mut agent, "listens on ").await;
+    let agent_at = word_after(&mut agent, "listens on ").await;
     let client = Servers::parse(&at).unwrap();
     let client = client.with_tls(site.read_tls("client"));
     health::check(&client, "", PATIENCE).await.unwrap();
 
     site.issue(&authority(), &["server", "agent", "client"]);
-    says(&mut server, "reloaded the certificates").await;
-    says(&mut agent, "reloaded the certificates").await;
+    word_after(&mut server, "reloaded the certificates").await;
+    word_after(&mut agent, "reloaded the certificates").await;
     // On a busy machine, the first connection may still use the old files.
     let _ = health::check(&client, "", PATIENCE).await;
     health::check(&client, "", PATIENCE).await.unwrap();
     site.fails(
-        &format!("dlm {} fence call {agent_at} 1 a", shows("server")),
+        &format!(
+            "dlm {} fence call {agent_at} 1 a",
+            certificate_flags("server")
+        ),
         "none.sock",
     )
     .await;
@@ -54,14 +59,14 @@ async fn a_server_dials_its_peers_with_renewed_files() {
     let (site, all) = (Site::new(), free::<2>("127.0.71.1"));
     site.issue(&authority(), &["server"]);
     let mut first = site.start(&format!("{} {}", member(1, &all), tls("server")));
-    says(&mut first, "INFO").await;
+    word_after(&mut first, "INFO").await;
     site.write("server.ca", &authority().pem());
     first.signal(Signal::HUP);
-    says(&mut first, "the other servers would refuse").await;
+    word_after(&mut first, "the other servers would refuse").await;
     site.issue(&authority(), &["server"]);
     let mut second = site.start(&format!("{} {}", member(2, &all), tls("server")));
-    says(&mut first, "serving on").await;
-    says(&mut second, "serving on").await;
+    word_after(&mut first, "serving on").await;
+    word_after(&mut second, "serving on").await;
 }
 
 #[tokio::test]
@@ -86,11 +91,15 @@ async fn files_that_cannot_be_used_leave_the_old_ones_in_use() {
     ] {
         site.write(file, text);
         server.signal(Signal::HUP);
-        says(&mut server, cause).await;
+        word_after(&mut server, cause).await;
         site.succeeds(&format!("dlm {} health {at}", tls("client")))
             .await;
     }
-    assert!(!server.said().contains("reloaded"), "{}", server.said());
+    assert!(
+        !server.log_text().contains("reloaded"),
+        "{}",
+        server.log_text()
+    );
 }
 
 #[tokio::test]
@@ -104,26 +113,30 @@ async fn a_node_takes_renewed_files_and_keeps_its_session() {
     let (mut node, at) = node(&site, &at, &tls("node")).await;
     site.issue(&authority(), &["server", "node", "client"]);
     node.signal(Signal::HUP);
-    says(&mut node, "reloaded the certificates").await;
+    word_after(&mut node, "reloaded the certificates").await;
     site.succeeds(&format!("dlm {} health {at}", tls("client")))
         .await;
-    assert!(node.terminate().await.success(), "{}", node.said());
+    assert!(node.terminate().await.success(), "{}", node.log_text());
 }
 
 #[tokio::test]
 async fn sighup_does_not_end_a_service_that_has_no_tls() {
     let site = Site::new();
     let (mut server, mut agent) = (site.start(SERVER), site.start(AGENT));
-    let at = says(&mut server, "serving on ").await;
-    says(&mut agent, "listens on").await;
+    let at = word_after(&mut server, "serving on ").await;
+    word_after(&mut agent, "listens on").await;
     let mut all = vec![agent, server];
     if has_userfaultfd() {
         all.insert(0, node(&site, &at, "").await.0);
     }
     for process in &mut all {
         process.signal(Signal::HUP);
-        says(process, "SIGHUP").await;
-        assert!(process.terminate().await.success(), "{}", process.said());
+        word_after(process, "SIGHUP").await;
+        assert!(
+            process.terminate().await.success(),
+            "{}",
+            process.log_text()
+        );
     }
 }
 
@@ -171,7 +184,7 @@ async fn client_conf_is_enough_to_reach_the_servers_and_a_node_on_loopback() {
         let mut node = site.start(&with_file(
             "fs-node run --volume volume --listen 127.0.0.9:0",
         ));
-        says(&mut node, "takes orders at ").await;
+        word_after(&mut node, "takes orders at ").await;
         run("dlm node glocks node").await.unwrap();
     }
     site.write("client.conf", "endpoints: a");

@@ -8,14 +8,17 @@ use glockwork_testing::net::get;
 use rcgen::{BasicConstraints, CertificateParams, CertifiedIssuer, DnType, IsCa, KeyPair};
 use tests::cluster::has_userfaultfd;
 
-use super::site::{SERVER, Site, authority, says, shows, tls};
+use super::site::{SERVER, Site, authority, certificate_flags, tls, word_after};
 
 fn in_days(days: u64) -> SystemTime {
     SystemTime::now() + Duration::from_secs(days * 24 * 3600 + 3600)
 }
 
 async fn status(site: &Site, at: &str) -> String {
-    let line = format!("dlm status --endpoints {at} {}", shows("client"));
+    let line = format!(
+        "dlm status --endpoints {at} {}",
+        certificate_flags("client")
+    );
     site.succeeds(&line).await;
     let output = site.command(&line).output().await.unwrap();
     String::from_utf8(output.stdout).unwrap()
@@ -58,8 +61,8 @@ async fn a_server_a_node_and_a_client_warn_until_their_certificates_are_renewed(
     assert!(String::from_utf8_lossy(&check.stderr).contains(&warning("server")));
 
     let mut server = site.start(&command);
-    let at = says(&mut server, "serving on ").await;
-    says(&mut server, &warning("server")).await;
+    let at = word_after(&mut server, "serving on ").await;
+    word_after(&mut server, &warning("server")).await;
     let said = status(&site, &at).await;
     for (whose, name) in [("server 1", "server"), ("this client", "client")] {
         assert!(
@@ -67,17 +70,17 @@ async fn a_server_a_node_and_a_client_warn_until_their_certificates_are_renewed(
             "{said}"
         );
     }
-    let page = says(&mut server, "metrics are at http://").await;
+    let page = word_after(&mut server, "metrics are at http://").await;
     check_metrics(&site, &page, soon).await;
     if has_userfaultfd() {
         site.succeeds("fs-node mkfs -q -j 1 -J 8 -t test:glockwork volume 64m")
             .await;
         let options = format!("--endpoints {at} --http-listen 127.0.0.1:0 {}", tls("node"));
         let mut node = site.start(&format!("fs-node run --volume volume {options}"));
-        says(&mut node, &warning("node")).await;
+        word_after(&mut node, &warning("node")).await;
         check_metrics(
             &site,
-            &says(&mut node, "metrics are at http://").await,
+            &word_after(&mut node, "metrics are at http://").await,
             soon,
         )
         .await;
@@ -89,10 +92,10 @@ async fn a_server_a_node_and_a_client_warn_until_their_certificates_are_renewed(
     for name in ["server", "client"] {
         site.issue_for(&by, name, later);
     }
-    says(&mut server, "reloaded the certificates").await;
+    word_after(&mut server, "reloaded the certificates").await;
     check_metrics(&site, &page, later).await;
     assert!(!status(&site, &at).await.contains("certificate"));
-    assert_eq!(server.said().matches("expires in").count(), 1);
+    assert_eq!(server.log_text().matches("expires in").count(), 1);
 }
 
 #[tokio::test]

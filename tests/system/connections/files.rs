@@ -5,13 +5,13 @@ use std::fs;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 
-use super::site::{SERVER, Site, free, member, says};
+use super::site::{SERVER, Site, free, member, word_after};
 
 #[tokio::test]
 async fn a_server_raises_its_limit_and_says_if_it_still_runs_out() {
     let site = Site::new();
     let mut server = site.start(&format!("prlimit --nofile=100:900 {SERVER}"));
-    let at = says(&mut server, "serving on ").await;
+    let at = word_after(&mut server, "serving on ").await;
     let pid = server.pid().unwrap().as_raw_nonzero();
     let limits = fs::read_to_string(format!("/proc/{pid}/limits")).unwrap();
     let line = limits.lines().find(|line| line.contains("open files"));
@@ -20,7 +20,7 @@ async fn a_server_raises_its_limit_and_says_if_it_still_runs_out() {
     site.succeeds(&format!("prlimit --pid {pid} --nofile=4:900"))
         .await;
     let _waiting = TcpStream::connect(&at).await.unwrap();
-    says(&mut server, "Too many open files").await;
+    word_after(&mut server, "Too many open files").await;
     site.succeeds(&format!("prlimit --pid {pid} --nofile=900"))
         .await;
     site.succeeds(&format!("dlm health {at}")).await;
@@ -33,7 +33,7 @@ async fn a_server_at_its_file_limit_refuses_clients_and_reserves_descriptors_for
         "prlimit --nofile=96 {} --http-listen 127.0.0.1:0",
         member(1, &all)
     ));
-    let http = says(&mut full, "the page is at http://").await;
+    let http = word_after(&mut full, "the page is at http://").await;
     let mut crowd = Vec::new();
     for _ in 0..100 {
         let mut socket = TcpStream::connect(&all[0]).await.unwrap();
@@ -43,14 +43,14 @@ async fn a_server_at_its_file_limit_refuses_clients_and_reserves_descriptors_for
             .unwrap();
         crowd.push(socket);
     }
-    says(&mut full, "a limit of 96 open files").await;
+    word_after(&mut full, "a limit of 96 open files").await;
     crowd[99].read_u8().await.unwrap();
     let health = format!("dlm health {}", all[0]);
     site.fails(&health, "it is full").await;
 
     // Founding a cluster takes connections in both directions, and new files on the disk.
     let _second = site.start(&member(2, &all));
-    says(&mut full, "serving on").await;
+    word_after(&mut full, "serving on").await;
     let (mut monitor, mut answer) = (TcpStream::connect(http).await.unwrap(), String::new());
     monitor
         .write_all(b"GET /metrics HTTP/1.0\r\n\r\n")

@@ -8,13 +8,13 @@ use rustix::process::{Pid, Signal, kill_process};
 use tests::process::PATIENCE;
 use tokio::time::{Duration, sleep, timeout};
 
-use super::site::{SERVER, Site, free, member, says};
+use super::site::{SERVER, Site, free, member, word_after};
 
 #[tokio::test]
 async fn a_server_is_not_healthy_until_it_has_found_its_cluster() {
     let (site, all) = (Site::new(), free::<2>("127.0.71.3"));
     let mut first = site.start(&member(1, &all));
-    says(&mut first, "INFO").await;
+    word_after(&mut first, "INFO").await;
     let health = format!("dlm health {}", all[0]);
     site.fails(&health, "not ready").await;
     site.fails(
@@ -41,7 +41,7 @@ async fn without_an_address_all_endpoints_are_checked() {
 async fn a_server_exits_if_its_thread_blocks_but_not_after_an_equally_long_sigstop() {
     let (site, [at]) = (Site::new(), free("127.0.71.4"));
     let mut stopped = site.start(SERVER);
-    let stopped_at = says(&mut stopped, "serving on ").await;
+    let stopped_at = word_after(&mut stopped, "serving on ").await;
     stopped.stop();
 
     let (unread, mut log) = io::pipe().unwrap();
@@ -64,5 +64,9 @@ async fn a_server_exits_if_its_thread_blocks_but_not_after_an_equally_long_sigst
 
     stopped.resume();
     site.succeeds(&format!("dlm health {stopped_at}")).await;
-    assert!(stopped.terminate().await.success(), "{}", stopped.said());
+    assert!(
+        stopped.terminate().await.success(),
+        "{}",
+        stopped.log_text()
+    );
 }

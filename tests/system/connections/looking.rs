@@ -1,7 +1,7 @@
 //! Tests that lock listings show only the lockspaces that the caller's certificate may see, even if the lock server
 //! collects the data from other servers. A `Site` is a temporary directory with certificates and access rules.
 
-use super::site::{Site, authority, free, member, says, tls};
+use super::site::{Site, authority, free, member, tls, word_after};
 
 const RULES: &str = r#"servers = ["server*"]
 [[access]]
@@ -20,7 +20,7 @@ async fn no_server_shows_the_resources_of_a_lockspace_that_the_caller_may_not_se
     let mut servers =
         [1, 2, 3].map(|id| site.start(&format!("{} {}", member(id, &all), tls("server"))));
     for server in &mut servers {
-        says(server, "serving on ").await;
+        word_after(server, "serving on ").await;
     }
     let dlm = |who: &str, at: &str, what: &str| format!("dlm --endpoints {at} {} {what}", tls(who));
     let lock = |what: &str| dlm("all", &all[0], &format!("lock --lockspace {what}"));
@@ -29,8 +29,8 @@ async fn no_server_shows_the_resources_of_a_lockspace_that_the_caller_may_not_se
         .map(|at| site.start(&dlm("some", at, "watch")));
     let mut pass = async |name: &str| {
         for watch in &mut watches {
-            while !watch.said().contains(name) {
-                assert!(watch.ended().is_none(), "{}", watch.said());
+            while !watch.log_text().contains(name) {
+                assert!(watch.ended().is_none(), "{}", watch.log_text());
                 site.succeeds(&lock(&format!("open {name} -- true"))).await;
             }
         }
@@ -40,7 +40,7 @@ async fn no_server_shows_the_resources_of_a_lockspace_that_the_caller_may_not_se
     let mut holders = ["closed secret", "open public"]
         .map(|what| site.start(&lock(&format!("{what} -- sh hold"))));
     for holder in &mut holders {
-        says(holder, "held").await;
+        word_after(holder, "held").await;
     }
     for at in &all {
         for what in ["locks", "graph --json", "dump --json"] {
@@ -65,5 +65,9 @@ async fn no_server_shows_the_resources_of_a_lockspace_that_the_caller_may_not_se
             .unwrap_err();
     }
     pass("afterwards").await;
-    assert!(watches.iter().all(|watch| !watch.said().contains("secret")));
+    assert!(
+        watches
+            .iter()
+            .all(|watch| !watch.log_text().contains("secret"))
+    );
 }

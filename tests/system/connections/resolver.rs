@@ -6,7 +6,7 @@ use std::time::Duration;
 use glockwork_testing::needs::has_netns;
 use tokio::time::sleep;
 
-use super::site::{Site, says};
+use super::site::{Site, word_after};
 
 #[tokio::test]
 async fn a_failover_needs_no_resolver() {
@@ -18,7 +18,10 @@ async fn a_failover_needs_no_resolver() {
     let stay = "ip link set lo up; mount -n --bind hosts /etc/hosts; mkfifo silent; echo process $$; exec sleep 600";
     site.write("stay", stay);
     let mut host = site.start("unshare -mn sh -e stay");
-    let there = format!("nsenter -m -n -w -t {}", says(&mut host, "process ").await);
+    let there = format!(
+        "nsenter -m -n -w -t {}",
+        word_after(&mut host, "process ").await
+    );
     let peers = "--peer 1=dlm1:7171 --peer 2=dlm2:7172 --peer 3=dlm3:7173";
     let server = |id| {
         format!("{there} dlm-server --id {id} --data data{id} --listen 127.0.0.1:717{id} {peers}")
@@ -29,7 +32,7 @@ async fn a_failover_needs_no_resolver() {
         site.start(&server(3)),
     ];
     for server in &mut servers {
-        says(server, "serving on").await;
+        word_after(server, "serving on").await;
     }
     let dlm = |id| format!("{there} dlm --endpoints dlm{id}:717{id}");
     site.succeeds(&format!("{} lock ready -- true", dlm(1)))
@@ -46,7 +49,7 @@ async fn a_failover_needs_no_resolver() {
     );
     // The holder learns the other two names from the cluster, and has not connected to either yet.
     let mut holder = site.start(&format!("{} lock held -- sh work", dlm(leader)));
-    says(&mut holder, "holds ").await;
+    word_after(&mut holder, "holds ").await;
     // Opening a pipe without a writer blocks forever, so the resolver hangs on this /etc/hosts.
     let silence = format!("{there} mount -n --bind silent /etc/hosts");
     site.run(&silence).await.unwrap();
@@ -54,5 +57,5 @@ async fn a_failover_needs_no_resolver() {
     // A session that could not reach the new leader would end within one lease.
     sleep(Duration::from_secs(8)).await;
     site.write("done", "");
-    says(&mut holder, "kept ").await;
+    word_after(&mut holder, "kept ").await;
 }

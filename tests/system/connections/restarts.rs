@@ -8,7 +8,7 @@ use glockwork_testing::needs::has_program;
 use tests::cluster::connect;
 use tests::process::Process;
 
-use super::site::{Site, free, says};
+use super::site::{Site, free, word_after};
 
 /// Lockspace options, as `(fenced, replayed)`. A dead holder's locks stay until its machine is fenced.
 const FENCED: (bool, bool) = (true, false);
@@ -21,7 +21,7 @@ async fn start(site: &Site, at: &str, more: &str) -> Process {
         "STATE_DIRECTORY={} dlm-server --listen {at} --session-lease-ms 3000 {more}",
         state.display()
     ));
-    says(&mut server, "serving on ").await;
+    word_after(&mut server, "serving on ").await;
     server
 }
 
@@ -80,7 +80,7 @@ async fn a_restarted_server_fences_the_former_nodes_of_a_volume_and_has_them_rep
     let (former, _guard) = hold(&at, "volume", VOLUME).await;
     server.kill().await;
     let mut server = start(&site, &at, "--config fence.toml").await;
-    says(&mut server, "failed (1 so ").await;
+    word_after(&mut server, "failed (1 so ").await;
     let asked = format!("{} volume\n", former.id().0);
     assert!(site.read("asked").starts_with(&asked));
 
@@ -124,10 +124,10 @@ async fn a_server_without_a_persistent_state_directory_refuses_fenced_lockspaces
         exec /proc/self/fd/3 --listen 127.0.0.1:0",
     );
     let mut server = site.start("unshare -m sh -e homeless dlm-server");
-    let at = says(&mut server, "serving on ").await;
+    let at = word_after(&mut server, "serving on ").await;
     let client = connect(&at, "lvm").await;
     let refused = client.lockspace_with("lvm", options(FENCED)).await;
     assert!(refused.is_err());
-    says(&mut server, "refuses fenced lockspaces").await;
+    word_after(&mut server, "refuses fenced lockspaces").await;
     site.succeeds(&try_lock(&at, "jobs")).await;
 }

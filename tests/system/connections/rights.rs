@@ -9,7 +9,7 @@ use tests::cluster::has_userfaultfd;
 use tests::process::{PATIENCE, until, within};
 use tokio::task::JoinSet;
 
-use super::site::{AGENT, Site, authority, free, member, says, shows, tls};
+use super::site::{AGENT, Site, authority, certificate_flags, free, member, tls, word_after};
 
 pub(crate) const MANUAL: &str = include_str!("../../../docs/access.md");
 
@@ -32,7 +32,10 @@ fn example(settings: &str) -> Site {
 }
 
 fn flags(at: &str, who: &str) -> String {
-    format!("--endpoints {at} {}", shows(&format!("{who}.example")))
+    format!(
+        "--endpoints {at} {}",
+        certificate_flags(&format!("{who}.example"))
+    )
 }
 
 fn servers(site: &Site, at: &str, who: &str) -> Servers {
@@ -95,7 +98,7 @@ async fn nodes_need_the_right_to_their_name_and_callers_the_right_to_control_the
     let mut nodes = Vec::new();
     for (who, name) in [("node1", "node1"), ("rack", "blade1"), ("rack", "blade2")] {
         let mut node = site.start(&run(who, name));
-        says(&mut node, "takes orders at ").await;
+        word_after(&mut node, "takes orders at ").await;
         nodes.push(node);
     }
     let withdraw = |who| format!("dlm {} node withdraw blade2", flags(&at, who));
@@ -147,9 +150,9 @@ async fn the_fence_agent_obeys_a_standalone_server_and_refuses_calls_if_it_canno
     let (at, _server) = site.tls_server().await;
     let call = async |endpoint: &str, cause| {
         let mut agent = site.start(&format!("{AGENT} {}", flags(endpoint, "fence1")));
-        let at = says(&mut agent, "listens on ").await;
+        let at = word_after(&mut agent, "listens on ").await;
         site.fails(
-            &format!("dlm {} fence call {at} 7 a", shows("server")),
+            &format!("dlm {} fence call {at} 7 a", certificate_flags("server")),
             cause,
         )
         .await;
@@ -160,7 +163,7 @@ async fn the_fence_agent_obeys_a_standalone_server_and_refuses_calls_if_it_canno
     call(&no_server, "no lock server answered the access check").await;
     let [nobody] = free("127.0.71.1");
     let (_, mut agent) = call(&nobody, "GLOCKWORK_ENDPOINTS").await;
-    says(&mut agent, "GLOCKWORK_ENDPOINTS").await;
+    word_after(&mut agent, "GLOCKWORK_ENDPOINTS").await;
 }
 
 #[tokio::test]
@@ -170,7 +173,7 @@ async fn the_session_limit_holds_for_concurrent_joins_and_under_a_new_leader() {
     let mut processes =
         [1, 2, 3].map(|id| site.start(&format!("{} {}", member(id, &all), tls("server"))));
     for process in &mut processes {
-        says(process, "serving on").await;
+        word_after(process, "serving on").await;
     }
     let backup = servers(&site, &all.join(","), "backup");
     let rush: JoinSet<_> = (0..12).map(|_| join(backup.clone(), "job")).collect();

@@ -23,7 +23,7 @@ use tonic_reflection::pb::v1::server_reflection_request::MessageRequest;
 use tonic_reflection::pb::v1::server_reflection_response::MessageResponse;
 
 use super::rights::MANUAL;
-use super::site::{AGENT, Site, authority, says, shows};
+use super::site::{AGENT, Site, authority, certificate_flags, word_after};
 
 const RULES: &str = r#"servers = ["server"]
 access = [
@@ -86,19 +86,22 @@ async fn programs(site: &Site) -> Vec<(String, Process)> {
     site.write("rules.toml", RULES);
     site.issue(&authority(), &KINDS);
     let (at, server) = site.tls_server().await;
-    let mut agent = site.start(&format!("{AGENT} --endpoints {at} {}", shows("stranger")));
+    let mut agent = site.start(&format!(
+        "{AGENT} --endpoints {at} {}",
+        certificate_flags("stranger")
+    ));
     let mut all = vec![
         (at.clone(), server),
-        (says(&mut agent, "listens on ").await, agent),
+        (word_after(&mut agent, "listens on ").await, agent),
     ];
     if has_userfaultfd() {
         site.succeeds("fs-node mkfs -q -j 1 -J 8 -t test:vol1 volume 64m")
             .await;
         let mut node = site.start(&format!(
             "fs-node run --volume volume --endpoints {at} {}",
-            shows("locker")
+            certificate_flags("locker")
         ));
-        all.push((says(&mut node, "takes orders at ").await, node));
+        all.push((word_after(&mut node, "takes orders at ").await, node));
     }
     all
 }
@@ -352,7 +355,10 @@ async fn every_command_needs_the_right_that_the_manual_says() {
             .replace("AGENT", &programs[1].0);
         let expected = holders(right, more.contains("vol1"));
         for kind in KINDS {
-            let line = format!("dlm --endpoints {at} {} {command} {more}", shows(kind));
+            let line = format!(
+                "dlm --endpoints {at} {} {command} {more}",
+                certificate_flags(kind)
+            );
             let line = line.replace("KIND", kind);
             let runs_on = ["watch", "top", "bench", "agent"].contains(&&*command)
                 && expected.0.contains(&kind);

@@ -13,7 +13,7 @@ use rustix::thread::set_thread_uid;
 use tests::cluster::has_userfaultfd;
 use tests::process::{PATIENCE, Process};
 
-use super::site::{AGENT, SERVER, Site, says};
+use super::site::{AGENT, SERVER, Site, word_after};
 
 /// Each program's limit on open files is below the number of silent connections.
 const LIMITED: &str = "prlimit --nofile=256";
@@ -54,11 +54,11 @@ fn dial(user: u32, from: Vec<IpAddr>, to: &str, words: &'static [u8]) -> Vec<Tcp
     dialing.join().unwrap()
 }
 
-fn hears(mut socket: &TcpStream, words: &[u8]) -> bool {
-    let (mut heard, mut more) = (Vec::<u8>::new(), [0; 1024]);
+fn receives(mut socket: &TcpStream, words: &[u8]) -> bool {
+    let (mut received, mut more) = (Vec::<u8>::new(), [0; 1024]);
     while let Ok(bytes @ 1..) = socket.read(&mut more) {
-        heard.extend(&more[..bytes]);
-        if heard.windows(words.len()).any(|part| part == words) {
+        received.extend(&more[..bytes]);
+        if received.windows(words.len()).any(|part| part == words) {
             return true;
         }
     }
@@ -94,15 +94,15 @@ fn check(program: &Process, at: &str, opening: &'static [u8], (request, answer):
         until(refusal, || {
             crowd.iter().any(|socket| {
                 socket.set_nonblocking(true).unwrap();
-                hears(socket, refusal.as_bytes())
+                receives(socket, refusal.as_bytes())
             })
         });
         for other in [1234, 0] {
             let socket = &dial(other, vec![ours], at, request)[0];
             socket.set_read_timeout(Some(PATIENCE)).unwrap();
-            assert!(hears(socket, answer), "{other}: {}", program.last_words());
+            assert!(receives(socket, answer), "{other}: {}", program.log_tail());
         }
-        assert!(!program.said().contains("Too many open files"));
+        assert!(!program.log_text().contains("Too many open files"));
         drop(crowd);
         until("the crowd has gone", || files() <= before + 2);
     }
@@ -118,17 +118,17 @@ async fn no_user_or_host_shuts_others_out_of_a_port() {
     let mut server = site.start(&format!(
         "{LIMITED} {SERVER} {http} --session-lease-ms 60000"
     ));
-    let page = says(&mut server, "the page is at http://").await;
-    let locks = says(&mut server, "serving on ").await;
+    let page = word_after(&mut server, "the page is at http://").await;
+    let locks = word_after(&mut server, "serving on ").await;
     let mut agent = site.start(&format!("{LIMITED} {AGENT}"));
-    let fences = says(&mut agent, "listens on ").await;
+    let fences = word_after(&mut agent, "listens on ").await;
     site.succeeds("fs-node mkfs -q -j 1 -J 8 -r 32 -t site:data volume 64m")
         .await;
     let mut node = site.start(&format!(
         "{LIMITED} fs-node run --endpoints {locks} --volume volume --name node {http}"
     ));
-    let orders = says(&mut node, "takes orders at ").await;
-    let metrics = says(&mut node, "metrics are at http://").await;
+    let orders = word_after(&mut node, "takes orders at ").await;
+    let metrics = word_after(&mut node, "metrics are at http://").await;
 
     for opening in [b"", GRPC, AS_SERVER] {
         check(&server, &locks, opening, GRPC_OPENS);

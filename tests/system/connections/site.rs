@@ -34,11 +34,11 @@ pub(crate) fn tls(name: &str) -> String {
     } else {
         ""
     };
-    format!("{} {rules}", shows(name))
+    format!("{} {rules}", certificate_flags(name))
 }
 
 /// Works like [`tls`], but omits a server's file of access rules.
-pub(crate) fn shows(name: &str) -> String {
+pub(crate) fn certificate_flags(name: &str) -> String {
     format!("--tls-ca {name}.ca --tls-cert {name}.pem --tls-key {name}.key")
 }
 
@@ -141,7 +141,7 @@ impl Site {
     /// Starts a lone server with the certificate `server`. Returns its address once it serves.
     pub(crate) async fn tls_server(&self) -> (String, Process) {
         let mut server = self.start(&format!("{SERVER} {}", tls("server")));
-        (says(&mut server, "serving on ").await, server)
+        (word_after(&mut server, "serving on ").await, server)
     }
 
     /// Reads the files that [`Self::issue`] wrote.
@@ -179,11 +179,11 @@ impl Site {
 }
 
 /// Waits until a process has printed `words`, and returns the word after them.
-pub(crate) async fn says(process: &mut Process, words: &str) -> String {
+pub(crate) async fn word_after(process: &mut Process, words: &str) -> String {
     let begun = Instant::now();
     loop {
         let has_ended = process.ended().is_some();
-        if let Some((_, rest)) = process.said().split_once(words)
+        if let Some((_, rest)) = process.log_text().split_once(words)
             && let Some((word, _)) = rest.split_once([' ', ';', '/', '\n'])
         {
             return word.to_owned();
@@ -191,7 +191,7 @@ pub(crate) async fn says(process: &mut Process, words: &str) -> String {
         assert!(
             !has_ended && begun.elapsed() < PATIENCE,
             "no \"{words}\" in {}",
-            process.last_words()
+            process.log_tail()
         );
         sleep(Duration::from_millis(20)).await;
     }

@@ -12,7 +12,7 @@ use tests::cluster::has_userfaultfd;
 use tests::process::{PATIENCE, Process, within};
 use tokio::time::sleep;
 
-use super::site::{AGENT, SERVER, Site, authority, says, shows};
+use super::site::{AGENT, SERVER, Site, authority, certificate_flags, word_after};
 
 const UNITS: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../deploy/systemd");
 
@@ -85,7 +85,7 @@ async fn stop(site: &Site, unit: &str, mut program: Process) {
     program.signal(Signal::HUP);
     let ending = async {
         let status = program.terminate().await;
-        assert!(status.success(), "{}", program.last_words());
+        assert!(status.success(), "{}", program.log_tail());
         let is_last = |line: &str| line.starts_with(&pid) && line.contains("+++ exited");
         while !site.read(unit).lines().any(is_last) {
             sleep(Duration::from_millis(50)).await;
@@ -97,7 +97,7 @@ async fn stop(site: &Site, unit: &str, mut program: Process) {
 /// Runs a cluster with TLS through a start, work, a fence, a reload and a stop.
 async fn run_programs(site: &Site) {
     site.issue(&authority(), &["server", "node"]);
-    let (ours, theirs) = (shows("server"), shows("node"));
+    let (ours, theirs) = (certificate_flags("server"), certificate_flags("node"));
     let rules = "[[access]]\nname = \"*\"\nlockspaces = [\"*\"]\nadmin = true";
     let settings = format!("servers = [\"server\"]\nfence-command = \"sh -c :\"\n{rules}");
     site.write("unit.toml", &settings);
@@ -112,25 +112,28 @@ async fn run_programs(site: &Site) {
         "{of_server} {SERVER} {ours} --config unit.toml --data data --http-listen 127.0.0.1:0 \
          --session-lease-ms 60000 --server-lease-ms 3000"
     ));
-    let at = format!("--endpoints {}", says(&mut server, "serving on ").await);
+    let at = format!(
+        "--endpoints {}",
+        word_after(&mut server, "serving on ").await
+    );
     let mut agent = site.start(&format!("{of_agent} {AGENT} {ours} {at}"));
-    let fences = says(&mut agent, "listens on ").await;
+    let fences = word_after(&mut agent, "listens on ").await;
     let call = format!("dlm {ours} fence call {fences} 1 node");
     site.fails(&call, "none.sock").await;
 
     let dlm = format!("dlm {theirs} {at}");
     site.write("job", "echo holds it; sleep 600");
     let mut victim = site.start(&format!("{dlm} lock job -- sh job"));
-    says(&mut victim, "holds ").await;
+    word_after(&mut victim, "holds ").await;
     site.succeeds(&format!("{dlm} evict 1")).await;
-    says(&mut server, "fencing: ").await;
+    word_after(&mut server, "fencing: ").await;
 
     site.succeeds("fs-node mkfs -q -j 3 -J 8 -r 32 -t site:data volume 128m")
         .await;
     let mut node = site.start(&format!(
         "{of_node} fs-node run {theirs} {at} --volume volume --name node --http-listen 127.0.0.1:0"
     ));
-    says(&mut node, "takes orders at ").await;
+    word_after(&mut node, "takes orders at ").await;
     site.succeeds(&format!("{dlm} workload --seconds 1")).await;
     site.succeeds(&format!("{dlm} graph")).await;
 
@@ -138,7 +141,7 @@ async fn run_programs(site: &Site) {
     let mut mount = site.start(&format!(
         "unshare -m {of_mount} fs-node mount --foreground {theirs} {at} --name mount volume mnt"
     ));
-    says(&mut mount, "is mounted").await;
+    word_after(&mut mount, "is mounted").await;
 
     for (unit, program) in units.into_iter().zip([server, agent, node, mount]).rev() {
         stop(site, unit, program).await;

@@ -6,7 +6,7 @@ use std::time::Instant;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 
-use super::site::{SERVER, Site, authority, says, tls};
+use super::site::{SERVER, Site, authority, tls, word_after};
 
 /// Tries a command for each way in which `dlm` connects.
 async fn every_command_says(site: &Site, options: &str, at: &str, cause: &str) {
@@ -53,9 +53,9 @@ async fn both_sides_report_why_a_certificate_is_refused() {
         ),
     ] {
         every_command_says(&site, options, &at, cause).await;
-        says(&mut server, logged).await;
+        word_after(&mut server, logged).await;
     }
-    says(&mut server, "a connection from 127.0.0.1:").await;
+    word_after(&mut server, "a connection from 127.0.0.1:").await;
 }
 
 #[tokio::test]
@@ -63,8 +63,8 @@ async fn both_sides_say_that_the_port_is_wrong() {
     let site = Site::new();
     site.issue(&authority(), &["client"]);
     let mut server = site.start(&format!("{SERVER} --http-listen 127.0.0.1:0"));
-    let at = says(&mut server, "serving on ").await;
-    let http = says(&mut server, "the page is at http://").await;
+    let at = word_after(&mut server, "serving on ").await;
+    let http = word_after(&mut server, "the page is at http://").await;
     let ssh = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let ssh_at = ssh.local_addr().unwrap().to_string();
     tokio::spawn(async move {
@@ -77,12 +77,12 @@ async fn both_sides_say_that_the_port_is_wrong() {
         every_command_says(&site, options, &http, "an HTTP port").await;
         every_command_says(&site, options, &ssh_at, "an ssh port").await;
     }
-    says(
+    word_after(
         &mut server,
         "speaks TLS, and this port takes gRPC in plain text",
     )
     .await;
-    says(&mut server, "speaks TLS, and this is the HTTP port").await;
+    word_after(&mut server, "speaks TLS, and this is the HTTP port").await;
 
     let begun = Instant::now();
     for _ in 0..100 {
@@ -91,10 +91,10 @@ async fn both_sides_say_that_the_port_is_wrong() {
         browser.read_to_string(&mut answer).await.unwrap();
         assert!(answer.contains("this port takes gRPC"), "{answer}");
     }
-    let lines = server.said().matches("speaks plain HTTP").count() as u64;
+    let lines = server.log_text().matches("speaks plain HTTP").count() as u64;
     assert!(
         (1..=1 + begun.elapsed().as_secs() / 10).contains(&lines),
         "{}",
-        server.said()
+        server.log_text()
     );
 }

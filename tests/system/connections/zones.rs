@@ -4,7 +4,7 @@
 use glockwork_testing::needs::has_netns;
 use tests::cluster::has_userfaultfd;
 
-use super::site::{Site, authority, member, says, shows, tls};
+use super::site::{Site, authority, certificate_flags, member, tls, word_after};
 
 #[tokio::test]
 async fn a_cluster_runs_on_link_local_addresses() {
@@ -16,8 +16,8 @@ async fn a_cluster_runs_on_link_local_addresses() {
     site.write("stay", "ip link set lo up; echo process $$; exec sleep 600");
     let mut hosts = [(); 2].map(|()| site.start("unshare -n sh stay"));
     let pids = [
-        says(&mut hosts[0], "process ").await,
-        says(&mut hosts[1], "process ").await,
+        word_after(&mut hosts[0], "process ").await,
+        word_after(&mut hosts[1], "process ").await,
     ];
     let [left, right] = pids.each_ref().map(|pid| format!("nsenter -n -t {pid}"));
     let cable = "ip link add name left index 7 type veth peer name right index 9 netns";
@@ -44,7 +44,7 @@ async fn a_cluster_runs_on_link_local_addresses() {
         )));
     }
     for server in &mut servers {
-        says(server, "serving on").await;
+        word_after(server, "serving on").await;
     }
     // The client learns the other server's address from the cluster, with a zone that does not exist here.
     let client = tls("client");
@@ -55,11 +55,11 @@ async fn a_cluster_runs_on_link_local_addresses() {
     let mut agent = site.start(&format!(
         "{left} dlm {client} --endpoints [fe80::1%left]:7170 fence agent --listen [fe80::1%left]:7179 --engine none.sock"
     ));
-    says(&mut agent, "listens on").await;
+    word_after(&mut agent, "listens on").await;
     site.fails(
         &format!(
             "{right} dlm {} fence call [fe80::1%right]:7179 1 a",
-            shows("server")
+            certificate_flags("server")
         ),
         "none.sock",
     )
@@ -72,6 +72,6 @@ async fn a_cluster_runs_on_link_local_addresses() {
     let mut node = site.start(&format!(
         "{left} fs-node run {client} --volume volume --endpoints [fe80::1%left]:7170 --listen [fe80::1%left]:0"
     ));
-    says(&mut node, "takes orders").await;
+    word_after(&mut node, "takes orders").await;
     site.succeeds(&format!("{dlm} node glocks node")).await;
 }

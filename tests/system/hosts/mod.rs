@@ -18,7 +18,7 @@ const INSIDE: &str = "GLOCKWORK_TEST_INSIDE";
 fn new_cluster() -> Option<Cluster> {
     let cluster = has_userfaultfd().then(|| Cluster::on(|_| ()))?;
     let mut mkfs = cluster.command("mkfs -j 2 -J 8", &cluster.volume());
-    ends(mkfs.arg("48m"), 0);
+    assert_exit(mkfs.arg("48m"), 0);
     Some(cluster.with_nodes(|node| {
         node.lockspace = None;
         node.allow_faults = false;
@@ -33,7 +33,7 @@ fn start_node(command: &mut Command) -> Process {
 }
 
 /// Runs a command, checks its exit code, and returns its standard error.
-fn ends(command: &mut Command, code: i32) -> String {
+fn assert_exit(command: &mut Command, code: i32) -> String {
     let output = command.output().expect("the program starts");
     let said = String::from_utf8_lossy(&output.stderr).into_owned();
     assert_eq!(output.status.code(), Some(code), "{command:?}: {said}");

@@ -16,7 +16,7 @@ use glockwork_volume::{Access, Device, Usage, Use};
 use rustix::fs::{CWD, FileType, Mode, mknodat};
 use tests::cluster::Cluster;
 
-use super::{ends, new_cluster, start_node};
+use super::{assert_exit, new_cluster, start_node};
 
 const WRITERS: [&str; 4] = [
     "replay",
@@ -29,7 +29,7 @@ const READERS: [&str; 3] = ["inspect", "replay --dry-run", "quotacheck --dry-run
 const HERE: &str = "a node has it mounted";
 
 fn assert_refused(command: &mut Command, why: &str) {
-    let said = ends(command, 1);
+    let said = assert_exit(command, 1);
     assert!(
         said.contains(why) && said.lines().count() == 1,
         "{command:?}: {said}"
@@ -49,18 +49,18 @@ fn assert_left_alone(cluster: &Cluster, path: &Path, why: &str) {
         assert_refused(&mut cluster.command(writer, path), why);
     }
     for reader in READERS {
-        let said = ends(&mut cluster.command(reader, path), 0);
+        let said = assert_exit(&mut cluster.command(reader, path), 0);
         assert!(
             said.contains("warning") && said.contains(why),
             "{reader}: {said}"
         );
     }
-    ends(&mut cluster.command("mkfs --if-missing", path), 0);
+    assert_exit(&mut cluster.command("mkfs --if-missing", path), 0);
     assert!(contents(path) == before, "the volume was changed");
 }
 
 /// Returns the volume as another machine sees it: the same bytes, and no trace of its nodes in the kernel.
-fn from_afar(cluster: &Cluster) -> PathBuf {
+fn remote_copy(cluster: &Cluster) -> PathBuf {
     let copy = cluster.volume().with_file_name("copy");
     fs::copy(cluster.volume(), &copy).expect("a copy");
     copy
@@ -79,7 +79,7 @@ fn on_the_same_machine_writers_are_refused_until_the_last_node_is_gone() {
     let mut replay = cluster.command("replay --no-cluster-check", &link);
     assert_refused(&mut replay, HERE);
     drop(process);
-    assert_eq!(ends(&mut replay, 0), "");
+    assert_eq!(assert_exit(&mut replay, 0), "");
     drop(clone);
 }
 
@@ -87,14 +87,14 @@ fn on_the_same_machine_writers_are_refused_until_the_last_node_is_gone() {
 fn on_another_machine_the_lock_servers_report_the_mount() {
     let Some(cluster) = new_cluster() else { return };
     let node = cluster.node("faraway", Ordered);
-    let copy = from_afar(&cluster);
+    let copy = remote_copy(&cluster);
     assert_left_alone(&cluster, &copy, "faraway");
     node.stop().expect("stopped");
-    assert_eq!(ends(&mut cluster.command("replay", &copy), 0), "");
+    assert_eq!(assert_exit(&mut cluster.command("replay", &copy), 0), "");
 
     let run = "run --name renamed --lockspace another --volume";
     let _node = start_node(&mut cluster.command(run, &cluster.volume()));
-    let copy = from_afar(&cluster);
+    let copy = remote_copy(&cluster);
     assert_refused(&mut cluster.command("replay", &copy), "renamed");
 
     // Reserve a port without listening on it.
@@ -104,7 +104,7 @@ fn on_another_machine_the_lock_servers_report_the_mount() {
         "replay --endpoints {}",
         socket.local_addr().expect("a port")
     );
-    let said = ends(&mut cluster.command(&replay, &copy), 0);
+    let said = assert_exit(&mut cluster.command(&replay, &copy), 0);
     assert!(said.contains("without knowing"), "{said}");
 }
 

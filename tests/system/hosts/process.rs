@@ -9,7 +9,7 @@ use fs_node::Share;
 use glockwork_testing::programs::program;
 use tests::cluster::{has_userfaultfd, map, read_at, stop, write_at};
 
-use super::{INSIDE, ends, new_cluster, start_node};
+use super::{INSIDE, assert_exit, new_cluster, start_node};
 
 fn under_ulimit(limit: &str) -> Command {
     let mut shell = Command::new("sh");
@@ -63,7 +63,7 @@ fn no_file_fails_for_a_low_hard_limit() {
         again.env("GLOCKWORK_PROGRAMS", program("fs-node").with_file_name(""));
         let test = "hosts::process::no_file_fails_for_a_low_hard_limit";
         again.args(["--exact", test, "--nocapture"]);
-        let log = ends(again.env(INSIDE, "1"), 0);
+        let log = assert_exit(again.env(INSIDE, "1"), 0);
         assert_eq!(
             log.matches("open files are running out").count(),
             1,

@@ -93,7 +93,7 @@ impl Stage {
                 file[..bytes].copy_from_slice(&source[..bytes]);
             }
         }
-        assert!(buffer.seen() == content, "{case:?}: the buffer");
+        assert!(buffer.contents() == content, "{case:?}: the buffer");
         drop(buffer);
         assert!(self.read(file.len()) == file, "{case:?}: the file");
         answer
@@ -195,7 +195,7 @@ impl Stage {
 
 impl Buffer {
     /// Reads the buffer's current contents.
-    fn seen(&self) -> Vec<u8> {
+    fn contents(&self) -> Vec<u8> {
         let Some(mapping) = &self.mapping else {
             return self.plain[..self.content.len()].to_vec();
         };

@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 use dlm_client::{Client, ClusterOptions, Guard, LockError, Lockspace, Mode, inspect};
 use dlm_core::link::{PlaceOrigin, SlotMap};
 use dlm_core::{Owner, RequestFlags};
-use tests::process::{Stage, StageOptions, alone, master_of, within};
+use tests::process::{Stage, StageOptions, master_of, run_alone, within};
 use tokio::sync::oneshot;
 use tokio::task::JoinSet;
 use tokio::time::sleep;
@@ -22,7 +22,7 @@ const TASKS: usize = 1000;
 
 /// How the large session gives up its locks.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Way {
+enum Ending {
     /// It closes while it holds them.
     Goodbye,
     /// It unlocks each lock, and then closes.
@@ -48,10 +48,10 @@ struct Scene {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
 async fn ending_a_session_with_many_locks_causes_no_failover() {
-    alone(4 * super::LIMIT, "a large session", all_ways()).await;
+    run_alone(4 * super::LIMIT, "a large session", run_all_endings()).await;
 }
 
-async fn all_ways() {
+async fn run_all_endings() {
     let asked = std::env::var("GLOCKWORK_LOCKS").ok();
     let asked = asked.map(|it| it.parse().expect("a number"));
     let mut options = StageOptions {
@@ -61,7 +61,7 @@ async fn all_ways() {
     };
     options.servers.arguments = vec!["--metrics-listen".into(), "127.0.0.1:0".into()];
     let mut stage = Stage::start(options).await;
-    stage.even().await;
+    stage.until_balanced().await;
     let bystander = stage.client("bystander").await;
     let options = ClusterOptions {
         fenced: true,
@@ -78,17 +78,17 @@ async fn all_ways() {
         master,
         names,
     };
-    for way in [
-        Way::Goodbye,
-        Way::Unlocks,
-        Way::Leave,
-        Way::Orphans,
-        Way::Death,
-        Way::Eviction,
-        Way::Failover,
+    for ending in [
+        Ending::Goodbye,
+        Ending::Unlocks,
+        Ending::Leave,
+        Ending::Orphans,
+        Ending::Death,
+        Ending::Eviction,
+        Ending::Failover,
     ] {
-        within(super::LIMIT, &format!("{way:?}"), scene.run_case(way)).await;
-        assert!(bystander.lease().is_ok(), "{way:?}");
+        within(super::LIMIT, &format!("{ending:?}"), scene.run_case(ending)).await;
+        assert!(bystander.lease().is_ok(), "{ending:?}");
         scene.names.truncate(asked.unwrap_or(LOCKS / 10));
     }
 }
@@ -98,7 +98,7 @@ impl Scene {
         dlm_client::Servers::parse(&self.stage.servers.endpoint(self.master)).unwrap()
     }
 
-    async fn run_case(&mut self, way: Way) {
+    async fn run_case(&mut self, ending: Ending) {
         let before = self.stage.map().await;
         let client = self.stage.client("large").await;
         let (lockspace, task) = (
@@ -111,52 +111,56 @@ impl Scene {
         let (stop, stopped) = oneshot::channel();
         let bystander = tokio::spawn(stand_by(self.lockspace.clone(), stopped));
         let (locks, session) = (self.names.len() as u32, client.id().0);
-        match way {
-            Way::Goodbye => client.clone().close().await,
-            Way::Unlocks => {
+        match ending {
+            Ending::Goodbye => client.clone().close().await,
+            Ending::Unlocks => {
                 guards.clear();
                 client.clone().close().await;
             }
-            Way::Leave => assert_eq!(lockspace.leave().await, Ok(locks)),
-            Way::Orphans => {
+            Ending::Leave => assert_eq!(lockspace.leave().await, Ok(locks)),
+            Ending::Orphans => {
                 assert_eq!(task.end().await, Ok(0));
                 let purged = inspect::purge(&self.master(), "large", session, None).await;
                 assert_eq!(purged.unwrap().locks, locks);
             }
-            Way::Death => {
+            Ending::Death => {
                 client.abandon("it dies");
                 fence(&client).await;
             }
-            Way::Eviction => {
+            Ending::Eviction => {
                 inspect::evict(client.servers(), session).await.unwrap();
                 fence(&client).await;
             }
-            Way::Failover => self.fail_over(&before).await,
+            Ending::Failover => self.fail_over(&before).await,
         }
         let answered = began.elapsed();
-        self.try_some(way, session).await;
+        self.try_some(ending, session).await;
         let ended = began.elapsed();
         drop(stop);
         let longest = bystander.await.unwrap();
         println!(
-            "{way:?}: {locks} locks taken in {taken:.2?}, answered after {answered:.2?}, all done after {ended:.2?}; a bystander waited {longest:.1?} at most"
+            "{ending:?}: {locks} locks taken in {taken:.2?}, answered after {answered:.2?}, \
+             all done after {ended:.2?}; a bystander waited {longest:.1?} at most"
         );
         let metrics = self.stage.servers.metrics(self.master).await;
         let steps = metrics
             .lines()
             .filter_map(|line| line.strip_prefix("glockwork_step_seconds_bucket"));
         println!("  steps so far: {}", steps.collect::<Vec<_>>().join(" "));
-        let lives = matches!(way, Way::Leave | Way::Orphans | Way::Failover);
-        assert_eq!(client.lease().is_ok(), lives, "{way:?}");
+        let lives = matches!(ending, Ending::Leave | Ending::Orphans | Ending::Failover);
+        assert_eq!(client.lease().is_ok(), lives, "{ending:?}");
         let same = self.stage.map().await.slots == before.slots;
-        assert!(same || way == Way::Failover, "{way:?} caused a failover");
+        assert!(
+            same || ending == Ending::Failover,
+            "{ending:?} caused a failover"
+        );
         client.close().await;
     }
 
     /// Tries locks in all slots, the newest first, as soon as the master has learned of the session's end.
-    async fn try_some(&self, way: Way, session: u64) {
+    async fn try_some(&self, ending: Ending, session: u64) {
         let master = self.master();
-        let is_over = !matches!(way, Way::Leave | Way::Orphans | Way::Failover);
+        let is_over = !matches!(ending, Ending::Leave | Ending::Orphans | Ending::Failover);
         while is_over
             && inspect::status(&master)
                 .await
@@ -167,10 +171,10 @@ impl Scene {
         {
             sleep(Duration::from_millis(5)).await;
         }
-        let expected = (way == Way::Failover).then_some(LockError::TryFailed);
+        let expected = (ending == Ending::Failover).then_some(LockError::TryFailed);
         for name in self.names.iter().rev().take(500) {
             let tried = self.lockspace.try_lock(name, Mode::Ex).await;
-            assert_eq!(tried.err(), expected, "{way:?}, {name}");
+            assert_eq!(tried.err(), expected, "{ending:?}, {name}");
         }
     }
 
@@ -178,11 +182,11 @@ impl Scene {
     async fn fail_over(&mut self, before: &SlotMap) {
         let began = Instant::now();
         self.stage.servers.kill(self.master).await;
-        self.stage.gone(self.master).await;
+        self.stage.until_drained(self.master).await;
         println!("  recovered after {:.2?}", began.elapsed());
         let recovered = self.stage.map().await;
         self.stage.servers.restart(self.master);
-        self.stage.even().await;
+        self.stage.until_balanced().await;
         let last = self.stage.map().await;
         for ((first, then), last) in before.slots.iter().zip(recovered.slots).zip(last.slots) {
             let was_lost = first.master.as_ref().unwrap().server.0 == self.master as u64;

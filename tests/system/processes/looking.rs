@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 use dlm_client::{LockError, LockspaceOptions, Mode, inspect};
 use dlm_server::limits::LOOKS_MAX;
 use glockwork_testing::effort::is_long;
-use tests::process::{PATIENCE, alone};
+use tests::process::{PATIENCE, run_alone};
 use tokio::io::{AsyncBufReadExt, BufReader, copy, sink};
 use tokio::time::sleep;
 
@@ -50,10 +50,10 @@ fn size() -> usize {
     if is_long() { 1_000_000 } else { 60_000 }
 }
 
-/// Times `dlm lock` repeatedly, while `goes_on` returns true for the number of runs so far.
-async fn time_locks(crowd: &Crowd, goes_on: impl Fn(usize) -> bool) -> String {
+/// Times `dlm lock` repeatedly, while `continues` returns true for the number of runs so far.
+async fn time_locks(crowd: &Crowd, continues: impl Fn(usize) -> bool) -> String {
     let mut times = Vec::new();
-    while goes_on(times.len()) {
+    while continues(times.len()) {
         let began = Instant::now();
         crowd.dlm("lock other -- true").await.unwrap();
         times.push(began.elapsed());
@@ -68,9 +68,13 @@ async fn time_locks(crowd: &Crowd, goes_on: impl Fn(usize) -> bool) -> String {
     )
 }
 
-/// Keeps a watch and a page open, and repeats the commands of each of the `lookers` until all have run and `dlm lock`
-/// has been timed often enough.
-async fn look_all_the_time(crowd: &Crowd, rounds: usize, lookers: [&[&str]; 3]) -> String {
+/// Keeps a watch and a page open, and repeats the commands of each of the `query_lists` until all have run and
+/// `dlm lock` has been timed often enough.
+async fn time_locks_during_queries(
+    crowd: &Crowd,
+    rounds: usize,
+    query_lists: [&[&str]; 3],
+) -> String {
     let dlm = |line: &str| {
         let mut command = crowd.servers.dlm_command(&crowd.servers.endpoints());
         command
@@ -83,18 +87,21 @@ async fn look_all_the_time(crowd: &Crowd, rounds: usize, lookers: [&[&str]; 3]) 
     let (mut watch, mut page) = (dlm("watch"), crowd.request(last, "/events").await);
     let page = tokio::spawn(async move { copy(&mut page, &mut sink()).await });
     let (tried, is_over) = (Cell::new(0), Cell::new(false));
-    let busy = lookers.iter().filter(|ways| !ways.is_empty()).count();
-    let keep_trying = async |ways: &[&str]| {
-        for (done, way) in (1..)
-            .zip(ways.iter().cycle())
+    let busy = query_lists
+        .iter()
+        .filter(|queries| !queries.is_empty())
+        .count();
+    let repeat = async |queries: &[&str]| {
+        for (done, query) in (1..)
+            .zip(queries.iter().cycle())
             .take_while(|_| !is_over.get())
         {
-            if way.starts_with('/') {
-                crowd.get(1, way).await;
+            if query.starts_with('/') {
+                crowd.get(1, query).await;
             } else {
-                assert!(dlm(way).wait().await.unwrap().success(), "{way}");
+                assert!(dlm(query).wait().await.unwrap().success(), "{query}");
             }
-            tried.set(tried.get() + usize::from(done == ways.len()));
+            tried.set(tried.get() + usize::from(done == queries.len()));
         }
     };
     let locking = time_locks(crowd, |done| {
@@ -103,9 +110,9 @@ async fn look_all_the_time(crowd: &Crowd, rounds: usize, lookers: [&[&str]; 3]) 
     });
     let (times, ..) = tokio::join!(
         locking,
-        keep_trying(lookers[0]),
-        keep_trying(lookers[1]),
-        keep_trying(lookers[2])
+        repeat(query_lists[0]),
+        repeat(query_lists[1]),
+        repeat(query_lists[2])
     );
     assert!(watch.try_wait().unwrap().is_none() && !page.is_finished());
     page.abort();
@@ -113,7 +120,7 @@ async fn look_all_the_time(crowd: &Crowd, rounds: usize, lookers: [&[&str]; 3]) 
 }
 
 /// Inspects the servers in every way, and asserts that no failover happens and no session or lock is lost.
-async fn harms_nobody(crowd: &Crowd) {
+async fn assert_inspection_is_harmless(crowd: &Crowd) {
     let before = crowd.failovers().await;
     let rounds = if is_long() { 300 } else { 10 };
     println!(
@@ -149,14 +156,14 @@ async fn harms_nobody(crowd: &Crowd) {
     );
     assert_eq!(listed, crowd.locks);
     if is_long() {
-        for way in ["graph", "locks", "/"] {
-            let times = look_all_the_time(crowd, rounds, [&[way], &[], &[]]).await;
-            println!("dlm lock, beside {way}: {times}");
+        for query in ["graph", "locks", "/"] {
+            let times = time_locks_during_queries(crowd, rounds, [&[query], &[], &[]]).await;
+            println!("dlm lock, beside {query}: {times}");
         }
     }
     println!(
         "dlm lock, all look: {}",
-        look_all_the_time(crowd, rounds, [&LISTINGS, &VIEWS, &PATHS]).await
+        time_locks_during_queries(crowd, rounds, [&LISTINGS, &VIEWS, &PATHS]).await
     );
     assert_eq!(crowd.failovers().await, before);
     let status = inspect::status(&crowd.at).await.unwrap();
@@ -164,11 +171,11 @@ async fn harms_nobody(crowd: &Crowd) {
     assert_eq!(status.locks, crowd.locks as u64);
 }
 
-async fn spread(servers: usize) -> Crowd {
+async fn inspect_spread_locks(servers: usize) -> Crowd {
     let mut crowd = Crowd::start(servers, &[]).await;
-    crowd.ask(numbered(0..size()), Mode::Pr).await;
-    crowd.ask(numbered(7..8), Mode::Ex).await;
-    harms_nobody(&crowd).await;
+    crowd.request_locks(numbered(0..size()), Mode::Pr).await;
+    crowd.request_locks(numbered(7..8), Mode::Ex).await;
+    assert_inspection_is_harmless(&crowd).await;
     let graph = crowd.dlm("graph").await.unwrap();
     assert!(
         graph.contains("\"r7\"") && graph.contains("left out"),
@@ -186,14 +193,14 @@ async fn spread(servers: usize) -> Crowd {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn inspecting_many_locks_causes_no_failover() {
-    alone(LIMIT, "three servers", spread(3)).await;
+    run_alone(LIMIT, "three servers", inspect_spread_locks(3)).await;
 }
 
 /// Inspecting a single server ends no session, and listings whose readers have stalled block no other client.
 #[tokio::test(flavor = "multi_thread")]
 async fn one_server_loses_no_session_and_stalled_readers_keep_nobody_out() {
     let body = async {
-        let crowd = spread(1).await;
+        let crowd = inspect_spread_locks(1).await;
         let mut stalled = Vec::new();
         for _ in 0..LOOKS_MAX + 2 {
             stalled.push(inspect::locks(&crowd.at, None).await.unwrap());
@@ -213,7 +220,7 @@ async fn one_server_loses_no_session_and_stalled_readers_keep_nobody_out() {
             assert!(why.contains("too many queries"), "{why}");
         }
     };
-    alone(LIMIT, "one server", body).await;
+    run_alone(LIMIT, "one server", body).await;
 }
 
 /// Inspection causes no failover if the locks are unevenly spread, or if many of them wait.
@@ -223,18 +230,20 @@ async fn locks_in_one_slot_on_one_resource_or_waiting_harm_nobody() {
         let size = if is_long() { size() } else { 10_000 };
         let mut crowd = Crowd::start(1, &[]).await;
         let names = crowd.in_one_slot(size).await;
-        crowd.ask(names.clone(), Mode::Pr).await;
+        crowd.request_locks(names.clone(), Mode::Pr).await;
         for some in names[..size / 10].chunks(20_000) {
-            crowd.ask(some.to_vec(), Mode::Ex).await;
+            crowd.request_locks(some.to_vec(), Mode::Ex).await;
         }
-        harms_nobody(&crowd).await;
+        assert_inspection_is_harmless(&crowd).await;
         crowd = Crowd::start(1, &[]).await;
         // In a debug build, a server's assertions walk the whole resource for each request.
         let size = if cfg!(debug_assertions) { 2_500 } else { size };
-        crowd.ask(repeat_n("r0".to_owned(), size), Mode::Pr).await;
-        harms_nobody(&crowd).await;
+        crowd
+            .request_locks(repeat_n("r0".to_owned(), size), Mode::Pr)
+            .await;
+        assert_inspection_is_harmless(&crowd).await;
     };
-    alone(LIMIT, "uneven locks", body).await;
+    run_alone(LIMIT, "uneven locks", body).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -242,7 +251,9 @@ async fn a_graph_of_too_many_waits_is_refused_and_each_suggested_filter_works() 
     let body = async {
         let mut crowd = Crowd::start(3, &[]).await;
         for mode in [Mode::Pr, Mode::Ex] {
-            crowd.ask(repeat_n("r0".to_owned(), 400), mode).await;
+            crowd
+                .request_locks(repeat_n("r0".to_owned(), 400), mode)
+                .await;
         }
         let _stuck = deadlock(&crowd, "stuck", false).await;
         crowd
@@ -267,7 +278,7 @@ async fn a_graph_of_too_many_waits_is_refused_and_each_suggested_filter_works() 
         let ended = deadlock(&crowd, "broken", true).await.join_all().await;
         assert!(ended.contains(&Some(LockError::Deadlock)), "{ended:?}");
     };
-    alone(LIMIT, "too many waits", body).await;
+    run_alone(LIMIT, "too many waits", body).await;
 }
 
 async fn deadlock(
@@ -312,5 +323,5 @@ async fn the_page_does_not_show_a_fence_commands_output() {
             assert!(!crowd.get(1, path).await.contains("hunter2"), "{path}");
         }
     };
-    alone(PATIENCE, "a fence that fails", body).await;
+    run_alone(PATIENCE, "a fence that fails", body).await;
 }

@@ -2,8 +2,7 @@
 //!
 //! A `Stage` is a cluster under load from client processes, the *contenders* c1, c2 and c3. Holders log their actions
 //! to a `Witness` file, which is checked for conflicting holders at the end. Lock names hash to slots, each mastered by
-//! one server: `whole` waits until all slots are served, `even` until they are evenly spread, and `gone` until a server
-//! has none.
+//! one server. A server is *drained* once it masters no slot.
 
 mod crowd;
 mod large;
@@ -15,7 +14,7 @@ use std::time::Duration;
 
 use glockwork_testing::needs::SmallDisk;
 use tests::process::{
-    PATIENCE, Process, Servers, Stage, StageOptions, Verdict, Witness, alone, until, within,
+    PATIENCE, Process, Servers, Stage, StageOptions, Verdict, Witness, run_alone, until, within,
 };
 use tokio::time::{sleep, timeout};
 
@@ -41,15 +40,15 @@ fn holder(servers: &Servers, witness: &Witness, name: &str, ends: bool) -> Proce
     Process::start(name, &mut command, &log).expect("dlm starts")
 }
 
-async fn holds(witness: &Witness, name: &str) {
+async fn until_granted(witness: &Witness, name: &str) {
     let is_grant = |line: &str| line.starts_with("grant") && line.contains(name);
     until("the grant", async || witness.text().lines().any(is_grant)).await;
 }
 
 async fn succeeds(process: &mut Process) {
     let ended = timeout(PATIENCE, process.wait()).await;
-    let ended = ended.unwrap_or_else(|_| panic!("it does not end: {}", process.last_words()));
-    assert!(ended.success(), "{ended}: {}", process.last_words());
+    let ended = ended.unwrap_or_else(|_| panic!("it does not end: {}", process.log_tail()));
+    assert!(ended.success(), "{ended}: {}", process.log_tail());
 }
 
 #[tokio::test]
@@ -58,7 +57,7 @@ async fn a_holder_that_is_killed_gives_its_lock_to_those_that_wait() {
         let servers = Servers::new(1, &[]).await;
         let witness = Witness::new(servers.dir().join("witness"));
         let mut victim = holder(&servers, &witness, "victim", false);
-        holds(&witness, "victim").await;
+        until_granted(&witness, "victim").await;
         let names = ["a", "b", "c", "d"];
         let mut others = names.map(|name| holder(&servers, &witness, name, true));
         // Record the death before the kill, because on a terminal the lock passes to a waiter at once.
@@ -90,7 +89,7 @@ async fn a_server_is_stopped_goes_on_is_killed_and_comes_back() {
         servers.restart(1);
         servers.ready().await;
         succeeds(&mut holder(&servers, &witness, "again", true)).await;
-        let said = servers.process(1).said();
+        let said = servers.process(1).log_text();
         assert_eq!(said.matches("serving on").count(), 2, "{said}");
     })
     .await;
@@ -98,15 +97,15 @@ async fn a_server_is_stopped_goes_on_is_killed_and_comes_back() {
 
 /// Asserts the outcome of a fault that ends no session: every client is alive, no lock is lost, and no two clients held
 /// conflicting locks.
-fn all_is_well(verdict: &Verdict, clients: usize) {
+fn assert_nothing_lost(verdict: &Verdict, clients: usize) {
     assert_eq!(verdict.violation, None);
     assert_eq!(verdict.locks_lost, 0, "{verdict:?}");
     assert_eq!(verdict.lived, clients, "{verdict:?}");
     assert!(verdict.grants > 0);
 }
 
-/// Like `all_is_well`, but asserts that exactly the clients in `ended` lost a session.
-fn only_these_ended(verdict: &Verdict, ended: &[&str]) {
+/// Like `assert_nothing_lost`, but asserts that exactly the clients in `ended` lost a session.
+fn assert_only_ended(verdict: &Verdict, ended: &[&str]) {
     assert_eq!(verdict.violation, None);
     assert_eq!(verdict.locks_lost, 0, "{verdict:?}");
     let lost: Vec<&str> = verdict.lost.keys().map(String::as_str).collect();
@@ -114,25 +113,25 @@ fn only_these_ended(verdict: &Verdict, ended: &[&str]) {
 }
 
 /// Runs faults that end no session against a cluster under load.
-async fn survives(limit: Duration, faults: impl AsyncFnOnce(&mut Stage)) {
-    alone(limit, "the faults", async {
+async fn assert_survives(limit: Duration, faults: impl AsyncFnOnce(&mut Stage)) {
+    run_alone(limit, "the faults", async {
         let mut stage = Stage::start(StageOptions::default()).await;
         faults(&mut stage).await;
-        all_is_well(&stage.judge().await, stage.contenders.len());
+        assert_nothing_lost(&stage.judge().await, stage.contenders.len());
     })
     .await;
 }
 
 #[tokio::test]
 async fn every_server_is_killed_in_turn_under_load_and_no_lock_is_lost() {
-    survives(LIMIT, async |stage| {
+    assert_survives(LIMIT, async |stage| {
         for victim in stage.servers.numbers() {
             stage.servers.kill(victim).await;
-            stage.all_granted_anew("after a server was killed").await;
+            stage.until_all_granted("after a server was killed").await;
             stage.servers.restart(victim);
             stage.servers.ready().await;
-            stage.even().await;
-            stage.all_granted_anew("after it came back").await;
+            stage.until_balanced().await;
+            stage.until_all_granted("after it came back").await;
         }
     })
     .await;
@@ -140,14 +139,14 @@ async fn every_server_is_killed_in_turn_under_load_and_no_lock_is_lost() {
 
 #[tokio::test]
 async fn the_leader_is_killed_again_and_again() {
-    survives(LIMIT, async |stage| {
+    assert_survives(LIMIT, async |stage| {
         for _ in 0..3 {
             let leader = stage.leader().await;
             stage.servers.kill(leader).await;
-            stage.all_granted_anew("after the leader was killed").await;
+            stage.until_all_granted("after the leader was killed").await;
             stage.servers.restart(leader);
             stage.servers.ready().await;
-            stage.whole().await;
+            stage.until_all_served().await;
         }
     })
     .await;
@@ -155,7 +154,7 @@ async fn the_leader_is_killed_again_and_again() {
 
 #[tokio::test]
 async fn all_servers_are_killed_at_once_and_start_again_within_a_lease() {
-    survives(LIMIT, async |stage| {
+    assert_survives(LIMIT, async |stage| {
         for server in stage.servers.numbers() {
             stage.servers.kill(server).await;
         }
@@ -163,8 +162,8 @@ async fn all_servers_are_killed_at_once_and_start_again_within_a_lease() {
             stage.servers.restart(server);
         }
         stage.servers.ready().await;
-        stage.whole().await;
-        stage.all_granted_anew("after all servers came back").await;
+        stage.until_all_served().await;
+        stage.until_all_granted("after all servers came back").await;
     })
     .await;
 }
@@ -172,7 +171,7 @@ async fn all_servers_are_killed_at_once_and_start_again_within_a_lease() {
 /// Whether three servers restart within a lease depends on the machine. This test keeps them down for longer.
 #[tokio::test]
 async fn all_servers_are_away_for_longer_than_a_lease_and_every_session_is_over() {
-    alone(LIMIT, "all servers away", async {
+    run_alone(LIMIT, "all servers away", async {
         let mut stage = Stage::start(StageOptions::default()).await;
         for server in stage.servers.numbers() {
             stage.servers.kill(server).await;
@@ -186,9 +185,9 @@ async fn all_servers_are_away_for_longer_than_a_lease_and_every_session_is_over(
             stage.servers.restart(server);
         }
         stage.servers.ready().await;
-        stage.whole().await;
-        stage.all_granted_anew("after all servers came back").await;
-        only_these_ended(&stage.judge().await, &["c1", "c2", "c3"]);
+        stage.until_all_served().await;
+        stage.until_all_granted("after all servers came back").await;
+        assert_only_ended(&stage.judge().await, &["c1", "c2", "c3"]);
     })
     .await;
 }
@@ -196,7 +195,7 @@ async fn all_servers_are_away_for_longer_than_a_lease_and_every_session_is_over(
 /// The server resumes at an arbitrary point in its work, and must serve nothing from its old epochs.
 #[tokio::test]
 async fn a_server_suspended_beyond_its_lease_does_not_serve_the_slots_that_it_lost() {
-    survives(LIMIT, async |stage| {
+    assert_survives(LIMIT, async |stage| {
         for leads in [false, true] {
             let victim = stage.server(leads).await;
             let locks = stage.locks_of(&stage.map().await, victim);
@@ -205,11 +204,11 @@ async fn a_server_suspended_beyond_its_lease_does_not_serve_the_slots_that_it_lo
                 "server {victim} masters a contended lock"
             );
             stage.servers.stop(victim);
-            stage.gone(victim).await;
-            stage.all_granted_anew("while a server is stopped").await;
+            stage.until_drained(victim).await;
+            stage.until_all_granted("while a server is stopped").await;
             stage.servers.resume(victim);
-            stage.even().await;
-            stage.all_granted_anew("after it went on").await;
+            stage.until_balanced().await;
+            stage.until_all_granted("after it went on").await;
         }
     })
     .await;
@@ -217,11 +216,11 @@ async fn a_server_suspended_beyond_its_lease_does_not_serve_the_slots_that_it_lo
 
 #[tokio::test]
 async fn a_client_is_stopped_for_longer_than_its_lease_and_writes_nothing_when_it_goes_on() {
-    alone(LIMIT, "a stopped client", async {
+    run_alone(LIMIT, "a stopped client", async {
         let mut stage = Stage::start(StageOptions::default()).await;
         stage.contenders[0].stop();
         // The client keeps its locks until its lease expires. Then the other clients are granted all of them.
-        stage.all_granted_anew("while a client is stopped").await;
+        stage.until_all_granted("while a client is stopped").await;
         // If the client held only shared locks, those grants came before its lease expired, so wait for the expiry.
         let is_over = |status: &serde_json::Value| {
             let mut sessions = status["sessions"].as_array().into_iter().flatten();
@@ -237,8 +236,8 @@ async fn a_client_is_stopped_for_longer_than_its_lease_and_writes_nothing_when_i
         stage.contenders[0]
             .until("that it came back", |said| said.keeps.len() == 2)
             .await;
-        stage.all_granted_anew("after it went on").await;
-        only_these_ended(&stage.judge().await, &["c1"]);
+        stage.until_all_granted("after it went on").await;
+        assert_only_ended(&stage.judge().await, &["c1"]);
         // Under its old tokens, the client may only have recorded that the locks are lost.
         let tokens: Vec<u64> = tokens_of(&text, "c1");
         let later = stage.witness.text().split_off(text.len());
@@ -271,12 +270,12 @@ fn tokens_of(text: &str, client: &str) -> Vec<u64> {
 
 #[tokio::test]
 async fn a_client_that_is_killed_is_fenced_by_its_lease() {
-    alone(LIMIT, "a killed client", async {
+    run_alone(LIMIT, "a killed client", async {
         let mut stage = Stage::start(StageOptions::default()).await;
         stage.contenders[0].kill().await;
-        stage.all_granted_anew("after a client was killed").await;
+        stage.until_all_granted("after a client was killed").await;
         let verdict = stage.judge().await;
-        only_these_ended(&verdict, &[]);
+        assert_only_ended(&verdict, &[]);
         assert_eq!(verdict.lived, stage.contenders.len() - 1, "{verdict:?}");
     })
     .await;
@@ -285,7 +284,7 @@ async fn a_client_that_is_killed_is_fenced_by_its_lease() {
 /// Cuts every pair of servers: in both directions at once, then in each direction alone.
 #[tokio::test]
 async fn links_between_servers_are_cut_in_every_direction() {
-    survives(2 * LIMIT, async |stage| {
+    assert_survives(2 * LIMIT, async |stage| {
         for link in ["1,2", "1,3", "2,3"] {
             cut(stage, &[link]).await;
             let back = link.split(',').rev().collect::<Vec<_>>().join(",");
@@ -301,7 +300,7 @@ async fn links_between_servers_are_cut_in_every_direction() {
 /// through the other servers, or waits.
 #[tokio::test]
 async fn links_between_a_client_and_a_server_are_cut_in_every_direction() {
-    survives(2 * LIMIT, async |stage| {
+    assert_survives(2 * LIMIT, async |stage| {
         // c1 has plain links, and c2 uses gRPC.
         for (client, server) in [("c1", 1), ("c1", 2), ("c1", 3), ("c2", 1)] {
             let (there, back) = (format!("{client},{server}"), format!("{server},{client}"));
@@ -319,14 +318,14 @@ async fn cut(stage: &mut Stage, link: &[&str]) {
     stage.servers.fault(1, &arguments, true).await;
     // There is no event to wait for, because a cut may have no visible effect.
     sleep(Duration::from_millis(1600)).await;
-    stage.even().await;
+    stage.until_balanced().await;
     let what = format!("after {link:?} was cut");
-    stage.all_granted_anew(&what).await;
+    stage.until_all_granted(&what).await;
 }
 
 #[tokio::test]
 async fn a_client_that_reaches_no_server_lets_go_before_others_get_its_locks() {
-    alone(LIMIT, "a client alone", async {
+    run_alone(LIMIT, "a client alone", async {
         let mut stage = Stage::start(StageOptions::default()).await;
         for server in stage.servers.numbers() {
             let link = format!("c1,{server}");
@@ -335,13 +334,13 @@ async fn a_client_that_reaches_no_server_lets_go_before_others_get_its_locks() {
         stage.contenders[0]
             .until("that its session is over", |said| !said.lost.is_empty())
             .await;
-        stage.all_granted_anew("without it").await;
+        stage.until_all_granted("without it").await;
         stage.servers.fault(1, &["heal"], true).await;
         stage.contenders[0]
             .until("that it came back", |said| said.keeps.len() == 2)
             .await;
-        stage.all_granted_anew("after it came back").await;
-        only_these_ended(&stage.judge().await, &["c1"]);
+        stage.until_all_granted("after it came back").await;
+        assert_only_ended(&stage.judge().await, &["c1"]);
     })
     .await;
 }
@@ -350,7 +349,7 @@ async fn a_client_that_reaches_no_server_lets_go_before_others_get_its_locks() {
 /// space, it rejoins as a member.
 #[tokio::test]
 async fn a_server_whose_disk_is_full_ends_and_comes_back_when_there_is_room() {
-    alone(LIMIT, "a full disk", async {
+    run_alone(LIMIT, "a full disk", async {
         let dir = tempfile::tempdir().unwrap();
         // Too small for the log to preallocate space, which it could still write to when the disk is full.
         let Some(disk) = SmallDisk::at(&dir.path().join("disk"), 1024) else {
@@ -372,20 +371,20 @@ async fn a_server_whose_disk_is_full_ends_and_comes_back_when_there_is_room() {
             }
         }
         let ended = ended.expect("a server that cannot write ends");
-        let said = stage.servers.process(3).said();
+        let said = stage.servers.process(3).log_text();
         assert!(!ended.success(), "{said}");
         assert!(said.contains("no space is left in"), "{said}");
         assert!(
             said.contains("make room and start the server again"),
             "{said}"
         );
-        stage.all_granted_anew("with a server less").await;
+        stage.until_all_granted("with a server less").await;
         disk.make_room();
         stage.servers.restart(3);
         stage.servers.ready().await;
-        stage.even().await;
-        stage.all_granted_anew("with all servers").await;
-        all_is_well(&stage.judge().await, clients);
+        stage.until_balanced().await;
+        stage.until_all_granted("with all servers").await;
+        assert_nothing_lost(&stage.judge().await, clients);
         drop(stage);
         drop(disk);
     })

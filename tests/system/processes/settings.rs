@@ -4,7 +4,7 @@ use std::fs;
 use std::path::Path;
 
 use serde_json::Value;
-use tests::process::{Process, Servers, alone, until};
+use tests::process::{Process, Servers, run_alone, until};
 
 use super::{LIMIT, succeeds};
 
@@ -38,7 +38,7 @@ async fn configured(file: &Path, text: &str) -> Servers {
 
 #[tokio::test]
 async fn a_holder_stops_before_the_next_begins_after_the_lease_was_shortened() {
-    alone(LIMIT, "a shorter lease", async {
+    run_alone(LIMIT, "a shorter lease", async {
         let file = tempfile::NamedTempFile::new().unwrap();
         let mut servers = configured(file.path(), "session-lease-ms = 14000").await;
         let _first = job(
@@ -66,7 +66,7 @@ async fn a_holder_stops_before_the_next_begins_after_the_lease_was_shortened() {
 
 #[tokio::test]
 async fn servers_report_settings_that_differ() {
-    alone(LIMIT, "different settings", async {
+    run_alone(LIMIT, "different settings", async {
         let file = tempfile::NamedTempFile::new().unwrap();
         let mut servers = configured(file.path(), "session-lease-ms = 5000").await;
         let other =
@@ -80,7 +80,7 @@ async fn servers_report_settings_that_differ() {
         ];
         for number in servers.numbers() {
             until("the warnings", async || {
-                let said = servers.process(number).said();
+                let said = servers.process(number).log_text();
                 expected.iter().all(|one| said.contains(one))
             })
             .await;
@@ -98,7 +98,7 @@ async fn servers_report_settings_that_differ() {
 /// A server of commit 0208ed0c wrote the files, with a lease of 40 s and the session of one `dlm lock job`.
 #[tokio::test]
 async fn a_stored_session_without_a_lease_does_not_get_the_shorter_setting() {
-    alone(LIMIT, "an older server's data", async {
+    run_alone(LIMIT, "an older server's data", async {
         let data = tempfile::tempdir().unwrap();
         let stored = Path::new(env!("CARGO_MANIFEST_DIR")).join("system/processes/older-data/.");
         let mut copy = std::process::Command::new("cp");

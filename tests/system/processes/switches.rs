@@ -6,7 +6,7 @@ use std::os::unix::fs::PermissionsExt;
 
 use dlm_client::{Client, ClusterOptions, ConnectOptions};
 use tempfile::TempDir;
-use tests::process::{Servers, alone, until};
+use tests::process::{Servers, run_alone, until};
 
 use super::LIMIT;
 
@@ -78,7 +78,7 @@ impl Hosts {
 
 #[tokio::test]
 async fn hosts_are_fenced_one_at_a_time_and_never_by_their_own_server() {
-    alone(LIMIT, "fences of all hosts", async {
+    run_alone(LIMIT, "fences of all hosts", async {
         let mut hosts = Hosts::with_dead_nodes().await;
         let mut left = vec![1, 2, 3];
         while !left.is_empty() {

@@ -7,9 +7,9 @@ use tests::process::{Stage, now_us};
 use tokio::time::sleep;
 
 use Act::{End, Kill, Stop};
+use Directions::{Both, From, To};
 use Link::{AllServers, Clients, OneClient, OneFollower, OtherServers};
 use Victim::{Client, Follower, Leader, Servers};
-use Ways::{Both, From, To};
 
 /// The target of a fault.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -40,11 +40,11 @@ pub(crate) enum Act {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Link {
     /// Between the victim and one follower.
-    OneFollower(Ways),
+    OneFollower(Directions),
     /// Between the victim and all other servers.
     OtherServers,
     /// Between the victim, a server, and one client.
-    OneClient(Ways),
+    OneClient(Directions),
     /// Between the victim, a server, and all clients.
     Clients,
     /// Between the victim, a client, and all servers.
@@ -53,7 +53,7 @@ pub(crate) enum Link {
 
 /// The directions in which a link is cut.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Ways {
+pub(crate) enum Directions {
     Both,
     /// Messages from the victim are lost.
     From,
@@ -152,7 +152,7 @@ pub(crate) const CLIENT: usize = 0;
 
 /// The record of an injected fault.
 #[derive(Clone, Debug)]
-pub(crate) struct Struck {
+pub(crate) struct Injected {
     /// When it began.
     pub(crate) from_us: u64,
     /// The locks that the victim mastered, or all locks if the victim is not a single server.
@@ -160,7 +160,7 @@ pub(crate) struct Struck {
 }
 
 /// Injects a fault, waits for its duration, and undoes it.
-pub(crate) async fn strike(stage: &mut Stage, fault: &Fault) -> Struck {
+pub(crate) async fn inject(stage: &mut Stage, fault: &Fault) -> Injected {
     let map = stage.map().await;
     let server = match fault.victim {
         Leader => stage.leader().await,
@@ -204,7 +204,7 @@ pub(crate) async fn strike(stage: &mut Stage, fault: &Fault) -> Struck {
         }
         (Act::Cut(_), _) => cut_links(stage, &cuts, lasts).await,
     }
-    Struck { from_us, locks }
+    Injected { from_us, locks }
 }
 
 /// Returns the victim servers: all of them if `server` is 0.
@@ -221,7 +221,7 @@ async fn cuts(stage: &mut Stage, fault: &Fault, server: usize) -> Vec<(String, b
         return Vec::new();
     };
     let client = stage.contenders[CLIENT].name().to_owned();
-    let directed = |from: &str, to: &str, ways| match ways {
+    let directed = |from: &str, to: &str, directions| match directions {
         Both => (format!("{from},{to}"), false),
         From => (format!("{from},{to}"), true),
         To => (format!("{to},{from}"), true),
@@ -230,15 +230,15 @@ async fn cuts(stage: &mut Stage, fault: &Fault, server: usize) -> Vec<(String, b
     let leader = stage.leader().await;
     let others = stage.servers.numbers().filter(|other| *other != server);
     match link {
-        OneFollower(ways) => {
+        OneFollower(directions) => {
             let other = others.filter(|other| *other != leader).last();
             let other = other.expect("another server").to_string();
-            vec![directed(&victim, &other, ways)]
+            vec![directed(&victim, &other, directions)]
         }
         OtherServers => others
             .map(|other| directed(&victim, &other.to_string(), Both))
             .collect(),
-        OneClient(ways) => vec![directed(&victim, &client, ways)],
+        OneClient(directions) => vec![directed(&victim, &client, directions)],
         Clients => vec![directed(&victim, "client", Both)],
         AllServers => stage
             .servers

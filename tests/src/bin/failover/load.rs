@@ -33,14 +33,14 @@ enum Load {
 /// or a violation.
 pub(super) async fn run(seconds: u64, as_json: bool) -> bool {
     let lasts = Duration::from_secs(seconds);
-    let mut good = true;
+    let mut passed = true;
     for load in [Load::Locks, Load::Busy, Load::Flooded] {
         progress(&format!("{}, {seconds} s", load.name()));
         let limit = lasts + 4 * PATIENCE;
-        good &= within(limit, "a load", once(load, lasts, as_json)).await;
+        passed &= within(limit, "a load", run_once(load, lasts, as_json)).await;
         progress("");
     }
-    good
+    passed
 }
 
 impl Load {
@@ -70,7 +70,7 @@ struct Counts {
     recoveries: u64,
 }
 
-async fn once(load: Load, lasts: Duration, as_json: bool) -> bool {
+async fn run_once(load: Load, lasts: Duration, as_json: bool) -> bool {
     let arguments = ["--allow-faults", "--metrics-listen", "127.0.0.1:0"];
     let options = StageOptions {
         servers: ServersOptions::new(3, &arguments),
@@ -104,12 +104,12 @@ async fn once(load: Load, lasts: Duration, as_json: bool) -> bool {
     let mut lost = 0;
     for contender in &mut fast {
         contender.end().await;
-        lost += contender.said().lost.len();
+        lost += contender.reports().lost.len();
     }
     let files: Vec<_> = fast.iter().map(|one| one.pulse().to_owned()).collect();
     let grants = Pulse::read(&files).total(from_us, until_us);
     let verdict = stage.judge().await;
-    let seen = Seen {
+    let results = Results {
         seconds: lasts.as_secs().max(1),
         grants,
         counts: Counts {
@@ -120,23 +120,23 @@ async fn once(load: Load, lasts: Duration, as_json: bool) -> bool {
         sessions_over: lost + verdict.lost.len(),
         gap,
     };
-    seen.say(load, &verdict, as_json);
+    results.print_results(load, &verdict, as_json);
     let failures = [
-        (seen.counts.false_failovers > 0, "a false failover"),
-        (seen.sessions_over > 0, "a lost session"),
+        (results.counts.false_failovers > 0, "a false failover"),
+        (results.sessions_over > 0, "a lost session"),
         (verdict.locks_lost > 0, "a lost lock"),
         (verdict.violation.is_some(), "a violation"),
     ];
-    let mut good = true;
+    let mut passed = true;
     for (_, failure) in failures.iter().filter(|(happened, _)| *happened) {
         eprintln!("failover: the load \"{}\" caused {failure}", load.name());
-        good = false;
+        passed = false;
     }
-    good
+    passed
 }
 
 /// The results of one load.
-struct Seen {
+struct Results {
     seconds: u64,
     grants: usize,
     /// How much the counters grew during the load.
@@ -145,8 +145,8 @@ struct Seen {
     gap: Duration,
 }
 
-impl Seen {
-    fn say(&self, load: Load, verdict: &Verdict, as_json: bool) {
+impl Results {
+    fn print_results(&self, load: Load, verdict: &Verdict, as_json: bool) {
         let per_second = self.grants as u64 / self.seconds;
         let Counts {
             false_failovers,

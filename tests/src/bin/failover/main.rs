@@ -81,8 +81,8 @@ fn main() -> ExitCode {
         );
         return ExitCode::from(2);
     }
-    let good = runtime.block_on(run(cli));
-    ExitCode::from(u8::from(!good))
+    let passed = runtime.block_on(run(cli));
+    ExitCode::from(u8::from(!passed))
 }
 
 async fn run(cli: Cli) -> bool {

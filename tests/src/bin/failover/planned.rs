@@ -32,51 +32,51 @@ struct Moves {
 
 /// Prints the cost of the moves. Returns whether all pauses were acceptable and nothing was lost.
 pub(super) async fn run(times: usize, as_json: bool) -> bool {
-    let mut good = true;
+    let mut passed = true;
     for time in 1..=times {
         progress(&format!(
             "{time} of {times}: a server comes back, another goes"
         ));
-        good &= within(8 * PATIENCE, "planned moves", once(as_json)).await;
+        passed &= within(8 * PATIENCE, "planned moves", run_once(as_json)).await;
     }
-    good
+    passed
 }
 
-async fn once(as_json: bool) -> bool {
+async fn run_once(as_json: bool) -> bool {
     let options = StageOptions {
         locks_per_server: 6,
         keep: LOCKS / 3,
         ..StageOptions::default()
     };
     let mut stage = Stage::start(options).await;
-    let back = comes_back(&mut stage).await;
-    let goes = is_removed(&mut stage).await;
+    let back = measure_return(&mut stage).await;
+    let removal = measure_removal(&mut stage).await;
     let verdict = stage.judge().await;
     progress("");
-    let mut good = verdict.locks_lost == 0 && verdict.lost.is_empty();
-    good &= verdict.violation.is_none();
-    for moves in [back, goes] {
-        good &= moves.gaps.iter().all(|gap| *gap <= PAUSE_MAX);
-        moves.say(&verdict, as_json);
+    let mut passed = verdict.locks_lost == 0 && verdict.lost.is_empty();
+    passed &= verdict.violation.is_none();
+    for moves in [back, removal] {
+        passed &= moves.gaps.iter().all(|gap| *gap <= PAUSE_MAX);
+        moves.print_results(&verdict, as_json);
     }
-    good
+    passed
 }
 
 /// Kills a server, lets the others take over, and measures how it gets its slots back after a restart.
-async fn comes_back(stage: &mut Stage) -> Moves {
+async fn measure_return(stage: &mut Stage) -> Moves {
     let victim = stage.follower().await;
     stage.servers.kill(victim).await;
     sleep(AWAY).await;
-    stage.whole().await;
+    stage.until_all_served().await;
     let before = stage.map().await;
     let from_us = now_us();
     stage.servers.restart(victim);
-    stage.even().await;
-    measured(stage, "a server came back", &before, from_us).await
+    stage.until_balanced().await;
+    measure(stage, "a server came back", &before, from_us).await
 }
 
 /// Measures the removal of a server.
-async fn is_removed(stage: &mut Stage) -> Moves {
+async fn measure_removal(stage: &mut Stage) -> Moves {
     let victim = stage.follower().await;
     let others = stage.servers.numbers().filter(|other| *other != victim);
     let asked = others.last().expect("another server");
@@ -90,11 +90,11 @@ async fn is_removed(stage: &mut Stage) -> Moves {
         .await;
     let removed = removed.expect("an answer");
     assert!(removed.status.success(), "{removed:?}");
-    stage.gone(victim).await;
-    measured(stage, "a server was removed", &before, from_us).await
+    stage.until_drained(victim).await;
+    measure(stage, "a server was removed", &before, from_us).await
 }
 
-async fn measured(stage: &Stage, what: &'static str, before: &SlotMap, from_us: u64) -> Moves {
+async fn measure(stage: &Stage, what: &'static str, before: &SlotMap, from_us: u64) -> Moves {
     let until_us = now_us();
     // Wait for the first grants after the last move.
     sleep(Duration::from_millis(500)).await;
@@ -119,7 +119,7 @@ async fn measured(stage: &Stage, what: &'static str, before: &SlotMap, from_us: 
 }
 
 impl Moves {
-    fn say(&self, verdict: &Verdict, as_json: bool) {
+    fn print_results(&self, verdict: &Verdict, as_json: bool) {
         let middle = self.gaps.get(self.gaps.len() / 2).copied();
         let (middle, longest) = (middle.unwrap_or_default(), self.gaps.last().copied());
         let longest = longest.unwrap_or_default();

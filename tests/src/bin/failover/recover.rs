@@ -16,11 +16,11 @@ use super::table::progress;
 const CLIENTS: usize = 4;
 
 /// The interval at which the surviving servers are asked for their slot maps.
-const LOOK_AGAIN: Duration = Duration::from_millis(2);
+const POLL_INTERVAL: Duration = Duration::from_millis(2);
 
 /// The times of a recovery's stages, in microseconds after the kill.
 #[derive(Clone, Copy, Debug, Default)]
-struct Took {
+struct Timings {
     /// The slots have new masters, and clients begin to re-assert their locks.
     moved_us: u64,
     /// All slots are served.
@@ -29,18 +29,18 @@ struct Took {
 
 /// Prints the recovery times. Returns whether re-asserting took at most a second and nothing was lost.
 pub(super) async fn run(locks: usize, times: usize, as_json: bool) -> bool {
-    let mut good = true;
+    let mut passed = true;
     for time in 1..=times {
         for leads in [false, true] {
             progress(&format!("{time} of {times}: {locks} locks"));
             let what = "a recovery";
-            good &= within(8 * PATIENCE, what, once(locks, leads, as_json)).await;
+            passed &= within(8 * PATIENCE, what, run_once(locks, leads, as_json)).await;
         }
     }
-    good
+    passed
 }
 
-async fn once(locks: usize, leads: bool, as_json: bool) -> bool {
+async fn run_once(locks: usize, leads: bool, as_json: bool) -> bool {
     let options = StageOptions {
         contenders: CLIENTS,
         locks_per_server: 1,
@@ -58,19 +58,21 @@ async fn once(locks: usize, leads: bool, as_json: bool) -> bool {
     progress("the server is killed");
     let from_us = now_us();
     stage.servers.kill(victim).await;
-    let took = watch(&mut survivors, victim, from_us).await;
+    let timings = poll_until_served(&mut survivors, victim, from_us).await;
     stage.servers.restart(victim);
-    stage.all_granted_anew("after the recovery").await;
+    stage.until_all_granted("after the recovery").await;
     let pulse = stage.pulse();
-    let gaps = hot
-        .iter()
-        .map(|lock| pulse.longest_gap(lock, from_us, from_us + took.served_us).0);
+    let gaps = hot.iter().map(|lock| {
+        pulse
+            .longest_gap(lock, from_us, from_us + timings.served_us)
+            .0
+    });
     let gap = gaps.max().unwrap_or_default();
     stage.servers.ready().await;
     progress("everybody is asked what is left");
     let verdict = stage.judge().await;
     progress("");
-    say((locks, share, leads), took, gap, &verdict, as_json)
+    print_results((locks, share, leads), timings, gap, &verdict, as_json)
 }
 
 /// Returns the number of locks that a server reports for itself.
@@ -85,8 +87,8 @@ async fn share(stage: &Stage, victim: usize) -> u64 {
 }
 
 /// Polls the surviving servers until any of them reports that all slots are served.
-async fn watch(survivors: &mut [Masters], victim: usize, from_us: u64) -> Took {
-    let mut took = Took::default();
+async fn poll_until_served(survivors: &mut [Masters], victim: usize, from_us: u64) -> Timings {
+    let mut timings = Timings::default();
     loop {
         for survivor in &mut *survivors {
             let Some(map) = survivor.map().await else {
@@ -96,34 +98,34 @@ async fn watch(survivors: &mut [Masters], victim: usize, from_us: u64) -> Took {
                 continue;
             }
             let after_us = now_us() - from_us;
-            if took.moved_us == 0 {
-                took.moved_us = after_us;
+            if timings.moved_us == 0 {
+                timings.moved_us = after_us;
             }
             if not_served(&map) == 0 {
-                took.served_us = after_us;
-                return took;
+                timings.served_us = after_us;
+                return timings;
             }
         }
-        sleep(LOOK_AGAIN).await;
+        sleep(POLL_INTERVAL).await;
     }
 }
 
-fn say(
+fn print_results(
     (locks, share, leads): (usize, u64, bool),
-    took: Took,
+    timings: Timings,
     gap: Duration,
     verdict: &Verdict,
     as_json: bool,
 ) -> bool {
     let ms = |us: u64| us / 1000;
-    let asserted_us = took.served_us - took.moved_us;
+    let asserted_us = timings.served_us - timings.moved_us;
     if as_json {
         let document = json!({
             "locks": locks,
             "share": share,
             "leader": leads,
-            "moved_us": took.moved_us,
-            "served_us": took.served_us,
+            "moved_us": timings.moved_us,
+            "served_us": timings.served_us,
             "reasserted_us": asserted_us,
             "no_grant_us": gap.as_micros() as u64,
             "locks_lost": verdict.locks_lost,
@@ -136,8 +138,8 @@ fn say(
         println!(
             "{locks} locks, {who} with {share} of them killed: new masters after {} ms, all served after {} ms \
              (re-asserted in {} ms), no grant for {} ms; {} locks lost, {} sessions over",
-            ms(took.moved_us),
-            ms(took.served_us),
+            ms(timings.moved_us),
+            ms(timings.served_us),
             ms(asserted_us),
             gap.as_millis(),
             verdict.locks_lost,

@@ -19,7 +19,7 @@ use tokio::task::JoinSet;
 use tokio::time::sleep;
 
 /// The interval between two polls of the servers, and between two locks of the bystander.
-const LOOK_AGAIN: Duration = Duration::from_millis(50);
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 #[derive(Debug, Args)]
 pub(super) struct Options {
@@ -57,7 +57,7 @@ struct Run {
     begun: (Instant, Vec<Duration>),
     /// How many times the cluster has declared a running server lost.
     false_failovers: usize,
-    good: bool,
+    passed: bool,
 }
 
 /// Prints a line for each phase. Returns whether all sessions joined and lived, without a false failover.
@@ -87,12 +87,12 @@ pub(super) async fn run(options: Options) -> bool {
         longest_us: Arc::default(),
         begun: (Instant::now(), Vec::new()),
         false_failovers: 0,
-        good: true,
+        passed: true,
     };
-    run.settled(None).await;
+    run.until_balanced(None).await;
     tokio::spawn(stand_by(run.bystander.clone(), Arc::clone(&run.longest_us)));
     within(10 * PATIENCE, "all phases", run.phases()).await;
-    run.good
+    run.passed
 }
 
 impl Run {
@@ -101,14 +101,14 @@ impl Run {
             .enable_all()
             .build()
             .expect("a runtime");
-        self.begun = (Instant::now(), self.used());
+        self.begun = (Instant::now(), self.processor_times());
         self.join_all(&runtime).await;
         if self.crowd.len() + 1 == SESSIONS_MAX {
             let refusal = join(self.servers.endpoints(), 0, 0)
                 .await
                 .err()
                 .unwrap_or_default();
-            self.good &= refusal.contains(&CommandRefusal::Sessions.to_string());
+            self.passed &= refusal.contains(&CommandRefusal::Sessions.to_string());
             self.report("one too many");
             println!("    {refusal}");
         }
@@ -119,12 +119,12 @@ impl Run {
             drop(lock);
             runtime.spawn(client.close());
         }
-        self.deserted().await;
+        self.until_purged().await;
         self.report("all leave");
         self.join_all(&runtime).await;
         tokio::task::block_in_place(|| drop(runtime));
         self.crowd.clear();
-        self.deserted().await;
+        self.until_purged().await;
         self.report("all die");
     }
 
@@ -143,7 +143,7 @@ impl Run {
         ended.extend(joining.join_all().await);
         if let Some(why) = ended.iter().find_map(|one| one.as_ref().err()) {
             println!("WRONG: {why}");
-            self.good = false;
+            self.passed = false;
         }
         self.crowd.extend(ended.into_iter().flatten());
         self.report("join and lock");
@@ -154,12 +154,12 @@ impl Run {
             self.servers.kill(1).await;
             self.servers.restart(1);
             self.begun.1[0] = Duration::ZERO;
-            self.settled(None).await;
+            self.until_balanced(None).await;
             // Until the new process masters the slots, the map is that of the old one.
             while self.gauge(1, "glockwork_slots{").await == 0 {
-                sleep(LOOK_AGAIN).await;
+                sleep(POLL_INTERVAL).await;
             }
-            self.settled(None).await;
+            self.until_balanced(None).await;
             self.report("restart");
         }
         if self.options.servers < 3 {
@@ -171,16 +171,16 @@ impl Run {
                 victim = victim % usize::from(self.options.servers) + 1;
             }
             self.servers.kill(victim).await;
-            self.settled(Some(victim)).await;
+            self.until_balanced(Some(victim)).await;
             self.report(phase);
             self.servers.restart(victim);
-            self.settled(None).await;
+            self.until_balanced(None).await;
             self.report("it is back");
         }
     }
 
     /// Waits until all slots (hash partitions of the locks) are served, and spread evenly over the servers that are up.
-    async fn settled(&self, down: Option<usize>) {
+    async fn until_balanced(&self, down: Option<usize>) {
         let up: Vec<_> = self
             .servers
             .numbers()
@@ -198,16 +198,16 @@ impl Run {
                 {
                     break;
                 }
-                sleep(LOOK_AGAIN).await;
+                sleep(POLL_INTERVAL).await;
             }
         }
     }
 
     /// Waits until the cluster has purged the crowd. Servers count their sessions once a second.
-    async fn deserted(&mut self) {
+    async fn until_purged(&mut self) {
         sleep(Duration::from_secs(1)).await;
         while self.gauge(1, "glockwork_sessions{").await > 1 {
-            sleep(LOOK_AGAIN).await;
+            sleep(POLL_INTERVAL).await;
         }
     }
 
@@ -222,7 +222,7 @@ impl Run {
     }
 
     /// Returns the processor time of each server, and of this process.
-    fn used(&mut self) -> Vec<Duration> {
+    fn processor_times(&mut self) -> Vec<Duration> {
         let pids = self
             .servers
             .numbers()
@@ -242,7 +242,7 @@ impl Run {
 
     /// Prints the line of a phase, and begins the next one.
     fn report(&mut self, phase: &str) {
-        let now = (Instant::now(), self.used());
+        let now = (Instant::now(), self.processor_times());
         let (since, before) = std::mem::replace(&mut self.begun, now);
         let seconds = since.elapsed().as_secs_f64();
         let used = self.begun.1.iter().zip(before);
@@ -256,12 +256,12 @@ impl Run {
         let logs = self
             .servers
             .numbers()
-            .map(|one| self.servers.process(one).said());
+            .map(|one| self.servers.process(one).log_text());
         let given_up = logs
             .map(|log| log.matches("gave this server up").count())
             .sum();
         let false_failovers = given_up - std::mem::replace(&mut self.false_failovers, given_up);
-        self.good &= lost == 0 && false_failovers == 0;
+        self.passed &= lost == 0 && false_failovers == 0;
         println!(
             "{phase:15} {seconds:5.1} s; processor: servers {}, clients {clients}; {} sessions, {lost} lost; \
              {false_failovers} false failovers; the bystander waited {} ms at most",
@@ -299,7 +299,7 @@ async fn stand_by(client: Client, longest_us: Arc<AtomicU64>) -> Option<()> {
                 .ok()?,
         );
         longest_us.fetch_max(asked.elapsed().as_micros() as u64, Ordering::Relaxed);
-        sleep(LOOK_AGAIN).await;
+        sleep(POLL_INTERVAL).await;
     }
     None
 }

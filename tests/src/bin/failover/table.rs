@@ -9,7 +9,7 @@ use serde_json::json;
 use tests::process::{PATIENCE, Stage, StageOptions, Verdict, now_us, within};
 use tokio::time::sleep;
 
-use super::faults::{CLIENT, Ends, FAULTS, Fault, Victim, strike};
+use super::faults::{CLIENT, Ends, FAULTS, Fault, Victim, inject};
 
 /// How long the cluster runs undisturbed before and after a fault.
 const CALM: Duration = Duration::from_millis(1000);
@@ -22,7 +22,7 @@ struct Row {
     gap: Duration,
     other_gap: Duration,
     /// The checks that failed.
-    wrong: Vec<String>,
+    failures: Vec<String>,
 }
 
 /// Returns whether any fault's name contains `only`.
@@ -47,19 +47,19 @@ pub(super) async fn run(only: Option<&str>, times: usize, as_json: bool) -> bool
             "", "ms", "over", "ms", "ms", "lost", "violations", ""
         );
     }
-    let mut good = true;
+    let mut passed = true;
     for (done, fault) in chosen.iter().flat_map(|one| vec![one; times]).enumerate() {
         progress(&format!("{} of {of}: {}", done + 1, fault.name));
-        let row = within(4 * PATIENCE, fault.name, once(fault)).await;
+        let row = within(4 * PATIENCE, fault.name, run_once(fault)).await;
         progress("");
-        good &= row.wrong.is_empty();
+        passed &= row.failures.is_empty();
         if as_json {
             println!("{}", row.json());
         } else {
             row.print();
         }
     }
-    good
+    passed
 }
 
 /// Shows a progress line if standard error is a terminal.
@@ -70,22 +70,25 @@ pub(super) fn progress(what: &str) {
     }
 }
 
-async fn once(fault: &'static Fault) -> Row {
+async fn run_once(fault: &'static Fault) -> Row {
     let mut stage = Stage::start(StageOptions::default()).await;
     sleep(CALM).await;
-    let struck = strike(&mut stage, fault).await;
+    let injected = inject(&mut stage, fault).await;
     stage.servers.ready().await;
-    stage.even().await;
-    stage.all_granted_anew(fault.name).await;
+    stage.until_balanced().await;
+    stage.until_all_granted(fault.name).await;
     let until_us = now_us();
     sleep(CALM).await;
     let pulse = stage.pulse();
     let longest = |locks: &mut dyn Iterator<Item = &String>| {
-        let gaps = locks.map(|lock| pulse.longest_gap(lock, struck.from_us, until_us).0);
+        let gaps = locks.map(|lock| pulse.longest_gap(lock, injected.from_us, until_us).0);
         gaps.max().unwrap_or_default()
     };
-    let gap = longest(&mut struck.locks.iter());
-    let mut others = stage.locks().iter().filter(|it| !struck.locks.contains(it));
+    let gap = longest(&mut injected.locks.iter());
+    let mut others = stage
+        .locks()
+        .iter()
+        .filter(|it| !injected.locks.contains(it));
     let other_gap = longest(&mut others);
     let client = stage.contenders[CLIENT].name().to_owned();
     let verdict = stage.judge().await;
@@ -94,19 +97,19 @@ async fn once(fault: &'static Fault) -> Row {
         verdict,
         gap,
         other_gap,
-        wrong: Vec::new(),
+        failures: Vec::new(),
     };
-    row.wrong = row.find_wrong(&stage, &client);
+    row.failures = row.find_failures(&stage, &client);
     row
 }
 
 impl Row {
-    fn find_wrong(&self, stage: &Stage, client: &str) -> Vec<String> {
-        let mut wrong = Vec::new();
-        wrong.extend(self.verdict.violation.clone());
+    fn find_failures(&self, stage: &Stage, client: &str) -> Vec<String> {
+        let mut failures = Vec::new();
+        failures.extend(self.verdict.violation.clone());
         if self.verdict.locks_lost > 0 {
             let lost = self.verdict.locks_lost;
-            wrong.push(format!("{lost} locks of living sessions were lost"));
+            failures.push(format!("{lost} locks of living sessions were lost"));
         }
         let killed = self.fault.victim == Victim::Client && self.fault.ms == 0;
         let names = stage.contenders.iter().map(|one| one.name());
@@ -119,7 +122,7 @@ impl Row {
         };
         let lost: BTreeSet<&str> = self.verdict.lost.keys().map(String::as_str).collect();
         if lost != expected {
-            wrong.push(format!(
+            failures.push(format!(
                 "sessions that ended: {:?}, expected {expected:?}",
                 self.verdict.lost
             ));
@@ -127,12 +130,12 @@ impl Row {
         if let Some(max_ms) = self.fault.gap_ms_max
             && self.gap > Duration::from_millis(max_ms)
         {
-            wrong.push(format!("no grant for longer than {max_ms} ms"));
+            failures.push(format!("no grant for longer than {max_ms} ms"));
         }
-        wrong
+        failures
     }
 
-    fn over(&self) -> String {
+    fn ended_sessions(&self) -> String {
         let count = self.verdict.lost.len();
         match self.fault.ends {
             Ends::Client if count == 0 => "1, killed".into(),
@@ -147,15 +150,15 @@ impl Row {
             "{:37}  {:>6}  {:>17}  {:>9}  {:>9}  {:>5}  {:>10}  {:>6}",
             self.fault.name,
             self.fault.ms,
-            self.over(),
+            self.ended_sessions(),
             self.gap.as_millis(),
             self.other_gap.as_millis(),
             verdict.locks_lost,
             u8::from(verdict.violation.is_some()),
             verdict.grants
         );
-        for wrong in &self.wrong {
-            println!("    WRONG: {wrong}");
+        for failures in &self.failures {
+            println!("    WRONG: {failures}");
         }
     }
 
@@ -169,7 +172,7 @@ impl Row {
             "locks_lost": self.verdict.locks_lost,
             "violation": self.verdict.violation,
             "grants": self.verdict.grants,
-            "wrong": self.wrong,
+            "wrong": self.failures,
         })
     }
 }

@@ -1,4 +1,4 @@
-//! The *desk* emulates the kernel's DLM device (`fs/dlm/user.c`), which sits between a program and the lock manager.
+//! [`Device`] emulates the kernel's DLM device (`fs/dlm/user.c`), which sits between a program and the lock manager.
 //! Tests use it to replay recordings of Linux' lock manager against ours. A recording names each lock by a *tag*.
 //!
 //! The recordings were made through that device, which adds its own behaviour:
@@ -25,7 +25,7 @@ pub const SESSION: SessionId = SessionId(1);
 /// The lockspace of all resources.
 pub const LOCKSPACE: LockspaceId = LockspaceId(1);
 
-/// A lock manager behind the desk. It must know [`SESSION`], which must have opened [`LOCKSPACE`].
+/// A lock manager behind the device. It must know [`SESSION`], which must have opened [`LOCKSPACE`].
 pub trait Locks {
     /// Applies an input and returns all resulting outputs, in order.
     fn step(&mut self, input: Input) -> Vec<Output>;
@@ -34,16 +34,16 @@ pub trait Locks {
 }
 
 /// The emulated device in front of a lock manager.
-pub struct Desk<L> {
+pub struct Device<L> {
     locks: L,
-    open: BTreeMap<LockId, Open>,
+    open: BTreeMap<LockId, LockRecord>,
     tags: BTreeMap<String, LockId>,
     ops: u64,
     no_blocking_callbacks: bool,
 }
 
-/// The desk's record of a lock.
-struct Open {
+/// The device's record of a lock.
+struct LockRecord {
     /// The client that gets the lock's events, or `None` once that client is closed.
     client: Option<u64>,
     /// The client that owns the lock.
@@ -61,8 +61,8 @@ const EINVAL: Ret = "-EINVAL";
 const ENOENT: Ret = "-ENOENT";
 const EAGAIN: Ret = "-EAGAIN";
 
-impl<L: Locks> Desk<L> {
-    /// Creates a desk without clients in front of `locks`.
+impl<L: Locks> Device<L> {
+    /// Creates a device without clients in front of `locks`.
     pub const fn new(locks: L) -> Self {
         Self {
             locks,
@@ -78,7 +78,7 @@ impl<L: Locks> Desk<L> {
     }
 
     /// Converts outputs that no client's step caused into events.
-    pub fn hear(&mut self, outputs: Vec<Output>) -> Vec<Event> {
+    pub fn take_outputs(&mut self, outputs: Vec<Output>) -> Vec<Event> {
         self.deliver(OpId(0), outputs)
     }
 
@@ -124,7 +124,7 @@ impl<L: Locks> Desk<L> {
         };
         let (op, owner) = (self.next_op(), Owner(client));
         let lock = self.lowest_free();
-        let opened = Open {
+        let opened = LockRecord {
             client: Some(client),
             owner,
             resource: bytes,
@@ -152,7 +152,7 @@ impl<L: Locks> Desk<L> {
                 let adopted = self.open.get_mut(&orphan);
                 let adopted = adopted.expect("an orphan has been a lock before");
                 let (buffer, mode) = (adopted.buffer.take(), adopted.mode);
-                *adopted = Open {
+                *adopted = LockRecord {
                     buffer,
                     mode,
                     ..opened
@@ -171,7 +171,7 @@ impl<L: Locks> Desk<L> {
         if !flags.contains(RequestFlags::ORPHAN) {
             return EINVAL;
         }
-        let is_orphan = |open: &Open| open.client.is_none() && open.resource == name;
+        let is_orphan = |open: &LockRecord| open.client.is_none() && open.resource == name;
         if self.open.values().any(is_orphan) {
             EAGAIN
         } else {
@@ -321,14 +321,14 @@ impl<L: Locks> Desk<L> {
 
 fn find<'a>(
     tags: &BTreeMap<String, LockId>,
-    open: &'a mut BTreeMap<LockId, Open>,
+    open: &'a mut BTreeMap<LockId, LockRecord>,
     tag: &str,
-) -> Option<(LockId, &'a mut Open)> {
+) -> Option<(LockId, &'a mut LockRecord)> {
     let lock = *tags.get(tag)?;
     Some((lock, open.get_mut(&lock)?))
 }
 
-impl Open {
+impl LockRecord {
     /// Overwrites the buffer with `text` and returns it as the operation's value, if the lock has a buffer.
     fn fill(&mut self, text: &str) -> Option<ValueBlock> {
         let buffer = self.buffer.as_mut()?;
@@ -376,7 +376,7 @@ impl Open {
     }
 }
 
-impl<L: Locks> Kernel for Desk<L> {
+impl<L: Locks> Kernel for Device<L> {
     fn step(&mut self, operation: &Operation) -> (Ret, Vec<Event>) {
         match operation {
             Operation::Lock {
