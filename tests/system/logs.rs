@@ -15,7 +15,7 @@ const RESOURCE: &str = "nightly \"x\"\\x0a";
 
 /// Parses each log line so far as JSON.
 fn lines(servers: &mut Servers) -> Vec<Value> {
-    let said = servers.process(1).log_text();
+    let said = servers.process(1).log();
     // The last line may be half written.
     let whole = said.rsplit_once('\n').map_or("", |(whole, _)| whole);
     let parsed = whole
@@ -105,7 +105,7 @@ async fn a_text_log_quotes_names_and_has_no_password() {
         let evicted = servers.dlm(&servers.endpoint(1), &["evict", name]).await;
         assert!(evicted.is_some_and(|output| output.status.success()));
         let said = loop {
-            let said = servers.process(1).log_text();
+            let said = servers.process(1).log();
             if said.contains("fencing: ") && said.contains("resource=") && said.ends_with('\n') {
                 break said;
             }

@@ -171,9 +171,9 @@ async fn a_node_that_is_killed_comes_back_under_its_name_when_it_is_fenced() {
         handles[1].withdraw("a test").await.expect("withdrawn");
         assert_eq!(nodes.process(2).wait().await.code(), Some(1));
         assert!(
-            nodes.process(2).log_text().contains("a test"),
+            nodes.process(2).log().contains("a test"),
             "{}",
-            nodes.process(2).log_text()
+            nodes.process(2).log()
         );
     })
     .await;
@@ -195,13 +195,13 @@ async fn quotas_are_set_and_listed_through_the_control_service() {
         for node in &handles {
             let quotas = node.quotas().await.expect("quotas");
             let said = |owner| quotas.iter().find(|quota| quota.owner == owner);
-            assert_eq!(log_text(user).expect("a quota").limits, limits);
+            assert_eq!(log(user).expect("a quota").limits, limits);
             let none = Quota {
                 owner: group,
                 limits,
                 bytes: 0,
             };
-            assert_eq!(log_text(group), Some(&none));
+            assert_eq!(log(group), Some(&none));
         }
         for number in 1..=2 {
             assert!(nodes.process(number).terminate().await.success());
@@ -269,7 +269,7 @@ async fn injected_storage_faults_take_effect() {
         let other = handles[1].clone();
         let wants = tokio::spawn(async move { other.prepare(&again).await });
         assert_eq!(nodes.process(1).wait().await.code(), Some(1));
-        let said = nodes.process(1).log_text();
+        let said = nodes.process(1).log();
         assert!(said.contains("cannot be written back"), "{said}");
         wants.abort();
     })
@@ -323,7 +323,7 @@ async fn invalid_control_requests_fail_with_an_explanation() {
 async fn node_metrics_are_documented_and_served() {
     on_nodes(1, &["--http-listen", "127.0.0.1:0"], async |_, nodes| {
         nodes.found(1, &[]).await;
-        let said = nodes.process(1).log_text();
+        let said = nodes.process(1).log();
         let at = said
             .split("http://")
             .nth(1)

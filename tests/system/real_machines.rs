@@ -23,15 +23,8 @@ async fn inject(servers: &mut Servers, server: usize, fault: &str) -> Process {
         .arg("-p")
         .arg(&thread);
     let strace = Process::start("strace", &mut command, &servers.dir().join(thread)).unwrap();
-    until("strace attaches", async || {
-        strace.log_text().contains("attach")
-    })
-    .await;
-    assert!(
-        strace.log_text().contains("attached"),
-        "{}",
-        strace.log_text()
-    );
+    until("strace attaches", async || strace.log().contains("attach")).await;
+    assert!(strace.log().contains("attached"), "{}", strace.log());
     strace
 }
 
@@ -71,7 +64,7 @@ async fn a_leader_whose_sync_fails_once_ends_and_names_its_disk() {
             let _strace = inject(&mut stage.servers, leader, fault).await;
             token(&stage.servers).await;
             assert_eq!(stage.servers.process(leader).wait().await.code(), Some(1));
-            let said = stage.servers.process(leader).log_text();
+            let said = stage.servers.process(leader).log();
             let line = format!("server{leader}: Input/output error");
             assert!(said.contains(&line) && !said.contains("panicked"), "{said}");
             stage.servers.restart(leader);
@@ -95,7 +88,7 @@ async fn a_server_whose_disk_hangs_loses_its_locks_to_other_masters_and_later_re
             token(&stage.servers).await;
             stage.until_drained(hung).await;
             stage.until_all_granted("while a disk hangs").await;
-            let said = stage.servers.process(hung).log_text();
+            let said = stage.servers.process(hung).log();
             assert!(said.contains("does not keep up"), "{said}");
             drop(strace);
             stage.until_balanced().await;
@@ -152,7 +145,7 @@ async fn a_server_without_data_repeats_no_token_and_waits_for_its_former_clients
         let second = token(&servers).await;
         assert!(second > first);
         assert!(
-            !servers.process(1).log_text().contains(WAITS),
+            !servers.process(1).log().contains(WAITS),
             "no client held a lock"
         );
 
@@ -170,7 +163,7 @@ async fn a_server_without_data_repeats_no_token_and_waits_for_its_former_clients
         ]);
         let holder = Process::start("holder", &mut command, &servers.dir().join("holder")).unwrap();
         until("the command holds the lock", async || {
-            holder.log_text().contains("held")
+            holder.log().contains("held")
         })
         .await;
         // The holder does not notice the restarts; its watchdog ends the command when the lease expires.
@@ -178,7 +171,7 @@ async fn a_server_without_data_repeats_no_token_and_waits_for_its_former_clients
         for waits in 1..=2 {
             servers.kill(1).await;
             servers.restart(1);
-            let said_so = async || servers.process(1).log_text().matches(WAITS).count() == waits;
+            let said_so = async || servers.process(1).log().matches(WAITS).count() == waits;
             until(WAITS, said_so).await;
         }
         locked(&servers, &format!("flock --nonblock {file} true")).await;

@@ -103,7 +103,7 @@ impl Stage {
     /// Processes the new output of all nodes.
     fn read_reports(&mut self) {
         for child in &mut self.children {
-            let text = child.process.log_text();
+            let text = child.process.log();
             let new = &text[child.bytes_read..];
             // The last line may be half written.
             let whole = new.rfind('\n').map_or(0, |end| end + 1);

@@ -206,7 +206,7 @@ async fn interrupted_workload_leaves_no_fault_active() {
         let log = servers.dir().join("workload.log");
         let mut command = workload(servers, &["--scenario", &scenario, "--no-save"]);
         let mut process = Process::start("workload", &mut command, &log).expect("a program");
-        while !process.log_text().contains("slow") {
+        while !process.log().contains("slow") {
             assert!(process.ended().is_none(), "{}", process.log_tail());
             sleep(Duration::from_millis(50)).await;
         }
@@ -242,7 +242,7 @@ async fn invalid_workload_fails_with_a_one_line_error() {
             );
             stderr(&output)
         };
-        let text = log_text(&["--no-save"], 1).await;
+        let text = log(&["--no-save"], 1).await;
         assert!(
             text.contains("fs-node run") && text.lines().count() == 1,
             "{text}"
@@ -272,7 +272,7 @@ async fn invalid_workload_fails_with_a_one_line_error() {
             (&["--exec", "true", "--control", "true"], 1, "did not start"),
             (&["report", "/nowhere"], 1, "/nowhere"),
         ] {
-            let text = log_text(arguments, code).await;
+            let text = log(arguments, code).await;
             assert!(text.contains(says), "{arguments:?}: {text}");
         }
     })

@@ -3,7 +3,7 @@
 
 use crate::checkers::Fact;
 use crate::process::Device;
-use crate::streams::Segment;
+use crate::streams::Packet;
 use crate::world::{DiskState, Event};
 use crate::{Fault, Gate, Plan, Process, ProcessId, State, World};
 
@@ -117,7 +117,7 @@ impl<P: Process> World<P> {
         self.spawn(id);
         // Peers retransmit what they sent while the machine was off, on streams that it no longer knows.
         for (_, other) in self.streams.of(id) {
-            self.resume_segments(other, id);
+            self.resume_packets(other, id);
         }
     }
 
@@ -152,7 +152,7 @@ impl<P: Process> World<P> {
         }
         if state == State::Dead {
             for (key, _) in self.streams.of(id) {
-                self.send_segment(key, id, Segment::Close);
+                self.send_packet(key, id, Packet::Close);
             }
         }
         true
@@ -218,7 +218,7 @@ impl<P: Process> World<P> {
             let micros = self.network.delay_us(from, to);
             self.schedule_after(micros, Event::Datagram(from, to, message));
         }
-        self.resume_segments(from, to);
+        self.resume_packets(from, to);
     }
 
     /// Breaks the streams between two processes. Messages in flight are lost. Each end notices when the reset reaches
@@ -228,8 +228,8 @@ impl<P: Process> World<P> {
             if end == other {
                 self.network.traffic.broken += 1;
                 self.streams.lose(key);
-                self.send_segment(key, one, Segment::Close);
-                self.send_segment(key, other, Segment::Close);
+                self.send_packet(key, one, Packet::Close);
+                self.send_packet(key, other, Packet::Close);
             }
         }
     }

@@ -32,12 +32,12 @@ pub fn report(seed: u64, test: &str, violation: &Violation, history: &History) -
 /// If the variable is malformed.
 pub fn seeds(count: u64) -> std::ops::Range<u64> {
     std::env::var(SEED).map_or(0..count, |text| {
-        let parsed = parse_seeds(&text);
+        let parsed = parse(&text);
         parsed.unwrap_or_else(|| panic!("{SEED} is `7` or `100..200`, and not `{text}`"))
     })
 }
 
-fn parse_seeds(text: &str) -> Option<std::ops::Range<u64>> {
+fn parse(text: &str) -> Option<std::ops::Range<u64>> {
     if let Some((first, end)) = text.split_once("..") {
         return Some(first.parse().ok()?..end.parse().ok()?);
     }
@@ -88,12 +88,7 @@ mod tests {
 
     #[test]
     fn seeds_are_one_or_a_range() {
-        let parsed = [
-            parse_seeds("7"),
-            parse_seeds("100..200"),
-            parse_seeds("x"),
-            parse_seeds("1.."),
-        ];
+        let parsed = [parse("7"), parse("100..200"), parse("x"), parse("1..")];
         assert_eq!(parsed, [Some(7..8), Some(100..200), None, None]);
     }
 

@@ -9,7 +9,7 @@ use crate::{ProcessId, StreamKey};
 
 /// An item in flight on a stream.
 #[derive(Clone, Debug)]
-pub(crate) enum Segment<M> {
+pub(crate) enum Packet<M> {
     /// The stream is opened, with its first message.
     Open(M),
     Message(M),
@@ -19,29 +19,29 @@ pub(crate) enum Segment<M> {
 
 /// One direction of a stream.
 #[derive(Clone, Debug)]
-struct Direction<M> {
-    /// Segments in flight, oldest first, each with its earliest arrival time.
-    in_flight: VecDeque<(Tick, Segment<M>)>,
+struct Half<M> {
+    /// Packets in flight, oldest first, each with its earliest arrival time.
+    in_flight: VecDeque<(Tick, Packet<M>)>,
     /// When the newest of them arrives, unless the link is shut.
     last: Tick,
 }
 
-impl<M> Default for Direction<M> {
+impl<M> Default for Half<M> {
     fn default() -> Self {
         let (in_flight, last) = (VecDeque::new(), Tick(0));
         Self { in_flight, last }
     }
 }
 
-/// A stream with its segments in flight.
+/// A stream with its packets in flight.
 #[derive(Clone, Debug)]
 struct Stream<M> {
     acceptor: ProcessId,
-    from_opener: Direction<M>,
-    to_opener: Direction<M>,
+    from_opener: Half<M>,
+    to_opener: Half<M>,
 }
 
-/// All streams that are open or still have segments in flight.
+/// All streams that are open or still have packets in flight.
 #[derive(Clone, Debug)]
 pub(crate) struct Streams<M> {
     streams: BTreeMap<StreamKey, Stream<M>>,
@@ -56,8 +56,8 @@ impl<M> Streams<M> {
     pub(crate) fn open(&mut self, key: StreamKey, acceptor: ProcessId) {
         let stream = Stream {
             acceptor,
-            from_opener: Direction::default(),
-            to_opener: Direction::default(),
+            from_opener: Half::default(),
+            to_opener: Half::default(),
         };
         let before = self.streams.insert(key, stream);
         assert!(before.is_none(), "{key:?} is opened once");
@@ -73,39 +73,31 @@ impl<M> Streams<M> {
         })
     }
 
-    /// Queues a segment from `from`, and returns its earliest arrival time, which is never before that of earlier
-    /// segments.
+    /// Queues a packet from `from`, and returns its earliest arrival time, which is never before that of earlier
+    /// packets.
     pub(crate) fn put(
         &mut self,
         key: StreamKey,
         from: ProcessId,
         arrives: Tick,
-        segment: Segment<M>,
+        packet: Packet<M>,
     ) -> Option<Tick> {
-        let direction = self.direction(key, from)?;
-        direction.last = direction.last.max(arrives);
-        direction.in_flight.push_back((direction.last, segment));
-        Some(direction.last)
+        let half = self.half(key, from)?;
+        half.last = half.last.max(arrives);
+        half.in_flight.push_back((half.last, packet));
+        Some(half.last)
     }
 
-    /// Takes the oldest segment from `from`, if it is due by `now`.
-    pub(crate) fn take(
-        &mut self,
-        key: StreamKey,
-        from: ProcessId,
-        now: Tick,
-    ) -> Option<Segment<M>> {
-        let direction = self.direction(key, from)?;
-        let due = direction
-            .in_flight
-            .front()
-            .is_some_and(|(at, _)| *at <= now);
+    /// Takes the oldest packet from `from`, if it is due by `now`.
+    pub(crate) fn take(&mut self, key: StreamKey, from: ProcessId, now: Tick) -> Option<Packet<M>> {
+        let half = self.half(key, from)?;
+        let due = half.in_flight.front().is_some_and(|(at, _)| *at <= now);
         let taken = if due {
-            direction.in_flight.pop_front()
+            half.in_flight.pop_front()
         } else {
             None
         };
-        taken.map(|(_, segment)| segment)
+        taken.map(|(_, packet)| packet)
     }
 
     /// Removes a stream once both ends have seen it close, or one of them is gone.
@@ -113,7 +105,7 @@ impl<M> Streams<M> {
         self.streams.remove(&key);
     }
 
-    /// Drops a stream's segments in both directions.
+    /// Drops a stream's packets in both directions.
     pub(crate) fn lose(&mut self, key: StreamKey) {
         if let Some(stream) = self.streams.get_mut(&key) {
             stream.from_opener.in_flight.clear();
@@ -137,24 +129,24 @@ impl<M> Streams<M> {
     pub(crate) fn is_opening(&self, key: StreamKey) -> bool {
         let stream = self.streams.get(&key);
         let first = stream.and_then(|stream| stream.from_opener.in_flight.front());
-        matches!(first, Some((_, Segment::Open(_))))
+        matches!(first, Some((_, Packet::Open(_))))
     }
 
-    /// Returns the streams with segments in flight from `from` to `to`.
+    /// Returns the streams with packets in flight from `from` to `to`.
     pub(crate) fn waiting(&self, from: ProcessId, to: ProcessId) -> Vec<StreamKey> {
         let streams = self.streams.iter();
         let waiting = streams.filter_map(|(&key, stream)| {
-            let direction = match (key.opener, stream.acceptor) {
+            let half = match (key.opener, stream.acceptor) {
                 (opener, acceptor) if (opener, acceptor) == (from, to) => &stream.from_opener,
                 (opener, acceptor) if (opener, acceptor) == (to, from) => &stream.to_opener,
                 _ => return None,
             };
-            (!direction.in_flight.is_empty()).then_some(key)
+            (!half.in_flight.is_empty()).then_some(key)
         });
         waiting.collect()
     }
 
-    fn direction(&mut self, key: StreamKey, from: ProcessId) -> Option<&mut Direction<M>> {
+    fn half(&mut self, key: StreamKey, from: ProcessId) -> Option<&mut Half<M>> {
         let stream = self.streams.get_mut(&key)?;
         let from_opener = from == key.opener;
         Some(if from_opener {

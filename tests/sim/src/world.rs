@@ -1,5 +1,5 @@
 //! The core of the cluster simulator: the hosts, virtual time, and the queue of events for the processes. A
-//! *life* is one run of a process from start to death, and a *segment* an item on a TCP-like stream. A *fact* is an
+//! *life* is one run of a process from start to death, and a *packet* an item on a TCP-like stream. A *fact* is an
 //! event that is recorded for the checkers, and an *order* is a test's instruction to a process.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -11,7 +11,7 @@ use crate::faults::Coverage;
 use crate::network::Fate;
 use crate::process::{Birth, Device, InputOf, OutputOf};
 use crate::random::Digest;
-use crate::streams::{Segment, Streams};
+use crate::streams::{Packet, Streams};
 use crate::{Clock, Fault, Input, Network, Output, Process, ProcessId, Purpose, Random, StreamKey};
 
 /// How long a stream may take to be opened before it is given up, in microseconds.
@@ -77,14 +77,14 @@ pub(crate) struct Host<P: Process> {
 pub(crate) enum Arrival<P: Process> {
     /// An input for the process.
     Input(InputOf<P>),
-    Segment(StreamKey, Segment<P::Message>),
+    Packet(StreamKey, Packet<P::Message>),
 }
 
 /// A scheduled event. A `u32` numbers the life in which it was scheduled, so that a restart voids the event.
 pub(crate) enum Event<P: Process> {
     /// A datagram from the first process arrives at the second.
     Datagram(ProcessId, ProcessId, P::Message),
-    /// A segment that this process sent over this stream may have arrived.
+    /// A packet that this process sent over this stream may have arrived.
     Stream(StreamKey, ProcessId),
     /// The opening of a stream times out.
     OpenTimesOut(StreamKey),
@@ -243,7 +243,7 @@ impl<P: Process> World<P> {
             Event::Datagram(from, to, message) => {
                 self.arrive(to, Arrival::Input(Input::Datagram { from, message }));
             }
-            Event::Stream(key, from) => self.deliver_segments(key, from),
+            Event::Stream(key, from) => self.deliver_packets(key, from),
             Event::OpenTimesOut(key) => self.time_out_open(key),
             Event::Wake(id, life, number) => self.wake(id, life, number),
             Event::LongStepEnds(id, life) => self.end_long_step(id, life),
@@ -263,28 +263,28 @@ impl<P: Process> World<P> {
             (State::Running, arrival) if host.busy.1 => host.inbox.push_back(arrival),
             (State::Running, Arrival::Input(input)) => self.step_process(to, input),
             (State::Dead | State::Off, Arrival::Input(_)) => {}
-            (_, Arrival::Segment(key, segment)) => self.receive_segment(to, key, segment),
+            (_, Arrival::Packet(key, packet)) => self.receive_packet(to, key, packet),
         }
     }
 
-    /// Handles a segment that reached a host that is on.
-    fn receive_segment(&mut self, to: ProcessId, stream: StreamKey, segment: Segment<P::Message>) {
+    /// Handles a packet that reached a host that is on.
+    fn receive_packet(&mut self, to: ProcessId, stream: StreamKey, packet: Packet<P::Message>) {
         let host = self.host_mut(to);
         let runs = host.state == State::Running;
-        let input = match segment {
-            Segment::Open(message) if runs => {
+        let input = match packet {
+            Packet::Open(message) if runs => {
                 host.known.insert(stream);
                 Input::Opened { stream, message }
             }
-            Segment::Message(message) if host.known.contains(&stream) => {
+            Packet::Message(message) if host.known.contains(&stream) => {
                 Input::Message { stream, message }
             }
             // The host does not know the stream, so it closes it.
-            Segment::Open(_) | Segment::Message(_) => {
-                self.send_segment(stream, to, Segment::Close);
+            Packet::Open(_) | Packet::Message(_) => {
+                self.send_packet(stream, to, Packet::Close);
                 return;
             }
-            Segment::Close => {
+            Packet::Close => {
                 let known = host.known.remove(&stream);
                 let other = self.streams.other_end(stream, to);
                 if !other.is_some_and(|other| self.host(other).known.contains(&stream)) {
@@ -299,27 +299,27 @@ impl<P: Process> World<P> {
         self.step_process(to, input);
     }
 
-    /// Delivers the segments from one end of a stream that are due.
-    fn deliver_segments(&mut self, key: StreamKey, from: ProcessId) {
+    /// Delivers the packets from one end of a stream that are due.
+    fn deliver_packets(&mut self, key: StreamKey, from: ProcessId) {
         while let Some(to) = self.streams.other_end(key, from) {
-            // Blocked segments stay queued, as if retransmitted.
+            // Blocked packets stay queued, as if retransmitted.
             if !self.network.is_open(from, to) || self.state(to) == State::Off {
                 self.network.traffic.held += 1;
                 return;
             }
-            let Some(segment) = self.streams.take(key, from, self.now) else {
+            let Some(packet) = self.streams.take(key, from, self.now) else {
                 return;
             };
-            self.arrive(to, Arrival::Segment(key, segment));
+            self.arrive(to, Arrival::Packet(key, packet));
         }
     }
 
-    /// Sends a segment from one end of a stream, and schedules its arrival.
-    pub(crate) fn send_segment(
+    /// Sends a packet from one end of a stream, and schedules its arrival.
+    pub(crate) fn send_packet(
         &mut self,
         key: StreamKey,
         from: ProcessId,
-        segment: Segment<P::Message>,
+        packet: Packet<P::Message>,
     ) {
         let Some(to) = self.streams.other_end(key, from) else {
             return;
@@ -327,13 +327,13 @@ impl<P: Process> World<P> {
         self.network.traffic.sent += 1;
         let micros = self.network.delay_us(from, to);
         let arrives = self.now.plus(micros);
-        if let Some(at) = self.streams.put(key, from, arrives, segment) {
+        if let Some(at) = self.streams.put(key, from, arrives, packet) {
             self.schedule(at, Event::Stream(key, from));
         }
     }
 
-    /// Schedules the delivery of the segments that wait on a link.
-    pub(crate) fn resume_segments(&mut self, from: ProcessId, to: ProcessId) {
+    /// Schedules the delivery of the packets that wait on a link.
+    pub(crate) fn resume_packets(&mut self, from: ProcessId, to: ProcessId) {
         for key in self.streams.waiting(from, to) {
             let micros = self.network.delay_us(from, to);
             self.schedule_after(micros, Event::Stream(key, from));
@@ -474,17 +474,17 @@ impl<P: Process> World<P> {
                 };
                 self.streams.open(key, to);
                 self.host_mut(id).known.insert(key);
-                self.send_segment(key, id, Segment::Open(message));
+                self.send_packet(key, id, Packet::Open(message));
                 self.schedule_after(OPEN_US_MAX, Event::OpenTimesOut(key));
             }
             Output::Message { stream, message } => {
                 if self.host(id).known.contains(&stream) {
-                    self.send_segment(stream, id, Segment::Message(message));
+                    self.send_packet(stream, id, Packet::Message(message));
                 }
             }
             Output::Close { stream } => {
                 if self.host_mut(id).known.remove(&stream) {
-                    self.send_segment(stream, id, Segment::Close);
+                    self.send_packet(stream, id, Packet::Close);
                 }
             }
             Output::Write { number, write } => {

@@ -101,7 +101,7 @@ impl Process {
 
     /// Returns the whole log.
     #[must_use]
-    pub fn log_text(&self) -> String {
+    pub fn log(&self) -> String {
         let said = fs::read(&self.log).unwrap_or_default();
         String::from_utf8_lossy(&said).into_owned()
     }
@@ -109,7 +109,7 @@ impl Process {
     /// Returns the last lines of the log, headed by the process's name.
     #[must_use]
     pub fn log_tail(&self) -> String {
-        let said = self.log_text();
+        let said = self.log();
         let lines: Vec<&str> = said.lines().collect();
         let last = &lines[lines.len().saturating_sub(LOG_LINES_SHOWN)..];
         format!(

@@ -128,7 +128,7 @@ impl Contender {
     /// Parses the contender's output so far.
     #[must_use]
     pub fn reports(&self) -> Reports {
-        Reports::read(&self.process.log_text())
+        Reports::read(&self.process.log())
     }
 
     /// Kills the contender with SIGKILL, and records its death in the witness.

@@ -196,7 +196,7 @@ impl Servers {
     /// # Panics
     /// If it serves none.
     pub async fn metrics(&mut self, number: usize) -> String {
-        let said = self.process(number).log_text();
+        let said = self.process(number).log();
         let at = said.rsplit("metrics are at http://").next();
         let at = at.and_then(|rest| rest.split('/').next());
         let at = at.expect("the server says where they are").to_owned();

@@ -111,9 +111,9 @@ async fn console(settings: &str, case: &str) -> Option<String> {
     );
     let mut guest = Process::start("guest", &mut qemu, &path("console")).unwrap();
     let ended = tokio::time::timeout(RUN_MAX, guest.wait()).await;
-    println!("{}", guest.log_text());
+    println!("{}", guest.log());
     ended.expect("the guest ends");
-    Some(guest.log_text())
+    Some(guest.log())
 }
 
 fn manual() -> String {

@@ -62,18 +62,14 @@ impl Worker {
                 .split_once(" with token ")?;
             Some((time.parse().ok()?, token.parse().ok()?))
         };
-        self.0.log_text().lines().filter_map(parse).collect()
+        self.0.log().lines().filter_map(parse).collect()
     }
 
     /// Waits until the program has held the lock for this many more seconds.
     async fn works_for(&self, seconds: f64) {
         let known = self.checks().len();
         until("the program works", async || {
-            assert!(
-                !self.0.log_text().contains("is lost"),
-                "{}",
-                self.0.log_text()
-            );
+            assert!(!self.0.log().contains("is lost"), "{}", self.0.log());
             matches!(self.checks()[known..], [(first, _), .., (last, _)] if last - first > seconds)
         })
         .await;
@@ -89,12 +85,8 @@ impl Worker {
             last.0 < first.0 && last.1 < first.1,
             "{last:?} and {first:?}"
         );
-        assert!(
-            self.0.log_text().contains("is lost"),
-            "{}",
-            self.0.log_text()
-        );
-        self.0.log_text()
+        assert!(self.0.log().contains("is lost"), "{}", self.0.log());
+        self.0.log()
     }
 }
 

@@ -51,9 +51,7 @@ async fn a_machine_that_is_cut_off_stops_its_writing_and_keeps_its_locks_until_i
     assert_eq!(try_lock(&there, "volume"), Err(Errno::AGAIN));
     assert_eq!(try_lock(&here, "other"), Err(Errno::NOTCONN));
     try_lock(&idle, "it had no locks to lose").unwrap();
-    assert!(
-        two.process.log_text().contains("NOT SAFE") && !one.process.log_text().contains("NOT SAFE")
-    );
+    assert!(two.process.log().contains("NOT SAFE") && !one.process.log().contains("NOT SAFE"));
     stage.fence("one").await;
     until("the lock is free", async || {
         try_lock(&there, "volume").is_ok()

@@ -59,7 +59,7 @@ impl Host {
                 .args(["-m", "sh", "-ec", HOST]),
         );
         until("the host is ready", async || {
-            namespace.log_text().contains("ready")
+            namespace.log().contains("ready")
         })
         .await;
         let mut host = Self {
@@ -257,12 +257,12 @@ async fn the_lockstart_script_starts_a_volume_group_once_a_lock_server_answers()
     command.arg(repository("deploy/systemd/glockwork-lockstart"));
     let mut starting = stage.start("lockstart", &mut command);
     until("the start waits", async || {
-        starting.log_text().contains("no session")
+        starting.log().contains("no session")
     })
     .await;
     stage.servers.restart(1);
     let status = within(5 * PATIENCE, "the start ends", starting.wait()).await;
-    assert!(status.success(), "{}", starting.log_text());
+    assert!(status.success(), "{}", starting.log());
     let started = run(&mut two.command(&stage, "lvmlockctl --info")).await;
     assert!(started.contains("LS dlm lvm_shared"), "{started}");
     two.retry(&stage, ACTIVATE).await;

@@ -56,7 +56,7 @@ async fn libdlm_keeps_its_locks_through_an_outage_but_a_hold_stream_ends_with_th
     .await;
     assert_eq!(try_lock(&handle, "volume"), Err(Errno::AGAIN));
     run(&mut stage.dlm("lock --lockspace default h -- true")).await;
-    assert!(!agent.process.log_text().contains("lost"));
+    assert!(!agent.process.log().contains("lost"));
 }
 
 #[tokio::test]
@@ -78,7 +78,7 @@ async fn only_a_later_boot_of_the_same_machine_counts_as_a_fence_for_a_dead_agen
         command.env("GLOCKWORK_AGENT", stage.path(run));
         let agent = stage.start(run, command.env("GLOCKWORK_SESSIONS", stage.path("disk")));
         until("the agent has joined", async || {
-            agent.log_text().contains("has session")
+            agent.log().contains("has session")
         })
         .await;
         agent

@@ -33,7 +33,7 @@ async fn holder(stage: &Stage, agent: &Agent, program: &Path, arguments: &[&str]
         stage.program(agent, program).arg("holds").args(arguments),
     );
     until("the program holds its locks", async || {
-        holder.log_text().contains("holds")
+        holder.log().contains("holds")
     })
     .await;
     holder
@@ -90,12 +90,12 @@ async fn a_counter_under_a_lock_loses_no_increment_while_agents_and_servers_are_
     counter.write_all_at(&[1], 0).unwrap();
     for program in &mut programs {
         until("the program ends", async || program.ended().is_some()).await;
-        assert!(program.wait().await.success(), "{}", program.log_text());
+        assert!(program.wait().await.success(), "{}", program.log());
     }
     assert!(
         agents
             .iter()
-            .all(|agent| !agent.process.log_text().contains("is lost"))
+            .all(|agent| !agent.process.log().contains("is lost"))
     );
     assert_eq!(try_lock(&keeper, "kept"), Err(Errno::AGAIN));
     // Slots may still be moving back to the last killed server.
@@ -310,7 +310,7 @@ async fn many_programs_have_many_locks() {
     };
     let holders = Vec::from_iter((0..programs).map(begin));
     until("all hold their locks", async || {
-        holders.iter().all(|it| it.log_text().contains("holds"))
+        holders.iter().all(|it| it.log().contains("holds"))
     })
     .await;
     println!(

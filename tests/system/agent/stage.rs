@@ -209,14 +209,14 @@ impl Drop for Stage {
 impl Agent {
     pub(crate) async fn until_it_says(&self, words: &str, times: usize) {
         until(words, async || {
-            self.process.log_text().matches(words).count() >= times
+            self.process.log().matches(words).count() >= times
         })
         .await;
     }
 
     /// Starts the agent again after it has ended, and waits until it has a session.
     pub(crate) async fn start_again(&mut self) {
-        let sessions = self.process.log_text().matches("the agent of").count();
+        let sessions = self.process.log().matches("the agent of").count();
         let log = self.directory.with_extension("log");
         self.process = Process::start("agent", &mut self.command, &log).unwrap();
         self.until_it_says("the agent of", sessions + 1).await;

@@ -209,5 +209,5 @@ async fn idle_connections_block_neither_the_agent_nor_root() {
     let _silent = connections(&directory.join("hold"), SocketType::STREAM, 0, 130);
     stage.crash_server(1).await;
     run(stage.dlm("agent status").env("GLOCKWORK_AGENT", directory)).await;
-    assert!(!agent.process.log_text().contains("lost"));
+    assert!(!agent.process.log().contains("lost"));
 }

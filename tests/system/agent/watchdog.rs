@@ -14,7 +14,7 @@ async fn refusal(stage: &Stage, name: &str, flags: &str) -> String {
     command.env("GLOCKWORK_AGENT", stage.path(name));
     let mut agent = stage.start(name, &mut command);
     until("the agent has ended", async || agent.ended().is_some()).await;
-    let said = agent.log_text();
+    let said = agent.log();
     assert!(
         agent.wait().await.code() == Some(1) && said.lines().count() == 1,
         "{said}"

@@ -7,9 +7,7 @@ use rustix::process::Signal;
 use tests::cluster::has_userfaultfd;
 use tests::process::{PATIENCE, Process};
 
-use super::site::{
-    AGENT, SERVER, Site, authority, certificate_flags, free, member, tls, word_after,
-};
+use super::site::{AGENT, SERVER, Site, authority, cert_flags, free, member, tls, word_after};
 
 async fn node(site: &Site, server: &str, options: &str) -> (Process, String) {
     site.succeeds("fs-node mkfs -q -j 1 -J 8 -t test:glockwork volume 64m")
@@ -39,10 +37,7 @@ async fn a_server_an_agent_and_a_client_take_renewed_files_by_themselves() {
     let _ = health::check(&client, "", PATIENCE).await;
     health::check(&client, "", PATIENCE).await.unwrap();
     site.fails(
-        &format!(
-            "dlm {} fence call {agent_at} 1 a",
-            certificate_flags("server")
-        ),
+        &format!("dlm {} fence call {agent_at} 1 a", cert_flags("server")),
         "none.sock",
     )
     .await;
@@ -95,11 +90,7 @@ async fn files_that_cannot_be_used_leave_the_old_ones_in_use() {
         site.succeeds(&format!("dlm {} health {at}", tls("client")))
             .await;
     }
-    assert!(
-        !server.log_text().contains("reloaded"),
-        "{}",
-        server.log_text()
-    );
+    assert!(!server.log().contains("reloaded"), "{}", server.log());
 }
 
 #[tokio::test]
@@ -116,7 +107,7 @@ async fn a_node_takes_renewed_files_and_keeps_its_session() {
     word_after(&mut node, "reloaded the certificates").await;
     site.succeeds(&format!("dlm {} health {at}", tls("client")))
         .await;
-    assert!(node.terminate().await.success(), "{}", node.log_text());
+    assert!(node.terminate().await.success(), "{}", node.log());
 }
 
 #[tokio::test]
@@ -132,11 +123,7 @@ async fn sighup_does_not_end_a_service_that_has_no_tls() {
     for process in &mut all {
         process.signal(Signal::HUP);
         word_after(process, "SIGHUP").await;
-        assert!(
-            process.terminate().await.success(),
-            "{}",
-            process.log_text()
-        );
+        assert!(process.terminate().await.success(), "{}", process.log());
     }
 }
 

@@ -8,17 +8,14 @@ use glockwork_testing::net::get;
 use rcgen::{BasicConstraints, CertificateParams, CertifiedIssuer, DnType, IsCa, KeyPair};
 use tests::cluster::has_userfaultfd;
 
-use super::site::{SERVER, Site, authority, certificate_flags, tls, word_after};
+use super::site::{SERVER, Site, authority, cert_flags, tls, word_after};
 
 fn in_days(days: u64) -> SystemTime {
     SystemTime::now() + Duration::from_secs(days * 24 * 3600 + 3600)
 }
 
 async fn status(site: &Site, at: &str) -> String {
-    let line = format!(
-        "dlm status --endpoints {at} {}",
-        certificate_flags("client")
-    );
+    let line = format!("dlm status --endpoints {at} {}", cert_flags("client"));
     site.succeeds(&line).await;
     let output = site.command(&line).output().await.unwrap();
     String::from_utf8(output.stdout).unwrap()
@@ -95,7 +92,7 @@ async fn a_server_a_node_and_a_client_warn_until_their_certificates_are_renewed(
     word_after(&mut server, "reloaded the certificates").await;
     check_metrics(&site, &page, later).await;
     assert!(!status(&site, &at).await.contains("certificate"));
-    assert_eq!(server.log_text().matches("expires in").count(), 1);
+    assert_eq!(server.log().matches("expires in").count(), 1);
 }
 
 #[tokio::test]

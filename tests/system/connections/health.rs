@@ -64,9 +64,5 @@ async fn a_server_exits_if_its_thread_blocks_but_not_after_an_equally_long_sigst
 
     stopped.resume();
     site.succeeds(&format!("dlm health {stopped_at}")).await;
-    assert!(
-        stopped.terminate().await.success(),
-        "{}",
-        stopped.log_text()
-    );
+    assert!(stopped.terminate().await.success(), "{}", stopped.log());
 }

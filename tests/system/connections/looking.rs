@@ -29,8 +29,8 @@ async fn no_server_shows_the_resources_of_a_lockspace_that_the_caller_may_not_se
         .map(|at| site.start(&dlm("some", at, "watch")));
     let mut pass = async |name: &str| {
         for watch in &mut watches {
-            while !watch.log_text().contains(name) {
-                assert!(watch.ended().is_none(), "{}", watch.log_text());
+            while !watch.log().contains(name) {
+                assert!(watch.ended().is_none(), "{}", watch.log());
                 site.succeeds(&lock(&format!("open {name} -- true"))).await;
             }
         }
@@ -65,9 +65,5 @@ async fn no_server_shows_the_resources_of_a_lockspace_that_the_caller_may_not_se
             .unwrap_err();
     }
     pass("afterwards").await;
-    assert!(
-        watches
-            .iter()
-            .all(|watch| !watch.log_text().contains("secret"))
-    );
+    assert!(watches.iter().all(|watch| !watch.log().contains("secret")));
 }

@@ -9,7 +9,7 @@ use tests::cluster::has_userfaultfd;
 use tests::process::{PATIENCE, until, within};
 use tokio::task::JoinSet;
 
-use super::site::{AGENT, Site, authority, certificate_flags, free, member, tls, word_after};
+use super::site::{AGENT, Site, authority, cert_flags, free, member, tls, word_after};
 
 pub(crate) const MANUAL: &str = include_str!("../../../docs/access.md");
 
@@ -32,10 +32,7 @@ fn example(settings: &str) -> Site {
 }
 
 fn flags(at: &str, who: &str) -> String {
-    format!(
-        "--endpoints {at} {}",
-        certificate_flags(&format!("{who}.example"))
-    )
+    format!("--endpoints {at} {}", cert_flags(&format!("{who}.example")))
 }
 
 fn servers(site: &Site, at: &str, who: &str) -> Servers {
@@ -152,7 +149,7 @@ async fn the_fence_agent_obeys_a_standalone_server_and_refuses_calls_if_it_canno
         let mut agent = site.start(&format!("{AGENT} {}", flags(endpoint, "fence1")));
         let at = word_after(&mut agent, "listens on ").await;
         site.fails(
-            &format!("dlm {} fence call {at} 7 a", certificate_flags("server")),
+            &format!("dlm {} fence call {at} 7 a", cert_flags("server")),
             cause,
         )
         .await;

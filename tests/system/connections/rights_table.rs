@@ -23,7 +23,7 @@ use tonic_reflection::pb::v1::server_reflection_request::MessageRequest;
 use tonic_reflection::pb::v1::server_reflection_response::MessageResponse;
 
 use super::rights::MANUAL;
-use super::site::{AGENT, Site, authority, certificate_flags, word_after};
+use super::site::{AGENT, Site, authority, cert_flags, word_after};
 
 const RULES: &str = r#"servers = ["server"]
 access = [
@@ -88,7 +88,7 @@ async fn programs(site: &Site) -> Vec<(String, Process)> {
     let (at, server) = site.tls_server().await;
     let mut agent = site.start(&format!(
         "{AGENT} --endpoints {at} {}",
-        certificate_flags("stranger")
+        cert_flags("stranger")
     ));
     let mut all = vec![
         (at.clone(), server),
@@ -99,7 +99,7 @@ async fn programs(site: &Site) -> Vec<(String, Process)> {
             .await;
         let mut node = site.start(&format!(
             "fs-node run --volume volume --endpoints {at} {}",
-            certificate_flags("locker")
+            cert_flags("locker")
         ));
         all.push((word_after(&mut node, "takes orders at ").await, node));
     }
@@ -355,10 +355,7 @@ async fn every_command_needs_the_right_that_the_manual_says() {
             .replace("AGENT", &programs[1].0);
         let expected = holders(right, more.contains("vol1"));
         for kind in KINDS {
-            let line = format!(
-                "dlm --endpoints {at} {} {command} {more}",
-                certificate_flags(kind)
-            );
+            let line = format!("dlm --endpoints {at} {} {command} {more}", cert_flags(kind));
             let line = line.replace("KIND", kind);
             let runs_on = ["watch", "top", "bench", "agent"].contains(&&*command)
                 && expected.0.contains(&kind);

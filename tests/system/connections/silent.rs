@@ -102,7 +102,7 @@ fn check(program: &Process, at: &str, opening: &'static [u8], (request, answer):
             socket.set_read_timeout(Some(PATIENCE)).unwrap();
             assert!(receives(socket, answer), "{other}: {}", program.log_tail());
         }
-        assert!(!program.log_text().contains("Too many open files"));
+        assert!(!program.log().contains("Too many open files"));
         drop(crowd);
         until("the crowd has gone", || files() <= before + 2);
     }

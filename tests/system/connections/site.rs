@@ -34,11 +34,11 @@ pub(crate) fn tls(name: &str) -> String {
     } else {
         ""
     };
-    format!("{} {rules}", certificate_flags(name))
+    format!("{} {rules}", cert_flags(name))
 }
 
 /// Works like [`tls`], but omits a server's file of access rules.
-pub(crate) fn certificate_flags(name: &str) -> String {
+pub(crate) fn cert_flags(name: &str) -> String {
     format!("--tls-ca {name}.ca --tls-cert {name}.pem --tls-key {name}.key")
 }
 
@@ -183,7 +183,7 @@ pub(crate) async fn word_after(process: &mut Process, words: &str) -> String {
     let begun = Instant::now();
     loop {
         let has_ended = process.ended().is_some();
-        if let Some((_, rest)) = process.log_text().split_once(words)
+        if let Some((_, rest)) = process.log().split_once(words)
             && let Some((word, _)) = rest.split_once([' ', ';', '/', '\n'])
         {
             return word.to_owned();

@@ -12,7 +12,7 @@ use tests::cluster::has_userfaultfd;
 use tests::process::{PATIENCE, Process, within};
 use tokio::time::sleep;
 
-use super::site::{AGENT, SERVER, Site, authority, certificate_flags, word_after};
+use super::site::{AGENT, SERVER, Site, authority, cert_flags, word_after};
 
 const UNITS: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../deploy/systemd");
 
@@ -97,7 +97,7 @@ async fn stop(site: &Site, unit: &str, mut program: Process) {
 /// Runs a cluster with TLS through a start, work, a fence, a reload and a stop.
 async fn run_programs(site: &Site) {
     site.issue(&authority(), &["server", "node"]);
-    let (ours, theirs) = (certificate_flags("server"), certificate_flags("node"));
+    let (ours, theirs) = (cert_flags("server"), cert_flags("node"));
     let rules = "[[access]]\nname = \"*\"\nlockspaces = [\"*\"]\nadmin = true";
     let settings = format!("servers = [\"server\"]\nfence-command = \"sh -c :\"\n{rules}");
     site.write("unit.toml", &settings);

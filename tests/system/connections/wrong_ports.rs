@@ -91,10 +91,10 @@ async fn both_sides_say_that_the_port_is_wrong() {
         browser.read_to_string(&mut answer).await.unwrap();
         assert!(answer.contains("this port takes gRPC"), "{answer}");
     }
-    let lines = server.log_text().matches("speaks plain HTTP").count() as u64;
+    let lines = server.log().matches("speaks plain HTTP").count() as u64;
     assert!(
         (1..=1 + begun.elapsed().as_secs() / 10).contains(&lines),
         "{}",
-        server.log_text()
+        server.log()
     );
 }

@@ -4,7 +4,7 @@
 use glockwork_testing::needs::has_netns;
 use tests::cluster::has_userfaultfd;
 
-use super::site::{Site, authority, certificate_flags, member, tls, word_after};
+use super::site::{Site, authority, cert_flags, member, tls, word_after};
 
 #[tokio::test]
 async fn a_cluster_runs_on_link_local_addresses() {
@@ -59,7 +59,7 @@ async fn a_cluster_runs_on_link_local_addresses() {
     site.fails(
         &format!(
             "{right} dlm {} fence call [fe80::1%right]:7179 1 a",
-            certificate_flags("server")
+            cert_flags("server")
         ),
         "none.sock",
     )

@@ -40,7 +40,7 @@ impl Crowd {
             .until(1, "has shared the slots out", is_settled)
             .await;
         let pages = servers.numbers().map(|number| {
-            let said = servers.process(number).log_text();
+            let said = servers.process(number).log();
             let (_, rest) = said.split_once("the page is at http://").unwrap();
             rest.split('/').next().unwrap().to_owned()
         });
@@ -70,11 +70,7 @@ impl Crowd {
     }
 
     /// Asks for locks in the lockspace `many` with a new session. PR is granted, and EX has to wait.
-    pub(super) async fn request_locks(
-        &mut self,
-        names: impl IntoIterator<Item = String>,
-        mode: Mode,
-    ) {
+    pub(super) async fn add(&mut self, names: impl IntoIterator<Item = String>, mode: Mode) {
         let client = self.join(&format!("crowd{}", self.kept.len())).await;
         let space = client.lockspace("many").await.unwrap();
         let (asts, mut events) = client.asts();

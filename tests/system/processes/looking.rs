@@ -68,13 +68,9 @@ async fn time_locks(crowd: &Crowd, continues: impl Fn(usize) -> bool) -> String 
     )
 }
 
-/// Keeps a watch and a page open, and repeats the commands of each of the `query_lists` until all have run and
+/// Keeps a watch and a page open, and repeats the commands of each of the `lists` until all have run and
 /// `dlm lock` has been timed often enough.
-async fn time_locks_during_queries(
-    crowd: &Crowd,
-    rounds: usize,
-    query_lists: [&[&str]; 3],
-) -> String {
+async fn time_under_queries(crowd: &Crowd, rounds: usize, lists: [&[&str]; 3]) -> String {
     let dlm = |line: &str| {
         let mut command = crowd.servers.dlm_command(&crowd.servers.endpoints());
         command
@@ -87,10 +83,7 @@ async fn time_locks_during_queries(
     let (mut watch, mut page) = (dlm("watch"), crowd.request(last, "/events").await);
     let page = tokio::spawn(async move { copy(&mut page, &mut sink()).await });
     let (tried, is_over) = (Cell::new(0), Cell::new(false));
-    let busy = query_lists
-        .iter()
-        .filter(|queries| !queries.is_empty())
-        .count();
+    let busy = lists.iter().filter(|queries| !queries.is_empty()).count();
     let repeat = async |queries: &[&str]| {
         for (done, query) in (1..)
             .zip(queries.iter().cycle())
@@ -110,9 +103,9 @@ async fn time_locks_during_queries(
     });
     let (times, ..) = tokio::join!(
         locking,
-        repeat(query_lists[0]),
-        repeat(query_lists[1]),
-        repeat(query_lists[2])
+        repeat(lists[0]),
+        repeat(lists[1]),
+        repeat(lists[2])
     );
     assert!(watch.try_wait().unwrap().is_none() && !page.is_finished());
     page.abort();
@@ -157,13 +150,13 @@ async fn assert_inspection_is_harmless(crowd: &Crowd) {
     assert_eq!(listed, crowd.locks);
     if is_long() {
         for query in ["graph", "locks", "/"] {
-            let times = time_locks_during_queries(crowd, rounds, [&[query], &[], &[]]).await;
+            let times = time_under_queries(crowd, rounds, [&[query], &[], &[]]).await;
             println!("dlm lock, beside {query}: {times}");
         }
     }
     println!(
         "dlm lock, all look: {}",
-        time_locks_during_queries(crowd, rounds, [&LISTINGS, &VIEWS, &PATHS]).await
+        time_under_queries(crowd, rounds, [&LISTINGS, &VIEWS, &PATHS]).await
     );
     assert_eq!(crowd.failovers().await, before);
     let status = inspect::status(&crowd.at).await.unwrap();
@@ -173,8 +166,8 @@ async fn assert_inspection_is_harmless(crowd: &Crowd) {
 
 async fn inspect_spread_locks(servers: usize) -> Crowd {
     let mut crowd = Crowd::start(servers, &[]).await;
-    crowd.request_locks(numbered(0..size()), Mode::Pr).await;
-    crowd.request_locks(numbered(7..8), Mode::Ex).await;
+    crowd.add(numbered(0..size()), Mode::Pr).await;
+    crowd.add(numbered(7..8), Mode::Ex).await;
     assert_inspection_is_harmless(&crowd).await;
     let graph = crowd.dlm("graph").await.unwrap();
     assert!(
@@ -230,17 +223,15 @@ async fn locks_in_one_slot_on_one_resource_or_waiting_harm_nobody() {
         let size = if is_long() { size() } else { 10_000 };
         let mut crowd = Crowd::start(1, &[]).await;
         let names = crowd.in_one_slot(size).await;
-        crowd.request_locks(names.clone(), Mode::Pr).await;
+        crowd.add(names.clone(), Mode::Pr).await;
         for some in names[..size / 10].chunks(20_000) {
-            crowd.request_locks(some.to_vec(), Mode::Ex).await;
+            crowd.add(some.to_vec(), Mode::Ex).await;
         }
         assert_inspection_is_harmless(&crowd).await;
         crowd = Crowd::start(1, &[]).await;
         // In a debug build, a server's assertions walk the whole resource for each request.
         let size = if cfg!(debug_assertions) { 2_500 } else { size };
-        crowd
-            .request_locks(repeat_n("r0".to_owned(), size), Mode::Pr)
-            .await;
+        crowd.add(repeat_n("r0".to_owned(), size), Mode::Pr).await;
         assert_inspection_is_harmless(&crowd).await;
     };
     run_alone(LIMIT, "uneven locks", body).await;
@@ -251,9 +242,7 @@ async fn a_graph_of_too_many_waits_is_refused_and_each_suggested_filter_works() 
     let body = async {
         let mut crowd = Crowd::start(3, &[]).await;
         for mode in [Mode::Pr, Mode::Ex] {
-            crowd
-                .request_locks(repeat_n("r0".to_owned(), 400), mode)
-                .await;
+            crowd.add(repeat_n("r0".to_owned(), 400), mode).await;
         }
         let _stuck = deadlock(&crowd, "stuck", false).await;
         crowd

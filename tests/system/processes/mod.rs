@@ -89,7 +89,7 @@ async fn a_server_is_stopped_goes_on_is_killed_and_comes_back() {
         servers.restart(1);
         servers.ready().await;
         succeeds(&mut holder(&servers, &witness, "again", true)).await;
-        let said = servers.process(1).log_text();
+        let said = servers.process(1).log();
         assert_eq!(said.matches("serving on").count(), 2, "{said}");
     })
     .await;
@@ -371,7 +371,7 @@ async fn a_server_whose_disk_is_full_ends_and_comes_back_when_there_is_room() {
             }
         }
         let ended = ended.expect("a server that cannot write ends");
-        let said = stage.servers.process(3).log_text();
+        let said = stage.servers.process(3).log();
         assert!(!ended.success(), "{said}");
         assert!(said.contains("no space is left in"), "{said}");
         assert!(

@@ -80,7 +80,7 @@ async fn servers_report_settings_that_differ() {
         ];
         for number in servers.numbers() {
             until("the warnings", async || {
-                let said = servers.process(number).log_text();
+                let said = servers.process(number).log();
                 expected.iter().all(|one| said.contains(one))
             })
             .await;

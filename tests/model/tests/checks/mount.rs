@@ -33,7 +33,7 @@ pub(crate) fn with(mut scene: Scene, change: impl FnOnce(&mut Scene)) -> Scene {
     scene
 }
 
-pub(crate) fn on_kernel(linux: Linux, scene: Scene) -> Scene {
+pub(crate) fn on(linux: Linux, scene: Scene) -> Scene {
     Scene { linux, ..scene }
 }
 
@@ -72,7 +72,7 @@ fn truncation() -> Scene {
 /// size that it knows, and so hides the append.
 fn zeroed_tail() -> Scene {
     let scene = scene(1, &[&[Add(0), Stat, Add(0), Load(1)]], &[Append(1, 7)]);
-    on_kernel(Linux::V6_17, scene)
+    on(Linux::V6_17, scene)
 }
 
 fn write_through() -> Scene {
@@ -106,7 +106,7 @@ fn assert_always_clean(scene: &Scene) {
         .into_iter()
         .filter(|_| is_long())
     {
-        let scene = on_kernel(linux, scene.clone());
+        let scene = on(linux, scene.clone());
         assert_clean(&with(scene, |it| {
             (it.has_delays, it.delays_messages) = (true, true)
         }));
@@ -144,7 +144,7 @@ fn readers_become_writers_and_readers_again() {
 #[test]
 fn a_write_survives_stores_to_its_page() {
     assert_always_clean(&partial_write());
-    assert_clean(&on_kernel(Linux::V6_1, partial_write()));
+    assert_clean(&on(Linux::V6_1, partial_write()));
     assert_always_clean(&scene(
         2,
         &[&[Write(1, 2, 7), Write(1, 2, 0), Store(1, 7)], &[Add(0)]],
@@ -247,7 +247,7 @@ fn direct_io_agrees_with_the_pages_of_both_nodes() {
         scene(4, &[&[write, Load(1)], &[Stat]], &[other, Load(1)]),
     ] {
         assert_always_clean(&scene);
-        assert_clean(&on_kernel(Linux::V6_1, scene));
+        assert_clean(&on(Linux::V6_1, scene));
     }
     let resized = scene(2, &[&[write, Load(0)], &[Truncate(4)]], &[Add(1)]);
     assert_clean(&with(resized, |it| {
@@ -275,7 +275,7 @@ fn every_sabotage_is_found() {
         (Sabotage::NoPass, counters(), Broken::PageWithoutLoan),
         (
             Sabotage::NoBarrier,
-            on_kernel(Linux::V6_1, counters()),
+            on(Linux::V6_1, counters()),
             Broken::DirtyWithoutEx,
         ),
         (Sabotage::NoRepair, partial_write(), Broken::StaleValue),
@@ -293,7 +293,7 @@ fn every_sabotage_is_found() {
         (Sabotage::ShortBypass, direct_write(), Broken::StaleValue),
         (
             Sabotage::HiddenBypass,
-            on_kernel(Linux::V6_1, direct_read()),
+            on(Linux::V6_1, direct_read()),
             Broken::StaleValue,
         ),
     ] {
@@ -313,8 +313,5 @@ fn the_known_anomalies_exist() {
     // A load sees the kernel's zeros until the repair.
     assert_finds(&zeroed_tail(), Broken::StaleValue);
     // On Linux 6.1, no invalidation waits for a write-back that a truncation holds back.
-    assert_finds(
-        &on_kernel(Linux::V6_1, truncation()),
-        Broken::DirtyWithoutEx,
-    );
+    assert_finds(&on(Linux::V6_1, truncation()), Broken::DirtyWithoutEx);
 }

@@ -33,7 +33,7 @@ fn scene(node_0: &[&[Op]], node_1: &[Op]) -> Scene {
 }
 
 /// Node 1 replaces `A` while two programs of node 0 look it up.
-fn replace_beside_lookups() -> Scene {
+fn replacement() -> Scene {
     scene(&[&[Stat(A)], &[Stat(A), Stat(A)]], &[Rename(B, A)])
 }
 
@@ -82,17 +82,9 @@ fn assert_found(scene: Scene, sabotage: Sabotage, fault: Fault) {
 
 #[test]
 fn no_name_outlives_another_nodes_change() {
-    assert_clean(&replace_beside_lookups());
-    assert_found(
-        replace_beside_lookups(),
-        Sabotage::OnlyExpires,
-        Fault::StaleName,
-    );
-    assert_found(
-        replace_beside_lookups(),
-        Sabotage::TrustsAnswers,
-        Fault::StaleName,
-    );
+    assert_clean(&replacement());
+    assert_found(replacement(), Sabotage::OnlyExpires, Fault::StaleName);
+    assert_found(replacement(), Sabotage::TrustsAnswers, Fault::StaleName);
 }
 
 #[test]

@@ -16,7 +16,7 @@ use glockwork_sim::Random;
 use glockwork_sim::report::{SEED, seeds};
 use glockwork_testing::effort::{is_long, is_thorough, pick};
 
-use crate::mount::{assert_clean, assert_finds, on_kernel, scene, with};
+use crate::mount::{assert_clean, assert_finds, on, scene, with};
 
 /// Makes a scene on a file of `size` cells, in which node 0 can pause once.
 fn paused(size: usize, node_0: &[&[Op]], node_1: &[Op]) -> Scene {
@@ -58,7 +58,7 @@ fn assert_all_clean(quick: &[Scene], thorough: &[Scene], long: &[Scene]) {
     let long = long.iter().filter(|_| is_long());
     for scene in quick.iter().chain(thorough).chain(long) {
         assert_clean(scene);
-        assert_clean(&on_kernel(Linux::V6_1, scene.clone()));
+        assert_clean(&on(Linux::V6_1, scene.clone()));
     }
 }
 
@@ -98,10 +98,7 @@ fn appended_records_stay_whole() {
     assert_all_clean(&[appends], &[], &[]);
     if is_thorough() {
         let zeroed = paused(1, &[&[Add(0), Stat, Add(0)]], &[Append(1, 7)]);
-        assert_clean(&on_kernel(
-            Linux::V6_17,
-            with(zeroed, |it| it.is_lenient = true),
-        ));
+        assert_clean(&on(Linux::V6_17, with(zeroed, |it| it.is_lenient = true)));
     }
 }
 
@@ -193,7 +190,7 @@ fn every_sabotage_is_found() {
     ] {
         let scene = with(scene, |it| it.sabotage = Some(sabotage));
         assert_finds(&scene, broken);
-        assert_finds(&on_kernel(Linux::V6_1, scene), broken);
+        assert_finds(&on(Linux::V6_1, scene), broken);
     }
     let scene = with(direct_read(), |it| {
         it.sabotage = Some(Sabotage::EarlyResume)

@@ -13,7 +13,7 @@ use crate::checkers::{ClientId, End, Fact, Lock, Resource, Stored, Ticket, Want}
 
 /// The kind of operation that a ticket belongs to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum OperationClass {
+enum Class {
     /// A request or a conversion.
     Acquire,
     Cancel,
@@ -75,7 +75,7 @@ pub(super) struct Records {
     pub(super) lockspaces: Vec<LockspaceId>,
     pub(super) locks: BTreeMap<LockId, OwnLock>,
     /// The pending operations on locks.
-    tickets: BTreeMap<Ticket, (LockId, OperationClass)>,
+    tickets: BTreeMap<Ticket, (LockId, Class)>,
     /// The other pending calls to the cluster, such as joining it or opening a lockspace.
     calls: BTreeSet<Ticket>,
     /// The pending call that leaves the last lockspace.
@@ -221,12 +221,12 @@ impl Records {
             has_value: flags.contains(RequestFlags::VALBLK),
         });
         match what {
-            OperationClass::Acquire => {
+            Class::Acquire => {
                 own.acquire = Some(ticket);
                 (own.since, own.patience_us) = (now, patience_us);
             }
-            OperationClass::Cancel => own.cancel = Some(ticket),
-            OperationClass::Unlock => own.unlock = Some(ticket),
+            Class::Cancel => own.cancel = Some(ticket),
+            Class::Unlock => own.unlock = Some(ticket),
         }
         self.tickets.insert(ticket, (id, what));
         facts.push(Fact::Asked {
@@ -287,9 +287,9 @@ impl Records {
             .expect("a pending ticket's lock exists");
         own.mode = completion.mode;
         match what {
-            OperationClass::Acquire => own.acquire = None,
-            OperationClass::Cancel => own.cancel = None,
-            OperationClass::Unlock => own.unlock = None,
+            Class::Acquire => own.acquire = None,
+            Class::Cancel => own.cancel = None,
+            Class::Unlock => own.unlock = None,
         }
         if own.is_gone() {
             self.locks.remove(&id);
@@ -373,7 +373,7 @@ impl Records {
 }
 
 /// Translates an operation for the history. Returns the operation, its flags, the value to store, and its kind.
-fn for_history(kind: &OperationKind) -> (Want, RequestFlags, Option<Vec<u8>>, OperationClass) {
+fn for_history(kind: &OperationKind) -> (Want, RequestFlags, Option<Vec<u8>>, Class) {
     let none = RequestFlags::empty();
     match kind {
         OperationKind::Request {
@@ -388,7 +388,7 @@ fn for_history(kind: &OperationKind) -> (Want, RequestFlags, Option<Vec<u8>>, Op
                 Want::Request { resource, mode },
                 *flags,
                 None,
-                OperationClass::Acquire,
+                Class::Acquire,
             )
         }
         OperationKind::Convert {
@@ -396,18 +396,13 @@ fn for_history(kind: &OperationKind) -> (Want, RequestFlags, Option<Vec<u8>>, Op
         } => {
             let value = value.as_ref().map(|value| value.as_bytes().to_vec());
             let mode = *mode;
-            (
-                Want::Convert { mode },
-                *flags,
-                value,
-                OperationClass::Acquire,
-            )
+            (Want::Convert { mode }, *flags, value, Class::Acquire)
         }
         OperationKind::Unlock { flags, value, .. } => {
             let value = value.as_ref().map(|value| value.as_bytes().to_vec());
-            (Want::Unlock, *flags, value, OperationClass::Unlock)
+            (Want::Unlock, *flags, value, Class::Unlock)
         }
-        OperationKind::Cancel { .. } => (Want::Cancel, none, None, OperationClass::Cancel),
+        OperationKind::Cancel { .. } => (Want::Cancel, none, None, Class::Cancel),
     }
 }
 

@@ -12,7 +12,7 @@ const SEEDS: u64 = 200;
 /// The test's full name, for the command that a failure prints to repeat a seed.
 const TEST: &str = "tests::log::replicas_agree_and_clients_are_answered";
 
-fn run_checked(seed: u64) -> Outcome {
+fn passing(seed: u64) -> Outcome {
     assert_passes(seed, TEST, || run(seed))
 }
 
@@ -21,7 +21,7 @@ fn replicas_agree_and_clients_are_answered() {
     let (mut coverage, mut answered, mut broken, mut held) = (Coverage::default(), 0, 0, 0);
     let seeds = seeds(pick(20, SEEDS, SEEDS));
     for seed in seeds {
-        let outcome = run_checked(seed);
+        let outcome = passing(seed);
         coverage.add(&outcome.coverage);
         answered += outcome.answered;
         broken += outcome.traffic.broken;
@@ -38,10 +38,10 @@ fn replicas_agree_and_clients_are_answered() {
 #[test]
 fn the_same_seed_makes_the_same_run() {
     for seed in seeds(5) {
-        assert_eq!(run_checked(seed), run_checked(seed), "seed {seed}");
+        assert_eq!(passing(seed), passing(seed), "seed {seed}");
         assert_ne!(
-            run_checked(seed).trace,
-            run_checked(seed + 1000).trace,
+            passing(seed).trace,
+            passing(seed + 1000).trace,
             "seeds differ"
         );
     }

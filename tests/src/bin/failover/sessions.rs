@@ -256,7 +256,7 @@ impl Run {
         let logs = self
             .servers
             .numbers()
-            .map(|one| self.servers.process(one).log_text());
+            .map(|one| self.servers.process(one).log());
         let given_up = logs
             .map(|log| log.matches("gave this server up").count())
             .sum();

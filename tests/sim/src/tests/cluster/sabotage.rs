@@ -2,6 +2,8 @@
 //! operations (`Workload`). To *claim* is to report one's locks to a new master. A *paused* client has outlived its
 //! lease.
 
+use crate::cluster::PlanKind::{Breaks, ClientAway, LateMessages, Masters, Restarts, Split};
+use crate::cluster::Workload::{Any, Converts, Glocks};
 use crate::cluster::{PlanKind, Sabotage, Scenario, Workload, run};
 use crate::report::seeds;
 
@@ -30,7 +32,7 @@ fn assert_found(sabotage: Sabotage, plan_kind: PlanKind, workload: Workload, pro
     let honest = Scenario {
         plan_kind: Some(plan_kind),
         workload: Some(workload),
-        pauses: plan_kind == PlanKind::ClientAway,
+        pauses: plan_kind == ClientAway,
         ..Scenario::default()
     };
     let broken = Scenario {
@@ -54,111 +56,60 @@ fn assert_found(sabotage: Sabotage, plan_kind: PlanKind, workload: Workload, pro
 
 #[test]
 fn a_lease_that_is_too_long_is_found() {
-    assert_found(
-        Sabotage::LongLease,
-        PlanKind::Split,
-        Workload::Any,
-        &EXCLUSION,
-    );
+    assert_found(Sabotage::LongLease, Split, Any, &EXCLUSION);
 }
 
 #[test]
 fn lease_renewals_without_a_quorum_are_found() {
-    assert_found(
-        Sabotage::NoRound,
-        PlanKind::Split,
-        Workload::Any,
-        &EXCLUSION,
-    );
+    assert_found(Sabotage::NoRound, Split, Any, &EXCLUSION);
 }
 
 #[test]
 fn a_server_that_keeps_its_incarnation_after_a_restart_is_found() {
-    let plan_kind = PlanKind::Restarts;
-    assert_found(
-        Sabotage::SameProcess,
-        plan_kind,
-        Workload::Any,
-        &["faultless"],
-    );
+    assert_found(Sabotage::SameProcess, Restarts, Any, &["faultless"]);
 }
 
 #[test]
 fn accepting_messages_of_an_older_epoch_is_found() {
-    assert_found(
-        Sabotage::NoFloor,
-        PlanKind::LateMessages,
-        Workload::Any,
-        &EXCLUSION,
-    );
+    assert_found(Sabotage::NoFloor, LateMessages, Any, &EXCLUSION);
 }
 
 #[test]
 fn a_session_that_does_not_claim_what_it_holds_is_found() {
-    let plan_kind = PlanKind::Masters;
-    assert_found(
-        Sabotage::ClaimsNothing,
-        plan_kind,
-        Workload::Any,
-        &EXCLUSION,
-    );
+    assert_found(Sabotage::ClaimsNothing, Masters, Any, &EXCLUSION);
 }
 
 #[test]
 fn a_request_repeated_from_an_older_stream_is_found() {
-    let properties = ["forgotten", "progress"];
-    assert_found(
-        Sabotage::OldFrame,
-        PlanKind::Breaks,
-        Workload::Any,
-        &properties,
-    );
+    assert_found(Sabotage::OldFrame, Breaks, Any, &["forgotten", "progress"]);
 }
 
 #[test]
 fn a_claim_in_the_mode_before_a_demotion_is_found() {
-    let (plan_kind, workload) = (PlanKind::Masters, Workload::Converts);
-    assert_found(Sabotage::OldMode, plan_kind, workload, &["faultless"]);
+    assert_found(Sabotage::OldMode, Masters, Converts, &["faultless"]);
 }
 
 #[test]
 fn a_lost_queue_position_is_found() {
-    assert_found(
-        Sabotage::NoPlace,
-        PlanKind::Masters,
-        Workload::Any,
-        &["order"],
-    );
+    assert_found(Sabotage::NoPlace, Masters, Any, &["order"]);
 }
 
 #[test]
 fn a_paused_client_that_writes_is_found() {
-    let (plan_kind, workload) = (PlanKind::ClientAway, Workload::Glocks);
-    assert_found(Sabotage::WritesInPause, plan_kind, workload, &["holders"]);
+    assert_found(Sabotage::WritesInPause, ClientAway, Glocks, &["holders"]);
 }
 
 #[test]
 fn a_paused_client_that_reads_from_its_cache_is_found() {
-    let (plan_kind, workload) = (PlanKind::ClientAway, Workload::Glocks);
-    assert_found(Sabotage::ReadsInPause, plan_kind, workload, &["holders"]);
+    assert_found(Sabotage::ReadsInPause, ClientAway, Glocks, &["holders"]);
 }
 
 #[test]
 fn a_dead_session_that_resumes_is_found() {
-    assert_found(
-        Sabotage::ResumesDead,
-        PlanKind::ClientAway,
-        Workload::Any,
-        &EXCLUSION,
-    );
+    assert_found(Sabotage::ResumesDead, ClientAway, Any, &EXCLUSION);
 }
 
 #[test]
 fn fencing_tokens_that_restart_are_found() {
-    assert_found(
-        Sabotage::TokensAgain,
-        PlanKind::Any,
-        Workload::Any,
-        &["tokens"],
-    );
+    assert_found(Sabotage::TokensAgain, PlanKind::Any, Any, &["tokens"]);
 }
