@@ -4,15 +4,15 @@
 //! Direct I/O: `ordered` checks our locking policy, `policies` the alternatives, and `sabotage` that the checker finds
 //! deliberate bugs. `families` generates their worlds.
 //!
-//! The kernel's caches: `mount` checks pages, `sizes` file sizes, `names` dentries, and `indexes` moved directories.
+//! The kernel's caches: `mount` checks pages, `sizes` file sizes, `names` dentries, and `places` moved directories.
 //! `pause` checks pages while a node has no lease, and `simulated` while servers and sessions fail.
 
 mod families;
-mod indexes;
 mod mount;
 mod names;
 mod ordered;
 mod pause;
+mod places;
 mod policies;
 mod sabotage;
 mod simulated;

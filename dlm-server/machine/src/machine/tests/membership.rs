@@ -242,7 +242,7 @@ const ADDED: [Stage; 6] = [
     ("the state knows that it votes", |machine, server| {
         membership(machine, server) == VOTES
     }),
-    ("it has slots", masters_any),
+    ("it has slots", has_slots),
 ];
 
 /// The state after each step of removing a server.
