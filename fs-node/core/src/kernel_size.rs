@@ -37,18 +37,22 @@
 //!
 //! Two other cases look like such a blocked holder to the state machine, which accepts a wrong size for a while:
 //!
-//! - The kernel discards all answers while a program extends the file. If that program waits for a read's page, the
-//!   read goes on after [`Timing::extension`], and sees the zeros that the extension is about to add.
+//! - No answer has a lasting effect while a program extends the file. If that program waits for a read's page, the read
+//!   goes on after [`Timing::extension`], and can see the zeros that the extension is about to add.
 //! - The lock's holder may be starved before it has applied the answer to its own change. It then restores its outdated
-//!   size, until the locked call corrects that.
+//!   size, until the locked call corrects that. If a cut waits for a read's page meanwhile, that read goes on too.
 //!
 //! `tests/model/src/mount/sizes.rs` runs this machine against a model of the kernel.
+
+mod event;
 
 use alloc::collections::BTreeSet;
 use alloc::vec::Vec;
 use core::mem::take;
 
 use glock_core::Tick;
+
+pub use self::event::{Attributes, Call, Input, Need, Outcome, Output, Thread, Verdict};
 
 /// Delays in microseconds. They select how the size is corrected, and a wrong choice only costs time or a retry.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
@@ -57,7 +61,7 @@ pub struct Timing {
     pub look: u64,
     /// How long the inode lock's holder may make no progress, before the machine assumes that it waits for a request.
     pub holder: u64,
-    /// How long a read waits while the kernel discards every answer.
+    /// How long a read waits while the kernel discards every answer, or while a cut waits for its page in vain.
     pub extension: u64,
 }
 
@@ -73,124 +77,6 @@ impl Timing {
         holder: 10_000,
         extension: 1_000_000,
     };
-}
-
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
-pub struct Attributes {
-    /// 0 for all but regular files.
-    pub size: u64,
-    /// The mode, the user and the group.
-    pub rights: [u32; 3],
-}
-
-/// The id of a program's thread, if its request has one. The machine uses it only to save work.
-pub type Thread = Option<u32>;
-
-/// What a request is about to do.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub enum Need {
-    /// Answers with attributes, a handle or a file lock. Its thread may hold the inode lock.
-    Answer,
-    /// Grants a file lock, after [`Need::Answer`]. It waits until no cut could make a write under that lock fail.
-    Grant,
-    /// Fills pages, which the kernel keeps locked meanwhile.
-    Pages,
-    /// Truncates, allocates, or writes without the cache. Its thread holds the inode lock.
-    Change,
-    /// Writes bytes that the kernel has copied into its pages. `has_zeros` tells whether any are zero in the range of
-    /// [`KernelSize::cuts`]. A cut may have caused those zeros, so the write may have to be repeated.
-    Write { end: u64, has_zeros: bool },
-}
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub enum Call {
-    /// Sets a timestamp. The kernel takes the inode lock for it, and never discards the answer.
-    Locked,
-    /// Asks for the attributes.
-    Unlocked,
-}
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub enum Outcome {
-    Applied,
-    /// The kernel has discarded the answer, or the machine has refused one.
-    Discarded,
-    Failed,
-}
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub enum Verdict {
-    Go,
-    /// The change must not be made. The program can repeat it.
-    Retry,
-    /// The driver cannot reach the file through its own mount.
-    Unreachable,
-}
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Input {
-    /// The driver has read these attributes, and still holds the glock.
-    Seen(Attributes),
-    /// The driver answers a lookup with the attributes last seen. Unless [`KernelSize::is_exact`], it makes the kernel
-    /// discard them. They still take effect if the kernel has just evicted the inode, so either size is possible.
-    Offered,
-    /// This thread gets an answer that the kernel never discards, as for a truncation, with the attributes last seen.
-    Imposed(Thread),
-    /// A program's answer carries the attributes last seen, and the machine takes them as applied. That happens if the
-    /// inode is new to the kernel, or if nobody has it open and the driver's calls cannot reach it.
-    Assumed,
-    /// The node has given up the glock, so another node may change the file.
-    Revoked,
-    /// A thread has sent a request outside a write, so its earlier system calls have ended.
-    Heard(Thread),
-    /// No handle is open, except one whose `open` has not returned yet.
-    Unused,
-    /// A request has arrived whose thread holds the inode lock.
-    Locked,
-    /// The driver begins a change that has got [`Verdict::Go`].
-    Changing,
-    /// That change has ended. The file reaches `file_end` at least, and the kernel will raise its size to `kernel_end`.
-    Changed {
-        thread: Thread,
-        kernel_end: u64,
-        file_end: u64,
-    },
-    /// The driver answers an append whose `kernel_end` was beyond its `file_end`, so the kernel's size gets too large.
-    Overshot,
-    /// A direct write that needs no loan begins. The kernel may raise its size to this end.
-    DirectBegun(u64),
-    DirectEnded(Thread, u64),
-    /// A change took effect after its program got an error. The number is the upper bound of the kernel's size then.
-    Unanswered(u64),
-    /// Whether cached pages still lack the bytes of an append or direct write. Only the kernel's small size hides those
-    /// stale pages from programs, so the machine starts no raise for waiting requests meanwhile.
-    Hidden(bool),
-    /// The request with this id has no [`KernelSize::verdict`] yet. It gets one [`Output::Release`].
-    Wait(u64, Thread, Need),
-    /// Ends an [`Output::Raise`].
-    Raised(u64),
-    /// The call's request has arrived. The driver has sent `Seen`, and keeps the loan until `Ended`.
-    Asked(Call),
-    Ended(Call, Outcome),
-    /// Ends an [`Output::Probe`], with the kernel's size if the driver could read it.
-    Probed(Option<u64>),
-    Timer,
-}
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Output {
-    /// Send the notification, on a thread that serves no request. It sets the size, and then waits for the last page.
-    Raise(u64),
-    Start(Call),
-    /// Answer the call's request with the attributes of its `Seen`.
-    Answer(Call),
-    /// Answer the call's request with an error.
-    Refuse(Call),
-    /// Read the kernel's size without a request.
-    Probe,
-    /// Ends an [`Input::Wait`]. For all needs but `Answer`, `Go` means that the driver must ask for the verdict again.
-    Release(u64, Verdict),
-    ArmTimer(Tick),
 }
 
 /// The progress of a call: it is started, its request arrives (`Asked`), and the driver answers that request.
@@ -246,6 +132,8 @@ struct Correction {
     /// Whether the locked call has failed, which leaves only the unlocked one.
     cannot_lock: bool,
     was_discarded: bool,
+    /// Whether the unlocked call's cut waits for a page. Nothing else can set the size until the page's read has gone on.
+    is_cut_blocked: bool,
     /// The highest end of the direct writes since a call's answer.
     direct_end: u64,
     /// Whether a direct write was under way during a cut, and may undo it.
@@ -284,8 +172,8 @@ pub struct KernelSize {
     change: Option<Change>,
     direct_writes: u32,
     is_hidden: bool,
-    /// Whether [`Input::Overshot`] is still to come. Until then the kernel discards every answer, even one that has the
-    /// size that the kernel already has.
+    /// Whether [`Input::Overshot`] is still to come. Until then no answer counts as applied: the kernel discards it
+    /// during a cached append, and any append undoes it.
     will_overshoot: bool,
     work: Correction,
 }
@@ -401,6 +289,7 @@ impl KernelSize {
             }
             Input::Raised(size) => self.note_raise(size, size),
             Input::Asked(call) => *self.stage(call) = Stage::Asked(self.file),
+            Input::Blocked => self.work.is_cut_blocked = self.is_cutting(),
             Input::Ended(call, Outcome::Applied) if self.will_overshoot => {
                 self.end_call(call, Outcome::Discarded, out)
             }
@@ -494,6 +383,11 @@ impl KernelSize {
                 is_raised && is_lowered && has_rights && !self.is_cutting()
             }
             Need::Grant => self.work.cut.is_none(),
+            Need::Pages
+                if self.work.is_cut_blocked && self.has_waited(now, self.timing.extension) =>
+            {
+                true
+            }
             Need::Pages if self.may_be_too_large() => {
                 self.work.was_discarded && self.has_waited(now, self.timing.extension)
             }
@@ -672,6 +566,7 @@ impl KernelSize {
             (_, Outcome::Applied, _) => {}
         }
         let (is_cutting, work) = (self.is_cutting(), &mut self.work);
+        work.is_cut_blocked &= is_cutting;
         work.cut
             .take_if(|_| !is_cutting && work.locked == Stage::Idle);
         if let Some(cut) = work.cut.as_mut().filter(|_| call == Call::Unlocked) {

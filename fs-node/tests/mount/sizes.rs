@@ -4,23 +4,25 @@
 
 use std::fs::{self, File};
 use std::hint::spin_loop;
-use std::io::{IoSlice, Seek, SeekFrom, Write};
+use std::io::{self, IoSlice, Seek, SeekFrom, Write};
 use std::os::unix::fs::FileExt;
 use std::sync::Barrier;
 use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::SeqCst;
+use std::sync::mpsc::channel;
 use std::thread;
 use std::time::{Duration, SystemTime};
 
 use glockwork_testing::needs::has_installed;
 use glockwork_testing::wait::until;
-use rustix::fs::{FallocateFlags, FlockOperation, fallocate, fcntl_lock, flock};
+use rustix::fs::{Advice, FallocateFlags, FlockOperation, fadvise, fallocate, fcntl_lock, flock};
+use rustix::process::Signal;
 
 use crate::caller::Caller;
 use crate::page::PAGE_BYTES;
 use crate::python::Python;
 use crate::site::{NO_HOLD, Site, on_two_mounts, on_two_mounts_with, together};
-use crate::stage::Stage;
+use crate::stage::{Stage, appender};
 
 /// The number of threads. Sides 0 and 1 do the work. Two more read the file's start without a lock, and the rest keep
 /// the processors busy.
@@ -195,6 +197,38 @@ fn a_read_after_a_punched_hole_ends_where_the_other_node_has_truncated() {
             assert_eq!(file.read_at(&mut [0; 200], CUT - 100).unwrap(), 100);
         })
     });
+}
+
+/// The read-ahead locks the last page and waits for the size. The append has the kernel's lock on the file, which
+/// delays the correction of that size, and waits for the page. The daemon is stopped so that it gets both at once.
+#[test]
+fn a_read_and_an_append_after_a_truncation_do_not_wait_for_each_other() {
+    let Some(stage) = Stage::small() else { return };
+    let [one, other] = stage.pair(&[]);
+    fs::write(one.path("file"), letters(3 * CUT as usize)).unwrap();
+    let reader = File::open(other.path("file")).unwrap();
+    let mut writer = appender(&other.path("file"));
+    fs::write(one.path("file"), letters(CUT as usize)).unwrap();
+    other.signal(Signal::STOP);
+    fadvise(&reader, 0, None, Advice::WillNeed).unwrap();
+    let (sender, thread_id) = channel();
+    let append = thread::spawn(move || {
+        sender.send(rustix::thread::gettid()).unwrap();
+        writer.write_all(b"A").unwrap();
+    });
+    let call = format!("/proc/self/task/{}/syscall", thread_id.recv().unwrap());
+    let is_writing = |call: String| call.starts_with(&format!("{} ", libc::SYS_write));
+    until("the append waits for the daemon", || {
+        append.is_finished() || fs::read_to_string(&call).is_ok_and(is_writing)
+    });
+    other.signal(Signal::CONT);
+    until("the append has ended", || append.is_finished());
+    append.join().unwrap();
+    assert_eq!(
+        io::read_to_string(reader).unwrap(),
+        letters(CUT as usize) + "A"
+    );
+    stage.finish([one, other]);
 }
 
 /// There are more threads than the daemon has for requests.

@@ -161,7 +161,7 @@ impl Daemon {
                 while call == size::Call::Unlocked && since.elapsed() < ASLEEP_MAX && is_starved() {
                     sleep(POLL_INTERVAL);
                 }
-                let outcome = daemon.make_call(inum, call);
+                let outcome = daemon.make_call(&inode, inum, call);
                 let mut state = inode.state();
                 let _request = state.size_work.calls[call as usize].take();
                 state.step_size(daemon.now(), Input::Ended(call, outcome));
@@ -182,22 +182,28 @@ impl Daemon {
     }
 
     /// Makes the own call that corrects the kernel's size, and waits for its end.
-    fn make_call(self: &Arc<Self>, inum: Inum, call: size::Call) -> Outcome {
+    fn make_call(self: &Arc<Self>, inode: &Arc<Inode>, inum: Inum, call: size::Call) -> Outcome {
         let work = move |root: BorrowedFd<'_>| match call {
             size::Call::Locked => touch(root, inum).map(|()| true),
             size::Call::Unlocked => ask_for_attributes(root, inum),
         };
         let (own, result) = self.call_self(Purpose::CorrectSize(inum.address, call), work);
+        let since = Instant::now();
+        // Give up only on an unlocked call without a request. `arrive` makes the daemon ignore a late one.
+        let waits_on =
+            || call == size::Call::Locked || since.elapsed() < REACH_MAX || !own.arrive();
         loop {
-            return match result.recv_timeout(REACH_MAX) {
+            return match result.recv_timeout(ASLEEP_MAX / 4) {
                 Ok(Ok(true)) => Outcome::Applied,
                 Ok(Ok(false)) => Outcome::Discarded,
                 Ok(Err(error)) if is_temporary(&error) => {
                     sleep(SHORTAGE_PAUSE);
                     Outcome::Discarded
                 }
-                // Give up only on an unlocked call without a request. `arrive` makes the daemon ignore a late one.
-                Err(RecvTimeoutError::Timeout) if call == size::Call::Locked || !own.arrive() => {
+                Err(RecvTimeoutError::Timeout) if waits_on() => {
+                    if call == size::Call::Unlocked && own.is_stuck(since) {
+                        self.step_size(inode, Input::Blocked);
+                    }
                     continue;
                 }
                 _ => Outcome::Failed,

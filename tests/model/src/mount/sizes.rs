@@ -59,6 +59,8 @@ pub enum Op {
     Write(u8),
     /// Writes a cell through the cache, on a handle to which `fcntl` has given `O_APPEND`.
     Append,
+    /// Writes a cell past the cache, on a handle that was opened with `O_APPEND`.
+    AppendUncached,
     /// Submits a write with `--async-direct-io`, and waits for its completion.
     WriteDirect(u8),
     /// Reads to the end.
@@ -89,6 +91,8 @@ pub enum Sabotage {
     LateExtension,
     /// Tells the machine too early that it has answered an append which the kernel placed at a wrong offset.
     ForgetsAppend,
+    /// Does not tell the machine that the unlocked call's cut waits for a page.
+    IgnoresBlockedCut,
 }
 
 /// The programs of two nodes, and the settings for a search.
@@ -164,6 +168,8 @@ struct Node {
     is_unstable: bool,
     page: Page,
     writer_has_page: bool,
+    /// Whether the thread with the file's lock appends past the cache. The kernel applies answers meanwhile.
+    is_appending_uncached: bool,
     /// The cell that holds a write's bytes until the daemon reads them. `is_zeroed` is set if a cut has hit it.
     written: Option<u8>,
     is_zeroed: bool,
@@ -230,7 +236,9 @@ enum Step {
         at: u8,
         is_record: bool,
     },
-    BeginAppend,
+    BeginAppend {
+        is_cached: bool,
+    },
     /// Copies a write's bytes into this cell of the page.
     Copy(u8, Work),
     /// The daemon has dropped the page with a misplaced append. The value is the append's end as the kernel sees it.
@@ -282,7 +290,8 @@ impl Thread {
             Op::Seek => vec![Begin, LockFile(false), Ask, EndSeek { writes: false }],
             Op::Record => vec![Begin, LockFile(false), Ask, EndSeek { writes: true }],
             Op::Write(at) => vec![Step::BeginWrite { at, is_record }],
-            Op::Append => vec![Step::BeginAppend],
+            Op::Append => vec![Step::BeginAppend { is_cached: true }],
+            Op::AppendUncached => vec![Step::BeginAppend { is_cached: false }],
             Op::WriteDirect(at) => vec![Step::Submit(at)],
             Op::Read => vec![Begin, Ask, Step::EndRead],
             Op::Fault => vec![Begin, Step::NeedPage, Step::EndFault],
@@ -309,6 +318,8 @@ enum Action {
     Wait(usize),
     /// Lets [`Timing::extension`] pass, after which a read stops waiting for a call that extends the file.
     WaitLong(usize),
+    /// Lets the daemon notice that its unlocked call's cut waits for the page.
+    NoticeBlockedCut(usize),
 }
 
 /// A state of the model: both nodes, and the file's true `size` on the volume.
@@ -376,7 +387,7 @@ impl Pair {
 
     fn unlock(&mut self, id: usize) {
         let here = &mut self.nodes[self.threads[id].node];
-        (here.is_locked, here.is_unstable) = (false, false);
+        (here.is_locked, here.is_unstable, here.is_appending_uncached) = (false, false, false);
         self.threads[id].replaced = 0;
     }
 
@@ -385,8 +396,10 @@ impl Pair {
         let here = self.nodes[self.threads[id].node];
         let (bit, allowed) = (1 << here.size, take(&mut self.threads[id].allowed));
         match short {
-            // The kernel's size is above every allowed one. That is accepted only after `Action::WaitLong`.
-            _ if bit > allowed => self.require(here.has_given_way, Fault::StaleSize),
+            // The kernel's size is above every allowed one. Only a long wait or a starved change excuses that.
+            _ if bit > allowed => {
+                self.require(here.has_given_way || self.starves_changes, Fault::StaleSize);
+            }
             Some(short) => self.require(allowed & bit != 0, short),
             None => {}
         }
@@ -453,11 +466,14 @@ impl Pair {
                 (here.is_locked, here.is_unstable) = (true, at >= here.size);
                 self.then(id, &[Step::Copy(at, Work::Write { at, is_record })]);
             }
-            Step::BeginAppend => {
-                only_if(!here.is_locked)?;
-                (here.is_locked, here.is_unstable) = (true, true);
-                let at = here.size;
-                self.then(id, &[Step::Copy(at, Work::Append(at))]);
+            Step::BeginAppend { is_cached } => {
+                only_if(!replace(&mut here.is_locked, true))?;
+                (here.is_unstable, here.is_appending_uncached) = (is_cached, !is_cached);
+                let next = match is_cached {
+                    true => Step::Copy(here.size, Work::Append(here.size)),
+                    false => Step::Send(Work::Append(here.size)),
+                };
+                self.then(id, &[next]);
             }
             Step::Copy(at, work) => {
                 match here.page {
@@ -473,6 +489,14 @@ impl Pair {
                     here.page = Page::Absent;
                 }
                 let size = here.size.max(end);
+                // The kernel chose the append's offset before any correction, so the calls under way can see its end.
+                if here.is_appending_uncached {
+                    let calls = self
+                        .threads
+                        .iter_mut()
+                        .filter(|it| it.node == node && it.allowed != 0);
+                    calls.for_each(|it| it.allowed |= 1 << size);
+                }
                 self.touch(node, size);
                 self.unlock(id);
             }
@@ -512,7 +536,9 @@ impl World for Pair {
             );
             if here.is_armed {
                 actions.extend([Action::Wait(node), Action::Timer(node)]);
-                actions.extend(here.is_unstable.then_some(Action::WaitLong(node)));
+                if here.is_unstable || here.is_appending_uncached || self.starves_changes {
+                    actions.extend([Action::WaitLong(node), Action::NoticeBlockedCut(node)]);
+                }
             }
         }
         actions
@@ -531,6 +557,7 @@ impl World for Pair {
                 self.wait(node, Tick(0))?;
                 self.nodes[node].has_given_way = true;
             }
+            Action::NoticeBlockedCut(node) => self.notice_blocked_cut(node)?,
         }
         // The nodes are symmetric, so only node 0's daemon threads can be delayed. Node 1's run at once.
         let helper = |pair: &Self| {

@@ -10,7 +10,8 @@ use fs_core::kernel_size::{Attributes, Call, Input, KernelSize, Need, Output, Ti
 use glock_core::Tick;
 use glockwork_model::mount::Fault;
 use glockwork_model::mount::sizes::Op::{
-    Append, Load, Lock, Read, Record, Seek, Stat, Touch, Truncate, Unlock, Write, WriteDirect,
+    Append, AppendUncached, Load, Lock, Read, Record, Seek, Stat, Touch, Truncate, Unlock, Write,
+    WriteDirect,
 };
 use glockwork_model::mount::sizes::{Op, Sabotage, Scene, check};
 use glockwork_testing::effort::is_long;
@@ -163,17 +164,41 @@ fn every_call_sees_the_size_that_a_direct_write_leaves() {
 /// other node has changed the size, both are wrong: the append is *misplaced*.
 #[test]
 fn a_read_after_a_misplaced_append_ends_where_the_file_does() {
-    let after = |size, there, beside: &[Op]| Scene {
+    let after = |size, there, append, beside| Scene {
         before: vec![(1, vec![there])],
-        ..scene(size, &[&[Append, Read], beside], &[])
+        ..scene(size, &[&[append, Read], &[beside]], &[])
     };
     for (size, there) in [(3, Truncate(1)), (2, Truncate(1)), (1, Write(2))] {
         for beside in [Stat, Op::Fault, Seek, Read] {
-            assert_clean(&after(size, there, &[beside]));
+            assert_clean(&after(size, there, Append, beside));
+            assert_clean(&after(size, there, AppendUncached, beside));
         }
     }
     let sabotage = Some(Sabotage::ForgetsAppend);
-    assert_found(after(2, Truncate(1), &[Read]), sabotage, Fault::StaleSize);
+    assert_found(
+        after(2, Truncate(1), Append, Read),
+        sabotage,
+        Fault::StaleSize,
+    );
+}
+
+/// The unlocked call lowers the size, and its cut then waits for a read's page. If an append or a direct write raises
+/// the size again, no further call can lower it, so the read must not wait for that.
+#[test]
+fn a_read_ends_although_a_write_undoes_the_correction() {
+    let starved = |change| Scene {
+        starves_changes: true,
+        ..scene(3, &[&[change], &[Op::Fault]], &[Truncate(1)])
+    };
+    let appended = truncated(&[&[AppendUncached], &[Op::Fault]]);
+    let changes = [Write(2), Write(3), Append, AppendUncached, Truncate(2)];
+    for &change in &changes[..if is_long() { changes.len() } else { 1 }] {
+        assert_clean(&starved(change));
+    }
+    for scene in [appended, starved(WriteDirect(3))] {
+        assert_clean(&scene);
+        assert_found(scene, Some(Sabotage::IgnoresBlockedCut), Fault::Deadlock);
+    }
 }
 
 #[test]

@@ -108,8 +108,10 @@ impl Pair {
                 vec![Step::EndWrite(0), Step::BeginWrite { at, is_record }]
             }
             Work::Append(_) => {
-                self.step_machine(self.threads[id].node, Input::Hidden(false));
-                vec![Step::EndWrite(0), Step::BeginAppend]
+                let node = self.threads[id].node;
+                let is_cached = !self.nodes[node].is_appending_uncached;
+                self.step_machine(node, Input::Hidden(false));
+                vec![Step::EndWrite(0), Step::BeginAppend { is_cached }]
             }
             _ => vec![Step::Unlock, Step::LockFile(true), Step::Send(work)],
         };
@@ -213,7 +215,11 @@ impl Pair {
     fn append(&mut self, id: usize, at: u8) {
         let node = self.threads[id].node;
         let (end, has_zeros) = ((at + 1).into(), self.nodes[node].is_zeroed);
-        if !self.may_go(id, Work::Append(at), Need::Write { end, has_zeros }) {
+        let need = match self.nodes[node].is_appending_uncached {
+            true => self.machines[node].cuts().map(|_| Need::Change),
+            false => Some(Need::Write { end, has_zeros }),
+        };
+        if need.is_some_and(|need| !self.may_go(id, Work::Append(at), need)) {
             return;
         }
         self.require(!has_zeros, Fault::ZeroedWrite);
@@ -269,6 +275,10 @@ impl Pair {
                 self.then(id, &[Step::Take(work)]);
             }
             Step::Parked(..) => return None,
+            // The repair waits for a read's page. Only a cached write is answered without it, after a while.
+            Step::Repaired(_) if here.is_appending_uncached && here.page == Page::Locked => {
+                return None;
+            }
             Step::Repaired(end) => self.end_repair(id, end),
             Step::Landed(end) => {
                 self.step_machine(node, Input::DirectEnded(None, end.into()));
@@ -369,6 +379,17 @@ impl Pair {
             self.touch(node, self.nodes[node].size);
         }
         self.lock.end_invalidation(masters, node);
+    }
+
+    /// Tells the machine that the unlocked call's cut waits for the page. Returns `None` if it does not.
+    pub(super) fn notice_blocked_cut(&mut self, node: usize) -> Option<()> {
+        let steps = &self.threads[node * HELPERS + Call::Unlocked as usize].steps;
+        only_if(
+            matches!(steps.last(), Some(Step::Cut(_))) && self.nodes[node].page == Page::Locked,
+        )?;
+        only_if(self.sabotage != Some(Sabotage::IgnoresBlockedCut))?;
+        self.step_machine(node, Input::Blocked);
+        Some(())
     }
 
     /// Lets time pass. The model's clock stands still, so this moves the start of the machine's wait back to `since`.
