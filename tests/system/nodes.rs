@@ -195,13 +195,13 @@ async fn quotas_are_set_and_listed_through_the_control_service() {
         for node in &handles {
             let quotas = node.quotas().await.expect("quotas");
             let said = |owner| quotas.iter().find(|quota| quota.owner == owner);
-            assert_eq!(log(user).expect("a quota").limits, limits);
+            assert_eq!(said(user).expect("a quota").limits, limits);
             let none = Quota {
                 owner: group,
                 limits,
                 bytes: 0,
             };
-            assert_eq!(log(group), Some(&none));
+            assert_eq!(said(group), Some(&none));
         }
         for number in 1..=2 {
             assert!(nodes.process(number).terminate().await.success());

@@ -242,7 +242,7 @@ async fn invalid_workload_fails_with_a_one_line_error() {
             );
             stderr(&output)
         };
-        let text = log(&["--no-save"], 1).await;
+        let text = said(&["--no-save"], 1).await;
         assert!(
             text.contains("fs-node run") && text.lines().count() == 1,
             "{text}"
@@ -272,7 +272,7 @@ async fn invalid_workload_fails_with_a_one_line_error() {
             (&["--exec", "true", "--control", "true"], 1, "did not start"),
             (&["report", "/nowhere"], 1, "/nowhere"),
         ] {
-            let text = log(arguments, code).await;
+            let text = said(arguments, code).await;
             assert!(text.contains(says), "{arguments:?}: {text}");
         }
     })
