@@ -132,7 +132,7 @@ struct Correction {
     /// Whether the locked call has failed, which leaves only the unlocked one.
     cannot_lock: bool,
     was_discarded: bool,
-    /// Whether the unlocked call's cut waits for a page. Nothing else can set the size until the page's read has gone on.
+    /// Whether the unlocked call's cut waits for a page. Nothing else can set the size until its read goes on.
     is_cut_blocked: bool,
     /// The highest end of the direct writes since a call's answer.
     direct_end: u64,
