@@ -1,7 +1,9 @@
 //! Encodes and decodes NVMe's reservation commands, with which nodes fence each other. Numbers are little-endian.
 
+use std::collections::HashSet;
 use std::fs::File;
 use std::io;
+use std::ops::Range;
 
 use fs_core::reservations::{Call, Key, Reservation, State};
 
@@ -32,11 +34,11 @@ const CONFLICT: u32 = 0x83;
 /// The size of the buffer for a report. It has room for 2,047 keys.
 const REPORT_BYTES: usize = 128 << 10;
 
-/// The size of a report's entry and the offset of its key, which depend on the size of a host's ID. The report's header
-/// is as long as an entry.
-type Form = (usize, usize);
-const LONG_IDS: Form = (64, 8);
-const SHORT_IDS: Form = (24, 16);
+/// The size of a report's entry, the offset of its key, and the place of its host's ID. The report's header is as long
+/// as an entry.
+type Form = (usize, usize, Range<usize>);
+const LONG_IDS: Form = (64, 8, 16..32);
+const SHORT_IDS: Form = (24, 16, 8..16);
 
 /// Sends commands to a disk. Tests implement it with a scripted disk.
 pub(super) trait Transport {
@@ -89,14 +91,23 @@ const fn persists(data: &[u8]) -> bool {
     data[9] == 1
 }
 
-fn decode(data: &[u8], (entry_bytes, key_at): Form) -> io::Result<State> {
+fn decode(data: &[u8], (entry_bytes, key_at, host_at): Form) -> io::Result<State> {
     let count = u16::from_le_bytes([data[5], data[6]]).into();
     let entries = data.chunks_exact(entry_bytes).skip(1).take(count);
-    let keys = entries.filter_map(|entry| entry[key_at..].first_chunk());
-    let keys: Vec<Key> = keys.map(|&key| Key(u64::from_le_bytes(key))).collect();
-    if keys.len() < count {
+    if entries.len() < count {
         return Err(io::Error::other("the device has more than 2,047 keys"));
     }
+    // A report may list a host's one registration for each of its controllers. `Mending` would take the copies for
+    // older registrations, and miss a fence. Controllers with the ID 0 do not share a host.
+    let mut hosts = HashSet::new();
+    let keys = entries
+        .filter(|entry| {
+            let host = &entry[host_at.clone()];
+            host.iter().all(|&byte| byte == 0) || hosts.insert(host)
+        })
+        .filter_map(|entry| entry[key_at..].first_chunk())
+        .map(|&key| Key(u64::from_le_bytes(key)))
+        .collect();
     let reservation = match data[4] {
         0 => Reservation::None,
         ALL_REGISTRANTS => Reservation::AllRegistrants,
@@ -204,11 +215,11 @@ mod tests {
     fn extended_report(kind: u8, [low, high]: [u8; 2], keys: &[[u8; 8]]) -> Vec<u8> {
         let mut data = vec![9, 0, 0, 0, kind, low, high, 0, 0, 1];
         data.resize(64, 0);
-        for key in keys {
+        for (host, key) in (1_u128..).zip(keys) {
             // CNTLID and RCSTS, RKEY, HOSTID, and reserved bytes.
             data.extend([1_u8, 0, 1, 0, 0, 0, 0, 0]);
             data.extend(key);
-            data.extend([0xaa_u8; 16]);
+            data.extend(host.to_be_bytes());
             data.extend([0_u8; 32]);
         }
         data
@@ -295,6 +306,19 @@ mod tests {
     }
 
     #[test]
+    fn a_host_with_several_controllers_has_one_key() {
+        let mut report = extended_report(5, [3, 0], &[OWN_BYTES, OTHER_BYTES, OWN_BYTES]);
+        // HOSTID is bytes 16 to 31 of an entry.
+        report.copy_within(80..96, 208);
+        assert_eq!(read_report(report).unwrap().keys, [OWN, OTHER]);
+
+        let header = [[9, 0, 0, 0, 5, 2, 0, 0], [0; 8], [0; 8]];
+        let entry = |controller| [[controller, 0, 1, 0, 0, 0, 0, 0], [0xaa; 8], OWN_BYTES];
+        let short = [header, entry(1), entry(2)].concat().concat();
+        assert_eq!(decode(&short, SHORT_IDS).unwrap().keys, [OWN]);
+    }
+
+    #[test]
     fn only_type_5_is_the_reservation_of_nodes() {
         let found = |kind| {
             read_report(extended_report(kind, [0, 0], &[]))
@@ -366,7 +390,7 @@ mod tests {
         let header = [7, 0, 0, 0, 5, 2, 0, 0, 0, 0];
         for (form, places) in [(LONG_IDS, [72, 136]), (SHORT_IDS, [40, 64])] {
             let mut data = vec![0; 4096];
-            assert_eq!(decode(&data, form).unwrap(), State::default());
+            assert_eq!(decode(&data, form.clone()).unwrap(), State::default());
             data[..header.len()].copy_from_slice(&header);
             (data[places[0]], data[places[1] + 7]) = (0xa, 0x80);
             let state = State {
