@@ -1,5 +1,5 @@
 # shellcheck shell=bash
-# Gives an upgrade test a directory, an address, and processes that end with the script. The directory $work
+# What `run` and `record` share: a directory, an address, and processes that end with the script. The directory $work
 # stays only after a failure.
 
 work=$(mktemp -d)

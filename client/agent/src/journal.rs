@@ -138,6 +138,11 @@ impl Journal {
 
 #[cfg(test)]
 mod tests {
+    use std::io::BufRead;
+
+    use dlm_core::Mode;
+    use glockwork_testing::repository;
+
     use super::*;
 
     fn locking(id: u64) -> Change {
@@ -170,6 +175,21 @@ mod tests {
                 (saved.serial, saved.locks.len() as u64),
                 (changes, 2 * changes)
             );
+        }
+    }
+
+    #[test]
+    fn the_journals_of_released_agents_keep_their_locks() {
+        for release in ["4ddf87b", "0208ed0c"] {
+            let path = repository(&format!("tests/data/released/{release}/journal"));
+            let bytes = fs::read(&path).unwrap();
+            let boot = bytes.lines().next().unwrap().unwrap();
+            let (_, saved) = Journal::read(path, &boot).unwrap();
+            let locks = saved.locks.values();
+            let locks: Vec<_> = locks.map(|lock| (&lock.name[..], lock.held())).collect();
+            assert_eq!(locks, [(&b"held"[..], Some(Mode::Ex))], "{release}");
+            let mut owners = saved.locks.values().map(|lock| lock.owner);
+            assert!(owners.all(|owner| saved.handles.contains_key(&owner)));
         }
     }
 

@@ -3,6 +3,7 @@
 //! These tests use the released names on purpose. If one stops compiling, restore the name in the library.
 
 mod paths;
+mod stored;
 
 use std::process::Command;
 use std::time::Duration;

@@ -50,6 +50,11 @@ fn read(volume: &str, file: &str) -> Vec<u8> {
     std::fs::read(&path).unwrap_or_else(|error| panic!("{}: {error}", path.display()))
 }
 
+/// Returns the contents of any file that zstd has compressed.
+pub fn unpack_file(path: &Path) -> Vec<u8> {
+    unpack(&std::fs::read(path).expect("a compressed file"), &[])
+}
+
 /// Returns the volume as it was recorded.
 pub fn image(volume: &str) -> Vec<u8> {
     unpack(&read(volume, "image.zst"), &[])
