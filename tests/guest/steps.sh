@@ -284,39 +284,43 @@ contents() (
     getfacl tree/punched
 )
 
-# Makes changes of many kinds in the new directory $1, and commits them to the node's journal.
+# Makes changes of many kinds in the new directory $1, and commits them to the node's journal. A node would write its
+# journal in place if they took 1 MiB, or freed an inode that it has committed.
 make_changes() (
     mkdir "$1" && cd "$1"
-    mkdir many gone
-    # The directory outgrows its inode, and the large file gets indirect blocks.
-    touch many/a-name-that-is-rather-long-{1..150}
-    head -c 3M /dev/urandom >large
-    head -c 100K /dev/urandom | tee cut punched removed replaced >/dev/null
+    mkdir many
+    # The directory outgrows its inode, and the large files get indirect blocks.
+    touch many/a-name-that-is-rather-long-{1..70}
+    for name in large cut; do dd if=/dev/urandom of=$name bs=40K seek=100 count=1 status=none; done
+    head -c 48K /dev/urandom >punched
     echo small >small
-    sync large cut punched removed replaced small
+    sync large cut punched small
     truncate -s 5000 cut
     fallocate --punch-hole --offset 8K --length 32K punched
-    rm removed many/*-1?
-    rmdir gone
     ln small linked
     ln -s large symbolic
-    mv small replaced
+    mv small moved
+    rm linked
     chown 12:34 cut
     setfacl -m u:56:r punched
+    sync .
     # This data takes the blocks that were freed, whose older copies in the journal must not be replayed.
-    head -c 200K /dev/urandom >late
+    head -c 100K /dev/urandom >late
     sync late .
 )
 
-the_kernel_replays_the_journals_of_two_nodes() {
+# Kills two nodes on a new volume of the name $1, and compares what they showed with what the kernel shows.
+crash_and_replay() {
     local node daemons=()
-    fs-node mkfs -q -O -j 2 -J 8 -t test:replay /dev/vdc
+    fs-node mkfs -q -O -j 2 -J 8 -t "test:$1" /dev/vdc
     for node in a b; do
-        fs-node mount --foreground --name "replay-$node" "$(losetup --find --show --direct-io=on /dev/vdc)" "/mnt/$node" &
+        fs-node mount --foreground --name "$1-$node" "$(losetup --find --show --direct-io=on /dev/vdc)" "/mnt/$node" &
         daemons+=($!)
         await mountpoint "/mnt/$node"
     done
-    mkdir /mnt/a/{a,b}
+    # Each node takes the locks that it will need, so that the other does not have to pass any on later.
+    for node in a b; do mkdir "/mnt/$node/$node"; done
+    for node in a b; do touch "/mnt/$node/$node/first"; done
     for node in a b; do make_changes "/mnt/$node/$node/tree"; done
     # Each node lists only its own files, so that neither has to write its changes in place.
     for node in a b; do contents "/mnt/$node/$node"; done >/tmp/before
@@ -329,8 +333,17 @@ the_kernel_replays_the_journals_of_two_nodes() {
     dmesg --clear
     mount -t gfs2 -o lockproto=lock_nolock /dev/vdc /mnt/a
     dmesg
-    [ "$(dmesg | grep -c 'jid=[01]: Replayed [1-9]')" = 2 ]
     for node in a b; do contents "/mnt/a/$node"; done | diff /tmp/before -
     umount /mnt/a
     fsck.gfs2 -n /dev/vdc
+}
+
+the_kernel_replays_the_journals_of_two_nodes() {
+    local round
+    # A node's periodic work may have emptied its journal just before the crash.
+    for round in 1 2 3; do
+        crash_and_replay "replay$round"
+        [ "$(dmesg | grep -cE 'jid=[01]: Replayed [0-9]{2,}')" != 2 ] || return 0
+    done
+    false
 }
