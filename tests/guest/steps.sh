@@ -331,7 +331,7 @@ crash_and_replay() {
     blockdev --flushbufs /dev/vdc
 
     dmesg --clear
-    mount -t gfs2 -o lockproto=lock_nolock /dev/vdc /mnt/a
+    mount -t gfs2 -o lockproto=lock_nolock,acl /dev/vdc /mnt/a
     dmesg
     for node in a b; do contents "/mnt/a/$node"; done | diff /tmp/before -
     umount /mnt/a
