@@ -127,7 +127,7 @@ the_other_units_start() {
 late_devices_are_taken() {
     local driver=/sys/bus/virtio/drivers/virtio_blk disk
     disk=$(basename "$(realpath /sys/block/vdb/device)")
-    lvchange -an data/mail
+    vgchange -an data
     systemctl stop lvmlocks
     echo "$disk" >$driver/unbind
     udevadm settle
