@@ -331,7 +331,9 @@ impl KernelSize {
         self.bounds() == (self.file.size, self.file.size) && !self.is_contested
     }
 
-    const fn may_be_too_large(&self) -> bool {
+    /// Returns whether the kernel's size may exceed the file's.
+    #[must_use]
+    pub const fn may_be_too_large(&self) -> bool {
         self.most > self.file.size || self.is_contested
     }
 

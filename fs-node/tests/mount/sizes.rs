@@ -16,6 +16,7 @@ use std::time::{Duration, SystemTime};
 use glockwork_testing::needs::has_installed;
 use glockwork_testing::wait::until;
 use rustix::fs::{Advice, FallocateFlags, FlockOperation, fadvise, fallocate, fcntl_lock, flock};
+use rustix::io::{ReadWriteFlags, pwritev2};
 use rustix::process::Signal;
 
 use crate::caller::Caller;
@@ -186,6 +187,26 @@ fn a_read_after_a_write_ends_where_the_other_node_has_truncated() {
             assert_eq!(file.read_at(&mut [0; 200], CUT - 100).unwrap(), 100);
         })
     });
+}
+
+/// A write of a whole page leaves it in the cache, where a read would find it without a request.
+#[test]
+fn a_read_of_a_page_just_written_refreshes_the_size() {
+    let Some(stage) = Stage::small() else { return };
+    let [one, other] = stage.pair(&[]);
+    for written in [0..PAGE_BYTES, 0..PAGE_BYTES + 50, 50..2 * PAGE_BYTES] {
+        fs::write(one.path("file"), letters(4 * CUT as usize)).unwrap();
+        let options = File::options().read(true).write(true).clone();
+        let file = options.open(other.path("file")).unwrap();
+        fs::write(one.path("file"), letters(2 * CUT as usize)).unwrap();
+        let whole_page = written.start.next_multiple_of(PAGE_BYTES) as u64;
+        file.write_all_at(&vec![1; written.len()], written.start as u64)
+            .unwrap();
+        file.read_exact_at(&mut [0], whole_page).unwrap();
+        pwritev2(&file, &[IoSlice::new(b"A")], 0, ReadWriteFlags::APPEND).unwrap();
+        assert_eq!(file.metadata().unwrap().len(), 2 * CUT + 1, "{written:?}");
+    }
+    stage.finish([one, other]);
 }
 
 #[test]

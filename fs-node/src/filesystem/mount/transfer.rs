@@ -54,6 +54,14 @@ impl InodeState {
         let partial = offsets.filter(|offset| !offset.is_multiple_of(PAGE));
         partial.map(|at| Patch::dropping(at..at + 1)).collect()
     }
+
+    /// Returns a patch that makes the kernel drop the pages that this write has filled, if its size may be too large.
+    /// A read of those pages would send no request, and so would not correct the size.
+    fn filled_by(&self, write: &Write) -> Option<Patch> {
+        let pages = write.offset.next_multiple_of(PAGE)..write.bytes().end / PAGE * PAGE;
+        let hides_size = write.cached && !pages.is_empty() && self.size.may_be_too_large();
+        hides_size.then(|| Patch::dropping(pages))
+    }
 }
 
 /// Returns whether a write has zeros where a cut to a size in `first..=last` may have cleared its page. The daemon
@@ -104,6 +112,7 @@ impl Daemon {
                     file.and_then(|it| self.write(owner, inode, &it, &write, &mut patches));
                 patches.extend(inode.state().zeroed_by(&write));
                 let reply = self.finish_write(inode, &write, written.as_ref().ok(), reply);
+                patches.extend(inode.state().filled_by(&write));
                 return answer_after(patches, written.map(|at| (at.end - at.start) as u32), reply);
             }
             Job::Refused(job, errno) => match *job {

@@ -244,7 +244,7 @@ impl Player<'_> {
         };
         // If the other node has changed the size, this mount has lost its pages, so a successful load has faulted.
         if way.asks_for_size() {
-            self.versions.note_refresh(self.program.side(), before);
+            self.versions.note_read(before);
         } else if way == Get::Load && got.is_some() {
             self.versions.note_fault(before);
         }

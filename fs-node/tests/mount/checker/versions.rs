@@ -125,6 +125,14 @@ impl<'a> Versions<'a> {
         known.fetch_max(before.done as u64, SeqCst);
     }
 
+    /// Notes a read, which refreshes the size unless the same mount runs a change that began with too large a size. The
+    /// read may then find a page that this change has just filled, and send no request.
+    pub(super) fn note_read(&self, before: Before) {
+        if self.leeway(before, self.board.get(BEGUN)).size == 0 {
+            self.note_refresh(before.side, before);
+        }
+    }
+
     /// Notes a successful load from a mapping, whose page fault normally refreshes the size. The exception is a fault
     /// while the same mount runs a change that began with too large a size. The kernel accepts no new size during a
     /// change, and the fault cannot wait for the change to end, because the change may be waiting for the page. Later
