@@ -222,6 +222,8 @@ all_is_back_after_a_power_cut() {
 every_unit_has_started() {
     local unit
     for unit in $(dpkg --listfiles "${packages[@]}" | sed -n 's|.*/systemd/system/||p'); do
+        # Only dlm cluster starts this one, which tests/hosts/run does.
+        [ "$unit" != glockwork-host.service ] || continue
         journalctl --quiet --output cat --grep "^(Started|Finished) ${unit/@./@.+\\.}" --lines 1
     done
 }
