@@ -189,6 +189,35 @@ fn a_read_after_a_write_ends_where_the_other_node_has_truncated() {
     });
 }
 
+/// The truncation holds the kernel's lock on the file while it waits for the other node, so the daemon sets the size
+/// without that lock, and has to notice that the kernel discards it.
+#[test]
+fn fstat_finds_the_other_nodes_write_while_a_truncation_waits() {
+    on_two_mounts(|site| {
+        let own = File::create(site.path(0, "file")).unwrap();
+        let other = File::options().write(true).open(site.path(1, "file"));
+        // The count is odd from the end of the other node's write until the end of the truncation.
+        let (other, steps) = (other.unwrap(), AtomicU64::new(0));
+        together::<CROWD, _>(|side, goes_on| {
+            let reader = File::open(site.path(0, "file")).unwrap();
+            while goes_on(side > 0 || steps.load(SeqCst) >= 300) {
+                if side == 0 {
+                    File::create(site.path(0, "file")).unwrap();
+                    thread::sleep(Duration::from_millis(1));
+                    other.write_all_at(b"a", 2 * CUT).unwrap();
+                    steps.fetch_add(1, SeqCst);
+                    own.set_len(CUT).unwrap();
+                    steps.fetch_add(1, SeqCst);
+                } else if side < 4 {
+                    let (before, size) = (steps.load(SeqCst), reader.metadata().unwrap().len());
+                    let has_bytes = before % 2 == 1 && steps.load(SeqCst) == before;
+                    assert!(size >= CUT || !has_bytes, "the size is {size}");
+                }
+            }
+        });
+    });
+}
+
 /// A write of a whole page leaves it in the cache, where a read would find it without a request.
 #[test]
 fn a_read_of_a_page_just_written_refreshes_the_size() {

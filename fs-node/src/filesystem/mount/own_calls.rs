@@ -283,12 +283,14 @@ pub(super) fn touch(root: BorrowedFd<'_>, inum: Inum) -> io::Result<()> {
     Ok(utimensat(&file, "", &times, AtFlags::EMPTY_PATH)?)
 }
 
-/// Makes the kernel ask for an inode's attributes without locking it. Returns whether it has applied the answer.
-pub(super) fn ask_for_attributes(root: BorrowedFd<'_>, inum: Inum) -> io::Result<bool> {
+/// Makes the kernel ask for an inode's attributes without locking it. Returns what it has cached afterwards, or
+/// `None` if `statx` has reported something else.
+pub(super) fn ask_for_attributes(root: BorrowedFd<'_>, inum: Inum) -> io::Result<Option<Statx>> {
     let file = open(root, inum, OFlags::PATH)?;
-    let brief = |it: Statx| (it.stx_size, it.stx_mode, it.stx_uid, it.stx_gid);
-    let ask = |how| statx(&file, "", how, StatxFlags::BASIC_STATS).map(brief);
-    Ok(ask(AtFlags::EMPTY_PATH | AtFlags::STATX_FORCE_SYNC)? == ask(CACHED_ONLY)?)
+    let brief = |it: &Statx| (it.stx_size, it.stx_mode, it.stx_uid, it.stx_gid);
+    let ask = |how| statx(&file, "", how, StatxFlags::BASIC_STATS);
+    let reported = ask(AtFlags::EMPTY_PATH | AtFlags::STATX_FORCE_SYNC)?;
+    Ok(Some(ask(CACHED_ONLY)?).filter(|cached| brief(cached) == brief(&reported)))
 }
 
 pub(super) fn cached_size(root: BorrowedFd<'_>, inum: Inum) -> io::Result<u64> {

@@ -20,6 +20,7 @@ use dlm_locks::glocks::Holder;
 use fs_core::gfs2::disk::{Dinode, FileType, Inum};
 use fs_core::kernel_cache::Tick;
 use fs_core::kernel_size::{self as size, Attributes, Input, Need, Outcome, Output, Verdict};
+use rustix::fs::Statx;
 
 use super::caller::{Caller, is_running};
 use super::daemon::{ASLEEP_MAX, Call, Daemon, POLL_INTERVAL};
@@ -35,6 +36,9 @@ const SHORTAGE_PAUSE: Duration = Duration::from_millis(10);
 
 /// The error with which the daemon answers an own call's request if the machine refuses that request.
 pub(super) const REFUSED: Errno = Errno(libc::EAGAIN);
+
+/// What `statx` shows for an owner or group that the daemon's user namespace lacks.
+const UNMAPPED_ID: u32 = 65534;
 
 type Waiter = Box<dyn FnOnce(Verdict) + Send>;
 
@@ -54,6 +58,21 @@ struct OwnRequest {
     dinode: Dinode,
     /// Keeps other nodes from appending until the call ends, since the kernel zeroes all behind the answer's size.
     _loan: JobGuard,
+}
+
+impl SizeWork {
+    /// Returns whether the unlocked call's answer had these attributes. `statx` alone cannot tell, because some kernels
+    /// report their cached size in place of an answer that they discard.
+    fn has_sent(&self, cached: &Statx) -> bool {
+        let is_id = |shown, sent| shown == sent || shown == UNMAPPED_ID;
+        let request = self.calls[size::Call::Unlocked as usize].as_ref();
+        request.is_some_and(|OwnRequest { dinode, .. }| {
+            (cached.stx_size, cached.stx_mode & 0o7777)
+                == (dinode.size, dinode.mode as u16 & 0o7777)
+                && is_id(cached.stx_uid, dinode.uid)
+                && is_id(cached.stx_gid, dinode.gid)
+        })
+    }
 }
 
 impl InodeState {
@@ -184,7 +203,7 @@ impl Daemon {
     /// Makes the own call that corrects the kernel's size, and waits for its end.
     fn make_call(self: &Arc<Self>, inode: &Arc<Inode>, inum: Inum, call: size::Call) -> Outcome {
         let work = move |root: BorrowedFd<'_>| match call {
-            size::Call::Locked => touch(root, inum).map(|()| true),
+            size::Call::Locked => touch(root, inum).map(|()| None),
             size::Call::Unlocked => ask_for_attributes(root, inum),
         };
         let (own, result) = self.call_self(Purpose::CorrectSize(inum.address, call), work);
@@ -194,8 +213,11 @@ impl Daemon {
             || call == size::Call::Locked || since.elapsed() < REACH_MAX || !own.arrive();
         loop {
             return match result.recv_timeout(ASLEEP_MAX / 4) {
-                Ok(Ok(true)) => Outcome::Applied,
-                Ok(Ok(false)) => Outcome::Discarded,
+                Ok(Ok(_)) if call == size::Call::Locked => Outcome::Applied,
+                Ok(Ok(Some(cached))) if inode.state().size_work.has_sent(&cached) => {
+                    Outcome::Applied
+                }
+                Ok(Ok(_)) => Outcome::Discarded,
                 Ok(Err(error)) if is_temporary(&error) => {
                     sleep(SHORTAGE_PAUSE);
                     Outcome::Discarded
