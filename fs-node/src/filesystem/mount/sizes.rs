@@ -7,13 +7,13 @@
 //! call takes the kernel's inode lock, and an *unlocked* one does not. A *probe* only reads the kernel's size.
 
 use std::collections::HashMap;
-use std::io;
 use std::mem::take;
 use std::os::fd::BorrowedFd;
 use std::sync::mpsc::RecvTimeoutError;
 use std::sync::{Arc, MutexGuard, Once};
 use std::thread::sleep;
 use std::time::{Duration, Instant};
+use std::{fs, io};
 
 use dlm_locks::Owner;
 use dlm_locks::glocks::Holder;
@@ -36,9 +36,6 @@ const SHORTAGE_PAUSE: Duration = Duration::from_millis(10);
 
 /// The error with which the daemon answers an own call's request if the machine refuses that request.
 pub(super) const REFUSED: Errno = Errno(libc::EAGAIN);
-
-/// What `statx` shows for an owner or group that the daemon's user namespace lacks.
-const UNMAPPED_ID: u32 = 65534;
 
 type Waiter = Box<dyn FnOnce(Verdict) + Send>;
 
@@ -64,15 +61,21 @@ impl SizeWork {
     /// Returns whether the unlocked call's answer had these attributes. `statx` alone cannot tell, because some kernels
     /// report their cached size in place of an answer that they discard.
     fn has_sent(&self, cached: &Statx) -> bool {
-        let is_id = |shown, sent| shown == sent || shown == UNMAPPED_ID;
+        let is_id = |kind, shown, sent| shown == sent || shown == overflow_id(kind);
         let request = self.calls[size::Call::Unlocked as usize].as_ref();
         request.is_some_and(|OwnRequest { dinode, .. }| {
             (cached.stx_size, cached.stx_mode & 0o7777)
                 == (dinode.size, dinode.mode as u16 & 0o7777)
-                && is_id(cached.stx_uid, dinode.uid)
-                && is_id(cached.stx_gid, dinode.gid)
+                && is_id("uid", cached.stx_uid, dinode.uid)
+                && is_id("gid", cached.stx_gid, dinode.gid)
         })
     }
+}
+
+/// Returns what `statx` shows for a "uid" or "gid" that the daemon's user namespace lacks.
+fn overflow_id(kind: &str) -> u32 {
+    let text = fs::read_to_string(format!("/proc/sys/kernel/overflow{kind}")).unwrap_or_default();
+    text.trim().parse().unwrap_or(65534)
 }
 
 impl InodeState {
