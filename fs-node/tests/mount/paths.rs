@@ -27,7 +27,7 @@ use crate::caller::Caller;
 use crate::programs::git;
 use crate::python::Python;
 use crate::site::{NO_HOLD, Site, on_two_mounts, on_two_mounts_with, together};
-use crate::stage::Stage;
+use crate::stage::{Mounted, Stage};
 
 /// Replaces a file in the directory `written` over and over, while three threads use it in `read`.
 fn replace_under_readers(written: &Path, read: &Path) {
@@ -375,26 +375,60 @@ fn each_exclusive_create_makes_one_file() {
     });
 }
 
-/// The kernel still has each directory under its old parent, and may not move it while a rename holds its locks.
+/// Renames directories that the kernel still has under their old parents. It may not move them while a rename holds
+/// its locks.
+pub(crate) fn rename_moved_directories(site: &Site<'_>) {
+    site.sh(0, "mkdir left right third");
+    for (first, second, last) in [
+        ("left/a", "right/a", "left/b"),
+        ("left/c", "right/c", "third/c"),
+        ("left/d", "right/d", "right/e"),
+        ("left/f", "left/g", "right/g"),
+    ] {
+        site.sh(0, &format!("mkdir {first}; printf {first} >{first}/file"));
+        let _open = File::open(site.path(1, first)).unwrap();
+        assert_eq!(site.read(&format!("{first}/file")), first.as_bytes());
+        fs::rename(site.path(0, first), site.path(0, second)).unwrap();
+        let renamed = fs::rename(site.path(1, second), site.path(1, last));
+        renamed.unwrap_or_else(|error| panic!("{second} to {last}: {error}"));
+        assert_eq!(site.read(&format!("{last}/file")), first.as_bytes());
+    }
+}
+
 #[test]
 fn a_directory_that_the_other_node_has_moved_can_be_renamed() {
-    on_two_mounts(|site| {
-        site.sh(0, "mkdir left right third");
-        for (first, second, last) in [
-            ("left/a", "right/a", "left/b"),
-            ("left/c", "right/c", "third/c"),
-            ("left/d", "right/d", "right/e"),
-            ("left/f", "left/g", "right/g"),
-        ] {
-            site.sh(0, &format!("mkdir {first}; printf {first} >{first}/file"));
-            let _open = File::open(site.path(1, first)).unwrap();
-            assert_eq!(site.read(&format!("{first}/file")), first.as_bytes());
-            fs::rename(site.path(0, first), site.path(0, second)).unwrap();
-            let renamed = fs::rename(site.path(1, second), site.path(1, last));
-            renamed.unwrap_or_else(|error| panic!("{second} to {last}: {error}"));
-            assert_eq!(site.read(&format!("{last}/file")), first.as_bytes());
-        }
+    on_two_mounts(rename_moved_directories);
+}
+
+/// Looks up a directory that the other node has moved, while an unrelated rename waits for that node. The kernel cannot
+/// move a directory during any rename between two directories, so the lookup has to wait too.
+pub(crate) fn find_moved_directory_beside_rename(mount: fn(&Stage) -> [Mounted; 2]) {
+    let Some(stage) = Stage::small() else { return };
+    let [one, other] = mount(&stage);
+    stage.sh(&other.dir, "mkdir left right from to left/dir; >from/file");
+    let kept = File::open(one.path("left/dir")).unwrap();
+    stage.sh(&other.dir, "mv left/dir right/");
+    // Both nodes now share the glocks, so only the rename itself needs the other node.
+    stage.sh(&one.dir, "ls -f . left right to; stat from/file");
+    stage.sh(&other.dir, "ls -f from");
+    let inode = kept.metadata().unwrap().ino();
+    other.signal(Signal::STOP);
+    let found = thread::scope(|scope| {
+        scope.spawn(|| fs::rename(one.path("from/file"), one.path("to/file")).unwrap());
+        thread::sleep(Duration::from_millis(200));
+        let found = scope.spawn(|| fs::metadata(one.path("right/dir")));
+        thread::sleep(Duration::from_millis(500));
+        other.signal(Signal::CONT);
+        found.join().unwrap()
     });
+    assert_eq!(found.unwrap().ino(), inode);
+    drop(kept);
+    stage.finish([one, other]);
+}
+
+#[test]
+fn a_moved_directory_is_found_while_a_rename_waits() {
+    find_moved_directory_beside_rename(|stage| stage.pair(&[]));
 }
 
 #[test]

@@ -273,7 +273,7 @@ impl Stage {
     }
 
     /// Works like [`Self::pair`], with each daemon in a PID namespace of its own, as in a container. It then gets no
-    /// thread ids, and `/proc` is another namespace's.
+    /// thread ids, and `/proc` is the outer namespace's.
     pub(crate) fn unseeing_pair(&self, flags: &[&str]) -> [Mounted; 2] {
         self.pair_under(&["unshare", "--pid", "--fork", "--kill-child"], flags)
     }
@@ -440,7 +440,8 @@ impl Mounted {
     }
 
     pub(crate) fn signal(&self, signal: Signal) {
-        kill_process(Pid::from_child(&self.daemon), signal).expect("a child");
+        let daemon = Pid::from_raw(self.inner_pid().cast_signed()).expect("a process");
+        kill_process(daemon, signal).expect("a child");
     }
 
     /// Waits until the daemon has ended.

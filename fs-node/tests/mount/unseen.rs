@@ -9,7 +9,9 @@ use glockwork_testing::needs::has_installed;
 use glockwork_testing::wait::until;
 
 use crate::appending::read_beside_mapping;
-use crate::paths::pass_back_and_forth;
+use crate::paths::{
+    find_moved_directory_beside_rename, pass_back_and_forth, rename_moved_directories,
+};
 use crate::site::Site;
 use crate::sizes::{after_truncations, seek_end, silent_calls_follow};
 use crate::stage::{Mounted, Stage, has_root, run};
@@ -30,6 +32,13 @@ fn unseeing(stage: &Stage) -> [Mounted; 2] {
     stage.unseeing_pair(&[])
 }
 
+/// Mounts with daemons that find no thread in `/proc`, not even their own.
+fn without_proc(stage: &Stage) -> [Mounted; 2] {
+    let strace = "strace -Df --quiet=all --seccomp-bpf -o /dev/null -P /proc/self -P /proc/thread-self \
+        -e trace=/^readlink -e inject=/^readlink:error=ENOENT";
+    stage.pair_under(&Vec::from_iter(strace.split(' ')), &[])
+}
+
 /// Mounts with daemons that cannot open a file by its handle, like those of users other than root.
 fn without_handles(stage: &Stage) -> [Mounted; 2] {
     stage.pair_under(&["setpriv", "--bounding-set", "-dac_read_search"], &[])
@@ -38,6 +47,24 @@ fn without_handles(stage: &Stage) -> [Mounted; 2] {
 #[test]
 fn an_unseen_rename_that_succeeds_has_moved_its_file() {
     on_mounts(unseeing, pass_back_and_forth);
+}
+
+#[test]
+fn an_unseen_stat_finds_a_moved_directory_while_a_rename_waits() {
+    if has_root("only root may make a PID namespace") {
+        find_moved_directory_beside_rename(unseeing);
+    }
+}
+
+#[test]
+fn a_daemon_without_proc_follows_moves_and_truncations() {
+    if !has_installed("strace", "strace") {
+        return;
+    }
+    on_mounts(without_proc, |site| {
+        rename_moved_directories(site);
+        after_truncations(site, seek_end);
+    });
 }
 
 #[test]

@@ -1,6 +1,6 @@
-//! Identifies the thread that sent a FUSE request, and reads hints about its state from `/proc`.
+//! Identifies the thread that sent a FUSE request, and reads hints about it and the daemon's threads from `/proc`.
 //!
-//! `/proc` has no entry for a thread outside the daemon's PID namespace. So a hint may save time or avoid an error, but
+//! A request has no id for a thread outside the daemon's PID namespace. So a hint may save time or avoid an error, but
 //! neither a correct answer nor the end of a wait depends on one. For other programs, this file reads only `status`
 //! and `comm`, because reading those takes no kernel lock that such a program can hold.
 
@@ -14,6 +14,7 @@ use fs_core::gfs2::disk::{Dinode, FileType};
 use fs_core::kernel_names::Asker;
 use rustix::io::Errno;
 use rustix::process::{Pid, test_kill_process};
+use rustix::thread::gettid;
 
 /// How long a daemon's thread must wait to count as stuck. `STUCK_UNSEEN` applies if `/proc` does not show the thread.
 const STUCK_MIN: Duration = Duration::from_millis(1);
@@ -103,16 +104,45 @@ pub(super) fn has_applied(thread: u32) -> bool {
     state_of(thread).map_or_else(|| has_ended(thread), |state| !"RD".contains(state))
 }
 
-/// Returns whether a daemon's thread, in a system call that began at `since`, seems to wait for a kernel lock.
-pub(super) fn is_stuck(thread: u32, since: Instant) -> bool {
-    let waited = since.elapsed();
-    waited >= STUCK_MIN && state_of(thread).map_or(waited >= STUCK_UNSEEN, |state| state == 'D')
+/// One of the daemon's threads. Unlike a caller, it can also be found in the `/proc` of an outer PID namespace.
+#[derive(Clone, Copy, Default, PartialEq, Eq)]
+pub(super) struct OwnThread {
+    /// The id that its FUSE requests carry.
+    pub(super) id: u32,
+    id_in_proc: Option<u32>,
 }
 
-/// Returns whether one of the daemon's threads is known to sleep in this system call.
-pub(super) fn is_asleep_in(thread: u32, call: libc::c_long) -> bool {
-    proc_file(thread, "syscall")
-        .is_some_and(|text| text.split(' ').next() == Some(&call.to_string()))
+impl OwnThread {
+    pub(super) fn current() -> Self {
+        let id = gettid().as_raw_pid().cast_unsigned();
+        let outer_id = || {
+            let path = fs::read_link("/proc/thread-self").ok()?;
+            path.file_name()?.to_str()?.parse().ok()
+        };
+        let id_in_proc = SEES_THREADS.then_some(id).or_else(outer_id);
+        Self { id, id_in_proc }
+    }
+
+    /// Returns whether the thread is known to be running, or to be waiting for a processor.
+    pub(super) fn is_running(self) -> bool {
+        self.state() == Some('R')
+    }
+
+    /// Returns whether the thread, in a system call that began at `since`, seems to wait for a kernel lock.
+    pub(super) fn is_stuck(self, since: Instant) -> bool {
+        let waited = since.elapsed();
+        waited >= STUCK_MIN && (self.state()).map_or(waited >= STUCK_UNSEEN, |state| state == 'D')
+    }
+
+    /// Returns whether the thread is known to sleep in this system call.
+    pub(super) fn is_asleep_in(self, call: libc::c_long) -> bool {
+        let text = self.id_in_proc.and_then(|id| task_file(id, "syscall"));
+        text.is_some_and(|text| text.split(' ').next() == Some(&call.to_string()))
+    }
+
+    fn state(self) -> Option<char> {
+        Status(task_file(self.id_in_proc?, "status")?).state()
+    }
 }
 
 /// Returns the name and the id of a thread's process, such as `sqlite3[812]`, or only the id if it has ended.
@@ -136,10 +166,14 @@ impl Status {
         let mut lines = self.0.lines();
         lines.find_map(|line| Some(line.strip_prefix(name)?.strip_prefix(':')?.trim()))
     }
+
+    fn state(&self) -> Option<char> {
+        self.field("State")?.chars().next()
+    }
 }
 
 fn state_of(thread: u32) -> Option<char> {
-    Status::of(thread)?.field("State")?.chars().next()
+    Status::of(thread)?.state()
 }
 
 pub(super) fn has_ended(thread: u32) -> bool {
@@ -150,8 +184,12 @@ fn is_named(thread: u32, name: &str) -> bool {
     proc_file(thread, "comm").is_some_and(|own| own.strip_suffix('\n') == Some(name))
 }
 
+/// Reads a file of the thread that has this id in FUSE requests.
 pub(super) fn proc_file(thread: u32, file: &str) -> Option<String> {
-    let path =
-        (thread != 0 && *SEES_THREADS).then(|| format!("/proc/{thread}/task/{thread}/{file}"));
-    Some(String::from_utf8_lossy(&fs::read(path?).ok()?).into_owned())
+    (thread != 0 && *SEES_THREADS).then(|| task_file(thread, file))?
+}
+
+fn task_file(id_in_proc: u32, file: &str) -> Option<String> {
+    let bytes = fs::read(format!("/proc/{id_in_proc}/task/{id_in_proc}/{file}")).ok()?;
+    Some(String::from_utf8_lossy(&bytes).into_owned())
 }

@@ -13,9 +13,9 @@ use fs_core::gfs2::directory;
 use fs_core::gfs2::disk::Inum;
 use fs_core::kernel_names::{Input, KernelNames, Name, Need, Output, Verdict};
 
-use super::caller::{Caller, has_applied, is_stuck};
+use super::caller::{Caller, OwnThread, has_applied};
 use super::daemon::{Call, Daemon, POLL_INTERVAL};
-use super::own_calls::{NO_NAME, own_thread};
+use super::own_calls::NO_NAME;
 use crate::filesystem::locked;
 
 /// How long the kernel may cache a name of a shared volume. A search waits that long if a sweep cannot drop the name.
@@ -113,7 +113,7 @@ impl Daemon {
     fn sweep(self: &Arc<Self>, number: u64, names: Vec<Name>) {
         let (sender, events) = channel();
         self.spawn(&self.helpers, move |daemon, _| {
-            let _ = sender.send(own_thread());
+            let _ = sender.send(OwnThread::current());
             if names.is_empty() {
                 return daemon.kernel().drop_name(number, &NO_NAME);
             }
@@ -123,7 +123,7 @@ impl Daemon {
         let (thread, since) = (events.recv().unwrap_or_default(), Instant::now());
         let pause = || (since.elapsed() / 2).clamp(POLL_INTERVAL, PAUSE_MAX);
         while events.recv_timeout(pause()) == Err(RecvTimeoutError::Timeout) {
-            if is_stuck(thread, since) {
+            if thread.is_stuck(since) {
                 self.confirm_applied();
                 self.step_names(Input::Stuck(number));
             }

@@ -19,7 +19,7 @@ use fs_core::kernel_size::KernelSize;
 
 use super::appends::Overdue;
 use super::buffers::DirtyPages;
-use super::caller::{Caller, is_running};
+use super::caller::{Caller, OwnThread, is_running};
 use super::directories::Names;
 use super::own_calls::Places;
 use super::pages::JobGuard;
@@ -200,7 +200,7 @@ pub(super) struct InodeState {
     /// How many times the loan has changed.
     pub(super) loans: u64,
     /// The jobs of the writes that are being repaired, each with the repair's thread once that has started.
-    pub(super) repairs: HashMap<u64, Option<u32>>,
+    pub(super) repairs: HashMap<u64, Option<OwnThread>>,
 }
 
 impl InodeState {

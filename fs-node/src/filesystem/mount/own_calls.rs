@@ -23,9 +23,8 @@ use rustix::fs::{
 };
 use rustix::io::Errno;
 use rustix::process::geteuid;
-use rustix::thread::gettid;
 
-use super::caller::{Caller, is_stuck};
+use super::caller::{Caller, OwnThread};
 use super::daemon::{Daemon, POLL_INTERVAL};
 use super::names::{CACHED, Entry};
 use crate::filesystem::locked;
@@ -63,7 +62,7 @@ pub(super) enum Purpose {
 #[derive(Default)]
 pub(super) struct OwnCall {
     pub(super) purpose: Purpose,
-    thread: OnceLock<u32>,
+    thread: OnceLock<OwnThread>,
     /// The inode that its last lookup gave the kernel.
     pub(super) last_found: AtomicU64,
     has_arrived: AtomicBool,
@@ -132,7 +131,7 @@ impl OwnCall {
     }
 
     pub(super) fn is_stuck(&self, since: Instant) -> bool {
-        (self.thread.get()).is_some_and(|&thread| is_stuck(thread, since))
+        (self.thread.get()).is_some_and(|thread| thread.is_stuck(since))
     }
 }
 
@@ -158,7 +157,7 @@ impl Daemon {
         let (calls, mount) = (Arc::clone(&self.own_calls), self.kernel().mount.clone());
         let (own, failed, places) = (Arc::clone(call), done.clone(), self.inodes.places.clone());
         let run = move || {
-            let thread = *own.thread.get_or_init(own_thread);
+            let thread = own.thread.get_or_init(OwnThread::current).id;
             locked(&calls.0).insert(thread, Arc::clone(&own));
             let root = leave_descriptors().and_then(|()| mount.open());
             let result = root.and_then(|root| work(root.as_fd()));
@@ -215,10 +214,6 @@ impl Daemon {
     }
 }
 
-pub(super) fn own_thread() -> u32 {
-    gettid().as_raw_nonzero().get().cast_unsigned()
-}
-
 /// Gives this thread an empty descriptor table. It blocks all signals first, since their handlers use the old one.
 fn leave_descriptors() -> io::Result<()> {
     // SAFETY: the set is filled before it is read. The thread owns no descriptor, and closes only copies.
@@ -260,7 +255,7 @@ fn open(root: BorrowedFd<'_>, inum: Inum, flags: OFlags) -> io::Result<OwnedFd> 
 /// Opens a file without `CAP_DAC_READ_SEARCH`, through the daemon's own directory.
 fn open_by_name(root: BorrowedFd<'_>, inum: Inum, flags: OFlags) -> io::Result<OwnedFd> {
     let directory = openat(root, &OWN_NAME[..], OFlags::PATH, Mode::empty())?;
-    let name = format!("{} {}", inum.address, own_thread());
+    let name = format!("{} {}", inum.address, OwnThread::current().id);
     let open = |flags| openat(&directory, &name, flags | OFlags::NOFOLLOW, Mode::empty());
     let file = open(flags);
     // The daemon answers a second lookup with no inode. The kernel drops the name, which would pin a removed file.

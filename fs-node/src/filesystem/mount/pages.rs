@@ -18,10 +18,9 @@ use fs_core::gfs2::disk::Dinode;
 use fs_core::kernel_cache::{Input, Kind, Output, Purpose, Request};
 use fs_core::{kernel_names, kernel_size};
 
-use super::caller::{Caller, is_asleep_in, is_running};
+use super::caller::{Caller, OwnThread};
 use super::daemon::{ASLEEP_MAX, Daemon, POLL_INTERVAL};
 use super::inodes::{EIO, Errno, Inode, InodeState, Job};
-use super::own_calls::own_thread;
 use crate::filesystem::vfs::KernelCaches;
 
 /// Ends a [`Job::Hold`] or a [`Job::Bypass`] when it is dropped.
@@ -210,7 +209,7 @@ impl Daemon {
                 };
                 let began = self.now();
                 self.spawn(pool, move |daemon, _| {
-                    let begun = repair.map(|id| (id, Some(own_thread())));
+                    let begun = repair.map(|id| (id, Some(OwnThread::current())));
                     inode.state().repairs.extend(begun);
                     daemon.drop_pages(&inode, purpose, &pages);
                     let mut state = inode.state();
@@ -270,8 +269,8 @@ impl Daemon {
             let Some(thread) = inode.state().repairs.get(&id).copied() else {
                 return;
             };
-            let is_asleep = || thread.is_some_and(|it| is_asleep_in(it, libc::SYS_writev));
-            let may_sleep = thread.is_some_and(|it| !is_running(it));
+            let is_asleep = || thread.is_some_and(|it| it.is_asleep_in(libc::SYS_writev));
+            let may_sleep = thread.is_some_and(|it| !it.is_running());
             asleep_at = may_sleep.then(|| asleep_at.unwrap_or_else(Instant::now));
             let is_stuck = || {
                 self.kernel().readers.has_read_all()

@@ -27,11 +27,10 @@ use std::time::Duration;
 
 use rustix::event::epoll::{self, CreateFlags, EventData, EventFlags};
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
-use rustix::thread::gettid;
 use tokio::runtime::Handle;
 
 use crate::filesystem::locked;
-use crate::filesystem::mount::caller::is_asleep_in;
+use crate::filesystem::mount::caller::OwnThread;
 
 /// The number of fuser's threads. If no spare thread is left, the reader passes requests to a thread pool.
 pub(super) const THREADS: usize = 4;
@@ -48,14 +47,14 @@ pub(crate) struct Readers {
 struct State {
     /// How many threads have had a request. Until its first one, a thread reads even if it is not `reader`.
     started: usize,
-    reader: Option<u32>,
+    reader: Option<OwnThread>,
     spares: usize,
 }
 
 /// One of fuser's threads.
 struct Thread {
     readers: Arc<Readers>,
-    id: u32,
+    id: OwnThread,
     /// Whether its handler may still accept a `job`, which needs a spare. The job's pool is used if handover fails.
     may_serve: bool,
     job: Option<(Job, Handle)>,
@@ -83,7 +82,7 @@ impl Readers {
     /// Returns whether the daemon has read and queued every request that the kernel has sent.
     pub(crate) fn has_read_all(&self) -> bool {
         let reader = locked(&self.state).reader;
-        let is_waiting = |thread| is_asleep_in(thread, libc::SYS_read);
+        let is_waiting = |thread: OwnThread| thread.is_asleep_in(libc::SYS_read);
         reader.map_or_else(
             || !self.has_event(PollFlags::IN) && locked(&self.state).reader.is_none(),
             is_waiting,
@@ -105,7 +104,7 @@ impl Readers {
             let is_first = thread.is_none();
             let thread = thread.get_or_insert_with(|| Thread {
                 readers: Arc::clone(self),
-                id: gettid().as_raw_pid().cast_unsigned(),
+                id: OwnThread::current(),
                 may_serve: false,
                 job: None,
             });
@@ -115,7 +114,7 @@ impl Readers {
     }
 
     /// Makes the next request wake a spare thread, if `id` is the reader. Fails at the user's limit on epoll watches.
-    fn hand_over(&self, id: u32) -> io::Result<()> {
+    fn hand_over(&self, id: OwnThread) -> io::Result<()> {
         let mut state = locked(&self.state);
         if state.reader == Some(id) {
             let flags = EventFlags::IN | EventFlags::ONESHOT;
@@ -126,7 +125,7 @@ impl Readers {
     }
 
     /// Makes `id` the reader. If another thread is the reader, sleeps as a spare if `may_wait`, and otherwise returns.
-    fn take_over(&self, id: u32, may_wait: bool) {
+    fn take_over(&self, id: OwnThread, may_wait: bool) {
         let mut state = locked(&self.state);
         while state.started < THREADS || state.reader.is_some() {
             if state.reader == Some(id) || !may_wait {
