@@ -417,7 +417,8 @@ pub(crate) fn find_moved_directory_beside_rename(mount: fn(&Stage) -> [Mounted; 
         scope.spawn(|| fs::rename(one.path("from/file"), one.path("to/file")).unwrap());
         thread::sleep(Duration::from_millis(200));
         let found = scope.spawn(|| fs::metadata(one.path("right/dir")));
-        thread::sleep(Duration::from_millis(500));
+        // Half of the wait that the manual promises.
+        thread::sleep(Duration::from_millis(2500));
         other.signal(Signal::CONT);
         found.join().unwrap()
     });

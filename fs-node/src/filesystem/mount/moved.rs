@@ -33,13 +33,11 @@ use super::inodes::{ESTALE, Errno};
 use super::names::Entry;
 use super::own_calls::{OwnCall, Purpose, look_up};
 
-/// How long a system call waits for a fetch after `ESTALE`. A limit is needed, as the fetch may wait for that call.
-const RETRY_MAX: Duration = Duration::from_secs(2);
+/// How long the daemon delays a system call's second attempt, until a fetch or a sweep has got the kernel's locks. A
+/// limit is needed, because that call may hold those locks itself.
+const RETRY_MAX: Duration = Duration::from_secs(5);
 /// Replaces `RETRY_MAX` if the fetch is blocked on a kernel lock. The system call will queue behind the fetch anyway.
 const QUEUED_MAX: Duration = Duration::from_millis(20);
-
-/// How long the daemon delays a stand-in's `ESTALE` while a directory is locked. The caller may hold that lock itself.
-const REFUSAL_MAX: Duration = Duration::from_secs(5);
 
 /// The bit that marks a stand-in's number. The low `NUMBER_BITS` are the real inode's number; the rest are a counter.
 const STAND_IN: u64 = 1 << 63;
@@ -92,7 +90,7 @@ impl Daemon {
             let since = Instant::now();
             let doubt = || daemon.names().doubt((parent, &name), number);
             poll_until(|| {
-                let may_wait = since.elapsed() < REFUSAL_MAX && daemon.check_serving().is_ok();
+                let may_wait = since.elapsed() < RETRY_MAX && daemon.check_serving().is_ok();
                 let locked = doubt().filter(|_| may_wait);
                 locked.inspect(|&it| daemon.sweep_doubts(it)).is_none()
             });
