@@ -184,12 +184,6 @@ impl<C: Clone + PartialEq> KernelPlaces<C> {
         (!self.may_be_elsewhere(number, place)).then_some(place.parent)
     }
 
-    /// Returns a directory's last fetch, which may have ended.
-    #[must_use]
-    pub fn fetch_of(&self, number: u64) -> Option<&C> {
-        Some(&self.directories.get(&number)?.fetch.as_ref()?.call)
-    }
-
     /// Returns a fetch that a search of `parent` has to wait for. If `thread` is `None`, any thread's fetch counts.
     #[must_use]
     pub fn awaited(&self, parent: u64, thread: Option<u32>) -> Option<&C> {

@@ -19,7 +19,7 @@ use std::time::Duration;
 use glockwork_testing::effort::is_long;
 use glockwork_testing::needs::has_installed;
 use glockwork_testing::net::free_address;
-use rustix::fs::{self as sys, AtFlags, Dir, FlockOperation, Mode, OFlags};
+use rustix::fs::{self as sys, AtFlags, Dir, FlockOperation, Mode, OFlags, inotify};
 use rustix::io::Errno;
 use rustix::process::Signal;
 
@@ -27,7 +27,7 @@ use crate::caller::Caller;
 use crate::programs::git;
 use crate::python::Python;
 use crate::site::{NO_HOLD, Site, on_two_mounts, on_two_mounts_with, together};
-use crate::stage::{Mounted, Stage};
+use crate::stage::{Mounted, Stage, has_root, run};
 
 /// Replaces a file in the directory `written` over and over, while three threads use it in `read`.
 fn replace_under_readers(written: &Path, read: &Path) {
@@ -447,19 +447,50 @@ fn a_moved_file_gets_a_link_while_a_call_waits_in_its_old_directory() {
     });
 }
 
-/// Calls `work` with a file that the other node has moved, while a listing has its old directory locked. The daemon
-/// cannot tell that listing from a rename, so it gives stand-ins.
+/// The kernel has no old name to move here, so only the end of the listing can spare the second attempt a stand-in.
+#[test]
+fn a_moved_directory_is_found_while_a_call_waits_in_its_old_parent() {
+    if !has_root("only root may remount") {
+        return;
+    }
+    let keep_without_name = |stage: &Stage, one: &Mounted| {
+        let watcher = inotify::init(inotify::CreateFlags::CLOEXEC).unwrap();
+        inotify::add_watch(&watcher, one.path("left/file"), inotify::WatchFlags::ATTRIB).unwrap();
+        // This drops the kernel's unused names.
+        run(stage.command("mount").arg("-ioremount").arg(&one.dir));
+        watcher
+    };
+    let calls: [fn(&Path); 4] = [
+        |dir| assert!(fs::metadata(dir).unwrap().is_dir()),
+        |dir| assert_eq!(fs::read_dir(dir).unwrap().count(), 0),
+        |dir| fs::write(dir.join("new"), "").unwrap(),
+        |dir| fs::rename(dir, dir.with_file_name("new")).unwrap(),
+    ];
+    for call in calls {
+        use_moved("mkdir", keep_without_name, call);
+    }
+}
+
 fn use_moved_file(work: impl FnOnce(&Path) + Send) {
+    let open = |_: &Stage, one: &Mounted| File::open(one.path("left/file")).unwrap().into();
+    use_moved("echo text >", open, work);
+}
+
+/// Calls `work` with a file that another node has moved, while a listing has its old directory locked. The daemon
+/// cannot tell that listing from a rename, so it gives stand-ins. The command `make` creates the file, and the result
+/// of `keep` keeps its inode in the kernel.
+fn use_moved(make: &str, keep: fn(&Stage, &Mounted) -> OwnedFd, work: impl FnOnce(&Path) + Send) {
     let Some(stage) = Stage::small() else { return };
     // A cached name would make the lookup itself wait, for a check of the old directory.
     let [one, other] = stage.pair(&["--no-name-cache"]);
-    stage.sh(&other.dir, "mkdir left right; echo text >left/file");
-    let kept = File::open(one.path("left/file")).unwrap();
+    stage.sh(&other.dir, &format!("mkdir left right; {make} left/file"));
     let mut left = fs::read_dir(one.path("left")).unwrap();
-    stage.sh(&other.dir, "mv left/file right/");
-    // This node now has all glocks but that of the old directory.
-    stage.sh(&one.dir, "ls -f right");
-    kept.metadata().unwrap();
+    let kept = keep(&stage, &one);
+    let third = stage.mount("third", &[]);
+    stage.sh(&third.dir, "mv left/file right/");
+    third.unmount();
+    // Only the listing now needs a glock of the node that stops.
+    stage.sh(&other.dir, "touch left/new");
     other.signal(Signal::STOP);
     thread::scope(|scope| {
         scope.spawn(|| left.next());

@@ -29,14 +29,14 @@ use fs_core::kernel_names::Need;
 use fs_core::kernel_places::{Answer, Asker, Input, Output, Place, Probe};
 
 use super::daemon::{Call, Daemon, POLL_INTERVAL, poll_until};
-use super::inodes::{ESTALE, Errno};
+use super::inodes::{ESTALE, Errno, Inode};
 use super::names::Entry;
-use super::own_calls::{OwnCall, Purpose, look_up};
+use super::own_calls::{OwnCall, Purpose, look_up, pass_lock};
 
 /// How long the daemon delays a system call's second attempt, until a fetch or a sweep has got the kernel's locks. A
 /// limit is needed, because that call may hold those locks itself.
 const RETRY_MAX: Duration = Duration::from_secs(5);
-/// Replaces `RETRY_MAX` if the fetch is blocked on a kernel lock. The system call will queue behind the fetch anyway.
+/// Replaces `RETRY_MAX` if the fetch is blocked on the parent's lock. The system call will queue behind it anyway.
 const QUEUED_MAX: Duration = Duration::from_millis(20);
 
 /// The bit that marks a stand-in's number. The low `NUMBER_BITS` are the real inode's number; the rest are a counter.
@@ -78,24 +78,41 @@ impl Daemon {
         reply: impl FnOnce() + Send + 'static,
     ) {
         let behind = behind_stand_in(number).and_then(|number| self.inodes.get(number));
-        let found = behind.and_then(|inode| {
-            let state = inode.state();
-            let may_wait = is_opendir || !state.sent.iter().any(Dinode::is_directory);
-            Some((inode.number, state.link.clone().filter(|_| may_wait)?))
-        });
-        let Some((number, (parent, name))) = found else {
+        let may_wait =
+            |it: &Arc<Inode>| is_opendir || !it.state().sent.iter().any(Dinode::is_directory);
+        let Some(inode) = behind.filter(may_wait) else {
             return reply();
         };
         self.spawn(&self.helpers, move |daemon, _| {
-            let since = Instant::now();
-            let doubt = || daemon.names().doubt((parent, &name), number);
-            poll_until(|| {
-                let may_wait = since.elapsed() < RETRY_MAX && daemon.check_serving().is_ok();
-                let locked = doubt().filter(|_| may_wait);
-                locked.inspect(|&it| daemon.sweep_doubts(it)).is_none()
-            });
+            daemon.await_certainty(&inode);
             reply();
         });
+    }
+
+    /// Waits until an inode is no longer in doubt under its last name, so that the next lookup needs no stand-in.
+    fn await_certainty(self: &Arc<Self>, inode: &Inode) {
+        let (link, since) = (inode.state().link.clone(), Instant::now());
+        let Some((parent, name)) = link else { return };
+        let doubt = || self.names().doubt((parent, &name), inode.number);
+        poll_until(|| {
+            let may_wait = since.elapsed() < RETRY_MAX && self.check_serving().is_ok();
+            let locked = doubt().filter(|_| may_wait);
+            locked.inspect(|&it| self.sweep_doubts(it)).is_none()
+        });
+    }
+
+    /// Finds out whether a change has a directory locked in the kernel. `Untried` means that the daemon cannot open it.
+    fn probe(self: &Arc<Self>, address: u64) -> Probe {
+        let Some(formal) = self.inodes.get(address).map(|it| it.state().formal) else {
+            return Probe::Untried;
+        };
+        let work = move |root: BorrowedFd<'_>| pass_lock(root, Inum { formal, address });
+        let (call, _) = self.call_self(Purpose::Other, work);
+        match is_blocked_on_lock(&call) {
+            true => Probe::Taken,
+            false if call.has_arrived() => Probe::Free,
+            false => Probe::Untried,
+        }
     }
 
     /// Waits until a sweep has ended a directory's doubts, or has found it locked.
@@ -167,12 +184,20 @@ impl Call {
     }
 
     /// Returns the attributes for a stand-in of this inode. For a directory, a rename needs them, but they would also
-    /// let `chdir` enter the stand-in. So a directory gets `ESTALE` unless its fetch is blocked on the caller's lock.
+    /// let `chdir` enter the stand-in. So a directory gets `ESTALE` unless its parent is locked, as in a rename.
     pub(super) fn attributes_of_stand_in(&self) -> Result<(Dinode, bool), Errno> {
-        let fetch = (self.daemon.inodes.places.lock().fetch_of(self.inode.number)).cloned();
         let dinode = (self.daemon).with_times(self.read_dinode().map_err(|_| ESTALE)?.1);
-        let may_answer = !dinode.is_directory() || fetch.is_some_and(|it| is_blocked_on_lock(&it));
-        may_answer.then_some((dinode, false)).ok_or(ESTALE)
+        if !dinode.is_directory() {
+            return Ok((dinode, false));
+        }
+        let parent = self.inode.state().link.as_ref().map(|link| link.0);
+        match parent.map_or(Probe::Untried, |it| self.daemon.probe(it)) {
+            Probe::Taken => return Ok((dinode, false)),
+            Probe::Free => self.daemon.await_certainty(&self.inode),
+            // The caller may be a rename, whose own locks keep the doubt from ending.
+            Probe::Untried => {}
+        }
+        Err(ESTALE)
     }
 
     pub(super) fn note_lookup(&self, number: u64, name: &[u8], is_directory: bool) {
@@ -229,17 +254,21 @@ impl Call {
         let awaited = || places.lock().awaited(self.inode.number, thread).cloned();
         if awaited().is_some() {
             let since = Instant::now();
-            let is_queued = |call: &OwnCall| since.elapsed() > QUEUED_MAX && call.is_stuck(since);
+            // A fetch also sleeps behind another lookup of its name, so only a probe tells what it waits for.
+            let is_locked = || self.daemon.probe(self.inode.number) == Probe::Taken;
+            let is_queued = |call: &OwnCall| {
+                since.elapsed() > QUEUED_MAX && call.is_stuck(since) && is_locked()
+            };
             poll_until(|| since.elapsed() > RETRY_MAX || awaited().is_none_or(|it| is_queued(&it)));
         }
     }
 }
 
-/// Waits until a fetch has got the kernel's lock on the parent, or seems blocked on it. Returns true for the latter.
-fn is_blocked_on_lock(fetch: &OwnCall) -> bool {
+/// Waits until a call has got the kernel's lock on a directory, or seems blocked on it. Returns true for the latter.
+fn is_blocked_on_lock(call: &OwnCall) -> bool {
     let since = Instant::now();
-    while !fetch.has_arrived() && !fetch.has_ended() {
-        if fetch.is_stuck(since) {
+    while !call.has_arrived() && !call.has_ended() {
+        if call.is_stuck(since) {
             return true;
         }
         sleep(POLL_INTERVAL);

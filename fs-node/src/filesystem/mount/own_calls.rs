@@ -293,8 +293,20 @@ pub(super) fn cached_size(root: BorrowedFd<'_>, inum: Inum) -> io::Result<u64> {
     Ok(statx(&file, "", CACHED_ONLY, StatxFlags::SIZE)?.stx_size)
 }
 
+/// Takes and releases a directory's lock, as any lookup does.
+pub(super) fn pass_lock(root: BorrowedFd<'_>, directory: Inum) -> io::Result<()> {
+    open(root, directory, OFlags::PATH).map(|it| look_up_nothing(it.as_fd()))
+}
+
+/// Looks up a name that is too long to exist, which shows the daemon that this thread has got the directory's lock.
+/// Each thread has its own name, because lookups of one name wait for each other.
+fn look_up_nothing(directory: BorrowedFd<'_>) {
+    let name = format!("{:x>1$}", OwnThread::current().id, NO_NAME.len());
+    let _ = openat(directory, name, OFlags::PATH, Mode::empty());
+}
+
 /// Looks up a moved directory until the kernel has moved its dentry. Repeats if the count `renames` changed meanwhile,
-/// as a rename may undo the move. Looking up `NO_NAME` first shows the daemon that this thread got the parent's lock.
+/// as a rename may undo the move.
 pub(super) fn look_up(
     root: BorrowedFd<'_>,
     directory: Inum,
@@ -304,11 +316,10 @@ pub(super) fn look_up(
 ) -> io::Result<()> {
     let (directory, since) = (open(root, directory, OFlags::PATH)?, Instant::now());
     let flags = OFlags::PATH | OFlags::NOFOLLOW;
-    let open = |name: &[u8]| openat(&directory, name, flags, Mode::empty());
     loop {
         let before = renames();
-        let _ = open(&NO_NAME);
-        let found = match open(name) {
+        look_up_nothing(directory.as_fd());
+        let found = match openat(&directory, name, flags, Mode::empty()) {
             Ok(_) if renames() != before => Err(Errno::STALE),
             found => found,
         };
