@@ -5,14 +5,14 @@
 //! inside a rename, the lookup gives `ESTALE`, and the system call starts over, but only once.
 //!
 //! So the FUSE daemon, the *driver* of this pure state machine, *fetches* the directory: it looks up the new name on a
-//! thread of its own until the kernel has moved the dentry. The program's lookup first waits to see whether the fetch
-//! gets the new parent's lock (the *probe*). If not, the program probably holds that lock for a rename, and gets a
+//! thread of its own until the kernel has moved the dentry. The program's lookup first waits to see whether the driver
+//! can get the new parent's lock (the *probe*). If not, the program probably holds that lock for a rename, and gets a
 //! *stand-in*: the directory's attributes under another inode number, for which the kernel has nothing to move.
 //!
 //! ```text
 //! program                           machine                   fetching thread
-//! looks "new/d" up             ──►  Found, Later: Start  ──►  takes the lock of "new", unless the program has it
-//! gets "d", or else a stand-in ◄──                            looks "new/d" up until the kernel has moved it
+//! looks "new/d" up             ──►  Found, Later: Start  ──►  looks "new/d" up until the kernel has moved it
+//! gets "d", or else a stand-in ◄──  MayRestart
 //! after ESTALE, searches "new" ──►  holds that request   ◄──  Ended
 //! ```
 //!
@@ -23,6 +23,7 @@
 //! |---|---|
 //! | A lookup under a new parent gets a stand-in if that parent stays locked. | With the real inode, a rename would get `ESTALE`, and fail if it has already started over. |
 //! | Before a thread looks a name up again, it *searches* the parent (asks for its attributes). That request waits for the thread's fetch. | Otherwise the second attempt would fail on the same locks as the first. |
+//! | That wait is short, unless the thread cannot hold the parent's lock: its call may have started over, or a probe gets the lock. | A rename also searches with the parent locked, and the fetch needs that lock. |
 //! | A directory's place counts as unknown until its fetch has found it, and after a blind rename. | If the machine wrongly took the dentry to be in place, the next lookup would start no fetch. |
 //! | A fetch does not make the place known if it began during an earlier fetch of that directory. | The kernel may still apply an answer for the earlier name, and move the dentry back unnoticed. |
 //! | A fetch repeats its lookup after a blind rename. | That rename may have moved the dentry away again. |
@@ -39,7 +40,7 @@ pub struct Place {
     pub name_hash: u64,
 }
 
-/// Whether a lookup's fetch has got the parent's lock (`Free`), or another thread keeps holding it (`Taken`).
+/// Whether the driver has got the parent's lock during a lookup (`Free`), or a change holds or awaits it (`Taken`).
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub enum Probe {
     #[default]
@@ -83,6 +84,11 @@ pub enum Input<C> {
         forth: Option<u64>,
         back: Option<u64>,
     },
+    /// This thread's lookup of this directory may have failed. Either the driver has refused its stand-in, or it got
+    /// the real inode after a `Free` probe. If the call starts over, it holds no lock at its next search.
+    MayRestart(u64, u32),
+    /// This thread has sent a request about this directory itself, so its lookup has succeeded.
+    Reached(u64, u32),
     /// One of the driver's calls has ended.
     Ended(C, Outcome),
     /// The kernel has evicted the inode.
@@ -104,8 +110,8 @@ pub enum Outcome {
 pub enum Output<C> {
     /// Start a fetch with this handle. It looks up the same name as the `Input::Found` of this step.
     Start(C),
-    /// The lookup depends on this fetch. Drop the parent's attributes, so that its next search sends a request.
-    Await(C),
+    /// The lookup depends on a fetch. Drop the parent's attributes, so that its next search sends a request.
+    Await,
 }
 
 /// What the machine knows about one directory's dentry.
@@ -131,12 +137,14 @@ struct Fetch<C> {
     overlaps_earlier: bool,
 }
 
-/// A thread that waits for the fetch of a directory in `parent`.
+/// A thread that waits for the fetch of the directory `number` in `parent`.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 struct Waiter<C> {
     parent: u64,
+    number: u64,
     thread: u32,
     call: C,
+    may_restart: bool,
 }
 
 /// The machine. In its methods, `number` is a directory's inode number.
@@ -184,12 +192,23 @@ impl<C: Clone + PartialEq> KernelPlaces<C> {
         (!self.may_be_elsewhere(number, place)).then_some(place.parent)
     }
 
-    /// Returns a fetch that a search of `parent` has to wait for. If `thread` is `None`, any thread's fetch counts.
+    /// Returns whether a search of `parent` has a fetch to wait for. If `thread` is `None`, any thread's fetch counts.
     #[must_use]
-    pub fn awaited(&self, parent: u64, thread: Option<u32>) -> Option<&C> {
+    pub fn has_fetch(&self, parent: u64, thread: Option<u32>) -> bool {
         let mut all = self.waiters.iter().filter(|waiter| waiter.parent == parent);
-        let found = all.find(|waiter| thread.is_none_or(|thread| thread == waiter.thread));
-        found.map(|waiter| &waiter.call)
+        all.any(|waiter| thread.is_none_or(|thread| thread == waiter.thread))
+    }
+
+    /// Returns whether a thread's search of `parent` may begin a second attempt. Such a search holds no lock.
+    #[must_use]
+    pub fn may_restart(&self, parent: u64, thread: u32) -> bool {
+        let mut all = self.waiters.iter();
+        all.any(|it| it.may_restart && (it.parent, it.thread) == (parent, thread))
+    }
+
+    #[must_use]
+    pub fn is_fetching(&self, number: u64) -> bool {
+        self.fetching.iter().any(|(other, _)| *other == number)
     }
 
     /// Counts the blind renames. A fetch has worked only if this count did not change during its last lookup.
@@ -220,6 +239,14 @@ impl<C: Clone + PartialEq> KernelPlaces<C> {
                 for (number, to) in moves.into_iter().flatten() {
                     self.set_place(number, to);
                 }
+            }
+            Input::MayRestart(number, thread) => {
+                for it in &mut self.waiters {
+                    it.may_restart |= (it.number, it.thread) == (number, thread);
+                }
+            }
+            Input::Reached(number, thread) => {
+                (self.waiters).retain(|it| (it.number, it.thread) != (number, thread));
             }
             Input::Ended(call, outcome) => {
                 self.waiters.retain(|waiter| waiter.call != call);
@@ -277,11 +304,13 @@ impl<C: Clone + PartialEq> KernelPlaces<C> {
         if let Asker::Program { thread, .. } = asker {
             fetch.gave_real_inode |= answer == Answer::Itself;
             let (parent, call) = (place.parent, fetch.call.clone());
-            out.push(Output::Await(call.clone()));
+            out.push(Output::Await);
             let waiter = Waiter {
                 parent,
+                number,
                 thread,
                 call,
+                may_restart: false,
             };
             if !self.waiters.contains(&waiter) {
                 self.waiters.push(waiter);

@@ -400,30 +400,43 @@ fn a_directory_that_the_other_node_has_moved_can_be_renamed() {
     on_two_mounts(rename_moved_directories);
 }
 
-/// Looks up a directory that the other node has moved, while an unrelated rename waits for that node. The kernel cannot
-/// move a directory during any rename between two directories, so the lookup has to wait too.
+/// Looks up a directory that a third node has moved, while an unrelated rename waits for the other node. The kernel
+/// cannot move a directory during any rename between two directories, so the lookup has to wait too. It must go on
+/// waiting when a second rename has its new parent locked for a while.
 pub(crate) fn find_moved_directory_beside_rename(mount: fn(&Stage) -> [Mounted; 2]) {
     let Some(stage) = Stage::small() else { return };
-    let [one, other] = mount(&stage);
-    stage.sh(&other.dir, "mkdir left right from to left/dir; >from/file");
+    let ([one, other], third) = (mount(&stage), stage.mount("third", &[]));
+    stage.sh(
+        &one.dir,
+        "mkdir left right from to left/dir; >from/file; >right/a",
+    );
     let kept = File::open(one.path("left/dir")).unwrap();
-    stage.sh(&other.dir, "mv left/dir right/");
-    // Both nodes now share the glocks, so only the rename itself needs the other node.
+    stage.sh(&third.dir, "mv left/dir right/");
+    // The nodes now share the glocks, so only each rename itself needs another node.
     stage.sh(&one.dir, "ls -f . left right to; stat from/file");
     stage.sh(&other.dir, "ls -f from");
+    stage.sh(&third.dir, "ls -f right");
     let inode = kept.metadata().unwrap().ino();
+    let rename = |from, to| fs::rename(one.path(from), one.path(to)).unwrap();
+    let pause = |ms| thread::sleep(Duration::from_millis(ms));
     other.signal(Signal::STOP);
+    third.signal(Signal::STOP);
     let found = thread::scope(|scope| {
-        scope.spawn(|| fs::rename(one.path("from/file"), one.path("to/file")).unwrap());
-        thread::sleep(Duration::from_millis(200));
+        scope.spawn(|| rename("from/file", "to/file"));
+        pause(200);
         let found = scope.spawn(|| fs::metadata(one.path("right/dir")));
-        // Half of the wait that the manual promises.
-        thread::sleep(Duration::from_millis(2500));
+        pause(200);
+        scope.spawn(|| stage.sh(&one.dir, "mv right/a right/b"));
+        pause(500);
+        third.signal(Signal::CONT);
+        // In all, half of the wait that the manual promises.
+        pause(1800);
         other.signal(Signal::CONT);
         found.join().unwrap()
     });
     assert_eq!(found.unwrap().ino(), inode);
     drop(kept);
+    third.unmount();
     stage.finish([one, other]);
 }
 

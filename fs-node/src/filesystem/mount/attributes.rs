@@ -89,11 +89,8 @@ impl Call {
             // The kernel does not report the use of a working directory or an open pipe, so another node can free its
             // inode. The program then gets the last attributes, with no links.
             Err(errno @ (ENOENT | ESTALE)) => {
-                let sent = self.inode.state().sent.clone();
-                let is_file = |kind| matches!(kind, FileType::Regular | FileType::Link);
-                let last = sent.filter(|last| !last.file_type().is_some_and(is_file));
-                let last = last.ok_or(errno)?;
-                return Ok(Progress::Ready(Dinode { links: 0, ..last }, false));
+                let last = self.attributes_after_removal().ok_or(errno)?;
+                return Ok(Progress::Ready(last, false));
             }
             Err(errno) => return Err(errno),
         };
@@ -104,13 +101,21 @@ impl Call {
         let progress = if state.size.verdict(now, None, Need::Answer).is_some() {
             state.note_sent(&dinode);
             state.has_attributes = true;
-            let has_fetches = daemon.inodes.places.lock().awaited(number, None).is_some();
+            let has_fetches = daemon.inodes.places.lock().has_fetch(number, None);
             Progress::Ready(dinode, is_searchable && !has_fetches)
         } else {
             Progress::NeedsSize(dinode)
         };
         daemon.act_on_size(&self.inode, state);
         Ok(progress)
+    }
+
+    /// Returns the last attributes of an inode that another node has removed, unless it is a regular file or a symlink.
+    pub(super) fn attributes_after_removal(&self) -> Option<Dinode> {
+        let sent = self.inode.state().sent.clone();
+        let is_file = |kind| matches!(kind, FileType::Regular | FileType::Link);
+        let last = sent.filter(|last| !last.file_type().is_some_and(is_file))?;
+        Some(Dinode { links: 0, ..last })
     }
 
     /// Builds the answer to a GETATTR that has waited for a correction of the cached size. The attributes may be

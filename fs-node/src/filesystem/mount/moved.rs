@@ -8,7 +8,7 @@
 //!   ([`fs_core::kernel_places`]). So the daemon *fetches* the directory: it looks the new name up on its own mount,
 //!   until the kernel has moved the dentry.
 //!
-//! A program's lookup waits until the sweep or fetch gets the directory's lock. If that lock stays taken, the daemon
+//! A program's lookup waits until a sweep or a *probe* gets the directory's lock. If that lock stays taken, the daemon
 //! assumes that the program's own system call holds it to change a name. Such a call needs only the inode's type and
 //! permissions, because its request carries the name. So the lookup gets a *stand-in*: the inode's attributes under an
 //! inode number that is used once. The kernel takes the stand-in for another inode, and drops it at the next lookup.
@@ -28,16 +28,17 @@ use fs_core::gfs2::disk::{Dinode, Inum};
 use fs_core::kernel_names::Need;
 use fs_core::kernel_places::{Answer, Asker, Input, Output, Place, Probe};
 
+use super::caller::Caller;
 use super::daemon::{Call, Daemon, POLL_INTERVAL, poll_until};
-use super::inodes::{ESTALE, Errno, Inode};
+use super::inodes::{ENOENT, ESTALE, Errno, Inode};
 use super::names::Entry;
 use super::own_calls::{OwnCall, Purpose, look_up, pass_lock};
 
 /// How long the daemon delays a system call's second attempt, until a fetch or a sweep has got the kernel's locks. A
 /// limit is needed, because that call may hold those locks itself.
 const RETRY_MAX: Duration = Duration::from_secs(5);
-/// Replaces `RETRY_MAX` if the fetch is blocked on the parent's lock. The system call will queue behind it anyway.
-const QUEUED_MAX: Duration = Duration::from_millis(20);
+/// Replaces `RETRY_MAX` while the caller may hold the parent's lock, which the fetch needs.
+const LOCKED_MAX: Duration = Duration::from_millis(20);
 
 /// The bit that marks a stand-in's number. The low `NUMBER_BITS` are the real inode's number; the rest are a counter.
 const STAND_IN: u64 = 1 << 63;
@@ -58,10 +59,11 @@ pub(super) enum Lookup {
 pub(super) enum Obstacle {
     /// The inode is in doubt in this directory.
     Doubt(u64),
-    Fetch(Arc<OwnCall>),
+    /// The kernel may have the directory under another parent.
+    OldParent,
 }
 
-/// What a lookup has waited for: the directories whose sweeps it has awaited, and whether its fetch got the lock.
+/// What a lookup has waited for: the directories whose sweeps it has awaited, and its probe of the parent's lock.
 #[derive(Default)]
 pub(super) struct Waited {
     swept: Vec<u64>,
@@ -69,15 +71,20 @@ pub(super) struct Waited {
 }
 
 impl Daemon {
-    /// Calls `reply`, which fails a request about an unknown inode. For a stand-in, first waits until the inode is no
-    /// longer in doubt. For a directory only OPENDIR waits, because a rename sends other requests with its locks held.
+    /// Calls `reply`, which fails a request about an unknown inode. For a stand-in, first waits until a lookup needs
+    /// none. For a directory only OPENDIR waits, because a rename sends other requests with its locks held.
     pub(super) fn refuse(
         self: &Arc<Self>,
-        number: u64,
-        is_opendir: bool,
+        (caller, number): (Caller, u64),
+        kind: &str,
         reply: impl FnOnce() + Send + 'static,
     ) {
         let behind = behind_stand_in(number).and_then(|number| self.inodes.get(number));
+        // The kernel's audit ignores a failed GETXATTR, and the call goes on with its locks.
+        if let Some(inode) = behind.as_ref().filter(|_| kind != "getxattr") {
+            self.expect_restart(caller, inode.number);
+        }
+        let is_opendir = kind == "opendir";
         let may_wait =
             |it: &Arc<Inode>| is_opendir || !it.state().sent.iter().any(Dinode::is_directory);
         let Some(inode) = behind.filter(may_wait) else {
@@ -89,15 +96,22 @@ impl Daemon {
         });
     }
 
-    /// Waits until an inode is no longer in doubt under its last name, so that the next lookup needs no stand-in.
+    fn expect_restart(&self, caller: Caller, number: u64) {
+        if let Some(thread) = caller.thread() {
+            self.inodes.places.note(Input::MayRestart(number, thread));
+        }
+    }
+
+    /// Waits until an inode is fetched and no longer in doubt under its last name, so that a lookup needs no stand-in.
     fn await_certainty(self: &Arc<Self>, inode: &Inode) {
         let (link, since) = (inode.state().link.clone(), Instant::now());
         let Some((parent, name)) = link else { return };
         let doubt = || self.names().doubt((parent, &name), inode.number);
         poll_until(|| {
-            let may_wait = since.elapsed() < RETRY_MAX && self.check_serving().is_ok();
-            let locked = doubt().filter(|_| may_wait);
-            locked.inspect(|&it| self.sweep_doubts(it)).is_none()
+            since.elapsed() > RETRY_MAX
+                || self.check_serving().is_err()
+                || doubt().inspect(|&it| self.sweep_doubts(it)).is_none()
+                    && !self.inodes.places.lock().is_fetching(inode.number)
         });
     }
 
@@ -108,9 +122,15 @@ impl Daemon {
         };
         let work = move |root: BorrowedFd<'_>| pass_lock(root, Inum { formal, address });
         let (call, _) = self.call_self(Purpose::Other, work);
-        match is_blocked_on_lock(&call) {
-            true => Probe::Taken,
-            false if call.has_arrived() => Probe::Free,
+        let since = Instant::now();
+        while !call.has_arrived() && !call.has_ended() {
+            if call.is_stuck(since) {
+                return Probe::Taken;
+            }
+            sleep(POLL_INTERVAL);
+        }
+        match call.has_arrived() {
+            true => Probe::Free,
             false => Probe::Untried,
         }
     }
@@ -152,8 +172,8 @@ impl Call {
             Answer::Itself => Lookup::Inode,
             Answer::StandIn => Lookup::StandIn,
             Answer::Later => {
-                let fetch = self.note_dir_lookup(number, name, answer);
-                fetch.map_or(Lookup::Inode, |it| Lookup::Blocked(Obstacle::Fetch(it)))
+                self.note_dir_lookup(number, name, answer);
+                Lookup::Blocked(Obstacle::OldParent)
             }
         }
     }
@@ -165,8 +185,12 @@ impl Call {
                 self.daemon.sweep_doubts(directory);
                 waited.swept.push(directory);
             }
-            Obstacle::Fetch(call) if is_blocked_on_lock(&call) => waited.probe = Probe::Taken,
-            Obstacle::Fetch(_) => waited.probe = Probe::Free,
+            Obstacle::OldParent => {
+                waited.probe = match self.daemon.probe(self.inode.number) {
+                    Probe::Taken => Probe::Taken,
+                    Probe::Free | Probe::Untried => Probe::Free,
+                }
+            }
         }
     }
 
@@ -186,7 +210,12 @@ impl Call {
     /// Returns the attributes for a stand-in of this inode. For a directory, a rename needs them, but they would also
     /// let `chdir` enter the stand-in. So a directory gets `ESTALE` unless its parent is locked, as in a rename.
     pub(super) fn attributes_of_stand_in(&self) -> Result<(Dinode, bool), Errno> {
-        let dinode = (self.daemon).with_times(self.read_dinode().map_err(|_| ESTALE)?.1);
+        let dinode = match self.read_dinode() {
+            Ok((_, dinode)) => self.daemon.with_times(dinode),
+            // Another node has removed the directory. A rename goes on, and finds out what the name is now.
+            Err(ENOENT) => self.attributes_after_removal().ok_or(ESTALE)?,
+            Err(_) => return Err(ESTALE),
+        };
         if !dinode.is_directory() {
             return Ok((dinode, false));
         }
@@ -200,14 +229,17 @@ impl Call {
         Err(ESTALE)
     }
 
-    pub(super) fn note_lookup(&self, number: u64, name: &[u8], is_directory: bool) {
+    pub(super) fn note_lookup(&self, name: &[u8], dinode: &Dinode, waited: &Waited) {
+        let number = dinode.inum.address;
         if let Some(call) = self.own_call() {
             call.last_found.store(number, Ordering::SeqCst);
         }
-        let places = &self.daemon.inodes.places;
-        match is_directory {
-            true => drop(self.note_dir_lookup(number, name, Answer::Itself)),
-            false => places.note(Input::FoundFile(self.place_of(name))),
+        if !dinode.is_directory() {
+            return (self.daemon.inodes.places).note(Input::FoundFile(self.place_of(name)));
+        }
+        self.note_dir_lookup(number, name, Answer::Itself);
+        if waited.probe == Probe::Free {
+            self.daemon.expect_restart(self.caller, number);
         }
     }
 
@@ -216,26 +248,22 @@ impl Call {
         self.daemon.own_calls.of(caller)
     }
 
-    /// Reports a lookup of a directory to `kernel_places`. Returns the fetch that the lookup depends on, if any.
-    fn note_dir_lookup(&self, number: u64, name: &[u8], answer: Answer) -> Option<Arc<OwnCall>> {
+    /// Reports a lookup of a directory to `kernel_places`, which may start a fetch.
+    fn note_dir_lookup(&self, number: u64, name: &[u8], answer: Answer) {
         let program = || Asker::Program {
             thread: self.caller.pid,
             spare: OwnCall::new(Purpose::MoveDentry),
         };
         let asker = self.own_call().map_or_else(program, Asker::Driver);
         let found = Input::Found(self.place_of(name), number, answer, asker);
-        let (mut outputs, mut awaited) = (Vec::new(), None);
+        let mut outputs = Vec::new();
         self.daemon.inodes.places.lock().step(found, &mut outputs);
         for output in outputs {
             match output {
                 Output::Start(call) => self.fetch(&call, name),
-                Output::Await(call) => {
-                    self.daemon.kernel().drop_attributes(self.inode.number);
-                    awaited = Some(call);
-                }
+                Output::Await => self.daemon.kernel().drop_attributes(self.inode.number),
             }
         }
-        awaited
     }
 
     fn fetch(&self, call: &Arc<OwnCall>, name: &[u8]) {
@@ -250,28 +278,18 @@ impl Call {
 
     /// Waits for the fetches of the moved directories that the caller's thread has looked up in this directory.
     pub(super) fn await_fetches(&self) {
-        let (places, thread) = (&self.daemon.inodes.places, Some(self.caller.pid));
-        let awaited = || places.lock().awaited(self.inode.number, thread).cloned();
-        if awaited().is_some() {
-            let since = Instant::now();
-            // A fetch also sleeps behind another lookup of its name, so only a probe tells what it waits for.
-            let is_locked = || self.daemon.probe(self.inode.number) == Probe::Taken;
-            let is_queued = |call: &OwnCall| {
-                since.elapsed() > QUEUED_MAX && call.is_stuck(since) && is_locked()
-            };
-            poll_until(|| since.elapsed() > RETRY_MAX || awaited().is_none_or(|it| is_queued(&it)));
+        let (places, since) = (&self.daemon.inodes.places, Instant::now());
+        let (number, thread) = (self.inode.number, self.caller.pid);
+        if self.caller.thread().is_some() {
+            places.note(Input::Reached(number, thread));
         }
+        let mut may_hold_lock = !places.lock().may_restart(number, thread);
+        poll_until(|| {
+            if !places.lock().has_fetch(number, Some(thread)) {
+                return true;
+            }
+            may_hold_lock = may_hold_lock && self.daemon.probe(number) == Probe::Taken;
+            since.elapsed() > if may_hold_lock { LOCKED_MAX } else { RETRY_MAX }
+        });
     }
-}
-
-/// Waits until a call has got the kernel's lock on a directory, or seems blocked on it. Returns true for the latter.
-fn is_blocked_on_lock(call: &OwnCall) -> bool {
-    let since = Instant::now();
-    while !call.has_arrived() && !call.has_ended() {
-        if call.is_stuck(since) {
-            return true;
-        }
-        sleep(POLL_INTERVAL);
-    }
-    false
 }

@@ -67,7 +67,7 @@ impl Call {
             let held = daemon.hold_attributes(self.owner, number)?;
             let dinode = daemon.with_times(filesystem.named_inode(parent.inum.address, found)?);
             match self.way_to(name, &dinode, &waited) {
-                Lookup::Inode => return Ok(self.entry_for(name, dinode, pin)),
+                Lookup::Inode => return Ok(self.entry_for(name, dinode, pin, &waited)),
                 Lookup::StandIn => return Ok(self.stand_in(name, dinode)),
                 Lookup::Blocked(obstacle) => {
                     drop((held, holder));
@@ -78,17 +78,22 @@ impl Call {
     }
 
     /// Makes the answer that gives the kernel an inode. The caller holds its glock and the directory's.
-    fn entry_for(&self, name: &[u8], dinode: Dinode, pin: Option<Arc<CachedInode>>) -> Entry {
+    fn entry_for(
+        &self,
+        name: &[u8],
+        dinode: Dinode,
+        pin: Option<Arc<CachedInode>>,
+        waited: &Waited,
+    ) -> Entry {
         let (daemon, child, inum) = (&self.daemon, self.remember(&dinode), dinode.inum);
         child.note_lookup_reply(&dinode);
         child.inode.state().set_link(self.inode.number, name);
         if let Some(pin) = pin {
             (daemon.inodes).linger(self.caller, Arc::clone(&child.inode), pin);
         }
-        let is_directory = dinode.is_directory();
-        let mut entry = daemon.entry(Some(dinode));
+        let mut entry = daemon.entry(Some(dinode.clone()));
         if daemon.is_shared {
-            self.note_lookup(inum.address, name, is_directory);
+            self.note_lookup(name, &dinode, waited);
             entry.name_lifetime = self.note_found(name, inum);
         }
         entry

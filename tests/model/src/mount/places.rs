@@ -8,17 +8,18 @@
 //!
 //! The second attempt could fail on the same locks. So the daemon, or *driver*, starts a *fetch*: one of its own
 //! threads looks up the new name until the kernel has moved the entry. The second attempt begins with a permission
-//! check of the parent (a *search*), and the daemon delays that until the fetch has ended. The real [`KernelPlaces`],
-//! here the *machine*, decides when to fetch.
+//! check of the parent (a *search*), and the daemon delays that until the fetch has ended. A rename searches again
+//! with its locks held, and must not be delayed then. The real [`KernelPlaces`], here the *machine*, decides both.
 //!
 //! If the new parent stays locked, as it does inside a rename, the fetch cannot run. The lookup then gets a *stand-in*:
-//! the directory's attributes under another inode number, for which the kernel has no entry to move.
+//! the directory's attributes under another inode number, for which the kernel has no entry to move. A `stat` gets one
+//! too if a rename is queued for the lock. The daemon then refuses it with `ESTALE`.
 //!
 //! # Abstractions
 //!
-//! The other node's moves take one step, and no name is cached. A rename replaces nothing. The driver considers a
-//! parent locked only if it is, and none of its waits times out. The kernel knows all directories from the start,
-//! because the machine does not handle a late answer to a directory's very first lookup.
+//! The other node's moves take one step, and no name is cached. A rename replaces nothing. The driver's short
+//! waits time out at once, and its long ones never. The kernel knows all directories from the start, because the
+//! machine does not handle a late answer to a directory's very first lookup.
 
 use fs_core::kernel_places::{Answer, Asker, Input, KernelPlaces, Outcome, Output, Place, Probe};
 
@@ -62,6 +63,8 @@ pub enum Sabotage {
     NoStandIn,
     /// Lets a thread's search of a parent proceed without waiting for that thread's fetch.
     NoWait,
+    /// Delays every search of a thread until its fetch has ended.
+    AlwaysWaits,
     /// Tells the machine that every fetch has found its directory.
     TrustsFetches,
 }
@@ -106,15 +109,15 @@ enum Step {
     /// Checks the parents' permissions.
     Search,
     Lock,
-    /// Sends the lookup to the daemon. The value says whether a fetch could lock the parent, if one has tried yet.
+    /// Sends the lookup to the daemon. The value says whether the driver could lock the parent, if it has tried yet.
     Ask(Probe),
-    /// Waits until the fetch with this thread index has got the parent's lock, or is blocked on it.
-    Probe(usize),
+    /// Waits until the driver has got the parent's lock, or is blocked on it.
+    Probe,
     /// Applies the answer with this directory, or with a stand-in.
     Apply(Option<u64>),
     /// Applies an answer that only confirms the kernel's entry, and so moves nothing.
     Confirm(u64),
-    /// Has the daemon rename, if the name still exists. The value is the directory that the kernel's lookup found.
+    /// Searches again, and has the daemon rename if the name still exists. The value is what the lookup found.
     Change(Option<u64>),
     /// Moves the directory that the lookup found, in the kernel's cache.
     Move(Option<u64>),
@@ -128,8 +131,6 @@ struct Thread {
     ops: Vec<Op>,
     step: Step,
     is_fetch: bool,
-    /// Whether a fetch has got the parent's lock once.
-    has_probed: bool,
     /// The machine's count of *blind* renames before this thread's lookup. In those, the kernel may have moved a
     /// stand-in or a replaced directory instead of the real one. If the count changes during a fetch, it starts over.
     blind_renames: u64,
@@ -145,7 +146,6 @@ impl Thread {
             ops: Vec::from_iter(ops.iter().rev().copied()),
             step: Step::Search,
             is_fetch,
-            has_probed: false,
             blind_renames: 0,
             is_retry: false,
             has_raced: false,
@@ -174,18 +174,16 @@ struct Node {
 }
 
 impl Node {
-    /// Steps the machine, and returns the fetch that a lookup of `name` depends on.
-    fn step_machine(&mut self, input: Input<usize>, name: Name) -> Option<usize> {
-        let (mut outputs, mut awaited) = (Vec::new(), None);
+    /// Steps the machine, which may start a fetch of `name`.
+    fn step_machine(&mut self, input: Input<usize>, name: Name) {
+        let mut outputs = Vec::new();
         self.machine.step(input, &mut outputs);
         self.machine.check_invariants();
         for output in outputs {
-            match output {
-                Output::Start(_) => self.threads.push(Thread::new(&[Op::Stat(name)], true)),
-                Output::Await(fetch) => awaited = Some(fetch),
+            if let Output::Start(_) = output {
+                self.threads.push(Thread::new(&[Op::Stat(name)], true));
             }
         }
-        awaited
     }
 
     /// Renames on the volume. Returns the directory, or `None` if the rename fails.
@@ -218,6 +216,29 @@ impl Node {
             .any(|op| matches!(op, Op::Rename(..)))
     }
 
+    /// Tries a parent's lock for the driver, which has to queue behind a waiting rename.
+    fn probe(&self, directory: u64) -> Probe {
+        let wants = |it: &Thread| {
+            let is_rename = |op: &Op| {
+                matches!(op, Op::Rename(..)) && op.names().map(parent).contains(&directory)
+            };
+            it.step != Step::Search && it.ops.last().is_some_and(is_rename)
+        };
+        match self.threads.iter().any(wants) && self.sabotage != Some(Sabotage::NoStandIn) {
+            true => Probe::Taken,
+            false => Probe::Free,
+        }
+    }
+
+    /// Returns whether the driver delays this thread's search of its call's parents.
+    fn is_delayed(&self, id: usize, op: Op) -> bool {
+        op.names().into_iter().any(|name| match self.sabotage {
+            Some(Sabotage::NoWait) => false,
+            Some(Sabotage::AlwaysWaits) => self.machine.has_fetch(parent(name), Some(id as u32)),
+            _ => self.machine.may_restart(parent(name), id as u32),
+        })
+    }
+
     fn can_lock(&self, op: Op) -> bool {
         match op {
             // The kernel sends one lookup of a name at a time.
@@ -237,30 +258,16 @@ impl Node {
         let [name, to] = op.names();
         self.threads[id].step = match self.threads[id].step {
             Step::Search => {
-                let is_held = |name| {
-                    self.machine
-                        .awaited(parent(name), Some(id as u32))
-                        .is_some()
-                };
-                only_if(!is_held(name) && !is_held(to) || self.sabotage == Some(Sabotage::NoWait))?;
+                only_if(!self.is_delayed(id, op))?;
                 self.threads[id].blind_renames = self.machine.blind_renames();
-                Step::Lock
-            }
-            // A fetch first probes the parent's lock, by looking up a name that no other thread uses.
-            Step::Lock if self.threads[id].is_fetch && !self.threads[id].has_probed => {
-                only_if(!self.is_exclusive(parent(name)))?;
-                self.threads[id].has_probed = true;
                 Step::Lock
             }
             Step::Lock => only_if(self.can_lock(op)).map(|()| Step::Ask(Probe::Untried))?,
             Step::Ask(probe) => self.look_up(id, name, probe),
-            Step::Probe(fetch) if self.threads[fetch].has_probed => Step::Ask(Probe::Free),
-            Step::Probe(_) if self.sabotage == Some(Sabotage::NoStandIn) => Step::Ask(Probe::Free),
-            Step::Probe(_) => {
-                only_if(self.is_exclusive(parent(name))).map(|()| Step::Ask(Probe::Taken))?
-            }
+            Step::Probe => Step::Ask(self.probe(parent(name))),
             Step::Apply(found) => self.apply(id, op, found, true),
             Step::Confirm(number) => self.apply(id, op, Some(number), false),
+            Step::Change(_) if self.is_delayed(id, op) => return None,
             Step::Change(found) => match self.rename(name, to) {
                 None => self.end_call(id),
                 forth => {
@@ -308,12 +315,16 @@ impl Node {
                 Asker::Program { thread, spare },
             ),
         };
-        let fetch = self.step_machine(Input::Found(place(name), number, answer, asker), name);
+        self.step_machine(Input::Found(place(name), number, answer, asker), name);
+        let is_stat = matches!(self.threads[id].ops.last(), Some(Op::Stat(_)));
+        if probe == Probe::Free || answer == Answer::StandIn && is_stat {
+            self.step_machine(Input::MayRestart(number, thread), name);
+        }
         match answer {
             Answer::Itself if self.places[number as usize] == name => Step::Confirm(number),
             Answer::Itself => Step::Apply(Some(number)),
             Answer::StandIn => Step::Apply(None),
-            Answer::Later => fetch.map_or(Step::Ask(Probe::Free), Step::Probe),
+            Answer::Later => Step::Probe,
         }
     }
 
@@ -324,7 +335,8 @@ impl Node {
         let here = parent(op.names()[0]);
         let old = moved.map_or(here, |number| parent(self.places[number as usize]));
         // With only two parents, a thread that holds the rename lock also holds the old parent's.
-        let is_stale = old != here && self.is_exclusive(old);
+        let is_refused = found.is_none() && matches!(op, Op::Stat(_));
+        let is_stale = is_refused || old != here && self.is_exclusive(old);
         if let Some(number) = moved.filter(|_| !is_stale) {
             self.places[number as usize] = op.names()[0];
         }

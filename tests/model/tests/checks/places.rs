@@ -59,6 +59,11 @@ fn each_rule_for_moved_directories_is_needed() {
         ),
         (beside_a_rename, Sabotage::NoWait, Fault::FalseStale),
         (
+            scene(&[&[Rename(2, 1)]]),
+            Sabotage::AlwaysWaits,
+            Fault::Deadlock,
+        ),
+        (
             Scene {
                 moves: vec![(0, 2), (2, 3)],
                 ..scene(&[&[Stat(2)]])

@@ -199,10 +199,10 @@ impl Arrival {
         if let Some(errno) = self.refusal {
             return reply(Err(errno));
         }
-        let is_opendir = self.kind == "opendir";
+        let kind = self.kind;
         self.admit(move |daemon| match daemon.call(caller, number) {
             Ok(call) => submit(call, reply),
-            Err(errno) => daemon.refuse(number, is_opendir, move || reply(Err(errno))),
+            Err(errno) => daemon.refuse((caller, number), kind, move || reply(Err(errno))),
         });
     }
 
