@@ -6,7 +6,7 @@
 //! An inode's number is its block. An entry holds no lock, so another node can free the inode and reuse that block. The
 //! *formal number*, gfs2's generation number, tells the two inodes apart.
 
-use std::collections::{HashMap, VecDeque};
+use std::collections::{BTreeMap, HashMap, VecDeque};
 use std::ops::Range;
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::{Duration, Instant};
@@ -145,8 +145,9 @@ pub(super) struct InodeState {
     pub(super) lister: u32,
     /// FUSE's lookup count: the answers that gave the kernel this inode, less those that it has forgotten.
     pub(super) lookups: u64,
-    /// The single-use numbers under which lookups have returned this inode (`moved.rs`), until the kernel forgets them.
-    pub(super) stand_ins: Vec<u64>,
+    /// The single-use numbers under which lookups have returned this inode (`moved.rs`), each with the directory of its
+    /// lookup. They keep this entry until the kernel forgets them, even if it has forgotten the inode itself.
+    pub(super) stand_ins: BTreeMap<u64, u64>,
     /// The number of open files, and of those that allow a writable shared mapping.
     pub(super) handles: u32,
     pub(super) mappers: u32,
@@ -301,7 +302,7 @@ impl Inodes {
         state.lookups += 1;
         if state.formal != inum.formal {
             (state.formal, state.is_nameless) = (inum.formal, false);
-            (state.sent, state.link, state.stand_ins) = (None, None, Vec::new());
+            (state.sent, state.link, state.stand_ins) = (None, None, BTreeMap::new());
             self.places.note(Forgotten(inum.address));
         }
         Arc::clone(inode)
@@ -312,7 +313,7 @@ impl Inodes {
         let Some(state) = table.get(&number).map(|inode| inode.state()) else {
             return;
         };
-        if state.lookups == 0 && state.is_idle() {
+        if state.lookups == 0 && state.stand_ins.is_empty() && state.is_idle() {
             self.places.note(Forgotten(number));
             drop(state);
             table.remove(&number);

@@ -30,7 +30,7 @@ use fs_core::kernel_places::{Answer, Asker, Input, Output, Place, Probe};
 
 use super::caller::Caller;
 use super::daemon::{Call, Daemon, POLL_INTERVAL, poll_until};
-use super::inodes::{ENOENT, ESTALE, Errno, Inode};
+use super::inodes::{ENOENT, ESTALE, Errno, Inode, InodeState};
 use super::names::Entry;
 use super::own_calls::{OwnCall, Purpose, look_up, pass_lock};
 
@@ -155,8 +155,9 @@ impl Call {
     pub(super) fn way_to(&self, name: &[u8], dinode: &Dinode, waited: &Waited) -> Lookup {
         let (daemon, number) = (&self.daemon, dinode.inum.address);
         let known = daemon.inodes.get(number).filter(|_| daemon.is_shared);
+        let is_new = |state: &InodeState| state.lookups == 0 || state.formal != dinode.inum.formal;
         // The daemon's own lookups belong to no rename.
-        if self.caller.is_own || known.is_none_or(|it| it.state().formal != dinode.inum.formal) {
+        if self.caller.is_own || known.is_none_or(|it| is_new(&it.state())) {
             return Lookup::Inode;
         }
         let doubt = daemon.names().doubt((self.inode.number, name), number);
@@ -199,7 +200,7 @@ impl Call {
         dinode.inum.address = STAND_IN | daemon.new_id() << NUMBER_BITS | number;
         if let Some(child) = daemon.inodes.get(number) {
             child.state().set_link(self.inode.number, name);
-            child.state().stand_ins.push(dinode.inum.address);
+            (child.state().stand_ins).insert(dinode.inum.address, self.inode.number);
             if dinode.is_directory() {
                 self.note_dir_lookup(number, name, Answer::StandIn);
             }
@@ -209,7 +210,8 @@ impl Call {
 
     /// Returns the attributes for a stand-in of this inode. For a directory, a rename needs them, but they would also
     /// let `chdir` enter the stand-in. So a directory gets `ESTALE` unless its parent is locked, as in a rename.
-    pub(super) fn attributes_of_stand_in(&self) -> Result<(Dinode, bool), Errno> {
+    pub(super) fn attributes_of_stand_in(&self, stand_in: u64) -> Result<(Dinode, bool), Errno> {
+        let parent = *self.inode.state().stand_ins.get(&stand_in).ok_or(ESTALE)?;
         let dinode = match self.read_dinode() {
             Ok((_, dinode)) => self.daemon.with_times(dinode),
             // Another node has removed the directory. A rename goes on, and finds out what the name is now.
@@ -219,8 +221,7 @@ impl Call {
         if !dinode.is_directory() {
             return Ok((dinode, false));
         }
-        let parent = self.inode.state().link.as_ref().map(|link| link.0);
-        match parent.map_or(Probe::Untried, |it| self.daemon.probe(it)) {
+        match self.daemon.probe(parent) {
             Probe::Taken => return Ok((dinode, false)),
             Probe::Free => self.daemon.await_certainty(&self.inode),
             // The caller may be a rename, whose own locks keep the doubt from ending.

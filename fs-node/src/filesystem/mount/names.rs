@@ -147,7 +147,7 @@ impl Call {
         self.note_lock();
         let number = behind_stand_in(node).unwrap_or(node);
         let target = self.for_inode(number)?;
-        if number != node && !target.inode.state().stand_ins.contains(&node) {
+        if number != node && !target.inode.state().stand_ins.contains_key(&node) {
             return Err(ESTALE);
         }
         let _pin = target.pin()?;
@@ -312,7 +312,9 @@ impl Daemon {
         };
         let mut state = inode.state();
         if number != node {
-            return state.stand_ins.retain(|&it| it != node);
+            state.stand_ins.remove(&node);
+            drop(state);
+            return self.inodes.remove_if_unused(number);
         }
         state.lookups = state.lookups.saturating_sub(lookups);
         if state.lookups > 0 {
@@ -338,6 +340,7 @@ impl Daemon {
         self.inodes.end_lingering_now();
         for inode in self.inodes.all() {
             inode.state().pins.clear();
+            inode.state().stand_ins.clear();
             self.forget(inode.number, u64::MAX);
         }
     }

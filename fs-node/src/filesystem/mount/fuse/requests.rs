@@ -112,7 +112,7 @@ impl fuser::Filesystem for Requests {
     fn getattr(&self, request: &Request, node: INodeNo, _: Option<FileHandle>, reply: ReplyAttr) {
         if let Some(number) = behind_stand_in(node.0) {
             let req = self.receive(request, "getattr", INodeNo(number));
-            return req.serve(reply, Call::attributes_of_stand_in);
+            return req.serve(reply, move |call| call.attributes_of_stand_in(node.0));
         }
         let req = self.receive(request, "getattr", node);
         if let Some(reply) = req.own_attributes(false, reply) {
