@@ -21,6 +21,9 @@
 //! - A rename may fail because of its target although its source is gone by then, since the kernel looks the two up one
 //!   after the other. Such a rename changes nothing.
 //!
+//! The checker allows no `ESTALE`, although the manual does for a call whose name changes while it runs. Faults of the
+//! daemon have looked the same, so trace such a violation before you put it down to that race.
+//!
 //! | variable | effect |
 //! |---|---|
 //! | `GLOCKWORK_SEED=7` | begins with that round, and repeats its choices, though not its timing |
