@@ -95,6 +95,33 @@ async fn the_next_holder_finds_no_descendant_of_the_command() {
     JoinSet::from_iter(cases).join_all().await;
 }
 
+/// Once process ids have wrapped around, a reader of `/proc` meets the newest processes first, and they are gone before
+/// it has read the others.
+#[tokio::test]
+async fn a_descendant_that_keeps_forking_is_ended_after_process_ids_have_wrapped() {
+    let (alone, last_id) = ("unshare -pf --mount-proc", "/proc/sys/kernel/ns_last_pid");
+    if !has_program("root", &format!("{alone} sh -c 'echo 9 >{last_id}'")) {
+        return;
+    }
+    let ((_server, endpoint), work) = (serve().await, Work::new());
+    let hop = "trap '' TERM; echo >>hops; sleep 0.005; setsid sh hop &";
+    fs::write(work.0.path().join("hop"), hop).unwrap();
+    let script = format!(
+        "echo 30000 >{last_id}; for _ in $(seq 1500); do sleep 600 & done; echo 300 >{last_id}
+        $0 lock a -- sh -c 'exec 9>held; flock 9; sh hop; kill $$'
+        flock -n held echo ended"
+    );
+    let mut shell = Command::new("setsid");
+    shell.arg("-w").args(alone.split(' ')).current_dir(&work.0);
+    shell.args(["sh", "-c", &script, env!("CARGO_BIN_EXE_dlm")]);
+    let output = shell.env("GLOCKWORK_ENDPOINTS", endpoint).output().await;
+    let output = output.unwrap();
+    assert_eq!(output.stdout, b"ended\n", "{output:?}");
+    assert!(output.stderr.is_empty(), "{output:?}");
+    let hops = fs::metadata(work.0.path().join("hops")).unwrap().len();
+    assert!(hops > 1, "the descendant has not forked");
+}
+
 #[tokio::test]
 async fn a_job_on_a_terminal_ends_with_all_its_descendants() {
     let (_server, endpoint) = serve().await;

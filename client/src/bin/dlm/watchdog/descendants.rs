@@ -91,7 +91,7 @@ impl Descendants {
         if (group_was_signalled && scope == Scope::Group) || are_gone(group, scope) {
             return;
         }
-        for process in self.find(group, scope).0 {
+        for process in self.find(processes::all(), group, scope).0 {
             if !group_was_signalled || process.group != Some(group) {
                 // The later KILL reaches any process that this misses.
                 let _ = process.signal(signal);
@@ -99,10 +99,19 @@ impl Descendants {
         }
     }
 
-    /// Sends KILL to each process in scope, apart from `except`. Repeat it, and [`reap`], while some are dying.
+    /// Sends KILL to each process in scope, apart from `except`, which is the watchdog. Repeat it, and [`reap`], while
+    /// some are dying.
     pub(crate) fn kill(&self, group: Pid, scope: Scope, except: Option<Pid>) -> Survivors {
         let are_dying = signal_group(group, Signal::KILL);
-        let (found, rest) = self.find(group, scope);
+        // A process that keeps moving to a new session, by a fork and an exit, can be gone before all of `/proc` is
+        // read. Each of its successors is an orphan, so a look at the subreapers' children finds it sooner.
+        let subreapers = [getpid()].into_iter().chain(except);
+        let children = subreapers.flat_map(processes::children).collect();
+        let (orphans, _) = self.find(children, group, scope);
+        for process in orphans.iter().rev().filter(|it| Some(it.id) != except) {
+            let _ = process.signal(Signal::KILL);
+        }
+        let (found, rest) = self.find(processes::all(), group, scope);
         let are_hidden = scope == Scope::All
             && found.is_empty()
             && self.spared.is_empty()
@@ -136,9 +145,9 @@ impl Descendants {
         survivors
     }
 
-    /// Returns the descendants in scope, and the processes that are not the command's.
-    fn find(&self, group: Pid, scope: Scope) -> (Vec<Process>, Vec<Process>) {
-        let (mut found, rest) = processes::split(processes::all(), getpid(), &self.spared);
+    /// Returns the descendants in scope among these processes, and the processes that are not the command's.
+    fn find(&self, among: Vec<Process>, group: Pid, scope: Scope) -> (Vec<Process>, Vec<Process>) {
+        let (mut found, rest) = processes::split(among, getpid(), &self.spared);
         found.retain(|it| scope == Scope::All || it.group == Some(group));
         (found, rest)
     }

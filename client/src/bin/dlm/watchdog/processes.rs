@@ -67,11 +67,22 @@ static IS_OURS: LazyLock<bool> = LazyLock::new(|| {
     fs::read_link("/proc/self").is_ok_and(|it| it == Path::new(&std::process::id().to_string()))
 });
 
+fn read_named(id: &str) -> Option<Process> {
+    Process::read(Pid::from_raw(id.parse().ok()?)?)
+}
+
 pub(super) fn all() -> Vec<Process> {
-    let id = |name: &str| Pid::from_raw(name.parse().ok()?);
     let entries = fs::read_dir("/proc").into_iter().flatten().flatten();
-    let read = entries.filter_map(|it| Process::read(id(it.file_name().to_str()?)?));
+    let read = entries.filter_map(|it| read_named(it.file_name().to_str()?));
     read.collect()
+}
+
+/// Lists the children of a process's main thread, which adopts the orphans. This is much faster than [`all`], but may
+/// miss some, and finds none without `CONFIG_PROC_CHILDREN` (`proc_tid_children(5)`).
+pub(super) fn children(parent: Pid) -> Vec<Process> {
+    let id = parent.as_raw_pid();
+    let list = fs::read_to_string(format!("/proc/{id}/task/{id}/children")).unwrap_or_default();
+    list.split_whitespace().filter_map(read_named).collect()
 }
 
 /// Splits `all` into the descendants of `root` and the rest, to which the `spared` and their descendants belong.
