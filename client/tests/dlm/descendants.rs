@@ -100,16 +100,21 @@ async fn the_next_holder_finds_no_descendant_of_the_command() {
 #[tokio::test]
 async fn a_descendant_that_keeps_forking_is_ended_after_process_ids_have_wrapped() {
     let (alone, last_id) = ("unshare -pf --mount-proc", "/proc/sys/kernel/ns_last_pid");
-    if !has_program("root", &format!("{alone} sh -c 'echo 9 >{last_id}'")) {
+    if !has_program(
+        "root",
+        &format!("{alone} sh -c 'echo 9 >{last_id}' && perl -e 1"),
+    ) {
         return;
     }
     let ((_server, endpoint), work) = (serve().await, Work::new());
-    let hop = "trap '' TERM; echo >>hops; sleep 0.005; setsid sh hop &";
+    let hop = "trap '' TERM; echo >>hops; sleep 0.002; setsid sh hop &";
     fs::write(work.0.path().join("hop"), hop).unwrap();
+    // Zombies are the cheapest processes with which to fill `/proc`.
     let script = format!(
-        "echo 30000 >{last_id}; for _ in $(seq 1500); do sleep 600 & done; echo 300 >{last_id}
-        $0 lock a -- sh -c 'exec 9>held; flock 9; sh hop; kill $$'
-        flock -n held echo ended"
+        r#"echo 20000 >{last_id}
+        perl -e '(fork // last) or kill 9, $$ for 1..6000; system @ARGV' sh -c "echo 300 >{last_id}
+            $0 lock a -- sh -c 'exec 9>held; flock 9; sh hop; exit 143'
+            flock -n held echo ended""#
     );
     let mut shell = Command::new("setsid");
     shell.arg("-w").args(alone.split(' ')).current_dir(&work.0);

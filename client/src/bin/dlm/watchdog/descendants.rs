@@ -99,16 +99,13 @@ impl Descendants {
         }
     }
 
-    /// Sends KILL to each process in scope, apart from `except`, which is the watchdog. Repeat it, and [`reap`], while
-    /// some are dying.
+    /// Sends KILL to each process in scope, apart from `except`. Repeat it, and [`reap`], while some are dying.
     pub(crate) fn kill(&self, group: Pid, scope: Scope, except: Option<Pid>) -> Survivors {
         let are_dying = signal_group(group, Signal::KILL);
-        // A process that keeps moving to a new session, by a fork and an exit, can be gone before all of `/proc` is
-        // read. Each of its successors is an orphan, so a look at the subreapers' children finds it sooner.
-        let subreapers = [getpid()].into_iter().chain(except);
-        let children = subreapers.flat_map(processes::children).collect();
-        let (orphans, _) = self.find(children, group, scope);
-        for process in orphans.iter().rev().filter(|it| Some(it.id) != except) {
+        // Reading all of `/proc` takes long on a large machine. The lease's margin may be over by then, and a process
+        // that keeps forking into new sessions is gone. So first kill what can be found without that.
+        let (listed, _) = self.find(processes::listed_below(getpid()), group, scope);
+        for process in listed.iter().rev().filter(|it| Some(it.id) != except) {
             let _ = process.signal(Signal::KILL);
         }
         let (found, rest) = self.find(processes::all(), group, scope);

@@ -9,7 +9,7 @@ use std::{fs, iter};
 use rustix::io::Errno;
 use rustix::process::{Pid, PidfdFlags, Signal, kill_process, pidfd_open, pidfd_send_signal};
 
-/// Bounds the walk up a tree of processes that may change meanwhile.
+/// Bounds a walk through a tree of processes that may change meanwhile.
 const GENERATIONS_MAX: usize = 64;
 
 /// A process, as it was when it was read.
@@ -77,12 +77,19 @@ pub(super) fn all() -> Vec<Process> {
     read.collect()
 }
 
-/// Lists the children of a process's main thread, which adopts the orphans. This is much faster than [`all`], but may
-/// miss some, and finds none without `CONFIG_PROC_CHILDREN` (`proc_tid_children(5)`).
-pub(super) fn children(parent: Pid) -> Vec<Process> {
-    let id = parent.as_raw_pid();
-    let list = fs::read_to_string(format!("/proc/{id}/task/{id}/children")).unwrap_or_default();
-    list.split_whitespace().filter_map(read_named).collect()
+/// Finds descendants by the kernel's lists of children. This is much faster than [`all`], but may miss some, and finds
+/// none without `CONFIG_PROC_CHILDREN` (`proc_tid_children(5)`). It reads only the lists of main threads, which adopt
+/// the orphans.
+pub(super) fn listed_below(root: Pid) -> Vec<Process> {
+    let children = |parent: Pid| {
+        let id = parent.as_raw_pid();
+        let list = fs::read_to_string(format!("/proc/{id}/task/{id}/children")).unwrap_or_default();
+        Vec::from_iter(list.split_whitespace().filter_map(read_named))
+    };
+    let generations = iter::successors(Some(children(root)), |parents| {
+        Some(parents.iter().flat_map(|it| children(it.id)).collect())
+    });
+    generations.take(GENERATIONS_MAX).flatten().collect()
 }
 
 /// Splits `all` into the descendants of `root` and the rest, to which the `spared` and their descendants belong.
