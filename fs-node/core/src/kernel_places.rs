@@ -87,7 +87,8 @@ pub enum Input<C> {
     /// This thread's lookup of this directory may have failed. Either the driver has refused its stand-in, or it got
     /// the real inode after a `Free` probe. If the call starts over, it holds no lock at its next search.
     MayRestart(u64, u32),
-    /// This thread has sent a request about this directory itself, so its lookup has succeeded.
+    /// This thread has sent a request about this directory itself, so its lookup has succeeded. Its next call still
+    /// waits for the fetch, or it might get a stand-in, for which the kernel would drop the directory's dentry.
     Reached(u64, u32),
     /// One of the driver's calls has ended.
     Ended(C, Outcome),
@@ -240,14 +241,8 @@ impl<C: Clone + PartialEq> KernelPlaces<C> {
                     self.set_place(number, to);
                 }
             }
-            Input::MayRestart(number, thread) => {
-                for it in &mut self.waiters {
-                    it.may_restart |= (it.number, it.thread) == (number, thread);
-                }
-            }
-            Input::Reached(number, thread) => {
-                (self.waiters).retain(|it| (it.number, it.thread) != (number, thread));
-            }
+            Input::MayRestart(number, thread) => self.set_may_restart((number, thread), true),
+            Input::Reached(number, thread) => self.set_may_restart((number, thread), false),
             Input::Ended(call, outcome) => {
                 self.waiters.retain(|waiter| waiter.call != call);
                 for (number, _) in self.fetching.extract_if(.., |(_, other)| *other == call) {
@@ -263,6 +258,12 @@ impl<C: Clone + PartialEq> KernelPlaces<C> {
                 self.directories.remove(&number);
             }
         }
+    }
+
+    fn set_may_restart(&mut self, waiter: (u64, u32), may_restart: bool) {
+        let all = self.waiters.iter_mut();
+        all.filter(|it| (it.number, it.thread) == waiter)
+            .for_each(|it| it.may_restart = may_restart);
     }
 
     /// Records a lookup. If the dentry may be elsewhere, starts a fetch or joins the one that runs for this place.
@@ -378,5 +379,30 @@ impl<C: Clone + PartialEq> KernelPlaces<C> {
         }
         let is_running = |call| self.fetching.iter().any(|(_, other)| other == call);
         assert!(self.waiters.iter().all(|waiter| is_running(&waiter.call)));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_thread_whose_lookup_has_succeeded_still_waits_for_the_fetch() {
+        let (mut places, out) = (KernelPlaces::default(), &mut Vec::new());
+        let [old, new] = [1, 2].map(|parent| Place {
+            parent,
+            name_hash: 0,
+        });
+        let (number, thread, spare) = (7, 100, ());
+        places.step(Input::Made(old, number), out);
+        let asker = Asker::Program { thread, spare };
+        places.step(Input::Found(new, number, Answer::Itself, asker), out);
+        places.step(Input::MayRestart(number, thread), out);
+        assert!(places.may_restart(new.parent, thread));
+        places.step(Input::Reached(number, thread), out);
+        assert!(!places.may_restart(new.parent, thread));
+        assert!(places.has_fetch(new.parent, Some(thread)));
+        places.step(Input::Ended(spare, Outcome::Found(number)), out);
+        assert!(!places.has_fetch(new.parent, None));
     }
 }
