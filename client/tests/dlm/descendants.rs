@@ -10,7 +10,9 @@ use tempfile::TempDir;
 use tokio::process::Command;
 use tokio::task::JoinSet;
 
-use super::fixture::{Held, assert_contains, children, is_alive, serve_allowing_faults, succeeds};
+use super::fixture::{
+    Held, assert_contains, children, dlm, is_alive, serve_allowing_faults, succeeds,
+};
 use super::terminal::Terminal;
 use crate::{eventually, open, serve};
 
@@ -125,6 +127,27 @@ async fn a_descendant_that_keeps_forking_is_ended_after_process_ids_have_wrapped
     assert!(output.stderr.is_empty(), "{output:?}");
     let hops = fs::metadata(work.0.path().join("hops")).unwrap().len();
     assert!(hops > 1, "the descendant has not forked");
+}
+
+/// A shell that outlives its child, or the writer of its input, takes that work for done and runs its next line.
+#[tokio::test]
+async fn a_script_does_not_go_on_while_its_processes_are_killed() {
+    let ((_server, endpoint), work) = (serve().await, Work::new());
+    let script = r#": >started
+        for _ in $(seq 10); do
+            setsid sh -c '(echo >>started; exec sleep 100); echo the parent went on' &
+            setsid sh -c 'sleep 100 | (echo >>started; read line; echo the reader went on)' &
+        done
+        until [ "$(wc -l <started)" = 20 ]; do sleep 0.05; done
+        exit 143"#;
+    for ignore_term in ["", "trap '' TERM"] {
+        let script = format!("{ignore_term}\n{script}");
+        let mut lock = dlm(&endpoint, &[&LOCK[..], &["sh", "-c", &script]].concat());
+        let output = lock.current_dir(&work.0).output().await.unwrap();
+        assert_eq!(output.status.code(), Some(143), "{output:?}");
+        assert!(output.stdout.is_empty(), "{output:?}");
+        assert!(output.stderr.is_empty(), "{output:?}");
+    }
 }
 
 #[tokio::test]

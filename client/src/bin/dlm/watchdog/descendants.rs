@@ -105,7 +105,7 @@ impl Descendants {
         // Reading all of `/proc` takes long on a large machine. The lease's margin may be over by then, and a process
         // that keeps forking into new sessions is gone. So first kill what can be found without that.
         let (listed, _) = self.find(processes::listed_below(getpid()), group, scope);
-        for process in listed.iter().rev().filter(|it| Some(it.id) != except) {
+        for process in listed.iter().filter(|it| Some(it.id) != except) {
             let _ = process.signal(Signal::KILL);
         }
         let (found, rest) = self.find(processes::all(), group, scope);
@@ -120,7 +120,7 @@ impl Descendants {
         };
         // A group that also has a process outside the command must not be signalled, and no group twice.
         let mut handled_groups: HashSet<_> = rest.iter().map(|it| it.group).collect();
-        for process in found.into_iter().rev().filter(|it| Some(it.id) != except) {
+        for process in found.into_iter().filter(|it| Some(it.id) != except) {
             if !process.has_ended {
                 let killed = process.signal(Signal::KILL);
                 survivors.are_dying |= killed != Err(Errno::PERM);

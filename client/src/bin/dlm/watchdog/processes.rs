@@ -93,13 +93,17 @@ pub(super) fn listed_below(root: Pid) -> Vec<Process> {
 }
 
 /// Splits `all` into the descendants of `root` and the rest, to which the `spared` and their descendants belong.
+///
+/// The descendants come in the order in which to signal them. A parent precedes its children, because a shell that
+/// outlives its child runs its next line. Siblings come in the reverse order of `all`, which is the youngest first
+/// unless ids have wrapped around, because a pipeline's reader that outlives the writer takes its input for complete.
 pub(super) fn split(
     all: Vec<Process>,
     root: Pid,
     spared: &[Process],
 ) -> (Vec<Process>, Vec<Process>) {
     let mut children: HashMap<Option<Pid>, Vec<Process>> = HashMap::new();
-    for process in all {
+    for process in all.into_iter().rev() {
         children.entry(process.parent).or_default().push(process);
     }
     let (mut found, mut rest, mut parents) = (Vec::new(), Vec::new(), vec![(root, 0)]);
