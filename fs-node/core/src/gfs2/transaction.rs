@@ -29,6 +29,7 @@ pub struct Transaction<'a> {
     /// The inodes that existed before this transaction, and that it freed.
     pub(super) freed_inodes: Vec<u64>,
     pub(super) inode_goal: Option<u64>,
+    pub(super) skipped_generations: u32,
 }
 
 /// A block's new version.
@@ -81,12 +82,18 @@ impl<'a> Transaction<'a> {
             new_inodes: BTreeSet::new(),
             freed_inodes: Vec::new(),
             inode_goal: None,
+            skipped_generations: 0,
         }
     }
 
     /// Puts the next new inode into this block if that can be allocated, whatever goal the operation has for it.
     pub const fn prefer_inode_block(&mut self, number: u64) {
         self.inode_goal = Some(number);
+    }
+
+    /// Leaves this many generations of its resource group unused before each new inode.
+    pub const fn skip_generations(&mut self, count: u32) {
+        self.skipped_generations = count;
     }
 
     /// Returns the underlying blocks, without this transaction's changes.

@@ -10,6 +10,7 @@ mod quotas;
 mod spares;
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::hash::{BuildHasher, RandomState};
 use std::io;
 use std::sync::Mutex;
 
@@ -260,6 +261,8 @@ impl<'a> Change<'a> {
             is_pending: &is_pending,
         };
         let mut transaction = Transaction::new(&**volume, space, now());
+        // A crash takes the group's counter back, and a handle of a file that it has lost must not fit the next one.
+        transaction.skip_generations(RandomState::new().hash_one(()) as u32 >> 2);
         if let Some(spare) = self.spare {
             transaction.prefer_inode_block(spare);
         }

@@ -85,8 +85,9 @@ impl Transaction<'_> {
         let mut generation = 0;
         if state == BlockState::Dinode {
             header.dinodes = header.dinodes.saturating_add(1);
+            let skipped = self.skipped_generations.into();
             // Skip 0, which means no generation.
-            generation = header.generation.max(1);
+            generation = header.generation.wrapping_add(skipped).max(1);
             header.generation = generation.wrapping_add(1);
             self.changes.statfs.dinodes += 1;
         }
