@@ -76,6 +76,7 @@ provide fusermount3 fuse3
 provide fio fio
 provide sqlite3 sqlite3
 provide git git
+compgen -G '/usr/lib/postgresql/*/bin/postgres' >/dev/null || provide postgres postgresql
 provide setfacl acl
 provide setfattr attr
 /usr/bin/python3 -c 'import lmdb' 2>/dev/null || provide python3-lmdb python3-lmdb
@@ -83,7 +84,7 @@ if ! command -v pjdfstest >/dev/null; then
     provide pjdfstest libacl1-dev
     cargo install --locked --debug pjdfstest@0.2.2
 fi
-required=$required,fuse,fio,sqlite3,git,acl,pjdfstest,python3,lmdb
+required=$required,fuse,fio,sqlite3,postgresql,git,acl,pjdfstest,python3,lmdb
 if grep -qw overlay /proc/filesystems; then
     required=$required,overlay
 fi

@@ -410,8 +410,8 @@ pub(crate) struct MountArgs {
     /// outage of its own, and the others wait longer if it dies
     #[arg(long, value_name = "S", value_parser = clap::value_parser!(u32).range(1..), conflicts_with_all = ["alone", "read_only"])]
     pub(crate) lease: Option<u32>,
-    /// If the cluster declares the node dead, join again and keep the mount. Open files that have lost changes or a
-    /// lock keep failing. A program that locks by creating a file may not notice that it has lost that lock
+    /// If the cluster declares the node dead, join again. If it has lost changes, a new mount replaces this one, and
+    /// programs see a crash. A program that locks by creating a file may not notice that it has lost that lock
     #[arg(long, conflicts_with_all = ["alone", "read_only"])]
     pub(crate) rejoin: bool,
     /// With --alone or --read-only: go on even if the lock servers list nodes of the volume, or cannot say

@@ -34,6 +34,11 @@ pub(crate) fn mount(
     options.inodes_max = args.inodes_max.unwrap_or(options.inodes_max);
     options.async_direct_io = args.async_direct_io;
     options.may_rejoin = args.rejoin;
+    let runtime_folder = match rustix::process::geteuid().is_root() {
+        true => Some("/run".into()),
+        false => std::env::var_os("XDG_RUNTIME_DIR"),
+    };
+    options.unsaved_folder = runtime_folder.map(|it| Path::new(&it).join("glockwork-unsaved"));
     let seconds = |count: u32| Duration::from_secs(count.into());
     let mount = config.mount.insert(MountConfig {
         sharing: args.sharing(),
@@ -121,6 +126,12 @@ pub(crate) fn umount(args: &UmountArgs) -> anyhow::Result<ExitCode> {
         flags.set(UnmountFlags::DETACH, args.lazy);
         flags.set(UnmountFlags::FORCE, args.force);
         directory::unmount(&at, flags)?;
+        // Before Linux 6.5, a mount that has replaced a failed one lies on top of it. A live daemon clears that.
+        if daemon.is_none()
+            && directory::mounted_on(&at).is_some_and(|below| daemons::is_dead(&at, &below))
+        {
+            let _ = directory::unmount(&at, UnmountFlags::DETACH);
+        }
         if args.lazy || is_bound {
             return Ok(ExitCode::SUCCESS);
         }

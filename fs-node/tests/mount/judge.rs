@@ -9,7 +9,9 @@ mod faults;
 mod growth;
 mod ledger;
 mod nodes;
+mod postgresql;
 mod power;
+mod rejoins;
 mod service;
 
 use std::path::Path;

@@ -5,26 +5,35 @@ use std::fs::{self, File};
 use std::io::{self, Write};
 use std::os::unix::fs::FileExt;
 use std::process::Stdio;
+use std::thread::sleep;
+use std::time::Duration;
 
+use glockwork_testing::needs::has_strace;
 use glockwork_testing::wait::until;
 use rustix::fs::FlockOperation::{LockExclusive, Unlock};
 
-use crate::pause::{await_log, lock, stage, start_storer};
-use crate::stage::{Stage, appender, assert_eio, run};
+use crate::pause::{await_log, lock, stage};
+use crate::python::Python;
+use crate::site::together;
+use crate::stage::{Mounted, Stage, appender, assert_eio, is_mounted, run};
 
 /// Cuts the node `one` off until the cluster has replayed its journal and forgotten its session.
-fn lose(stage: &Stage, meanwhile: impl FnOnce()) {
+pub(crate) fn lose(stage: &Stage, meanwhile: impl FnOnce()) {
     run(&mut stage.dlm(&["fault", "partition", "1,one"]));
     meanwhile();
+    await_purge(stage);
+    run(&mut stage.dlm(&["fault", "heal"]));
+}
+
+pub(crate) fn await_purge(stage: &Stage) {
     until("the session is purged", || {
         let sessions = run(&mut stage.dlm(&["sessions"]));
         !sessions.split_whitespace().any(|word| word == "one")
     });
-    run(&mut stage.dlm(&["fault", "heal"]));
 }
 
 #[test]
-fn after_a_rejoin_only_open_files_that_lost_data_or_were_removed_fail() {
+fn after_a_rejoin_without_a_loss_only_open_files_that_were_removed_fail() {
     let Some(stage) = stage() else { return };
     let [one, other] = stage.pair(&["--rejoin"]);
     stage.sh(
@@ -44,15 +53,9 @@ fn after_a_rejoin_only_open_files_that_lost_data_or_were_removed_fail() {
     read.read_exact_at(&mut [0; 4], 0).unwrap();
     let mut log = appender(&one.path("log"));
     log.write_all(b"before\n").unwrap();
-    let mut storer = start_storer(&stage, &one, "mapped");
-    let mapped = File::options()
-        .write(true)
-        .open(one.path("mapped"))
-        .unwrap();
     lose(&stage, || {
         stage.sh(&other.dir, "echo newer >home/read; rm removed");
     });
-    storer.wait().unwrap();
     await_log(&one, ": joined again", 1);
     assert_eq!(shell.wait_with_output().unwrap().stdout, b"newer\n");
     assert_eq!(io::read_to_string(&read).unwrap(), "newer\n");
@@ -63,19 +66,17 @@ fn after_a_rejoin_only_open_files_that_lost_data_or_were_removed_fail() {
         "before\nafter\nmade\n"
     );
     for _ in 0..2 {
-        assert_eio(mapped.write_all_at(b"x", 0), "write");
-        assert_eio(mapped.sync_all(), "fsync");
         assert!(io::read_to_string(&removed).is_err());
-        fs::write(one.path("mapped"), "through a new handle").unwrap();
+        fs::write(one.path("removed"), "through a new handle").unwrap();
     }
-    drop((mapped, removed));
+    drop(removed);
 
     // The node that has rejoined can die and rejoin too.
     lose(&stage, || {});
     await_log(&one, ": joined again", 2);
     log.write_all(b"again\n").unwrap();
     assert_eq!(
-        stage.sh(&other.dir, "cat mapped; tail -1 log"),
+        stage.sh(&other.dir, "cat removed; tail -1 log"),
         "through a new handleagain\n"
     );
     assert!(run(&mut stage.dlm(&["node", "glocks", "one"])).contains("G:"));
@@ -99,10 +100,84 @@ fn a_dead_mount_stays_out_until_programs_release_their_lost_locks() {
     assert_eio(fs::write(one.path("guarded"), "by the lost lock"), "write");
     assert_eio(lock(&held, Unlock), "unlock");
     await_log(&one, ": joined again", 1);
-    assert_eio(lock(&held, LockExclusive), "lock");
+    assert_crashed(lock(&held, LockExclusive));
     stage.sh(&one.dir, "flock lock touch guarded");
     drop(held);
     stage.finish([one, other]);
+}
+
+#[track_caller]
+fn assert_crashed(result: io::Result<()>) {
+    assert_eq!(result.unwrap_err().raw_os_error(), Some(libc::ENOTCONN));
+}
+
+/// Makes a file of the node `one` lose its lock while it stays open, so that the mount has to be replaced.
+fn lose_lock(stage: &Stage, one: &Mounted, meanwhile: impl FnOnce()) -> Python {
+    let mut holder = Python::start(stage).expect("Python");
+    holder.run(&format!("file = open({:?}, 'w')", one.path("lock")));
+    holder.run("fcntl.flock(file, fcntl.LOCK_EX)");
+    lose(stage, || {});
+    meanwhile();
+    assert_eq!(holder.ask("fcntl.flock(file, fcntl.LOCK_UN)"), "EIO");
+    holder
+}
+
+/// Replaces a mount twice. If `is_old`, the kernel refuses to mount beneath another mount, as it does before 6.5.
+fn replace_twice(is_old: bool) {
+    let Some(stage) = stage() else { return };
+    let [one, other] = stage.pair(&["--rejoin"]);
+    let sh = |script| stage.sh(&stage.path(""), script);
+    sh("touch one/lock; mount -i -o remount,nosuid,noexec,sync one");
+    let describe = "grep \" $PWD/one \" /proc/mounts | tail -n 1";
+    let before = sh(describe);
+    for count in 1..=2 {
+        let mut strace = None;
+        let refuse = || stage.inject(one.pid(), "move_mount", "error=EINVAL:when=1");
+        let mut holder = lose_lock(&stage, &one, || strace = is_old.then(refuse));
+        together::<2, _>(|thread, goes_on| match thread {
+            0 => await_log(&one, "on a new mount", count),
+            _ => {
+                while goes_on(true) {
+                    let found = fs::exists(one.path("lock"));
+                    assert!(found.unwrap_or(true), "the directory beneath has shown");
+                    sleep(Duration::from_micros(50));
+                }
+            }
+        });
+        assert_eq!(holder.ask("os.fsync(file)"), "ENOTCONN");
+        assert_eq!(sh(describe), before);
+        sh("echo new >one/lock; sync one/lock; [ $(grep -c \" $PWD/one \" /proc/mounts) -le 2 ]");
+    }
+    run(&mut stage.fs_node(&["umount", "one"]));
+    assert!(!is_mounted(&one.dir) && one.wait().success());
+    stage.finish([other]);
+}
+
+#[test]
+fn a_new_mount_keeps_the_options_and_never_shows_the_directory_beneath() {
+    replace_twice(false);
+}
+
+#[test]
+fn a_new_mount_goes_on_top_if_the_kernel_cannot_put_it_beneath() {
+    if has_strace() {
+        replace_twice(true);
+    }
+}
+
+#[test]
+fn a_mount_that_cannot_be_replaced_stays_failed_and_says_why() {
+    let Some(stage) = stage() else { return };
+    let [one, other] = stage.pair(&["--rejoin"]);
+    let sh = |script| drop(stage.sh(&stage.path(""), script));
+    let mut holder = lose_lock(&stage, &one, || sh("mount -c -t tmpfs cover one"));
+    let why = "mount it again: an open file has lost its lock, and cannot mount anew: the mount was moved";
+    await_log(&one, why, 1);
+    assert_eq!(holder.ask("os.fsync(file)"), "EIO");
+    sh("umount -c one");
+    assert_eio(fs::metadata(one.path("lock")), "stat");
+    one.kill();
+    stage.finish([other]);
 }
 
 #[test]

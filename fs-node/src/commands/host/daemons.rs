@@ -4,11 +4,11 @@
 //! holds a flock on the record until it exits, so a process that gets this lock knows that the daemon has ended.
 //!
 //! The daemon appends four fields, each followed by a zero byte: the volume, the directory, the mount's identity, and
-//! its final error or nothing. Readers find a field by counting zero bytes, so a field must never change. The *state*,
-//! a line about the mount's current problem, does change, and therefore has a second memfd.
+//! its final error or nothing. Readers find a field by counting zero bytes, so only the last one may change. The
+//! *state*, a line about the mount's current problem, therefore has a second memfd.
 
 use std::fs::File;
-use std::io::{self, Write};
+use std::io::{self, Seek, SeekFrom, Write};
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 use std::thread::sleep;
@@ -40,6 +40,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(10);
 pub(crate) struct Record {
     fields: &'static File,
     state: &'static File,
+    identity_at: u64,
 }
 
 impl Record {
@@ -51,14 +52,17 @@ impl Record {
             let file = File::from(memfd_create(name, MemfdFlags::CLOEXEC)?);
             io::Result::Ok(&*Box::leak(Box::new(file)))
         };
-        let (fields, mut state) = (create(RECORD_NAME)?, create(STATE_NAME)?);
+        let (mut fields, mut state) = (create(RECORD_NAME)?, create(STATE_NAME)?);
         flock(fields, FlockOperation::LockExclusive)?;
-        let record = Self { fields, state };
-        record.append(&volume.to_string_lossy());
-        record.append(&directory.to_string_lossy());
+        write!(fields, "{}\0{}\0", volume.display(), directory.display())?;
+        let identity_at = fields.stream_position()?;
         state.write_all(&[0; LINE_BYTES])?;
         write!(state, "{}\0", directory.display())?;
-        Ok(record)
+        Ok(Self {
+            fields,
+            state,
+            identity_at,
+        })
     }
 
     /// Names the cluster whose `dlm status` shows the state. Call it once.
@@ -74,8 +78,11 @@ impl Record {
         let _ = self.state.write_all_at(&bytes, 0);
     }
 
-    pub(crate) fn mounted(self, identity: &str) {
+    /// Publishes the identity of the mount, or of one that has replaced it.
+    pub(crate) fn mounted(mut self, identity: &str) {
+        let _ = self.fields.seek(SeekFrom::Start(self.identity_at));
         self.append(identity);
+        let _ = (self.fields).set_len(self.identity_at + identity.len() as u64 + 1);
     }
 
     pub(crate) fn ended(self, error: Option<&anyhow::Error>) {

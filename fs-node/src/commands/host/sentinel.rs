@@ -7,7 +7,7 @@
 use std::fs::File;
 use std::io;
 use std::os::unix::process::CommandExt;
-use std::process::{Command, Stdio};
+use std::process::{Child, Command, Stdio};
 
 use rustix::fs::{Mode, OFlags, open, openat};
 use rustix::mount::{FsMountFlags, FsOpenFlags, MountAttrFlags, fsconfig_create, fsmount, fsopen};
@@ -18,7 +18,7 @@ use super::kernel;
 const NAME: &std::ffi::CStr = c"glockwork-abort";
 
 /// Starts the sentinel of a mount. It acts when the calling thread ends, so call this on the main thread.
-pub(crate) fn start(identity: &str) -> io::Result<()> {
+pub(crate) fn start(identity: &str) -> io::Result<Child> {
     let mut command = Command::new("/proc/self/exe");
     command
         .arg0(&*NAME.to_string_lossy())
@@ -27,7 +27,7 @@ pub(crate) fn start(identity: &str) -> io::Result<()> {
         .stdin(Stdio::null())
         .stdout(abort_file(identity)?)
         .stderr(Stdio::null());
-    kernel::outlive_this_thread(&mut command).spawn().map(drop)
+    kernel::outlive_this_thread(&mut command).spawn()
 }
 
 /// Runs the sentinel, whose standard output is the abort file.

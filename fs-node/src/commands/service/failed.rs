@@ -32,6 +32,8 @@ const CHECK_EVERY: Duration = Duration::from_millis(200);
 /// How long a rejoin waits for the lock servers or a journal: practically forever.
 const REJOIN_WAIT_MAX: Duration = Duration::from_secs(u32::MAX as u64);
 
+const MOUNTED_AGAIN: &str = "you unmount it and mount it again";
+
 struct Failed<'a> {
     config: &'a ServiceConfig,
     mounted: &'a Mounted,
@@ -88,8 +90,8 @@ impl Failed<'_> {
     }
 
     /// Gives up on rejoining: asks the operator to mount again, and never returns.
-    async fn give_up<T>(&self) -> T {
-        self.report_until("you unmount it and mount it again");
+    async fn give_up(&self) {
+        self.report_until(MOUNTED_AGAIN);
         pending().await
     }
 
@@ -144,10 +146,10 @@ impl Failed<'_> {
                 return None;
             }
         }
-        tokio::select! {
-            _ = ending => None,
-            never = self.give_up() => never,
-        }
+        let why = if reported.is_empty() { "" } else { ": " };
+        self.report_until(&format!("{MOUNTED_AGAIN}{why}{reported}"));
+        ending.await;
+        None
     }
 
     /// Starts one new node and hands the mount over to it. Returns `None` if `ending` completes first.
@@ -170,10 +172,17 @@ impl Failed<'_> {
             handed = self.mounted.hand_over(&new.node) => Some(handed),
             _ = ending => None,
         };
-        if let Some(Ok(())) = handed {
+        if let Some(Ok(loss)) = handed {
+            let mut how = String::new();
+            if let (Some(loss), Some(mount)) = (loss, &self.config.mount) {
+                mount.publish();
+                how = format!(
+                    ", on a new mount because {loss}; restart the programs and containers that used the old one"
+                );
+            }
             let (lockspace, session) = (new.node.lockspace(), new.node.session().0);
             Stderr::line(format_args!(
-                "fs-node: fsid={lockspace}: joined again as session {session}"
+                "fs-node: fsid={lockspace}: joined again as session {session}{how}"
             ));
             report_state(self.config.mount.as_ref(), None);
             return Ok(Some(new));

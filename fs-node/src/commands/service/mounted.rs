@@ -1,6 +1,7 @@
 //! Runs the FUSE mount of a node's daemon: starts it, reports its state, makes it fail with the node, and unmounts it.
 
 use std::path::{Path, PathBuf};
+use std::process::Child;
 use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
@@ -41,6 +42,7 @@ pub(crate) struct MountConfig {
     pub(crate) reservation: Option<Box<dyn Send>>,
     /// Publishes the mount's state to other commands on this machine, such as `fs-node umount`.
     pub(crate) record: Record,
+    pub(crate) sentinel: Mutex<Option<Child>>,
 }
 
 impl MountConfig {
@@ -62,21 +64,31 @@ impl MountConfig {
             patience: Duration::ZERO,
             caller: None,
             reservation: None,
+            sentinel: Mutex::default(),
         })
+    }
+
+    /// Tells other commands and a new sentinel which mount this daemon serves. Call it on the main thread.
+    pub(super) fn publish(&self) {
+        let identity = directory::mounted_on(&self.directory).unwrap_or_default();
+        self.record.mounted(&identity);
+        let new = sentinel::start(&identity).inspect_err(|error| {
+            tracing::warn!(%error, "the mount may hang if its daemon is killed; mount fusectl on /sys/fs/fuse/connections");
+        });
+        let mut sentinel = self.sentinel.lock().unwrap_or_else(PoisonError::into_inner);
+        if let Some(mut old) = std::mem::replace(&mut *sentinel, new.ok()) {
+            let _ = old.kill().and_then(|()| old.wait());
+        }
     }
 
     /// Tells other commands, the caller, the log and systemd that the mount is usable. Call it on the main thread.
     pub(super) fn report_ready(&mut self) -> anyhow::Result<()> {
         let (volume, at) = (&self.options.source, self.directory.display());
-        let identity = directory::mounted_on(&self.directory).unwrap_or_default();
-        self.record.mounted(&identity);
         // Do this first, so that the sentinel (which aborts a dead daemon's mount) inherits the OOM protection.
         for warning in hazards::guard(self.caller.is_some()) {
             Stderr::line(format_args!("fs-node: warning: {warning}"));
         }
-        if let Err(error) = sentinel::start(&identity) {
-            tracing::warn!(%error, "the mount may hang if its daemon is killed; mount fusectl on /sys/fs/fuse/connections");
-        }
+        self.publish();
         match self.caller.take() {
             Some(caller) => caller.release().map_err(|error| {
                 anyhow!("cannot move to the background: {error}; try --foreground")
@@ -141,16 +153,16 @@ impl Mounted {
         .await?
     }
 
-    /// Lets a new node serve the failed mount.
-    pub(super) async fn hand_over(&self, node: &Node) -> anyhow::Result<()> {
+    /// Lets a new node serve the failed mount. If a new mount had to replace that, returns why.
+    pub(super) async fn hand_over(&self, node: &Node) -> anyhow::Result<Option<&'static str>> {
         let announced = announce(node, &self.directory).await?;
         let (mount, node) = (self.mount.clone(), node.clone());
-        spawn_blocking(move || mount.hand_over(&node)).await??;
+        let loss = spawn_blocking(move || mount.rejoin(&node)).await??;
         *self
             .announced
             .lock()
             .unwrap_or_else(PoisonError::into_inner) = announced;
-        Ok(())
+        Ok(loss)
     }
 
     /// Waits until the mount is gone and its last request is answered.

@@ -130,6 +130,7 @@ async fn until_end(config: &mut ServiceConfig) -> anyhow::Result<ExitCode> {
         current_node,
     };
     let ended = service.work(member, listener, stop_signal).await;
+    mounted.inspect(|mounted| mounted.mount.close());
     ended.map(|()| ExitCode::SUCCESS)
 }
 

@@ -4,6 +4,7 @@
 //! neither a correct answer nor the end of a wait depends on one. For other programs, this file reads only `status`
 //! and `comm`, because reading those takes no kernel lock that such a program can hold.
 
+use std::collections::HashSet;
 use std::fs;
 use std::path::Path;
 use std::process;
@@ -43,6 +44,10 @@ impl Caller {
 
     pub(super) fn thread(self) -> Option<u32> {
         (self.pid != 0).then_some(self.pid)
+    }
+
+    pub(super) fn process(self) -> Option<u32> {
+        Status::of(self.pid)?.field("Tgid")?.parse().ok()
     }
 
     pub(super) fn asker(self) -> Option<Asker> {
@@ -153,6 +158,12 @@ pub(super) fn program_of(thread: u32) -> Option<String> {
         Some(format!("{}[{id}]", name.strip_suffix('\n')?))
     };
     (thread != 0).then(|| process().unwrap_or_else(|| format!("[{thread}]")))
+}
+
+/// Lists the processes that `/proc` shows.
+pub(super) fn processes() -> HashSet<u32> {
+    let entries = fs::read_dir("/proc").into_iter().flatten().flatten();
+    (entries.filter_map(|entry| entry.file_name().to_str()?.parse().ok())).collect()
 }
 
 struct Status(String);

@@ -29,10 +29,10 @@ use super::fuse::readers;
 use super::fuse::waiters::Waiters;
 use super::inodes::{EIO, ENOENT, ESTALE, Errno, Inode, Inodes};
 use super::locks::FileLocks;
+use super::losses::Losses;
 use super::options::MountOptions;
 use super::own_calls::OwnCalls;
 use super::pause::Pause;
-use super::rejoin::Changes;
 use super::users::Users;
 use super::walks::Walks;
 use crate::filesystem::cache::CachedInode;
@@ -90,7 +90,10 @@ pub(super) struct Daemon {
     pub(super) walks: Walks,
     pub(super) waiters: Waiters,
     pub(super) pause: Pause,
-    pub(super) changes: Changes,
+    /// Take no other mutex while holding this one.
+    pub(super) losses: Arc<Mutex<Losses>>,
+    /// Whether a thread is saving because the lease is not being renewed.
+    pub(super) is_saving: AtomicBool,
     /// File handles below this number were opened before the last rejoin.
     pub(super) first_handle: u64,
     pub(super) kernel: OnceLock<Arc<Kernel>>,
@@ -150,7 +153,8 @@ impl Daemon {
             users: Users::default(),
             waiters: Waiters::default(),
             pause: Pause::default(),
-            changes: Changes::default(),
+            losses: Arc::default(),
+            is_saving: AtomicBool::new(false),
             first_handle: 0,
             kernel: OnceLock::new(),
             abilities: OnceLock::new(),
@@ -182,6 +186,14 @@ impl Daemon {
             kernel: self.kernel.clone(),
             abilities: self.abilities.clone(),
             own_calls: Arc::clone(&self.own_calls),
+            ..self.for_new_mount(node)?
+        })
+    }
+
+    /// Makes a daemon for a new node and a mount that replaces this one's.
+    pub(super) fn for_new_mount(&self, node: &Node) -> io::Result<Self> {
+        Ok(Self {
+            losses: Arc::clone(&self.losses),
             counters: Arc::clone(&self.counters),
             started: self.started,
             last_id: self.new_id().into(),
@@ -411,7 +423,7 @@ impl Call {
         Ok(self.filesystem().sync_changes(self.inode.number)?)
     }
 
-    /// Runs an operation that changes the inode, and makes it durable if the inode is synchronous.
+    /// Runs an operation that changes the inode, and returns once that may be acknowledged.
     pub(super) fn change<T>(
         &self,
         operation: impl FnOnce(&Filesystem, Owner, u64) -> Result<T, IoError>,
@@ -420,8 +432,9 @@ impl Call {
         let is_synchronous = self.is_synchronous()?;
         let result = operation(self.filesystem(), self.owner, self.inode.number)?;
         self.inode.state().changed_at = Some(Instant::now());
-        if is_synchronous {
-            self.sync_changes()?;
+        match is_synchronous {
+            true => self.sync_changes()?,
+            false => self.daemon.acknowledge(&self.inode)?,
         }
         Ok(result)
     }

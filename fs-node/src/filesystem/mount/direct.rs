@@ -83,6 +83,7 @@ impl Call {
         if write.kind == WriteKind::Durable {
             self.filesystem().sync_file(owner, file.number())?;
         }
+        (self.daemon).acknowledge_write(owner, &self.inode, write.kind)?;
         Ok((written.end - written.start) as u32)
     }
 

@@ -132,6 +132,9 @@ impl Call {
             Err(errno) => return reply(Err(errno)),
         };
         let number = entry.dinode.as_ref().expect("a new inode").inum.address;
+        if name.is_some() && flags & (libc::O_TRUNC | libc::O_EXCL) != 0 {
+            self.discard_loss(name);
+        }
         let pin = entry.pin.take().expect("a new regular file has a pin");
         match self.for_inode(number) {
             Ok(file) => file.open_pinned(pin, flags, file.answer_with(entry, reply)),
@@ -263,14 +266,6 @@ impl Call {
                 Err(errno)
             }
         }
-    }
-
-    /// Serves `fsync`, `fdatasync` and `msync`.
-    pub(super) fn fsync(&self) -> Result<(), Errno> {
-        let _pin = self.pin()?;
-        self.filesystem().sync_file(self.owner, self.inode.number)?;
-        let error = self.inode.state().write_back_error.take();
-        error.map_or(Ok(()), Err)
     }
 
     /// Makes a truncation or an allocation durable if its handle was opened with `O_SYNC` or `O_DSYNC`.

@@ -180,13 +180,9 @@ pub(super) struct InodeState {
     pub(super) append: Option<u64>,
     pub(super) overdue: Option<Overdue>,
     pub(super) changed_at: Option<Instant>,
-    /// The sequence number (see `rejoin.rs`) of the last change that no `fsync` has covered, or 0.
-    pub(super) unsynced: u64,
-    /// Whether a write-back has failed because the node had lost its lease, or the mount had failed.
-    pub(super) has_lost_stores: bool,
     /// The error of a write-back that was answered early, while the node had no lease. The next `fsync` reports it.
     pub(super) write_back_error: Option<Errno>,
-    /// The file's handles below this one became stale when the mount rejoined the cluster, and have no pin.
+    /// The file's handles below this one have no pin: their file was freed before the mount rejoined the cluster.
     pub(super) first_handle: u64,
     /// When the node last gave up the inode's glock.
     pub(super) revoked_at: Option<Instant>,

@@ -10,7 +10,7 @@
 //!
 //! `fuse/` decodes the requests, and `daemon.rs` and `inodes.rs` have the shared state. `names.rs`, `attributes.rs`,
 //! `files.rs`, `transfer.rs`, `direct.rs` and `locks.rs` serve the requests. `pages.rs`, `sizes.rs`, `directories.rs`
-//! and `moved.rs` each run one machine. `pause.rs` and `rejoin.rs` deal with an interrupted or expired lease.
+//! and `moved.rs` each run one machine. `saving.rs`, `pause.rs` and `rejoin.rs` deal with a lease that is not renewed.
 
 mod appends;
 mod attributes;
@@ -25,6 +25,7 @@ mod fuse;
 mod growth;
 mod inodes;
 mod locks;
+mod losses;
 mod moved;
 mod names;
 mod options;
@@ -32,6 +33,7 @@ mod own_calls;
 mod pages;
 mod pause;
 mod rejoin;
+mod saving;
 mod sizes;
 mod synchronous;
 mod transfer;
@@ -72,16 +74,22 @@ const UNMOUNT_MAX: Duration = Duration::from_secs(10);
 /// A mounted volume. Clones are the same mount. All calls may block, so do not make them on a runtime's thread.
 #[derive(Clone)]
 pub struct Mount {
-    current: Current,
-    unmounter: Arc<Unmounter>,
-    ended: Arc<OnceLock<Result<(), String>>>,
+    /// The daemon of the latest connection to the kernel. A connection that was replaced keeps its failed one.
+    current: Arc<Mutex<Current>>,
+    /// Lock this before `current`.
+    unmounter: Arc<Mutex<Unmounter>>,
+    ended: Ended,
     flags: Arc<Flags>,
 }
 
+type Ended = Arc<OnceLock<Result<(), String>>>;
+
 #[derive(Default)]
 struct Flags {
-    /// [`Mount::fail`] was called.
+    /// [`Mount::fail`] was called, or the mount could not be replaced.
     must_not_rejoin: AtomicBool,
+    /// A new node has failed to take the open files over.
+    has_lost_files: AtomicBool,
     /// The answer of [`Mount::has_left_whole`].
     has_left_whole: AtomicBool,
     /// [`Mount::wait`] has returned.
@@ -96,15 +104,15 @@ impl Mount {
     pub fn start(node: &Node, at: &Path, options: &MountOptions) -> io::Result<Self> {
         let daemon = Arc::new(Daemon::new(node, at, options)?);
         attach(&daemon)?;
-        let current = Arc::new(Mutex::new(Arc::clone(&daemon)));
-        let ended = Arc::new(OnceLock::new());
-        let end = Arc::clone(&ended);
-        let unmounter = session::start(&current, at, move |result| {
-            let _ = end.set(result.map_err(|error| error.to_string()));
-        })?;
+        if let Some(folder) = (options.unsaved_folder.as_ref()).filter(|_| options.may_rejoin) {
+            daemon.inherit_losses(folder)?;
+        }
+        let first = Arc::new(Mutex::new(Arc::clone(&daemon)));
+        let (current, ended) = (Arc::new(Mutex::new(Arc::clone(&first))), Ended::default());
+        let unmounter = session::start(&first, at, on_end(&first, &current, &ended))?;
         let mount = Self {
             current,
-            unmounter: Arc::new(unmounter),
+            unmounter: Arc::new(unmounter.into()),
             ended,
             flags: Arc::default(),
         };
@@ -114,7 +122,7 @@ impl Mount {
     }
 
     fn daemon(&self) -> Arc<Daemon> {
-        Arc::clone(&locked(&self.current))
+        Arc::clone(&locked(&locked(&self.current)))
     }
 
     /// Returns the node that serves the mount now.
@@ -129,6 +137,7 @@ impl Mount {
     /// If the connection to the kernel broke.
     pub fn wait(&self) -> io::Result<()> {
         let (ended, daemon) = (self.ended.wait(), self.daemon());
+        locked(&self.unmounter).uncover();
         daemon.is_closing.store(true, Ordering::SeqCst);
         daemon.locks.close();
         poll_until(|| daemon.is_idle());
@@ -141,7 +150,7 @@ impl Mount {
 
     /// Saves the pages that were changed through mappings, and detaches the mount. Programs that still use it get EIO.
     pub fn unmount(&self) {
-        let (detached, daemon) = (self.unmounter.unmount(), self.daemon());
+        let (detached, daemon) = (locked(&self.unmounter).unmount(), self.daemon());
         daemon.is_closing.store(true, Ordering::SeqCst);
         take_caches_back(&daemon, &Input::Recalled);
         let _ = self.ended.set(detached.map_err(|error| error.to_string()));
@@ -214,22 +223,71 @@ impl Mount {
     /// If the mount may not join again. It then stays failed.
     #[doc(hidden)]
     pub fn hand_over(&self, node: &Node) -> io::Result<()> {
+        self.rejoin(node).map(drop)
+    }
+
+    /// Works like [`Self::hand_over`]. If a new mount had to replace the failed one, returns why.
+    #[doc(hidden)]
+    pub fn rejoin(&self, node: &Node) -> io::Result<Option<&'static str>> {
         let old = self.daemon();
-        let new = Arc::new(old.successor(node)?);
+        let has_lost_files = self.flags.has_lost_files.load(Ordering::SeqCst);
+        let loss = has_lost_files
+            .then_some(rejoin::UNREADABLE)
+            .or_else(|| old.loss());
+        let new = Arc::new(match loss {
+            None => old.successor(node)?,
+            Some(_) => old.for_new_mount(node)?,
+        });
         attach(&new)?;
-        new.adopt_inodes(&old);
-        let mut current = locked(&self.current);
-        if self.ended.get().is_some() || self.flags.must_not_rejoin.load(Ordering::SeqCst) {
-            drop(current);
-            (new.inodes.all().iter()).for_each(|inode| inode.state().pins.clear());
-            return Err(io::Error::other("it was unmounted or told to withdraw"));
+        match loss {
+            None => self.go_on_in_place(&new).inspect_err(|_| {
+                self.flags.has_lost_files.store(true, Ordering::SeqCst);
+                (new.inodes.all().iter()).for_each(|inode| inode.state().pins.clear());
+            })?,
+            Some(loss) => self.replace(&new).map_err(|error| {
+                self.flags.must_not_rejoin.store(true, Ordering::SeqCst);
+                io::Error::other(format!("{loss}, and cannot mount anew: {error}"))
+            })?,
         }
-        *current = Arc::clone(&new);
-        drop(current);
         if let Err(error) = self.start_threads(&new) {
             self.fail(&format!("it cannot start a thread: {error}"));
         }
+        Ok(loss)
+    }
+
+    fn go_on_in_place(&self, new: &Arc<Daemon>) -> io::Result<()> {
+        new.adopt_inodes()?;
+        let current = locked(&self.current);
+        self.check_wanted()?;
+        *locked(&current) = Arc::clone(new);
         Ok(())
+    }
+
+    fn replace(&self, new: &Arc<Daemon>) -> io::Result<()> {
+        let (mut unmounter, mut current) = (locked(&self.unmounter), locked(&self.current));
+        self.check_wanted()?;
+        new.losses().lose(caller::processes())?;
+        let next = Arc::new(Mutex::new(Arc::clone(new)));
+        unmounter.replace(&next, on_end(&next, &self.current, &self.ended))?;
+        *current = next;
+        Ok(())
+    }
+
+    fn check_wanted(&self) -> io::Result<()> {
+        match self.ended.get().is_some() || self.flags.must_not_rejoin.load(Ordering::SeqCst) {
+            true => Err(io::Error::other("it was unmounted or told to withdraw")),
+            false => Ok(()),
+        }
+    }
+
+    /// Removes the list of unsaved files, unless the next mount has a loss to report. The node must have stopped.
+    #[doc(hidden)]
+    pub fn close(&self) {
+        let daemon = self.daemon();
+        if daemon.failure.get().is_none() {
+            daemon.note_if_saved();
+        }
+        daemon.losses().close();
     }
 
     /// Makes the kernel drop its caches. The node's own tasks share the mount's glocks, so their changes cause no
@@ -290,6 +348,21 @@ impl Mount {
                 daemon.step_names(kernel_names::Input::Tick);
                 ticked_at = Instant::now();
             }
+        }
+    }
+}
+
+/// Returns the function that ends the mount with the connection that `own` serves, unless another has replaced that.
+fn on_end(
+    own: &Current,
+    current: &Arc<Mutex<Current>>,
+    ended: &Ended,
+) -> impl FnOnce(io::Result<()>) + Send + use<> {
+    let (own, current, ended) = (Arc::clone(own), Arc::clone(current), Arc::clone(ended));
+    move |result| {
+        let current = locked(&current);
+        if Arc::ptr_eq(&own, &current) {
+            let _ = ended.set(result.map_err(|error| error.to_string()));
         }
     }
 }

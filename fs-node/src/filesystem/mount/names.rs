@@ -123,6 +123,7 @@ impl Call {
         name.inspect(|_| self.note_lock());
         let (dinode, pin) =
             self.change(|fs, owner, parent| fs.make(owner, parent, name, new, umask))?;
+        name.map_or(Ok(()), |name| self.note_named(name))?;
         let child = self.remember(&dinode);
         let mut state = child.inode.state();
         state.is_nameless = name.is_none();
@@ -152,6 +153,7 @@ impl Call {
         }
         let _pin = target.pin()?;
         self.change(|fs, owner, parent| fs.link(owner, number, parent, name))?;
+        self.note_named(name)?;
         target.inode.state().is_nameless = false;
         if number != node {
             // The kernel has locked only the stand-in, so the answer must not set the inode's size.
@@ -177,6 +179,7 @@ impl Call {
         let note = |inode| self.note_changed(removed.clone(), [inode, None]);
         let gone = self
             .change(|fs, owner, parent| fs.remove_name(owner, parent, name, is_directory, &note))?;
+        self.discard_loss(Some(name));
         self.daemon.lost_last_name(gone);
         Ok(())
     }
@@ -205,7 +208,11 @@ impl Call {
         };
         let moved =
             self.change(|fs, owner, old| fs.rename(owner, (old, from), to, mode, whiteout, &note))?;
-        self.daemon.note_change(to.0);
+        target.note_named(to.1)?;
+        match mode {
+            RenameMode::Exchange => self.note_named(from)?,
+            _ => target.discard_loss(Some(to.1)),
+        }
         let renamed = kernel_places::Input::Renamed {
             from: self.place_of(from),
             to: target.place_of(to.1),

@@ -73,8 +73,6 @@ struct State {
     /// When admission stopped, and when the machines last resumed.
     paused_at: Option<Instant>,
     resumed_at: Option<Instant>,
-    /// The end of the lease at the last `save_if_unrenewed`, which saves again only after a renewal.
-    saved_for: Duration,
 }
 
 impl Pause {
@@ -137,7 +135,8 @@ impl Daemon {
     /// Begins, continues or ends a pause, without blocking. Returns the longest time until the next call.
     pub(super) fn follow_lease(self: &Arc<Self>, lease: Lease) -> Duration {
         self.check_lease();
-        self.save_if_unrenewed(lease);
+        self.note_if_saved();
+        self.save_if_unrenewed();
         if self.pause.length().is_none() {
             return Some(time_for_writes(lease))
                 .filter(|left| !left.is_zero())
@@ -152,18 +151,6 @@ impl Daemon {
             self.admit_after_early_answers();
         }
         PAUSE_POLL_INTERVAL
-    }
-
-    /// Saves all changes if half a lease has passed without a renewal, so that a death or an unmount loses little.
-    fn save_if_unrenewed(self: &Arc<Self>, lease: Lease) {
-        let saved_for = &mut locked(&self.pause.state).saved_for;
-        if lease.left() < lease.whole / 2 && lease.ends > *saved_for + lease.whole / 8 {
-            *saved_for = lease.ends;
-            self.spawn(&self.recalls, |daemon, _| {
-                daemon.save_changes();
-                daemon.save_stores();
-            });
-        }
     }
 
     /// Describes the answered changes that are not durable, if there are any.

@@ -293,6 +293,7 @@ impl Daemon {
         let (filesystem, data) = (&self.filesystem, &write.data);
         let written = filesystem.write_from_kernel(owner, file, at, data, write.kind)?;
         self.has_write_backs.store(true, Ordering::SeqCst);
+        self.note_change(|| Some(self.inodes.get(file.number())?.target()))?;
         // The kernel ignores a short count here, so a full volume has to be an error.
         if written.end < end {
             return Err(Errno(libc::ENOSPC));
@@ -347,6 +348,7 @@ impl Daemon {
             old.truncate(count);
             patches.push(Patch::new(written.start, old, data[..count].to_vec()));
         }
+        self.acknowledge_write(owner, inode, kind)?;
         Ok(written)
     }
 }

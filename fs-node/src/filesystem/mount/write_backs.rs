@@ -73,7 +73,7 @@ impl Daemon {
             poll_until(|| !inode.state().pages.is_saving());
         }
         if self.has_write_backs.swap(false, Ordering::SeqCst) || self.options.may_rejoin {
-            self.save_changes();
+            let _ = self.save_changes();
         }
     }
 }

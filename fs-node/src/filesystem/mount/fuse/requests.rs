@@ -163,6 +163,9 @@ impl fuser::Filesystem for Requests {
         let work = move |call: &Call| {
             let _pin = call.pin()?;
             call.set_attributes(&set, names_a_time, drops_privileges)?;
+            if size == Some(0) {
+                call.discard_loss(None);
+            }
             handle.map_or(Ok(()), |handle| call.sync_for(handle.0))?;
             Ok((call.attributes_after_change()?, !call.daemon.is_shared))
         };
@@ -470,8 +473,9 @@ impl fuser::Filesystem for Requests {
         _: bool,
         reply: ReplyEmpty,
     ) {
-        let req = self.receive(request, "fsync", node).with(Effect::Sync);
-        req.on_handle(handle).serve(reply, Call::fsync);
+        let req = self.receive(request, "fsync", node);
+        req.on_handle(handle)
+            .serve(reply, move |call| call.fsync(handle.0));
     }
 
     fn fsyncdir(
@@ -482,9 +486,9 @@ impl fuser::Filesystem for Requests {
         _: bool,
         reply: ReplyEmpty,
     ) {
-        let req = self.receive(request, "fsyncdir", node).with(Effect::Sync);
+        let req = self.receive(request, "fsyncdir", node);
         req.on_handle(handle)
-            .serve(reply, |call| Ok(call.filesystem().commit()?));
+            .serve(reply, move |call| call.fsync_directory(handle.0));
     }
 
     fn syncfs(&self, request: &Request, node: INodeNo, reply: ReplyEmpty) {

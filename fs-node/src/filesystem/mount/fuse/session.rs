@@ -2,51 +2,91 @@
 
 use std::os::fd::{AsFd, OwnedFd};
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::{fs, io, thread};
 
 use fuser::{Config, MountOption, Session, SessionACL, SessionUnmounter};
-use rustix::fs::{AtFlags, CWD, Mode, OFlags, StatxFlags, open, openat, statx};
+use rustix::fs::{AtFlags, CWD, Mode, OFlags, StatxFlags, fstatfs, open, openat, statx};
+use rustix::mount::{UnmountFlags, unmount};
 
 use super::dispatch::Requests;
 use super::notify::Kernel;
 use super::readers::{Readers, THREADS};
+use super::replacement;
 use crate::filesystem::locked;
 use crate::filesystem::mount::daemon::Current;
+use crate::filesystem::mount::options::MountOptions;
 use crate::filesystem::mount::synchronous::SyncOption;
 
 /// The kernel's read-ahead. More suits the device, but a page fault rereads it all after another node used the file.
 const READ_AHEAD_KIB: &str = "512";
 
 pub(crate) struct Unmounter {
-    session: Mutex<SessionUnmounter>,
+    /// `None` for a mount that has replaced another, which fuser has not made.
+    session: Option<SessionUnmounter>,
     mount: MountPoint,
+    /// A failed mount that lies beneath this one.
+    cover: Option<MountPoint>,
 }
 
 /// Where the volume was mounted. After a move or a lazy unmount, the directory may have another daemon's mount.
 #[derive(Clone)]
 pub(crate) struct MountPoint {
-    at: PathBuf,
+    pub(super) at: PathBuf,
     pub(crate) device: (u32, u32),
 }
 
 impl MountPoint {
     /// Opens the mount's root directory, which keeps it from being unmounted.
     pub(crate) fn open(&self) -> io::Result<OwnedFd> {
-        let root = open(&self.at, OFlags::PATH, Mode::empty())?;
-        if device(&root, Path::new(""))? != self.device {
-            return Err(io::ErrorKind::NotFound.into());
+        Ok(openat(self.hold()?, ".", OFlags::RDONLY, Mode::empty())?)
+    }
+
+    /// Works like [`Self::open`], but sends no request.
+    pub(super) fn hold(&self) -> io::Result<OwnedFd> {
+        let root = open(&self.at, OFlags::PATH | OFlags::CLOEXEC, Mode::empty())?;
+        match device(&root, Path::new(""))? == self.device {
+            true => Ok(root),
+            false => Err(io::ErrorKind::NotFound.into()),
         }
-        Ok(openat(root, ".", OFlags::RDONLY, Mode::empty())?)
     }
 }
 
 impl Unmounter {
-    pub(crate) fn unmount(&self) -> io::Result<()> {
-        match device(CWD, &self.mount.at) {
-            Ok(device) if device != self.mount.device => Ok(()),
-            _ => locked(&self.session).unmount(),
+    pub(crate) fn unmount(&mut self) -> io::Result<()> {
+        match (device(CWD, &self.mount.at), &mut self.session) {
+            (Ok(device), _) if device != self.mount.device => Ok(()),
+            (_, Some(session)) => session.unmount(),
+            (_, None) => Ok(unmount(&self.mount.at, UnmountFlags::DETACH)?),
         }
+    }
+
+    /// Removes the failed mount that the unmount has uncovered, if there is one.
+    pub(crate) fn uncover(&mut self) {
+        // Its device number may have gone to a later mount, which would answer.
+        if let Some(cover) = self.cover.take()
+            && let Ok(root) = cover.hold()
+            && fstatfs(root).is_err()
+        {
+            let _ = unmount(&cover.at, UnmountFlags::DETACH);
+        }
+    }
+
+    /// Replaces the mount by one that `current` serves, and calls `ended` when the kernel closes the new connection.
+    pub(in crate::filesystem::mount) fn replace(
+        &mut self,
+        current: &Current,
+        ended: impl FnOnce(io::Result<()>) + Send + 'static,
+    ) -> io::Result<()> {
+        let options = locked(current).options.clone();
+        let (root, connection) = replacement::create(&self.mount, &options.source)?;
+        let (config, requests) = (config(&options), Requests(Arc::clone(current)));
+        let session = Session::from_fd(requests, connection, config.acl, config)?;
+        let (at, device) = (self.mount.at.clone(), device(&root, Path::new(""))?);
+        let mount = MountPoint { at, device };
+        replacement::attach(&root, &self.mount, &mut self.cover)?;
+        (self.session, self.mount) = (None, mount.clone());
+        serve(current, session, mount, ended)
     }
 }
 
@@ -63,9 +103,20 @@ pub(in crate::filesystem::mount) fn start(
     at: &Path,
     ended: impl FnOnce(io::Result<()>) + Send + 'static,
 ) -> io::Result<Unmounter> {
+    let (at, config) = (at.canonicalize()?, config(&locked(current).options));
+    let mut session = Session::new(Requests(Arc::clone(current)), &at, &config)?;
+    let device = device(CWD, &at)?;
+    let unmounter = Unmounter {
+        session: Some(session.unmount_callable()),
+        mount: MountPoint { at, device },
+        cover: None,
+    };
+    serve(current, session, unmounter.mount.clone(), ended)?;
+    Ok(unmounter)
+}
+
+fn config(options: &MountOptions) -> Config {
     use MountOption as M;
-    let daemon = Arc::clone(&locked(current));
-    let options = &daemon.options;
     let mut config = Config::default();
     config.n_threads = Some(THREADS);
     config.mount_options = vec![
@@ -86,26 +137,28 @@ pub(in crate::filesystem::mount) fn start(
     if options.allow_other {
         config.acl = SessionACL::All;
     }
-    let at = at.canonicalize()?;
-    let mut session = Session::new(Requests(Arc::clone(current)), &at, &config)?;
-    let device @ (major, minor) = device(CWD, &at)?;
-    let mount = MountPoint { at, device };
+    config
+}
+
+fn serve(
+    current: &Current,
+    session: Session<Requests>,
+    mount: MountPoint,
+    ended: impl FnOnce(io::Result<()>) + Send + 'static,
+) -> io::Result<()> {
+    let daemon = Arc::clone(&locked(current));
+    let device @ (major, minor) = mount.device;
     let kernel = Kernel {
         notifier: session.notifier(),
         readers: Readers::new(session.as_fd().try_clone_to_owned()?)?.into(),
-        mount: mount.clone(),
-        sync_option: SyncOption::new(device, options.sync),
+        mount,
+        sync_option: SyncOption::new(device, daemon.options.sync),
         root: daemon.filesystem.root(),
     };
     daemon.kernel.get_or_init(|| kernel.into());
     // Only root may do this, and the default is merely slower.
     let setting = format!("/sys/class/bdi/{major}:{minor}/read_ahead_kb");
     let _ = fs::write(setting, READ_AHEAD_KIB);
-    let unmounter = Unmounter {
-        session: Mutex::new(session.unmount_callable()),
-        mount,
-    };
     let thread = thread::Builder::new().name("mount".into());
-    thread.spawn(move || ended(session.run()))?;
-    Ok(unmounter)
+    thread.spawn(move || ended(session.run())).map(drop)
 }

@@ -21,7 +21,7 @@ use crate::filesystem::mount::inodes::{EIO, Errno};
 
 const EINTR: Errno = Errno(libc::EINTR);
 
-/// The kind of a request. It decides how to answer the request early, and which changes count as unsaved.
+/// The kind of a request. It decides how to answer the request early.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Effect {
     None,
@@ -33,7 +33,6 @@ pub(super) enum Effect {
     /// Writes dirty mapped pages, of this length in bytes.
     WriteBack(u32),
     Lock,
-    Sync,
 }
 
 struct Waiter {
@@ -58,7 +57,7 @@ impl Waiters {
             match waiter.effect {
                 Effect::WriteBack(_) => counts.0 += 1,
                 Effect::Change | Effect::Truncation | Effect::Lock => counts.1 += 1,
-                Effect::None | Effect::Read | Effect::Sync => {}
+                Effect::None | Effect::Read => {}
             }
         }
         counts
@@ -69,8 +68,6 @@ impl Waiters {
 pub(super) struct Pending<R> {
     daemon: Arc<Daemon>,
     id: u64,
-    /// How many changes were answered before this request. An `fsync` covers those.
-    changes: u64,
     reply: PhantomData<fn(R)>,
 }
 
@@ -89,7 +86,7 @@ impl<R: Refuse> Pending<R> {
             effect,
             size_max: 0,
         };
-        let (id, changes) = (caller.request, daemon.changes.count());
+        let id = caller.request;
         locked(&daemon.waiters.0).insert(id, waiter);
         daemon.check_lease();
         if matches!(effect, Effect::WriteBack(_)) && daemon.pause.is_on() {
@@ -98,7 +95,6 @@ impl<R: Refuse> Pending<R> {
         Self {
             daemon,
             id,
-            changes,
             reply: PhantomData,
         }
     }
@@ -116,13 +112,8 @@ impl<R: Refuse> Pending<R> {
             waiters.remove(&self.id);
         }
         drop(waiters);
-        match (effect, &result) {
-            (Effect::WriteBack(_), &Err(errno)) => daemon.note_lost(inode, errno, reply.is_none()),
-            (Effect::Change | Effect::Truncation | Effect::WriteBack(_), Ok(_)) => {
-                daemon.note_change(inode);
-            }
-            (Effect::Sync, Ok(_)) => daemon.note_sync(inode, self.changes),
-            _ => {}
+        if let (Effect::WriteBack(_), &Err(errno)) = (effect, &result) {
+            daemon.note_lost(inode, errno, reply.is_none());
         }
         match (reply, result) {
             (Some(reply), result) => {

@@ -57,7 +57,7 @@ impl Programs {
             let stays =
                 || goes_on() && self.are_wanted.load(SeqCst) && host.mounts.load(SeqCst) == mounts;
             // Like a working directory, this handle has to stay valid while the mount waits for lock servers or gets a
-            // new session.
+            // new session without a loss.
             if let Some((_handle, root)) = stays().then(|| open_mount(&host.dir)).flatten() {
                 self.running.fetch_add(1, SeqCst);
                 while stays() {
@@ -66,8 +66,12 @@ impl Programs {
                         Program::Database => self.serve(ledger, &root, number, random, stays),
                     };
                     if let Err(error) = worked {
-                        let error = format!("{program:?}: {error}");
-                        self.errors.lock().unwrap().push(error);
+                        let text = format!("{program:?}: {error}");
+                        self.errors.lock().unwrap().push(text);
+                        // A new mount has replaced this one.
+                        if error.kind() == io::ErrorKind::NotConnected {
+                            break;
+                        }
                     }
                     sleep(PACE);
                 }

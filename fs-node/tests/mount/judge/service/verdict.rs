@@ -30,6 +30,8 @@ pub(super) struct Judge<'a> {
     ledger: &'a Ledger,
     /// The sessions whose death is accounted for. Each server logs it, and does so again after a restart.
     dead: BTreeSet<u64>,
+    /// For each host, how many errors have reported the changes that an earlier death had lost.
+    reported_losses: [usize; 3],
     pub(super) counts: BTreeMap<String, usize>,
     pub(super) longest_recovery: Duration,
 }
@@ -40,6 +42,7 @@ impl<'a> Judge<'a> {
             injector,
             ledger,
             dead: BTreeSet::new(),
+            reported_losses: [0; 3],
             counts: BTreeMap::new(),
             longest_recovery: Duration::ZERO,
         }
@@ -164,7 +167,12 @@ impl<'a> Judge<'a> {
         } = self.injector;
         let mut has_news = false;
         for (host, events) in all_events.iter_mut().enumerate() {
-            let errors = std::mem::take(&mut *programs[host].errors.lock().unwrap());
+            let mut errors = std::mem::take(&mut *programs[host].errors.lock().unwrap());
+            // The first `fsync` of a file that has lost changes may come many rounds later.
+            let log = fs::read_to_string(cluster.log(host, Unit::Mount)).unwrap();
+            let due = log.matches("fsync fails, because").count() - self.reported_losses[host];
+            let reports = errors.extract_if(.., |error| error.ends_with("(os error 5)"));
+            self.reported_losses[host] += reports.take(due).count();
             let went_down = cluster.hosts[host].went_down.swap(false, SeqCst);
             has_news |= went_down || !errors.is_empty();
             events.errors.extend(errors);

@@ -1,0 +1,205 @@
+//! Judges programs that live through a rejoin of their mount (`survivor.py`). They keep descriptors, mappings, working
+//! directories and file handles, create and overwrite until they get an error, and sync late through new descriptors.
+//! Another node creates files meanwhile, and each file's bytes name their owner.
+//!
+//! `GLOCKWORK_LONG=1` goes through 100 rejoins. `GLOCKWORK_SEED=7` repeats a run's faults, though not its timing.
+
+use std::fs;
+
+use glockwork_testing::effort::is_long;
+use glockwork_testing::needs::has_installed;
+use glockwork_testing::seeds;
+use glockwork_testing::wait::until;
+use rand::rngs::StdRng;
+use rand::seq::IndexedRandom;
+use rand::{Rng, SeedableRng};
+use rustix::process::Signal;
+
+use crate::python::Python;
+use crate::rejoin::{await_purge, lose};
+use crate::stage::{Mounted, Plan, Stage, has_root, run};
+
+const FLAGS: [&str; 2] = ["--rejoin", "--allow-faults"];
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Fault {
+    Cut,
+    CutWithHungDisk,
+    StoppedDaemon,
+    KilledDaemon,
+}
+
+/// What the program does with its mapped file.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Habit {
+    Keeps,
+    Locks,
+    Stores,
+}
+
+/// The node `one`, which the faults strike.
+pub(super) struct Victim<'a> {
+    stage: &'a Stage,
+    pub(super) mount: Mounted,
+    pub(super) rejoins: usize,
+}
+
+impl<'a> Victim<'a> {
+    pub(super) fn new(stage: &'a Stage) -> Self {
+        let mount = stage.mount("one", &FLAGS);
+        Self {
+            stage,
+            mount,
+            rejoins: 0,
+        }
+    }
+
+    /// Runs `meanwhile` once the fault has begun, and ends the fault when the cluster has forgotten the node's session.
+    pub(super) fn strike(&self, fault: Fault, meanwhile: impl FnOnce()) {
+        match fault {
+            Fault::Cut => return lose(self.stage, meanwhile),
+            Fault::CutWithHungDisk => {
+                let stall = ["node", "store", "one", "stall", "--for", "7s"];
+                run(&mut self.stage.dlm(&stall));
+                return lose(self.stage, meanwhile);
+            }
+            Fault::StoppedDaemon => self.mount.signal(Signal::STOP),
+            Fault::KilledDaemon => self.mount.signal(Signal::KILL),
+        }
+        meanwhile();
+        await_purge(self.stage);
+        self.mount.signal(Signal::CONT);
+    }
+
+    /// Waits for the rejoin, or restarts a dead daemon as systemd would. The lease's timer may kill a stopped one.
+    pub(super) fn await_comeback(&mut self) {
+        let status = format!("/proc/{}/status", self.mount.pid());
+        let has_died = || fs::read_to_string(&status).unwrap().contains("State:\tZ");
+        until("the mount has rejoined, or its daemon has died", || {
+            self.mount.log().matches(": joined again").count() > self.rejoins || has_died()
+        });
+        if has_died() {
+            self.mount.crash();
+            self.mount = self.stage.mount("one", &FLAGS);
+        } else {
+            self.rejoins += 1;
+        }
+    }
+}
+
+pub(super) fn stage(session_lease_ms: u32) -> Option<Stage> {
+    (has_root("only root can replace a mount") && has_installed("python3", "python3"))
+        .then_some(())?;
+    Stage::with(Plan {
+        size: "512m",
+        session_lease_ms,
+        server_flags: &["--allow-faults"],
+        watchdog_seconds: if is_long() { 3600 } else { 600 },
+        ..Plan::default()
+    })
+}
+
+struct Judge<'a> {
+    victim: Victim<'a>,
+    other: Mounted,
+    rounds: usize,
+    findings: Vec<String>,
+}
+
+#[derive(Debug)]
+struct Outcome {
+    has_lost: bool,
+    goes_on_in_place: bool,
+}
+
+impl Judge<'_> {
+    fn round(&mut self, fault: Fault, habit: Habit, steps_before: u32) -> Outcome {
+        self.rounds += 1;
+        let name = format!("round{}", self.rounds);
+        let (here, there) = (self.victim.mount.path(&name), self.other.path(&name));
+        let mut python = Python::start(self.victim.stage).expect("Python");
+        python.run(include_str!("survivor.py"));
+        let [locks, stores] = [Habit::Locks, Habit::Stores].map(|it| u8::from(habit == it));
+        // The steps have to last through a cut. Other faults need a node that finds no time to save.
+        let pace = if fault == Fault::Cut { 0.03 } else { 0.001 };
+        python.run(&format!(
+            "job = Survivor({here:?}, {there:?}, {locks}, {stores}, {pace})"
+        ));
+        until("the program is at work", || {
+            python.ask(&format!("len(job.files) > {steps_before}")) == "True"
+        });
+        self.victim
+            .strike(fault, || python.run("job.create_elsewhere()"));
+        python.run("job.stop()");
+        let rejoins = self.victim.rejoins;
+        self.victim.await_comeback();
+        let findings = python.ask(&format!("job.go_on({} > {rejoins})", self.victim.rejoins));
+        let outcome = Outcome {
+            has_lost: python.ask("job.lost") != "[]",
+            goes_on_in_place: python.ask("all(job.uses)") == "True",
+        };
+        let line = format!("{name}: {fault:?}, {habit:?}: {outcome:?} {findings}");
+        println!("{line}");
+        self.findings.extend((!findings.is_empty()).then_some(line));
+        outcome
+    }
+
+    /// Repeats a round until it loses something, because the node may happen to save just before the fault.
+    fn round_with_loss(&mut self, fault: Fault, habit: Habit) {
+        assert!((0..10).any(|_| self.round(fault, habit, 10).has_lost));
+    }
+}
+
+fn judge(lease_ms: u32, rounds: impl FnOnce(&mut Judge<'_>)) {
+    let Some(stage) = stage(lease_ms) else { return };
+    let mut judge = Judge {
+        victim: Victim::new(&stage),
+        other: stage.mount("other", &["--lease", "30"]),
+        rounds: 0,
+        findings: Vec::new(),
+    };
+    rounds(&mut judge);
+    assert!(judge.findings.is_empty(), "{:#?}", judge.findings);
+    stage.finish([judge.victim.mount, judge.other]);
+}
+
+#[test]
+fn a_node_that_is_cut_off_loses_nothing_and_goes_on_in_place() {
+    judge(10_000, |judge| {
+        let outcome = judge.round(Fault::Cut, Habit::Keeps, 10);
+        assert!(!outcome.has_lost && outcome.goes_on_in_place);
+    });
+}
+
+#[test]
+fn programs_see_a_crash_if_a_stopped_or_killed_daemon_has_lost_changes() {
+    judge(5_000, |judge| {
+        judge.round_with_loss(Fault::StoppedDaemon, Habit::Keeps);
+        judge.round_with_loss(Fault::KilledDaemon, Habit::Keeps);
+    });
+}
+
+#[test]
+fn a_mapping_that_has_lost_its_lock_or_its_stores_never_works_again() {
+    judge(5_000, |judge| {
+        judge.round(Fault::Cut, Habit::Locks, 0);
+        judge.round_with_loss(Fault::Cut, Habit::Stores);
+    });
+}
+
+#[test]
+fn no_rejoin_hides_a_loss_or_harms_another_file() {
+    use Fault::{Cut, CutWithHungDisk, StoppedDaemon};
+    let mut random = StdRng::seed_from_u64(seeds::one_or(std::process::id().into()));
+    let habits = [Habit::Keeps, Habit::Keeps, Habit::Locks, Habit::Stores];
+    judge(5_000, |judge| {
+        let mut fault = CutWithHungDisk;
+        while judge.victim.rejoins < if is_long() { 100 } else { 1 } {
+            let habit = *habits.choose(&mut random).unwrap();
+            judge.round(fault, habit, random.random_range(0..30));
+            fault = *[Cut, Cut, StoppedDaemon, CutWithHungDisk]
+                .choose(&mut random)
+                .unwrap();
+        }
+    });
+}
