@@ -14,6 +14,7 @@ mod agents;
 mod cause;
 mod majority;
 mod options;
+pub(crate) mod reboots;
 pub(crate) mod servers;
 
 use std::collections::VecDeque;

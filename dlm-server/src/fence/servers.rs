@@ -20,6 +20,12 @@ pub(crate) trait Servers: fmt::Debug + Send + Sync {
     /// Returns this server's id. Fails unless it leads and the session still waits for its fence.
     async fn leader_for(&self, session: SessionId) -> Result<ServerId, String>;
 
+    /// Waits for an attestation if the session's machine has announced one. Returns whether the session needs no fence
+    /// any more.
+    async fn is_attested(&self, _session: SessionId) -> Result<bool, String> {
+        Ok(false)
+    }
+
     /// Asks all voters whether they run, and returns them in order.
     async fn voters(&self) -> Result<Vec<VoterStatus>, String>;
 

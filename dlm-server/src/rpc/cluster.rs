@@ -24,6 +24,7 @@ use tonic::{Request, Response, Status, Streaming};
 
 use super::context::{Running, ServiceContext, invalid_argument};
 use crate::access::Caller;
+use crate::fence::reboots::REBOOTED_KEY;
 use crate::gate;
 use crate::inspect::purge;
 use crate::members::ServerIdentity;
@@ -297,6 +298,7 @@ impl wire::eviction_server::Eviction for ClusterService {
         request: Request<wire::CheckEvictionRequest>,
     ) -> Result<Response<wire::CheckEvictionReply>, Status> {
         let caller = self.context.session_caller(&request)?;
+        let has_rebooted = request.metadata().contains_key(REBOOTED_KEY);
         // Send a keepalive for session 0, which never exists, as a read barrier: the leader refuses it only after a
         // quorum round, and then knows all earlier evictions.
         let (session, nonce) = (0, request.into_inner().nonce);
@@ -305,6 +307,16 @@ impl wire::eviction_server::Eviction for ClusterService {
         let Call::KeepAlive { nonce, .. } = caller.of_its_own(round.clone()) else {
             return Err(Status::internal("a keepalive has become another call"));
         };
+        if has_rebooted {
+            let handle = self.context.handle()?;
+            let found = handle.look(move |machine, _| {
+                let mut sessions = machine.state().sessions().iter();
+                sessions.find_map(|(&id, one)| (one.nonce == nonce && one.is_live()).then_some(id))
+            });
+            if let Ok(Some(session)) = found.await {
+                self.context.reboots.report(session);
+            }
+        }
         let answer: Answer<Alive> = self.call(&caller, Ok(round)).await?;
         let is_fresh = matches!(answer, Answer::Refused(_));
         let handle = self.context.handle()?;

@@ -11,6 +11,7 @@ use tonic::{Request, Status};
 
 use crate::access::owners::Owners;
 use crate::access::{Access, Caller};
+use crate::fence::reboots::Reboots;
 use crate::fence::{FenceCommand, Fencer};
 use crate::founding::{Decision, Founder, FoundingError, Introduction};
 use crate::gate;
@@ -29,6 +30,7 @@ pub(crate) struct ServiceContext {
     pub(crate) others: watch::Sender<Others>,
     pub(super) access: Access,
     pub(crate) fencer: Option<Arc<Fencer>>,
+    pub(super) reboots: Reboots,
     owners: Mutex<Owners>,
     stage: Mutex<Stage>,
     /// Notified when another server introduces itself.
@@ -87,6 +89,7 @@ impl ServiceContext {
             others: watch::Sender::default(),
             access,
             fencer: fence.map(Fencer::of).map(Arc::new),
+            reboots: Reboots::default(),
             owners: Mutex::default(),
             stage: Mutex::new(Stage::Starting),
             introductions: Notify::const_new(),

@@ -3,7 +3,7 @@
 //! `look` runs a closure on the server's state machine.
 
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use dlm_core::{ServerId, SessionId};
 use glockwork_net::address::certified_host;
@@ -12,6 +12,7 @@ use tokio::time::sleep;
 
 use super::context::ServiceContext;
 use crate::aside;
+use crate::fence::reboots::GRACE;
 use crate::fence::servers::{Servers, VoterStatus};
 use crate::inspect::Look;
 
@@ -43,6 +44,24 @@ impl Servers for Arc<ServiceContext> {
                 }
             }
         }
+    }
+
+    async fn is_attested(&self, session: SessionId) -> Result<bool, String> {
+        if !self.reboots.take(session) {
+            return Ok(false);
+        }
+        let began = Instant::now();
+        while began.elapsed() < GRACE {
+            sleep(POLL_INTERVAL).await;
+            let is_wanted = self.look(move |machine, _| {
+                let mut wanted = machine.state().fences_wanted();
+                wanted.any(|(dead, _)| dead == session)
+            });
+            if !is_wanted.await.map_err(|error| error.to_string())? {
+                return Ok(true);
+            }
+        }
+        self.leader_for(session).await.map(|_| false)
     }
 
     async fn voters(&self) -> Result<Vec<VoterStatus>, String> {

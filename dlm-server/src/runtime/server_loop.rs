@@ -17,7 +17,7 @@ use std::time::Duration;
 use std::vec::Drain;
 
 use dlm_core::call::{CallAnswer, CallId};
-use dlm_core::cluster::{FenceOutcome, Reason};
+use dlm_core::cluster::{FenceOutcome, Fenced, Reason};
 use dlm_core::link::{Event, FromServer, Hello, RequestId, ToServer};
 use dlm_core::{LogIndex, ServerId, Tick};
 use glockwork_proto::link::ToServerFrame;
@@ -594,18 +594,26 @@ fn fence(
         warn!(target: LOG_TARGET, session = session.0, node, "there is no fence command to run");
         return;
     };
-    match fencer.command() {
-        Some(command) if fencer.machines().next().is_none() => {
-            info!(target: LOG_TARGET, session = session.0, node, "fencing: {command}");
+    let attempt = async move {
+        match servers.is_attested(session).await {
+            Ok(false) => {}
+            Ok(true) => return FenceOutcome::Done(Fenced::Attested),
+            Err(why) => return FenceOutcome::Failed(Reason::lossy(&why)),
         }
-        _ => info!(target: LOG_TARGET, session = session.0, node, "fencing"),
-    }
+        let node = dead.name.as_str();
+        match fencer.command() {
+            Some(command) if fencer.machines().next().is_none() => {
+                info!(target: LOG_TARGET, session = session.0, node, "fencing: {command}");
+            }
+            _ => info!(target: LOG_TARGET, session = session.0, node, "fencing"),
+        }
+        sleep(Duration::from_micros(from.since(clock::now()))).await;
+        fencer.run(&dead, may_write, &*servers).await
+    };
     let handle = handle.clone();
     tokio::spawn(async move {
-        sleep(Duration::from_micros(from.since(clock::now()))).await;
         // The leader retries only after an outcome, so a panic must give one too.
-        let attempt =
-            tokio::spawn(async move { fencer.run(&dead, may_write, &*servers).await }).await;
+        let attempt = tokio::spawn(attempt).await;
         let outcome =
             attempt.unwrap_or_else(|error| FenceOutcome::Failed(Reason::lossy(&error.to_string())));
         // If the loop has ended, another leader runs the command.
