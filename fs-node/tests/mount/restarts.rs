@@ -6,19 +6,21 @@
 use std::fs;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
-use std::time::Duration;
+use std::process::{Command, Stdio};
+use std::time::{Duration, Instant};
 
 use dlm_locks::internal::Terms;
 use fs_node::node::{Cancel, Sharing};
 use fs_node::{Node, NodeConfig};
-use glockwork_testing::child::Process;
+use glockwork_testing::child::{Killed, Process};
 use glockwork_testing::machine::{disguise, may_disguise};
+use glockwork_testing::needs::has_strace;
 use glockwork_testing::programs::program;
 use glockwork_testing::wait::until;
 use rustix::process::Signal;
 use serde_json::Value;
 
-use crate::stage::{Plan, Stage, run, succeeds};
+use crate::stage::{Mounted, Plan, Stage, run, succeeds};
 
 const FENCED: &[&str] = &["--fenced"];
 
@@ -49,6 +51,38 @@ fn boot(stage: &Stage, hardware: u8, boot: u8, folder: &str) -> Process {
     disguise(&mut command, hardware, boot).arg(program("fs-node"));
     command.args("mount --foreground --fenced --wait forever --name one volume one".split(' '));
     Process::start(command.env("GLOCKWORK_SESSIONS", stage.path(folder)))
+}
+
+fn vouch_after_boot(stage: &Stage, hardware: u8, folder: &str, wait: &str) -> Command {
+    let mut command = stage.command("unshare");
+    disguise(&mut command, hardware, 2).arg(program("fs-node"));
+    command.args(["vouch", "--wait", wait]);
+    command.env("GLOCKWORK_SESSIONS", stage.path(folder));
+    command
+}
+
+/// Copies the record in the folder `disk` into the folder `copy`, and returns the new one.
+fn clone_disk(stage: &Stage) -> PathBuf {
+    let record = fs::read_to_string(&records(&stage.path("disk"))[0]).unwrap();
+    let copy = stage.path("copy/1.session");
+    fs::create_dir_all(stage.path("copy")).unwrap();
+    fs::write(&copy, "").unwrap();
+    // A copy of the whole disk would have kept the inode's number.
+    let (rest, _) = record.rsplit_once(',').unwrap();
+    let inode = fs::metadata(&copy).unwrap().ino();
+    fs::write(&copy, format!("{rest},{inode}]}}\n")).unwrap();
+    copy
+}
+
+/// Returns the status of the oldest session with the name `one`, or null.
+fn session_of_one(stage: &Stage) -> Value {
+    let output = stage.dlm(&["sessions", "--json"]).output().unwrap();
+    let status: Value = serde_json::from_slice(&output.stdout).unwrap_or_default();
+    let mut sessions = status["sessions"].as_array().into_iter().flatten();
+    sessions
+        .find(|it| it["name"] == "one")
+        .cloned()
+        .unwrap_or_default()
 }
 
 fn end(mut node: Process, signal: Signal) -> Option<i32> {
@@ -101,14 +135,7 @@ fn the_vouch_command_needs_no_volume() {
     let Some(stage) = stage(SHORT_LEASE_MS).filter(|_| may_disguise()) else {
         return;
     };
-    let vouch = |hardware, wait| {
-        let mut command = stage.command("unshare");
-        disguise(&mut command, hardware, 2).arg(program("fs-node"));
-        command
-            .args(["vouch", "--wait", wait])
-            .env("GLOCKWORK_SESSIONS", stage.path("disk"));
-        command
-    };
+    let vouch = |hardware, wait| vouch_after_boot(&stage, hardware, "disk", wait);
     let original = boot(&stage, 1, 1, "disk");
     original.says("has joined");
     let mut booted = None;
@@ -134,14 +161,7 @@ fn a_clone_with_the_same_hardware_number_spares_the_live_original() {
     };
     let original = boot(&stage, 1, 1, "disk");
     original.says("has joined");
-    let record = fs::read_to_string(&records(&stage.path("disk"))[0]).unwrap();
-    let copy = stage.path("copy/1.session");
-    fs::create_dir(stage.path("copy")).unwrap();
-    fs::write(&copy, "").unwrap();
-    // A copy of the whole disk would have kept the inode's number.
-    let (rest, _) = record.rsplit_once(',').unwrap();
-    let inode = fs::metadata(&copy).unwrap().ino();
-    fs::write(&copy, format!("{rest},{inode}]}}\n")).unwrap();
+    let copy = clone_disk(&stage);
     let clone = boot(&stage, 1, 2, "copy");
     clone.says("waiting for the end of another session");
     assert!(!copy.exists(), "the clone drops a live session's record");
@@ -225,4 +245,242 @@ fn an_embedded_node_that_stops_without_servers_reports_its_losses_and_restarts_w
     assert_eq!(node.task("reads").attributes(file).unwrap().size, 3);
     node.stop().unwrap();
     stage.fsck();
+}
+
+#[test]
+fn a_clone_leaves_a_silent_original_the_rest_of_its_lease() {
+    let Some(stage) = stage(LONG_LEASE_MS).filter(|_| may_disguise()) else {
+        return;
+    };
+    let original = boot(&stage, 1, 1, "disk");
+    original.says("has joined");
+    let copy = clone_disk(&stage);
+    original.signal(Signal::STOP);
+    let mut clone = vouch_after_boot(&stage, 1, "copy", "0").spawn().unwrap();
+    until("most of the lease has passed", || {
+        session_of_one(&stage)["lease_left_us"].as_u64() < Some(u64::from(LONG_LEASE_MS) * 450)
+    });
+    original.signal(Signal::CONT);
+    assert!(clone.wait().unwrap().success() && !copy.exists());
+    assert_eq!(session_of_one(&stage)["state"], "live");
+    assert_eq!(end(original, Signal::TERM), Some(0));
+}
+
+#[test]
+fn a_clone_leaves_an_evicted_original_a_whole_lease() {
+    let Some(stage) = stage(SHORT_LEASE_MS).filter(|_| may_disguise()) else {
+        return;
+    };
+    let original = boot(&stage, 1, 1, "disk");
+    original.says("has joined");
+    clone_disk(&stage);
+    original.signal(Signal::STOP);
+    let began = Instant::now();
+    run(&mut stage.dlm(&["evict", "one"]));
+    let said = run(&mut vouch_after_boot(&stage, 1, "copy", "0"));
+    assert!(said.contains("needs no fence"), "{said}");
+    assert!(began.elapsed().as_millis() >= SHORT_LEASE_MS.into());
+    end(original, Signal::KILL);
+}
+
+#[test]
+fn a_reboot_replaces_the_fence_command_but_not_the_lease() {
+    let plan = Plan {
+        size: "64m",
+        session_lease_ms: SHORT_LEASE_MS,
+        server_flags: &["--data", "data", "--fence-command", "touch switched-off"],
+        ..Plan::default()
+    };
+    let Some(stage) = Stage::with(plan).filter(|_| may_disguise()) else {
+        return;
+    };
+    let original = boot(&stage, 1, 1, "disk");
+    original.says("has joined");
+    let mut booted = None;
+    stage.crash_server(0, || {
+        end(original, Signal::KILL);
+        booted = vouch_after_boot(&stage, 1, "disk", "forever").spawn().ok();
+    });
+    assert!(booted.unwrap().wait().unwrap().success());
+    assert_eq!(session_of_one(&stage)["death"], "its lease ran out");
+    stage.finish([stage.mount("other", FENCED)]);
+    assert!(!stage.path("switched-off").exists());
+}
+
+/// A cluster whose volume is an image on another mount. As on NFS, nothing says when a write to it has ended.
+struct Remote {
+    storage: Mounted,
+    stage: Stage,
+}
+
+/// Overwrites a block in place, which needs no journal.
+const OVERWRITE: &str =
+    "yes late | dd of=one/file bs=4k count=1 iflag=fullblock oflag=direct conv=notrunc";
+
+impl Remote {
+    fn new() -> Option<Self> {
+        let stage = stage(SHORT_LEASE_MS).filter(|_| has_strace())?;
+        let storage = stage.mount("storage", &["--alone"]);
+        let mut mkfs = stage.fs_node(&["mkfs", "-q", "-j", "2", "-J", "8", "-t", "test:remote"]);
+        run(mkfs.args(["storage/image", "32m"]));
+        Some(Self { storage, stage })
+    }
+
+    /// Mounts the node `one`, and gives it a file.
+    fn mount(&self) -> Mounted {
+        let (image, flags) = (self.storage.path("image"), ["--fenced", "--rejoin"]);
+        let one = self.stage.mount_from("one", &image, &flags);
+        self.stage
+            .sh(&one.dir, "head -c 64k /dev/zero >file; sync file");
+        one
+    }
+
+    fn overwrite(&self) -> Command {
+        let mut command = self.stage.command("sh");
+        command.args(["-c", OVERWRITE]).stderr(Stdio::null());
+        command
+    }
+
+    /// Begins a write, lets strace treat it as `how` says, and returns strace and the writer.
+    fn disturb_write(&self, one: &Mounted, how: &str) -> (Killed, Killed) {
+        let strace = self.stage.inject(one.pid(), "pwritev", how);
+        let writer = Killed(self.overwrite().spawn().unwrap());
+        until("the write has begun", || {
+            fs::read_to_string(self.stage.path("trace")).is_ok_and(|it| it.contains("late"))
+        });
+        (strace, writer)
+    }
+
+    /// Lets a write lose its path, and succeed when the node repeats it.
+    fn fail_over(&self, one: &Mounted) {
+        let (strace, mut writer) = self.disturb_write(one, "error=ENOLINK");
+        until("the write is repeated", || {
+            let trace = fs::read_to_string(self.stage.path("trace")).unwrap();
+            trace.lines().filter(|line| line.contains("late")).count() > 1
+        });
+        drop(strace);
+        assert!(writer.0.wait().unwrap().success());
+    }
+
+    fn cut_off_until_dead(&self) {
+        run(&mut self.stage.dlm(&["fault", "partition", "1,one"]));
+        until("the node is dead", || {
+            session_of_one(&self.stage)["state"] == "dead"
+        });
+        run(&mut self.stage.dlm(&["fault", "heal"]));
+    }
+
+    /// Checks that neither the machine nor its next node vouches for `one`, and that a confirmation lets that node in.
+    fn needs_fence(self) {
+        let stage = &self.stage;
+        let said = run(&mut stage.fs_node(&["vouch", "--wait", "60"]));
+        assert!(said.contains("needs its fence"), "{said}");
+        let image = self.storage.path("image");
+        let next = Process::start(&mut stage.mount_command("one", &image, FENCED));
+        next.says("dlm fence confirm");
+        self.confirm();
+        next.says("has joined");
+        assert_eq!(end(next, Signal::TERM), Some(0));
+        self.finish();
+    }
+
+    fn confirm(&self) {
+        let old = session_of_one(&self.stage);
+        assert_eq!(old["state"], "dead");
+        run(&mut self
+            .stage
+            .dlm(&["fence", "confirm", &old["session"].to_string()]));
+    }
+
+    fn finish(self) {
+        run(&mut self.stage.fs_node(&["vouch"]));
+        assert_eq!(records(&self.stage.path("sessions")), [] as [PathBuf; 0]);
+        self.stage.sh(&self.storage.dir, "fsck.gfs2 -n image");
+        self.storage.unmount();
+    }
+}
+
+#[test]
+fn a_node_that_is_killed_in_a_write_needs_its_fence() {
+    let Some(remote) = Remote::new() else { return };
+    let one = remote.mount();
+    let held = remote.disturb_write(&one, "delay_exit=200s");
+    one.signal(Signal::KILL);
+    drop(held);
+    one.wait();
+    remote.needs_fence();
+}
+
+#[test]
+fn a_node_whose_write_has_failed_or_timed_out_keeps_its_locks_until_its_fence() {
+    for how in ["error=EIO", "error=ETIMEDOUT"] {
+        let Some(remote) = Remote::new() else { return };
+        let one = remote.mount();
+        let strace = remote.stage.inject(one.pid(), "pwritev", how);
+        assert!(!succeeds(&mut remote.overwrite()));
+        drop(strace);
+        one.signal(Signal::TERM);
+        one.wait();
+        remote.needs_fence();
+    }
+}
+
+#[test]
+fn a_node_that_has_repeated_a_write_unmounts_but_leaves_no_last_words() {
+    let Some(remote) = Remote::new() else { return };
+    let one = remote.mount();
+    remote.fail_over(&one);
+    one.unmount();
+    let one = remote.mount();
+    remote.fail_over(&one);
+    remote.stage.crash_server(0, || {
+        one.signal(Signal::TERM);
+        one.wait();
+    });
+    remote.needs_fence();
+}
+
+#[test]
+fn a_mount_that_has_repeated_a_write_rejoins_only_after_its_fence() {
+    let Some(remote) = Remote::new() else { return };
+    let one = remote.mount();
+    remote.fail_over(&one);
+    remote.stage.sh(&one.dir, "sync file");
+    remote.cut_off_until_dead();
+    let has_rejoined = || one.log().contains("joined again as");
+    until("the mount waits", || {
+        has_rejoined() || one.log().contains("dlm fence confirm")
+    });
+    remote.confirm();
+    until("the mount has rejoined", has_rejoined);
+    one.unmount();
+    remote.finish();
+}
+
+#[test]
+fn a_node_whose_writes_are_settled_rejoins_and_restarts_without_a_fence() {
+    let Some(remote) = Remote::new() else { return };
+    let one = remote.mount();
+    let (strace, mut writer) = remote.disturb_write(&one, "delay_exit=200s");
+    drop(strace);
+    assert!(writer.0.wait().unwrap().success());
+    remote.stage.sh(&one.dir, "sync file");
+    remote.cut_off_until_dead();
+    until("the mount has rejoined", || {
+        one.log().contains("joined again as")
+    });
+    // A frozen node writes only its beats.
+    let mut freeze = remote
+        .stage
+        .fs_node(&["freeze", "storage/image", "--", "sh", "-c"]);
+    let mut freeze = freeze
+        .arg(format!("kill -KILL {}", one.pid()))
+        .spawn()
+        .unwrap();
+    one.wait();
+    let said = run(&mut remote.stage.fs_node(&["vouch"]));
+    assert!(said.contains("needs no fence"), "{said}");
+    freeze.wait().unwrap();
+    remote.mount().unmount();
+    remote.finish();
 }

@@ -6,10 +6,11 @@
 //! **A false attestation corrupts data**, whereas a missing one only costs a fence. So this module sends none after an
 //! error or if there is any doubt.
 
+mod counter;
 mod machine;
 mod record;
+mod watch;
 
-use std::fs;
 use std::time::{Duration, Instant};
 
 use dlm_core::visible;
@@ -19,9 +20,10 @@ use dlm_locks::{Servers, SessionId};
 use tokio::task::{JoinSet, spawn_blocking};
 use tokio::time::{sleep, timeout};
 
-use self::record::StoppedSession;
 pub use self::record::{FOLDER_VARIABLE, Record, Writer};
-use crate::inspect::{self, ClusterSession, ClusterStatus, Resource};
+use self::record::{FormerSession, Proof};
+use self::watch::{Fate, await_fate, find, find_unfenced, is_gone, is_renewing, leaders_status};
+use crate::inspect::{self, Resource};
 use crate::nodes::nodes_lockspace;
 
 /// The pause between two polls of the cluster's status.
@@ -30,27 +32,19 @@ const PAUSE: Duration = Duration::from_millis(100);
 /// time to vouch for them.
 const LEADER_PAUSE: Duration = Duration::from_millis(250);
 
-/// A session is silent once it has missed its keepalives for a third of its lease, or for this long. That leaves the
-/// rest of the lease for vouching before a fence begins.
-const SILENCE_MAX: Duration = Duration::from_secs(10);
-/// A session counts as alive if one leader has extended its lease this many times. An election alone extends it once.
-const RENEWALS_MIN: u32 = 2;
-/// How long to watch a session before giving up on whether it is alive or silent.
-const WATCH_MAX: Duration = Duration::from_secs(30);
-
 /// The name of the lock that a node holds to show that it has vouched for a predecessor.
 const MARK: &str = "vouched";
 
 /// Vouches for the recorded sessions that had the name in `options` and have stopped writing, and returns them. The
-/// caller has just joined, so the cluster has a leader.
+/// caller has just joined, so the cluster has a leader. After a reboot, this waits for the rest of their leases.
 pub async fn for_former(options: &ConnectOptions) -> Vec<SessionId> {
-    let found = spawn_blocking(record::list_stopped)
+    let found = spawn_blocking(record::list_former)
         .await
         .unwrap_or_default();
     let found = found.into_iter().filter(|one| one.belongs_to(options));
-    let all = JoinSet::from_iter(found.map(|stopped| {
+    let all = JoinSet::from_iter(found.map(|former| {
         let options = options.clone();
-        async move { for_recorded(&options, &stopped).await }
+        async move { for_recorded(&options, &former, Duration::ZERO).await }
     }));
     all.join_all().await.into_iter().flatten().collect()
 }
@@ -58,16 +52,16 @@ pub async fn for_former(options: &ConnectOptions) -> Vec<SessionId> {
 /// Vouches for all recorded sessions that have stopped writing, each as soon as its cluster has a leader. Returns a
 /// message for each session, which is an error if no leader has answered within `patience`.
 pub async fn for_machine(patience: Duration) -> Vec<Result<String, String>> {
-    let found = spawn_blocking(record::list_stopped)
+    let found = spawn_blocking(record::list_former)
         .await
         .unwrap_or_default();
-    let all = JoinSet::from_iter(found.into_iter().map(|stopped| async move {
+    let all = JoinSet::from_iter(found.into_iter().map(|former| async move {
         let who = format!(
             "session {} of {}",
-            stopped.attest.session.0,
-            visible(stopped.name())
+            former.attest.session.0,
+            visible(former.name())
         );
-        let options = stopped.options().map_err(|why| format!("{who}: {why}"))?;
+        let options = former.options().map_err(|why| format!("{who}: {why}"))?;
         let began = Instant::now();
         while leaders_status(&options.servers).await.is_none() {
             if began.elapsed() >= patience {
@@ -76,27 +70,42 @@ pub async fn for_machine(patience: Duration) -> Vec<Result<String, String>> {
             }
             sleep(LEADER_PAUSE).await;
         }
-        Ok(match for_recorded(&options, &stopped).await {
+        Ok(match for_recorded(&options, &former, patience).await {
             Some(_) => format!("{who} needs no fence"),
+            None if former.proof == Proof::Lacking => {
+                format!("{who} needs its fence or a reboot of this machine, because a write of it may still arrive")
+            }
             None => format!("{who} is left to its cluster"),
         })
     }));
     all.join_all().await
 }
 
-async fn for_recorded(options: &ConnectOptions, stopped: &StoppedSession) -> Option<SessionId> {
-    let session = stopped.attest.session;
-    // A cloned machine with the same hardware id looks like a later boot, so check that the session is silent.
-    let is_alive = match stopped.lease_before_reboot {
-        Some(lease) => is_renewing(&options.servers, session, lease).await?,
-        None => false,
+/// Returns the session if it needs no fence any more.
+async fn for_recorded(
+    options: &ConnectOptions,
+    former: &FormerSession,
+    patience: Duration,
+) -> Option<SessionId> {
+    let servers = &options.servers;
+    let fate = match former.proof {
+        Proof::Ended => None,
+        Proof::Rebooted { lease } => {
+            Some(await_fate(servers, former.attest, lease, patience).await?)
+        }
+        Proof::Lacking if is_gone(servers, former.attest).await => Some(Fate::Gone),
+        Proof::Lacking => return None,
     };
-    let is_accepted = !is_alive && attest(options, stopped.attest).await.ok()?;
+    let is_over = match fate {
+        None | Some(Fate::Expired) => attest(options, former.attest).await.ok()?,
+        Some(Fate::Gone) => true,
+        Some(Fate::Renews) => false,
+    };
     // A refusal means that the session belongs to another cluster or certificate, whose owner still needs the record.
-    if is_accepted || is_alive || options.servers.tls().is_none() {
-        let _ = fs::remove_file(&stopped.path);
+    if is_over || matches!(fate, Some(Fate::Renews)) || servers.tls().is_none() {
+        former.remove();
     }
-    is_accepted.then_some(session)
+    is_over.then_some(former.attest.session)
 }
 
 /// Vouches for those of the `ended` sessions that the cluster still waits for. Returns false if no leader has answered.
@@ -105,7 +114,7 @@ pub async fn for_ended(options: &ConnectOptions, ended: &[Attest]) -> bool {
         return false;
     };
     for &one in ended {
-        let is_awaited = find(&status, one.session).is_some_and(|it| it.state != "fenced");
+        let is_awaited = find_unfenced(&status, one.session).is_some();
         if is_awaited && attest(options, one).await.is_err() {
             return false;
         }
@@ -140,43 +149,6 @@ async fn attest(options: &ConnectOptions, attest: Attest) -> Result<bool, Connec
     Ok(true)
 }
 
-async fn leaders_status(servers: &Servers) -> Option<ClusterStatus> {
-    let status = inspect::cluster(servers).await.ok();
-    status.filter(|status| status.leader == Some(status.server))
-}
-
-fn find(status: &ClusterStatus, session: SessionId) -> Option<&ClusterSession> {
-    status.sessions.iter().find(|one| one.session == session.0)
-}
-
-/// Returns whether a session renews its `lease`, or `None` if that is still unknown after `WATCH_MAX`.
-async fn is_renewing(servers: &Servers, session: SessionId, lease: Duration) -> Option<bool> {
-    let silent_below = lease - (lease / 3).min(SILENCE_MAX);
-    let watching = async {
-        let (mut last, mut renewals) = (None, 0);
-        while renewals < RENEWALS_MIN {
-            if let Some(status) = leaders_status(servers).await {
-                let Some(live) = find(&status, session).filter(|it| it.state == "live") else {
-                    return false;
-                };
-                let left = live.lease_left_us.map(Duration::from_micros);
-                if left.is_some_and(|left| left < silent_below) {
-                    return false;
-                }
-                renewals = match last.replace((status.server, left)) {
-                    Some((leader, before)) if leader == status.server => {
-                        renewals + u32::from(left > before)
-                    }
-                    _ => 0,
-                };
-            }
-            sleep(PAUSE).await;
-        }
-        true
-    };
-    timeout(WATCH_MAX, watching).await.ok()
-}
-
 /// Shows, until the guard is dropped, that a node of the volume `lockspace` has vouched for a predecessor.
 pub async fn mark(client: &Client, lockspace: &str) -> Option<Guard> {
     let nodes = client.lockspace(&nodes_lockspace(lockspace)).await.ok()?;
@@ -202,6 +174,5 @@ pub async fn has_vouched(servers: &Servers, session: SessionId) -> bool {
     };
     let marks = inspect::search(servers, nodes, is_mark).await;
     let lease = Duration::from_micros(status.session_lease_us);
-    marks.is_ok_and(|marks| !marks.is_empty())
-        && is_renewing(servers, session, lease).await == Some(true)
+    marks.is_ok_and(|marks| !marks.is_empty()) && is_renewing(servers, session, lease).await
 }

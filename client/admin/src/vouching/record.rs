@@ -3,8 +3,8 @@
 //! fence. A record has one line of JSON, and a second line once the session is over.
 //!
 //! The session's process keeps the record locked with `flock`. The kernel drops that lock when the process's last
-//! thread has ended, and a thread that waits for direct I/O cannot end. So a free lock also shows that no write is
-//! under way.
+//! thread has ended, so a free lock shows that no write can begin. One that has begun may still arrive, unless the
+//! node's [`Counter`] or the kind of its storage rules that out.
 
 use std::fs::{self, DirBuilder, File, OpenOptions};
 use std::io::{self, Read, Write};
@@ -19,6 +19,7 @@ use dlm_locks::{Client, ConnectOptions, Servers, SessionId, Tls};
 use rustix::fs::{FlockOperation, OFlags, flock};
 use serde::{Deserialize, Serialize};
 
+use super::counter::Counter;
 use super::machine::Machine;
 
 /// The environment variable that names the folder of the records.
@@ -35,10 +36,32 @@ const ENDED_LINE: &str = "over\n";
 /// Who writes under a session's locks.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Writer {
-    /// Only the process that has the session.
+    /// Only the process that has the session, on storage where no write outlasts its system call.
     Process,
     /// Other programs and the kernel, which outlast that process.
     Machine,
+}
+
+/// What a record says about its session's writes. Earlier versions cannot parse `Local` or `Counted`,
+/// and so do not vouch for such a session.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+enum Writes {
+    /// An earlier version's node, which noted its end even after a failed write.
+    #[serde(rename = "Process")]
+    Uncounted,
+    /// As [`Writer::Process`].
+    Local,
+    Counted(Counter),
+    /// As [`Writer::Machine`].
+    Machine,
+}
+
+impl Writes {
+    fn remove_counter(self) {
+        if let Self::Counted(counter) = self {
+            counter.remove();
+        }
+    }
 }
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -50,7 +73,7 @@ struct Content {
     /// As [`Tls::paths`], or `None` for plain text.
     tls: Option<Vec<PathBuf>>,
     lease: Duration,
-    writer: Writer,
+    writer: Writes,
     machine: Machine,
     /// The record's own device and inode. They identify the original file: a free lock on a copy proves nothing.
     file: (u64, u64),
@@ -60,21 +83,37 @@ struct Content {
 #[derive(Debug)]
 pub struct Record {
     path: PathBuf,
-    writer: Writer,
+    writer: Writes,
     locked: Mutex<Option<File>>,
 }
 
-/// A recorded session that has stopped writing.
+/// What shows that a session has stopped writing.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Proof {
+    Ended,
+    /// It holds only once the session's lease is over.
+    Rebooted {
+        lease: Duration,
+    },
+    /// The node has ended, but a write of it may still arrive.
+    Lacking,
+}
+
+/// A recorded session that this machine no longer uses.
 #[derive(Debug)]
-pub(super) struct StoppedSession {
-    pub(super) path: PathBuf,
+pub(super) struct FormerSession {
+    path: PathBuf,
     pub(super) attest: Attest,
-    /// The session's lease, if the only proof is that the machine has rebooted.
-    pub(super) lease_before_reboot: Option<Duration>,
+    pub(super) proof: Proof,
     content: Content,
 }
 
-impl StoppedSession {
+impl FormerSession {
+    pub(super) fn remove(&self) {
+        let _ = fs::remove_file(&self.path);
+        self.content.writer.remove_counter();
+    }
+
     pub(super) fn name(&self) -> &str {
         &self.content.name
     }
@@ -130,6 +169,25 @@ impl Record {
     /// # Errors
     /// A one-line message with advice. The session then needs a fence after a crash.
     pub fn keep(client: &Client, name: &str, writer: Writer) -> Result<Self, String> {
+        let writer = match writer {
+            Writer::Process => Writes::Local,
+            Writer::Machine => Writes::Machine,
+        };
+        Self::keep_as(client, name, writer)
+    }
+
+    /// Works like [`Self::keep`], for a process whose writes may outlast it. Also returns a file with one `u64`. The
+    /// process must keep that above 0 while the storage has neither confirmed nor refused one of its writes.
+    ///
+    /// # Errors
+    /// As [`Self::keep`].
+    pub fn keep_counted(client: &Client, name: &str) -> Result<(Self, io::Result<File>), String> {
+        let counter = Counter(internal::draw().map_err(|error| error.to_string())?.seed);
+        let record = Self::keep_as(client, name, Writes::Counted(counter))?;
+        Ok((record, counter.create()))
+    }
+
+    fn keep_as(client: &Client, name: &str, writer: Writes) -> Result<Self, String> {
         let Attest { session, nonce } = internal::attestation(client);
         let content = Content {
             session: session.0,
@@ -202,13 +260,14 @@ impl Record {
     /// Removes the record of a session that the cluster has forgotten.
     pub fn remove(&self) {
         let _ = fs::remove_file(&self.path);
+        self.writer.remove_counter();
     }
 }
 
 impl Drop for Record {
     fn drop(&mut self) {
         // Other threads may still write, so the lock has to last as long as the process.
-        if self.writer == Writer::Process {
+        if self.writer != Writes::Machine {
             mem::forget(self.locked.get_mut().map(Option::take));
         }
     }
@@ -227,41 +286,64 @@ fn without_process_id(name: &str) -> &str {
         .map_or(name, |(host, _)| host)
 }
 
-/// Lists the sessions that have stopped writing. Removes the excess of old records.
-pub(super) fn list_stopped() -> Vec<StoppedSession> {
+/// Lists the sessions that this machine no longer uses. Removes the excess of old records.
+pub(super) fn list_former() -> Vec<FormerSession> {
     folder().map_or_else(
         |_| Vec::new(),
-        |folder| stopped_in(&folder, &Machine::here()),
+        |folder| former_in(&folder, &Machine::here()),
     )
 }
 
-fn stopped_in(folder: &Path, here: &Machine) -> Vec<StoppedSession> {
+fn former_in(folder: &Path, here: &Machine) -> Vec<FormerSession> {
     let entries = fs::read_dir(folder).into_iter().flatten().flatten();
     let paths = entries.map(|entry| entry.path());
     let paths = paths.filter(|path| path.extension().is_some_and(|it| it == EXTENSION));
     let mut unowned = Vec::from_iter(paths.filter_map(|path| Some((read(&path).ok()?, path))));
     unowned.sort_by_key(|((meta, _), _)| -meta.mtime());
-    for (_, path) in unowned.split_off(unowned.len().min(RECORDS_MAX)) {
+    for ((_, text), path) in unowned.split_off(unowned.len().min(RECORDS_MAX)) {
         let _ = fs::remove_file(path);
+        if let Some((content, _)) = parse(&text) {
+            content.writer.remove_counter();
+        }
     }
-    let if_stopped = |((meta, text), path): ((fs::Metadata, String), PathBuf)| {
-        let (line, rest) = text.split_once('\n')?;
-        let content: Content = serde_json::from_str(line).ok()?;
-        let has_ended = rest == ENDED_LINE
-            || content.writer == Writer::Process
-                && here.is_same_boot(&content.machine)
-                && content.file == (meta.dev(), meta.ino());
-        // Device numbers may change across a reboot.
-        let has_booted = here.is_other_boot(&content.machine) && content.file.1 == meta.ino();
+    let if_former = |((meta, text), path): ((fs::Metadata, String), PathBuf)| {
+        let (content, is_over) = parse(&text)?;
         let (session, nonce) = (SessionId(content.session), content.nonce);
-        (has_ended || has_booted).then_some(StoppedSession {
+        Some(FormerSession {
             path,
             attest: Attest { session, nonce },
-            lease_before_reboot: (!has_ended).then_some(content.lease),
+            proof: proof(&content, is_over, &meta, here)?,
             content,
         })
     };
-    unowned.into_iter().filter_map(if_stopped).collect()
+    unowned.into_iter().filter_map(if_former).collect()
+}
+
+/// Returns a record's content, and whether it says that the session is over.
+fn parse(text: &str) -> Option<(Content, bool)> {
+    let (line, rest) = text.split_once('\n')?;
+    Some((serde_json::from_str(line).ok()?, rest == ENDED_LINE))
+}
+
+/// Judges a record that nobody has locked. Returns `None` if its session may be in use.
+fn proof(content: &Content, is_over: bool, meta: &fs::Metadata, here: &Machine) -> Option<Proof> {
+    if is_over && content.writer != Writes::Uncounted {
+        return Some(Proof::Ended);
+    }
+    // Device numbers may change across a reboot.
+    if here.is_other_boot(&content.machine) && content.file.1 == meta.ino() {
+        let lease = content.lease;
+        return Some(Proof::Rebooted { lease });
+    }
+    if !here.is_same_boot(&content.machine) || content.file != (meta.dev(), meta.ino()) {
+        return None;
+    }
+    match content.writer {
+        Writes::Local => Some(Proof::Ended),
+        Writes::Counted(counter) if counter.is_zero(meta.uid()) => Some(Proof::Ended),
+        Writes::Counted(_) | Writes::Uncounted => Some(Proof::Lacking),
+        Writes::Machine => None,
+    }
 }
 
 /// Reads a record, unless its owner has it locked.
@@ -286,7 +368,7 @@ mod tests {
         }
     }
 
-    fn record(folder: &Path, session: u64, writer: Writer, machine: Machine) -> Record {
+    fn record(folder: &Path, session: u64, writer: Writes, machine: Machine) -> Record {
         let content = Content {
             session,
             nonce: u128::MAX - 7,
@@ -308,8 +390,9 @@ mod tests {
 
     fn count(folder: &Path, name: &str, servers: &str, here: &Machine) -> usize {
         let (servers, name) = (Servers::parse(servers).unwrap(), name.into());
-        let (options, all) = (ConnectOptions { servers, name }, stopped_in(folder, here));
-        all.iter().filter(|one| one.belongs_to(&options)).count()
+        let (options, all) = (ConnectOptions { servers, name }, former_in(folder, here));
+        let proven = all.iter().filter(|one| one.proof != Proof::Lacking);
+        proven.filter(|one| one.belongs_to(&options)).count()
     }
 
     #[test]
@@ -321,14 +404,20 @@ mod tests {
             machine("second", Some("clone")),
             machine("second", None),
         ];
+        let released = serde_json::from_str("\"Process\"").unwrap();
+        let lost_count = Writes::Counted(Counter(0));
         type End = fn(&Record);
         // For each of `places`: the sessions found in the original folder, and in a copy of it.
-        let cases: [(Writer, End, _, _); 5] = [
-            (Writer::Process, |_| {}, [0, 0, 0, 0], [0, 0, 0, 0]),
-            (Writer::Process, crash, [1, 1, 0, 0], [0, 0, 0, 0]),
-            (Writer::Machine, crash, [0, 1, 0, 0], [0, 0, 0, 0]),
-            (Writer::Process, Record::end, [1, 1, 1, 1], [1, 1, 1, 1]),
-            (Writer::Machine, Record::end, [1, 1, 1, 1], [1, 1, 1, 1]),
+        let cases: [(Writes, End, _, _); 9] = [
+            (released, crash, [0, 1, 0, 0], [0, 0, 0, 0]),
+            (released, Record::end, [0, 1, 0, 0], [0, 0, 0, 0]),
+            (lost_count, crash, [0, 1, 0, 0], [0, 0, 0, 0]),
+            (lost_count, Record::end, [1, 1, 1, 1], [1, 1, 1, 1]),
+            (Writes::Local, |_| {}, [0, 0, 0, 0], [0, 0, 0, 0]),
+            (Writes::Local, crash, [1, 1, 0, 0], [0, 0, 0, 0]),
+            (Writes::Machine, crash, [0, 1, 0, 0], [0, 0, 0, 0]),
+            (Writes::Local, Record::end, [1, 1, 1, 1], [1, 1, 1, 1]),
+            (Writes::Machine, Record::end, [1, 1, 1, 1], [1, 1, 1, 1]),
         ];
         for (nth, (writer, end, of_file, of_copy)) in cases.into_iter().enumerate() {
             let [folder, copy] = [(); 2].map(|()| tempfile::tempdir().unwrap());
@@ -352,7 +441,7 @@ mod tests {
         crash(&record(
             folder.path(),
             1,
-            Writer::Process,
+            Writes::Local,
             machine("first", None),
         ));
         let count = |boot| count(folder.path(), "host", "a:1", &machine(boot, None));
@@ -363,8 +452,8 @@ mod tests {
     fn records_of_other_names_or_clusters_are_ignored_and_excess_files_are_removed() {
         let (folder, here) = (tempfile::tempdir().unwrap(), machine("first", None));
         let folder = folder.path();
-        let live = record(folder, 1, Writer::Process, here.clone());
-        record(folder, 2, Writer::Process, here.clone()).end();
+        let live = record(folder, 1, Writes::Local, here.clone());
+        record(folder, 2, Writes::Local, here.clone()).end();
         assert_eq!(count(folder, "other:12", "a:1", &here), 0);
         assert_eq!(count(folder, "host:12", "c:1", &here), 0);
         for nth in 0..RECORDS_MAX + 9 {

@@ -16,7 +16,7 @@ use tokio::task::{AbortHandle, spawn_blocking};
 use tokio::time::sleep;
 
 use super::{Cancel, NodeConfig};
-use crate::filesystem::store::last_words;
+use crate::filesystem::store::{Unsettled, last_words};
 use crate::filesystem::volume::Volume;
 
 /// How often the node reads the other nodes' last words. A node writes them while a third of its lease is left, so the
@@ -29,6 +29,7 @@ const GOODBYE_WAIT: Duration = Duration::from_millis(250);
 
 pub(super) struct Vouching {
     options: ConnectOptions,
+    volume: Arc<Volume>,
     record: Option<Record>,
     reader: AbortHandle,
     /// A lock that shows `dlm_admin` that this node has vouched for a predecessor, which then needs no manual fence.
@@ -60,10 +61,10 @@ impl Vouching {
         for session in &former {
             tracing::info!(
                 session = session.0,
-                "vouched for a former session of this machine"
+                "a former session of this machine needs no fence"
             );
         }
-        let record = match Record::keep(client, &config.name, Writer::Process) {
+        let record = match keep_record(client, &config.name, volume.device().unsettled.as_ref()) {
             Ok(record) => Some(record),
             Err(why) if config.fenced => {
                 tracing::warn!("{why}");
@@ -79,10 +80,26 @@ impl Vouching {
         Self {
             _mark: marking.and_then(|marking| runtime.block_on(cancel.or(marking)).ok()?),
             options,
+            volume: Arc::clone(volume),
             record,
             reader: runtime.spawn(reader.run()).abort_handle(),
         }
     }
+}
+
+fn keep_record(
+    client: &Client,
+    name: &str,
+    unsettled: Option<&Unsettled>,
+) -> Result<Record, String> {
+    let Some(unsettled) = unsettled else {
+        return Record::keep(client, name, Writer::Process);
+    };
+    let (record, counter) = Record::keep_counted(client, name)?;
+    if let Err(error) = counter.and_then(|file| unsettled.keep_in(&file)) {
+        tracing::warn!(%error, "cannot count the node's writes, so a kill costs a fence; let it write to /dev/shm");
+    }
+    Ok(record)
 }
 
 /// Ends the session of a node that has stopped writing, and tries for up to `patience` to inform the cluster. If that
@@ -92,6 +109,15 @@ pub(super) fn end(own: Option<&Vouching>, client: &Client, runtime: &Runtime, pa
         return runtime.block_on(client.clone().close());
     };
     own.reader.abort();
+    if own.volume.device().has_unsettled_writes() {
+        if client.lease().is_err() {
+            tracing::warn!(
+                "a failed write may still arrive, so the session needs its fence or a reboot of this machine"
+            );
+        }
+        // A session that still lives has repeated its failed writes with success, and has released its locks.
+        return runtime.block_on(client.clone().close());
+    }
     own.record.iter().for_each(Record::end);
     if runtime.block_on(vouching::leave(client.clone(), &own.options, patience)) {
         own.record.iter().for_each(Record::remove);

@@ -14,7 +14,9 @@ use rustix::fs::{
     AtFlags, FallocateFlags, MemfdFlags, Mode, OFlags, StatxFlags, fallocate, memfd_create, statx,
 };
 
+use super::local::is_local_image;
 use super::temporary::is_path_error;
+use super::unsettled::may_arrive;
 use super::{RawBuf, Store, VolumeError, part_of};
 
 /// The kernel's limit on buffers in one call (`IOV_MAX`).
@@ -66,6 +68,15 @@ impl DeviceFile {
             // SAFETY: this owns both descriptors, and the kernel replaces the second in one step.
             unsafe { libc::dup3(source, bar.writer.as_raw_fd(), libc::O_CLOEXEC) >= 0 }
         })
+    }
+
+    pub(super) fn is_local_image(&self) -> bool {
+        is_local_image(&self.file)
+    }
+
+    pub(super) fn is_block_device(&self) -> bool {
+        let meta = self.file.metadata();
+        meta.is_ok_and(|meta| meta.file_type().is_block_device())
     }
 
     fn writer(&self) -> BorrowedFd<'_> {
@@ -153,6 +164,8 @@ impl DeviceFile {
     fn transfer(&self, offset: u64, bufs: &[RawBuf], call: Call) -> io::Result<usize> {
         let mut done = 0;
         let wanted: usize = bufs.iter().map(|buf| buf.len).sum();
+        // A short count must not hide a failed write that may still arrive.
+        let is_unsettled = |error: &io::Error| matches!(call, Call::Write) && may_arrive(error);
         while done < wanted {
             let rest = part_of(bufs, done..wanted);
             match self.once(offset + done as u64, &rest, call) {
@@ -163,12 +176,13 @@ impl DeviceFile {
                 Err(error) if error.raw_os_error() == Some(libc::EFAULT) && rest.len() > 1 => {
                     match self.once(offset + done as u64, &rest[..1], call) {
                         Ok(bytes) if bytes > 0 => done += bytes,
+                        Err(error) if is_unsettled(&error) => return Err(error),
                         _ if done > 0 => break,
                         Ok(_) => break,
                         Err(error) => return Err(error),
                     }
                 }
-                Err(_) if done > 0 => break,
+                Err(error) if done > 0 && !is_unsettled(&error) => break,
                 Err(error) => return Err(error),
             }
         }
@@ -225,10 +239,8 @@ impl Store for DeviceFile {
 
     fn flush(&self) -> io::Result<()> {
         self.file.sync_data().map_err(|error| {
-            let is_device = self.file.metadata();
-            let is_device = is_device.is_ok_and(|file| file.file_type().is_block_device());
             // A filesystem reports a failed write-back once, so a second flush would succeed without the data.
-            match is_path_error(&error) && !is_device {
+            match is_path_error(&error) && !self.is_block_device() {
                 true => io::Error::other(error),
                 false => error,
             }

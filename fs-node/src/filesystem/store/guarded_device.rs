@@ -3,18 +3,21 @@
 //! The *tenure* is a cluster's exclusive use of the volume. Nodes keep it by rewriting one sector periodically, and
 //! each such write is a *beat*. The *key* is the node's SCSI or NVMe persistent reservation key.
 
+use std::cell::Cell;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 use std::{fmt, io};
 
 use dlm_locks::Client;
 use fs_core::gfs2::disk::SUPERBLOCK_OFFSET;
+use fs_core::tenure::BEAT_OFFSET;
 
 use super::freeze_barrier::FreezeBarrier;
 use super::lease_timer::{LeaseTimer, Permit};
 use super::reservations::Registration;
-use super::temporary::Requests;
+use super::temporary::{Requests, is_path_error};
 use super::tenure::Tenure;
+use super::unsettled::{Unsettled, may_arrive};
 use super::{DeviceFile, RawBuf, Store};
 
 /// The device of a node. In a cluster, a write needs the session's lease and the cluster's tenure of the volume. While
@@ -29,6 +32,8 @@ pub(crate) struct GuardedDevice {
     /// The reason why all further writes fail.
     closed: OnceLock<String>,
     requests: Requests,
+    /// `None` without a cluster, or if no write outlasts its system call on this storage.
+    pub(crate) unsettled: Option<Unsettled>,
     /// Closed while the volume is frozen. The tenure's sectors bypass it.
     pub(crate) barrier: FreezeBarrier,
 }
@@ -38,6 +43,7 @@ impl GuardedDevice {
     /// called.
     pub(crate) fn new(device: DeviceFile, is_shared: bool) -> Arc<Self> {
         Arc::new(Self {
+            unsettled: (is_shared && !device.is_local_image()).then(Unsettled::default),
             device: Arc::new(device),
             is_shared,
             lease: OnceLock::new(),
@@ -98,10 +104,18 @@ impl GuardedDevice {
         }
     }
 
+    /// Returns whether a write may still reach the volume, even after [`Self::stop_writes`].
+    pub(crate) fn has_unsettled_writes(&self) -> bool {
+        self.unsettled.as_ref().is_some_and(Unsettled::any)
+    }
+
     /// Calls `stop_writes`, then does one last write, at an offset below the superblock. Fails instead of waiting for
     /// the lease.
     pub(super) fn stop_writes_with(&self, offset: u64, bufs: &[RawBuf]) -> io::Result<()> {
         self.stop_writes();
+        if self.has_unsettled_writes() {
+            return Err(io::Error::other("a failed write may still arrive"));
+        }
         let lease = self.lease.get().ok_or(io::ErrorKind::NotConnected)?;
         let permit = lease.permit_unless(|| self.check_open())?;
         self.with_key(|| self.device.write(offset, bufs))?;
@@ -111,6 +125,50 @@ impl GuardedDevice {
 
     /// Runs `write`, which changes the device from byte `offset` on, if the node is allowed to write.
     fn guard_write<T>(&self, offset: u64, write: impl Fn() -> io::Result<T>) -> io::Result<T> {
+        // A late beat harms no data, and at worst keeps another cluster off the volume.
+        let Some(unsettled) = self.unsettled.as_ref().filter(|_| offset != BEAT_OFFSET) else {
+            return self.write_if_allowed(offset, write);
+        };
+        let has_failed = Cell::new(false);
+        let result = self.write_if_allowed(offset, || {
+            let result = unsettled.during(&write);
+            if let Some(error) = result.as_ref().err().filter(|error| may_arrive(error)) {
+                has_failed.set(true);
+                if !self.may_repeat(error) {
+                    self.give_up(error);
+                }
+            }
+            result
+        });
+        if let Some(error) = result.as_ref().err().filter(|_| has_failed.get()) {
+            self.give_up(error);
+        }
+        result
+    }
+
+    /// Returns whether a driver has reported a path's failure, after which multipath repeats a write too. A timeout, or
+    /// a network filesystem's error, only says that the kernel has stopped waiting.
+    fn may_repeat(&self, error: &io::Error) -> bool {
+        match error.raw_os_error() {
+            Some(libc::ENOLINK) => true,
+            Some(libc::ETIMEDOUT) => false,
+            _ => is_path_error(error) && self.device.is_block_device(),
+        }
+    }
+
+    /// Ends the node while the failed write's glock is still held, because the write could land on the next holder's
+    /// data.
+    fn give_up(&self, error: &io::Error) {
+        let why = format!(
+            "a write has failed and may still arrive, so the node needs its fence: {error}"
+        );
+        self.close(&why);
+        if let Some(lease) = self.lease.get() {
+            lease.abandon(&why);
+        }
+    }
+
+    fn write_if_allowed<T>(&self, offset: u64, write: impl Fn() -> io::Result<T>) -> io::Result<T> {
         let _inside = (offset >= SUPERBLOCK_OFFSET).then(|| self.barrier.enter());
         self.requests.repeat(|| {
             loop {

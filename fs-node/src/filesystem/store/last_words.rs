@@ -24,7 +24,8 @@ const SECTORS: usize = (SEAL_OFFSET - FIRST_OFFSET) as usize / SECTOR_BYTES;
 /// There is no checksum, because the cluster refuses a wrong nonce.
 const MAGIC: &[u8; 16] = b"Glockwork left 1";
 
-/// Stops all other writes, then writes the attestation into the sector of `journal`. Fails at once without a lease.
+/// Stops all other writes, then writes the attestation into the sector of `journal`. Fails at once without a lease, or
+/// if an earlier write may still arrive.
 pub(crate) fn write(device: &GuardedDevice, journal: usize, own: Attest) -> io::Result<()> {
     let words = [
         &MAGIC[..],

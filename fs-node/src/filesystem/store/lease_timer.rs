@@ -209,6 +209,11 @@ impl LeaseTimer {
         Ok(is_in_time.then_some(permit))
     }
 
+    /// Ends the session without a goodbye, so that it keeps its locks until it is fenced.
+    pub(super) fn abandon(&self, why: &str) {
+        self.client.abandon(why);
+    }
+
     /// Waits until no write is under way, and thus the timer is off.
     pub(super) fn await_writes(&self) {
         while self.state().writes > 0 {

@@ -6,6 +6,7 @@
 //! - `tenure` keeps a second cluster off the volume with a disk heartbeat. `silence` explains a missing heartbeat.
 //! - `exclusion` keeps nodes from mounting during `mkfs`, and `lone_session` marks the journal of an `--alone` node.
 //! - `last_words` records on the disk that a leaving node has stopped writing, so that it needs no fence.
+//! - `unsettled` counts the writes that may still arrive, and `local` knows the storage that has none.
 //! - `duties` detects background threads that hang, and `temporary` retries temporary device errors.
 
 mod aligned;
@@ -18,6 +19,7 @@ mod freeze_barrier;
 mod guarded_device;
 pub(crate) mod last_words;
 mod lease_timer;
+mod local;
 pub(crate) mod lone_session;
 mod overlay;
 #[doc(hidden)]
@@ -25,6 +27,7 @@ pub mod reservations;
 pub(crate) mod silence;
 mod temporary;
 pub(crate) mod tenure;
+mod unsettled;
 
 pub use aligned::AlignedBuf;
 pub(crate) use aligned::{Sectors, read_block, write_blocks};
@@ -42,6 +45,7 @@ pub(crate) use overlay::Overlay;
 pub use silence::{Silence, process_name};
 pub use temporary::is_temporary;
 pub use tenure::{is_copy, live_owner, live_owner_asking};
+pub(crate) use unsettled::Unsettled;
 
 use std::io;
 use std::ops::Range;

@@ -1,0 +1,180 @@
+//! Watches a session through the leader's status: whether it renews its lease, and when that lease is over.
+//!
+//! A clone with the same numbers looks like a later boot of its original, which may only be cut off and still use its
+//! locks. So a reboot proves nothing until the cluster has declared the session dead and its lease has run out.
+
+use std::time::{Duration, Instant};
+
+use dlm_core::cluster::Endpoint;
+use dlm_locks::internal::{self, Attest};
+use dlm_locks::{Servers, SessionId};
+use glockwork_proto::wire::CheckEvictionRequest;
+use glockwork_proto::wire::eviction_client::EvictionClient;
+use tokio::time::{sleep, timeout};
+use tonic::metadata::MetadataValue;
+use tonic::{Code, Request};
+
+use crate::inspect::{self, ClusterSession, ClusterStatus};
+
+/// The pause between two polls. It is shorter than the time between two keepalives.
+const PAUSE: Duration = Duration::from_millis(150);
+
+/// A session is silent once it has missed its keepalives for a third of its lease, or for this long.
+const SILENCE_MAX: Duration = Duration::from_secs(10);
+/// A session counts as alive if one leader has extended its lease this many times. An election alone extends it once.
+const RENEWALS_MIN: u32 = 2;
+/// How long a watch goes on without an answer.
+const WATCH_MAX: Duration = Duration::from_secs(30);
+const CALL_MAX: Duration = Duration::from_secs(2);
+
+/// The only [`ClusterSession::death`] that shows that the client no longer trusts its lease.
+const EXPIRED: &str = "its lease ran out";
+/// Covers the margin and the drift by which a client's lease is shorter than the leader's (PROTOCOL.md, "The lease").
+const MARGIN: Duration = Duration::from_secs(1);
+const DRIFT_PARTS: u32 = 500;
+
+/// The metadata with which `Eviction.Check` asks the leader to let a fence wait for an attestation.
+const REBOOTED_KEY: &str = "glockwork-rebooted";
+
+pub(super) enum Fate {
+    Renews,
+    /// The session is dead, its lease is over, and it waits for its fence.
+    Expired,
+    /// The cluster has fenced or forgotten it.
+    Gone,
+}
+
+#[derive(Default)]
+struct Renewals {
+    /// The leader, and the rest of the lease by its clock.
+    last: Option<(u64, Option<u64>)>,
+    count: u32,
+}
+
+impl Renewals {
+    fn show_life(&mut self, leader: u64, session: &ClusterSession) -> bool {
+        let left = session.lease_left_us;
+        self.count = match self.last.replace((leader, left)) {
+            Some((same, before)) if same == leader => self.count + u32::from(left > before),
+            _ => 0,
+        };
+        self.count >= RENEWALS_MIN
+    }
+}
+
+pub(super) async fn leaders_status(servers: &Servers) -> Option<ClusterStatus> {
+    let status = inspect::cluster(servers).await.ok();
+    status.filter(|status| status.leader == Some(status.server))
+}
+
+pub(super) fn find(status: &ClusterStatus, session: SessionId) -> Option<&ClusterSession> {
+    status.sessions.iter().find(|one| one.session == session.0)
+}
+
+/// Finds a session that is live or waits for its fence.
+pub(super) fn find_unfenced(status: &ClusterStatus, session: SessionId) -> Option<&ClusterSession> {
+    find(status, session).filter(|one| one.state != "fenced")
+}
+
+/// Waits for the fate of a session from before a reboot, whose client counted on `lease`. Returns `None` if no leader
+/// answers for `WATCH_MAX`, or for `patience` if that is longer.
+pub(super) async fn await_fate(
+    servers: &Servers,
+    former: Attest,
+    lease: Duration,
+    patience: Duration,
+) -> Option<Fate> {
+    let lease = lease.saturating_add(lease / DRIFT_PARTS + MARGIN);
+    let (mut renewals, mut dead_since, mut heard) = (Renewals::default(), None, Instant::now());
+    while heard.elapsed() < patience.max(WATCH_MAX) {
+        if let Some(status) = leaders_status(servers).await {
+            let session = find_unfenced(&status, former.session);
+            heard = session.map_or(heard, |_| Instant::now());
+            match session {
+                Some(live) if live.state == "live" => {
+                    if renewals.show_life(status.server, live) {
+                        return Some(Fate::Renews);
+                    }
+                    call_leader(servers, &status, former, true).await;
+                }
+                Some(dead) => {
+                    let since = dead_since.get_or_insert(heard);
+                    if dead.death == Some(EXPIRED) || since.elapsed() >= lease {
+                        return Some(Fate::Expired);
+                    }
+                }
+                None if is_gone(servers, former).await => return Some(Fate::Gone),
+                None => {}
+            }
+        }
+        sleep(PAUSE).await;
+    }
+    None
+}
+
+/// Returns whether the cluster has fenced or forgotten a session. One status does not show that, because a new leader
+/// may not have applied its log yet.
+pub(super) async fn is_gone(servers: &Servers, former: Attest) -> bool {
+    let Some(before) = leaders_status(servers).await else {
+        return false;
+    };
+    call_leader(servers, &before, former, false).await
+        && leaders_status(servers).await.is_some_and(|status| {
+            status.server == before.server && find_unfenced(&status, former.session).is_none()
+        })
+}
+
+/// Calls `Eviction.Check`, which renews nothing. Returns whether the leader of `status` has applied its log, or is
+/// too old to say so.
+async fn call_leader(
+    servers: &Servers,
+    status: &ClusterStatus,
+    former: Attest,
+    has_rebooted: bool,
+) -> bool {
+    let leader = status.servers.iter().find(|it| it.server == status.server);
+    let leader = leader.and_then(|leader| Endpoint::new(leader.endpoint.clone()?).ok());
+    // This machine may know the leader under another address than the one that it advertises.
+    for endpoint in leader.iter().chain(servers.endpoints()) {
+        let Ok(dialer) = internal::transport(endpoint, servers.tls()) else {
+            continue;
+        };
+        let nonce = former.nonce.to_be_bytes().to_vec().into();
+        let mut request = Request::new(CheckEvictionRequest { nonce });
+        if has_rebooted {
+            let yes = MetadataValue::from_static("1");
+            request.metadata_mut().insert(REBOOTED_KEY, yes);
+        }
+        let mut client = EvictionClient::new(dialer.connect_lazy());
+        match timeout(CALL_MAX, client.check(request)).await {
+            Ok(Ok(reply)) if reply.get_ref().head.is_none() => return true,
+            Ok(Err(status)) if status.code() == Code::Unimplemented => return true,
+            _ => {}
+        }
+    }
+    false
+}
+
+/// Returns whether a session is seen to renew its `lease`.
+pub(super) async fn is_renewing(servers: &Servers, session: SessionId, lease: Duration) -> bool {
+    let silent_below = lease - (lease / 3).min(SILENCE_MAX);
+    let watching = async {
+        let mut renewals = Renewals::default();
+        loop {
+            if let Some(status) = leaders_status(servers).await {
+                let Some(live) = find(&status, session).filter(|it| it.state == "live") else {
+                    return false;
+                };
+                let left = live.lease_left_us.map(Duration::from_micros);
+                if left.is_some_and(|left| left < silent_below) {
+                    return false;
+                }
+                if renewals.show_life(status.server, live) {
+                    return true;
+                }
+            }
+            sleep(PAUSE).await;
+        }
+    };
+    timeout(WATCH_MAX, watching).await.unwrap_or(false)
+}

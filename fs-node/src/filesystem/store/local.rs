@@ -1,0 +1,65 @@
+//! Recognises a *local image*, the only storage on which no write outlasts its system call, even if the call fails or
+//! its process is killed. It is a file on tmpfs or on ext4 on a virtio or PCI NVMe disk, or a loop device over one.
+//!
+//! In Linux 6.1:
+//!
+//! - A direct write to ext4 or to a block device waits for its requests, and no signal ends that wait
+//!   (`fs/iomap/direct-io.c`, `block/fops.c`). On NFS, SIGKILL ends it (`fs/nfs/direct.c`).
+//! - The drivers of loop and virtio disks have no timeout. That of PCI NVMe disables the controller before it gives a
+//!   request up (`nvme_timeout`). NBD gives up a request that it has already sent (`nbd_xmit_timeout`).
+//!
+//! A volume directly on a virtio disk does not count, because hypervisors share such a disk over a network.
+
+use std::fs::{self, File};
+use std::os::fd::AsRawFd;
+use std::os::unix::fs::{FileTypeExt, MetadataExt};
+use std::path::Path;
+
+use rustix::fs::{major, minor};
+
+/// From `linux/major.h` and `linux/loop.h`.
+const LOOP_MAJOR: u32 = 7;
+const LOOP_GET_STATUS64: u32 = 0x4c05;
+const LOOP_INFO_WORDS: usize = 29;
+
+pub(super) fn is_local_image(file: &File) -> bool {
+    filesystem_of_image(file).is_some_and(|device| {
+        let number = format!("{}:{}", major(device), minor(device));
+        is_ext4_on_own_disk(&number).unwrap_or_else(|| is_tmpfs(&number))
+    })
+}
+
+/// Returns the device number of the filesystem that has the file, or the file behind this loop device.
+fn filesystem_of_image(file: &File) -> Option<u64> {
+    let meta = file.metadata().ok()?;
+    if !meta.file_type().is_block_device() || major(meta.rdev()) != LOOP_MAJOR {
+        return meta.is_file().then(|| meta.dev());
+    }
+    let mut info = [0_u64; LOOP_INFO_WORDS];
+    // SAFETY: the buffer has the size and the alignment of `loop_info64`.
+    let result =
+        unsafe { libc::ioctl(file.as_raw_fd(), LOOP_GET_STATUS64 as _, info.as_mut_ptr()) };
+    let [filesystem, _inode, backing_device, ..] = info;
+    (result == 0 && backing_device == 0).then_some(filesystem)
+}
+
+/// Returns `None` if sysfs knows no such block device.
+fn is_ext4_on_own_disk(number: &str) -> Option<bool> {
+    let mut disk = fs::canonicalize(format!("/sys/dev/block/{number}")).ok()?;
+    let is_ext4 = Path::new("/sys/fs/ext4").join(disk.file_name()?).exists();
+    if disk.join("partition").exists() {
+        disk.pop();
+    }
+    let driver = fs::read_link(disk.join("device/driver"));
+    let transport = fs::read(disk.join("device/transport"));
+    let is_own = driver.is_ok_and(|driver| driver.ends_with("virtio_blk"))
+        || transport.is_ok_and(|transport| transport == b"pcie\n");
+    // A program on this machine may serve a virtio disk too (VDUSE).
+    Some(is_ext4 && is_own && !disk.starts_with("/sys/devices/virtual"))
+}
+
+fn is_tmpfs(number: &str) -> bool {
+    let table = fs::read("/proc/self/mountinfo").unwrap_or_default();
+    let is_it = |line: &str| line.split(' ').nth(2) == Some(number) && line.contains(" - tmpfs ");
+    String::from_utf8_lossy(&table).lines().any(is_it)
+}
