@@ -1,5 +1,6 @@
 //! Tests `fs-node mkfs` on image files.
 
+use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
@@ -138,4 +139,29 @@ fn tunegfs2_reads_a_new_volume() {
         text.contains("cluster:name") && text.contains("lock_dlm"),
         "{text}"
     );
+}
+
+#[test]
+fn data_that_leaves_the_first_mib_blank_is_overwritten_only_on_request() {
+    const BYTES: u64 = 64 << 20;
+    if !has_installed("mount", "blkid") {
+        return;
+    }
+    let signatures: [(&str, u64, &[u8]); 3] = [
+        ("VMFS_volume_member", 1 << 20, b"\x0d\xd0\x01\xc0"),
+        ("VMFS", 2 << 20, b"\x5e\xf1\xab\x2f"),
+        ("lsi_mega_raid_member", BYTES - 512, b"$XIDE$"),
+    ];
+    for (kind, at, signature) in signatures {
+        let disk = tempfile::NamedTempFile::new().expect("a file");
+        disk.as_file().set_len(BYTES).expect("a size");
+        disk.as_file().write_all_at(signature, at).expect("written");
+        let before = std::fs::read(&disk).expect("read");
+        for arguments in ["-J 8", "-J 8 --if-missing"] {
+            let said = mkfs(disk.path(), arguments).expect_err(kind).to_string();
+            assert!(said.contains(kind) && said.contains("add -O"), "{said}");
+        }
+        assert!(std::fs::read(&disk).expect("read") == before, "{kind}");
+        mkfs(disk.path(), "-J 8 -O").expect("a volume");
+    }
 }

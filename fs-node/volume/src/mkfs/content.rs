@@ -2,7 +2,7 @@
 
 use fs_core::gfs2::disk::{SUPERBLOCK_OFFSET, Superblock};
 
-/// The number of bytes to examine. Every known signature lies within them.
+/// The number of bytes to examine. All of [`SIGNATURES`] lie within them.
 pub(super) const PROBE_BYTES: usize = 1 << 20;
 
 /// A signature at a fixed offset, and the name of the format that it identifies.

@@ -1,6 +1,7 @@
 //! `fs-node mkfs`: makes a volume, as `mkfs.gfs2` does.
 
 mod arguments;
+mod blkid;
 mod content;
 mod error;
 mod report;
@@ -109,7 +110,9 @@ impl Mkfs {
         {
             return Ok(Report::of_found(&self.device, superblock));
         }
-        if let Some(what) = found.name().filter(|_| !self.overwrite) {
+        if !self.overwrite
+            && let Some(what) = target.occupant(&found)?
+        {
             return Err(MkfsError::Occupied {
                 path: self.device.clone(),
                 what,

@@ -7,11 +7,11 @@ use std::path::{Path, PathBuf};
 
 use fs_core::gfs2::disk::{Geometry, SUPERBLOCK_OFFSET};
 use fs_core::gfs2::format::{Layout, Stripe};
-use rustix::fs::{FallocateFlags, OFlags};
+use rustix::fs::{Advice, FallocateFlags, OFlags, fadvise};
 
 use super::content::{Content, PROBE_BYTES};
 use super::topology::Topology;
-use super::{MkfsError, Size};
+use super::{MkfsError, Size, blkid};
 use crate::direct::DirectFile;
 use crate::usage::busy;
 use crate::{Usage, Use};
@@ -124,6 +124,18 @@ impl Target {
         let bytes = file.read(0, PROBE_BYTES);
         let bytes = bytes.map_err(|source| self.error(source))?;
         Ok(Content::of_bytes(&bytes))
+    }
+
+    /// Describes the data that a new volume would destroy. `start` is the result of [`Self::content`].
+    pub(super) fn occupant(&self, start: &Content) -> Result<Option<&'static str>, MkfsError> {
+        let (Some(file), Content::Nothing, 1..) = (&self.file, start, self.length) else {
+            return Ok(start.name());
+        };
+        // blkid reads through the page cache, which lacks what other machines have written.
+        let _ = fadvise(file.file(), 0, None, Advice::DontNeed);
+        let found = blkid::content(&self.path).map_err(|source| self.error(source))?;
+        // The public error has room only for a static text, and it ends the command.
+        Ok(found.map(|what| &*what.leak()))
     }
 
     /// Returns warnings about the device for the user.
