@@ -1,6 +1,7 @@
 //! The lock server's program: see `dlm-server --help`.
 
 use std::io::{self, IsTerminal, Write};
+use std::path::Path;
 use std::process::{self, ExitCode};
 use std::time::Duration;
 use std::{env, panic, thread};
@@ -61,18 +62,30 @@ fn main() -> ExitCode {
         return try_fence(&loaded.settings, arguments.machine.as_deref());
     }
     if cli.check {
-        let is_for_unit = config.is_some_and(|path| unit_user::is_units_file(&path));
-        return check(&loaded, is_for_unit, cli.json);
+        return check(&loaded, config.as_deref(), cli.json);
     }
     serve(&loaded)
 }
 
 /// Implements `--check`: prints the settings. Fails if they are the systemd unit's, and its user cannot read a file.
-fn check(loaded: &Loaded, is_for_unit: bool, json: bool) -> ExitCode {
+fn check(loaded: &Loaded, config: Option<&Path>, json: bool) -> ExitCode {
+    let is_for_unit = config.is_some_and(unit_user::is_units_file);
     let tls = loaded.settings.tls.as_ref();
     let expiry = tls.and_then(Tls::expiry_warning);
     let unreadable = tls.map_or_else(Vec::new, |tls| unit_user::unreadable(tls.files()));
-    for note in loaded.notes.iter().chain(&expiry).chain(&unreadable) {
+    // The options of fence agents are arguments too.
+    let fence = loaded.settings.fence.as_ref();
+    let may_have_password = fence.is_some_and(|fence| is_for_unit || !fence.args.is_empty());
+    let exposed = config
+        .filter(|_| may_have_password)
+        .and_then(unit_user::exposed);
+    for note in loaded
+        .notes
+        .iter()
+        .chain(&expiry)
+        .chain(&exposed)
+        .chain(&unreadable)
+    {
         eprintln!("dlm-server: {note}");
     }
     let shown = print(&match json {
@@ -177,7 +190,16 @@ fn force_single(arguments: &ForceSingle) -> ExitCode {
         );
         return ExitCode::from(USAGE);
     }
-    match runtime::force_single(dir) {
+    let forced = runtime::force_single(dir);
+    if forced.is_ok()
+        && let Err(error) = unit_user::give_to_owner(dir)
+    {
+        eprintln!(
+            "dlm-server: cannot give the files in {} to its owner: {error}; use chown -R",
+            dir.display()
+        );
+    }
+    match forced {
         Ok(Forced {
             identity,
             term,

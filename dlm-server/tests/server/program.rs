@@ -1,7 +1,9 @@
 //! Tests of the exit codes and output of `dlm-server`, the lock server's executable.
 
+use std::fs;
 use std::io::{BufRead, BufReader};
 use std::net::{SocketAddr, TcpStream};
+use std::os::unix::fs::PermissionsExt;
 use std::process::{Command, Stdio};
 
 use dlm_core::ServerId;
@@ -157,4 +159,29 @@ fn force_single_lets_one_of_three_servers_run_alone() {
     assert_ne!(cluster(data.path()), ClusterId(5));
     // The server now leads a cluster of one.
     serving(&["--listen", "127.0.0.1:0", "--data", dir]);
+}
+
+#[test]
+fn check_warns_if_other_users_can_read_a_fences_password() {
+    let file = tempfile::NamedTempFile::new().unwrap();
+    let table = "[[fence]]\nmachine = 'a'\nagent = '/bin/true'\noptions = { password = 'secret' }";
+    for (text, mode, warns) in [
+        (table, 0o644, true),
+        (table, 0o600, false),
+        ("fence-command = '/bin/true secret'", 0o604, true),
+        ("id = 1", 0o644, false),
+    ] {
+        fs::write(&file, text).unwrap();
+        fs::set_permissions(&file, PermissionsExt::from_mode(mode)).unwrap();
+        let output = program(&["--check", "--config"])
+            .arg(file.path())
+            .output()
+            .unwrap();
+        let said = String::from_utf8(output.stderr).unwrap();
+        assert!(
+            output.status.success() && !said.contains("secret"),
+            "{said}"
+        );
+        assert_eq!(said.contains("chmod 600"), warns, "{text} {mode:o}: {said}");
+    }
 }
