@@ -31,6 +31,7 @@ mod force;
 pub(crate) mod guarded;
 pub(crate) mod last_run;
 mod mark;
+pub(crate) mod note;
 
 pub use dlm_machine::storage::*;
 pub use draft::Draft;

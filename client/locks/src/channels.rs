@@ -24,6 +24,7 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::transport::Channel;
 use tonic::{Code, Response, Status, Streaming};
 
+use crate::cluster_id::check_cluster;
 use crate::endpoints;
 use crate::error::{ConnectError, denial, rpc_failure};
 use crate::limits::{CHANNELS_MAX, SESSION_SILENCE_MAX};
@@ -46,6 +47,7 @@ pub(crate) struct Connection {
     pub(crate) channel: Channel,
     keepalives: Keepalives,
     dialer: Dialer,
+    tls: Option<Tls>,
     /// Attempts at a plain link since the last one that got an answer or a refusal.
     silent_links: AtomicU32,
     /// The lease that a `Join` asks for, or 0.
@@ -107,6 +109,7 @@ impl Channels {
             channel: dialer.connect_lazy(),
             keepalives: Keepalives::default(),
             dialer,
+            tls: self.tls.clone(),
             silent_links: AtomicU32::new(0),
             lease_us: self.lease_us,
         });
@@ -163,6 +166,10 @@ impl From<Status> for CallFailure {
 ///
 /// The caller applies the timeout.
 pub(crate) async fn call(to: &Connection, call: Call) -> Result<CallAnswer, CallFailure> {
+    // A stream of keepalives ends with its server, so it needs the check only when it opens.
+    if !matches!(call, Call::KeepAlive { .. }) {
+        check_cluster(&to.channel, to.tls.as_ref()).await?;
+    }
     let mut client = ClusterClient::new(to.channel.clone());
     match render::call(call) {
         Kind::Join(mut request) => {
@@ -182,7 +189,7 @@ pub(crate) async fn call(to: &Connection, call: Call) -> Result<CallAnswer, Call
             Ok(answer)
         }
         Kind::KeepAlive(request) => decode_reply(
-            to.keepalives.send(&to.channel, request).await,
+            to.keepalives.send(to, request).await,
             convert::keepalive_reply,
         ),
         Kind::Goodbye(request) => decode_reply(client.goodbye(request).await, convert::plain_reply),
@@ -229,7 +236,7 @@ struct Keepalives {
 impl Keepalives {
     async fn send(
         &self,
-        channel: &Channel,
+        to: &Connection,
         request: KeepAliveRequest,
     ) -> Result<Response<KeepAliveReply>, Status> {
         let idle = self.idle().take();
@@ -240,14 +247,16 @@ impl Keepalives {
             return Ok(reply);
         }
         // Boxed, because it is large and rarely needed.
-        Box::pin(self.send_anew(channel.clone(), request)).await
+        Box::pin(self.send_anew(to, request)).await
     }
 
     async fn send_anew(
         &self,
-        channel: Channel,
+        to: &Connection,
         request: KeepAliveRequest,
     ) -> Result<Response<KeepAliveReply>, Status> {
+        let channel = to.channel.clone();
+        check_cluster(&channel, to.tls.as_ref()).await?;
         if !self.by_calls.load(Ordering::Relaxed) {
             let (requests, queue) = mpsc::channel(1);
             requests

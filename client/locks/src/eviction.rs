@@ -9,6 +9,7 @@ use glockwork_proto::wire::{CheckEvictionReply, CheckEvictionRequest};
 use tokio::time::{sleep, timeout};
 use tonic::{Code, Status};
 
+use crate::cluster_id::check_cluster;
 use crate::endpoints::{Servers, transport};
 use crate::error::denial;
 use crate::limits::LATE_ANSWER_MAX;
@@ -54,12 +55,13 @@ async fn check(
 ) -> Result<CheckEvictionReply, Status> {
     let dialer = transport(at, servers.tls());
     let dialer = dialer.map_err(|error| Status::unavailable(error.to_string()))?;
-    let mut client = EvictionClient::new(dialer.connect_lazy());
+    let channel = dialer.connect_lazy();
     let nonce = nonce.to_be_bytes().to_vec().into();
-    let reply = timeout(
-        LATE_ANSWER_MAX,
-        client.check(CheckEvictionRequest { nonce }),
-    )
+    let reply = timeout(LATE_ANSWER_MAX, async {
+        check_cluster(&channel, servers.tls()).await?;
+        let mut client = EvictionClient::new(channel);
+        client.check(CheckEvictionRequest { nonce }).await
+    })
     .await;
     let reply = reply.map_err(|_| Status::deadline_exceeded("it does not answer"))?;
     Ok(reply?.into_inner())

@@ -50,6 +50,7 @@ mod alone;
 mod channels;
 mod client;
 mod clock;
+mod cluster_id;
 mod command;
 mod driver;
 mod endpoints;
@@ -92,6 +93,7 @@ pub mod internal {
     pub use crate::client::{
         Beginning, Terms, alone, attestation, connect, local_locks, name_only_task, was_evicted,
     };
+    pub use crate::cluster_id::{check_cluster, cluster_id};
     pub use crate::command::Report;
     pub use crate::endpoints::transport;
     pub use crate::error::has_expired;

@@ -1,5 +1,8 @@
 //! Determines a server's cluster: reads it from the disk, forces a new one after a lost majority, or founds (creates)
 //! or joins one by exchanging *introductions*, in which servers tell each other their identities.
+//!
+//! If the server's file of authorities names a cluster, as on the hosts of `dlm cluster`, the server founds none and
+//! serves no other, whatever its settings say.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -8,10 +11,11 @@ use std::time::Duration;
 
 use dlm_core::ServerId;
 use dlm_core::cluster::Command;
+use glockwork_net::tls::TrustedCluster;
 use glockwork_proto::render;
 use tokio::task::JoinSet;
 use tokio::time::timeout;
-use tracing::{debug, info, warn};
+use tracing::{debug, error, info, warn};
 
 use super::channel::introduce;
 use super::disk::{Backend, OpenedStorage};
@@ -21,6 +25,7 @@ use crate::founding::{Decision, Founder, FoundingError, Plan};
 use crate::members::Members;
 use crate::rpc::ServiceContext;
 use crate::settings::Settings;
+use crate::storage::note::{self, FORMER_CLUSTERS};
 use crate::storage::{
     ClusterId, Draft, EngineStorage, Forced, Founding, Identity, StorageError, force_single_member,
 };
@@ -35,6 +40,10 @@ pub(super) async fn open_storage(
     context: &ServiceContext,
 ) -> Result<OpenedStorage, ServeError> {
     let Some(dir) = &settings.data else {
+        if trusted(settings) != TrustedCluster::Any {
+            error!("this host has a cluster, and a server without --data would be a second one");
+            return Err(FoundingError::NobodyToJoin.into());
+        }
         return Ok(in_memory::create_storage(settings, bound)?);
     };
     if !Identity::is_kept_in(dir) {
@@ -49,6 +58,7 @@ pub(super) async fn open_storage(
             started_as: settings.server,
         });
     }
+    check_cluster(dir, stored.identity.cluster, settings)?;
     let storage = Backend {
         storage: Box::new(storage),
         name: dir.display().to_string(),
@@ -62,17 +72,57 @@ pub(super) async fn open_storage(
     })
 }
 
+fn trusted(settings: &Settings) -> TrustedCluster {
+    let tls = settings.tls.as_ref();
+    tls.map_or(TrustedCluster::Any, |tls| {
+        tls.credentials().current().cluster()
+    })
+}
+
+/// Returns the id of the host's cluster, if that is known and is not `cluster`.
+fn trusted_instead_of(cluster: ClusterId, settings: &Settings) -> Option<u128> {
+    match trusted(settings) {
+        TrustedCluster::Only(ours) if ours != cluster.0 => Some(ours),
+        _ => None,
+    }
+}
+
+/// Refuses the storage of another cluster, unless `force-single` has made that from the host's.
+fn check_cluster(dir: &Path, stored: ClusterId, settings: &Settings) -> Result<(), StorageError> {
+    let Some(ours) = trusted_instead_of(stored, settings) else {
+        return Ok(());
+    };
+    if note::read(dir, FORMER_CLUSTERS)?.contains(&format!("{ours:032x}")) {
+        return Ok(());
+    }
+    Err(StorageError::Mixed {
+        dir: dir.to_owned(),
+        what: format!(
+            "they are of cluster {:032x}, and this host is in {ours:032x}",
+            stored.0
+        ),
+    })
+}
+
 /// Exchanges introductions until the server has created its storage.
 async fn found_or_join(
     dir: &Path,
     settings: &Settings,
     context: &ServiceContext,
 ) -> Result<(), ServeError> {
+    let has_cluster = trusted(settings) != TrustedCluster::Any;
+    if has_cluster && settings.peers.keys().all(|one| *one == settings.server) {
+        error!(
+            "only dlm cluster init founds this host's cluster; see \"All servers are lost\" in docs/recovery.md"
+        );
+        let dir = dir.to_owned();
+        return Err(StorageError::NotCreated { dir }.into());
+    }
     let draft = Draft::find_or_draw(dir, settings.server, random::number().to_le_bytes())?;
     let plan = Plan {
         server: settings.server,
         peers: settings.peers.keys().copied().collect(),
-        join: settings.join,
+        join: settings.join || has_cluster,
     };
     context.start_founding(Founder::new(plan, draft.server_identity)?);
     let (mut logged, mut failures) = (None, BTreeMap::new());
@@ -130,6 +180,14 @@ async fn ask_all(
     }
     let mut all = true;
     while let Some(joined) = asked.join_next().await {
+        let is_foreign = |cluster| trusted_instead_of(cluster, settings).is_some();
+        let joined = joined.map(|(server, reply)| match reply {
+            Ok(theirs) if theirs.cluster.is_some_and(is_foreign) => (
+                server,
+                Err("it belongs to another cluster than this host".to_owned()),
+            ),
+            reply => (server, reply),
+        });
         match joined {
             Ok((server, Ok(theirs))) => context.record_reply(server, theirs)?,
             Ok((server, Err(why))) => {

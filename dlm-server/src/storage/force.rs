@@ -15,6 +15,7 @@ use std::path::Path;
 use raft::eraftpb::{Entry, EntryType};
 
 use super::identity::{ClusterId, Identity};
+use super::note::{self, FORMER_CLUSTERS};
 use super::{EngineStorage, HardState, Storage, StorageError, Write};
 use crate::members::{Member, Members};
 
@@ -52,6 +53,9 @@ pub fn force_single_member(
         cluster,
         ..stored.identity
     };
+    let former = note::read(dir, FORMER_CLUSTERS)?;
+    let former = format!("{former}{:032x}\n", stored.identity.cluster.0);
+    note::write(dir, FORMER_CLUSTERS, &former)?;
     // Change the cluster id first, so that the old servers never accept messages from a one-member configuration.
     identity.save(dir)?;
     let member = Member {

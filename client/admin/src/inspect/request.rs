@@ -12,6 +12,7 @@ use thiserror::Error;
 use tokio::time::timeout;
 use tonic::transport::Channel;
 use tonic::{Code, Status, Streaming};
+use tonic_health::ServingStatus;
 use tonic_health::pb::HealthCheckRequest;
 use tonic_health::pb::health_client::HealthClient;
 
@@ -81,11 +82,11 @@ pub(super) async fn connect(
     Ok((endpoint, client))
 }
 
-/// Connects to the first server that responds, and returns its address too. A server that accepts the connection but
-/// stays silent (it is stopped or dying) is used only if no other responds.
+/// Connects to the first server of the cluster that serves, and returns its address too. A server that accepts the
+/// connection but stays silent (it is stopped or dying), or waits to be added, is used only if no other serves.
 pub(crate) async fn channel(servers: &Servers) -> Result<(String, Channel), InspectError> {
     let mut tried = Vec::new();
-    let mut silent = None;
+    let mut fallback = None;
     for endpoint in servers.endpoints() {
         let transport = internal::transport(endpoint, servers.tls())?;
         let endpoint = String::from(endpoint.clone());
@@ -96,25 +97,32 @@ pub(crate) async fn channel(servers: &Servers) -> Result<(String, Channel), Insp
                 continue;
             }
         };
-        match timeout(ANSWERS_WITHIN, probe(channel.clone())).await {
-            Ok(Ok(())) => return Ok((endpoint, channel)),
-            Ok(Err(why)) => tried.push((endpoint, why)),
-            Err(_) => silent = silent.or(Some((endpoint, channel))),
+        match timeout(ANSWERS_WITHIN, is_serving(&channel, servers)).await {
+            Ok(Ok(true)) => return Ok((endpoint, channel)),
+            Ok(Err(status)) => tried.push((endpoint, rpc_failure(&status))),
+            Ok(Ok(false)) | Err(_) => fallback = fallback.or(Some((endpoint, channel))),
         }
     }
-    silent.ok_or_else(|| {
-        let tried = Tried(tried);
-        ConnectError::Unreachable { tried }.into()
-    })
+    if let Some((endpoint, channel)) = fallback {
+        let checking = internal::check_cluster(&channel, servers.tls());
+        match timeout(ANSWER_WAIT_MAX, checking).await {
+            Ok(Ok(())) => return Ok((endpoint, channel)),
+            Ok(Err(status)) => tried.push((endpoint, rpc_failure(&status))),
+            Err(_) => return Err(InspectError::Late { endpoint }),
+        }
+    }
+    let tried = Tried(tried);
+    Err(ConnectError::Unreachable { tried }.into())
 }
 
-/// Checks that a server responds on a connection. An error status from the server counts as a response.
-async fn probe(channel: Channel) -> Result<(), String> {
+/// Asks for a server's health. An error status from the server counts as serving, so that the request reports it.
+async fn is_serving(channel: &Channel, servers: &Servers) -> Result<bool, Status> {
+    internal::check_cluster(channel, servers.tls()).await?;
     let request = HealthCheckRequest::default();
-    let reply = HealthClient::new(channel).check(request).await;
-    match reply {
-        Err(status) if status.source().is_some() => Err(rpc_failure(&status)),
-        _ => Ok(()),
+    match HealthClient::new(channel.clone()).check(request).await {
+        Ok(reply) => Ok(reply.get_ref().status == ServingStatus::Serving as i32),
+        Err(status) if status.source().is_some() => Err(status),
+        Err(_) => Ok(true),
     }
 }
 

@@ -65,9 +65,9 @@ pub enum FoundingError {
     },
     /// This server was a member, and its disk is empty.
     #[error(
-        "the cluster of server {} knows server {n} with different storage: this disk was wiped or replaced, and it \
-         cannot come back under its old number; run `dlm server remove {n}`, then `dlm server add M ADDR` with a new \
-         number M, and start this server as --id M with --join",
+        "the cluster of server {} knows server {n} with different storage: this disk was wiped or replaced, so it \
+         must become a new member; run `dlm server remove {n}`, start this server again (with --join, if you set it \
+         up by hand), and run `dlm server add {n} ADDR`",
         by.0, n = server.0
     )]
     Wiped {

@@ -172,7 +172,7 @@ fn a_wiped_server_does_not_come_back_under_its_number() {
         let error = founder.decide().expect_err("wiped");
         assert_eq!(error, FoundingError::Wiped { server, by });
         let text = error.to_string();
-        for command in ["`dlm server remove 1`", "`dlm server add M", "--join"] {
+        for command in ["`dlm server remove 1`", "`dlm server add 1", "--join"] {
             assert!(text.contains(command), "{text}");
         }
     }

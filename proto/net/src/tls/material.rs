@@ -14,7 +14,7 @@ use rustls::{ClientConfig, RootCertStore, ServerConfig};
 use x509_parser::prelude::{FromDer, X509Certificate, X509Version};
 
 use super::pem::{self, Block};
-use super::{Expiry, TlsError, TlsFile, TlsWhy, cause};
+use super::{Expiry, TlsError, TlsFile, TlsWhy, TrustedCluster, cause};
 
 const KEY_LABELS: [&str; 3] = ["PRIVATE KEY", "RSA PRIVATE KEY", "EC PRIVATE KEY"];
 
@@ -28,6 +28,7 @@ pub struct Material {
     /// None without a certificate.
     pub(crate) server: Option<Arc<ServerConfig>>,
     expiry: Option<Expiry>,
+    cluster: TrustedCluster,
     /// The files' contents, indexed by [`TlsFile`].
     pem: [String; 3],
 }
@@ -40,7 +41,7 @@ impl Material {
     pub(super) fn parse(contents: Vec<Content>) -> Result<Self, Vec<TlsError>> {
         let (mut chain, mut key, mut roots) = (None, None, RootCertStore::empty());
         let (mut pem, mut errors) = (<[String; 3]>::default(), Vec::new());
-        let mut authorities = Vec::new();
+        let (mut authorities, mut cluster) = (Vec::new(), TrustedCluster::Any);
         for (file, path, bytes) in contents {
             let parsed = bytes.map_err(TlsWhy::Read).and_then(|bytes| {
                 let blocks = pem::blocks(&bytes)?;
@@ -50,7 +51,10 @@ impl Material {
                         chain = Some((certificates(&blocks, None)?, path.clone()))
                     }
                     TlsFile::Key => key = Some((private_key(&blocks)?, path.clone())),
-                    TlsFile::Authority => authorities = certificates(&blocks, Some(&mut roots))?,
+                    TlsFile::Authority => {
+                        authorities = certificates(&blocks, Some(&mut roots))?;
+                        cluster = TrustedCluster::in_file(&bytes);
+                    }
                 }
                 Ok(())
             });
@@ -69,6 +73,7 @@ impl Material {
         }
         let mut material = Self::new(Arc::new(roots), identity, pem);
         material.expiry = Expiry::of(&material.chain, &authorities);
+        material.cluster = cluster;
         Ok(material)
     }
 
@@ -109,6 +114,7 @@ impl Material {
             client: Arc::new(client),
             server,
             expiry: None,
+            cluster: TrustedCluster::Any,
             pem,
         }
     }
@@ -117,6 +123,11 @@ impl Material {
     #[must_use]
     pub fn pem(&self, file: TlsFile) -> &str {
         &self.pem[file as usize]
+    }
+
+    #[must_use]
+    pub const fn cluster(&self) -> TrustedCluster {
+        self.cluster
     }
 
     /// Returns `None` if we have no certificate.

@@ -6,6 +6,7 @@
 
 pub(crate) mod any_name;
 pub(crate) mod cause;
+mod cluster;
 mod error;
 mod expiry;
 mod material;
@@ -22,6 +23,7 @@ use tokio::sync::{Mutex, watch};
 use tokio::task::spawn_blocking;
 use tokio::time::timeout;
 
+pub use cluster::TrustedCluster;
 pub use error::{TlsError, TlsFile, TlsWhy};
 pub use expiry::Expiry;
 pub use material::Material;
@@ -142,7 +144,7 @@ impl Credentials {
     }
 
     /// Checks the files for changes, and returns the current material.
-    pub(crate) async fn fresh(&self) -> Arc<Material> {
+    pub async fn fresh(&self) -> Arc<Material> {
         // A read that takes longer still counts for later connections.
         let _ = timeout(READ_WAIT_MAX, self.renew(false)).await;
         self.current()

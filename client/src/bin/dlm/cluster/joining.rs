@@ -15,8 +15,8 @@ use super::calls::{self, PORT, Reply, Request};
 use super::keys::{self, Authority, Token, digest, now};
 use super::roster::{Host, Membership, Roster};
 use super::store::Store;
-use super::units;
 use super::waiting::{retry_until_ok, server_count_advice};
+use super::{identity, units};
 
 /// An IPv4 and an IPv6 address that no host has, for looking up the default route (RFC 5737, RFC 3849).
 const UNASSIGNED_ADDRESSES: [&str; 2] = ["192.0.2.1", "2001:db8::1"];
@@ -37,7 +37,9 @@ pub(super) async fn init(store: &Store, address: Option<&str>) -> Result<String>
             last_server: 1,
             ..Roster::default()
         };
-        store.begin(Membership::new(own, roster))?;
+        let mut membership = Membership::new(own, roster);
+        membership.may_found = true;
+        store.begin(membership)?;
     }
     start(store, address).await
 }
@@ -186,7 +188,17 @@ async fn start(store: &Store, address: Option<&str>) -> Result<String> {
     machine::sync()?;
     report += &format!("units      {}\n", enable[2..].join(", "));
     let servers = store.servers()?;
-    let cluster = retry_until_ok(async || ensure_member(&servers, &all.own).await).await;
+    let cluster = retry_until_ok(async || {
+        let cluster = ensure_member(&servers, &all.own).await?;
+        let is_known = identity::learn(store).await?;
+        ensure!(
+            is_known || !all.may_found,
+            "the lock server does not name its cluster"
+        );
+        store.publish(now())?;
+        Ok(cluster)
+    })
+    .await;
     let cluster = cluster.map_err(|why| {
         anyhow!("{why:#}; see journalctl -u dlm-server, open port {DEFAULT_PORT} on all hosts, and run this again")
     })?;

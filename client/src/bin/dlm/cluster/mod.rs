@@ -2,10 +2,12 @@
 //! systemd units and possibly a lock server. This file has the command line; `roster.rs` explains the design.
 
 mod calls;
+mod identity;
 mod joining;
 mod keys;
 mod leaving;
 mod roster;
+mod server_file;
 mod service;
 mod store;
 #[cfg(test)]

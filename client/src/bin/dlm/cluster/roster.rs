@@ -52,12 +52,24 @@ pub(super) struct Roster {
     /// The highest server number so far. A number is never reused, so that a stale list of peers cannot mistake a new
     /// server for an old one.
     pub(super) last_server: u64,
+    /// `None` until a host has learned it from the lock servers. Hosts of earlier versions drop it.
+    pub(super) cluster: Option<Cluster>,
+}
+
+/// The cluster of lock servers that the hosts accept. Of two, the greater one counts.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub(super) struct Cluster {
+    /// How often `dlm-server force-single` has replaced the id.
+    pub(super) generation: u64,
+    /// In hexadecimal.
+    pub(super) id: String,
 }
 
 impl Roster {
     pub(super) fn merge(&mut self, other: Self) {
         self.removed.extend(other.removed);
         self.last_server = self.last_server.max(other.last_server);
+        self.cluster = self.cluster.take().max(other.cluster);
         for (id, host) in other.hosts {
             self.hosts.entry(id).or_insert(host);
         }
@@ -95,6 +107,9 @@ struct Invitation {
 pub(super) struct Membership {
     pub(super) own: Host,
     pub(super) roster: Roster,
+    /// Whether `dlm cluster init` lets this host's server found the cluster. It ends when the host learns the id.
+    #[serde(default)]
+    pub(super) may_found: bool,
     invitations: BTreeMap<Digest, Invitation>,
 }
 
@@ -126,6 +141,7 @@ impl Membership {
         Self {
             own,
             roster,
+            may_found: false,
             invitations,
         }
     }

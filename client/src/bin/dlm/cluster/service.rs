@@ -7,6 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
+use dlm_admin::machine::systemctl;
 use glockwork_net::{Arrival, Listener, Port, systemd};
 use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject;
@@ -20,7 +21,7 @@ use super::calls::{self, MESSAGE_BYTES_MAX, PORT, Reply, Request, STEP_MAX, STRA
 use super::keys::{self, Authority, digest, now};
 use super::roster::{Digest, Host, Roster};
 use super::store::{Store, any_address};
-use super::units;
+use super::{identity, units};
 use crate::warning::say;
 
 /// How often the service checks its files, and calls one other host.
@@ -33,6 +34,11 @@ pub(super) async fn run(store: &Store) -> Result<()> {
     // The lock server starts after this, and would refuse an expired certificate.
     if !all.roster.removed.contains(&id) {
         publish(store)?;
+        // After an upgrade, the other servers run, and this host's is about to restart.
+        identity::learn(store).await?;
+        publish(store)?;
+        store.hide_server_settings().unwrap_or_else(warn);
+        store.update_server_peers().unwrap_or_else(warn);
     }
     systemd::notify("READY=1");
     let at = format!("{}:{PORT}", any_address(&all.own));
@@ -74,6 +80,11 @@ fn publish(store: &Store) -> Result<()> {
         say("renewed this host's certificate");
     }
     Ok(())
+}
+
+/// Reports a failure that must not end the renewal of certificates.
+fn warn(why: impl std::fmt::Display) {
+    say(format_args!("{why:#}"));
 }
 
 /// Exchanges rosters with the `hosts`, and returns the names of those that did not answer.
@@ -119,12 +130,17 @@ impl Service {
     async fn sync_roster(&self) -> Result<()> {
         let mut last_sent = Roster::default();
         for round in 0.. {
+            identity::learn(&self.store).await?;
             let roster = self.store.membership()?.roster;
             if roster.removed.contains(&self.own.id()) {
                 break;
             }
             publish(&self.store)?;
             let has_changed = roster != last_sent;
+            if has_changed {
+                self.store.update_server_peers().unwrap_or_else(warn);
+                self.stop_foreign_server(&roster);
+            }
             let all = roster.hosts.iter().enumerate();
             let due = all.filter(|(index, _)| has_changed || *index == round % roster.hosts.len());
             let due = Vec::from_iter(due.map(|(_, host)| host));
@@ -135,6 +151,18 @@ impl Service {
             }
         }
         Ok(())
+    }
+
+    /// Restarts this host's server if it serves another cluster, which programs of earlier versions would accept. The
+    /// server then refuses its data.
+    fn stop_foreign_server(&self, roster: &Roster) {
+        let known = roster.cluster.as_ref();
+        if known.is_some_and(|known| identity::has_foreign_data(&self.store, known)) {
+            say(
+                "this host's lock server has another cluster's data; see \"A disk fails\" in docs/recovery.md",
+            );
+            systemctl(&["try-restart", "--no-block", units::SERVER]).unwrap_or_else(warn);
+        }
     }
 
     async fn answer(self: Arc<Self>, mut arrival: Arrival) -> Result<()> {

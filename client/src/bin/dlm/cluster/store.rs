@@ -10,6 +10,7 @@ use std::path::{Path, PathBuf};
 use anyhow::{Context, Result, anyhow, ensure};
 use dlm_admin::machine::{self, Readers, put};
 use dlm_locks::{DEFAULT_PORT, Servers, Tls};
+use glockwork_net::tls::TrustedCluster;
 use nix::unistd::Group;
 use rcgen::KeyPair;
 use rustix::fs::{FlockOperation, flock};
@@ -17,6 +18,7 @@ use serde::{Deserialize, Serialize};
 
 use super::keys::{Authority, HOST_ROLE, RENEWAL_SECONDS};
 use super::roster::{Host, Membership, Roster};
+use super::server_file;
 
 const AUTHORITY: &str = "authority.key";
 const MEMBERSHIP: &str = "hosts.json";
@@ -25,7 +27,7 @@ const KEY: &str = "host.key";
 const CERTIFICATE: &str = "host.pem";
 
 pub(super) const SERVER_DATA: &str = "/var/lib/glockwork";
-const SERVER_HEADER: &str = "# dlm cluster has written this file once. You may add settings.";
+const SERVER_HEADER: &str = "# dlm cluster has written this file, and keeps peer and join up to date. You may add settings.";
 const FORMAT: u32 = 1;
 
 #[derive(Serialize, Deserialize)]
@@ -138,8 +140,23 @@ impl Store {
     /// Updates the files that programs read. Returns whether it has renewed the certificate.
     pub(super) fn publish(&self, now: u64) -> Result<bool> {
         let _lock = self.lock()?;
-        let Membership { own, roster, .. } = self.membership()?;
-        let authorities = String::from_iter(roster.hosts.values().map(|host| &*host.authority));
+        let Membership {
+            own,
+            roster,
+            may_found,
+            ..
+        } = self.membership()?;
+        let id = roster
+            .cluster
+            .as_ref()
+            .and_then(|one| u128::from_str_radix(&one.id, 16).ok());
+        let trusted = match id {
+            Some(id) => TrustedCluster::Only(id),
+            None if may_found && roster.hosts.len() == 1 => TrustedCluster::Any,
+            None => TrustedCluster::Existing,
+        };
+        let mut authorities = trusted.line();
+        authorities.extend(roster.hosts.values().map(|host| &*host.authority));
         put(&self.path(AUTHORITIES), &authorities, Readers::All)?;
         let key = match read(&self.path(KEY))? {
             Some(key) if KeyPair::from_pem(&key).is_ok() => key,
@@ -230,7 +247,44 @@ impl Store {
             number > 1,
             data_line(),
         );
-        Ok(put(&self.server_settings(), &text, Readers::All)?)
+        put(&self.server_settings(), &text, Readers::All)?;
+        self.hide_server_settings()
+    }
+
+    /// Keeps fences' passwords from other users, also in the copy that a former membership has left.
+    pub(super) fn hide_server_settings(&self) -> Result<()> {
+        let path = self.server_settings();
+        let old = path.with_extension("toml.old");
+        for path in self
+            .membership()?
+            .own
+            .server
+            .map(|_| path)
+            .into_iter()
+            .chain([old])
+        {
+            server_file::make_private(&path)
+                .with_context(|| format!("cannot make {} private", path.display()))?;
+        }
+        Ok(())
+    }
+
+    /// Names the other hosts' servers in the settings of this host's.
+    pub(super) fn update_server_peers(&self) -> Result<()> {
+        let _lock = self.lock()?;
+        let (all, path) = (self.membership()?, self.server_settings());
+        let Some(own) = all.own.server else {
+            return Ok(());
+        };
+        let others = all
+            .roster
+            .servers()
+            .into_iter()
+            .filter(|(number, _)| *number != own);
+        let others =
+            Vec::from_iter(others.map(|(number, host)| (number, host.endpoint(DEFAULT_PORT))));
+        server_file::follow(&path, &others)
+            .with_context(|| format!("cannot update {}", path.display()))
     }
 
     /// Restores the package's settings file for the server. Keeps the old file, which may have the operator's

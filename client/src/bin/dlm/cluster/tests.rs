@@ -3,9 +3,14 @@
 //! *roster* of all hosts. A *token* is a single-use invitation.
 
 use std::fs;
+use std::os::unix::fs::MetadataExt;
 use std::sync::Arc;
 
 use anyhow::Result;
+use dlm_admin::inspect;
+use dlm_locks::{Client, ConnectOptions, DEFAULT_PORT};
+use dlm_server::embedded::Server;
+use dlm_server::settings::{Environment, Flags, Settings};
 use glockwork_testing::net::free_address;
 use tempfile::TempDir;
 use tokio::io::AsyncWriteExt;
@@ -15,9 +20,9 @@ use tokio::task::JoinHandle;
 use super::calls::{PORT, Reply, Request, call};
 use super::keys::{Authority, RENEWAL_SECONDS, Token, digest, now};
 use super::roster::{Host, Membership, Roster};
-use super::store::Store;
+use super::store::{SERVER_DATA, Store};
 use super::waiting::retry_until_ok;
-use super::{joining, service};
+use super::{identity, joining, service};
 
 struct Machine {
     name: &'static str,
@@ -85,6 +90,42 @@ impl Machine {
 
     fn file(&self, name: &str) -> String {
         fs::read_to_string(self.store.own_directory().join(name)).unwrap_or_default()
+    }
+
+    /// Starts the host's lock server, with the host's own address and directory, and the authorities in the file `ca`.
+    async fn start_server(&self, ca: &str) -> Server {
+        let (path, all) = (
+            self.store.server_settings(),
+            self.store.membership().unwrap(),
+        );
+        self.store.write_server_settings(1, &all).unwrap();
+        let text = fs::read_to_string(&path).unwrap().replace("\nhttp-", "\n#");
+        let data = self.store.0.join("data").display().to_string();
+        fs::write(&path, text.replace(SERVER_DATA, &data)).unwrap();
+        let ca = self.store.own_directory().join(ca);
+        let environment = Environment::from([
+            ("DLM_SERVER_CONFIG".into(), path.display().to_string()),
+            ("DLM_SERVER_LISTEN".into(), all.own.endpoint(DEFAULT_PORT)),
+            ("DLM_SERVER_TLS_CA".into(), ca.display().to_string()),
+        ]);
+        let settings = Settings::load(Flags::default(), &environment)
+            .unwrap()
+            .settings;
+        // The port of a server that has failed closes a moment later.
+        retry_until_ok(async || Ok(Server::start_with(&settings).await?))
+            .await
+            .unwrap()
+    }
+
+    /// Waits until the host's commands accept its server.
+    async fn accepts(&self, server: Server) {
+        let accepted = retry_until_ok(async || {
+            anyhow::ensure!(identity::learn(&self.store).await?);
+            self.store.publish(now())?;
+            Ok(inspect::cluster(&self.store.servers()?).await?)
+        });
+        accepted.await.unwrap();
+        server.stop().await;
     }
 
     /// Waits until this host trusts the authority of `other`, or no longer does if `is_trusted` is false.
@@ -228,8 +269,6 @@ fn a_certificate_is_renewed_early_and_also_after_it_has_expired() {
 
 #[test]
 fn the_servers_settings_are_valid_and_keep_the_operators_additions() {
-    use dlm_server::settings::{Environment, Flags, Settings};
-
     let one = Machine::first("one");
     let (path, all) = (one.store.server_settings(), one.store.membership().unwrap());
     fs::copy(
@@ -261,4 +300,72 @@ fn the_servers_settings_are_valid_and_keep_the_operators_additions() {
             .is_err()
     );
     assert!(one.store.runs_server().unwrap());
+    assert_eq!(path.metadata().unwrap().mode() & 0o777, 0o600);
+}
+
+#[tokio::test]
+async fn a_host_founds_once_and_then_accepts_only_that_cluster_or_its_forced_successor() {
+    let one = Machine::first("one");
+    let (data, ca) = (one.store.0.join("data"), "authorities.pem");
+    let refusal = async || {
+        let mut server = one.start_server(ca).await;
+        let announced = async {
+            retry_until_ok(async || Ok(inspect::cluster(&one.store.servers()?).await?)).await
+        };
+        tokio::select! {
+            ended = server.ended() => ended.unwrap_err().to_string(),
+            status = announced => panic!("the server runs: {status:?}"),
+        }
+    };
+    // The file of an earlier version has neither field.
+    let mut stored: serde_json::Value = one.file("hosts.json").parse().unwrap();
+    stored.as_object_mut().unwrap().remove("may_found").unwrap();
+    stored["roster"]
+        .as_object_mut()
+        .unwrap()
+        .remove("cluster")
+        .unwrap();
+    fs::write(
+        one.store.own_directory().join("hosts.json"),
+        stored.to_string(),
+    )
+    .unwrap();
+    one.store.publish(now()).unwrap();
+    assert!(refusal().await.contains("wiped"));
+
+    one.store.change(|all| all.may_found = true).unwrap();
+    one.store.publish(now()).unwrap();
+    fs::write(one.store.own_directory().join("any.pem"), one.file(ca)).unwrap();
+    one.accepts(one.start_server(ca).await).await;
+    let mut before = one.roster();
+    for _ in 0..2 {
+        retry_until_ok(async || Ok(dlm_server::runtime::force_single(&data)?))
+            .await
+            .unwrap();
+    }
+    one.accepts(one.start_server(ca).await).await;
+    assert_ne!(before, one.roster());
+    before.merge(one.roster());
+    assert_eq!(before, one.roster());
+
+    fs::remove_dir_all(&data).unwrap();
+    assert!(refusal().await.contains("wiped"));
+    // Like a server of an earlier version, this one sees no id.
+    let second = one.start_server("any.pem").await;
+    second.announced().await;
+    let (servers, name) = (one.store.servers().unwrap(), "test".into());
+    assert!(inspect::cluster(&servers).await.is_err());
+    assert!(
+        Client::connect(ConnectOptions { servers, name })
+            .await
+            .is_err()
+    );
+    identity::learn(&one.store).await.unwrap();
+    assert_eq!(before, one.roster());
+    second.stop().await;
+    let refused = retry_until_ok(async || {
+        anyhow::ensure!(refusal().await.contains("and this host is in"));
+        Ok(())
+    });
+    refused.await.unwrap();
 }

@@ -1,0 +1,86 @@
+//! Finds the id of the lock servers' cluster, which the hosts then keep in their *roster*, the list of all hosts. Their
+//! programs accept no other cluster, and their servers found none.
+//!
+//! The first id is the one that most of the hosts' servers report. A host's own server proves nothing: under an earlier
+//! version it may have lost its data and founded a second cluster. Only `dlm-server force-single` changes the id.
+
+use std::fs;
+use std::time::Duration;
+
+use anyhow::Result;
+use dlm_locks::{Servers, internal};
+use tokio::task::JoinSet;
+use tokio::time::timeout;
+
+use super::roster::Cluster;
+use super::server_file;
+use super::store::Store;
+
+const ANSWER_WAIT_MAX: Duration = Duration::from_secs(3);
+
+/// Records the id if it is unknown or was forced on this host. Returns whether it is known now.
+pub(super) async fn learn(store: &Store) -> Result<bool> {
+    let known = store.membership()?.roster.cluster;
+    let found = match forced(store, known.as_ref()) {
+        None if known.is_none() => match store.servers() {
+            Ok(servers) => ask(&servers).await,
+            Err(_) => None,
+        },
+        forced => forced,
+    };
+    if found.is_none() {
+        return Ok(known.is_some());
+    }
+    store.change(|all| {
+        all.roster.cluster = all.roster.cluster.take().max(found);
+        all.may_found = false;
+    })?;
+    Ok(true)
+}
+
+/// Returns whether this host's server has the data of another cluster.
+pub(super) fn has_foreign_data(store: &Store, known: &Cluster) -> bool {
+    stored_id(store).is_some_and(|id| id != known.id)
+}
+
+fn server_data(store: &Store, name: &str) -> Option<String> {
+    fs::read_to_string(server_file::data_directory(&store.server_settings())?.join(name)).ok()
+}
+
+fn stored_id(store: &Store) -> Option<String> {
+    let text = server_data(store, "identity")?;
+    let id = text
+        .lines()
+        .find_map(|line| line.strip_prefix("cluster "))?;
+    Some(format!("{:032x}", u128::from_str_radix(id, 16).ok()?))
+}
+
+/// Returns the cluster that `force-single` has made of the known one on this host.
+fn forced(store: &Store, known: Option<&Cluster>) -> Option<Cluster> {
+    // The command writes these two in the opposite order.
+    let (id, former) = (stored_id(store)?, server_data(store, "former-clusters")?);
+    let is_successor =
+        !former.contains(&id) && known.is_none_or(|known| former.contains(&known.id));
+    let generation = known.map_or(0, |known| known.generation).saturating_add(1);
+    is_successor.then_some(Cluster { generation, id })
+}
+
+/// Returns the cluster of more than half of the servers.
+async fn ask(servers: &Servers) -> Option<Cluster> {
+    let mut asking = JoinSet::new();
+    for endpoint in servers.endpoints() {
+        let channel = internal::transport(endpoint, servers.tls())
+            .ok()?
+            .connect_lazy();
+        asking.spawn(timeout(ANSWER_WAIT_MAX, internal::cluster_id(channel)));
+    }
+    let ids = Vec::from_iter(asking.join_all().await.into_iter().flatten().flatten());
+    let votes = |id: &u128| ids.iter().filter(|other| *other == id).count();
+    let id = ids
+        .iter()
+        .find(|id| 2 * votes(id) > servers.endpoints().len())?;
+    Some(Cluster {
+        generation: 0,
+        id: format!("{id:032x}"),
+    })
+}
