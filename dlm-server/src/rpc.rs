@@ -4,12 +4,14 @@
 //! `fault_injection`. Other servers call `peer`. `context` is the state that the services share, and `admission`
 //! checks a session's calls. `agreement` compares the servers' settings. `inspection` gives the `Inspect` service
 //! access to the running server, and `fencing` tells the leader about the voters before it fences a host.
+//! `fenceless` is for a server that lacks the fence that others have.
 
 mod admission;
 mod agreement;
 mod cluster;
 mod context;
 mod fault_injection;
+mod fenceless;
 mod fencing;
 mod inspection;
 mod link;
@@ -19,6 +21,7 @@ mod rights;
 pub(crate) use cluster::{ClusterService, LeaseService, LockService};
 pub(crate) use context::{Running, ServiceContext};
 pub(crate) use fault_injection::FaultService;
+pub(crate) use fenceless::VOLUMES_NEED_A_FENCE;
 pub(crate) use link::LinkService;
 pub(crate) use peer::{FoundingService, PeerService};
 pub(crate) use rights::RightsService;

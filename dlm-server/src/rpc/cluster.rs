@@ -231,6 +231,7 @@ impl wire::cluster_server::Cluster for ClusterService {
             let value = MetadataValue::from_static(value);
             response.metadata_mut().insert(AGENTS_KEY, value);
         }
+        self.context.name_fencing_servers(response.metadata_mut());
         Ok(response)
     }
 

@@ -1,6 +1,7 @@
 //! The state that the lock server's gRPC services share, including the progress of its startup. To found or join a
 //! cluster, new servers exchange *introductions* (identity and known members), from which a `Founder` decides.
 
+use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex, MutexGuard};
 
 use dlm_core::{ServerId, SessionId};
@@ -31,6 +32,8 @@ pub(crate) struct ServiceContext {
     pub(super) access: Access,
     pub(crate) fencer: Option<Arc<Fencer>>,
     pub(super) reboots: Reboots,
+    /// The servers that had a fence when they last answered.
+    pub(super) fencing_servers: watch::Sender<BTreeSet<u64>>,
     owners: Mutex<Owners>,
     stage: Mutex<Stage>,
     /// Notified when another server introduces itself.
@@ -90,6 +93,7 @@ impl ServiceContext {
             access,
             fencer: fence.map(Fencer::of).map(Arc::new),
             reboots: Reboots::default(),
+            fencing_servers: watch::Sender::new(fence.iter().map(|_| server.0).collect()),
             owners: Mutex::default(),
             stage: Mutex::new(Stage::Starting),
             introductions: Notify::const_new(),

@@ -24,7 +24,7 @@ use super::server_loop::ServerLoop;
 use super::sessions::SessionOutbox;
 use crate::error::Stopping;
 use crate::limits::FRAMES_QUEUED_MAX;
-use crate::machine::{Input, OrderId, Ordered, PeerMessage, ServerMachine, StreamId};
+use crate::machine::{FenceRule, Input, OrderId, Ordered, PeerMessage, ServerMachine, StreamId};
 use crate::storage::StorageError;
 
 pub(super) enum Command {
@@ -63,6 +63,7 @@ pub(super) enum Command {
         outcome: FenceOutcome,
     },
     HandOver(ServerId),
+    FenceRule(FenceRule),
     Look(Look),
     Order {
         order: Order,
@@ -332,6 +333,10 @@ impl Handle {
     pub(crate) async fn hand_over(&self, to: ServerId) {
         // A loop that has ended does not lead.
         let _ = self.send(Command::HandOver(to)).await;
+    }
+
+    pub(crate) async fn set_fence_rule(&self, rule: FenceRule) -> Result<(), Stopping> {
+        self.send(Command::FenceRule(rule)).await
     }
 
     pub(super) async fn stop(&self) {

@@ -46,10 +46,11 @@ use crate::machine::{MachineConfig, ServerMachine};
 use crate::replica::{Config, Replica};
 use crate::rpc::{
     ClusterService, FaultService, FoundingService, LeaseService, LinkService, LockService,
-    PeerService, RightsService, Running, ServiceContext,
+    PeerService, RightsService, Running, ServiceContext, VOLUMES_NEED_A_FENCE,
 };
 use crate::settings::Settings;
 use crate::settings::durations::LEASE_US_MAX_DEFAULT;
+use crate::storage::Identity;
 use crate::tls::Tls;
 use crate::vital::Vital;
 
@@ -352,6 +353,16 @@ fn poll_apart<F: Future>(future: Pin<&mut F>, context: &mut Context<'_>) -> Poll
     future.poll(context)
 }
 
+fn peer_hello(identity: Identity, endpoint: &Endpoint) -> PeerHello {
+    PeerHello {
+        cluster: identity.cluster.0,
+        server: identity.server,
+        identity: identity.server_identity.0,
+        versions: VersionRange::OURS,
+        endpoint: endpoint.clone(),
+    }
+}
+
 /// The state of the task that runs a server from startup to shutdown.
 struct ServerTask {
     settings: Settings,
@@ -383,6 +394,13 @@ impl ServerTask {
         let (handle, receiver) = Handle::new();
         let (searches, wanted) = watch::channel(false);
         let server_loop = self.server_loop(opened, inherited, handle.clone(), searches)?;
+        if let Some(dir) = &self.settings.data {
+            self.context.load_fencing_servers(dir)?;
+            if self.settings.fence.is_none() {
+                let follow = Arc::clone(&self.context).follow_fences(handle.clone(), dir.clone());
+                vital.spawn("follows the other servers' fences", aside::run(follow));
+            }
+        }
         // A server that keeps no state waits only for the default lease after a restart, so it grants no longer one.
         let lease_us_max = if keeps_fences { self.lease_us_max } else { 0 };
         self.context.set_running(Running {
@@ -438,15 +456,8 @@ impl ServerTask {
         } = self;
         let identity = opened.stored.identity;
         let timing = inherited.unwrap_or(settings.timing);
-        let ours = PeerHello {
-            cluster: identity.cluster.0,
-            server: identity.server,
-            identity: identity.server_identity.0,
-            versions: VersionRange::OURS,
-            endpoint: endpoint.clone(),
-        };
         let dial = Dial {
-            ours,
+            ours: peer_hello(identity, endpoint),
             channels: context.channels.clone(),
             timing,
         };
@@ -473,6 +484,9 @@ impl ServerTask {
         let mut machine = ServerMachine::new(now, config, replica, actions, &mut first);
         if inherited.is_some() {
             machine.inherits_leases();
+        }
+        if settings.data.is_some() && settings.fence.is_none() {
+            machine.set_fence_rule(VOLUMES_NEED_A_FENCE);
         }
         let serves_from = now.plus(opened.wait_us);
         machine.serve_from(serves_from);

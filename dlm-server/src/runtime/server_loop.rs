@@ -346,6 +346,7 @@ impl ServerLoop {
                 self.machine.hand_over(now, to, &mut self.out);
                 self.after_step(now);
             }
+            Command::FenceRule(rule) => self.machine.set_fence_rule(rule),
             Command::Look(look) => look(&self.machine, clock::now()),
             Command::Order { order, answer } => {
                 self.last_order += 1;

@@ -147,7 +147,7 @@ fn add_awaited_sessions(state: &ClusterState, awaited: Awaited, all: &mut Vec<wi
 fn add_fences_and_replays(machine: &ServerMachine, all: &mut Vec<wire::Blocked>) {
     let state = machine.state();
     let configured = machine.has_fence_command();
-    for (session, need) in state.fences_wanted() {
+    for (session, need) in machine.fences_wanted() {
         let phase = state.sessions().get(&session).map(|one| &one.phase);
         let Some(Phase::Dead { fence, .. }) = phase else {
             continue;

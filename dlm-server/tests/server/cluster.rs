@@ -7,19 +7,21 @@ use std::convert::identity;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime};
 
-use dlm_core::cluster::Timing;
-use dlm_core::{Mode, ServerId};
+use dlm_core::cluster::{ClusterOptions, Timing};
+use dlm_core::{Mode, ServerId, SessionId};
 use dlm_server::error::ServeError;
+use dlm_server::fence::FenceCommand;
 use dlm_server::founding::FoundingError;
 use dlm_server::runtime::{Cluster, Server};
 use dlm_server::settings::Settings;
-use glockwork_proto::wire;
+use glockwork_proto::cluster::Answer;
 use glockwork_proto::wire::cluster_client::ClusterClient;
+use glockwork_proto::{render, wire};
 use tempfile::TempDir;
 use tokio::time::{sleep, timeout};
 use tonic::transport::Channel;
 
-use crate::raw::{ANY_PORT, PATIENCE, Raw, connect, join_request};
+use crate::raw::{ANY_PORT, PATIENCE, Raw, SessionCalls, connect, join_request};
 
 /// Far longer than any step takes.
 const WAIT_MAX: Duration = Duration::from_secs(30);
@@ -256,5 +258,72 @@ async fn a_lock_costs_one_round_trip_and_no_entry_and_no_write() {
     assert_eq!(a.link.read - read, each, "and one for its answer");
     assert_eq!(settled_log(&mut client).await, log, "the log did not grow");
     assert_eq!(files(dir.path()), written, "nothing was written");
+    cluster.stop().await;
+}
+
+/// Opens a volume's lockspace without `fenced`, in a session that never renews its lease.
+async fn mount_and_vanish(cluster: &Cluster) {
+    let options = ClusterOptions {
+        replayed: true,
+        ..ClusterOptions::default()
+    };
+    for (nonce, server) in (1..600).zip([2, 3].into_iter().cycle()) {
+        sleep(Duration::from_millis(50)).await;
+        let channel = connect(cluster.addr(ServerId(server))).await;
+        let joined = ClusterClient::new(channel.clone())
+            .join(join_request(nonce, "node"))
+            .await;
+        let session = SessionId(joined.map_or(0, |reply| reply.get_ref().session));
+        let mut calls = SessionCalls::new(&channel, session, nonce);
+        if let Ok(Answer::Done(_)) = calls
+            .open("volume", Some(render::cluster_options(options)))
+            .await
+        {
+            return;
+        }
+    }
+    panic!("no server has opened the lockspace");
+}
+
+#[tokio::test]
+async fn a_volume_waits_for_the_only_server_with_a_fence_even_after_the_others_have_restarted() {
+    let fence = FenceCommand {
+        program: "true".into(),
+        args: Vec::new(),
+        time_limit: WAIT_MAX,
+    };
+    let (dir, mut cluster) = start(|settings| Settings {
+        fence: (settings.server.0 == 1).then(|| fence.clone()),
+        ..settings
+    })
+    .await;
+    let note = dir.path().join("2/fencing-servers");
+    until(&mut client(&cluster, 2).await, |_| note.exists()).await;
+    for server in 1..=3 {
+        cluster.stop_server(ServerId(server)).await;
+    }
+    // Like a new server, this one has to learn it from the other.
+    let _ = std::fs::remove_file(dir.path().join("3/fencing-servers"));
+    for server in 2..=3 {
+        cluster.start_server(ServerId(server)).await.unwrap();
+    }
+    timeout(PATIENCE, cluster.ready()).await.expect("ready");
+    mount_and_vanish(&cluster).await;
+
+    let fenced_by = |status: &wire::ClusterStatusReply| {
+        let sessions = status.state.iter().flat_map(|state| &state.sessions);
+        let mut dead = sessions.filter_map(|one| one.dead.as_ref());
+        dead.find(|dead| !dead.replays.is_empty())
+            .map(wire::DeadState::fenced)
+    };
+    let mut third = client(&cluster, 3).await;
+    until(&mut third, |status| {
+        assert_eq!(fenced_by(status), None);
+        status.blocked.iter().any(|one| one.command)
+    })
+    .await;
+    cluster.start_server(ServerId(1)).await.unwrap();
+    let status = until(&mut third, |status| fenced_by(status).is_some()).await;
+    assert_eq!(fenced_by(&status), Some(wire::FencedBy::Command));
     cluster.stop().await;
 }

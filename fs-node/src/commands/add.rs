@@ -289,7 +289,7 @@ fn prepare_volume(
     cluster: &ClusterArgs,
     overview: &Overview,
 ) -> Result<Vec<String>> {
-    let (path, mut fence) = (&args.volume, args.fence);
+    let (path, fence) = (&args.volume, args.fence);
     let no_fence_error = |why: &dyn std::fmt::Display| {
         anyhow!(
             "{}: the disk cannot fence a dead host, because {why}; add --fence manual, and that host's files wait \
@@ -329,7 +329,6 @@ fn prepare_volume(
             path.display(),
             theirs.by.words()[0]
         );
-        fence = theirs.is_fenced.then_some(FenceChoice::Manual);
     } else if fence.is_none() && !is_reserved {
         match offline::try_reservations(path, cluster)? {
             Ok(()) => is_reserved = true,
@@ -341,8 +340,18 @@ fn prepare_volume(
         _ if is_reserved => Guard::Reservations,
         _ if overview.has_fence_command => Guard::FenceCommand,
         Some(FenceChoice::Manual) => Guard::Operator,
-        _ => Guard::Lease,
+        _ => in_use.map_or(Guard::Lease, |theirs| theirs.by),
     };
+    // With `--fenced`, the volume waits for a fence even if the servers lose theirs. All its mounts must agree on that.
+    let needs_fence = fence.map_or(!is_reserved, |choice| choice == FenceChoice::Manual);
+    Ok(fence_flags(
+        guard,
+        in_use.map_or(needs_fence, |theirs| theirs.is_fenced),
+    ))
+}
+
+/// Prints the choice, and returns the mount's flags for it.
+fn fence_flags(guard: Guard, is_fenced: bool) -> Vec<String> {
     let seconds = match guard {
         Guard::Lease => UNFENCED_LEASE_SECONDS,
         _ => LEASE_SECONDS,
@@ -351,10 +360,8 @@ fn prepare_volume(
     print_report(&format!(
         "fence      {by}, with a lease of {seconds} s\nrisk       {not_against}\n"
     ));
-    let fenced = (fence == Some(FenceChoice::Manual)).then(|| "--fenced".to_owned());
-    Ok(Vec::from_iter(
-        [format!("--lease {seconds}")].into_iter().chain(fenced),
-    ))
+    let fenced = is_fenced.then(|| "--fenced".to_owned());
+    Vec::from_iter([format!("--lease {seconds}")].into_iter().chain(fenced))
 }
 
 /// Makes a volume on a device that has no other data.

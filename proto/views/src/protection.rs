@@ -10,6 +10,9 @@ pub const AGENTS_KEY: &str = "glockwork-fence-agents";
 /// The value of [`AGENTS_KEY`] if the server has agents but no fence command.
 pub const AGENTS_ALONE: &str = "alone";
 
+/// The metadata key in a cluster status that lists the servers that are known to have a fence, if there are any.
+pub const FENCING_SERVERS_KEY: &str = "glockwork-fencing-servers";
+
 /// The length of value blocks in the lockspace of a volume that is fenced by persistent reservations on its disk. It
 /// differs from the default only so that the servers refuse the nodes of older releases, which would replay a journal
 /// without removing its owner's reservation key from the disk.

@@ -11,7 +11,7 @@ use glockwork_proto::cluster::CallOutcome;
 use glockwork_proto::wire::cluster_client::ClusterClient;
 use glockwork_proto::{convert, wire};
 use glockwork_views::ClusterStatus;
-use glockwork_views::protection::{self, AGENTS_KEY, Protection};
+use glockwork_views::protection::{self, AGENTS_KEY, FENCING_SERVERS_KEY, Guard, Protection};
 use tokio::time::{Instant, sleep};
 use tonic::transport::Channel;
 use tonic::{Response, Status};
@@ -82,7 +82,16 @@ pub async fn overview(servers: &Servers) -> Result<Overview, InspectError> {
     let agents = metadata
         .get(AGENTS_KEY)
         .and_then(|value| value.to_str().ok());
-    let protection = protection::of(&reply, agents);
+    let mut protection = protection::of(&reply, agents);
+    if metadata.contains_key(FENCING_SERVERS_KEY) {
+        // Even a leader without a fence then lets no volume go by the lease.
+        let lockspaces = reply.state.iter().flat_map(|state| &state.lockspaces);
+        for (one, lockspace) in protection.iter_mut().zip(lockspaces) {
+            if lockspace.options.is_some_and(|options| options.replayed) {
+                one.by = one.by.max(Guard::Operator);
+            }
+        }
+    }
     let disagreements = ClusterStatus::disagreements(&reply);
     let mut warnings = Vec::new();
     for report in &reply.reports {

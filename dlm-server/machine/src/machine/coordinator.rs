@@ -30,6 +30,7 @@ use dlm_core::cluster::{
 use dlm_core::{Epoch, Incarnation, LockspaceId, LogIndex, SessionId, SlotId, Tick};
 
 use super::ages::{Ages, SessionAge};
+use super::fence_rule::FenceRule;
 use crate::replica::Context;
 
 /// The time after which a proposal that was not applied is repeated.
@@ -93,6 +94,7 @@ pub(super) struct Coordinator<R> {
     counted: Tick,
     /// Whether a fence command is configured on this server.
     fences: bool,
+    pub(super) fence_rule: FenceRule,
     /// The end of each server process's lease.
     servers: BTreeMap<Incarnation, Tick>,
     /// The renewal period of the running server with the shortest lease.
@@ -154,6 +156,7 @@ impl<R: Copy> Coordinator<R> {
             sleep_us_max: SLEEP_TICKS_MAX * timing.tick_us,
             counted: Tick(0),
             fences,
+            fence_rule: FenceRule::NONE,
             servers: BTreeMap::new(),
             renewal_us: timing.server_renewal_us,
             suspect: None,
@@ -487,7 +490,7 @@ impl<R: Copy> Coordinator<R> {
     /// expired has already stopped by its own clock. An evicted one may still hold a lease from any leader, so a
     /// full lease must pass.
     fn fence(&mut self, now: Tick, state: &ClusterState, duties: &mut Vec<Duty<R>>) -> bool {
-        let wanted: Vec<(SessionId, FenceNeed)> = state.fences_wanted().collect();
+        let wanted: Vec<(SessionId, FenceNeed)> = self.fence_rule.wanted(state).collect();
         let is_wanted = |id: &SessionId| wanted.binary_search_by_key(id, |one| one.0).is_ok();
         self.fence_after.retain(|session, _| is_wanted(session));
         self.fenced.retain(is_wanted);

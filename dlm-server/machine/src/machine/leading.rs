@@ -105,6 +105,7 @@ impl ServerMachine {
         if self.replica.just_sent_heartbeat() || self.replica.is_alone() {
             coordinator.hurry();
         }
+        coordinator.fence_rule = self.fence_rule;
         coordinator.tick(self.now, round, &self.state, &mut duties);
         coordinator.set_alone(self.replica.is_alone());
         self.carry_out(duties, out);

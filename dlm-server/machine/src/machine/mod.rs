@@ -30,7 +30,7 @@
 //! | `calls.rs` | clients' calls, and relayed keepalives |
 //! | `lease.rs` | the server's own lease |
 //! | `proposals.rs` | this server's proposals to the leader |
-//! | `coordinator.rs`, `leading.rs`, `ages.rs` | the leader's duties: leases, fences, moves |
+//! | `coordinator.rs`, `leading.rs`, `ages.rs`, `fence_rule.rs` | the leader's duties: leases, fences, moves |
 //! | `membership.rs` | adding and removing servers |
 //! | `operator.rs` | ending a deadlocked wait, purging orphans |
 //! | `pace.rs` | when the next tick is due |
@@ -42,6 +42,7 @@ mod calls;
 mod config;
 mod coordinator;
 mod effects;
+mod fence_rule;
 mod leading;
 mod lease;
 mod log;
@@ -68,6 +69,7 @@ pub use backlog::STEP_WORK;
 pub use config::{
     ANSWERED_MAX, ASK_AGAIN_US, CALLS_MAX, EVENTS_KEPT_MAX, HELD_BACK_MAX, MachineConfig,
 };
+pub use fence_rule::FenceRule;
 pub use message::{Input, Notice, Output, PeerMessage, Proposal, StreamId};
 pub use message::{OrderId, OrderRefusal, Ordered};
 pub use reply_cache::{HandedLedger, HandedSession};
@@ -110,6 +112,7 @@ pub struct ServerMachine {
     lease_settings: LeaseSettings,
     /// The lease that the `Join` of the current step asks for.
     wanted_lease_us: u64,
+    fence_rule: FenceRule,
     /// `None` until the announcement is applied.
     incarnation: Option<Incarnation>,
     /// This server's lease from the leader. Without it, the server grants nothing.
@@ -173,6 +176,7 @@ impl ServerMachine {
             nonce: config.nonce,
             lease_settings: LeaseSettings::of(&config.timing),
             wanted_lease_us: 0,
+            fence_rule: FenceRule::NONE,
             incarnation: None,
             lease: Lease::new(config.timing),
             leader: None,
@@ -216,6 +220,10 @@ impl ServerMachine {
     /// Call it before the first step.
     pub const fn inherits_leases(&mut self) {
         self.lease_settings.are_inherited = true;
+    }
+
+    pub const fn set_fence_rule(&mut self, rule: FenceRule) {
+        self.fence_rule = rule;
     }
 
     /// Takes one input and appends the outputs. `now` never goes back.

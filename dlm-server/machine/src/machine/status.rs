@@ -1,7 +1,7 @@
 //! Accessors with which the status and inspection calls read a lock server's state machine: its event history, leases,
 //! replication lag, and lock tables. A *master* holds the table of one *slot*, which is a shard of the resources.
 
-use dlm_core::cluster::Timing;
+use dlm_core::cluster::{FenceNeed, Timing};
 use dlm_core::recovery::{PhaseName, SlotMaster};
 use dlm_core::{ServerId, SessionId, Tick};
 
@@ -50,6 +50,11 @@ impl ServerMachine {
     #[must_use]
     pub const fn has_fence_command(&self) -> bool {
         self.config.fence_command
+    }
+
+    /// Lists the unfenced dead sessions, each with the fence that this server would demand as the leader.
+    pub fn fences_wanted(&self) -> impl Iterator<Item = (SessionId, FenceNeed)> {
+        self.fence_rule.wanted(&self.state)
     }
 
     /// Returns the rest of this server's lease by its own clock, or `None` if it does not hold.
