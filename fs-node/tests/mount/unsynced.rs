@@ -4,10 +4,11 @@ use std::fs::{self, File};
 use std::os::unix::fs::FileExt;
 use std::path::Path;
 use std::sync::atomic::Ordering::SeqCst;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use glockwork_testing::wait::within;
 
+use crate::costs::Meters;
 use crate::page::{PAGE_BYTES, Page};
 use crate::stage::Stage;
 
@@ -73,4 +74,35 @@ fn a_store_on_a_lone_node_survives_without_a_sync() {
 #[test]
 fn a_store_in_a_cluster_survives_without_a_sync() {
     survives(&[], true);
+}
+
+/// The periodic save would need 5 s for each round.
+#[test]
+fn a_mount_saves_as_soon_as_the_writing_pauses() {
+    const ROUNDS: u32 = 10;
+    let Some(stage) = Stage::small() else { return };
+    let (meters, mounts) = Meters::on_pair(&stage, &[]);
+    let path = mounts[0].path("file");
+    let (at, volume) = (
+        durable_block(&stage, &path),
+        File::open(&stage.volume).unwrap(),
+    );
+    let file = File::options().write(true).open(&path).unwrap();
+    let end = Instant::now() + ROUNDS * Duration::from_secs(3);
+    let left = || end.saturating_duration_since(Instant::now());
+    for round in 0..ROUNDS as u8 {
+        let commits = meters.read(0, "log_flushes_total");
+        fs::create_dir(mounts[0].path(round.to_string())).unwrap();
+        within(left(), "the journal has the name", || {
+            meters.read(0, "log_flushes_total") > commits
+        });
+        file.write_all_at(&[round], 0).unwrap();
+        within(left(), "the device has the overwrite", || {
+            let mut found = [0];
+            volume.read_exact_at(&mut found, at).unwrap();
+            found == [round]
+        });
+    }
+    drop(file);
+    stage.finish(mounts);
 }

@@ -14,6 +14,8 @@ use crate::filesystem::vfs::{Filesystem, VitalThread};
 
 /// How often each thread checks for due work, such as a journal that is filling up.
 const CHECK_EVERY: Duration = Duration::from_secs(1);
+/// A mount saves its changes once it has made none for a whole such interval, because FUSE does not pass `sync` on.
+const QUIET: Duration = Duration::from_millis(50);
 /// The journal is committed at every fifth check. This bounds the work that a crash loses if tasks do not sync.
 const CHECKS_PER_COMMIT: u32 = 5;
 /// The node's own page cache is written back at every 30th check, as often as the kernel's. A mount's data bypass it.
@@ -50,13 +52,24 @@ pub(super) fn start_committer(filesystem: &Arc<Filesystem>) -> std::io::Result<P
 }
 
 fn commit(filesystem: &Filesystem, stopped: &Receiver<()>) {
-    let mut checks = 0_u32;
-    while stopped.recv_timeout(CHECK_EVERY) == Err(RecvTimeoutError::Timeout) {
-        checks = checks.wrapping_add(1);
-        filesystem.orphans.awaited.retract_if_stuck();
-        let volume = &filesystem.volume;
+    let (volume, mut checks, mut checked) = (&filesystem.volume, 0_u32, Instant::now());
+    let (mut activity, mut saved) = (0, 0);
+    while stopped.recv_timeout(QUIET) == Err(RecvTimeoutError::Timeout) {
+        let is_quiet = std::mem::replace(&mut activity, volume.activity()) == activity;
+        let saves_early =
+            is_quiet && saved != activity && filesystem.retirement.kernel.get().is_some();
+        let is_check = checked.elapsed() >= CHECK_EVERY;
+        if is_check {
+            (checks, checked) = (checks.wrapping_add(1), Instant::now());
+            filesystem.orphans.awaited.retract_if_stuck();
+        } else if !saves_early {
+            continue;
+        }
         let _duty = filesystem.retirement.duties.begin("writing to the volume");
-        let done = if checks.is_multiple_of(CHECKS_PER_WRITE_BACK) {
+        let done = if !is_check {
+            saved = activity;
+            filesystem.commit_with_data()
+        } else if checks.is_multiple_of(CHECKS_PER_WRITE_BACK) {
             filesystem.sync_all()
         } else if checks.is_multiple_of(CHECKS_PER_COMMIT) {
             filesystem.commit_with_data()

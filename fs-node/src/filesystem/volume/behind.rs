@@ -39,6 +39,7 @@ pub(super) struct WriteBehind {
     flushed: AtomicU64,
     /// The number of the first flush that covers all writes that were queued or have ended.
     covering: AtomicU64,
+    writes: AtomicU64,
 }
 
 #[derive(Debug, Default)]
@@ -121,6 +122,7 @@ impl WriteBehind {
             flushes: AtomicU64::new(0),
             flushed: AtomicU64::new(0),
             covering: AtomicU64::new(0),
+            writes: AtomicU64::new(0),
         })
     }
 
@@ -286,9 +288,15 @@ impl WriteBehind {
         self.covering.load(Ordering::SeqCst) > self.flushes.load(Ordering::SeqCst)
     }
 
+    /// Counts the writes that were queued or have ended.
+    pub(super) fn writes(&self) -> u64 {
+        self.writes.load(Ordering::SeqCst)
+    }
+
     fn note_write(&self) {
         let next = self.flushes.load(Ordering::SeqCst) + 1;
         self.covering.fetch_max(next, Ordering::SeqCst);
+        self.writes.fetch_add(1, Ordering::SeqCst);
     }
 
     /// Returns how many bytes are queued, unless a flush has made all writes durable.

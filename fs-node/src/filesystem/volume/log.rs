@@ -52,6 +52,7 @@ struct State {
     ordered: BTreeSet<u64>,
     /// Inodes that the current batch creates, and of which the device therefore has no version.
     created: BTreeSet<u64>,
+    operations: u64,
 }
 
 #[derive(Debug, Default)]
@@ -84,6 +85,7 @@ impl State {
     fn take(&mut self, volume: &Volume, changes: &Changes) -> bool {
         let taken = self.machine.add(changes.clone()).is_ok();
         if taken {
+            self.operations += 1;
             for (&number, changed) in &changes.blocks {
                 let block = Block::clone(&changed.block);
                 volume.blocks.put(changed.under, number, block);
@@ -101,6 +103,7 @@ impl Log {
                 machine,
                 ordered: BTreeSet::new(),
                 created: BTreeSet::new(),
+                operations: 0,
             }),
             flushing: Mutex::default(),
             data: OnceLock::new(),
@@ -201,6 +204,11 @@ impl Log {
     /// Returns whether an uncommitted operation freed the block.
     pub(crate) fn is_pending(&self, number: u64) -> bool {
         self.state().machine.is_pending(number)
+    }
+
+    /// Counts the operations that were added.
+    pub(super) fn operations(&self) -> u64 {
+        self.state().operations
     }
 
     /// Returns the journal's length in blocks.

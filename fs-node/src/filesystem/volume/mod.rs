@@ -213,6 +213,11 @@ impl Volume {
         }
     }
 
+    /// Returns a number that grows with each change of data or metadata.
+    pub(crate) fn activity(&self) -> u64 {
+        self.log().operations() + self.store.writes()
+    }
+
     /// See [`WriteBehind::unflushed_bytes`].
     pub(crate) fn unflushed_bytes(&self) -> Option<usize> {
         self.store.unflushed_bytes()
