@@ -35,7 +35,7 @@
 //! | `GLOCKWORK_LOUD=1` | shows all the calls that the programs remember before a violation |
 
 mod appends;
-mod calls;
+pub(crate) mod calls;
 mod crowd;
 mod guest;
 mod names;

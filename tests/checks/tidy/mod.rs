@@ -36,6 +36,7 @@ const UNSAFE: &[&str] = &[
     "fs-node/tests/mount/checker/calls.rs",
     "fs-node/tests/mount/direct.rs",
     "fs-node/tests/mount/durability.rs",
+    "fs-node/tests/mount/ends/ways.rs",
     "fs-node/tests/mount/judge/service/programs.rs",
     "fs-node/tests/mount/locks/program.rs",
     "fs-node/tests/mount/page.rs",

@@ -15,24 +15,20 @@
 //! were written back since that request. An unsafe read fails, unless `/proc` shows that its buffer is elsewhere.
 
 use std::collections::HashMap;
-use std::fs::File;
 use std::ops::Range;
-use std::os::unix::fs::FileExt;
 use std::sync::mpsc::channel;
 use std::sync::{Arc, Mutex, Once, PoisonError, RwLock};
 use std::thread::sleep;
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use super::caller::{Caller, has_applied, proc_file};
 use super::daemon::{ASLEEP_MAX, Call, Daemon, POLL_INTERVAL};
 use super::inodes::{Errno, Inode, Reply};
+use super::system_call::{SystemCall, hex, total_length};
 use crate::filesystem::locked;
 
 /// The maximum number of threads in `Buffers::readers`. At this limit, the daemon clears that table.
 const READERS_MAX: usize = 4096;
-
-/// How long a thread may take to fall asleep after it has sent its request.
-const FALLING_ASLEEP_MAX: Duration = Duration::from_millis(100);
 
 #[derive(Default)]
 pub(super) struct Buffers {
@@ -195,33 +191,7 @@ fn mapped_files(thread: u32, device: (u32, u32), read_of: (u64, Range<u64>)) -> 
 
 /// Returns a thread's buffers, if it waits in a native (not 32-bit) system call that reads this file and length.
 fn buffers_of(thread: u32, (number, bytes): (u64, Range<u64>)) -> Option<Vec<Range<u64>>> {
-    let since = Instant::now();
-    let mut call = proc_file(thread, "syscall")?;
-    while call.starts_with("running") && since.elapsed() < FALLING_ASLEEP_MAX {
-        sleep(POLL_INTERVAL);
-        call = proc_file(thread, "syscall")?;
-    }
-    let mut words = call.split(' ');
-    let kind = words.next()?.parse().ok()?;
-    let [file, at, count] = *Vec::from_iter(words.map_while(hex)).first_chunk()?;
-    let pieces = match kind {
-        libc::SYS_read | libc::SYS_pread64 => vec![at, count],
-        libc::SYS_readv | libc::SYS_preadv | libc::SYS_preadv2 => {
-            let mut list = vec![0; 16 * count.min(libc::UIO_MAXIOV as u64) as usize];
-            let memory = File::open(format!("/proc/{thread}/mem")).ok()?;
-            memory.read_exact_at(&mut list, at).ok()?;
-            Vec::from_iter(list.as_chunks().0.iter().copied().map(u64::from_ne_bytes))
-        }
-        _ => return None,
-    };
-    let range = |piece: &[u64]| piece[0]..piece[0].saturating_add(piece[1]);
-    let buffers = Vec::from_iter(pieces.chunks(2).map(range));
-    let room = (buffers.iter()).fold(0, |sum: u64, it| sum.saturating_add(it.end - it.start));
-    let info = proc_file(thread, &format!("fdinfo/{file}"))?;
-    let is_file = info.contains(&format!("\nino:\t{number}\n"));
-    (is_file && room >= bytes.end - bytes.start).then_some(buffers)
-}
-
-fn hex(text: &str) -> Option<u64> {
-    u64::from_str_radix(text.trim_start_matches("0x"), 16).ok()
+    let call = SystemCall::of(thread).filter(|it| it.reads(number))?;
+    call.buffers()
+        .filter(|it| total_length(it) >= bytes.end - bytes.start)
 }

@@ -12,26 +12,31 @@ use dlm_locks::Owner;
 use fs_core::kernel_size::{Input, Need};
 
 use super::daemon::Call;
+use super::files::bypasses_cache;
 use super::inodes::{EIO, Errno, Job, Reply, Write};
 use super::pages::JobGuard;
 use crate::filesystem::cache::CachedInode;
 use crate::filesystem::vfs::{WriteKind, WritePosition};
 
 impl Call {
-    /// Starts an uncached read. `bypasses_cache` is true for a `FOPEN_DIRECT_IO` handle, false for mere `O_DIRECT`.
+    /// Starts an uncached read, through a handle that now has these flags.
     pub(super) fn read_past_cache(
         self,
         bytes: Range<u64>,
-        bypasses_cache: bool,
+        (handle, flags): (u64, i32),
         reply: Reply<Vec<u8>>,
     ) {
         let before_pin = self.request_before_pin();
-        self.spawn(move |call| match call.read_direct(&bytes, bypasses_cache) {
-            Ok(data) => call.fill_buffer((bytes, before_pin), data, reply),
-            Err(errno) => reply(Err(errno)),
+        self.spawn(move |call| {
+            let read = || call.read_direct(&bytes, bypasses_cache(handle));
+            match call.read_once((handle, flags), &bytes, read) {
+                Ok(data) => call.fill_buffer((bytes, before_pin), data, reply),
+                Err(errno) => reply(Err(errno)),
+            }
         });
     }
 
+    /// Reads the bytes. `bypasses_cache` is true for a `FOPEN_DIRECT_IO` handle, false for mere `O_DIRECT`.
     fn read_direct(&self, bytes: &Range<u64>, bypasses_cache: bool) -> Result<Vec<u8>, Errno> {
         let (daemon, owner) = (&self.daemon, self.owner);
         // Before Linux 6.6, such a read would miss dirty mapped pages. Waiting for a bypass gets them written back.

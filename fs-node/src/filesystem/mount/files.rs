@@ -398,6 +398,7 @@ impl Daemon {
         };
         let mut state = inode.state();
         state.unpin(handle);
+        state.repetitions.retain(|it| it.handle != handle);
         state.handles = state.handles.saturating_sub(1);
         if state.handles == 0 {
             state.step_size(self.now(), size::Input::Unused);

@@ -21,8 +21,10 @@ use super::appends::Overdue;
 use super::buffers::DirtyPages;
 use super::caller::{Caller, OwnThread, is_running};
 use super::directories::Names;
+use super::last_page::LastPage;
 use super::own_calls::Places;
 use super::pages::JobGuard;
+use super::short_reads::Repetition;
 use super::sizes::SizeWork;
 use super::users::Link;
 use crate::filesystem::cache::CachedInode;
@@ -168,10 +170,12 @@ pub(super) struct InodeState {
     pub(super) size_work: SizeWork,
     /// The bounds of the kernel's size before the daemon raised it, if a read had begun by then.
     pub(super) raised_from: Option<(u64, u64)>,
-    /// The job of an uncached write whose cached pages are not yet dropped. A larger size would expose the zeros in
-    /// those pages. The kernel sends one write of a file at a time.
+    /// The job of a write whose cached pages may lack its bytes, and are not yet dropped. A larger size would expose
+    /// the zeros in those pages. The kernel sends one write of a file at a time.
     pub(super) undropped_write: Option<u64>,
     pub(super) dirty: DirtyPages,
+    pub(super) last_page: LastPage,
+    pub(super) repetitions: VecDeque<Repetition>,
     /// Whether the kernel has ever cached a page of the file.
     pub(super) had_pages: bool,
     /// Whether the last open has tried for EX, in order to set the access time.

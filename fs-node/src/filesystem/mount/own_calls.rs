@@ -215,7 +215,7 @@ impl Daemon {
 }
 
 /// Gives this thread an empty descriptor table. It blocks all signals first, since their handlers use the old one.
-fn leave_descriptors() -> io::Result<()> {
+pub(super) fn leave_descriptors() -> io::Result<()> {
     // SAFETY: the set is filled before it is read. The thread owns no descriptor, and closes only copies.
     let status = unsafe {
         let mut all = std::mem::zeroed();

@@ -36,6 +36,18 @@ impl Drop for JobGuard {
     }
 }
 
+impl Inode {
+    /// Sends the result of a write that was applied.
+    fn answer_write(&self, id: u64, job: Job) {
+        let mut state = self.state();
+        let is_stalled = state.repairs.contains_key(&id);
+        state.last_page.note_answer(id, is_stalled);
+        drop(state);
+        // Such a job ignores the error.
+        job.end(EIO);
+    }
+}
+
 impl Daemon {
     /// Waits for a file's loan, and prevents recalls until the result is dropped. The caller must not hold the glock.
     pub(super) fn hold_loan(self: &Arc<Self>, number: u64) -> Result<JobGuard, Errno> {
@@ -98,6 +110,9 @@ impl Daemon {
             && self.is_shared
         {
             state.append = Some(write.caller.request);
+        }
+        if self.abilities().zeroes_last_page {
+            state.watch_last_page(caller, id, &job);
         }
         let fills = matches!(kind, Kind::Read | Kind::Write { cached: true, .. });
         state.had_pages |= fills && !bytes.is_empty();
@@ -185,11 +200,10 @@ impl Daemon {
                 let job = job(id);
                 self.spawn(&self.helpers, move |daemon, _| {
                     daemon.await_repair(&inode, id);
-                    job.end(EIO);
+                    inode.answer_write(id, job);
                 });
             }
-            // For a write that was applied, `end` sends its result and ignores the error.
-            Output::Answer(id) => job(id).end(EIO),
+            Output::Answer(id) => inode.answer_write(id, job(id)),
             Output::Fail(id) => {
                 let job = job(id);
                 if let Job::Write(write, _) = &job {
@@ -264,7 +278,7 @@ impl Daemon {
     /// Delays a write's answer until its repair has ended, or is blocked on the page that the writer has locked. The
     /// state machine infers such a block from the elapsed time, but the repair's thread may only be waiting for a CPU.
     fn await_repair(&self, inode: &Inode, id: u64) {
-        let mut asleep_at = None;
+        let (mut asleep_at, mut stuck_at) = (None, None);
         loop {
             let Some(thread) = inode.state().repairs.get(&id).copied() else {
                 return;
@@ -277,7 +291,14 @@ impl Daemon {
                     && !inode.state().pages.has_requests()
                     && is_asleep()
             };
-            if asleep_at.is_some_and(|at| at.elapsed() > ASLEEP_MAX || is_stuck()) {
+            let seems_stuck = may_sleep && is_stuck();
+            stuck_at = stuck_at
+                .filter(|_| may_sleep)
+                .or_else(|| seems_stuck.then(Instant::now));
+            let patience = inode.state().last_page.patience(id);
+            if asleep_at.is_some_and(|at| at.elapsed() > ASLEEP_MAX)
+                || stuck_at.is_some_and(|at| seems_stuck && at.elapsed() >= patience)
+            {
                 return;
             }
             sleep(POLL_INTERVAL);

@@ -87,6 +87,7 @@ impl Daemon {
             write.is_suspect |= is_suspect;
             (patches.iter()).for_each(|patch| patch.apply(write.offset, &mut write.data));
         }
+        let job = self.restore_exposed(inode, id, job);
         let Some(job) = self.defer_for_size(owner, inode, id, job) else {
             return;
         };
@@ -104,12 +105,16 @@ impl Daemon {
                 Err(errno) => reply(Err(errno)),
             },
             Job::Write(write, reply) if write.kind == WriteKind::WriteBack => {
-                let saved = file.and_then(|it| self.write_back(owner, &it, &write, &mut patches));
+                let saved =
+                    file.and_then(|it| self.write_back(owner, inode, &it, &write, &mut patches));
                 return answer_after(patches, saved, reply);
             }
             Job::Write(write, reply) => {
                 let written =
                     file.and_then(|it| self.write(owner, inode, &it, &write, &mut patches));
+                if let Ok(written) = &written {
+                    patches.extend(inode.state().last_page.note_written(id, &write, written));
+                }
                 patches.extend(inode.state().zeroed_by(&write));
                 let reply = self.finish_write(inode, &write, written.as_ref().ok(), reply);
                 patches.extend(inode.state().filled_by(&write));
@@ -143,6 +148,10 @@ impl Daemon {
             Job::Read(..) | Job::Resize(_) => Caller::default(),
             _ => return Some(job),
         };
+        if matches!(&job, Job::Read(bytes, _) if inode.state().note_fill(bytes)) {
+            // The machine then treats the last write like another node's, and raises the kernel's size itself.
+            self.step_size(inode, size::Input::Revoked);
+        }
         let fresh = self.read_if_outdated(owner, inode);
         let is_read = matches!(job, Job::Read(..));
         let (mut state, now) = (inode.state(), self.now());
@@ -159,7 +168,8 @@ impl Daemon {
         if let Some(verdict) = need.map_or(Some(Verdict::Go), verdict_for) {
             if let (Job::Write(write, _), Verdict::Go) = (&mut job, verdict) {
                 write.is_suspect |= state.size.cuts().is_some();
-                state.undropped_write = (state.had_pages && !write.cached).then_some(id);
+                let may_lack = !write.cached || state.last_page.exposed_by(id).is_some();
+                state.undropped_write = (state.had_pages && may_lack).then_some(id);
             }
             if !is_read && verdict == Verdict::Go {
                 state.step_size(now, size::Input::Changing);
@@ -285,6 +295,7 @@ impl Daemon {
     fn write_back(
         &self,
         owner: Owner,
+        inode: &Inode,
         file: &CachedInode,
         write: &Write,
         patches: &mut Vec<Patch>,
@@ -300,7 +311,7 @@ impl Daemon {
         }
         // The kernel has zeroed its page past the end that it knows, where another node may have appended.
         let rest = (end.next_multiple_of(PAGE_BYTES as u64) - end) as usize;
-        if rest > 0 {
+        if rest > 0 && !inode.state().last_page.is_absent(end) {
             let appended = self.read_to_vec(owner, file, end, rest)?;
             patches.extend((!appended.is_empty()).then(|| Patch::new(end, Vec::new(), appended)));
         }

@@ -15,7 +15,7 @@ use crate::page::PAGE_BYTES;
 static HAS_BUS_ERROR: AtomicBool = AtomicBool::new(false);
 
 /// A shared mapping that survives `SIGBUS`. Only one thread of a process may use the guarded accesses.
-pub(super) struct Mapping {
+pub(crate) struct Mapping {
     start: *mut u8,
     length: usize,
     rights: i32,
@@ -26,7 +26,7 @@ pub(super) struct Mapping {
 unsafe impl Sync for Mapping {}
 
 impl Mapping {
-    pub(super) fn new(file: File, length: usize, writes: bool) -> io::Result<Self> {
+    pub(crate) fn new(file: File, length: usize, writes: bool) -> io::Result<Self> {
         let rights = libc::PROT_READ | if writes { libc::PROT_WRITE } else { 0 };
         let fd = file.as_raw_fd();
         // SAFETY: the kernel chooses an unused address.
@@ -41,13 +41,13 @@ impl Mapping {
     }
 
     /// Returns the eight bytes at the offset `at`.
-    pub(super) fn word(&self, at: usize) -> &AtomicU64 {
+    pub(crate) fn word(&self, at: usize) -> &AtomicU64 {
         assert!(at.is_multiple_of(8) && at + 8 <= self.length);
         // SAFETY: the word is aligned, and mapped for as long as `self` lives.
         unsafe { AtomicU64::from_ptr(self.start.add(at).cast()) }
     }
 
-    pub(super) fn load(&self, range: Range<usize>) -> io::Result<Vec<u8>> {
+    pub(crate) fn load(&self, range: Range<usize>) -> io::Result<Vec<u8>> {
         assert!(range.end <= self.length);
         let mut bytes = vec![0; range.len()];
         // SAFETY: the range is mapped, and the vector is as long.
@@ -57,7 +57,7 @@ impl Mapping {
         Ok(bytes)
     }
 
-    pub(super) fn store(&self, at: usize, bytes: &[u8]) -> io::Result<()> {
+    pub(crate) fn store(&self, at: usize, bytes: &[u8]) -> io::Result<()> {
         assert!(at + bytes.len() <= self.length);
         // SAFETY: the range is mapped, and nothing borrows it but as atomic words.
         self.guard(|| unsafe {
@@ -66,7 +66,7 @@ impl Mapping {
     }
 
     /// Runs an access, and fails with the text `SIGBUS` if it has raised that signal.
-    pub(super) fn guard<T>(&self, access: impl FnOnce() -> T) -> io::Result<T> {
+    pub(crate) fn guard<T>(&self, access: impl FnOnce() -> T) -> io::Result<T> {
         catch_bus_errors();
         let result = access();
         if !HAS_BUS_ERROR.swap(false, SeqCst) {
@@ -80,7 +80,7 @@ impl Mapping {
         Err(io::Error::other("SIGBUS"))
     }
 
-    pub(super) fn msync(&self) -> io::Result<()> {
+    pub(crate) fn msync(&self) -> io::Result<()> {
         // SAFETY: the call changes no memory.
         checked(unsafe { libc::msync(self.start.cast(), self.length, libc::MS_SYNC) } as isize)
             .map(drop)
@@ -116,7 +116,7 @@ fn catch_bus_errors() {
     });
 }
 
-fn checked(result: isize) -> io::Result<usize> {
+pub(crate) fn checked(result: isize) -> io::Result<usize> {
     match result {
         -1 => Err(io::Error::last_os_error()),
         _ => Ok(result.cast_unsigned()),
@@ -124,7 +124,7 @@ fn checked(result: isize) -> io::Result<usize> {
 }
 
 /// Moves bytes between a file and a pipe. Only the file has an offset.
-pub(super) fn splice(
+pub(crate) fn splice(
     (from, from_at): (impl AsFd, Option<usize>),
     (to, to_at): (impl AsFd, Option<usize>),
     length: usize,
@@ -139,20 +139,20 @@ pub(super) fn splice(
 }
 
 /// Starts the write-back of a file and does not wait for it, as the kernel's flusher does.
-pub(super) fn sync_file_range(file: &File) -> io::Result<()> {
+pub(crate) fn sync_file_range(file: &File) -> io::Result<()> {
     let (fd, flags) = (file.as_raw_fd(), libc::SYNC_FILE_RANGE_WRITE);
     // SAFETY: the call touches no memory.
     checked(unsafe { libc::sync_file_range(fd, 0, 0, flags) } as isize).map(drop)
 }
 
-pub(super) fn truncate(path: &Path, size: usize) -> io::Result<()> {
+pub(crate) fn truncate(path: &Path, size: usize) -> io::Result<()> {
     let path = CString::new(path.as_os_str().as_encoded_bytes())?;
     // SAFETY: the call only reads the path.
     checked(unsafe { libc::truncate(path.as_ptr(), size as i64) } as isize).map(drop)
 }
 
 /// Locks or unlocks a whole file with one of fcntl's commands.
-pub(super) fn lock(file: &File, command: i32, kind: i32) -> io::Result<()> {
+pub(crate) fn lock(file: &File, command: i32, kind: i32) -> io::Result<()> {
     let lock = libc::flock {
         l_type: kind as i16,
         l_whence: 0,
@@ -165,7 +165,7 @@ pub(super) fn lock(file: &File, command: i32, kind: i32) -> io::Result<()> {
 }
 
 /// Stops one thread of another process until the calling thread ends.
-pub(super) fn stop_thread(thread: i32) -> io::Result<()> {
+pub(crate) fn stop_thread(thread: i32) -> io::Result<()> {
     for request in [libc::PTRACE_SEIZE, libc::PTRACE_INTERRUPT] {
         // SAFETY: these requests touch no memory.
         checked(unsafe { libc::ptrace(request, thread, 0_usize, 0_usize) } as isize)?;
@@ -173,7 +173,7 @@ pub(super) fn stop_thread(thread: i32) -> io::Result<()> {
     Ok(())
 }
 
-pub(super) fn schedule(thread: i32, policy: i32) -> io::Result<()> {
+pub(crate) fn schedule(thread: i32, policy: i32) -> io::Result<()> {
     let priority = libc::sched_param { sched_priority: 0 };
     // SAFETY: the call only reads `priority`.
     checked(unsafe { libc::sched_setscheduler(thread, policy, &raw const priority) } as isize)

@@ -15,8 +15,10 @@ use super::nfs::{self, Export};
 use super::round::Game;
 use super::series::{Series, first_seed, number, plan};
 use crate::direct::read_past_a_store;
+use crate::ends::{MODES, compare};
+use crate::last_page::{append_and_mark, every_append_during_a_write_back};
 use crate::site::Site;
-use crate::stage::{Plan, Stage};
+use crate::stage::{Mounted, Plan, Stage};
 
 /// Set in the guest, where this same test binary runs again.
 const INSIDE: &str = "GLOCKWORK_TEST_INSIDE";
@@ -29,8 +31,25 @@ const TOOLS: [&str; 5] = ["mkfs.gfs2", "fsck.gfs2", "sh", "timeout", "umount"];
 
 #[test]
 fn two_mounts_pass_on_an_old_kernel() {
+    in_guest("two_mounts", check_inside);
+}
+
+#[test]
+fn the_ends_of_files_are_right_on_an_old_kernel() {
+    in_guest("the_ends", || {
+        let (stage, mounts) = set_up(Duration::from_secs(900));
+        every_append_during_a_write_back(&mounts);
+        append_and_mark(&Site::new(&stage, &mounts, "site"), 100);
+        compare(&mounts[0].dir, &mounts[1].dir, &MODES);
+        compare(&mounts[1].dir, &mounts[0].dir, &MODES[..1]);
+        stage.finish(mounts);
+    });
+}
+
+/// Runs the test whose name begins with `test` again in a guest, where it calls `inside`.
+fn in_guest(test: &str, inside: fn()) {
     if env::var_os(INSIDE).is_some() {
-        return check_inside();
+        return inside();
     }
     let Some(emulator) = Emulator::find() else {
         return;
@@ -70,14 +89,12 @@ fn two_mounts_pass_on_an_old_kernel() {
         ln -sf {links} /applets
         export GLOCKWORK_REQUIRE=fuse,gfs2-utils GLOCKWORK_PROGRAMS=/applets {INSIDE}=1 GLOCKWORK_THREADS=30
         export GLOCKWORK_SEED={seed} GLOCKWORK_SECONDS={seconds} GLOCKWORK_GAME={game}
-        {tests:?} --nocapture checker::guest:: | cat"
+        {tests:?} --nocapture checker::guest::{test} | cat"
     );
     emulator.run(&files, &script, |_, _| ());
 }
 
-/// Runs in the guest. Starting anything takes seconds there, so it runs few rounds, all on one cluster.
-fn check_inside() {
-    let time = Duration::from_secs(number("GLOCKWORK_SECONDS").expect("the host sets it"));
+fn set_up(time: Duration) -> (Stage, [Mounted; 2]) {
     let plan = Plan {
         // An emulated server often renews the default lease too late.
         server_flags: &["--server-lease-ms", "3000"],
@@ -88,6 +105,13 @@ fn check_inside() {
         stage.mount("one", &[]),
         stage.mount("other", &["--async-direct-io"]),
     ];
+    (stage, mounts)
+}
+
+/// Runs in the guest. Starting anything takes seconds there, so it runs few rounds, all on one cluster.
+fn check_inside() {
+    let time = Duration::from_secs(number("GLOCKWORK_SECONDS").expect("the host sets it"));
+    let (stage, mounts) = set_up(time);
     read_past_a_store(&Site::new(&stage, &mounts, "site"));
     let mut series = Series::on(&stage, &mounts);
     let nfs = env::var_os(WITH_NFS).map(|_| Export::start(&stage, &mounts));

@@ -16,9 +16,10 @@ use fs_core::gfs2::disk::StatfsChange;
 use fs_core::gfs2::namespace::{Content, New, RenameMode};
 use fuser::{
     BsdFileFlags, FileHandle, FopenFlags, INodeNo, InitFlags, IoctlFlags, KernelConfig, LockOwner,
-    OpenFlags, Owner, RenameFlags, ReplyAttr, ReplyCreate, ReplyData, ReplyDirectory, ReplyEmpty,
-    ReplyEntry, ReplyIoctl, ReplyLock, ReplyLseek, ReplyOpen, ReplyStatfs, ReplyWrite, ReplyXattr,
-    Request, RequestId, TimeOrNow, Version, WriteFlags,
+    OpenFlags, Owner, PollEvents, PollFlags, PollNotifier, RenameFlags, ReplyAttr, ReplyCreate,
+    ReplyData, ReplyDirectory, ReplyEmpty, ReplyEntry, ReplyIoctl, ReplyLock, ReplyLseek,
+    ReplyOpen, ReplyPoll, ReplyStatfs, ReplyWrite, ReplyXattr, Request, RequestId, TimeOrNow,
+    Version, WriteFlags,
 };
 
 use super::answers::{Answer, volume_time};
@@ -33,6 +34,7 @@ use crate::filesystem::mount::locks::FileLocks;
 use crate::filesystem::mount::moved::behind_stand_in;
 use crate::filesystem::mount::own_calls::OWN_HANDLE;
 use crate::filesystem::mount::pause::Admission;
+use crate::filesystem::mount::short_reads::note_poll;
 use crate::filesystem::vfs::{SetAttributes, WriteKind};
 
 /// Required features, all in Linux 6.1. `WRITEBACK_CACHE` is left out, as the kernel would ignore other nodes' sizes.
@@ -65,7 +67,9 @@ impl fuser::Filesystem for Requests {
         let mapping = config.add_capabilities(InitFlags::FUSE_DIRECT_IO_ALLOW_MMAP);
         daemon.abilities.get_or_init(|| Abilities {
             maps_any_handle: mapping.is_ok(),
+            tries_reads_first: config.kernel_abi() >= Version(7, 40),
             awaits_write_backs: config.kernel_abi() >= Version(7, 44),
+            zeroes_last_page: config.kernel_abi() >= Version(7, 44),
             prunes: config.kernel_abi() >= Version(7, 45),
         });
         // Read-ahead that waits for a glock must not use up this limit, or it blocks an invalidation's write-back.
@@ -345,7 +349,7 @@ impl fuser::Filesystem for Requests {
         handle: FileHandle,
         offset: u64,
         len: u32,
-        _: OpenFlags,
+        OpenFlags(flags): OpenFlags,
         direct: Option<LockOwner>,
         reply: ReplyData,
     ) {
@@ -356,7 +360,7 @@ impl fuser::Filesystem for Requests {
         }
         if direct.is_some() && (bypasses || req.daemon.options.async_direct_io) {
             return req.queue_accepted(req.accept_async(reply), move |call, reply| {
-                call.read_past_cache(bytes, bypasses, reply);
+                call.read_past_cache(bytes, (handle.0, flags), reply);
             });
         }
         if direct.is_some() {
@@ -474,8 +478,10 @@ impl fuser::Filesystem for Requests {
         reply: ReplyEmpty,
     ) {
         let req = self.receive(request, "fsync", node);
-        req.on_handle(handle)
-            .serve(reply, move |call| call.fsync(handle.0));
+        req.on_handle(handle).serve(reply, move |call| {
+            call.inode.state().last_page.note_sync(call.caller);
+            call.fsync(handle.0)
+        });
     }
 
     fn fsyncdir(
@@ -661,6 +667,21 @@ impl fuser::Filesystem for Requests {
         let input = input.to_vec();
         let req = self.modify(request, "ioctl", node);
         req.serve(reply, move |call| call.ioctl(command, &input));
+    }
+
+    fn poll(
+        &self,
+        _: &Request,
+        _: INodeNo,
+        _: FileHandle,
+        _: PollNotifier,
+        _: PollEvents,
+        _: PollFlags,
+        reply: ReplyPoll,
+    ) {
+        note_poll();
+        // The kernel then takes all files for ready, and never asks again.
+        reply.error(fuser::Errno::ENOSYS);
     }
 
     fn fallocate(
