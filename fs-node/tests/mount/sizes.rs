@@ -489,3 +489,27 @@ fn an_appending_writev_of_256_pages_stays_whole() {
         }
     });
 }
+
+/// The kernel turns `SEEK_END` into an offset before it tells the daemon of the lock.
+#[test]
+fn a_lock_at_the_end_uses_the_cached_size_until_fstat() {
+    on_two_mounts(|site| {
+        let Some(mut python) = Python::start(site.stage) else {
+            return;
+        };
+        let paths = [0, 1].map(|side| site.path(side, "file"));
+        python.run(&format!(
+            "a, b = (os.open(it, os.O_RDWR | os.O_CREAT) for it in {paths:?})"
+        ));
+        let lock = |file| {
+            format!("fcntl.lockf({file}, fcntl.LOCK_EX | fcntl.LOCK_NB, 10, 0, os.SEEK_END)")
+        };
+        python.run(&format!("os.write(a, bytes(1000)); {}", lock("a")));
+        assert_eq!(python.ask(&lock("b")), "None", "update the manual's limit");
+        python.run(&format!(
+            "os.write(a, bytes(1000)); {}; os.fstat(b)",
+            lock("a")
+        ));
+        assert_eq!(python.ask(&lock("b")), "EAGAIN");
+    });
+}
