@@ -237,6 +237,11 @@ impl Replica {
                 .apply_conf_change(&raft)
                 .expect("the change was checked");
             members.apply(change);
+            let added_at = &mut self.raw.mut_store().added_at;
+            added_at.retain(|server, _| members.member(*server).is_some());
+            if let MemberChange::AddLearner { server, .. } = change {
+                added_at.insert(server, index.0);
+            }
             self.members.insert(index.0, members.clone());
             let us = self.identity.server;
             if matches!(change, MemberChange::Remove { server } if server == us) {

@@ -1,6 +1,7 @@
 //! A lock server's in-memory copy of its Raft log, which the `raft` crate reads through its `Storage` trait.
 
 use std::cell::Cell;
+use std::collections::BTreeMap;
 
 use protobuf::Message as _;
 use raft::eraftpb::{self, ConfState, Entry};
@@ -20,6 +21,8 @@ pub(super) struct LogView {
     entries: Vec<Entry>,
     /// Another server needs a newer snapshot.
     pub(super) wanted: Cell<bool>,
+    /// The index of the entry that has added each member, if this process has applied it.
+    pub(super) added_at: BTreeMap<ServerId, u64>,
 }
 
 impl LogView {
@@ -30,6 +33,7 @@ impl LogView {
             base: stored.base,
             entries: stored.entries,
             wanted: Cell::new(false),
+            added_at: BTreeMap::new(),
         }
     }
 
@@ -164,10 +168,12 @@ impl raft::Storage for LogView {
     }
 
     /// Returns the snapshot to send to `to`. A server accepts only a snapshot that lists it as a member, so a server
-    /// that was added after the newest snapshot needs a new one.
+    /// that was added after the newest snapshot needs a new one. That also holds if the snapshot lists an earlier
+    /// member with its number: the server would take that one's place, and might not recognize the leader.
     fn snapshot(&self, request_index: u64, to: u64) -> raft::Result<eraftpb::Snapshot> {
         let known = self.snapshot.members.member(ServerId(to)).is_some();
-        if !known || self.snapshot.index < request_index {
+        let added_at = self.added_at.get(&ServerId(to)).copied().unwrap_or(0);
+        if !known || self.snapshot.index < request_index.max(added_at) {
             self.wanted.set(true);
             let error = StorageError::SnapshotTemporarilyUnavailable;
             return Err(Error::Store(error));

@@ -167,6 +167,25 @@ fn a_wiped_server_is_cut_off_under_its_old_number() {
 }
 
 #[test]
+fn a_replaced_server_follows_a_leader_that_was_replaced_since_the_last_snapshot() {
+    // One of these puts the last snapshot before both replacements.
+    for entries in 1..=8 {
+        let mut world = World::new(entries, 3);
+        (0..entries).for_each(|_| world.converge());
+        for (leader, number) in [(3, 1), (1, 2)] {
+            world.transfer(ServerId(leader));
+            let (server, identity) = (ServerId(number), ServerIdentity(number.into()));
+            world.wipe(number as usize - 1);
+            world.rejoin(number as usize - 1, identity);
+            world.change(MemberChange::Remove { server });
+            world.change(MemberChange::AddLearner { server, identity });
+            world.change(MemberChange::Promote { server });
+        }
+        world.converge();
+    }
+}
+
+#[test]
 fn a_disk_that_fails_stops_its_server_only() {
     for fault in [Fault::Full, Fault::Io] {
         let mut world = World::new(11, 3);
