@@ -38,6 +38,7 @@ fn append_during_write_back(mounts: &[Mounted; 2], name: &str, may_fail: bool, a
         b"a long record".repeat(700),
     ] {
         let name = format!("{name} of {}", record.len());
+        println!("{name}");
         let mut file = File::create_new(mounts[0].path(&name)).unwrap();
         file.write_all(&HEAD).unwrap();
         let mapping = Mapping::new(file.try_clone().unwrap(), PAGE_BYTES, true).unwrap();
@@ -143,12 +144,20 @@ pub(crate) fn append_and_mark(site: &Site<'_>, records: usize) {
                 .map(drop)
                 .unwrap();
             let next = count.load(SeqCst) + 40;
+            println!("the other node reads again at record {next}");
             while count.load(SeqCst) < next && goes_on(true) {
                 sleep(Duration::from_millis(5));
             }
         }
+        // On a slow machine, endless stores would keep the file from the other node, and the writer waiting.
+        let mut stores = vec![0; records];
         while side == 2 && goes_on(true) {
-            if let Some(last) = count.load(SeqCst).checked_sub(1) {
+            if let Some(last) = count
+                .load(SeqCst)
+                .checked_sub(1)
+                .filter(|&it| stores[it] < 8)
+            {
+                stores[last] += 1;
                 mapping.word(last * BYTES).store(MARK, SeqCst);
             }
             sync_file_range(&file).unwrap();

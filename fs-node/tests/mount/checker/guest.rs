@@ -39,9 +39,9 @@ fn the_ends_of_files_are_right_on_an_old_kernel() {
     in_guest("the_ends", || {
         let (stage, mounts) = set_up(Duration::from_secs(900));
         every_append_during_a_write_back(&mounts);
-        append_and_mark(&Site::new(&stage, &mounts, "site"), 100);
         compare(&mounts[0].dir, &mounts[1].dir, &MODES);
         compare(&mounts[1].dir, &mounts[0].dir, &MODES[..1]);
+        append_and_mark(&Site::new(&stage, &mounts, "site"), 100);
         stage.finish(mounts);
     });
 }
