@@ -1,6 +1,8 @@
 //! Tests that with `--rejoin`, a mount whose session the lock servers have declared dead joins the cluster again by
 //! itself, and what becomes of its open files and locks. A *stage* is a test cluster.
 
+mod guest;
+
 use std::fs::{self, File};
 use std::io::{self, Write};
 use std::os::unix::fs::FileExt;

@@ -102,6 +102,7 @@ pub(super) fn stage(session_lease_ms: u32) -> Option<Stage> {
 struct Judge<'a> {
     victim: Victim<'a>,
     other: Mounted,
+    lease_ms: u32,
     rounds: usize,
     findings: Vec<String>,
 }
@@ -120,14 +121,16 @@ impl Judge<'_> {
         let mut python = Python::start(self.victim.stage).expect("Python");
         python.run(include_str!("survivor.py"));
         let [locks, stores] = [Habit::Locks, Habit::Stores].map(|it| u8::from(habit == it));
-        // The steps have to last through a cut. Other faults need a node that finds no time to save.
-        let pace = if fault == Fault::Cut { 0.03 } else { 0.001 };
         python.run(&format!(
-            "job = Survivor({here:?}, {there:?}, {locks}, {stores}, {pace})"
+            "job = Survivor({here:?}, {there:?}, {locks}, {stores})"
         ));
         until("the program is at work", || {
             python.ask(&format!("len(job.files) > {steps_before}")) == "True"
         });
+        if fault == Fault::Cut {
+            // The node has the glocks for about 16 more steps, which have to last until its pause.
+            python.run(&format!("job.pace = {} / 16_000", self.lease_ms));
+        }
         self.victim
             .strike(fault, || python.run("job.create_elsewhere()"));
         python.run("job.stop()");
@@ -155,6 +158,7 @@ fn judge(lease_ms: u32, rounds: impl FnOnce(&mut Judge<'_>)) {
     let mut judge = Judge {
         victim: Victim::new(&stage),
         other: stage.mount("other", &["--lease", "30"]),
+        lease_ms,
         rounds: 0,
         findings: Vec::new(),
     };

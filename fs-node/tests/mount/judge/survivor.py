@@ -63,7 +63,7 @@ def in_child(access: Callable[[], None]) -> int:
 class Survivor:
     """Works in the new directory `here`, which another node sees as `there`."""
 
-    def __init__(self, here: str, there: str, locks: bool, stores: bool, pace: float) -> None:
+    def __init__(self, here: str, there: str, locks: bool, stores: bool) -> None:
         self.here, self.there, self.locks = here, there, locks
         self.files: list[int] = []
         self.directories: list[int] = []
@@ -80,15 +80,17 @@ class Survivor:
             fcntl.flock(self.mapped, fcntl.LOCK_EX)
         self.storer = in_child(self.store) if stores else None
         self.must_stop = threading.Event()
-        self.worker = threading.Thread(target=works, args=[partial(self.work, pace)])
-        self.worker.start()
+        self.pace = 0.001
+        self.workers = [threading.Thread(target=works, args=[work]) for work in (self.create, self.overwrite)]
+        for worker in self.workers:
+            worker.start()
 
     def store(self) -> None:
         for number in range(10**8):
             self.mapping[:] = self.stored[:] = version(number)
             time.sleep(0.002)
 
-    def work(self, pace: float) -> None:
+    def create(self) -> None:
         for step in range(1, STEPS_MAX):
             self.files.append(os.open(f"log{step}", os.O_RDWR | os.O_CREAT))
             os.write(self.files[-1], MINE)
@@ -100,9 +102,14 @@ class Survivor:
             os.mkdir(f"work{step}")
             # Like a working directory, this tells the daemon nothing.
             self.directories.append(os.open(f"work{step}", os.O_PATH))
+            if self.must_stop.wait(self.pace):
+                return
+
+    def overwrite(self) -> None:
+        for step in range(10**8):
             put(f"table{step % TABLES}", version(step))
             self.acknowledged[f"table{step % TABLES}"] = version(step)
-            if self.must_stop.wait(pace):
+            if self.must_stop.wait(0.01):
                 return
 
     def create_elsewhere(self) -> None:
@@ -119,7 +126,8 @@ class Survivor:
     def stop(self) -> None:
         """Waits for the errors of the failed mount, and releases the lost lock."""
         self.must_stop.set()
-        self.worker.join()
+        for worker in self.workers:
+            worker.join()
         if self.storer:
             os.waitpid(self.storer, 0)
             self.acknowledged["mapped"] = self.stored[:]

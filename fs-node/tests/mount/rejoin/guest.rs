@@ -1,0 +1,47 @@
+//! Replaces a mount twice in an emulated machine with an old kernel, which cannot put one mount beneath another.
+
+use std::path::PathBuf;
+
+use glockwork_testing::emulator::Emulator;
+use glockwork_testing::needs::{has, installed};
+use glockwork_testing::programs::program;
+
+const SCRIPT: &str = r#"
+await() { for _ in $(seq 200); do if eval "$1"; then return; fi; sleep 1; done; cat log; exit 1; }
+refuse() { if "$@"; then exit 1; fi; }
+cd /tmp; mkdir one other
+dlm-server --allow-faults --server-lease-ms 3000 --session-lease-ms 15000 &
+fs-node mkfs -q -j 2 -J 8 volume 64m
+fs-node mount --wait 100 --name other --lease 60 volume other
+fs-node mount --wait 100 --name one --foreground --rejoin volume one 2>log &
+await 'grep -q "is mounted" log'
+for round in 1 2; do
+    exec 3>one/lock
+    flock 3
+    dlm fault partition 1,one
+    flock other/lock dlm fault heal
+    refuse flock -u 3
+    await '[ $(grep -c "on a new mount" log) = $round ]'
+    refuse sh -c 'echo old >&3'
+    echo $round >one/lock
+    [ $(cat other/lock) = $round ]
+    [ $(grep -c /tmp/one /proc/mounts) -le 2 ]
+done
+fs-node umount one
+refuse grep /tmp/one /proc/mounts"#;
+
+#[test]
+fn a_new_mount_replaces_a_failed_one_on_an_old_kernel() {
+    let Some(emulator) = Emulator::find() else {
+        return;
+    };
+    let fuse = PathBuf::from(format!("{}.modules/fuse.ko", emulator.kernel.display()));
+    let flock = installed("flock").expect("util-linux");
+    if !has("old-modules", fuse.metadata()) {
+        return;
+    }
+    let [node, dlm, server] = ["fs-node", "dlm", "dlm-server"].map(program);
+    let script =
+        format!("insmod {fuse:?}; ln -sf {node:?} {dlm:?} {server:?} {flock:?} /applets{SCRIPT}");
+    emulator.run(&[node, dlm, server, flock, fuse], &script, |_, _| ());
+}
