@@ -37,6 +37,7 @@ async fn a_partitioned_session_waits_until_its_link_is_healed() {
 #[tokio::test]
 async fn faults_are_injected_listed_and_healed() {
     let (_server, endpoint) = serve_allowing_faults().await;
+    let _session = join(&endpoint, "node1").await;
     let late = [
         "fault",
         "delay",
@@ -79,6 +80,18 @@ async fn faults_are_injected_listed_and_healed() {
     for page in ["fault", "fault-partition"] {
         let page = succeeds(&endpoint, &["manual", page]).await;
         assert!(page.contains("partition"), "{page}");
+    }
+}
+
+#[tokio::test]
+async fn a_fault_on_a_name_that_no_session_has_gets_a_warning() {
+    let (_server, endpoint) = serve_allowing_faults().await;
+    let _session = join(&endpoint, "node1").await;
+    for (link, is_unknown) in [("1,dlm2", true), ("Node1,1", true), ("1,node1", false)] {
+        let output = run(&endpoint, &["fault", "partition", link]).await;
+        let said = String::from_utf8_lossy(&output.stderr);
+        assert!(output.status.success(), "{said}");
+        assert_eq!(said.contains("no session is named"), is_unknown, "{link}");
     }
 }
 

@@ -9,12 +9,18 @@ use clap::{Args, Subcommand};
 use dlm_admin::fault_injection::{
     self, ActiveFault, FAULT_DELAY_US_MAX, Fault, FaultOptions, Member, Missed,
 };
+use dlm_admin::inspect;
 use dlm_locks::Servers;
 use serde::Serialize;
+use tokio::time::timeout;
 
 use crate::duration;
 use crate::error::CommandError;
 use crate::output::{self, JsonFlag};
+use crate::warning;
+
+/// How long a fault waits for the list of sessions, which earlier faults may hold back.
+const SESSIONS_WAIT_MAX: Duration = Duration::from_secs(1);
 
 #[derive(Debug, Args)]
 pub(crate) struct FaultArguments {
@@ -166,7 +172,13 @@ pub(crate) async fn run(servers: &Servers, arguments: &FaultArguments) -> Result
             fault,
             lasts: options.lasts,
         };
+        let unknown = unknown_session(servers, link).await;
         let missed = fault_injection::inject(servers, injection).await?;
+        if let Some(name) = unknown {
+            warning::say(format_args!(
+                "no session is named {name}, so this has no effect until one joins; dlm sessions lists the names, and a server goes by its number"
+            ));
+        }
         let arrow = if options.one_way { "->" } else { "<->" };
         let (from, to, kind) = (&link.from, &link.to, describe(fault));
         let lasts = options.lasts.map(|lasts| format!("for {lasts:?}"));
@@ -200,6 +212,16 @@ pub(crate) async fn run(servers: &Servers, arguments: &FaultArguments) -> Result
             report_result(*json, message, missed)
         }
     }
+}
+
+/// Returns the link's session, if the cluster is known to have none of that name.
+async fn unknown_session<'a>(servers: &Servers, link: &'a Link) -> Option<&'a str> {
+    let ((Member::Session(name), _) | (_, Member::Session(name))) = (&link.from, &link.to) else {
+        return None;
+    };
+    let cluster = timeout(SESSIONS_WAIT_MAX, inspect::cluster(servers)).await;
+    let (sessions, name) = (cluster.ok()?.ok()?.sessions, name.as_str());
+    sessions.iter().all(|one| one.name != name).then_some(name)
 }
 
 /// Prints the result. Fails if a server did not apply the change, because the fault may then be partly active.
