@@ -8,6 +8,7 @@ use std::process::Output;
 use std::time::Duration;
 
 use glockwork_testing::programs::program;
+use rustix::process::Signal;
 use serde_json::Value;
 use tests::cluster::has_userfaultfd;
 use tests::process::{Nodes, PATIENCE, Process, Servers, within};
@@ -196,7 +197,54 @@ async fn workload_survives_a_killed_node_and_a_partitioned_server() {
 }
 
 #[tokio::test]
+async fn a_run_whose_faults_fail_or_are_left_out_has_a_report_and_is_not_clean() {
+    on_nodes(2, async |servers, _| {
+        let scenario = servers.dir().join("cuts.toml");
+        let cut =
+            |node| format!("[[at]]\ntime = '0s'\ndo = 'cut'\ntarget = '{node}'\nfor = '100ms'\n");
+        fs::write(&scenario, cut("node1") + &cut("node2")).unwrap();
+        for (script, finding, cuts) in [
+            ("[ $0 = heal ]", "cut node2 failed", 0),
+            ("[ $0 != heal ]", "heal node1 failed", 2),
+            (
+                "[ $0 = heal ] || exec sleep 50",
+                "before 2 of the scenario's 2 faults",
+                1,
+            ),
+        ] {
+            let mut command = workload(servers, &["--seconds=4", "--no-save", "--json"]);
+            command.arg(format!("--control=sh -c '{script}'"));
+            let output = command
+                .arg("--scenario")
+                .arg(&scenario)
+                .output()
+                .await
+                .unwrap();
+            let run = document(&output);
+            assert_eq!(output.status.code(), Some(1), "{script}");
+            assert!(
+                run["verdict"].to_string().contains(finding),
+                "{}",
+                run["verdict"]
+            );
+            let events = run["events"].as_array().unwrap().iter();
+            assert_eq!(events.filter(|event| event["kind"] == "cut").count(), cuts);
+        }
+    })
+    .await;
+}
+
+#[tokio::test]
 async fn interrupted_workload_leaves_no_fault_active() {
+    interrupt(Signal::INT).await;
+}
+
+#[tokio::test]
+async fn a_workload_whose_terminal_closes_leaves_no_fault_active() {
+    interrupt(Signal::HUP).await;
+}
+
+async fn interrupt(signal: Signal) {
     on_nodes(2, async |servers, _| {
         let scenario = servers.dir().join("stalled.toml");
         let text = "[workload]\nseconds = 60\n[[at]]\ntime = \"0s\"\ndo = \"stall-store\"\ntarget = \"node1\"\n\
@@ -204,13 +252,17 @@ async fn interrupted_workload_leaves_no_fault_active() {
         fs::write(&scenario, text).unwrap();
         let scenario = scenario.display().to_string();
         let log = servers.dir().join("workload.log");
-        let mut command = workload(servers, &["--scenario", &scenario, "--no-save"]);
+        let inner = workload(servers, &["--scenario", &scenario, "--no-save"]).into_std();
+        // The tests may run under nohup.
+        let mut command = Command::new("env");
+        command.arg("--default-signal=HUP").arg(inner.get_program());
+        command.args(inner.get_args()).kill_on_drop(true);
         let mut process = Process::start("workload", &mut command, &log).expect("a program");
         while !process.log().contains("slow") {
             assert!(process.ended().is_none(), "{}", process.log_tail());
             sleep(Duration::from_millis(50)).await;
         }
-        process.signal(rustix::process::Signal::INT);
+        process.signal(signal);
         let ended = process.wait().await;
         assert_eq!(ended.code(), Some(130), "{}", process.log_tail());
         // No fault remains, and the nodes accept the next workload.

@@ -69,7 +69,7 @@ pub struct Finding {
 pub enum FindingKind {
     /// Data was wrong.
     DataErrors,
-    /// The data was not verified afterwards.
+    /// The data was not verified afterwards, or a part of the scenario was not carried out.
     NotChecked,
     /// Two nodes held conflicting locks.
     Exclusion,

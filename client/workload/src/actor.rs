@@ -3,15 +3,15 @@
 //! the kind of an action.
 
 use std::collections::BTreeSet;
+use std::fmt::Display;
 use std::sync::Arc;
 use std::time::Duration;
 
 use dlm_admin::inspect;
 use dlm_admin::nodes::NodeHandle;
-use glockwork_runs::{Action, Event, Member, Scenario, Target, Verb};
+use glockwork_runs::{Action, Event, EventKind, Member, Scenario, Target, Verb};
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
-use crate::error::WorkloadError;
 use crate::injector::Injector;
 use crate::shared::{ANSWER_MAX, Shared};
 
@@ -25,6 +25,9 @@ pub(crate) struct Actor {
     injector: Injector,
     /// The active faults: the member, and the verb that undoes the fault.
     active_faults: BTreeSet<(Member, &'static str)>,
+    /// How many of the scenario's actions have ended, and a sentence for each failure.
+    ended: usize,
+    failures: Vec<String>,
 }
 
 impl Actor {
@@ -33,20 +36,22 @@ impl Actor {
             shared,
             injector,
             active_faults: BTreeSet::new(),
+            ended: 0,
+            failures: Vec::new(),
         }
     }
 
-    /// Performs each action at its time.
-    pub(crate) async fn run(&mut self, scenario: &Scenario) -> Result<(), WorkloadError> {
+    /// Performs each action at its time. It goes on after a failure, because later actions may undo faults.
+    pub(crate) async fn run(&mut self, scenario: &Scenario) {
         let mut chosen: Vec<Vec<Member>> = Vec::new();
         for action in &scenario.actions {
             sleep_until(self.shared.at(Duration::from_micros(action.at_us))).await;
-            let failed = |why| WorkloadError::Action {
-                what: format!("{} {}", action.verb, action.target),
-                why,
-            };
             let members = if action.undoes.is_empty() {
-                self.resolve(&action.target).await.map_err(failed)?
+                let resolved = self.resolve(&action.target).await;
+                resolved.unwrap_or_else(|why| {
+                    self.fail(action.verb, &action.target, &why);
+                    Vec::new()
+                })
             } else {
                 let undone = action
                     .undoes
@@ -54,10 +59,28 @@ impl Actor {
                     .flat_map(|&number| chosen[number].clone());
                 undone.collect::<BTreeSet<Member>>().into_iter().collect()
             };
-            self.perform(action, &members).await.map_err(failed)?;
+            self.perform(action.verb, &members).await;
             chosen.push(members);
+            self.ended += 1;
         }
-        Ok(())
+    }
+
+    /// Returns a sentence for each action that has failed, and one for the faults of `due` that were not injected.
+    pub(crate) fn shortfalls(&self, due: Option<&Scenario>) -> Vec<String> {
+        let actions = due.iter().flat_map(|scenario| &scenario.actions);
+        let is_fault = |action: &&Action| action.undoes.is_empty();
+        let all = actions.clone().filter(is_fault).count();
+        let left = actions.skip(self.ended).filter(is_fault).count();
+        let skipped = (left > 0).then(|| {
+            format!("The run ended before {left} of the scenario's {all} faults were injected; give it more seconds.")
+        });
+        self.failures.iter().cloned().chain(skipped).collect()
+    }
+
+    fn fail(&mut self, verb: Verb, target: &dyn Display, why: &str) {
+        let text = format!("{verb} {target} failed: {why}");
+        self.failures.push(format!("{text}."));
+        (self.shared).record(Event::of_all(self.shared.now_us(), EventKind::Note, text));
     }
 
     /// Undoes the active faults. Servers come first, because nodes need them to recover.
@@ -72,18 +95,15 @@ impl Actor {
             };
             let handle = self.handle(&member);
             if let Err(why) = self.injector.act(verb, &member, handle).await {
-                self.shared
-                    .display
-                    .print(&format!("cannot undo the fault of {member}: {undo}: {why}"));
+                self.fail(verb, &member, &why);
             }
         }
     }
 
-    async fn perform(&mut self, action: &Action, members: &[Member]) -> Result<(), String> {
-        let verb = action.verb;
+    async fn perform(&mut self, verb: Verb, members: &[Member]) {
         let rolling = verb == Verb::RestartRolling;
         // Record the event first: a command takes a while, and its effects show before it exits.
-        if !rolling {
+        if !rolling && !members.is_empty() {
             self.record(verb, members);
         }
         for member in members {
@@ -96,13 +116,36 @@ impl Actor {
                 self.active_faults
                     .insert((member.clone(), undone_by.name()));
             }
-            self.injector.act(verb, member, self.handle(member)).await?;
-            self.active_faults.remove(&(member.clone(), verb.name()));
-            if rolling {
-                self.until_recovered(member, before).await?;
+            let mut done = self.injector.act(verb, member, self.handle(member)).await;
+            match done {
+                Ok(()) => _ = self.active_faults.remove(&(member.clone(), verb.name())),
+                Err(_) => self.retract(verb, member),
+            }
+            if rolling && done.is_ok() {
+                done = self.until_recovered(member, before).await;
+            }
+            if let Err(why) = done {
+                self.fail(verb, member, &why);
+                // With one member down, the next restart could cost the majority.
+                if rolling {
+                    return;
+                }
             }
         }
-        Ok(())
+    }
+
+    /// Takes a member out of the event that was recorded for a failed action, so that the report does not claim it.
+    fn retract(&self, verb: Verb, member: &Member) {
+        let events = &mut self.shared.state().events;
+        let at = events.iter().rposition(|event| event.kind == verb.event());
+        let at = at.expect("the action was recorded");
+        match member {
+            Member::Node(name) => events[at].nodes.retain(|node| node != name),
+            Member::Server(number) => events[at].servers.retain(|server| server != number),
+        }
+        if events[at].nodes.is_empty() && events[at].servers.is_empty() {
+            events.remove(at);
+        }
     }
 
     fn record(&self, verb: Verb, members: &[Member]) {

@@ -80,14 +80,19 @@ async fn execute(
 }
 
 /// The signals that end a run gracefully.
-struct Signals([Signal; 2]);
+struct Signals([Signal; 2], Option<Signal>);
 
 impl Signals {
     fn catch() -> std::io::Result<Self> {
-        Ok(Self([
-            signal(SignalKind::interrupt())?,
-            signal(SignalKind::terminate())?,
-        ]))
+        Ok(Self(
+            [
+                signal(SignalKind::interrupt())?,
+                signal(SignalKind::terminate())?,
+            ],
+            (!ignores_hangup())
+                .then(|| signal(SignalKind::hangup()))
+                .transpose()?,
+        ))
     }
 
     async fn next(&mut self, display: &Display) {
@@ -95,9 +100,18 @@ impl Signals {
         tokio::select! {
             _ = interrupt.recv() => {}
             _ = terminate.recv() => {}
+            Some(()) = async { self.1.as_mut()?.recv().await } => {}
         }
         display.print("stopping; interrupt again to exit at once");
     }
+}
+
+/// Returns whether the run is meant to outlive its terminal, as under `nohup`.
+fn ignores_hangup() -> bool {
+    let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
+    let mask = status.lines().find_map(|line| line.strip_prefix("SigIgn:"));
+    // SIGHUP has the lowest bit.
+    mask.is_some_and(|mask| u64::from_str_radix(mask.trim(), 16).is_ok_and(|mask| mask & 1 != 0))
 }
 
 async fn second_interrupt() -> Result<ExitCode, WorkloadError> {

@@ -9,7 +9,7 @@ use dlm_admin::inspect;
 use dlm_admin::nodes::{Errors, FoundNode, NodeCallError, NodeHandle, Phase, find};
 use dlm_locks::Servers;
 use dlm_locks::internal;
-use glockwork_runs::{Config, Run, Scenario, Settings};
+use glockwork_runs::{Config, Finding, FindingKind, Run, Scenario, Settings};
 use tokio::task::JoinSet;
 use tokio::time::{MissedTickBehavior, interval, sleep, timeout};
 
@@ -64,7 +64,15 @@ impl Plan {
         if !interrupted {
             verify(&shared).await;
         }
-        Ok((Run::of(shared.observations()), interrupted))
+        let mut run = Run::of(shared.observations());
+        // A deadlock ends a run early by design, and the report says so.
+        let due = self.scenario.as_ref().filter(|_| run.deadlock.is_none());
+        for text in actor.shortfalls(due) {
+            let (kind, node) = (FindingKind::NotChecked, None);
+            run.verdict.faults.push(Finding { kind, node, text });
+            run.verdict.clean = false;
+        }
+        Ok((run, interrupted))
     }
 
     /// Finds the nodes and checks the scenario against the cluster.
@@ -204,16 +212,16 @@ impl Plan {
         helpers.spawn(deadlock::watch(Arc::clone(shared)));
         helpers.spawn(show_progress(Arc::clone(shared)));
         let acts = async {
-            match &self.scenario {
-                Some(scenario) => actor.run(scenario).await,
-                None => Ok(()),
+            if let Some(scenario) = &self.scenario {
+                actor.run(scenario).await;
             }
+            std::future::pending().await
         };
         let ended = tokio::select! {
             ended = wait_for_tasks(&mut followers) => ended.map(|()| false),
             Err(error) = wait_for_tasks(&mut helpers) => Err(error),
             () = interrupt => Ok(true),
-            Err(error) = acts => Err(error),
+            never = acts => never,
         };
         if !matches!(ended, Ok(false)) {
             deadlock::stop(shared).await;

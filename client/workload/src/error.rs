@@ -33,7 +33,7 @@ pub enum WorkloadError {
     /// A node refused or did not answer before the run started.
     #[error(transparent)]
     Node(#[from] NodeCallError),
-    /// An action of the scenario failed.
+    /// The user's program did not start, or the run could not be watched.
     #[error("{what} failed: {why}")]
     Action { what: String, why: String },
     /// A run cannot be saved or loaded.

@@ -67,15 +67,14 @@ pub(crate) async fn run(
     let mut actor = Actor::new(Arc::clone(&shared), injector);
     let whole = async {
         if let Some(scenario) = &plan.scenario {
-            actor.run(scenario).await?;
+            actor.run(scenario).await;
         }
         // Each runner holds a receiver until it is done.
         stop.closed().await;
-        Ok::<_, WorkloadError>(false)
     };
     let interrupted = tokio::select! {
-        ended = whole => ended,
-        () = interrupt => Ok(true),
+        () = whole => false,
+        () = interrupt => true,
     };
     stop.send_replace(true);
     actor.restore().await;
@@ -83,10 +82,11 @@ pub(crate) async fn run(
     nodes.sort_by_key(|(index, _)| *index);
     let attempts = nodes.into_iter().flat_map(|(_, all)| all).collect();
     let events = std::mem::take(&mut shared.state().events);
-    Ok((
-        ExecRun::of(command, &shared.config, events, attempts),
-        interrupted?,
-    ))
+    let mut run = ExecRun::of(command, &shared.config, events, attempts);
+    run.findings
+        .extend(actor.shortfalls(plan.scenario.as_ref()));
+    run.clean = run.findings.is_empty();
+    Ok((run, interrupted))
 }
 
 /// Runs the program on one node.
