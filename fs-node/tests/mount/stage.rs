@@ -14,7 +14,7 @@ use dlm_locks::{HoldTime, Servers};
 use fs_node::{CACHE_PAGES_DEFAULT, NodeConfig, OnWithdraw, Policy, QuotaMode};
 use glockwork_testing::child::Killed;
 use glockwork_testing::gfs2_utils::mentions_progress;
-use glockwork_testing::needs::{has, has_gfs2_utils};
+use glockwork_testing::needs::{SmallDisk, has, has_gfs2_utils};
 use glockwork_testing::net::free_addresses;
 use glockwork_testing::programs::program;
 use glockwork_testing::wait::until;
@@ -164,6 +164,14 @@ impl Stage {
             allow_faults: false,
             on_withdraw: OnWithdraw::default(),
         }
+    }
+
+    /// Moves the volume to a tmpfs of its own, on which it takes only the space that it has written.
+    pub(crate) fn move_to_tmpfs(&mut self, size_mib: u32) -> Option<SmallDisk> {
+        let disk = SmallDisk::at(&self.path("pool"), size_mib << 10)?;
+        self.sh(self.dir.path(), "cp --sparse=always volume pool; rm volume");
+        self.volume = self.path("pool/volume");
+        Some(disk)
     }
 
     /// Writes straight to the volume's device, past all nodes.

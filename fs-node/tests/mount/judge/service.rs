@@ -60,7 +60,7 @@ fn judge(fence: Fence) {
         fence,
         given.or_else(|| is_long().then_some(67)),
     );
-    let Some(stage) = Stage::with(Plan {
+    let Some(mut stage) = Stage::with(Plan {
         servers: 0,
         size: "128m",
         watchdog_seconds: 600 + 90 * rounds.len() as u64,
@@ -68,6 +68,9 @@ fn judge(fence: Fence) {
     }) else {
         return;
     };
+    // The hosts never really reboot, so they can vouch for a killed node only if its writes have ended with it.
+    let _disk = (fence == Fence::Confirmation && stage.volume.is_file())
+        .then(|| stage.move_to_tmpfs(2 * DEVICE_MIB as u32));
     if stage.volume.is_file() {
         enlarge(&stage.volume, DEVICE_MIB);
     }
