@@ -6,6 +6,7 @@ use std::fs::{self, File};
 
 use glockwork_testing::wait::until;
 
+use crate::pause::await_log;
 use crate::stage::{Mounted, Plan, Stage, run};
 
 /// Returns the total and the free blocks, as `df` sees them.
@@ -18,6 +19,28 @@ fn blocks(mount: &Mounted) -> (u64, u64) {
 fn glocks(stage: &Stage, kind: &str) -> usize {
     let listed = run(&mut stage.dlm(&["locks"]));
     listed.lines().filter(|line| line.contains(kind)).count()
+}
+
+#[test]
+fn mounts_wait_while_the_pool_of_a_thin_disk_is_full() {
+    let Some(mut stage) = Stage::new() else {
+        return;
+    };
+    let Some(pool) = stage.move_to_tmpfs(96) else {
+        return;
+    };
+    let mounts = stage.pair(&[]);
+    let sh = |script| stage.sh(&stage.path(""), script);
+    sh("head -c 8M /dev/urandom >data; head -c 100k data >pool/rest");
+    pool.fill();
+    std::thread::scope(|scope| {
+        // The room ends in the middle of a write.
+        scope.spawn(|| sh("rm pool/rest; dd if=data of=one/file bs=1M conv=fsync"));
+        await_log(&mounts[0], "the node tries again", 1);
+        pool.make_room();
+    });
+    sh("cmp data other/file; touch one/new other/new");
+    stage.finish(mounts);
 }
 
 #[test]

@@ -15,7 +15,7 @@ use rustix::fs::{
 };
 
 use super::local::is_local_image;
-use super::temporary::is_path_error;
+use super::temporary::{is_full, is_path_error};
 use super::unsettled::may_arrive;
 use super::{RawBuf, Store, VolumeError, part_of};
 
@@ -164,8 +164,10 @@ impl DeviceFile {
     fn transfer(&self, offset: u64, bufs: &[RawBuf], call: Call) -> io::Result<usize> {
         let mut done = 0;
         let wanted: usize = bufs.iter().map(|buf| buf.len).sum();
-        // A short count must not hide a failed write that may still arrive.
-        let is_unsettled = |error: &io::Error| matches!(call, Call::Write) && may_arrive(error);
+        // A short count must not hide a failed write that may still arrive, or that is to be repeated.
+        let must_report = |error: &io::Error| {
+            matches!(call, Call::Write) && (may_arrive(error) || is_full(error))
+        };
         while done < wanted {
             let rest = part_of(bufs, done..wanted);
             match self.once(offset + done as u64, &rest, call) {
@@ -176,13 +178,13 @@ impl DeviceFile {
                 Err(error) if error.raw_os_error() == Some(libc::EFAULT) && rest.len() > 1 => {
                     match self.once(offset + done as u64, &rest[..1], call) {
                         Ok(bytes) if bytes > 0 => done += bytes,
-                        Err(error) if is_unsettled(&error) => return Err(error),
+                        Err(error) if must_report(&error) => return Err(error),
                         _ if done > 0 => break,
                         Ok(_) => break,
                         Err(error) => return Err(error),
                     }
                 }
-                Err(error) if done > 0 && !is_unsettled(&error) => break,
+                Err(error) if done > 0 && !must_report(&error) => break,
                 Err(error) => return Err(error),
             }
         }
@@ -240,7 +242,8 @@ impl Store for DeviceFile {
     fn flush(&self) -> io::Result<()> {
         self.file.sync_data().map_err(|error| {
             // A filesystem reports a failed write-back once, so a second flush would succeed without the data.
-            match is_path_error(&error) && !self.is_block_device() {
+            // A full device may be an image in such a filesystem.
+            match is_full(&error) || is_path_error(&error) && !self.is_block_device() {
                 true => io::Error::other(error),
                 false => error,
             }

@@ -44,6 +44,11 @@ pub(super) fn is_path_error(error: &io::Error) -> bool {
     errno.is_some_and(|errno| PATH_ERRORS.contains(&errno))
 }
 
+/// Returns whether the pool of a thin disk, or the filesystem of a sparse image, has no room for a write.
+pub(super) fn is_full(error: &io::Error) -> bool {
+    matches!(error.raw_os_error(), Some(libc::ENOSPC | libc::EDQUOT))
+}
+
 /// Repeats `attempt` for as long as its error is temporary.
 pub(super) async fn retry_while_temporary<T>(
     mut attempt: impl AsyncFnMut() -> io::Result<T>,
@@ -83,7 +88,7 @@ impl Requests {
         self.waiting.oldest()
     }
 
-    /// Retries `attempt` after path errors and temporary errors, as multipath would on another path.
+    /// Retries `attempt` after path errors and temporary errors, as multipath would, and while the storage is full.
     pub(super) fn repeat<T>(&self, attempt: impl FnMut() -> io::Result<T>) -> io::Result<T> {
         self.repeat_for(REPEATING_MAX, attempt)
     }
@@ -93,7 +98,8 @@ impl Requests {
         limit: Duration,
         mut attempt: impl FnMut() -> io::Result<T>,
     ) -> io::Result<T> {
-        let is_retryable = |error: &io::Error| is_path_error(error) || is_temporary(error);
+        let is_retryable =
+            |error: &io::Error| is_path_error(error) || is_temporary(error) || is_full(error);
         let first = match attempt() {
             Err(error) if is_retryable(&error) => error,
             done => return done,
@@ -142,7 +148,7 @@ mod tests {
 
     #[test]
     fn an_error_of_the_disk_itself_is_final() {
-        let of_disk = [libc::EREMOTEIO, libc::ENODATA, libc::EILSEQ, libc::ENOSPC];
+        let of_disk = [libc::EREMOTEIO, libc::ENODATA, libc::EILSEQ];
         for number in of_disk.into_iter().chain([libc::EIO, libc::EBADE]) {
             let mut once = Some(errno(number));
             let error = Requests::default().repeat(|| once.take().unwrap());
