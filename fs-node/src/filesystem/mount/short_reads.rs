@@ -1,7 +1,7 @@
 //! Keeps io_uring from reading a file's last bytes again and again, through a handle that bypasses the kernel's cache.
 //!
 //! io_uring first tries a read in the thread that submits it. If that is short, it asks for the rest. But without
-//! `FUSE_ASYNC_DIO`, newer kernels do not advance the offset of such a read (`fuse_direct_read_iter`). So this
+//! `FUSE_ASYNC_DIO`, the kernel does not advance the offset of such a read (`fuse_direct_read_iter`). So this
 //! *repetition* has the same offset, and the length that was missing. If the daemon fails it, io_uring returns the bytes
 //! that it has. The error is `EINTR`, so that a read that only looks like a repetition does not see a false end.
 //!
@@ -46,7 +46,8 @@ impl Call {
         bytes: &Range<u64>,
         read: impl FnOnce() -> Result<Vec<u8>, Errno>,
     ) -> Result<Vec<u8>, Errno> {
-        let may_repeat = flags & libc::O_NONBLOCK != 0
+        // Linux 6.1 does not poll first, and repeats only direct reads.
+        let may_repeat = flags & (libc::O_NONBLOCK | libc::O_DIRECT) != 0
             || self.daemon.abilities().tries_reads_first && WAS_POLLED.load(Ordering::SeqCst);
         if self.daemon.options.async_direct_io || !may_repeat {
             return read();

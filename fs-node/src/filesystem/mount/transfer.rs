@@ -304,7 +304,7 @@ impl Daemon {
         let (filesystem, data) = (&self.filesystem, &write.data);
         let written = filesystem.write_from_kernel(owner, file, at, data, write.kind)?;
         self.has_write_backs.store(true, Ordering::SeqCst);
-        self.note_change(|| Some(self.inodes.get(file.number())?.target()))?;
+        self.note_change(|| Some(inode.target()))?;
         // The kernel ignores a short count here, so a full volume has to be an error.
         if written.end < end {
             return Err(Errno(libc::ENOSPC));
