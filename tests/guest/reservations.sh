@@ -373,7 +373,7 @@ test_nvme() {
 clear_nvme() { nvme resv-release "$1" -n 1 --rrela=1 --crkey="$(fs-node reservations "$1" | awk '/^key/ { print $2 }')"; }
 
 test_service() {
-    GLOCKWORK_STRIKES=${strikes:?} run_judge service::a_cluster_without_a_fence_comes_back
+    GLOCKWORK_STRETCH=1 GLOCKWORK_STRIKES=${strikes:?} run_judge service::a_cluster_without_a_fence_comes_back
 }
 
 test_judge() { run_judge no_acknowledged_byte_is_lost_whatever_strikes; }

@@ -1,13 +1,20 @@
 //! Tests availability: three hosts, each with a lock server and a mount, recover from every fault without an operator.
 //! No program may see an error unless its node was declared dead or its host went down. A *injector* injects *rounds*
-//! of faults, a *judge* checks each recovery, and the *ledger* records acknowledged writes and violations.
+//! of faults, and checks that the healthy hosts work meanwhile. A *judge* checks each recovery, and the *ledger*
+//! records acknowledged writes and violations.
 //!
 //! Together, the three tests meet each kind of fault once. `GLOCKWORK_LONG=1` injects 67 faults into each, and
 //! `GLOCKWORK_STRIKES` sets another number. `GLOCKWORK_SEED=7` repeats the faults of a run, though not its timing.
-//! `GLOCKWORK_STRETCH=3` triples the leases and the faults' lengths for a slow machine, but not the time to recover.
+//!
+//! A run with such a number is *strict*, and needs the machine for itself: a healthy host must be served within two
+//! leases and the fence, and must never die. Other runs give it a minute, for which the fault stays.
+//!
+//! `GLOCKWORK_STRETCH` is for a slow machine. The run is then not strict, and the servers' lease is a second instead of
+//! the default. A value of 3 triples both leases and the faults' lengths, but not the time to recover.
 
 mod faults;
 mod guest;
+mod healthy;
 mod hosts;
 mod network;
 mod programs;
@@ -55,11 +62,9 @@ fn judge(fence: Fence) {
     };
     let given = env::var("GLOCKWORK_STRIKES").ok();
     let given = given.map(|count| count.parse().expect("GLOCKWORK_STRIKES is a number"));
-    let rounds = faults::draw(
-        &mut random(0),
-        fence,
-        given.or_else(|| is_long().then_some(67)),
-    );
+    let count = given.or_else(|| is_long().then_some(67));
+    let rounds = faults::draw(&mut random(0), fence, count);
+    let is_slow = faults::stretch().is_some();
     let Some(mut stage) = Stage::with(Plan {
         servers: 0,
         size: "128m",
@@ -75,7 +80,7 @@ fn judge(fence: Fence) {
         enlarge(&stage.volume, DEVICE_MIB);
     }
     let Some(cluster) = has_netns()
-        .then(|| Cluster::new(&stage, fence, faults::lease()))
+        .then(|| Cluster::new(&stage, fence, faults::lease(), is_slow))
         .flatten()
     else {
         return;
@@ -84,6 +89,8 @@ fn judge(fence: Fence) {
     let injector = Injector {
         cluster: &cluster,
         programs: &programs,
+        ledger: &ledger,
+        is_strict: count.is_some() && !is_slow,
         volume_mib: AtomicU64::new(DEVICE_MIB / 2),
     };
     // Three threads act as the hosts, six as their programs, and one injects the faults. `goes_on` returns true until

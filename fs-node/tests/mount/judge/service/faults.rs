@@ -7,14 +7,17 @@ use std::thread::sleep;
 use std::time::{Duration, Instant};
 
 use glockwork_testing::programs::program;
+use glockwork_testing::wait::until;
 use rand::Rng;
 use rand::rngs::StdRng;
 use rand::seq::SliceRandom;
 use rustix::process::Signal;
 
+use super::healthy::Watch;
 use super::hosts::{Cluster, Fence, Unit};
-use super::network::{Cut, HOSTS, name};
+use super::network::{Cut, HOSTS, endpoint, name};
 use super::programs::Programs;
+use crate::judge::ledger::Ledger;
 
 const LEASE_MS: u64 = 3000;
 /// The device's size. The volume starts at half of it, and grows.
@@ -23,6 +26,11 @@ const GROWTH_MIB: u64 = 4;
 /// How many times in a row the fault `Freeze` freezes and thaws the volume.
 const FREEZES: usize = 5;
 const PROGRAMS_END_MAX: Duration = Duration::from_secs(2);
+pub(super) const RECOVERY_MAX: Duration = Duration::from_secs(60);
+/// The time for a dead host's fence and the replay of its journal.
+const FENCE_MAX: Duration = Duration::from_secs(4);
+/// The time for a program's change itself, which takes several locks and syncs.
+const CHANGE_MAX: Duration = Duration::from_secs(1);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Kind {
@@ -32,6 +40,12 @@ pub(super) enum Kind {
     LeaseOutage,
     LongOutage,
     OutageWithHungDisk,
+    /// An outage after which one host stays cut off for two more leases.
+    LatePort,
+    /// The leader's host and another one lose each other. Both still reach the third.
+    LinkOfLeader,
+    /// The two other hosts lose each other.
+    LinkOfFollowers,
     PartitionOfOne,
     PowerCutOfAll,
     PowerCutOfOne,
@@ -46,11 +60,14 @@ pub(super) enum Kind {
 /// Each kind of fault, with its minimum and maximum duration in ms. There is one test for each fencing method, and the
 /// last column says which of those tests inject the fault by default.
 #[rustfmt::skip]
-const KINDS: [(Kind, u64, u64, &[Fence]); 13] = [
+const KINDS: [(Kind, u64, u64, &[Fence]); 16] = [
     (Kind::ShortOutage, 200, LEASE_MS * 3 / 4, &[Fence::None]),
     (Kind::LeaseOutage, LEASE_MS * 3 / 4, LEASE_MS * 3 / 2, &[Fence::Confirmation]),
     (Kind::LongOutage, LEASE_MS * 2, LEASE_MS * 5, &[Fence::Power]),
     (Kind::OutageWithHungDisk, LEASE_MS, LEASE_MS * 3, &[Fence::None]),
+    (Kind::LatePort, LEASE_MS * 5 / 4, LEASE_MS * 2, &[Fence::None]),
+    (Kind::LinkOfLeader, LEASE_MS * 3 / 2, LEASE_MS * 3, &[Fence::Power]),
+    (Kind::LinkOfFollowers, LEASE_MS * 3 / 2, LEASE_MS * 3, &[Fence::Confirmation]),
     (Kind::PartitionOfOne, LEASE_MS, LEASE_MS * 3, &[Fence::None, Fence::Power, Fence::Confirmation]),
     (Kind::PowerCutOfAll, 100, LEASE_MS, &[Fence::Power, Fence::Confirmation]),
     (Kind::PowerCutOfOne, 100, LEASE_MS * 2, &[Fence::Power]),
@@ -74,14 +91,24 @@ pub(super) struct Fault {
     all_disks: bool,
     /// The time before it strikes.
     calm: Duration,
+    /// For each direction of a link that fails, whether its packets are lost.
+    directions: [bool; 2],
+    /// Whether it lasts beyond its length, until the healthy hosts work. Others may end in the middle of a failover.
+    stays: bool,
+    /// Whether an earlier fault of its round may still hold up any host.
+    follows_harm: bool,
 }
 
 impl Fault {
+    pub(super) const fn is_of_link(&self) -> bool {
+        matches!(self.kind, Kind::LinkOfLeader | Kind::LinkOfFollowers)
+    }
+
     pub(super) const fn is_outage(&self) -> bool {
-        use Kind::{LeaseOutage, LongOutage, OutageWithHungDisk, ShortOutage};
+        use Kind::{LatePort, LeaseOutage, LongOutage, OutageWithHungDisk, ShortOutage};
         matches!(
             self.kind,
-            ShortOutage | LeaseOutage | LongOutage | OutageWithHungDisk
+            ShortOutage | LeaseOutage | LongOutage | OutageWithHungDisk | LatePort
         )
     }
 
@@ -94,18 +121,39 @@ impl Fault {
         }
     }
 
-    /// Returns whether the fault runs a command that needs a working mount. Such a fault must be first in its round.
-    const fn needs_working_mounts(&self) -> bool {
+    /// Returns whether this host's programs must work during the fault.
+    fn spares(&self, host: usize, fence: Fence) -> bool {
+        let is_spared = match self.kind {
+            Kind::LinkOfLeader | Kind::LinkOfFollowers | Kind::KilledServer => true,
+            // Nobody confirms a death here, so the others wait until the victim is back.
+            Kind::PartitionOfOne | Kind::PowerCutOfOne if fence == Fence::Confirmation => false,
+            Kind::PartitionOfOne | Kind::PowerCutOfOne | Kind::KilledMount => host != self.victim,
+            // All hosts share their files, so they wait for a slow disk or a late port too.
+            _ => false,
+        };
+        is_spared && !self.follows_harm
+    }
+
+    /// Returns whether the cluster needs time to recover after the fault.
+    const fn harms(&self) -> bool {
+        !self.is_of_link() && !matches!(self.kind, Kind::Freeze | Kind::Growth)
+    }
+
+    /// Returns whether the fault needs a working mount or a leader. Such a fault must be first in its round.
+    const fn needs_service(&self) -> bool {
         use Kind::{Freeze, Growth, OutageWithHungDisk, SlowDisk};
-        matches!(self.kind, Freeze | Growth | SlowDisk | OutageWithHungDisk)
+        matches!(self.kind, Freeze | Growth | SlowDisk | OutageWithHungDisk) || self.is_of_link()
     }
 }
 
-/// Returns `ms` milliseconds, multiplied by the environment variable `GLOCKWORK_STRETCH` if that is set.
-fn stretched(ms: u64) -> Duration {
+/// Returns the factor for the times on a slow machine.
+pub(super) fn stretch() -> Option<u32> {
     let given = std::env::var("GLOCKWORK_STRETCH").ok();
-    let factor = given.map(|text| text.parse().expect("GLOCKWORK_STRETCH is a number"));
-    Duration::from_millis(ms) * factor.unwrap_or(1)
+    given.map(|text| text.parse().expect("GLOCKWORK_STRETCH is a number"))
+}
+
+fn stretched(ms: u64) -> Duration {
+    Duration::from_millis(ms) * stretch().unwrap_or(1)
 }
 
 pub(super) fn lease() -> Duration {
@@ -120,7 +168,8 @@ pub(super) fn draw(random: &mut StdRng, fence: Fence, count: Option<usize>) -> V
         .filter(|kind| kind.3.contains(&fence))
         .collect();
     kinds.shuffle(random);
-    let share = kinds.len();
+    let (share, is_quick) = (kinds.len(), count.is_none());
+    let calm_ms_max = LEASE_MS / if is_quick { 10 } else { 2 };
     let count = count.unwrap_or(share);
     while kinds.len() < count {
         let mut all = KINDS;
@@ -129,27 +178,47 @@ pub(super) fn draw(random: &mut StdRng, fence: Fence, count: Option<usize>) -> V
     }
     let mut rounds: Vec<Vec<Fault>> = Vec::new();
     for (nth, (kind, least, most, _)) in kinds.into_iter().take(count).enumerate() {
-        let fault = Fault {
+        // It is enough for a quick run that a fault outlasts the lease.
+        let most = if is_quick && least >= LEASE_MS {
+            least.max(LEASE_MS * 4 / 3)
+        } else {
+            most
+        };
+        let mut fault = Fault {
             kind,
             victim: random.random_range(0..HOSTS.len()),
             length: stretched(random.random_range(least..=most)),
             cut: [Cut::Silent, Cut::Silent, Cut::LinkDown][random.random_range(0..3)],
             all_disks: random.random(),
-            calm: Duration::from_millis(random.random_range(0..LEASE_MS / 2)),
+            calm: Duration::from_millis(random.random_range(0..calm_ms_max)),
+            directions: [[true, true], [true, false], [false, true]][random.random_range(0..3)],
+            stays: nth < share || random.random_ratio(2, 3),
+            follows_harm: false,
         };
-        let follows = nth >= share && !fault.needs_working_mounts() && random.random_ratio(1, 3);
+        fault.stays |= fault.is_of_link();
+        let follows = nth >= share && !fault.needs_service() && random.random_ratio(1, 3);
         match rounds.last_mut() {
-            Some(round) if follows => round.push(fault),
+            Some(round) if follows => {
+                fault.follows_harm = round.iter().any(Fault::harms);
+                round.push(fault);
+            }
             _ => rounds.push(vec![fault]),
         }
     }
     rounds
 }
 
+fn others(host: usize) -> [usize; 2] {
+    [1, 2].map(|step| (host + step) % HOSTS.len())
+}
+
 /// Injects faults into the cluster, while each host runs its `programs` on the volume.
 pub(super) struct Injector<'a> {
     pub(super) cluster: &'a Cluster<'a>,
     pub(super) programs: &'a [Programs; 3],
+    pub(super) ledger: &'a Ledger,
+    /// Whether the run has the machine for itself, so that starvation excuses nothing.
+    pub(super) is_strict: bool,
     pub(super) volume_mib: AtomicU64,
 }
 
@@ -166,17 +235,24 @@ impl Injector<'_> {
                 self.disturb_disks("stall", fault)?;
                 self.cut(&HOSTS, fault);
             }
+            Kind::LatePort => self.cut_with_late_port(fault),
+            Kind::LinkOfLeader | Kind::LinkOfFollowers => self.cut_link(fault),
             Kind::PartitionOfOne => self.cut(&[victim], fault),
-            Kind::PowerCutOfAll => self.cut_power(&HOSTS, length),
-            Kind::PowerCutOfOne => self.cut_power(&[victim], length),
+            Kind::PowerCutOfAll => self.cut_power(&HOSTS, fault),
+            Kind::PowerCutOfOne => self.cut_power(&[victim], fault),
             Kind::ShutdownOfAll => {
                 for step in HOSTS {
                     self.shut_down((victim + step) % HOSTS.len());
                 }
-                self.cut_power(&HOSTS, length);
+                self.cut_power(&HOSTS, fault);
                 for programs in self.programs {
                     programs.are_wanted.store(true, SeqCst);
                 }
+            }
+            Kind::KilledServer if fault.stays && !fault.follows_harm => {
+                host.stop(Unit::Server, || host.signal(Unit::Server, Signal::KILL));
+                self.hold(fault);
+                host.start(Unit::Server);
             }
             Kind::KilledServer | Kind::KilledMount => {
                 let is_server = fault.kind == Kind::KilledServer;
@@ -184,7 +260,7 @@ impl Injector<'_> {
                     if is_server { Unit::Server } else { Unit::Mount },
                     Signal::KILL,
                 );
-                sleep(length);
+                self.hold(fault);
             }
             Kind::Freeze => {
                 let freeze = format!("fs-node freeze {} -- sleep 0.1", host.device.path.display());
@@ -228,13 +304,86 @@ impl Injector<'_> {
 
     fn cut(&self, hosts: &[usize], fault: Fault) {
         self.cluster.network.cut(hosts, Some(fault.cut));
-        sleep(fault.length);
+        self.hold(fault);
         self.cluster.network.cut(hosts, None);
     }
 
-    fn cut_power(&self, hosts: &[usize], length: Duration) {
+    fn cut_with_late_port(&self, fault: Fault) {
+        let network = &self.cluster.network;
+        network.cut(&HOSTS, Some(fault.cut));
+        sleep(fault.length);
+        network.cut(&others(fault.victim), None);
+        // The others elect a leader, and the lease that it gives every session runs out.
+        sleep(lease() * 2);
+        network.cut(&[fault.victim], None);
+    }
+
+    fn cut_link(&self, fault: Fault) {
+        let leader = self.leader();
+        let [one, other] = match fault.kind {
+            Kind::LinkOfLeader => [leader, others(leader)[fault.victim % 2]],
+            _ => others(leader),
+        };
+        let ways = [[one, other], [other, one]]
+            .into_iter()
+            .zip(fault.directions);
+        let ways = Vec::from_iter(ways.filter_map(|(way, is_lost)| is_lost.then_some(way)));
+        for &way in &ways {
+            self.cluster.network.lose(way, true);
+            let (leader, [from, to]) = (name(leader), way.map(name));
+            self.cluster.note(&format!(
+                "{leader} leads; packets from {from} to {to} are lost"
+            ));
+        }
+        self.hold(fault);
+        for way in ways {
+            self.cluster.network.lose(way, false);
+        }
+    }
+
+    fn leader(&self) -> usize {
+        let mut leader = None;
+        until("a server leads", || {
+            let status = self.run(0, "dlm status").unwrap_or_default();
+            let leads = |host: &usize| status.contains(&format!("server {} leads;", host + 1));
+            leader = HOSTS.into_iter().find(leads);
+            leader.is_some()
+        });
+        leader.expect("a leader")
+    }
+
+    /// Waits until a fault may end, and reports a healthy host that is not served meanwhile.
+    fn hold(&self, fault: Fault) {
+        let cluster = self.cluster;
+        let hosts = HOSTS
+            .into_iter()
+            .filter(|&host| fault.spares(host, cluster.fence));
+        let watch = Watch {
+            hosts: hosts.collect(),
+            length: fault.length,
+            stays: fault.stays,
+            wait_max: match (self.is_strict, fault.may_kill(fault.victim)) {
+                (true, true) => lease() * 2 + FENCE_MAX + CHANGE_MAX,
+                (true, false) => lease() * 2 + CHANGE_MAX,
+                (false, _) => RECOVERY_MAX,
+            },
+        };
+        match watch.run(self.programs) {
+            Ok(_) if watch.hosts.is_empty() => {}
+            Ok(longest) => cluster.note(&format!("the healthy hosts waited at most {longest:.1?}")),
+            Err(lack) => {
+                self.ledger
+                    .report(format!("during {:?}: {lack}", fault.kind));
+                let host = watch.hosts[0];
+                let status = self.run(host, &format!("dlm --endpoints {} status", endpoint(host)));
+                cluster.note(&status.unwrap_or_else(|error| error));
+            }
+        }
+    }
+
+    fn cut_power(&self, hosts: &[usize], fault: Fault) {
         self.cluster.cut_power(hosts);
-        sleep(length);
+        self.hold(fault);
         for &host in hosts {
             self.cluster.hosts[host].keep_down(false);
         }

@@ -69,7 +69,7 @@ fn a_virtual_machine_sees_no_error_in_an_outage() {
     }) else {
         return;
     };
-    let Some(cluster) = Cluster::new(&stage, Fence::None, LEASE) else {
+    let Some(cluster) = Cluster::new(&stage, Fence::None, LEASE, true) else {
         return;
     };
     // Unlike SCSI and NVMe, virtio-blk has no timeout in the guest.

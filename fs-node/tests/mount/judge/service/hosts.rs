@@ -89,7 +89,7 @@ pub(super) struct Cluster<'a> {
     pub(super) stage: &'a Stage,
     pub(super) network: Network<'a>,
     pub(super) hosts: [Host; 3],
-    fence: Fence,
+    pub(super) fence: Fence,
     start: Instant,
 }
 
@@ -137,7 +137,12 @@ impl Host {
 
 impl<'a> Cluster<'a> {
     /// Sets the hosts up. Each boots when a thread calls [`Self::run`] for it.
-    pub(super) fn new(stage: &'a Stage, fence: Fence, lease: Duration) -> Option<Self> {
+    pub(super) fn new(
+        stage: &'a Stage,
+        fence: Fence,
+        lease: Duration,
+        is_slow: bool,
+    ) -> Option<Self> {
         let hosts = HOSTS.map(|host| {
             let dir = stage.path(&name(host));
             fs::create_dir(&dir).unwrap();
@@ -153,12 +158,14 @@ impl<'a> Cluster<'a> {
             return None;
         };
         let peers = HOSTS.map(|host| format!("{}={}", host + 1, endpoint(host)));
-        // With the default server lease, a busy machine has little time left between failovers.
         let mut settings = format!(
-            "peer = {peers:?}\ninsecure = true\nserver-lease-ms = {}\nsession-lease-ms = {}\n",
-            lease.as_millis() / 3,
+            "peer = {peers:?}\ninsecure = true\nsession-lease-ms = {}\n",
             lease.as_millis()
         );
+        // With the default server lease, a slow machine has little time left between failovers.
+        if is_slow {
+            settings += &format!("server-lease-ms = {}\n", lease.as_millis() / 3);
+        }
         if fence == Fence::Power {
             let agent = stage.path("agent");
             fs::write(&agent, AGENT).unwrap();

@@ -89,6 +89,14 @@ impl<'a> Network<'a> {
         self.change(hosts, |port| port.cut = cut);
     }
 
+    /// Loses the packets from one host to another, or lets them pass again. They go to a hardware address that nobody
+    /// has, so the sender gets no error.
+    pub(super) fn lose(&self, [from, to]: [usize; 2], are_lost: bool) {
+        let neighbour = format!("{} lladdr 02:00:00:00:00:99 dev eth0", address(to));
+        let verb = if are_lost { "replace" } else { "delete" };
+        self.ip(from, &format!("neighbour {verb} {neighbour}\n"));
+    }
+
     /// Marks hosts as powered on or off. A power cut only kills a host's processes, so the kernel, which all hosts
     /// share, would close their connections. A real host would fall silent, so the switch drops this one's packets.
     pub(super) fn set_up(&self, hosts: &[usize], is_up: bool) {

@@ -8,13 +8,11 @@ use std::sync::atomic::Ordering::SeqCst;
 use std::thread::sleep;
 use std::time::{Duration, Instant};
 
-use super::faults::{Fault, Injector};
+use super::faults::{Fault, Injector, RECOVERY_MAX};
 use super::hosts::Unit;
 use super::network::{HOSTS, name};
 use super::programs::PROGRAMS;
 use crate::judge::ledger::Ledger;
-
-const RECOVERY_MAX: Duration = Duration::from_secs(60);
 
 /// The events on a host during one round.
 #[derive(Debug, Default, PartialEq)]
@@ -76,11 +74,29 @@ impl<'a> Judge<'a> {
         for (host, events) in all_events.iter().enumerate() {
             self.check_events(round, host, events);
         }
+        self.excuse_abandoned_sessions(round);
         for failure in failures {
             cluster.note(failure.trim());
             if all_events.iter().all(|events| events.deaths.is_empty()) {
                 self.report(round, &failure);
             }
+        }
+    }
+
+    /// Accounts for the sessions that this round's victims have left behind. If nobody needs such a session's locks,
+    /// it dies many rounds later.
+    fn excuse_abandoned_sessions(&mut self, round: &[Fault]) {
+        let is_victim = |&host: &usize| round.iter().any(|fault| fault.may_kill(host));
+        for host in HOSTS.into_iter().filter(is_victim) {
+            let table = self.injector.run(host, "dlm sessions").unwrap_or_default();
+            let own = table.lines().filter_map(|line| {
+                let mut words = line.split_whitespace();
+                let session: u64 = words.next()?.parse().ok()?;
+                (words.next()? == name(host)).then_some(session)
+            });
+            let mut own = BTreeSet::from_iter(own);
+            own.pop_last();
+            self.dead.extend(own);
         }
     }
 
@@ -104,6 +120,8 @@ impl<'a> Judge<'a> {
                 self.count("deaths by a fault");
             } else if round.iter().any(Fault::is_outage) {
                 self.report(round, &format!("an outage of all has killed {name}: {why}"));
+            } else if self.injector.is_strict || round.iter().any(Fault::is_of_link) {
+                self.report(round, &format!("{name} was healthy, but has died: {why}"));
             } else {
                 self.count("DEATHS WITHOUT A CAUSE, as on a starved machine");
             }
