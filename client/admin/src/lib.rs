@@ -19,6 +19,8 @@ pub mod machine;
 pub mod nodes;
 pub mod rights;
 #[doc(hidden)]
+pub mod signals;
+#[doc(hidden)]
 pub mod vouching;
 
 mod service;

@@ -8,6 +8,7 @@ use std::process::ExitCode;
 
 use dlm_admin::nodes::only_volume;
 use dlm_admin::rights::{self, Right};
+use dlm_admin::signals::IgnoredSignals;
 use dlm_locks::Servers;
 use glockwork_runs::{ExecRun, Run, Scenario, directory, report};
 use tokio::signal::unix::{Signal, SignalKind, signal};
@@ -84,12 +85,14 @@ struct Signals([Signal; 2], Option<Signal>);
 
 impl Signals {
     fn catch() -> std::io::Result<Self> {
+        let hangup = SignalKind::hangup().as_raw_value();
+        let outlives_terminal = IgnoredSignals::read().is_ok_and(|all| all.contains(hangup));
         Ok(Self(
             [
                 signal(SignalKind::interrupt())?,
                 signal(SignalKind::terminate())?,
             ],
-            (!ignores_hangup())
+            (!outlives_terminal)
                 .then(|| signal(SignalKind::hangup()))
                 .transpose()?,
         ))
@@ -104,14 +107,6 @@ impl Signals {
         }
         display.print("stopping; interrupt again to exit at once");
     }
-}
-
-/// Returns whether the run is meant to outlive its terminal, as under `nohup`.
-fn ignores_hangup() -> bool {
-    let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
-    let mask = status.lines().find_map(|line| line.strip_prefix("SigIgn:"));
-    // SIGHUP has the lowest bit.
-    mask.is_some_and(|mask| u64::from_str_radix(mask.trim(), 16).is_ok_and(|mask| mask & 1 != 0))
 }
 
 async fn second_interrupt() -> Result<ExitCode, WorkloadError> {

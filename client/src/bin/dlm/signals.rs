@@ -1,11 +1,11 @@
 //! Signal handling for `dlm`: receives signals, and ends long-running subcommands on Ctrl-C.
 
-use std::fs;
 use std::future::poll_fn;
 use std::io;
 use std::process::ExitCode;
 use std::task::Poll;
 
+use dlm_admin::signals::IgnoredSignals;
 use nix::sys::signal::SigSet;
 use nix::sys::signalfd::{SfdFlags, SignalFd};
 use rustix::process::Signal;
@@ -63,8 +63,8 @@ pub(crate) fn set(signals: &[Signal]) -> SigSet {
 
 /// Leaves out the signals that this process ignores.
 fn not_ignored(signals: &[Signal]) -> io::Result<Vec<Signal>> {
-    let ignored = ignored(&fs::read_to_string("/proc/self/status")?);
-    let is_delivered = |each: &Signal| ignored >> (each.as_raw() - 1) & 1 == 0;
+    let ignored = IgnoredSignals::read()?;
+    let is_delivered = |each: &Signal| !ignored.contains(each.as_raw());
     Ok(signals.iter().copied().filter(is_delivered).collect())
 }
 
@@ -75,15 +75,6 @@ pub(crate) fn reset_for_children(signals: &[Signal]) -> io::Result<()> {
     signals
         .iter()
         .try_for_each(|each| signal(SignalKind::from_raw(each.as_raw())).map(drop))
-}
-
-/// Parses the mask of ignored signals, with signal 1 in the lowest bit. Returns 0 if the kernel omits it.
-fn ignored(status: &str) -> u64 {
-    status
-        .lines()
-        .find_map(|line| line.strip_prefix("SigIgn:"))
-        .and_then(|set| u64::from_str_radix(set.trim(), 16).ok())
-        .unwrap_or(0)
 }
 
 /// The signals that interrupt a command, by priority.
@@ -103,17 +94,5 @@ pub(crate) async fn until_interrupted(
             let number = u8::try_from(signal.as_raw()).unwrap_or_default();
             Ok(ExitCode::from(128 + number))
         }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn mask_of_ignored_signals_is_parsed() {
-        let status = "Name:\tdlm\nSigIgn:\t0000000000001003\nSigCgt:\t0000000000000004\n";
-        assert_eq!(ignored(status), 0x1003);
-        assert_eq!(ignored("Name:\tdlm\n"), 0);
     }
 }
