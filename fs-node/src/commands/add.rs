@@ -360,6 +360,12 @@ fn fence_flags(guard: Guard, is_fenced: bool) -> Vec<String> {
     print_report(&format!(
         "fence      {by}, with a lease of {seconds} s\nrisk       {not_against}\n"
     ));
+    if guard == Guard::Operator {
+        print_report(
+            "stall      until you confirm a dead host's fence, its files wait, and so do\n           \
+             about a third of the other hosts' new locks on their own files\n",
+        );
+    }
     let fenced = is_fenced.then(|| "--fenced".to_owned());
     Vec::from_iter([format!("--lease {seconds}")].into_iter().chain(fenced))
 }
