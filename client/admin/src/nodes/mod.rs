@@ -20,7 +20,9 @@ pub use glockwork_proto::node::{
     Workload, WorkloadLedger, WorkloadPhase, WorkloadResult, nodes_lockspace,
 };
 pub use handle::{NodeCallError, NodeHandle, Reports};
-pub use mounts::{FoundMount, announce_mount, announce_stall, find_mounts, stalls};
+pub use mounts::{
+    FoundMount, announce_fault, announce_mount, announce_stall, find_faults, find_mounts, stalls,
+};
 #[doc(hidden)]
 pub use service::{NodeService as Door, NodeServiceError as DoorError};
 pub use service::{NodeService, NodeServiceError, OrderError, Orders};

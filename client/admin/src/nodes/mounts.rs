@@ -17,6 +17,9 @@ use crate::inspect::{InspectError, search};
 /// With its prefix, a digit and a space, a piece of text fills the 64 bytes of a resource's name.
 const PIECE_BYTES: usize = 55;
 
+/// The prefix of the lock names for an injected fault.
+const FAULT: &[u8] = b"fault ";
+
 /// Shows a mount to [`find_mounts`] until the result is dropped. Each text is cut after 550 bytes.
 ///
 /// # Errors
@@ -44,6 +47,18 @@ pub async fn announce_stall(
     announce(client, lockspace, &[(STALL, why)]).await
 }
 
+/// Shows a fault that was injected into a node to [`find_faults`], until the result is dropped.
+///
+/// # Errors
+/// [`LockError`].
+pub async fn announce_fault(
+    client: &Client,
+    lockspace: &str,
+    what: &str,
+) -> Result<Vec<Guard>, LockError> {
+    announce(client, lockspace, &[(FAULT, what)]).await
+}
+
 async fn announce(
     client: &Client,
     lockspace: &str,
@@ -68,6 +83,27 @@ pub async fn find_mounts(
     servers: &Servers,
     lockspace: &str,
 ) -> Result<Vec<FoundMount>, InspectError> {
+    Ok(mounts::of(held(servers, lockspace).await?))
+}
+
+/// Returns a line for each node of the volume of `lockspace` that has an injected fault.
+///
+/// # Errors
+/// [`InspectError`].
+pub async fn find_faults(servers: &Servers, lockspace: &str) -> Result<Vec<String>, InspectError> {
+    let sessions = held(servers, lockspace).await?.into_iter();
+    let lines = sessions.filter_map(|((_, name), mut held)| {
+        held.sort();
+        let what = text(&held, FAULT)?;
+        let remedy = format!("dlm node store {name} works --lockspace {lockspace}");
+        Some(format!(
+            "{name} has an injected fault: {what}; {remedy} ends it"
+        ))
+    });
+    Ok(lines.collect())
+}
+
+async fn held(servers: &Servers, lockspace: &str) -> Result<Held, InspectError> {
     let mut sessions = Held::new();
     for resource in search(servers, &nodes_lockspace(lockspace), |_| true).await? {
         for lock in resource.locks {
@@ -76,7 +112,7 @@ pub async fn find_mounts(
                 .push(resource.object.name.as_bytes().to_vec());
         }
     }
-    Ok(mounts::of(sessions))
+    Ok(sessions)
 }
 
 /// Returns a line for each stalled node, with the reason. The graph must include the nodes' lockspace.

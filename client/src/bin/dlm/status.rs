@@ -11,7 +11,7 @@ use std::time::Duration;
 use dlm_admin::inspect::{self, ClusterStatus, InspectError, Program};
 use dlm_admin::inspect::{SLOTS, ServerStatus};
 use dlm_admin::nodes::here::{self, Trouble};
-use dlm_admin::nodes::{FoundMount, find_mounts, nodes_lockspace};
+use dlm_admin::nodes::{FoundMount, find_faults, find_mounts, nodes_lockspace};
 use dlm_locks::{Servers, Tls};
 use glockwork_views::protection::{Guard, Protection};
 use serde::Serialize;
@@ -83,8 +83,12 @@ pub(crate) async fn run(servers: &Servers, arguments: &JsonFlag) -> Result<(), C
 }
 
 /// Lists the mounts that have failed or stall. A mount publishes that state by holding a lock, so this needs a cluster
-/// that serves all slots.
-async fn mounts_in_trouble(servers: &Servers, status: &ServerStatus) -> Vec<FoundMount> {
+/// that serves all slots. Nodes publish their injected faults in the same way, and those go into `warnings`.
+async fn mounts_in_trouble(
+    servers: &Servers,
+    status: &ServerStatus,
+    warnings: &mut Vec<String>,
+) -> Vec<FoundMount> {
     if status.coverage.slots < SLOTS {
         return Vec::new();
     }
@@ -97,6 +101,7 @@ async fn mounts_in_trouble(servers: &Servers, status: &ServerStatus) -> Vec<Foun
         {
             // The caller may lack the right to look at a volume.
             mounts.extend(find_mounts(servers, volume).await.unwrap_or_default());
+            warnings.extend(find_faults(servers, volume).await.unwrap_or_default());
         }
     };
     if timeout(MOUNTS_WAIT_MAX, finding).await.is_err() {
@@ -132,7 +137,7 @@ async fn show_cluster(
     let live = status.sessions.iter().filter(|one| !one.dead);
     let locking = live.filter(|one| one.locks + one.waiting > 0);
     let programs = programs(servers, locking.map(|one| one.session).collect()).await;
-    let mounts = mounts_in_trouble(servers, &status).await;
+    let mounts = mounts_in_trouble(servers, &status, &mut warnings).await;
     let rendered = if arguments.json {
         output::json(&Document {
             status: &status,

@@ -4,10 +4,10 @@
 use std::time::Duration;
 use std::{mem, panic, process, thread};
 
-use dlm_admin::nodes::announce_stall;
+use dlm_admin::nodes::{announce_fault, announce_stall};
 use dlm_admin::terminal::Stderr;
-use fs_node::Node;
 use fs_node::mount::Mount;
+use fs_node::{Node, StoreFault};
 use tokio::time::{sleep, timeout};
 
 use super::mounted::{MountConfig, report_state};
@@ -56,10 +56,19 @@ pub(super) fn disk_hang(node: &Node) -> Option<String> {
     (age >= DISK_HANGS_AFTER).then(|| format!("the disk {path} has not answered for {seconds} s"))
 }
 
-/// Shows each hang of the disk to the cluster, until the session ends.
+fn injected_fault(node: &Node) -> Option<String> {
+    match node.store_fault() {
+        StoreFault::None => None,
+        StoreFault::Stall => Some("its storage hangs".into()),
+        StoreFault::Delay(by) => Some(format!("its storage takes {by:?} longer")),
+        StoreFault::Fail => Some("its storage fails".into()),
+    }
+}
+
+/// Shows each hang and each injected fault of the disk to the cluster, until the session ends.
 pub(super) async fn announce_disk_hangs(node: Node) {
     let why = format!("the disk {} hangs", node.disk_wait().0.display());
-    let mut announced = None;
+    let (mut announced, mut shown_fault) = (None, None);
     while node.lease().is_ok() {
         if !disk_hangs(&node) {
             announced = None;
@@ -67,6 +76,12 @@ pub(super) async fn announce_disk_hangs(node: Node) {
             announced = announce_stall(node.client(), node.lockspace(), &why)
                 .await
                 .ok();
+        }
+        let fault = injected_fault(&node);
+        shown_fault.take_if(|(shown, _)| Some(&*shown) != fault.as_ref());
+        if let (Some(fault), None) = (fault, &shown_fault) {
+            let guards = announce_fault(node.client(), node.lockspace(), &fault).await;
+            shown_fault = guards.ok().map(|guards| (fault, guards));
         }
         sleep(DISK_CHECK_EVERY).await;
     }
