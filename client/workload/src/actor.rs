@@ -2,14 +2,14 @@
 //! runs, and undoes the remaining faults at the end. A member is a lock server or a filesystem node. A verb is
 //! the kind of an action.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Display;
 use std::sync::Arc;
 use std::time::Duration;
 
 use dlm_admin::inspect;
 use dlm_admin::nodes::NodeHandle;
-use glockwork_runs::{Action, Event, EventKind, Member, Scenario, Target, Verb};
+use glockwork_runs::{Action, Direction, Event, EventKind, Member, Scenario, Target, Verb};
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
 use crate::injector::Injector;
@@ -25,6 +25,8 @@ pub(crate) struct Actor {
     injector: Injector,
     /// The active faults: the member, and the verb that undoes the fault.
     active_faults: BTreeSet<(Member, &'static str)>,
+    /// The ends of each link with an active fault of its own, by the index of the action.
+    active_links: BTreeMap<usize, [Member; 2]>,
     /// How many of the scenario's actions have ended, and a sentence for each failure.
     ended: usize,
     failures: Vec<String>,
@@ -36,6 +38,7 @@ impl Actor {
             shared,
             injector,
             active_faults: BTreeSet::new(),
+            active_links: BTreeMap::new(),
             ended: 0,
             failures: Vec::new(),
         }
@@ -44,9 +47,19 @@ impl Actor {
     /// Performs each action at its time. It goes on after a failure, because later actions may undo faults.
     pub(crate) async fn run(&mut self, scenario: &Scenario) {
         let mut chosen: Vec<Vec<Member>> = Vec::new();
-        for action in &scenario.actions {
+        for (number, action) in scenario.actions.iter().enumerate() {
             sleep_until(self.shared.at(Duration::from_micros(action.at_us))).await;
-            let members = if action.undoes.is_empty() {
+            for &undone in &action.undoes {
+                self.heal_link(undone).await;
+            }
+            let members = if let Some(peer) = scenario.peer(number) {
+                if action.undoes.is_empty()
+                    && let Err(why) = self.disturb_link(number, action, peer).await
+                {
+                    self.fail(action.verb, &between(&[&action.target, peer]), &why);
+                }
+                Vec::new()
+            } else if action.undoes.is_empty() {
                 let resolved = self.resolve(&action.target).await;
                 resolved.unwrap_or_else(|why| {
                     self.fail(action.verb, &action.target, &why);
@@ -98,6 +111,41 @@ impl Actor {
                 self.fail(verb, &member, &why);
             }
         }
+        for link in std::mem::take(&mut self.active_links).into_values() {
+            if let Err(why) = self.injector.act_on_link(Verb::Heal, &link).await {
+                self.fail(Verb::Heal, &between(&link), &why);
+            }
+        }
+    }
+
+    /// Cuts or slows one link. Its event has no members, because the verdict would excuse their failures.
+    async fn disturb_link(
+        &mut self,
+        number: usize,
+        action: &Action,
+        peer: &Target,
+    ) -> Result<(), String> {
+        let link = self.resolve_link(&action.target, peer).await?;
+        // Note the fault before injecting it, so that a cancelled, partial injection is undone too.
+        self.active_links.insert(number, link.clone());
+        self.injector.act_on_link(action.verb, &link).await?;
+        let (kind, text) = (action.verb.event(), describe_link(action.verb, &link));
+        (self.shared).record(Event::of_all(self.shared.now_us(), kind, text));
+        Ok(())
+    }
+
+    /// Heals the link that an action has disturbed, if any. Its event is a note, because a heal without members stands
+    /// for that of all.
+    async fn heal_link(&mut self, number: usize) {
+        let Some(link) = self.active_links.get(&number).cloned() else {
+            return;
+        };
+        if let Err(why) = self.injector.act_on_link(Verb::Heal, &link).await {
+            return self.fail(Verb::Heal, &between(&link), &why);
+        }
+        self.active_links.remove(&number);
+        let text = describe_link(Verb::Heal, &link);
+        (self.shared).record(Event::of_all(self.shared.now_us(), EventKind::Note, text));
     }
 
     async fn perform(&mut self, verb: Verb, members: &[Member]) {
@@ -107,8 +155,10 @@ impl Actor {
             self.record(verb, members);
         }
         for member in members {
-            let before = self.session(member).await;
+            // Ask only if necessary: while the servers are cut off, each question takes its whole timeout.
+            let mut before = None;
             if rolling {
+                before = self.session(member).await;
                 self.record(verb, std::slice::from_ref(member));
             }
             // Note the fault before injecting it, so that a cancelled, partial injection is undone too.
@@ -171,17 +221,35 @@ impl Actor {
             Target::Everything => servers().chain(nodes()).collect(),
             Target::Leader => vec![Member::Server(self.leader().await?)],
             Target::Follower => {
-                let leader = self.leader().await?;
-                let follower = self
-                    .injector
-                    .servers
-                    .keys()
-                    .find(|&&number| number != leader);
-                vec![Member::Server(
-                    *follower.ok_or("the cluster has no follower")?,
-                )]
+                let follower = self.followers().await?.into_iter().next();
+                vec![follower.ok_or("the cluster has no follower")?]
             }
         })
+    }
+
+    /// Resolves the ends of a link to two different members.
+    async fn resolve_link(&self, target: &Target, peer: &Target) -> Result<[Member; 2], String> {
+        let mut choices = Vec::new();
+        for end in [target, peer] {
+            choices.push(match end {
+                Target::Follower => self.followers().await?,
+                _ => self.resolve(end).await?,
+            });
+        }
+        let link = choices[0].iter().find_map(|one| {
+            let other = choices[1].iter().find(|&other| other != one)?;
+            Some([one.clone(), other.clone()])
+        });
+        link.ok_or_else(|| "both ends are the same server".into())
+    }
+
+    async fn followers(&self) -> Result<Vec<Member>, String> {
+        let leader = self.leader().await?;
+        let all = self.injector.servers.keys().copied();
+        Ok(all
+            .filter(|&number| number != leader)
+            .map(Member::Server)
+            .collect())
     }
 
     async fn leader(&self) -> Result<u64, String> {
@@ -259,9 +327,32 @@ impl Actor {
 /// The verbs that undo a fault.
 const UNDOING: [Verb; 4] = [Verb::Restart, Verb::Resume, Verb::Heal, Verb::ReleaseStore];
 
+fn ms(us: u64) -> String {
+    format!("{} ms", us as f64 / 1e3)
+}
+
+fn between([one, other]: &[impl Display; 2]) -> String {
+    format!("{one} <-> {other}")
+}
+
+fn describe_link(verb: Verb, link @ [target, peer]: &[Member; 2]) -> String {
+    let (direction, effect) = match verb {
+        Verb::Cut(direction) => (direction, "cut".into()),
+        Verb::Slow {
+            direction,
+            delay_us,
+        } => (direction, format!("{} late", ms(delay_us))),
+        _ => (Direction::Both, "healed".into()),
+    };
+    match direction {
+        Direction::Both => format!("{}: {effect}", between(link)),
+        Direction::From => format!("{target} -> {peer}: {effect}"),
+        Direction::To => format!("{peer} -> {target}: {effect}"),
+    }
+}
+
 /// Describes an event without naming its members.
 fn describe(verb: Verb) -> String {
-    let ms = |us: u64| format!("{} ms", us as f64 / 1e3);
     match verb {
         Verb::Cut(direction) => match direction.name() {
             None => "cut off".into(),

@@ -96,7 +96,7 @@ impl Injector {
     ) -> Result<(), String> {
         match (verb, &self.control) {
             (Verb::Cut(Direction::Both), Some(control)) => control.run("partition", who).await,
-            (Verb::Cut(direction), _) => self.inject(who, direction, Fault::Cut).await,
+            (Verb::Cut(direction), _) => self.inject(self.links(who)?, direction, Fault::Cut).await,
             (
                 Verb::Slow {
                     direction,
@@ -104,17 +104,17 @@ impl Injector {
                 },
                 _,
             ) => {
-                self.inject(who, direction, Fault::Delay { us: delay_us })
+                self.inject(self.links(who)?, direction, Fault::Delay { us: delay_us })
                     .await
             }
             (Verb::Heal, Some(control)) => {
                 control.run("heal", who).await?;
                 // Also remove faults injected through the servers. This fails harmlessly if they do not allow
                 // injection.
-                let _ = self.heal(who).await;
+                let _ = self.heal(self.links(who)?).await;
                 Ok(())
             }
-            (Verb::Heal, None) => self.heal(who).await,
+            (Verb::Heal, None) => self.heal(self.links(who)?).await,
             (Verb::Kill, Some(control)) => control.run("kill", who).await,
             (Verb::Restart | Verb::RestartRolling, Some(control)) => {
                 control.run("restart", who).await
@@ -134,9 +134,32 @@ impl Injector {
         }
     }
 
-    /// Injects a fault on each link of the member, at each server on that link.
-    async fn inject(&self, who: &Who, direction: Direction, fault: Fault) -> Result<(), String> {
-        for (member, other) in self.links(who)? {
+    /// Cuts, slows or heals one link. The servers do that, because a control command takes only whole members.
+    pub(crate) async fn act_on_link(
+        &self,
+        verb: Verb,
+        [one, other]: &[Who; 2],
+    ) -> Result<(), String> {
+        let link = vec![(member(one)?, member(other)?)];
+        match verb {
+            Verb::Cut(direction) => self.inject(link, direction, Fault::Cut).await,
+            Verb::Slow {
+                direction,
+                delay_us: us,
+            } => self.inject(link, direction, Fault::Delay { us }).await,
+            Verb::Heal => self.heal(link).await,
+            _ => Err("this action does not apply to a link".into()),
+        }
+    }
+
+    /// Injects a fault on each link, at each server on that link.
+    async fn inject(
+        &self,
+        links: Vec<(Member, Member)>,
+        direction: Direction,
+        fault: Fault,
+    ) -> Result<(), String> {
+        for (member, other) in links {
             let (from, to) = match direction {
                 Direction::Both | Direction::From => (member, other),
                 Direction::To => (other, member),
@@ -157,9 +180,9 @@ impl Injector {
         Ok(())
     }
 
-    async fn heal(&self, who: &Who) -> Result<(), String> {
+    async fn heal(&self, links: Vec<(Member, Member)>) -> Result<(), String> {
         let mut failed = None;
-        for (from, to) in self.links(who)? {
+        for (from, to) in links {
             for at in self.ends(&from, &to) {
                 let healed = fault_injection::heal_here(at, Some((from.clone(), to.clone()))).await;
                 if let Err(error) = healed {
@@ -175,9 +198,8 @@ impl Injector {
         let server = |number: u64| Member::Server(ServerId(number));
         let servers = self.servers.keys().copied();
         Ok(match who {
-            Who::Node(name) => {
-                let name = Name::new(name.as_str()).map_err(|error| error.to_string())?;
-                let node = Member::Session(name);
+            Who::Node(_) => {
+                let node = member(who)?;
                 servers
                     .map(|number| (node.clone(), server(number)))
                     .collect()
@@ -201,6 +223,15 @@ impl Injector {
         ends.into_iter()
             .flatten()
             .filter_map(|number| self.servers.get(&number))
+    }
+}
+
+fn member(who: &Who) -> Result<Member, String> {
+    match who {
+        Who::Node(name) => Name::new(name.as_str())
+            .map(Member::Session)
+            .map_err(|error| error.to_string()),
+        Who::Server(number) => Ok(Member::Server(ServerId(*number))),
     }
 }
 

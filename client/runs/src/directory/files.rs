@@ -84,7 +84,9 @@ fn config(config: &Config, scenario: Option<&Scenario>) -> String {
             "# It is the scenario {name}, with all that it left open; {SCENARIO} is that as it was written.\n"
         );
     }
-    text + "\n" + &Scenario::of_run(config, actions).to_toml()
+    let mut again = Scenario::of_run(config, actions);
+    again.peers = scenario.map(|one| one.peers.clone()).unwrap_or_default();
+    text + "\n" + &again.to_toml()
 }
 
 /// Serializes to a single line: with a line for each interval's operation count, the file would be far too long.

@@ -15,6 +15,9 @@ use crate::config::Bounds;
 use crate::limits::{ACTIONS_MAX, SCENARIO_BYTES_MAX};
 use crate::settings::Settings;
 
+/// An action, and the link's other end if it applies to one link.
+type Step = (Action, Option<Target>);
+
 impl Scenario {
     /// Reads a file.
     ///
@@ -67,12 +70,13 @@ fn scenario(file: &File, mistakes: &mut Mistakes<'_>) -> Scenario {
         action(timed, &mut actions, mistakes);
     }
     if actions.len() > ACTIONS_MAX {
-        let line = actions[ACTIONS_MAX].line;
+        let line = actions[ACTIONS_MAX].0.line;
         let text = format!("a scenario has at most {ACTIONS_MAX} actions; leave some out");
         mistakes.add_at(line, text);
         actions.truncate(ACTIONS_MAX);
     }
-    let actions = sort_and_pair_undos(actions, mistakes);
+    let (actions, peers): (_, Vec<_>) = sort_and_pair_undos(actions, mistakes).into_iter().unzip();
+    let peers = peers.into_iter().enumerate();
     let stem = Path::new(mistakes.shown).file_stem();
     Scenario {
         name: stem.map_or_else(String::new, |stem| stem.to_string_lossy().into_owned()),
@@ -80,6 +84,9 @@ fn scenario(file: &File, mistakes: &mut Mistakes<'_>) -> Scenario {
         expect,
         bounds,
         actions,
+        peers: peers
+            .filter_map(|(number, peer)| Some((number, peer?)))
+            .collect(),
         text: mistakes.text.into(),
         shown: mistakes.shown.into(),
     }
@@ -145,16 +152,18 @@ fn expected(expected: &Expected, mistakes: &mut Mistakes<'_>) -> (Expect, Bounds
 }
 
 /// Appends an action and, if it has a duration, the action that undoes it.
-fn action(timed: &Timed, actions: &mut Vec<Action>, mistakes: &mut Mistakes<'_>) {
+fn action(timed: &Timed, actions: &mut Vec<Step>, mistakes: &mut Mistakes<'_>) {
     let verb = verb(timed, mistakes);
     let at_us = mistakes.read(Some(&timed.time), units::parse_time);
     let target = mistakes.read(Some(&timed.target), str::parse::<Target>);
+    let peer = mistakes.read(timed.peer.as_ref(), str::parse::<Target>);
     let lasts_us = mistakes.read(timed.lasts.as_ref(), units::parse_time);
     let (Some(verb), Some(at_us), Some(target)) = (verb, at_us, target) else {
         return;
     };
     let line = mistakes.line(&timed.verb.span());
-    if let Some(text) = target_mismatch(verb, &target) {
+    let of_link = || link_mismatch(verb, &target, peer.as_ref()?);
+    if let Some(text) = target_mismatch(verb, &target).or_else(of_link) {
         mistakes.add_at(line, text);
         return;
     }
@@ -169,21 +178,42 @@ fn action(timed: &Timed, actions: &mut Vec<Action>, mistakes: &mut Mistakes<'_>)
         return;
     }
     if let (Some(verb), Some(lasts_us)) = (undone_by, lasts_us) {
-        actions.push(Action {
+        let undo = Action {
             at_us: at_us.saturating_add(lasts_us),
             verb,
             target: target.clone(),
             undoes: undoes.clone(),
             line,
-        });
+        };
+        actions.push((undo, peer.clone()));
     }
-    actions.push(Action {
+    let action = Action {
         at_us,
         verb,
         target,
         undoes,
         line,
-    });
+    };
+    actions.push((action, peer));
+}
+
+/// Returns an error message if the two have no link, or the verb does not apply to one.
+fn link_mismatch(verb: Verb, target: &Target, peer: &Target) -> Option<String> {
+    if !matches!(verb, Verb::Cut(_) | Verb::Slow { .. } | Verb::Heal) {
+        Some(format!(
+            "`{verb}` does not apply to a link: leave `peer` out"
+        ))
+    } else if target.is_several() || peer.is_several() {
+        Some("a link has one member at each end: give no group as `target` or `peer`".into())
+    } else if target.is_of_nodes() && peer.is_of_nodes() {
+        Some("nodes do not talk to each other: give a server as `target` or `peer`".into())
+    } else if target == peer && *peer != Target::Follower {
+        Some(format!(
+            "{target} has no link to itself: give another `peer`"
+        ))
+    } else {
+        None
+    }
 }
 
 /// Returns an error message if the verb does not apply to the target.
@@ -274,18 +304,20 @@ fn check_delay(verb: Verb, timed: &Timed, delay_us: Option<u64>, mistakes: &mut 
 }
 
 /// Sorts the actions by time, and records which earlier actions each one undoes.
-fn sort_and_pair_undos(mut actions: Vec<Action>, mistakes: &mut Mistakes<'_>) -> Vec<Action> {
+fn sort_and_pair_undos(mut actions: Vec<Step>, mistakes: &mut Mistakes<'_>) -> Vec<Step> {
     // At equal times, undoing comes first, so that a fault can begin at the moment when the previous one ends.
-    actions.sort_by_key(|action| (action.at_us, action.verb.undone_by().is_some(), action.line));
+    actions
+        .sort_by_key(|(action, _)| (action.at_us, action.verb.undone_by().is_some(), action.line));
     let mut open: Vec<usize> = Vec::new();
     for number in 0..actions.len() {
         let (before, rest) = actions.split_at_mut(number);
-        let action = &mut rest[0];
-        action.undoes = open
+        let step = &mut rest[0];
+        step.0.undoes = open
             .iter()
             .copied()
-            .filter(|&one| undoes(action, &before[one]))
+            .filter(|&one| undoes(step, &before[one]))
             .collect();
+        let action = &step.0;
         open.retain(|one| !action.undoes.contains(one));
         if let Some(needed) = action.verb.needs().filter(|_| action.undoes.is_empty()) {
             let text = format!(
@@ -299,13 +331,21 @@ fn sort_and_pair_undos(mut actions: Vec<Action>, mistakes: &mut Mistakes<'_>) ->
         if action.verb.undone_by().is_none() {
             continue;
         }
-        if let Some(&twice) = open.iter().find(|&&one| is_same(action, &before[one])) {
+        if let Some(&twice) = open.iter().find(|&&one| is_same(step, &before[one])) {
             let text = format!(
                 "{} {} at {}: the same fault is still active since {}; undo it first",
                 action.verb,
                 action.target,
                 units::format_time(action.at_us),
-                units::format_time(before[twice].at_us)
+                units::format_time(before[twice].0.at_us)
+            );
+            mistakes.add_at(action.line, text);
+        }
+        let overlaps = |one: &&Step| includes_link(step, one) || includes_link(one, step);
+        if let Some((other, _)) = open.iter().map(|&one| &before[one]).find(overlaps) {
+            let text = format!(
+                "the fault of line {} may be active on the same link, and one heal would end both; undo it first",
+                other.line
             );
             mistakes.add_at(action.line, text);
         }
@@ -314,14 +354,41 @@ fn sort_and_pair_undos(mut actions: Vec<Action>, mistakes: &mut Mistakes<'_>) ->
     actions
 }
 
-fn undoes(action: &Action, before: &Action) -> bool {
+fn undoes(step: &Step, earlier: &Step) -> bool {
+    let ((action, peer), (before, its_peer)) = (step, earlier);
     let by = before.verb.undone_by();
     let rolling = action.verb == Verb::RestartRolling && by == Some(Verb::Restart);
-    (by == Some(action.verb) || rolling) && action.target.covers(&before.target)
+    let mut ends = [&before.target].into_iter().chain(its_peer);
+    let is_meant = match peer {
+        Some(_) => link(step) == link(earlier),
+        None => ends.any(|end| action.target.covers(end)),
+    };
+    (by == Some(action.verb) || rolling) && is_meant
 }
 
-/// Returns whether both actions apply the same verb to a common node or server.
-fn is_same(one: &Action, other: &Action) -> bool {
-    let common = one.target.covers(&other.target) || other.target.covers(&one.target);
+/// Returns the sorted ends of the link, if the action applies to one.
+fn link((action, peer): &Step) -> Option<[&Target; 2]> {
+    let (one, other) = (&action.target, peer.as_ref()?);
+    Some([one.min(other), one.max(other)])
+}
+
+/// Returns whether the first is a fault on all links of a member that may be an end of the second's link.
+fn includes_link((whole, peer): &Step, other: &Step) -> bool {
+    let is_role = |one: &Target| matches!(one, Target::Leader | Target::Follower);
+    let may_be = |end: &Target| {
+        let are_servers = !end.is_of_nodes() && !whole.target.is_of_nodes();
+        whole.target.covers(end) || are_servers && (is_role(end) || is_role(&whole.target))
+    };
+    let is_of_all_links = peer.is_none() && whole.verb.undone_by() == Some(Verb::Heal);
+    is_of_all_links && link(other).into_iter().flatten().any(may_be)
+}
+
+/// Returns whether both actions apply the same verb to a common node, server or link.
+fn is_same(step: &Step, earlier: &Step) -> bool {
+    let (one, other) = (&step.0, &earlier.0);
+    let common = match (link(step), link(earlier)) {
+        (None, None) => one.target.covers(&other.target) || other.target.covers(&one.target),
+        (ours, theirs) => ours == theirs,
+    };
     one.verb.name() == other.verb.name() && common
 }

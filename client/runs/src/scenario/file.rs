@@ -1,12 +1,14 @@
 //! The TOML structure of a *scenario* file (a workload's settings and a schedule of faults to inject): as it is read,
 //! before its values are validated, and as it is written to repeat a run.
 
+use std::collections::BTreeMap;
+
 use glockwork_proto::text_file;
 use serde::{Deserialize, Serialize};
 use toml::Spanned;
 
 use super::error::Mistakes;
-use super::{Action, Direction, Expect, Scenario, Verb, units};
+use super::{Action, Direction, Expect, Scenario, Target, Verb, units};
 use crate::config::Config;
 use crate::settings::Settings;
 
@@ -55,6 +57,7 @@ pub(super) struct Timed {
     #[serde(rename = "do")]
     pub(super) verb: Spanned<String>,
     pub(super) target: Spanned<String>,
+    pub(super) peer: Text,
     pub(super) one_way: Text,
     #[serde(rename = "for")]
     pub(super) lasts: Text,
@@ -119,12 +122,14 @@ pub(super) struct WrittenTimed<'s> {
     #[serde(rename = "do")]
     pub(super) verb: &'static str,
     pub(super) target: String,
+    pub(super) peer: Option<String>,
     pub(super) one_way: Option<&'s str>,
     pub(super) delay: Option<String>,
 }
 
 impl Scenario {
-    /// Builds the scenario that repeats a run with this configuration and these actions.
+    /// Builds the scenario that repeats a run with this configuration and these actions, which get no
+    /// [peers](Self::peer).
     #[must_use]
     pub fn of_run(config: &Config, actions: &[Action]) -> Self {
         Self {
@@ -133,6 +138,7 @@ impl Scenario {
             expect: config.expect,
             bounds: config.bounds,
             actions: actions.to_vec(),
+            peers: BTreeMap::new(),
             text: String::new(),
             shown: String::new(),
         }
@@ -152,6 +158,7 @@ impl Scenario {
             reads_percent,
             seed,
         } = self.settings;
+        let actions = self.actions.iter().enumerate();
         let written = Written {
             workload: WrittenWorkload {
                 policy: policy.map(|policy| policy.name()),
@@ -173,13 +180,15 @@ impl Scenario {
                 stall: self.bounds.stall_us_max.map(units::format_time),
                 recovery: self.bounds.recovery_us_max.map(units::format_time),
             },
-            at: self.actions.iter().map(timed).collect(),
+            at: actions
+                .map(|(number, action)| timed(action, self.peer(number)))
+                .collect(),
         };
         toml::to_string(&written).expect("plain data always serializes")
     }
 }
 
-fn timed(action: &Action) -> WrittenTimed<'static> {
+fn timed(action: &Action, peer: Option<&Target>) -> WrittenTimed<'static> {
     let (direction, delay_us) = match action.verb {
         Verb::Cut(direction) => (direction, None),
         Verb::Slow {
@@ -193,6 +202,7 @@ fn timed(action: &Action) -> WrittenTimed<'static> {
         time: units::format_time(action.at_us),
         verb: action.verb.name(),
         target: action.target.to_string(),
+        peer: peer.map(Target::to_string),
         one_way: direction.name(),
         delay: delay_us.map(units::format_time),
     }

@@ -39,6 +39,8 @@
 //!
 //! A target is a node's name, `server` and a number, `leader`, `a-follower`, `nodes`, `servers` or `everything`.
 //! `leader` is resolved when the action runs. The action that undoes it applies to the same server.
+//!
+//! With a `peer`, the actions `cut`, `slow` and `heal` apply only to the link between the target and that member.
 
 mod check;
 mod error;
@@ -48,6 +50,8 @@ mod target;
 mod tests;
 mod units;
 mod verb;
+
+use std::collections::BTreeMap;
 
 pub use error::{Mistake, ScenarioError};
 pub use target::Target;
@@ -68,6 +72,8 @@ pub struct Scenario {
     pub bounds: Bounds,
     /// In order of time, including the actions that undo others.
     pub actions: Vec<Action>,
+    /// The other end of each action on one link, by the action's index.
+    pub(crate) peers: BTreeMap<usize, Target>,
     /// The file's contents. Empty if there is no file.
     pub text: String,
     /// The file's path for messages.
@@ -88,6 +94,12 @@ pub struct Action {
 }
 
 impl Scenario {
+    /// Returns the link's other end, if the action with this index applies to only one link of its target.
+    #[must_use]
+    pub fn peer(&self, action: usize) -> Option<&Target> {
+        self.peers.get(&action)
+    }
+
     /// Checks that all actions fit into a run of `seconds`. Parsing has already checked this for the `seconds` in the
     /// file.
     ///
@@ -102,7 +114,7 @@ impl Scenario {
     /// # Errors
     /// [`ScenarioError`] with the unknown targets and the existing members.
     pub fn check_names(&self, nodes: &[String], servers: &[u64]) -> Result<(), ScenarioError> {
-        let unknown = |action: &&Action| match &action.target {
+        let unknown = |(_, target): &(usize, &Target)| match target {
             Target::Node(name) => !nodes.contains(name),
             Target::Server(number) => !servers.contains(number),
             Target::Follower => servers.len() < 2,
@@ -113,12 +125,16 @@ impl Scenario {
             .map(|number| Target::Server(*number).to_string());
         let there: Vec<String> = nodes.iter().cloned().chain(servers.clone()).collect();
         let there = there.join(", ");
-        let mistakes = self.actions.iter().filter(unknown).map(|action| {
-            let target = &action.target;
-            Mistake::at(
-                action.line,
-                format!("there is no {target}; there are {there}"),
-            )
+        let named = self
+            .actions
+            .iter()
+            .enumerate()
+            .flat_map(|(number, action)| {
+                let ends = [&action.target].into_iter().chain(self.peer(number));
+                ends.map(|end| (action.line, end))
+            });
+        let mistakes = named.filter(unknown).map(|(line, target)| {
+            Mistake::at(line, format!("there is no {target}; there are {there}"))
         });
         ScenarioError::of(&self.shown, mistakes.collect())
     }

@@ -365,7 +365,7 @@ fn the_scenarios_of_the_deployment_fit_its_cluster() {
         assert!(scenario.bounds.stall_us_max.is_some(), "{name} has a bound");
         found += 1;
     }
-    assert_eq!(found, 6);
+    assert_eq!(found, 8);
 }
 
 #[test]
@@ -382,5 +382,51 @@ fn an_empty_or_badly_encoded_file_is_refused_with_the_cause() {
         std::fs::write(&file, bytes).unwrap();
         let said = Scenario::read(file.path()).unwrap_err().to_string();
         assert!(said.contains(cause), "{said}");
+    }
+}
+
+/// Makes a scenario's text of actions such as `cut node1 server2`, one in each second.
+fn with_peers(actions: &str) -> String {
+    let mut text = String::new();
+    for (second, action) in actions.split(", ").enumerate() {
+        text += &format!("[[at]]\ntime = '{second}s'\n");
+        for (key, word) in ["do", "target", "peer"].iter().zip(action.split(' ')) {
+            text += &format!("{key} = '{word}'\n");
+        }
+    }
+    text
+}
+
+#[test]
+fn a_link_is_healed_by_its_two_ends_or_with_one_of_them() {
+    let text = "cut a server1, cut a server2, cut b, heal server2 a, heal server1";
+    let scenario = parse(&with_peers(text));
+    assert_eq!(
+        brief(&scenario)[3..],
+        ["3s heal server2 [1]", "4s heal server1 [0]"]
+    );
+    assert_eq!(scenario.peer(1), Some(&Target::Server(2)));
+    assert_eq!(scenario.peer(2), None);
+    assert_eq!(parse(&scenario.to_toml()).peers, scenario.peers);
+    let unknown = parse(&with_peers("cut server1 b")).check_names(&[], &[1]);
+    assert!(unknown.unwrap_err().to_string().contains("there is no b"));
+}
+
+#[test]
+fn an_impossible_fault_on_a_link_is_refused() {
+    for (actions, why) in [
+        ("kill a server1", "leave `peer` out"),
+        ("cut a servers", "give no group"),
+        ("cut a b", "nodes do not talk"),
+        ("cut leader leader", "no link to itself"),
+        ("cut a server1, cut server1 a", "still active"),
+        ("cut a server1, heal a server2", "no active cut"),
+        ("cut a server1, cut leader", "one heal would end both"),
+        ("cut nodes, cut server1 a", "one heal would end both"),
+    ] {
+        let said = Scenario::parse("a", &with_peers(actions))
+            .unwrap_err()
+            .to_string();
+        assert!(said.contains(why) && said.lines().count() == 1, "{said}");
     }
 }
