@@ -234,6 +234,79 @@ async fn a_run_whose_faults_fail_or_are_left_out_has_a_report_and_is_not_clean()
     .await;
 }
 
+/// Runs a command line of `dlm`, and returns its output.
+async fn dlm(servers: &Servers, line: &str) -> String {
+    let mut command = Command::new(program("dlm"));
+    command.args(["--endpoints", &servers.endpoints()]);
+    let output = command.args(line.split(' ')).output().await.unwrap();
+    assert!(output.status.success(), "{line}: {}", stderr(&output));
+    String::from_utf8_lossy(&output.stdout).into_owned()
+}
+
+#[tokio::test]
+async fn a_scenario_cuts_and_slows_single_links_and_excuses_nobody() {
+    on_nodes(2, async |servers, _| {
+        let (scenario, out) = (servers.dir().join("links.toml"), servers.dir().join("runs"));
+        let text = "at = [
+            { time = '0s', do = 'cut', target = 'a-follower', peer = 'a-follower', for = '100ms' },
+            { time = '1s', do = 'slow', target = 'node2', peer = 'server1', delay = '1ms', one-way = 'to' },
+        ]";
+        fs::write(&scenario, text).unwrap();
+        let mut command = workload(servers, &["--seconds=6", "--json", "--scenario"]);
+        command.arg(&scenario).arg("--out").arg(&out);
+        let (output, listed) = tokio::join!(command.output(), async {
+            loop {
+                match dlm(servers, "fault list").await {
+                    listed if listed.contains("delay") => break listed,
+                    _ => sleep(Duration::from_millis(100)).await,
+                }
+            }
+        });
+        let rows = listed.lines().skip(1).flat_map(str::split_whitespace);
+        assert_eq!(Vec::from_iter(rows).join(" "), "1 node2 delay 1ms until healed");
+        let run = document(&output.unwrap());
+        assert_eq!(run["verdict"]["clean"], true, "{}", run["verdict"]);
+        let events = run["events"].as_array().unwrap();
+        assert_eq!(events[0]["kind"], "cut");
+        assert_eq!(events[2]["text"], "server 1 -> node2: 1 ms late");
+        assert!(events.iter().all(|one| one["nodes"].is_null() && one["servers"].is_null()));
+        assert_eq!(dlm(servers, "fault list").await, "There are no faults.\n");
+        let kept = fs::read_dir(&out).unwrap().next().unwrap().unwrap().path();
+        let again = fs::read_to_string(kept.join("config.toml")).unwrap();
+        assert_eq!(again.matches("peer = ").count(), 3, "{again}");
+    })
+    .await;
+}
+
+#[tokio::test]
+async fn the_status_lists_a_storage_fault_while_it_lasts() {
+    on_nodes(2, async |servers, _| {
+        for (how, expected) in [
+            (
+                "slow --delay 5ms",
+                &["node2 has an injected fault: its storage takes 5ms longer"][..],
+            ),
+            ("stall", &["node2 has an injected fault: its storage hangs"]),
+            ("works", &[]),
+        ] {
+            dlm(servers, &format!("node store node2 {how}")).await;
+            within(PATIENCE, how, async {
+                loop {
+                    let status = dlm(servers, "status").await;
+                    let faults = status.lines().filter(|line| line.contains("injected"));
+                    let faults = faults.filter_map(|line| line.trim().split(';').next());
+                    if Vec::from_iter(faults) == expected {
+                        break;
+                    }
+                    sleep(Duration::from_millis(100)).await;
+                }
+            })
+            .await;
+        }
+    })
+    .await;
+}
+
 #[tokio::test]
 async fn interrupted_workload_leaves_no_fault_active() {
     interrupt(Signal::INT).await;
