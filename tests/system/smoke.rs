@@ -2,7 +2,7 @@
 //! checks that Compose alone builds the image.
 
 use std::os::unix::process::CommandExt as _;
-use std::process::{Child, Command};
+use std::process::{Child, Command, Output};
 use std::thread::sleep;
 use std::time::{Duration, Instant};
 
@@ -100,8 +100,24 @@ case $* in
 esac
 "#;
 
-#[test]
-fn heal_restarts_only_a_container_that_awaits_its_restart_and_is_off_the_network() {
+/// A fake `docker` in which dlm3 was killed, node1 is paused and node2 is off the network. It records what it connects
+/// and runs. Each `dlm` fails, as if it had missed that server.
+const ENGINE_WITH_FAULTS: &str = r#"#!/bin/sh
+for last; do :; done
+case $* in
+    "network connect"*) echo "connect $last" >>"$0.done" ;;
+    run*" sh -c "*) exec sh -c "dlm() { echo \"\$*\" >>'$0.done'; false; }; $last" ;;
+    run*) all=$*; echo "${all#* dlm }" >>"$0.done"; exit 1 ;;
+    *State.Status*dlm3) echo exited ;;
+    *State.Status*node1) echo paused ;;
+    *State.Status*) echo running ;;
+    *Networks*node2) ;;
+    *Networks*) echo yes ;;
+esac
+"#;
+
+/// Runs `deploy/cluster` with a script as its `docker`. Returns its output, and the script's record.
+fn with_engine(script: &str, line: &str) -> (Output, String) {
     let programs = tempfile::tempdir().expect("a directory");
     let engine = programs.path().join("docker");
     // A child process writes the file: if this process had it open for writing while another test forks, it could not
@@ -109,22 +125,98 @@ fn heal_restarts_only_a_container_that_awaits_its_restart_and_is_off_the_network
     let written = Command::new("sh")
         .args(["-c", r#"printf %s "$1" >"$0" && chmod +x "$0""#])
         .arg(&engine)
-        .arg(ENGINE)
+        .arg(script)
         .status();
     assert!(written.expect("a shell").success());
     let path = std::env::var("PATH").expect("a path");
-    let healed = Command::new(repository("deploy/cluster"))
-        .arg("heal")
+    let output = Command::new(repository("deploy/cluster"))
+        .args(line.split(' '))
         .env("PATH", format!("{}:{path}", programs.path().display()))
         .env("GLOCKWORK_CLUSTER", "made-up")
         .output()
         .expect("deploy/cluster");
-    assert!(healed.status.success(), "{healed:?}");
     let done = std::fs::read_to_string(engine.with_extension("done"));
+    (output, done.unwrap_or_default())
+}
+
+#[test]
+fn heal_restarts_only_a_container_that_awaits_its_restart_and_is_off_the_network() {
+    let (healed, done) = with_engine(ENGINE, "heal");
+    assert!(healed.status.success(), "{healed:?}");
     assert_eq!(
-        done.expect("a record"),
+        done,
         "restart made-up-node2\nnetwork made-up-node2\nnetwork made-up-node3\nnetwork made-up-node4\n"
     );
+}
+
+#[test]
+fn heal_restores_all_links_of_a_node_while_a_server_is_down() {
+    let (healed, done) = with_engine(ENGINE_WITH_FAULTS, "heal node2");
+    assert!(healed.status.success(), "{healed:?}");
+    assert!(String::from_utf8_lossy(&healed.stdout).contains("dlm3 is away"));
+    let mut done = Vec::from_iter(done.lines());
+    done.sort_unstable();
+    assert_eq!(
+        done.join("; "),
+        "connect made-up-node2; fault heal 1,node2; fault heal 2,node2; fault heal 3,node2"
+    );
+}
+
+#[test]
+fn the_status_lists_the_faults_of_containers_even_if_no_server_answers() {
+    for line in ["status", "dlm status", "dlm status --json"] {
+        let (output, _) = with_engine(ENGINE_WITH_FAULTS, line);
+        assert_eq!(output.status.code(), Some(1), "{output:?}");
+        let said = if line.ends_with("--json") {
+            output.stderr
+        } else {
+            output.stdout
+        };
+        let said = String::from_utf8_lossy(&said);
+        let faults = said
+            .lines()
+            .filter_map(|line| Some(line.trim().split_once(';')?.0));
+        assert_eq!(
+            Vec::from_iter(faults),
+            [
+                "dlm3 is down",
+                "node1 is paused",
+                "node2 is off the network"
+            ]
+        );
+    }
+}
+
+#[test]
+fn a_link_needs_a_server_and_another_member() {
+    for (line, expected) in [
+        ("partition server1,server2", "fault partition 1,2\n"),
+        (
+            "partition node1,dlm2 --one-way",
+            "fault partition node1,2 --one-way\n",
+        ),
+        ("slow dlm1,node3 --delay 1s", "fault delay 1,node3 1s\n"),
+        ("heal dlm2,dlm1", "fault heal 2,1\n"),
+    ] {
+        assert_eq!(with_engine(ENGINE_WITH_FAULTS, line).1, expected);
+    }
+    for line in [
+        "partition node1,node2",
+        "partition dlm1,server1",
+        "partition dlm1,",
+        "partition dlm1,dlm2 node1",
+        "slow dlm1,dlm9",
+        "slow dlm1 --one-way",
+        "heal dlm1,dlm2,dlm3",
+    ] {
+        let (output, done) = with_engine(ENGINE_WITH_FAULTS, line);
+        let lines = String::from_utf8_lossy(&output.stderr).lines().count();
+        assert_eq!(
+            (output.status.code(), lines, &*done),
+            (Some(2), 1, ""),
+            "{line}"
+        );
+    }
 }
 
 /// The script's process. If it is still running on drop, it gets SIGTERM and removes what it created.
