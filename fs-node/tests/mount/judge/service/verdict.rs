@@ -2,6 +2,7 @@
 //! hosts must recover, and a fault must explain each error of their programs and each *death* of a lock session.
 //! Violations go into the `Ledger`.
 
+use std::cell::LazyCell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::sync::atomic::Ordering::SeqCst;
@@ -87,8 +88,8 @@ impl<'a> Judge<'a> {
     /// it dies many rounds later.
     fn excuse_abandoned_sessions(&mut self, round: &[Fault]) {
         let is_victim = |&host: &usize| round.iter().any(|fault| fault.may_kill(host));
+        let table = LazyCell::new(|| self.injector.run(0, "dlm sessions").unwrap_or_default());
         for host in HOSTS.into_iter().filter(is_victim) {
-            let table = self.injector.run(host, "dlm sessions").unwrap_or_default();
             let own = table.lines().filter_map(|line| {
                 let mut words = line.split_whitespace();
                 let session: u64 = words.next()?.parse().ok()?;
