@@ -1,7 +1,7 @@
 //! Coordinates one run of `dlm workload`: finds the filesystem nodes, starts the I/O load on them, injects the
 //! scenario's faults, has the written data read back, and builds the result.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
@@ -90,6 +90,7 @@ impl Plan {
         let injector = Injector {
             control: self.control.clone(),
             servers: self.endpoints(&cluster)?,
+            gated: BTreeSet::new(),
         };
         if let Some(scenario) = &self.scenario {
             scenario.check_length(config.seconds)?;

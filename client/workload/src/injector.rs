@@ -2,7 +2,7 @@
 //! either through the member's own fault injection or through the user's `--control` command. A verb is the kind of
 //! fault or of its repair, such as kill or heal.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::process::Stdio;
 use std::time::Duration;
 
@@ -71,6 +71,8 @@ pub(crate) struct Injector {
     pub(crate) control: Option<Control>,
     /// The endpoint of each server, by its ID.
     pub(crate) servers: BTreeMap<u64, Servers>,
+    /// The members whose links the servers were asked to cut or slow.
+    pub(crate) gated: BTreeSet<Who>,
 }
 
 impl Injector {
@@ -89,14 +91,17 @@ impl Injector {
 
     /// Applies a verb to one member. A node needs its `handle`.
     pub(crate) async fn act(
-        &self,
+        &mut self,
         verb: Verb,
         who: &Who,
         handle: Option<NodeHandle>,
     ) -> Result<(), String> {
         match (verb, &self.control) {
             (Verb::Cut(Direction::Both), Some(control)) => control.run("partition", who).await,
-            (Verb::Cut(direction), _) => self.inject(self.links(who)?, direction, Fault::Cut).await,
+            (Verb::Cut(direction), _) => {
+                self.gated.insert(who.clone());
+                self.inject(self.links(who)?, direction, Fault::Cut).await
+            }
             (
                 Verb::Slow {
                     direction,
@@ -104,14 +109,17 @@ impl Injector {
                 },
                 _,
             ) => {
+                self.gated.insert(who.clone());
                 self.inject(self.links(who)?, direction, Fault::Delay { us: delay_us })
                     .await
             }
             (Verb::Heal, Some(control)) => {
                 control.run("heal", who).await?;
                 // Also remove faults injected through the servers. This fails harmlessly if they do not allow
-                // injection.
-                let _ = self.heal(self.links(who)?).await;
+                // injection. Each server that is still cut off costs a timeout, so do not ask without need.
+                if self.gated.remove(who) {
+                    let _ = self.heal(self.links(who)?).await;
+                }
                 Ok(())
             }
             (Verb::Heal, None) => self.heal(self.links(who)?).await,
