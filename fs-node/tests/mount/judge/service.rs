@@ -6,11 +6,12 @@
 //! Together, the three tests meet each kind of fault once. `GLOCKWORK_LONG=1` injects 67 faults into each, and
 //! `GLOCKWORK_STRIKES` sets another number. `GLOCKWORK_SEED=7` repeats the faults of a run, though not its timing.
 //!
-//! A run with such a number is *strict*, and needs the machine for itself: a healthy host must be served within two
-//! leases and the fence, and must never die. Other runs give it a minute, for which the fault stays.
+//! A run with such a number is *strict*, and needs the machine for itself. The servers have their default lease, and a
+//! healthy host must be served within two session leases and the fence, and must never die. Other runs give the
+//! servers a lease of a second, and a healthy host a minute, for which the fault stays.
 //!
-//! `GLOCKWORK_STRETCH` is for a slow machine. The run is then not strict, and the servers' lease is a second instead of
-//! the default. A value of 3 triples both leases and the faults' lengths, but not the time to recover.
+//! `GLOCKWORK_STRETCH` is for a slow machine, and such a run is never strict. A value of 3 triples the leases and the
+//! faults' lengths, but not the time to recover.
 
 mod faults;
 mod guest;
@@ -64,7 +65,7 @@ fn judge(fence: Fence) {
     let given = given.map(|count| count.parse().expect("GLOCKWORK_STRIKES is a number"));
     let count = given.or_else(|| is_long().then_some(67));
     let rounds = faults::draw(&mut random(0), fence, count);
-    let is_slow = faults::stretch().is_some();
+    let is_strict = count.is_some() && faults::stretch().is_none();
     let Some(mut stage) = Stage::with(Plan {
         servers: 0,
         size: "128m",
@@ -80,7 +81,7 @@ fn judge(fence: Fence) {
         enlarge(&stage.volume, DEVICE_MIB);
     }
     let Some(cluster) = has_netns()
-        .then(|| Cluster::new(&stage, fence, faults::lease(), is_slow))
+        .then(|| Cluster::new(&stage, fence, faults::lease(), !is_strict))
         .flatten()
     else {
         return;
@@ -90,7 +91,7 @@ fn judge(fence: Fence) {
         cluster: &cluster,
         programs: &programs,
         ledger: &ledger,
-        is_strict: count.is_some() && !is_slow,
+        is_strict,
         volume_mib: AtomicU64::new(DEVICE_MIB / 2),
     };
     // Three threads act as the hosts, six as their programs, and one injects the faults. `goes_on` returns true until

@@ -141,7 +141,7 @@ impl<'a> Cluster<'a> {
         stage: &'a Stage,
         fence: Fence,
         lease: Duration,
-        is_slow: bool,
+        is_busy: bool,
     ) -> Option<Self> {
         let hosts = HOSTS.map(|host| {
             let dir = stage.path(&name(host));
@@ -162,8 +162,8 @@ impl<'a> Cluster<'a> {
             "peer = {peers:?}\ninsecure = true\nsession-lease-ms = {}\n",
             lease.as_millis()
         );
-        // With the default server lease, a slow machine has little time left between failovers.
-        if is_slow {
+        // With the default server lease, a busy machine has little time left between failovers.
+        if is_busy {
             settings += &format!("server-lease-ms = {}\n", lease.as_millis() / 3);
         }
         if fence == Fence::Power {
