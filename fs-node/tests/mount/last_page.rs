@@ -112,6 +112,19 @@ fn a_write_back_zeroes_no_write_behind_the_end() {
 }
 
 #[test]
+fn a_mount_warns_once_if_its_kernel_can_zero_appends() {
+    let Some(stage) = Stage::new() else { return };
+    let one = stage.mount("one", &[]);
+    // The daemon goes by the version of FUSE, which is the same in 6.16 and 6.17.
+    let count = r"printf '6.16\n%s\n' $(uname -r) | sort -VC && echo 1 || echo 0";
+    let wanted: usize = stage.sh(&one.dir, count).trim().parse().unwrap();
+    one.unmount();
+    let log = std::fs::read_to_string(stage.path("one.log")).unwrap();
+    let warnings = log.matches("mount-semantics.md#extending-a-mapped-file");
+    assert_eq!(warnings.count(), wanted, "{log}");
+}
+
+#[test]
 fn an_unseen_write_that_a_write_back_has_zeroed_fails() {
     let Some(stage) = Stage::new() else { return };
     if crate::stage::has_root("a PID namespace needs root") {

@@ -82,7 +82,7 @@ impl MountConfig {
     }
 
     /// Tells other commands, the caller, the log and systemd that the mount is usable. Call it on the main thread.
-    pub(super) fn report_ready(&mut self) -> anyhow::Result<()> {
+    pub(super) fn report_ready(&mut self, mount: &Mount) -> anyhow::Result<()> {
         let (volume, at) = (&self.options.source, self.directory.display());
         // Do this first, so that the sentinel (which aborts a dead daemon's mount) inherits the OOM protection.
         for warning in hazards::guard(self.caller.is_some()) {
@@ -96,6 +96,14 @@ impl MountConfig {
             None => notify("READY=1"),
         }
         Stderr::line(format_args!("fs-node: {volume} is mounted on {at}"));
+        // Only the log gets this: no setting ends it, so the caller would see it at every mount.
+        if mount.kernel_zeroes_appends() {
+            Stderr::line(
+                "fs-node: warning: Linux 6.17 and later can zero the appends of a program that also changes the file \
+                 through a mapping, above all with io_uring, AIO or splice; see \
+                 docs/mount-semantics.md#extending-a-mapped-file",
+            );
+        }
         Ok(())
     }
 }

@@ -117,7 +117,7 @@ async fn until_end(config: &mut ServiceConfig) -> anyhow::Result<ExitCode> {
         tokio::spawn(http.serve(current_node.subscribe(), mount, config.tls.clone()));
     }
     if let (Some(mounted), Some(mount)) = (&mounted, &mut config.mount)
-        && let Err(error) = mount.report_ready()
+        && let Err(error) = mount.report_ready(&mounted.mount)
     {
         let _ = mounted.unmount().await;
         return member.leave().await.and(Err(error));

@@ -171,6 +171,13 @@ impl Mount {
         self.daemon().pause.length()
     }
 
+    /// Returns whether this kernel can zero a write that extends a mapped file.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn kernel_zeroes_appends(&self) -> bool {
+        self.daemon().abilities().zeroes_last_page
+    }
+
     /// Returns whether the mount lost no data although it failed: it was unmounted in a pause, with nothing unsaved.
     #[doc(hidden)]
     #[must_use]
