@@ -133,6 +133,21 @@ pub fn put(path: &Path, text: &str, readers: Readers) -> io::Result<()> {
     {
         return Ok(());
     }
+    replace(path, text, None, group, mode)
+        .map_err(|error| io::Error::other(format!("cannot write {}: {error}", path.display())))
+}
+
+/// Replaces a file atomically and durably. `None` stands for this process's user or group.
+///
+/// # Errors
+/// The system's, without the path.
+pub fn replace(
+    path: &Path,
+    text: &str,
+    user: Option<u32>,
+    group: Option<u32>,
+    mode: u32,
+) -> io::Result<()> {
     let draft = PathBuf::from(format!("{}.{}", path.display(), process::id()));
     let write = || {
         let mut options = OpenOptions::new();
@@ -142,16 +157,15 @@ pub fn put(path: &Path, text: &str, readers: Readers) -> io::Result<()> {
             .truncate(true)
             .mode(0o600)
             .open(&draft)?;
-        fchown(&file, None, group)?;
+        fchown(&file, user, group)?;
         file.set_permissions(Permissions::from_mode(mode))?;
         file.write_all(text.as_bytes())?;
         file.sync_all()?;
         fs::rename(&draft, path)?;
         File::open(path.with_file_name("."))?.sync_all()
     };
-    write().map_err(|error| {
+    write().inspect_err(|_| {
         let _ = fs::remove_file(&draft);
-        io::Error::other(format!("cannot write {}: {error}", path.display()))
     })
 }
 

@@ -1,12 +1,13 @@
 //! Maintains a host's `dlm-server.toml`, which the operator edits too. Only `peer` and `join` ever change, so that a
 //! server that has lost its data finds the cluster's present servers.
 
-use std::fs::{self, File, Permissions};
-use std::io::{self, Write};
-use std::os::unix::fs::{MetadataExt, OpenOptionsExt, PermissionsExt, chown, fchown};
+use std::fs::{self, Permissions};
+use std::io;
+use std::os::unix::fs::{MetadataExt, PermissionsExt, chown};
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
+use dlm_admin::machine;
 use dlm_core::cluster::limits::SERVERS_MAX;
 use nix::unistd::User;
 use toml::de::DeTable;
@@ -66,18 +67,8 @@ pub(super) fn follow(path: &Path, others: &[(u64, String)]) -> io::Result<()> {
     let Some(new) = edit(&old, others).filter(|new| *new != old) else {
         return Ok(());
     };
-    let (draft, mut options) = (path.with_extension("toml.draft"), File::options());
-    let mut file = options
-        .write(true)
-        .create(true)
-        .truncate(true)
-        .mode(0o600)
-        .open(&draft)?;
-    fchown(&file, Some(rights.uid()), Some(rights.gid()))?;
-    file.set_permissions(rights.permissions())?;
-    file.write_all(new.as_bytes())?;
-    file.sync_all()?;
-    fs::rename(&draft, &path)
+    let (user, group) = (Some(rights.uid()), Some(rights.gid()));
+    machine::replace(&path, &new, user, group, rights.mode())
 }
 
 fn edit(text: &str, others: &[(u64, String)]) -> Option<String> {
