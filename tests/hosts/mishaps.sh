@@ -44,10 +44,13 @@ held() {
     local host
     for host; do
         refused "$host" nightly 'dlm lock --try nightly -- true' >/dev/null
-        on "$host" 'dlm lock free -- true; flock -n -E 9 /srv/data/image false || [ $? = 9 ]'
+        on "$host" 'dlm lock free -- true; flock -n -E 9 /srv/data/image false || [ $? = 9 ]' || fail_with_log
     done
-    on three 'systemctl --quiet is-active lock && systemctl --quiet is-active file'
+    on three 'systemctl --quiet is-active lock && systemctl --quiet is-active file' || fail_with_log
 }
+
+# The holders' log tells a lease that has run out from a lock that was granted twice.
+fail_with_log() { on three "journalctl --unit lock --unit file --unit $mount_unit --lines 20; false"; }
 
 # Runs the line $2 while the server of $1 is stopped, and waits until the server has refused to start, or serves.
 spoil() {
@@ -181,18 +184,26 @@ all_lost() {
     for host in one two three; do on $host 'fs-node add --fence manual /dev/mapper/shared /srv/data; grep -x all /srv/data/kept'; done
 }
 
-recovery() {
+# Takes the locks, and runs each procedure on the first host and on another. Its $2 is the remaining one of these two.
+while_held() {
     local procedure pair host
     for host in one two three; do lengthen_leases $host; voters $host 3; done
     hold
-    for procedure in disk_fails server_down no_leader silent_session connection_fails replay_pending most_lost host_lost; do
+    for procedure; do
         for pair in one:two two:one; do
-            step "${procedure/_/ } on ${pair%:*}"
+            step "${procedure//_/ } on ${pair%:*}"
+            # shellcheck disable=SC2034 # ailments.sh reads the logs from then on
+            began=$EPOCHREALTIME
             $procedure "${pair%:*}" "${pair#*:}"
+            await three "dlm health $subnet.${number[${pair%:*}]}:7170"
             voters three 3
             held one two three
         done
     done
+}
+
+recovery() {
+    while_held disk_fails server_down no_leader silent_session connection_fails replay_pending most_lost host_lost
     step "most hosts are lost"
     most_hosts_lost
     held one two three
