@@ -21,6 +21,8 @@ pub mod frames;
 pub mod glocks;
 pub mod holders;
 pub mod inbox;
+#[doc(hidden)]
+pub mod internal;
 pub mod lent;
 pub mod limits;
 pub mod link;

@@ -109,6 +109,12 @@ pub struct OpId(pub u64);
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Owner(pub u64);
 
+impl Owner {
+    /// The task for work that can be put off. Its requests end no silent session, so it must not wait for long.
+    #[doc(hidden)]
+    pub const HOUSEKEEPING: Self = Self((1 << 53) - 1);
+}
+
 /// A fencing token: larger than the token of every earlier grant of the resource that is incompatible
 /// with it. Storage that remembers the largest token it has seen can refuse a late writer.
 ///

@@ -176,7 +176,9 @@ fn state(state: &ClusterState) -> wire::ClusterSnapshot {
 /// Encodes the whole state as a snapshot.
 #[must_use]
 pub fn snapshot(of: &ClusterState) -> Vec<u8> {
-    state(of).encode_to_vec()
+    let mut bytes = state(of).encode_to_vec();
+    crate::internal::pausable::save(of, &mut bytes);
+    bytes
 }
 
 /// Encodes the cluster's status. Omits the nonces, because any client that knows a session's nonce can attest that the

@@ -21,7 +21,7 @@ struct ServiceInfo {
 const LOCK_SERVER: &str = "lock server";
 
 /// All services, in the order of the page.
-const SERVICES: [ServiceInfo; 13] = [
+const SERVICES: [ServiceInfo; 14] = [
     public(
         "Cluster",
         LOCK_SERVER,
@@ -55,6 +55,7 @@ const SERVICES: [ServiceInfo; 13] = [
     public("Agent", "agent (`dlm agent`)", "programs that hold a lock"),
     internal("Peer"),
     internal("Founding"),
+    internal("Silence"),
 ];
 
 const fn public(

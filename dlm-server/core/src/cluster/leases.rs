@@ -10,6 +10,8 @@
 //! session gets that lease. Otherwise the operator may have shortened the setting during the upgrade, so the session
 //! gets at least [`ASSUMED_LEASE_US_MIN`].
 
+use alloc::collections::BTreeSet;
+
 use super::ClusterState;
 use super::timing::Timing;
 use crate::ids::{Incarnation, ServerId, SessionId};
@@ -118,6 +120,21 @@ impl ClusterState {
     pub fn restore_lease(&mut self, session: SessionId, lease: SessionLease) {
         if self.sessions.contains_key(&session) {
             self.leases.insert(session, lease);
+        }
+    }
+
+    /// Returns the sessions that pause at the end of their lease. Older servers record none.
+    #[doc(hidden)]
+    #[must_use]
+    pub const fn pausable(&self) -> &BTreeSet<SessionId> {
+        &self.pausable
+    }
+
+    /// Records that a session can pause, after its entry or a snapshot. Ignores an unknown session.
+    #[doc(hidden)]
+    pub fn allow_pause(&mut self, session: SessionId) {
+        if self.sessions.contains_key(&session) {
+            self.pausable.insert(session);
         }
     }
 

@@ -101,6 +101,8 @@ pub struct ClusterState {
     /// The servers whose last process was new enough to read each session's lease length from the log. An older server
     /// applies its own setting to all sessions.
     lease_readers: BTreeSet<ServerId>,
+    /// The sessions that pause at the end of their lease, instead of ending.
+    pausable: BTreeSet<SessionId>,
     /// The nonces of the last evicted sessions, oldest first. Unlike ids, they do not recur in another cluster.
     evicted: VecDeque<u128>,
     lockspaces: BTreeMap<LockspaceId, Lockspace>,
@@ -109,7 +111,7 @@ pub struct ClusterState {
 }
 
 /// The parts of the state that a snapshot stores, beside [`ClusterState::stored_lease`],
-/// [`ClusterState::lease_readers`] and [`ClusterState::evictions`].
+/// [`ClusterState::lease_readers`], the sessions that can pause, and [`ClusterState::evictions`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Parts {
     /// The last applied entry.
@@ -143,6 +145,7 @@ impl ClusterState {
             sessions: BTreeMap::new(),
             leases: BTreeMap::new(),
             lease_readers: BTreeSet::new(),
+            pausable: BTreeSet::new(),
             evicted: VecDeque::new(),
             lockspaces: BTreeMap::new(),
             slots: vec![Slot::NEW; SLOTS.into()],
@@ -178,6 +181,7 @@ impl ClusterState {
             sessions: parts.sessions,
             leases: BTreeMap::new(),
             lease_readers: BTreeSet::new(),
+            pausable: BTreeSet::new(),
             evicted: VecDeque::new(),
             lockspaces: parts.lockspaces,
             slots: parts.slots,

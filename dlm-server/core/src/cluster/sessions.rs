@@ -251,6 +251,7 @@ impl ClusterState {
             self.indexes.by_nonce.remove(&purged.nonce);
         }
         self.leases.remove(&session);
+        self.pausable.remove(&session);
         effects.push(Effect::SessionPurged { session, dirty });
         let open: Vec<LockspaceId> = self.lockspaces_of(session).collect();
         for lockspace in open {

@@ -16,7 +16,7 @@ const GENERATED: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../proto/genera
 const ONLY_WITH_GRPC: &str = r#"#[cfg(feature = "grpc")]"#;
 
 /// The services of a lock server.
-const SERVER: [&str; 8] = [
+const SERVER: [&str; 9] = [
     "lock.proto",
     "link.proto",
     "inspect.proto",
@@ -25,6 +25,7 @@ const SERVER: [&str; 8] = [
     "founding.proto",
     "fault.proto",
     "rights.proto",
+    "silence.proto",
 ];
 /// The services of a filesystem node.
 const NODE: [&str; 1] = ["node.proto"];

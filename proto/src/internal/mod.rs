@@ -1,0 +1,12 @@
+//! What our servers and clients share beyond the released interface. It may change in any version.
+
+pub mod pausable;
+#[cfg(feature = "grpc")]
+pub mod relay;
+
+/// The name in the gRPC health service that a server reports as not serving while it lacks its lease, or cannot reach
+/// a running server. Its view of the cluster is then stale or partial.
+pub const CONNECTED: &str = "glockwork.connected";
+
+/// Begins a server's warning about an injected fault. All servers have the same faults.
+pub const INJECTED: &str = "injected fault";
