@@ -14,6 +14,7 @@ use dlm_core::cluster::Endpoint;
 use glock_core::session::call::{Call, CallAnswer};
 use glockwork_net::{Dialer, Io};
 use glockwork_proto::cluster::Answer;
+use glockwork_proto::internal::{pausable, relay};
 use glockwork_proto::wire::call_asked::Kind;
 use glockwork_proto::wire::cluster_client::ClusterClient;
 use glockwork_proto::wire::lease_client::LeaseClient;
@@ -21,8 +22,9 @@ use glockwork_proto::wire::{KeepAliveReply, KeepAliveRequest};
 use glockwork_proto::{WireError, convert, render};
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
-use tonic::transport::Channel;
-use tonic::{Code, Response, Status, Streaming};
+use tonic::metadata::MetadataValue;
+use tonic::transport::{Channel, Uri};
+use tonic::{Code, Request, Response, Status, Streaming};
 
 use crate::cluster_id::check_cluster;
 use crate::endpoints;
@@ -50,8 +52,16 @@ pub(crate) struct Connection {
     tls: Option<Tls>,
     /// Attempts at a plain link since the last one that got an answer or a refusal.
     silent_links: AtomicU32,
-    /// The lease that a `Join` asks for, or 0.
-    lease_us: u64,
+    joiner: Arc<Joiner>,
+}
+
+/// What the transport tells the servers about a session.
+#[derive(Default)]
+pub(crate) struct Joiner {
+    pub(crate) name: String,
+    /// The lease to ask for, or 0 for the default.
+    pub(crate) lease_us: u64,
+    pub(crate) pauses: bool,
 }
 
 /// After this many silent attempts at a plain link, the next stream tries gRPC: a proxy may swallow the preface.
@@ -61,6 +71,13 @@ const SILENT_LINKS_MAX: u32 = 2;
 const LINK_VARIABLE: &str = "GLOCKWORK_LINK";
 
 impl Connection {
+    /// Returns the origin for gRPC requests, which this server relays if they have another `target`.
+    pub(crate) fn origin(&self, target: Option<&Endpoint>) -> Uri {
+        target.map_or_else(Uri::default, |target| {
+            relay::origin(target, &self.joiner.name)
+        })
+    }
+
     /// Opens a plain link to the server. Returns `None` if the stream has to use gRPC.
     pub(crate) async fn link(&self) -> io::Result<Option<impl Io>> {
         if env::var_os(LINK_VARIABLE).is_some_and(|link| link.eq_ignore_ascii_case("grpc")) {
@@ -81,16 +98,15 @@ impl Connection {
 
 pub(crate) struct Channels {
     tls: Option<Tls>,
-    lease_us: u64,
+    joiner: Arc<Joiner>,
     connections: HashMap<Endpoint, (Arc<Connection>, Health)>,
 }
 
 impl Channels {
-    /// `lease_us` is the lease that each `Join` asks for, or 0 for the default.
-    pub(crate) fn new(tls: Option<Tls>, lease_us: u64) -> Self {
+    pub(crate) fn new(tls: Option<Tls>, joiner: Joiner) -> Self {
         Self {
             tls,
-            lease_us,
+            joiner: Arc::new(joiner),
             connections: HashMap::new(),
         }
     }
@@ -111,7 +127,7 @@ impl Channels {
             dialer,
             tls: self.tls.clone(),
             silent_links: AtomicU32::new(0),
-            lease_us: self.lease_us,
+            joiner: Arc::clone(&self.joiner),
         });
         if self.connections.len() >= CHANNELS_MAX {
             // Streams and calls in progress keep their connections alive.
@@ -162,31 +178,44 @@ impl From<Status> for CallFailure {
     }
 }
 
-/// Makes one call to the cluster.
+/// Makes one call to the cluster. With a `target`, the server `to` only relays it.
 ///
 /// The caller applies the timeout.
-pub(crate) async fn call(to: &Connection, call: Call) -> Result<CallAnswer, CallFailure> {
+pub(crate) async fn call(
+    to: &Connection,
+    target: Option<&Endpoint>,
+    call: Call,
+) -> Result<CallAnswer, CallFailure> {
     // A stream of keepalives ends with its server, so it needs the check only when it opens.
-    if !matches!(call, Call::KeepAlive { .. }) {
+    if target.is_some() || !matches!(call, Call::KeepAlive { .. }) {
         check_cluster(&to.channel, to.tls.as_ref()).await?;
     }
-    let mut client = ClusterClient::new(to.channel.clone());
+    let mut client = ClusterClient::with_origin(to.channel.clone(), to.origin(target));
     match render::call(call) {
         Kind::Join(mut request) => {
-            request.lease_us = to.lease_us;
+            request.lease_us = to.joiner.lease_us;
+            let mut request = Request::new(request);
+            if to.joiner.pauses {
+                request
+                    .metadata_mut()
+                    .insert(pausable::KEY, MetadataValue::from_static("1"));
+            }
             let answer = decode_reply(client.join(request).await, convert::join_reply)?;
             if let CallAnswer::Joined { lease_us, .. } = answer
-                && lease_us < to.lease_us
+                && lease_us < to.joiner.lease_us
             {
                 tracing::warn!(
                     target: "dlm_client::connect",
                     "the lease is {:?} instead of {:?}, because a lock server is of an earlier version or has never \
                      run; upgrade or remove it, and join again",
                     Duration::from_micros(lease_us),
-                    Duration::from_micros(to.lease_us),
+                    Duration::from_micros(to.joiner.lease_us),
                 );
             }
             Ok(answer)
+        }
+        Kind::KeepAlive(request) if target.is_some() => {
+            decode_reply(client.keep_alive(request).await, convert::keepalive_reply)
         }
         Kind::KeepAlive(request) => decode_reply(
             to.keepalives.send(to, request).await,
@@ -296,7 +325,10 @@ mod tests {
 
     #[tokio::test]
     async fn unresponsive_connection_is_replaced_once() {
-        let (mut channels, endpoint) = (Channels::new(None, 0), Endpoint::lossy("127.0.0.1:1"));
+        let (mut channels, endpoint) = (
+            Channels::new(None, Joiner::default()),
+            Endpoint::lossy("127.0.0.1:1"),
+        );
         let mut last = channels.to(&endpoint).unwrap();
         channels.record_result(Tick(0), &endpoint, &Ok(()));
         for late in 0..9 {
@@ -313,7 +345,7 @@ mod tests {
 
     #[tokio::test]
     async fn kept_connections_are_limited() {
-        let mut channels = Channels::new(None, 0);
+        let mut channels = Channels::new(None, Joiner::default());
         for port in 1..=3 * CHANNELS_MAX {
             let endpoint = Endpoint::lossy(&format!("127.0.0.1:{port}"));
             assert!(channels.to(&endpoint).is_ok());

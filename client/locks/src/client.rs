@@ -12,7 +12,7 @@ use tokio::sync::{Semaphore, mpsc, oneshot};
 use tokio::time::timeout;
 
 use crate::alone::{LocalLock, LocalTable};
-use crate::channels::Channels;
+use crate::channels::{Channels, Joiner};
 use crate::clock::{self, Alarm, micros};
 use crate::command::{Command, Report};
 use crate::driver::{Driver, DriverParts};
@@ -154,14 +154,11 @@ impl Client {
         let alarm = Alarm::new().map_err(system)?;
 
         let timing = Timing::DEFAULT;
-        let ours = VersionRange::OURS;
+        let VersionRange { min, max } = VersionRange::OURS;
         let config = Config {
             name,
             nonce: drawn.nonce,
-            versions: Versions {
-                min: ours.min,
-                max: ours.max,
-            },
+            versions: Versions { min, max },
             attests: None,
             endpoints: servers.endpoints().to_vec(),
             timing,
@@ -170,8 +167,12 @@ impl Client {
         let now = clock::now();
         let (session, mailbox) = Session::new(servers.to_string());
         let (caller, mut joined) = oneshot::channel();
-        let lease_us = terms.lease.map_or(0, micros);
-        let channels = Channels::new(servers.tls().cloned(), lease_us);
+        let joiner = Joiner {
+            name: config.name.to_string(),
+            lease_us: terms.lease.map_or(0, micros),
+            pauses: !terms.pause_max.is_zero(),
+        };
+        let channels = Channels::new(servers.tls().cloned(), joiner);
         let nonce = match &beginning {
             Beginning::Join(_) => drawn.nonce,
             Beginning::Resume(saved) => saved.identity.nonce,

@@ -9,6 +9,7 @@ use std::collections::{BTreeSet, VecDeque};
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::pin::pin;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use dlm_core::cluster::{CommandRefusal, Endpoint, Timing};
@@ -78,6 +79,8 @@ pub(crate) struct Driver {
     due: Option<Tick>,
     /// The lease's end as last published in `shared`.
     lease_ends: Option<Tick>,
+    /// As last published in `shared`.
+    has_unserved_slots: bool,
     /// Present until the session has joined.
     joining: Option<Joining>,
     /// If set, the session closes when all unlocks are answered, or at this time.
@@ -124,6 +127,7 @@ impl Driver {
             is_asleep: false,
             due: None,
             lease_ends: None,
+            has_unserved_slots: false,
             joining: Some(parts.joining),
             close_by: None,
             end_announced: false,
@@ -151,6 +155,12 @@ impl Driver {
             if let (Some(ends), Some(held_us), Some(at)) = (ends, held_us, session_ends) {
                 self.shared.publish_lease(ends, held_us, at);
             }
+        }
+        if self.has_unserved_slots != self.machine.has_unserved_slots() {
+            self.has_unserved_slots = !self.has_unserved_slots;
+            self.shared
+                .has_unserved_slots
+                .store(self.has_unserved_slots, Ordering::Relaxed);
         }
         // The reason must be published before any waiter wakes.
         let loss = self.actions.iter().find_map(|action| match action {
@@ -186,7 +196,7 @@ impl Driver {
                 stream,
                 endpoint,
                 hello,
-            } => self.open(stream, &endpoint, hello),
+            } => self.open(stream, endpoint, hello),
             Action::Send { stream, message } => {
                 if let Some(op) = message.op() {
                     AtomicCounters::add(&self.shared.counters.operations_sent, 1);
@@ -288,15 +298,17 @@ impl Driver {
 
     // `open` and `call` build large futures on the stack. Inlining them would enlarge the hot path's stack frame.
     #[inline(never)]
-    fn open(&mut self, stream: StreamId, endpoint: &Endpoint, hello: Hello) {
-        let connection = self.channels.to(endpoint);
+    fn open(&mut self, stream: StreamId, endpoint: Endpoint, hello: Hello) {
+        let (endpoint, target) = route(endpoint, self.machine.relay_of_stream(stream));
+        let connection = self.channels.to(&endpoint);
         let (shared, sender) = (Arc::clone(&self.shared), self.sender.clone());
-        let opened = Stream::open(stream, connection, hello, shared, sender);
+        let opened = Stream::open(stream, connection, target, hello, shared, sender);
         self.streams.insert(stream, opened);
     }
 
     #[inline(never)]
     fn call(&mut self, call: CallId, endpoint: Endpoint, request: Call) {
+        let (endpoint, target) = route(endpoint, self.machine.relay_of_call(call));
         let channel = self.channels.to(&endpoint);
         let (sender, call_max) = (self.sender.clone(), self.call_max);
         let opens = matches!(request, Call::OpenLockspace { .. });
@@ -314,7 +326,7 @@ impl Driver {
                 Ok(to) => to,
                 Err(error) => return report(Err(CallFailure::Failed(error.to_string()))),
             };
-            let mut pending = pin!(channels::call(&to, request));
+            let mut pending = pin!(channels::call(&to, target.as_ref(), request));
             if let Ok(answer) = timeout(call_max, &mut pending).await {
                 return report(answer);
             }
@@ -540,6 +552,14 @@ impl Driver {
         tracing::debug!(target: "dlm_client::driver", servers = self.shared.servers, why, "session over");
         self.close_by = None;
         self.shared.lose(why);
+    }
+}
+
+/// Returns the server to contact, and the target if that server is only a relay.
+fn route(endpoint: Endpoint, relay: Option<&Endpoint>) -> (Endpoint, Option<Endpoint>) {
+    match relay {
+        Some(relay) => (relay.clone(), Some(endpoint)),
+        None => (endpoint, None),
     }
 }
 

@@ -4,9 +4,11 @@
 use std::time::Duration;
 
 use dlm_core::cluster::Endpoint;
+use glockwork_proto::internal::relay;
 use glockwork_proto::wire::eviction_client::EvictionClient;
 use glockwork_proto::wire::{CheckEvictionReply, CheckEvictionRequest};
 use tokio::time::{sleep, timeout};
+use tonic::transport::Uri;
 use tonic::{Code, Status};
 
 use crate::cluster_id::check_cluster;
@@ -24,12 +26,16 @@ pub(crate) async fn ask(servers: &Servers, nonce: u128) -> Option<bool> {
         // An old server does not implement the call. A new one sets `head` in its reply if it cannot answer itself.
         let (mut any_old, mut any_new) = (false, false);
         for endpoint in servers.endpoints() {
-            let mut reply = check(servers, endpoint, nonce).await;
+            let mut reply = check(servers, endpoint, Uri::default(), nonce).await;
             any_new |= reply.is_ok();
             let head = reply.as_ref().ok().and_then(|reply| reply.head.as_ref());
             let leader = head.and_then(|head| Endpoint::new(head.leader.clone()?).ok());
             if let Some(leader) = &leader {
-                reply = check(servers, leader, nonce).await;
+                reply = check(servers, leader, Uri::default(), nonce).await;
+                if reply.is_err() {
+                    let relayed = check(servers, endpoint, relay::origin(leader, ""), nonce);
+                    reply = relayed.await.or(reply);
+                }
             }
             match reply {
                 Ok(reply) if reply.head.is_none() => return Some(reply.evicted),
@@ -51,6 +57,7 @@ pub(crate) async fn ask(servers: &Servers, nonce: u128) -> Option<bool> {
 async fn check(
     servers: &Servers,
     at: &Endpoint,
+    origin: Uri,
     nonce: u128,
 ) -> Result<CheckEvictionReply, Status> {
     let dialer = transport(at, servers.tls());
@@ -59,7 +66,7 @@ async fn check(
     let nonce = nonce.to_be_bytes().to_vec().into();
     let reply = timeout(LATE_ANSWER_MAX, async {
         check_cluster(&channel, servers.tls()).await?;
-        let mut client = EvictionClient::new(channel);
+        let mut client = EvictionClient::with_origin(channel, origin);
         client.check(CheckEvictionRequest { nonce }).await
     })
     .await;

@@ -2,7 +2,7 @@
 //! servers: the command queue, limits, ids, counters and the lease.
 
 use std::collections::{BTreeMap, VecDeque};
-use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError, Weak};
 use std::time::Duration;
 
@@ -84,6 +84,7 @@ pub(crate) struct Shared {
     ends_at: AtomicU64,
     /// The usable length of a lease, in microseconds.
     lease_held: AtomicU64,
+    pub(crate) has_unserved_slots: AtomicBool,
     lost: OnceLock<SessionLost>,
     ended: watch::Sender<bool>,
     glocks: Mutex<Vec<Weak<dyn GlockListener>>>,
@@ -111,6 +112,7 @@ impl Session {
             lease_ends: AtomicU64::new(u64::MAX),
             ends_at: AtomicU64::new(u64::MAX),
             lease_held: AtomicU64::new(u64::MAX),
+            has_unserved_slots: AtomicBool::new(false),
             lost: OnceLock::new(),
             ended: watch::channel(false).0,
             glocks: Mutex::default(),
@@ -218,6 +220,10 @@ impl Session {
 }
 
 impl Shared {
+    pub(crate) fn usable_lease(&self) -> Duration {
+        Duration::from_micros(self.lease_held.load(Ordering::Relaxed))
+    }
+
     /// Records that the driver has taken this many commands from the queue.
     pub(crate) fn taken(&self, commands: usize) {
         self.queued.fetch_sub(commands, Ordering::Relaxed);
@@ -243,7 +249,7 @@ impl Shared {
         self.alive()?;
         // Reading the end first ensures that the length belongs to that lease or a later one.
         let ends = clock::boot_time(Tick(self.lease_ends.load(Ordering::Acquire)));
-        let whole = Duration::from_micros(self.lease_held.load(Ordering::Relaxed));
+        let whole = self.usable_lease();
         Ok(Lease { ends, whole })
     }
 

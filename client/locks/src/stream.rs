@@ -6,6 +6,7 @@
 use std::collections::VecDeque;
 use std::sync::Arc;
 
+use dlm_core::cluster::Endpoint;
 use dlm_core::link::{FromServer, Hello, ToServer};
 use glock_core::session::StreamId;
 use glockwork_proto::FRAME_BYTES_MAX;
@@ -27,11 +28,6 @@ use crate::session::{AtomicCounters, Shared};
 
 /// A longer batch is flushed early, so that the transport can start on it.
 const BATCH_MAX: usize = 64;
-
-const PROBES: Probes = Probes {
-    silence: SESSION_SILENCE_MAX,
-    answer: SIGN_OF_LIFE_MAX,
-};
 
 /// The driver's end of a stream. Dropping it closes the stream and discards unsent messages.
 pub(crate) struct Stream {
@@ -64,10 +60,11 @@ impl Queue for Outgoing {
 }
 
 impl Stream {
-    /// Starts opening a stream. A failure arrives as [`StreamEvent::Closed`].
+    /// Starts opening a stream, which is relayed if it has a `target`. A failure arrives as [`StreamEvent::Closed`].
     pub(crate) fn open(
         stream: StreamId,
         connection: Result<Arc<Connection>, ConnectError>,
+        target: Option<Endpoint>,
         hello: Hello,
         shared: Arc<Shared>,
         sender: TaskSender,
@@ -81,6 +78,7 @@ impl Stream {
             outbox: Arc::clone(&outbox),
             shared,
             stream,
+            target,
             sender,
         };
         let reader = tokio::spawn(reader.run(connection, frames)).abort_handle();
@@ -136,6 +134,7 @@ struct Reader {
     outbox: Arc<Outbox<Outgoing>>,
     shared: Arc<Shared>,
     stream: StreamId,
+    target: Option<Endpoint>,
     sender: TaskSender,
 }
 
@@ -174,16 +173,23 @@ impl Reader {
             let _sender = &sender;
             frame(&shared, next)
         });
-        let link = connection.link().await;
+        let link = match self.target {
+            Some(_) => Ok(None),
+            None => connection.link().await,
+        };
         if let Some(io) = link.map_err(|error| Status::unavailable(error.to_string()))? {
-            let mut link = Link::new(io, frames.map(Ok), PROBES);
+            // A link that hangs, although TCP answers, must be given up in time for a relay to take over.
+            let silence = SESSION_SILENCE_MAX.min(self.shared.usable_lease() / 2);
+            let answer = SIGN_OF_LIFE_MAX;
+            let mut link = Link::new(io, frames.map(Ok), Probes { silence, answer });
             let mut reporter = None;
             while self.deliver(link.message().await?, &mut reporter).await {}
             return Ok(());
         }
         // The gRPC call's large future would otherwise be part of every stream's task.
         Box::pin(async {
-            let client = LinkClient::new(connection.channel.clone());
+            let origin = connection.origin(self.target.as_ref());
+            let client = LinkClient::with_origin(connection.channel.clone(), origin);
             let answer = client
                 .max_decoding_message_size(FRAME_BYTES_MAX)
                 .stream(frames)

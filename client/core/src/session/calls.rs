@@ -1,8 +1,10 @@
 //! A client session's calls to the leader of the lock servers: finding the leader, timeouts and retries. A *job* is
 //! the purpose of a call, such as a keepalive, and stays the same over its attempts.
+//!
+//! If a server names a leader that has not answered this session, the call goes through that server, as its *relay*.
 
 use alloc::boxed::Box;
-use alloc::collections::BTreeMap;
+use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec::Vec;
 
 use dlm_core::cluster::{Endpoint, Timing};
@@ -42,6 +44,10 @@ struct Pending {
     failed: u32,
     redirects: u32,
     state: State,
+    /// The server that got the last attempt.
+    contact: Option<Endpoint>,
+    /// The leader, if `contact` relays the attempt.
+    target: Option<Endpoint>,
     /// Earlier attempts, the newest first, and when each was sent.
     abandoned: Vec<(CallId, Tick)>,
 }
@@ -59,6 +65,10 @@ pub(super) struct Calls {
     /// The index of the endpoint to try if the leader is unknown.
     at: usize,
     leader: Option<Endpoint>,
+    /// The servers that have not answered their last call.
+    unreachable: BTreeSet<Endpoint>,
+    /// The last server that got the leader's answer to this session in time.
+    pub(super) relay: Option<Endpoint>,
     next: u64,
     pub(super) backoff: Backoff,
 }
@@ -91,6 +101,8 @@ impl Calls {
             endpoints,
             at: 0,
             leader: None,
+            unreachable: BTreeSet::new(),
+            relay: None,
             next: 1,
             backoff: Backoff::new(seed),
         }
@@ -103,6 +115,8 @@ impl Calls {
             failed: 0,
             redirects: 0,
             state: State::Due(now),
+            contact: None,
+            target: None,
             abandoned: Vec::new(),
         });
     }
@@ -122,6 +136,41 @@ impl Calls {
 
     pub(super) fn clear(&mut self) {
         self.jobs.clear();
+    }
+
+    pub(super) const fn new_id(&mut self) -> CallId {
+        self.next += 1;
+        CallId(self.next - 1)
+    }
+
+    fn under_way(&self, call: CallId) -> Option<(Job, Tick)> {
+        self.jobs
+            .iter()
+            .find_map(|(&job, pending)| match pending.state {
+                State::UnderWay { call: id, sent } if id == call => Some((job, sent)),
+                _ => None,
+            })
+    }
+
+    pub(super) fn relay_of(&self, call: CallId) -> Option<&Endpoint> {
+        let pending = &self.jobs[&self.under_way(call)?.0];
+        pending.target.as_ref().and(pending.contact.as_ref())
+    }
+
+    /// Notes that an attempt got no answer. If it was relayed, the next one to that leader goes directly.
+    fn unanswered(&mut self, now: Tick, timing: &Timing, job: Job) {
+        let Pending {
+            contact, target, ..
+        } = &self.jobs[&job];
+        if let Some(target) = target {
+            self.unreachable.remove(target);
+        } else if self.unreachable.len() < ENDPOINTS_MAX {
+            self.unreachable.extend(contact.clone());
+        }
+        // Move on only from the server that has failed. Several calls that fail together could skip the only good one.
+        let kept = (contact.as_ref() != self.endpoints.get(self.at)).then_some(self.at);
+        self.failed(now, timing, job);
+        self.at = kept.unwrap_or(self.at);
     }
 
     /// Adds a server to try.
@@ -148,16 +197,19 @@ impl Calls {
             .map(|(&job, _)| job)
             .collect();
         for job in late {
-            self.failed(now, timing, job);
+            self.unanswered(now, timing, job);
         }
         for pending in self.jobs.values_mut() {
             if !matches!(pending.state, State::Due(due) if due <= now) {
                 continue;
             }
-            let known = self.leader.as_ref();
+            let known = pending.target.as_ref().or(self.leader.as_ref());
             let Some(endpoint) = known.or_else(|| self.endpoints.get(self.at)) else {
                 continue;
             };
+            if pending.target.is_none() {
+                pending.contact = Some(endpoint.clone());
+            }
             let call = CallId(self.next);
             self.next += 1;
             pending.state = State::UnderWay { call, sent: now };
@@ -177,21 +229,22 @@ impl Calls {
         call: CallId,
         answer: CallAnswer,
     ) -> Option<(Job, Tick, CallAnswer)> {
-        let under_way = self
-            .jobs
-            .iter()
-            .find_map(|(&job, pending)| match pending.state {
-                State::UnderWay { call: id, sent } if id == call => Some((job, sent)),
-                _ => None,
-            });
-        let Some((job, sent)) = under_way else {
+        let Some((job, sent)) = self.under_way(call) else {
             return self.answered_late(call, answer);
         };
+        if let Some(contact) = &self.jobs[&job].contact {
+            self.unreachable.remove(contact);
+        }
         match answer {
-            CallAnswer::Failed | CallAnswer::NotLeader(None) => self.failed(now, timing, job),
+            CallAnswer::Failed => self.unanswered(now, timing, job),
+            CallAnswer::NotLeader(None) => self.failed(now, timing, job),
             CallAnswer::NotLeader(Some(leader)) => self.redirected(now, timing, job, leader),
             answer if is_answer_to(job, &answer) => {
-                self.jobs.remove(&job);
+                let contact = self.jobs.remove(&job).and_then(|pending| pending.contact);
+                // Any server answers for the map.
+                if job != Job::Map {
+                    self.relay = contact;
+                }
                 return Some((job, sent, answer));
             }
             // An answer of the wrong kind counts as a failure.
@@ -226,7 +279,10 @@ impl Calls {
             self.failed(now, timing, job);
         } else {
             pending.state = State::Due(now);
-            self.leader = Some(leader);
+            pending.target = self.unreachable.get(&leader).cloned();
+            if pending.target.is_none() {
+                self.leader = Some(leader);
+            }
         }
     }
 
@@ -241,7 +297,7 @@ impl Calls {
                 pending.abandoned.insert(0, (call, sent));
             }
             pending.failed += 1;
-            pending.redirects = 0;
+            (pending.redirects, pending.target) = (0, None);
             pending.state = State::Due(now.plus(pause_us));
         }
     }

@@ -5,9 +5,10 @@
 
 use alloc::vec::Vec;
 
+use dlm_core::cluster::Endpoint;
 use dlm_core::{Epoch, ServerId, SlotId, Tick};
 
-use super::call::Call;
+use super::call::{Call, CallId};
 use super::calls::Job;
 use super::event::{Action, Loss, StreamId, Tag};
 use super::link::{Event, FromServer, Hello, SlotMap, StreamRefusal, ToServer, Welcome};
@@ -176,6 +177,10 @@ impl<T: Tag> SessionMachine<T> {
             if stream.endpoint != master.endpoint {
                 stream.endpoint = master.endpoint.clone();
             }
+            if stream.listed < master.incarnation {
+                stream.listed = master.incarnation;
+                stream.detour.master_restarted();
+            }
             // The server has restarted, so the open stream leads to a dead process.
             let stale = stream
                 .incarnation
@@ -194,7 +199,49 @@ impl<T: Tag> SessionMachine<T> {
 
     pub(super) fn closed(&mut self, now: Tick, stream: StreamId) {
         if let Some(server) = self.server_of(stream) {
+            self.link_failed(now, server);
             self.stream_down(now, server);
+        }
+    }
+
+    fn link_failed(&mut self, now: Tick, server: ServerId) {
+        if let Some(stream) = self.streams.get_mut(&server) {
+            stream.detour.failed(now);
+        }
+    }
+
+    /// Returns the server that should relay the stream of an [`Action::Open`]. A caller may ignore that.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn relay_of_stream(&self, stream: StreamId) -> Option<&Endpoint> {
+        self.streams[&self.server_of(stream)?].detour.relay.as_ref()
+    }
+
+    /// Sends a keepalive straight to each master whose stream is relayed. Its answer does not extend the lease here.
+    pub(super) fn probe_masters(&mut self, now: Tick, out: &mut Vec<Action<T>>) {
+        let (session, nonce) = (self.id, self.config.nonce);
+        for stream in self.streams.values_mut() {
+            if stream.detour.relay.is_some() && matches!(stream.state, State::Open { .. }) {
+                let (call, endpoint) = (self.calls.new_id(), stream.endpoint.clone());
+                stream
+                    .detour
+                    .probed(call, now.plus(self.timing.call_us_max));
+                let request = Call::KeepAlive { session, nonce }.into();
+                out.push(Action::Call {
+                    call,
+                    endpoint,
+                    request,
+                });
+            }
+        }
+    }
+
+    pub(super) fn probe_answered(&mut self, now: Tick, call: CallId, out: &mut Vec<Action<T>>) {
+        let mut streams = self.streams.iter_mut();
+        if let Some(server) =
+            streams.find_map(|(&server, it)| it.detour.answered(now, call).then_some(server))
+        {
+            self.break_stream(now, server, out);
         }
     }
 
@@ -244,6 +291,7 @@ impl<T: Tag> SessionMachine<T> {
                 State::Opening { since, .. }
                     if now.since(since) >= stream.open_timeout_us(self.timing.call_us_max) =>
                 {
+                    self.link_failed(now, server);
                     self.break_stream(now, server, out);
                 }
                 // A server without slots needs no stream. Its state is kept, because its process continues the same
@@ -262,6 +310,10 @@ impl<T: Tag> SessionMachine<T> {
         let Some(stream) = self.streams.get_mut(&server) else {
             return;
         };
+        let relay = self.calls.relay.as_ref();
+        stream
+            .detour
+            .open(now, relay.filter(|&relay| *relay != stream.endpoint));
         stream.state = State::Opening {
             stream: id,
             since: now,

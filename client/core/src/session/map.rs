@@ -33,6 +33,7 @@ pub(super) struct Map {
     pub(super) index: LogIndex,
     /// The log entry with which the session joined the cluster. Older maps are ignored.
     pub(super) joined: LogIndex,
+    pub(super) any_unserved: bool,
 }
 
 /// A slot that has a new epoch.
@@ -49,6 +50,7 @@ impl Map {
             slots: alloc::vec![Slot::default(); SLOTS.into()],
             index: LogIndex(0),
             joined,
+            any_unserved: false,
         }
     }
 
@@ -75,6 +77,7 @@ impl Map {
         for place in map.slots {
             moved.extend(self.merge_slot(map.index, place));
         }
+        self.any_unserved = self.slots.iter().any(|slot| !slot.serving);
         moved
     }
 

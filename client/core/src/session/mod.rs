@@ -12,6 +12,7 @@
 //! | `calls.rs` | calls to the cluster, with retries |
 //! | `map.rs` | the master of each slot |
 //! | `streams.rs`, `links.rs` | one reliable stream to each master |
+//! | `detour.rs` | passing a stream through another server |
 //! | `locks.rs`, `by_slot.rs` | the lock book and its index by slot |
 //! | `operations.rs`, `bulk.rs` | unanswered operations on one lock and on many |
 //! | `reassert.rs` | claims after the loss of a master |
@@ -48,6 +49,7 @@ mod bulk;
 mod by_slot;
 mod calls;
 mod compat;
+mod detour;
 pub mod event;
 pub mod invariants;
 mod lease;
@@ -65,7 +67,7 @@ mod tests;
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec::Vec;
 
-use dlm_core::cluster::{CommandRefusal, Timing};
+use dlm_core::cluster::{CommandRefusal, Endpoint, Timing};
 use dlm_core::{LockspaceId, LogIndex, OpId, ServerId, SessionId, SlotId, Tick, ValueLength};
 
 pub use bulk::EVERYWHERE_MAX;
@@ -87,7 +89,7 @@ pub use dlm_core::{call, link};
 use crate::numbered::IdMap;
 use bulk::BulkOp;
 use by_slot::BySlot;
-use call::{Call, CallAnswer};
+use call::{Call, CallAnswer, CallId};
 use calls::{Calls, Job};
 use lease::Lease;
 use locks::Book;
@@ -214,6 +216,9 @@ impl<T: Tag> SessionMachine<T> {
         match input {
             Incoming::Clock => {}
             Incoming::Answered { call, answer } => {
+                if matches!(answer, CallAnswer::Alive { .. }) {
+                    self.probe_answered(now, call, out);
+                }
                 let ended = self.calls.answered(now, &self.timing, call, answer);
                 if let Some((job, sent, answer)) = ended {
                     self.call_ended(now, job, sent, answer, out);
@@ -302,6 +307,20 @@ impl<T: Tag> SessionMachine<T> {
     #[must_use]
     pub fn id(&self) -> Option<SessionId> {
         self.lease.is_some().then_some(self.id)
+    }
+
+    /// Returns the server that should relay an [`Action::Call`]. A caller may ignore that.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn relay_of_call(&self, call: CallId) -> Option<&Endpoint> {
+        self.calls.relay_of(call)
+    }
+
+    /// Returns whether some slot is being recovered or moved, as far as the session knows.
+    #[doc(hidden)]
+    #[must_use]
+    pub const fn has_unserved_slots(&self) -> bool {
+        self.map.any_unserved
     }
 
     /// Returns the id that the next operation will get.
@@ -602,6 +621,7 @@ impl<T: Tag> SessionMachine<T> {
             if self.keepalive_at <= now {
                 // A keepalive that outlasts the period ends by the call's own timeout.
                 self.keep_alive(now);
+                self.probe_masters(now, out);
                 self.keepalive_at = now.plus(self.timing.keepalive_us);
             }
             self.maintain_streams(now, out);

@@ -8,6 +8,7 @@ use alloc::vec::Vec;
 use dlm_core::cluster::Endpoint;
 use dlm_core::{Incarnation, LogIndex, SlotId, Tick};
 
+use super::detour::Detour;
 use super::event::{Action, StreamId, Tag};
 use super::link::{ToServer, Welcome};
 
@@ -29,6 +30,9 @@ const ACKNOWLEDGE_PIGGYBACK_MIN: u64 = 8;
 #[derive(Clone, Debug)]
 pub(super) struct Stream {
     pub(super) endpoint: Endpoint,
+    pub(super) detour: Detour,
+    /// The newest server process that the slot map has named.
+    pub(super) listed: Incarnation,
     /// The server process that last sent a welcome. The fields below refer to it.
     pub(super) incarnation: Option<Incarnation>,
     pub(super) state: State,
@@ -79,9 +83,11 @@ pub(super) enum Sequence {
 }
 
 impl Stream {
-    pub(super) const fn new(endpoint: Endpoint, now: Tick) -> Self {
+    pub(super) fn new(endpoint: Endpoint, now: Tick) -> Self {
         Self {
             endpoint,
+            detour: Detour::default(),
+            listed: Incarnation(0),
             incarnation: None,
             state: State::Down { due: now },
             failed: 0,
@@ -126,6 +132,8 @@ impl Stream {
                 incarnation: Some(welcome.incarnation),
                 number: if is_resumed { welcome.last_number } else { 0 },
                 is_resumed,
+                detour: core::mem::take(&mut self.detour),
+                listed: self.listed,
                 ..Self::new(self.endpoint.clone(), Tick(0))
             };
         }

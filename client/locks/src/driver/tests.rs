@@ -53,7 +53,7 @@ fn driver() -> (Driver, CallId, Session) {
         machine,
         timing,
         alarm: Alarm::new().unwrap(),
-        channels: Channels::new(None, 0),
+        channels: Channels::new(None, channels::Joiner::default()),
         mailbox,
         joining: Joining::new(servers, Tick(u64::MAX), oneshot::channel().0),
     });

@@ -137,6 +137,20 @@ impl Glocks {
         Self { inner }
     }
 
+    /// Returns the task for work that can be put off, or `None` while a request could get stuck in a recovering slot.
+    /// Its requests end no silent session, so they need a time limit.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn housekeeper(&self) -> Option<Owner> {
+        let owner = Owner::HOUSEKEEPING;
+        self.inner
+            .tasks()
+            .entry(owner)
+            .or_insert_with(|| "housekeeping".into());
+        let unserved = &self.inner.session.shared.has_unserved_slots;
+        (!unserved.load(Ordering::Relaxed)).then_some(owner)
+    }
+
     /// Creates a task with a name for reports.
     #[must_use]
     pub fn task(&self, name: &str) -> Owner {
