@@ -23,9 +23,9 @@ const CHECKS_PER_WRITE_BACK: u32 = 30;
 /// How often the node adds its changes to the volume's statfs counts (the *numbers*). gfs2's mount option
 /// `statfs_quantum` allows 30 s, which leaves time to retry.
 const NUMBERS_EVERY: Duration = Duration::from_secs(20);
-/// How long the publisher waits for the statfs counts' glock. Their readers queue behind this wait, which a dead node
-/// would prolong until it is fenced.
-const NUMBERS_WAIT_MAX: Duration = Duration::from_millis(250);
+/// How long the publisher waits for a glock. Programs queue behind this wait, which a silent or dead node would
+/// prolong until it is fenced.
+const GLOCK_WAIT_MAX: Duration = Duration::from_millis(250);
 /// How often cached modification times are written: as often as dirty pages.
 const TIMES_EVERY: Duration = Duration::from_secs(30);
 /// How often quota changes are published: gfs2's mount option `quota_quantum`.
@@ -97,16 +97,18 @@ pub(super) fn start_publisher(
 }
 
 fn publish(filesystem: &Filesystem, journal: usize, stopped: &Receiver<()>) {
-    let owner = filesystem.glocks.task("publisher");
     let [mut numbers, mut times, mut quotas, mut aged] = [Instant::now(); 4];
     let mut unpublished = 0;
     let mut is_behind = false;
     while stopped.recv_timeout(CHECK_EVERY) == Err(RecvTimeoutError::Timeout) {
+        let Some(owner) = filesystem.glocks.housekeeper() else {
+            continue;
+        };
         let _duty = filesystem
             .retirement
             .duties
             .begin("publishing free space, times and quotas");
-        match filesystem.catch_up_within(owner, NUMBERS_WAIT_MAX) {
+        match filesystem.catch_up_within(owner, GLOCK_WAIT_MAX) {
             Ok(()) => is_behind = false,
             Err(IoError::Interrupted) => {}
             Err(_) if std::mem::replace(&mut is_behind, true) => {}
@@ -126,17 +128,17 @@ fn publish(filesystem: &Filesystem, journal: usize, stopped: &Receiver<()>) {
             false => NUMBERS_EVERY,
         };
         if_due(&mut numbers, numbers_every, || {
-            filesystem.publish_statfs(owner, journal, NUMBERS_WAIT_MAX)
+            filesystem.publish_statfs(owner, journal, GLOCK_WAIT_MAX)
         });
         let times_every = match filesystem.cache.has_many_touched() {
             true => Duration::ZERO,
             false => TIMES_EVERY,
         };
         if_due(&mut times, times_every, || {
-            filesystem.flush_times(owner).map(|()| true)
+            filesystem.flush_times_within(owner, GLOCK_WAIT_MAX)
         });
         if_due(&mut quotas, QUOTAS_EVERY, || {
-            filesystem.publish_quotas().map(|()| true)
+            filesystem.publish_quotas_within(owner, GLOCK_WAIT_MAX)
         });
         if_due(&mut aged, AGEING_EVERY, || {
             release_idle(filesystem);

@@ -4,7 +4,7 @@
 
 use std::time::Duration;
 
-use dlm_locks::glocks::GlockError;
+use dlm_locks::glocks::{GlockError, Holder};
 use dlm_locks::{GlockName, GlockType, HolderFlags, Owner, State};
 use fs_core::gfs2::disk::StatfsChange;
 use fs_core::gfs2::journal;
@@ -97,5 +97,35 @@ impl Filesystem {
             written.map_err(|error| self.withdraw(&error))?;
         }
         Ok(())
+    }
+
+    /// Writes the cached modification times until a glock does not come in time. Returns whether all are written.
+    pub(crate) fn flush_times_within(
+        &self,
+        owner: Owner,
+        patience: Duration,
+    ) -> Result<bool, IoError> {
+        for inode in self.cache.with_pending_time() {
+            let name = GlockName::inode(inode.number());
+            let Some(_holder) = self.take_within(owner, name, patience)? else {
+                return Ok(false);
+            };
+            inode.flush_time().map_err(|error| self.withdraw(&error))?;
+        }
+        Ok(true)
+    }
+
+    /// Takes a glock in EX, or returns `None` after `patience`.
+    pub(super) fn take_within(
+        &self,
+        owner: Owner,
+        name: GlockName,
+        patience: Duration,
+    ) -> Result<Option<Holder>, IoError> {
+        let request = glock_request(name, State::Ex, HolderFlags::empty(), owner);
+        match self.glocks.lock_within(request, patience) {
+            Err(GlockError::TimedOut) => Ok(None),
+            held => Ok(Some(held?)),
+        }
     }
 }

@@ -11,9 +11,10 @@ mod state;
 
 use std::collections::BTreeMap;
 use std::sync::Mutex;
+use std::time::Duration;
 
 use dlm_locks::glocks::Holder;
-use dlm_locks::{HolderFlags, Owner, State};
+use dlm_locks::{GlockName, HolderFlags, Owner, State};
 use fs_core::gfs2::Error;
 use fs_core::gfs2::disk::QuotaRecord;
 use fs_core::gfs2::quota::{self, Pending, QuotaId};
@@ -122,6 +123,27 @@ impl Filesystem {
             Some(quotas) => self.publish_all(&quotas.pending),
             None => Ok(()),
         }
+    }
+
+    /// Publishes the quota changes if each of their glocks comes in time, and so is not at a silent node.
+    pub(crate) fn publish_quotas_within(
+        &self,
+        owner: Owner,
+        patience: Duration,
+    ) -> Result<bool, IoError> {
+        let Some(quotas) = &self.quotas else {
+            return Ok(true);
+        };
+        let mut names = Vec::from_iter(locked(&quotas.pending).changes().map(|(id, _)| id.glock()));
+        if !names.is_empty() {
+            names.push(GlockName::inode(self.volume.system().quota));
+        }
+        for name in names {
+            if self.take_within(owner, name, patience)?.is_none() {
+                return Ok(false);
+            }
+        }
+        self.publish_all(&quotas.pending).map(|()| true)
     }
 
     /// Publishes the quota changes of the former owner of journal `number`. The caller holds that journal's glock.
