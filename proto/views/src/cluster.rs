@@ -1,8 +1,9 @@
 //! The status of a cluster of lock servers, decoded for display: servers, sessions, slots (shards of the resources) and
 //! anything that blocks progress. A slot whose server was lost recovers from *claims*, the clients' reports of locks.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
+use glockwork_proto::internal::INJECTED;
 use glockwork_proto::wire::lease_left::Who;
 use glockwork_proto::{WireError, wire};
 use serde::Serialize;
@@ -39,6 +40,7 @@ pub struct Slots {
     pub recovering: u32,
     /// Slots whose tables are in transit between servers.
     pub moving: u32,
+    /// Slots without a master, or whose master lacks its lease and so grants nothing.
     pub masterless: u32,
 }
 
@@ -115,7 +117,30 @@ pub struct ClusterSession {
     pub lockspaces: Vec<String>,
 }
 
+impl ClusterSession {
+    /// Returns whether its lease is over, and it lives only because nobody has needed its locks.
+    #[must_use]
+    pub fn is_silent(&self) -> bool {
+        self.lease_left_us == Some(0)
+    }
+}
+
 impl ClusterStatus {
+    /// Lists what the operator should attend to on each server, and each injected fault once.
+    #[must_use]
+    pub fn warnings(reply: &wire::ClusterStatusReply) -> Vec<String> {
+        let (mut lines, mut faults) = (Vec::new(), BTreeSet::new());
+        for report in &reply.reports {
+            for text in &report.warnings {
+                match text.starts_with(INJECTED) {
+                    true => faults.extend([text.clone()]),
+                    false => lines.push(format!("server {}: {text}", report.server)),
+                }
+            }
+        }
+        lines.into_iter().chain(faults).collect()
+    }
+
     /// Describes each setting that should be equal on all servers, and differs among those that have reported it.
     #[must_use]
     pub fn disagreements(reply: &wire::ClusterStatusReply) -> Vec<String> {
@@ -174,7 +199,9 @@ fn read(reply: wire::ClusterStatusReply, coverage: Coverage) -> ClusterStatus {
     let mut slots = Slots::default();
     let mut mastered: BTreeMap<u64, u32> = BTreeMap::new();
     for slot in &state.slots {
-        count(slot, &mut slots);
+        let report = slot.master.as_ref().and_then(|it| reports.get(&it.server));
+        let has_lease = report.is_none_or(|it| it.lease_left_us.is_some());
+        count(slot, has_lease, &mut slots);
         if let Some(master) = &slot.master {
             *mastered.entry(master.server).or_default() += 1;
         }
@@ -221,8 +248,8 @@ const fn key(who: Who) -> (u8, u64) {
     }
 }
 
-fn count(slot: &wire::SlotState, slots: &mut Slots) {
-    let place = if slot.master.is_none() {
+fn count(slot: &wire::SlotState, has_lease: bool, slots: &mut Slots) {
+    let place = if slot.master.is_none() || slot.serving && !has_lease {
         &mut slots.masterless
     } else if slot.serving {
         &mut slots.serving
@@ -384,10 +411,19 @@ mod tests {
             reports: vec![wire::ServerReport {
                 server: 1,
                 role: wire::RaftRole::Leader.into(),
+                lease_left_us: Some(1),
                 ..wire::ServerReport::default()
             }],
             ..wire::ClusterStatusReply::default()
         }
+    }
+
+    #[test]
+    fn a_server_without_its_lease_serves_no_slot() {
+        let mut reply = reply();
+        reply.reports[0].lease_left_us = None;
+        let slots = read(reply, Coverage::default()).slots;
+        assert_eq!((slots.serving, slots.masterless), (0, 3));
     }
 
     #[test]

@@ -8,11 +8,13 @@ use std::time::Duration;
 
 use dlm_locks::Servers;
 use glockwork_proto::cluster::CallOutcome;
+use glockwork_proto::internal::relay;
 use glockwork_proto::wire::cluster_client::ClusterClient;
 use glockwork_proto::{convert, wire};
 use glockwork_views::ClusterStatus;
 use glockwork_views::protection::{self, AGENTS_KEY, FENCING_SERVERS_KEY, Guard, Protection};
-use tokio::time::{Instant, sleep};
+use tokio::task::JoinSet;
+use tokio::time::{Instant, sleep, timeout, timeout_at};
 use tonic::transport::Channel;
 use tonic::{Response, Status};
 
@@ -20,6 +22,9 @@ use super::{ANSWER_WAIT_MAX, InspectError, answer, channel, unreadable};
 
 /// The pause before a retry if the contacted server knows of no leader.
 const ASK_AGAIN: Duration = Duration::from_millis(100);
+
+/// How long a server that is probably down may delay the status.
+const ABSENT_WAIT_MAX: Duration = Duration::from_millis(500);
 
 /// Fetches the cluster's status from any of its servers.
 ///
@@ -93,11 +98,7 @@ pub async fn overview(servers: &Servers) -> Result<Overview, InspectError> {
         }
     }
     let disagreements = ClusterStatus::disagreements(&reply);
-    let mut warnings = Vec::new();
-    for report in &reply.reports {
-        let line = |text: &String| format!("server {}: {text}", report.server);
-        warnings.extend(report.warnings.iter().map(line));
-    }
+    let warnings = ClusterStatus::warnings(&reply);
     let has_fence_command = reply.fence_command;
     let status = ClusterStatus::try_from(reply).map_err(|why| unreadable(&endpoint, why))?;
     Ok(Overview {
@@ -107,6 +108,32 @@ pub async fn overview(servers: &Servers) -> Result<Overview, InspectError> {
         warnings,
         has_fence_command,
     })
+}
+
+impl Overview {
+    /// Adds the warnings of the servers that the cluster has not heard from, as far as this machine reaches them.
+    pub async fn ask_absent_servers(&mut self, servers: &Servers) {
+        let absent = self
+            .status
+            .servers
+            .iter()
+            .filter(|one| one.report.is_none());
+        let asking = JoinSet::from_iter(absent.map(|one| {
+            let server = with_endpoint(servers, &one.peer_endpoint);
+            timeout(ABSENT_WAIT_MAX, async move {
+                let mut client = ClusterClient::new(channel(&server).await.ok()?.1);
+                client
+                    .status(wire::ClusterStatusRequest { local: true })
+                    .await
+                    .ok()
+            })
+        }));
+        for reply in asking.join_all().await.into_iter().flatten().flatten() {
+            let mut more = ClusterStatus::warnings(reply.get_ref());
+            more.retain(|line| !self.warnings.contains(line));
+            self.warnings.extend(more);
+        }
+    }
 }
 
 /// Declares a session dead. It keeps its locks until it is fenced.
@@ -176,18 +203,33 @@ where
     F: Future<Output = Result<Response<wire::PlainReply>, Status>>,
 {
     let until = Instant::now() + ANSWER_WAIT_MAX;
-    let mut target = servers.clone();
+    let (mut target, mut detour) = (servers.clone(), None);
     loop {
         // The named leader may be gone. In that case the other servers know its successor.
-        let (endpoint, channel) = match channel(&target).await {
-            Err(_) if Instant::now() < until => {
+        let (endpoint, channel) = match (channel(&target).await, detour.take()) {
+            (Err(_), detour) if Instant::now() < until => {
+                // Or only this machine cannot reach it, and the server that named it can relay.
+                if let Some((endpoint, client)) = detour
+                    && let Ok(Ok(reply)) = timeout_at(until, ask(client)).await
+                {
+                    match convert::plain_reply(reply.into_inner()) {
+                        Ok(CallOutcome::Done(())) => return Ok(()),
+                        Ok(CallOutcome::Refused(why)) => {
+                            return Err(InspectError::Refused {
+                                endpoint,
+                                why: why.to_string(),
+                            });
+                        }
+                        Ok(CallOutcome::Leader(_)) | Err(_) => {}
+                    }
+                }
                 target = servers.clone();
                 sleep(ASK_AGAIN).await;
                 continue;
             }
-            reached => reached?,
+            (reached, _) => reached?,
         };
-        let reply = answer(&endpoint, ask(ClusterClient::new(channel))).await?;
+        let reply = answer(&endpoint, ask(ClusterClient::new(channel.clone()))).await?;
         let reply = convert::plain_reply(reply).map_err(|why| unreadable(&endpoint, why))?;
         match reply {
             CallOutcome::Done(()) => return Ok(()),
@@ -200,7 +242,13 @@ where
                     "the cluster has no leader; start more servers, or check the network".into();
                 return Err(InspectError::Refused { endpoint, why });
             }
-            CallOutcome::Leader(Some(leader)) => target = with_endpoint(servers, leader.as_str()),
+            CallOutcome::Leader(Some(leader)) => {
+                target = with_endpoint(servers, leader.as_str());
+                detour = Some((
+                    endpoint,
+                    ClusterClient::with_origin(channel, relay::origin(&leader, "")),
+                ));
+            }
             CallOutcome::Leader(None) => {
                 target = servers.clone();
                 sleep(ASK_AGAIN).await;

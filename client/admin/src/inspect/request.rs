@@ -6,6 +6,7 @@ use std::time::Duration;
 use dlm_locks::error::{ConnectError, Tried, innermost, rpc_failure};
 use dlm_locks::{Servers, internal};
 use glockwork_proto::WireError;
+use glockwork_proto::internal::CONNECTED;
 use glockwork_proto::limits::GRAPH_REPLY_BYTES_MAX;
 use glockwork_proto::wire::inspect_client::InspectClient;
 use thiserror::Error;
@@ -82,11 +83,11 @@ pub(super) async fn connect(
     Ok((endpoint, client))
 }
 
-/// Connects to the first server of the cluster that serves, and returns its address too. A server that accepts the
-/// connection but stays silent (it is stopped or dying), or waits to be added, is used only if no other serves.
+/// Connects to the first server of the cluster that reaches the others, and returns its address too. The second choice
+/// is one that serves. The last is one that stays silent (it is stopped or dying), or waits to be added.
 pub(crate) async fn channel(servers: &Servers) -> Result<(String, Channel), InspectError> {
     let mut tried = Vec::new();
-    let mut fallback = None;
+    let (mut isolated, mut fallback) = (None, None);
     for endpoint in servers.endpoints() {
         let transport = internal::transport(endpoint, servers.tls())?;
         let endpoint = String::from(endpoint.clone());
@@ -98,10 +99,16 @@ pub(crate) async fn channel(servers: &Servers) -> Result<(String, Channel), Insp
             }
         };
         match timeout(ANSWERS_WITHIN, is_serving(&channel, servers)).await {
-            Ok(Ok(true)) => return Ok((endpoint, channel)),
+            Ok(Ok(true)) if servers.endpoints().len() == 1 || is_connected(&channel).await => {
+                return Ok((endpoint, channel));
+            }
+            Ok(Ok(true)) => isolated = isolated.or(Some((endpoint, channel))),
             Ok(Err(status)) => tried.push((endpoint, rpc_failure(&status))),
             Ok(Ok(false)) | Err(_) => fallback = fallback.or(Some((endpoint, channel))),
         }
+    }
+    if let Some(found) = isolated {
+        return Ok(found);
     }
     if let Some((endpoint, channel)) = fallback {
         let checking = internal::check_cluster(&channel, servers.tls());
@@ -124,6 +131,15 @@ async fn is_serving(channel: &Channel, servers: &Servers) -> Result<bool, Status
         Err(status) if status.source().is_some() => Err(status),
         Err(_) => Ok(true),
     }
+}
+
+/// Returns false if a server says that it lacks its lease or a link. Older servers do not know the question.
+async fn is_connected(channel: &Channel) -> bool {
+    let (mut client, service) = (HealthClient::new(channel.clone()), CONNECTED.into());
+    let reply = timeout(ANSWERS_WITHIN, client.check(HealthCheckRequest { service })).await;
+    reply.is_ok_and(|reply| {
+        !reply.is_ok_and(|it| it.get_ref().status == ServingStatus::NotServing as i32)
+    })
 }
 
 /// Waits for the next message of a stream. Returns `None` at its end.

@@ -8,10 +8,12 @@ use std::time::{Duration, Instant};
 use dlm_core::cluster::Endpoint;
 use dlm_locks::internal::{self, Attest};
 use dlm_locks::{Servers, SessionId};
+use glockwork_proto::internal::relay;
 use glockwork_proto::wire::CheckEvictionRequest;
 use glockwork_proto::wire::eviction_client::EvictionClient;
 use tokio::time::{sleep, timeout};
 use tonic::metadata::MetadataValue;
+use tonic::transport::Uri;
 use tonic::{Code, Request};
 
 use crate::inspect::{self, ClusterSession, ClusterStatus};
@@ -135,7 +137,21 @@ async fn call_leader(
     let leader = status.servers.iter().find(|it| it.server == status.server);
     let leader = leader.and_then(|leader| Endpoint::new(leader.endpoint.clone()?).ok());
     // This machine may know the leader under another address than the one that it advertises.
-    for endpoint in leader.iter().chain(servers.endpoints()) {
+    let direct = leader
+        .iter()
+        .chain(servers.endpoints())
+        .map(|at| (at, Uri::default()));
+    let mut ways = Vec::from_iter(direct);
+    if let Some(leader) = &leader {
+        ways.extend(
+            servers
+                .endpoints()
+                .iter()
+                .map(|at| (at, relay::origin(leader, ""))),
+        );
+    }
+    for (endpoint, origin) in ways {
+        let is_direct = origin == Uri::default();
         let Ok(dialer) = internal::transport(endpoint, servers.tls()) else {
             continue;
         };
@@ -145,10 +161,10 @@ async fn call_leader(
             let yes = MetadataValue::from_static("1");
             request.metadata_mut().insert(REBOOTED_KEY, yes);
         }
-        let mut client = EvictionClient::new(dialer.connect_lazy());
+        let mut client = EvictionClient::with_origin(dialer.connect_lazy(), origin);
         match timeout(CALL_MAX, client.check(request)).await {
             Ok(Ok(reply)) if reply.get_ref().head.is_none() => return true,
-            Ok(Err(status)) if status.code() == Code::Unimplemented => return true,
+            Ok(Err(status)) if is_direct && status.code() == Code::Unimplemented => return true,
             _ => {}
         }
     }

@@ -68,7 +68,12 @@ fn text(sessions: &[Session]) -> String {
         table.row([
             cluster.session.to_string(),
             cluster.name.clone(),
-            cluster.state.into(),
+            if cluster.is_silent() {
+                "silent"
+            } else {
+                cluster.state
+            }
+            .into(),
             or_dash(cluster.lease_left_us.map(seconds)),
             each.streams.to_string(),
             each.locks.to_string(),

@@ -119,12 +119,15 @@ async fn show_cluster(
     let status = inspect::status(servers).await?;
     let (cluster, protection, disagreements, mut warnings) = match inspect::overview(servers).await
     {
-        Ok(all) => (
-            Some(all.status),
-            all.protection,
-            all.disagreements,
-            all.warnings,
-        ),
+        Ok(mut all) => {
+            all.ask_absent_servers(servers).await;
+            (
+                Some(all.status),
+                all.protection,
+                all.disagreements,
+                all.warnings,
+            )
+        }
         // An older, standalone server does not have this method.
         Err(InspectError::Unknown { .. }) => Default::default(),
         Err(error) => return Err(error.into()),

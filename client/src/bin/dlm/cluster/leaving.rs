@@ -121,7 +121,10 @@ async fn end_sessions(servers: &Servers, name: &str, is_off: bool) -> Result<Vec
     let sessions = retry_until_ok(async || {
         let mut sessions = inspect::cluster(servers).await?.sessions;
         sessions.retain(is_on_host);
-        match sessions.iter().find(|one| one.state == "live") {
+        match sessions
+            .iter()
+            .find(|one| one.state == "live" && !one.is_silent())
+        {
             Some(live) => Err(anyhow!(
                 "{name} still has the session {}; end that program or power the host off, and run this again",
                 live.name
@@ -132,7 +135,7 @@ async fn end_sessions(servers: &Servers, name: &str, is_off: bool) -> Result<Vec
     let dead = sessions
         .await?
         .into_iter()
-        .filter(|one| one.state == "dead");
+        .filter(|one| one.state == "dead" || one.is_silent());
     let mut unfenced = Vec::from_iter(dead.map(|one| one.session));
     if is_off {
         for session in unfenced.drain(..) {

@@ -57,7 +57,18 @@ async fn confirm(servers: &Servers, arguments: &ConfirmArguments) -> Result<(), 
     rights::require(servers, Right::Admin, "").await?;
     let status = inspect::status(servers).await?;
     // A machine that has rebooted has a live session of the same name.
-    let dead = Vec::from_iter(status.sessions.iter().filter(|one| one.dead).cloned());
+    let cluster = inspect::cluster(servers).await?;
+    let is_silent = |session| {
+        cluster
+            .sessions
+            .iter()
+            .any(|one| one.session == session && one.is_silent())
+    };
+    let dead = status
+        .sessions
+        .iter()
+        .filter(|one| one.dead || is_silent(one.session));
+    let dead = Vec::from_iter(dead.cloned());
     let session = match purge::find(&arguments.node, &dead) {
         Err(CommandError::NoSession { .. }) => purge::find(&arguments.node, &status.sessions)?,
         found => found?,
