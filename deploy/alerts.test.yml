@@ -155,3 +155,16 @@ tests:
       - { expr: *firing, eval_time: 1m, exp_samples: [] }
       - { expr: *firing, eval_time: 2m, exp_samples: [{ labels: '{alertname="CertificateExpires"}', value: 2 }] }
       - { expr: *firing, eval_time: 3m, exp_samples: [{ labels: '{alertname="CertificateExpires"}', value: 1 }] }
+
+  # A server cannot reach another, while all slots are served.
+  - interval: 1m
+    input_series:
+      - *leads
+      - *serves
+      - { series: 'glockwork_link_trouble{instance="dlm1",kind="unreachable",peer="server 2"}', values: _ 1 1 }
+    alert_rule_test:
+      - alertname: LinkTrouble
+        eval_time: 2m
+        exp_alerts:
+          - exp_labels: { instance: dlm1, kind: unreachable, peer: server 2 }
+            exp_annotations: { summary: "the link between dlm1 and server 2 is in trouble: unreachable" }

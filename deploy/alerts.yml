@@ -64,6 +64,10 @@ groups:
         expr: (sum(glockwork_slots{phase="serving"}) or vector(0)) < 256
         for: 30s
         annotations: { summary: "only {{ $value }} of 256 slots are served" }
+      - alert: LinkTrouble
+        expr: glockwork_link_trouble > 0
+        for: 30s
+        annotations: { summary: "the link between {{ $labels.instance }} and {{ $labels.peer }} is in trouble: {{ $labels.kind }}" }
       - alert: FalseFailovers
         expr: >
           increase(glockwork_false_failovers_total[5m]) > 0

@@ -11,7 +11,7 @@ use tracing::{error, info};
 
 use crate::runtime::batching;
 use crate::settings::Loaded;
-use crate::settings::durations::LEASE_US_MAX_DEFAULT;
+use crate::settings::durations::SessionLimits;
 use crate::stall;
 use crate::tls::Tls;
 use crate::vital::Vital;
@@ -45,10 +45,10 @@ pub fn run_watched(
     ready: impl FnOnce(SocketAddr),
     stalled: Option<fn(Duration)>,
 ) -> Result<(), ServeError> {
-    run_limited(settings, LEASE_US_MAX_DEFAULT, ready, stalled)
+    run_limited(settings, SessionLimits::DEFAULT, ready, stalled)
 }
 
-/// Serves as [`run_watched`] does, and also applies `session-lease-ms-max`, for which [`Settings`] has no field.
+/// Serves as [`run_watched`] does, and also applies the settings for which [`Settings`] has no field.
 ///
 /// # Errors
 /// As [`run`].
@@ -57,13 +57,13 @@ pub fn run_loaded(
     ready: impl FnOnce(SocketAddr),
     stalled: Option<fn(Duration)>,
 ) -> Result<(), ServeError> {
-    let lease_us_max = loaded.effective.lease_us_max();
-    run_limited(&loaded.settings, lease_us_max, ready, stalled)
+    let limits = loaded.effective.session_limits();
+    run_limited(&loaded.settings, limits, ready, stalled)
 }
 
 fn run_limited(
     settings: &Settings,
-    lease_us_max: u64,
+    limits: SessionLimits,
     ready: impl FnOnce(SocketAddr),
     stalled: Option<fn(Duration)>,
 ) -> Result<(), ServeError> {
@@ -89,7 +89,7 @@ fn run_limited(
             renewing.map_err(ServeError::Runtime)?,
         );
         let mut server = tokio::select! {
-            started = Server::start_limited(settings, lease_us_max) => started?,
+            started = Server::start_limited(settings, limits) => started?,
             () = &mut stop_signal => return Ok(()),
         };
         if let Some(stalled) = stalled {

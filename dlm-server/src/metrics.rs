@@ -57,8 +57,11 @@ pub struct Metrics {
     pub http: HttpMetrics,
     /// The duration of each step of the loop, in seconds. No other lock or lease is served meanwhile.
     pub steps: Histogram,
+    pub(crate) troubles: Family<TroubleLabels, Gauge>,
     registry: Arc<Registry>,
 }
+
+pub(crate) type TroubleLabels = [(&'static str, String); 2];
 
 /// Metrics of the Raft log.
 #[derive(Clone, Debug)]
@@ -164,7 +167,12 @@ impl Metrics {
         let version = Info::new([("version", env!("CARGO_PKG_VERSION"))]);
         names.0.register("build", "The program", version);
         names.0.register_collector(Box::new(CertificateExpiry(tls)));
+        let troubles = Family::default();
+        names
+            .0
+            .register_collector(Box::new(Troubles(troubles.clone())));
         let metrics = Self {
+            troubles,
             log: LogMetrics::new(&mut names),
             locks: LockMetrics::new(&mut names),
             sessions: SessionMetrics::new(&mut names),
@@ -210,6 +218,18 @@ impl Collector for CertificateExpiry {
         let to = to.encode_descriptor(name, help, unit, MetricType::Gauge)?;
         let at = self.0.as_ref().and_then(Tls::expires_at);
         at.map_or(Ok(()), |at| ConstGauge::new(at).encode(to))
+    }
+}
+
+/// Describes its metric even without a sample, which a registered family does not.
+#[derive(Debug)]
+struct Troubles(Family<TroubleLabels, Gauge>);
+
+impl Collector for Troubles {
+    fn encode(&self, mut to: DescriptorEncoder<'_>) -> fmt::Result {
+        let help = "1 for each server or session whose link to this server is in trouble";
+        self.0
+            .encode(to.encode_descriptor("link_trouble", help, None, MetricType::Gauge)?)
     }
 }
 

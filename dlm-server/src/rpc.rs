@@ -16,7 +16,9 @@ mod fencing;
 mod inspection;
 mod link;
 mod peer;
+mod relay;
 mod rights;
+mod silence;
 
 pub(crate) use cluster::{ClusterService, LeaseService, LockService};
 pub(crate) use context::{Running, ServiceContext};
@@ -24,4 +26,6 @@ pub(crate) use fault_injection::FaultService;
 pub(crate) use fenceless::VOLUMES_NEED_A_FENCE;
 pub(crate) use link::LinkService;
 pub(crate) use peer::{FoundingService, PeerService};
+pub(crate) use relay::RelayService;
 pub(crate) use rights::RightsService;
+pub(crate) use silence::SilenceService;

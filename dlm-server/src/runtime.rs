@@ -47,6 +47,7 @@ mod server_loop;
 mod sessions;
 mod spans;
 mod standing;
+mod troubles;
 
 pub use crate::error::EngineError;
 pub use cluster::Cluster;

@@ -89,6 +89,8 @@ pub struct Replica {
     /// The term that is known to be on the disk.
     term_on_disk: u64,
     disk_lag: DiskLag,
+    /// Whether this server reaches no majority in good time, and so gives the lead to a follower that asks.
+    is_late: bool,
     last_round: LastRound,
     /// This server's proposals that are not applied yet, by log index: the term of each, and the caller's id for it.
     proposals: BTreeMap<u64, (u64, Context)>,
@@ -159,6 +161,7 @@ impl Replica {
             written: 0,
             term_on_disk,
             disk_lag: DiskLag::default(),
+            is_late: false,
             // The previous process may have taken part in a quorum round until now.
             last_round: LastRound(now),
             proposals: BTreeMap::new(),
@@ -285,6 +288,15 @@ impl Replica {
         self.last_round.0
     }
 
+    pub(crate) const fn set_late(&mut self, is_late: bool) {
+        self.is_late = is_late;
+    }
+
+    /// Asks the leader to hand over to this server. The next step sends the message.
+    pub(crate) fn ask_for_lead(&mut self) {
+        self.raw.transfer_leader(self.identity.server.0);
+    }
+
     /// Returns whether the cluster has no other member, not even a learner.
     pub(crate) fn is_alone(&self) -> bool {
         self.members().iter().count() == 1
@@ -367,6 +379,12 @@ impl Replica {
     fn message(&mut self, now: Tick, from: ServerId, bytes: &[u8]) -> Result<(), MessageRefusal> {
         let message = envelope::open(self.identity, self.members(), from, bytes)?;
         self.last_round.received(now, &message);
+        if message.get_msg_type() == MessageType::MsgTransferLeader {
+            if self.is_late && message.term == self.raw.raft.term {
+                self.transfer(from);
+            }
+            return Ok(());
+        }
         // A leader that hands over asks this server to campaign at once. As in `tick`, it must not do so while writes
         // are pending.
         let elects = message.get_msg_type() == MessageType::MsgTimeoutNow;

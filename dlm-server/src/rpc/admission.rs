@@ -17,6 +17,7 @@ use tracing::warn;
 use super::context::{Running, ServiceContext};
 use crate::access::Caller;
 use crate::access::owners::Reservation;
+use crate::machine::internal::JoinTerms;
 use crate::settings::SESSION_LEASE_MS_MAX;
 
 /// How often a server looks for sessions whose owners it does not know, and how long the other servers have to answer.
@@ -61,12 +62,12 @@ fn too_long(lease_us_max: u64, keeps_leases: bool) -> Status {
 }
 
 impl ServiceContext {
-    /// Checks a call, and makes it on the caller's behalf. `lease_us` is the lease that a `Join` asks for, or 0.
+    /// Checks a call, and makes it on the caller's behalf.
     pub(super) async fn call_as(
         self: &Arc<Self>,
         caller: &Caller,
         asked: Call,
-        lease_us: u64,
+        terms: JoinTerms,
     ) -> Result<CallAnswer, Status> {
         let Running {
             handle,
@@ -74,7 +75,7 @@ impl ServiceContext {
             lease_us_max,
             ..
         } = self.running()?;
-        if lease_us > lease_us_max {
+        if terms.lease_us > lease_us_max {
             return Err(too_long(lease_us_max, keeps_fences));
         }
         if !keeps_fences && let Some(refusal) = refuse_fenced(&asked) {
@@ -82,7 +83,7 @@ impl ServiceContext {
         }
         self.check_fence(caller, &asked).await?;
         let Some(owner) = caller.name() else {
-            return Ok(handle.call(asked, lease_us).await?);
+            return Ok(handle.call(asked, terms).await?);
         };
         let mut asked = caller.of_its_own(asked);
         let mut presented_nonce = None;
@@ -99,7 +100,7 @@ impl ServiceContext {
             _ => {}
         }
         let is_join = matches!(asked, Call::Join { .. });
-        let answer = handle.call(asked, lease_us).await?;
+        let answer = handle.call(asked, terms).await?;
         if let Some(nonce) = presented_nonce {
             let mut owners = self.owners();
             if matches!(answer, CallAnswer::Joined { .. } | CallAnswer::Alive { .. }) {

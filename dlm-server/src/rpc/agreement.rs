@@ -6,6 +6,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use dlm_core::cluster::Master;
+use glockwork_proto::fault_injection::{ActiveFault, Fault};
+use glockwork_proto::internal::INJECTED;
 use glockwork_proto::wire;
 use glockwork_views::ClusterStatus;
 use ring::digest::{SHA256, digest};
@@ -36,6 +38,9 @@ impl ServiceContext {
                 report.host = own_host();
                 let expiry = self.channels.tls.as_ref().and_then(Tls::expiry_warning);
                 report.warnings.extend(expiry);
+                report
+                    .warnings
+                    .extend(self.channels.gates.list().iter().map(injected));
             }
         }
         Ok(reply)
@@ -96,6 +101,18 @@ impl ServiceContext {
             }
         }
     }
+}
+
+fn injected(
+    ActiveFault {
+        from, to, fault, ..
+    }: &ActiveFault,
+) -> String {
+    let what = match *fault {
+        Fault::Delay { us } => format!("delay of {:?}", Duration::from_micros(us)),
+        other => other.kind().name().into(),
+    };
+    format!("{INJECTED}: {what} from {from} to {to}; dlm fault heal ends it")
 }
 
 fn machine(machine: &Machine) -> String {

@@ -13,6 +13,7 @@ use glockwork_net::{Paced, Turns};
 use glockwork_proto::call::OtherCall;
 use glockwork_proto::cluster::{Alive, Answer};
 use glockwork_proto::fault_injection::Member;
+use glockwork_proto::internal::pausable;
 use glockwork_proto::{Name, WireError, convert, render, wire};
 use glockwork_views::protection::{AGENTS_ALONE, AGENTS_KEY};
 use tokio::sync::watch;
@@ -27,6 +28,7 @@ use crate::access::Caller;
 use crate::fence::reboots::REBOOTED_KEY;
 use crate::gate;
 use crate::inspect::purge;
+use crate::machine::internal::JoinTerms;
 use crate::members::ServerIdentity;
 use crate::runtime::introduce;
 
@@ -55,21 +57,21 @@ impl ClusterService {
     where
         Answer<T>: TryFrom<CallAnswer, Error = OtherCall>,
     {
-        self.call_with_lease(caller, asked, 0).await
+        self.call_on_terms(caller, asked, JoinTerms::default())
+            .await
     }
 
-    /// Makes a call. `lease_us` is the lease that a `Join` asks for, or 0.
-    async fn call_with_lease<T>(
+    async fn call_on_terms<T>(
         &self,
         caller: &Caller,
         asked: Result<Call, WireError>,
-        lease_us: u64,
+        terms: JoinTerms,
     ) -> Result<Answer<T>, Status>
     where
         Answer<T>: TryFrom<CallAnswer, Error = OtherCall>,
     {
         let asked = asked.map_err(invalid_argument)?;
-        let call = pin!(self.context.call_as(caller, asked, lease_us));
+        let call = pin!(self.context.call_as(caller, asked, terms));
         let answered = timeout(CALL_WAIT_MAX, self.turns.pace(call)).await;
         let answer = answered.map_err(|_| {
             Status::unavailable("no majority of the servers is available; start more of them")
@@ -154,9 +156,12 @@ impl wire::cluster_server::Cluster for ClusterService {
             let sender = gate::Caller::of(&request);
             sender.is(Member::Session(name)).await?;
         }
-        let lease_us = request.get_ref().lease_us;
+        let terms = JoinTerms {
+            lease_us: request.get_ref().lease_us,
+            pauses: request.metadata().contains_key(pausable::KEY),
+        };
         let asked = convert::call_join(request.into_inner());
-        let answer = self.call_with_lease(&caller, asked, lease_us).await?;
+        let answer = self.call_on_terms(&caller, asked, terms).await?;
         Ok(Response::new(render::join_reply(answer)))
     }
 
@@ -308,19 +313,22 @@ impl wire::eviction_server::Eviction for ClusterService {
         let Call::KeepAlive { nonce, .. } = caller.of_its_own(round.clone()) else {
             return Err(Status::internal("a keepalive has become another call"));
         };
-        if has_rebooted {
-            let handle = self.context.handle()?;
-            let found = handle.look(move |machine, _| {
-                let mut sessions = machine.state().sessions().iter();
-                sessions.find_map(|(&id, one)| (one.nonce == nonce && one.is_live()).then_some(id))
-            });
-            if let Ok(Some(session)) = found.await {
-                self.context.reboots.report(session);
+        // A client asks only about a session that it has given up.
+        let (handle, context) = (self.context.handle()?, Arc::clone(&self.context));
+        let ending = handle.tell(move |machine, now| {
+            let mut sessions = machine.state().sessions().iter();
+            if let Some((&session, _)) =
+                sessions.find(|(_, one)| one.nonce == nonce && one.is_live())
+            {
+                if has_rebooted {
+                    context.reboots.report(session);
+                }
+                machine.end_silence(now, session);
             }
-        }
+        });
+        ending.await?;
         let answer: Answer<Alive> = self.call(&caller, Ok(round)).await?;
         let is_fresh = matches!(answer, Answer::Refused(_));
-        let handle = self.context.handle()?;
         let answer = handle.look(move |machine, _| {
             if is_fresh && machine.replica().knows_all() {
                 return (Answer::Done(()), machine.state().was_evicted(nonce));
@@ -378,7 +386,8 @@ impl wire::lease_server::Lease for LeaseService {
                     .tie_to_session(sender, SessionId(request.session))
                     .await?;
                 let asked = convert::call_keep_alive(request).map_err(invalid_argument)?;
-                let answer = Answer::try_from(context.call_as(caller, asked, 0).await?);
+                let answer =
+                    Answer::try_from(context.call_as(caller, asked, JoinTerms::default()).await?);
                 let answer =
                     answer.map_err(|error: OtherCall| Status::internal(error.to_string()))?;
                 Ok(render::keepalive_reply(answer))

@@ -1,13 +1,15 @@
 //! The state that the lock server's gRPC services share, including the progress of its startup. To found or join a
 //! cluster, new servers exchange *introductions* (identity and known members), from which a `Founder` decides.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard};
 
+use dlm_core::cluster::Endpoint;
 use dlm_core::{ServerId, SessionId};
 use glockwork_proto::fault_injection::Member;
 use glockwork_proto::{Name, WireError};
 use tokio::sync::{Notify, watch};
+use tonic::transport::Channel;
 use tonic::{Request, Status};
 
 use crate::access::owners::Owners;
@@ -34,6 +36,7 @@ pub(crate) struct ServiceContext {
     pub(super) reboots: Reboots,
     /// The servers that had a fence when they last answered.
     pub(super) fencing_servers: watch::Sender<BTreeSet<u64>>,
+    shared_channels: Mutex<BTreeMap<(ServerId, Endpoint), Channel>>,
     owners: Mutex<Owners>,
     stage: Mutex<Stage>,
     /// Notified when another server introduces itself.
@@ -94,10 +97,32 @@ impl ServiceContext {
             fencer: fence.map(Fencer::of).map(Arc::new),
             reboots: Reboots::default(),
             fencing_servers: watch::Sender::new(fence.iter().map(|_| server.0).collect()),
+            shared_channels: Mutex::default(),
             owners: Mutex::default(),
             stage: Mutex::new(Stage::Starting),
             introductions: Notify::const_new(),
         }
+    }
+
+    /// Returns the one channel to another server that relayed requests and inquiries share.
+    pub(super) fn shared_channel(&self, to: ServerId) -> Result<Channel, Status> {
+        let others = self.others.borrow();
+        let key = others.iter().find(|(server, _)| *server == to);
+        let key = key.ok_or_else(|| Status::unavailable("the cluster has no such server"))?;
+        let mut channels = self
+            .shared_channels
+            .lock()
+            .expect("the channels' mutex is not poisoned");
+        channels.retain(|known, _| others.contains(known));
+        if !channels.contains_key(key) {
+            channels.insert(
+                key.clone(),
+                self.channels
+                    .lazy(to, &key.1)
+                    .map_err(Status::unavailable)?,
+            );
+        }
+        Ok(channels[key].clone())
     }
 
     /// Returns the caller and its rights.

@@ -17,6 +17,7 @@ use tonic::transport::server::Connected;
 use tonic::{Code, Request, Response, Status, Streaming};
 
 use super::context::ServiceContext;
+use super::relay::RelayedBy;
 use crate::access::Caller;
 use crate::error::LinkError;
 use crate::gate;
@@ -62,6 +63,7 @@ impl LinkService {
             caller: self.context.session_caller(request)?,
             handle: self.context.handle()?,
             sender: gate::Caller::of(request),
+            relay: request.extensions().get().copied(),
             context: Arc::clone(&self.context),
             outbox,
         })
@@ -120,6 +122,7 @@ struct Reader {
     handle: Handle,
     caller: Caller,
     sender: gate::Caller,
+    relay: Option<RelayedBy>,
     outbox: Arc<SessionOutbox>,
 }
 
@@ -161,7 +164,13 @@ impl Reader {
             .await;
         tied.map_err(|_| LinkError::Lost)?;
         let outbox = Arc::clone(&self.outbox);
-        Ok(self.handle.opened(*hello, outbox).await?)
+        let stream = self.handle.opened(*hello, outbox).await?;
+        if let Some(RelayedBy(relay)) = self.relay {
+            self.handle
+                .tell(move |machine, _| machine.note_relay(stream, relay))
+                .await?;
+        }
+        Ok(stream)
     }
 
     /// Passes frames to the loop until the client or the loop ends the stream.

@@ -12,7 +12,7 @@ use tokio::net::TcpListener;
 use super::Server;
 use crate::error::ServeError;
 use crate::settings::Settings;
-use crate::settings::durations::LEASE_US_MAX_DEFAULT;
+use crate::settings::durations::SessionLimits;
 
 /// A cluster of servers on loopback, numbered from 1.
 #[derive(Debug)]
@@ -68,7 +68,7 @@ impl Cluster {
         };
         for (server, _, listener) in listeners {
             let settings = cluster.settings(server);
-            let started = Server::start_on(listener, &settings, LEASE_US_MAX_DEFAULT).await?;
+            let started = Server::start_on(listener, &settings, SessionLimits::DEFAULT).await?;
             cluster.servers.insert(server, started);
         }
         Ok(cluster)

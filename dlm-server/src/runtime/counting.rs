@@ -155,7 +155,8 @@ impl MetricsUpdater {
         };
         slots.recovering.set(in_phase(PhaseName::Recovering));
         slots.arriving.set(in_phase(PhaseName::Arriving));
-        slots.serving.set(in_phase(PhaseName::Serving));
+        let can_grant = i64::from(machine.holds_lease(now));
+        slots.serving.set(can_grant * in_phase(PhaseName::Serving));
         slots.leaving.set(in_phase(PhaseName::Leaving));
         slots.broken.set(in_phase(PhaseName::Broken));
         let waiting: usize = machine

@@ -24,14 +24,14 @@ use super::server_loop::ServerLoop;
 use super::sessions::SessionOutbox;
 use crate::error::Stopping;
 use crate::limits::FRAMES_QUEUED_MAX;
+use crate::machine::internal::JoinTerms;
 use crate::machine::{FenceRule, Input, OrderId, Ordered, PeerMessage, ServerMachine, StreamId};
 use crate::storage::StorageError;
 
 pub(super) enum Command {
     Call {
         asked: Call,
-        /// The lease that a `Join` wants, or 0.
-        lease_us: u64,
+        terms: JoinTerms,
         answer: oneshot::Sender<CallAnswer>,
     },
     Opened {
@@ -63,7 +63,6 @@ pub(super) enum Command {
         outcome: FenceOutcome,
     },
     HandOver(ServerId),
-    FenceRule(FenceRule),
     Look(Look),
     Order {
         order: Order,
@@ -72,8 +71,8 @@ pub(super) enum Command {
     Stop,
 }
 
-/// A function that reads the machine from inside the loop.
-pub(super) type Look = Box<dyn FnOnce(&ServerMachine, Tick) + Send>;
+/// A function that runs on the machine inside the loop.
+pub(super) type Look = Box<dyn FnOnce(&mut ServerMachine, Tick) + Send>;
 
 /// Builds an order's input from the id that the loop assigns.
 pub(super) type Order = Box<dyn FnOnce(OrderId) -> Input + Send>;
@@ -204,11 +203,11 @@ impl Handle {
     }
 
     /// Makes a call to the cluster. It gets no answer while there is no quorum.
-    pub(crate) async fn call(&self, asked: Call, lease_us: u64) -> Result<CallAnswer, Stopping> {
+    pub(crate) async fn call(&self, asked: Call, terms: JoinTerms) -> Result<CallAnswer, Stopping> {
         let (answer, answered) = oneshot::channel();
         let call = Command::Call {
             asked,
-            lease_us,
+            terms,
             answer,
         };
         self.send(call).await?;
@@ -220,10 +219,18 @@ impl Handle {
         &self,
         look: impl FnOnce(&ServerMachine, Tick) -> T + Send + 'static,
     ) -> Result<T, Stopping> {
+        self.tell(|machine, now| look(machine, now)).await
+    }
+
+    /// Works like [`look`](Self::look), for those of the machine's methods that change it and have no outputs.
+    pub(crate) async fn tell<T: Send + 'static>(
+        &self,
+        tell: impl FnOnce(&mut ServerMachine, Tick) -> T + Send + 'static,
+    ) -> Result<T, Stopping> {
         let (answer, answered) = oneshot::channel();
         let look: Look = Box::new(move |machine, now| {
             // The caller may have gone.
-            let _ = answer.send(look(machine, now));
+            let _ = answer.send(tell(machine, now));
         });
         self.send(Command::Look(look)).await?;
         answered.await.map_err(|_| Stopping)
@@ -336,7 +343,8 @@ impl Handle {
     }
 
     pub(crate) async fn set_fence_rule(&self, rule: FenceRule) -> Result<(), Stopping> {
-        self.send(Command::FenceRule(rule)).await
+        self.tell(move |machine, _| machine.set_fence_rule(rule))
+            .await
     }
 
     pub(super) async fn stop(&self) {

@@ -19,11 +19,13 @@ use glockwork_proto::wire::lease_server::LeaseServer;
 use glockwork_proto::wire::lock_server::LockServer;
 use glockwork_proto::wire::peer_server::PeerServer;
 use glockwork_proto::wire::rights_server::RightsServer;
+use glockwork_proto::wire::silence_server::SilenceServer;
 use glockwork_proto::{FRAME_BYTES_MAX, PEER_MESSAGE_BYTES_MAX, SERVER_DESCRIPTORS, VersionRange};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::task::{JoinHandle, JoinSet};
 use tokio::time::timeout;
+use tonic::service::Routes;
 use tonic::transport::server::Router;
 use tonic_health::ServingStatus;
 use tonic_health::server::HealthReporter;
@@ -36,6 +38,7 @@ use super::handle::Handle;
 use super::peers::Peers;
 use super::server_loop::{LoopParts, ServerLoop};
 use super::spans::{Export, Spans};
+use super::troubles::TroubleReport;
 use super::{clock, http, older, random};
 use crate::aside::{self, Aside};
 use crate::error::ServeError;
@@ -46,10 +49,11 @@ use crate::machine::{MachineConfig, ServerMachine};
 use crate::replica::{Config, Replica};
 use crate::rpc::{
     ClusterService, FaultService, FoundingService, LeaseService, LinkService, LockService,
-    PeerService, RightsService, Running, ServiceContext, VOLUMES_NEED_A_FENCE,
+    PeerService, RelayService, RightsService, Running, ServiceContext, SilenceService,
+    VOLUMES_NEED_A_FENCE,
 };
 use crate::settings::Settings;
-use crate::settings::durations::LEASE_US_MAX_DEFAULT;
+use crate::settings::durations::SessionLimits;
 use crate::storage::Identity;
 use crate::tls::Tls;
 use crate::vital::Vital;
@@ -78,18 +82,17 @@ impl Server {
     /// A standalone server is serving when this returns. That takes up to a lease if it has no data directory and its
     /// previous run had clients. A server with peers must find them first: see [`announced`](Self::announced).
     pub async fn start_with(settings: &Settings) -> Result<Self, ServeError> {
-        Self::start_limited(settings, LEASE_US_MAX_DEFAULT).await
+        Self::start_limited(settings, SessionLimits::DEFAULT).await
     }
 
-    /// Starts a server on which a session may ask for a lease of up to `lease_us_max`.
     pub(crate) async fn start_limited(
         settings: &Settings,
-        lease_us_max: u64,
+        limits: SessionLimits,
     ) -> Result<Self, ServeError> {
         let listen = settings.listen;
         let failed = |source| ServeError::listen(listen, source);
         let listener = TcpListener::bind(listen).await.map_err(failed)?;
-        Self::start_on(listener, settings, lease_us_max).await
+        Self::start_on(listener, settings, limits).await
     }
 
     /// Starts a server on an existing listener.
@@ -98,9 +101,9 @@ impl Server {
     pub(super) fn start_on(
         listener: TcpListener,
         settings: &Settings,
-        lease_us_max: u64,
+        limits: SessionLimits,
     ) -> Pin<Box<dyn Future<Output = Result<Self, ServeError>> + Send + '_>> {
-        Box::pin(Self::assemble(listener, settings, lease_us_max))
+        Box::pin(Self::assemble(listener, settings, limits))
     }
 
     /// Builds the services, and spawns the tasks that serve the port and run the server. Waits for a standalone server
@@ -108,7 +111,7 @@ impl Server {
     async fn assemble(
         listener: TcpListener,
         settings: &Settings,
-        lease_us_max: u64,
+        limits: SessionLimits,
     ) -> Result<Self, ServeError> {
         let failed = |source| ServeError::listen(settings.listen, source);
         let addr = listener.local_addr().map_err(failed)?;
@@ -129,7 +132,7 @@ impl Server {
             bound: addr,
             endpoint: settings.advertised(addr),
             settings: settings.clone(),
-            lease_us_max,
+            limits,
             context: Arc::clone(&context),
             announce,
             is_running,
@@ -313,6 +316,14 @@ async fn router(
         .max_encoding_message_size(PEER_MESSAGE_BYTES_MAX);
     let cluster = ClusterServer::new(ClusterService::new(Arc::clone(context)));
     let eviction = EvictionServer::new(ClusterService::new(Arc::clone(context)));
+    let cluster = Aside::only("/Status", cluster);
+    let relay = RelayService {
+        context: Arc::clone(context),
+        routes: Routes::new(link.clone())
+            .add_service(cluster.clone())
+            .add_service(eviction.clone())
+            .prepare(),
+    };
     let lock = LockServer::new(LockService(Arc::clone(context)));
     let inspect = InspectServer::new(InspectService::new(Arc::clone(context)));
     let fault = FaultServer::new(FaultService(Arc::clone(context)));
@@ -324,7 +335,9 @@ async fn router(
         .http2_keepalive_timeout(Some(PROBE_WAIT_MAX))
         .add_service(link)
         .add_service(lease)
-        .add_service(Aside::only("/Status", cluster))
+        .add_service(cluster)
+        .add_service(relay)
+        .add_service(SilenceServer::new(SilenceService(Arc::clone(context))))
         .add_service(eviction)
         .add_service(lock)
         .add_service(Aside::all(inspect))
@@ -366,7 +379,7 @@ fn peer_hello(identity: Identity, endpoint: &Endpoint) -> PeerHello {
 /// The state of the task that runs a server from startup to shutdown.
 struct ServerTask {
     settings: Settings,
-    lease_us_max: u64,
+    limits: SessionLimits,
     bound: SocketAddr,
     endpoint: Endpoint,
     context: Arc<ServiceContext>,
@@ -402,7 +415,11 @@ impl ServerTask {
             }
         }
         // A server that keeps no state waits only for the default lease after a restart, so it grants no longer one.
-        let lease_us_max = if keeps_fences { self.lease_us_max } else { 0 };
+        let lease_us_max = if keeps_fences {
+            self.limits.lease_us_max
+        } else {
+            0
+        };
         self.context.set_running(Running {
             identity,
             keeps_fences,
@@ -446,14 +463,7 @@ impl ServerTask {
         handle: Handle,
         searches: watch::Sender<bool>,
     ) -> Result<ServerLoop, ServeError> {
-        let Self {
-            settings,
-            endpoint,
-            context,
-            announce,
-            spans,
-            ..
-        } = self;
+        let (settings, endpoint, context) = (&self.settings, &self.endpoint, &self.context);
         let identity = opened.stored.identity;
         let timing = inherited.unwrap_or(settings.timing);
         let dial = Dial {
@@ -490,13 +500,17 @@ impl ServerTask {
         }
         let serves_from = now.plus(opened.wait_us);
         machine.serve_from(serves_from);
+        machine.limit_silence(self.limits.silence_us_max);
+        let asker = Arc::clone(context);
         Ok(ServerLoop::new(LoopParts {
             machine,
             first,
             disk,
+            troubles: TroubleReport::new(context.metrics.clone(), self.health.clone()),
+            inquire: Box::new(move |to, it| drop(tokio::spawn(Arc::clone(&asker).inquire(to, it)))),
             peers: Peers::new(dial, settings.peers.clone()),
             metrics: context.metrics.clone(),
-            spans: std::mem::take(spans),
+            spans: std::mem::take(&mut self.spans),
             fence: context
                 .fencer
                 .clone()
@@ -505,7 +519,7 @@ impl ServerTask {
             cluster: identity.cluster.0,
             handle,
             others: context.others.clone(),
-            announced: announce.clone(),
+            announced: self.announce.clone(),
             searches,
             alarm: clock::Alarm::new().map_err(ServeError::Runtime)?,
         }))

@@ -40,10 +40,12 @@ use super::peers::{Others, Peers};
 use super::sessions::{Flush, SessionOutbox, Sessions};
 use super::spans::Spans;
 use super::standing::StatusWarnings;
+use super::troubles::TroubleReport;
 use crate::error::EngineError;
 use crate::fence::servers::Servers;
 use crate::fence::{DeadSession, Fencer};
 use crate::limits::STREAMS_MAX;
+use crate::machine::internal::Inquiry;
 use crate::machine::{CALLS_MAX, Input, Notice, OrderId, Ordered, Output, ServerMachine, StreamId};
 use crate::metrics::Metrics;
 use crate::storage::StorageError;
@@ -64,6 +66,9 @@ const TURN_US: u64 = 1_000;
 
 type Fencing = (Arc<Fencer>, Arc<dyn Servers>);
 
+/// Starts to ask another server about silent sessions.
+type Inquire = Box<dyn Fn(ServerId, Inquiry) + Send>;
+
 pub(super) struct ServerLoop {
     machine: ServerMachine,
     disk: Disk,
@@ -71,6 +76,8 @@ pub(super) struct ServerLoop {
     failure: Option<StorageError>,
     /// Warns if the server has no leader or its disk lags.
     warnings: StatusWarnings,
+    troubles: TroubleReport,
+    inquire: Inquire,
     peers: Peers,
     sessions: Sessions,
     metrics: MetricsUpdater,
@@ -117,6 +124,8 @@ pub(super) struct LoopParts {
     /// The machine's initial outputs.
     pub(super) first: Vec<Output>,
     pub(super) disk: Disk,
+    pub(super) troubles: TroubleReport,
+    pub(super) inquire: Inquire,
     pub(super) peers: Peers,
     pub(super) metrics: Metrics,
     pub(super) spans: Spans,
@@ -138,6 +147,8 @@ impl ServerLoop {
             disk: parts.disk,
             failure: None,
             warnings: StatusWarnings::default(),
+            troubles: parts.troubles,
+            inquire: parts.inquire,
             peers: parts.peers,
             sessions: Sessions::default(),
             history: HistoryCursor::new(parts.metrics.locks.clone()),
@@ -225,6 +236,11 @@ impl ServerLoop {
 
     fn tick(&mut self, now: Tick) -> Result<(), StorageError> {
         self.step(Input::Tick);
+        if let Some((inquiry, masters)) = self.machine.take_inquiry() {
+            masters
+                .into_iter()
+                .for_each(|master| (self.inquire)(master, inquiry.clone()));
+        }
         self.sessions.flush_lazy();
         self.batching.tick(now);
         self.sweep()?;
@@ -307,7 +323,7 @@ impl ServerLoop {
         match command {
             Command::Call {
                 asked,
-                lease_us,
+                terms,
                 answer,
             } => {
                 if self.calls.len() >= CALLS_MAX {
@@ -319,8 +335,7 @@ impl ServerLoop {
                 let call = CallId(self.last_call);
                 self.calls.insert(call, answer);
                 let (now, call) = (clock::now(), Input::Call { call, asked });
-                self.machine
-                    .step_wanting(now, call, lease_us, &mut self.out);
+                self.machine.step_on_terms(now, call, terms, &mut self.out);
                 self.after_step(now);
             }
             Command::Opened {
@@ -346,8 +361,7 @@ impl ServerLoop {
                 self.machine.hand_over(now, to, &mut self.out);
                 self.after_step(now);
             }
-            Command::FenceRule(rule) => self.machine.set_fence_rule(rule),
-            Command::Look(look) => look(&self.machine, clock::now()),
+            Command::Look(look) => look(&mut self.machine, clock::now()),
             Command::Order { order, answer } => {
                 self.last_order += 1;
                 let number = OrderId(self.last_order);
@@ -415,6 +429,7 @@ impl ServerLoop {
         if now.since(self.swept) >= SWEEP_US {
             self.swept = now;
             self.metrics.sweep(&self.machine, now);
+            self.troubles.update(&self.machine, now);
             let sessions = self.machine.state().sessions();
             self.spans.retain(|session| sessions.contains_key(&session));
             let lease_us = self.machine.timing().session_lease_us;

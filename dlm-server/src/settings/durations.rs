@@ -4,6 +4,8 @@
 use dlm_core::cluster::Timing;
 use dlm_core::cluster::timing::TimingRule;
 
+use crate::machine::internal::SILENCE_US_MAX_DEFAULT;
+
 /// The longest lease. A dead session keeps its locks this long, so more is useless. The limit also keeps sums of
 /// durations from overflowing.
 pub(crate) const LEASE_MS_MAX: u64 = 3_600_000;
@@ -11,6 +13,20 @@ pub(crate) const LEASE_MS_MAX: u64 = 3_600_000;
 /// The longest lease that a session may ask for, unless the settings say otherwise. A dead session blocks others for
 /// its lease, and every failover waits for it.
 pub(crate) const LEASE_US_MAX_DEFAULT: u64 = 120_000_000;
+
+/// The limits that only the settings file sets, and for which `Settings` has no fields.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct SessionLimits {
+    pub(crate) lease_us_max: u64,
+    pub(crate) silence_us_max: u64,
+}
+
+impl SessionLimits {
+    pub(crate) const DEFAULT: Self = Self {
+        lease_us_max: LEASE_US_MAX_DEFAULT,
+        silence_us_max: SILENCE_US_MAX_DEFAULT,
+    };
+}
 
 /// Sets the session lease, and scales the durations that depend on it.
 pub(crate) fn with_session_lease(timing: Timing, lease_ms: u64) -> Timing {

@@ -4,8 +4,8 @@ use std::fmt;
 
 use serde_json::{Value, json};
 
-use super::durations::LEASE_US_MAX_DEFAULT;
-use super::file::SESSION_LEASE_MS_MAX;
+use super::durations::SessionLimits;
+use super::file::{LimitsMs, SESSION_LEASE_MS_MAX, SESSION_SILENCE_MS_MAX};
 use super::layer::{self, Layer};
 use super::value::HIDDEN;
 use super::{Key, Settings, Source};
@@ -19,28 +19,34 @@ pub struct Effective {
     settings: Vec<(Key, Option<Value>, Source)>,
     access: Access,
     machines: Vec<Machine>,
-    lease_us_max: Option<(u64, Source)>,
+    limits_ms: LimitsMs,
 }
 
 impl Effective {
-    pub(super) fn new(
-        settings: &Settings,
-        given: &Layer,
-        lease_us_max: Option<(u64, Source)>,
-    ) -> Self {
+    pub(super) fn new(settings: &Settings, given: &Layer, limits_ms: LimitsMs) -> Self {
         let with_source = |key| (key, value(settings, key), layer::source(given, key));
         let fencer = settings.fence.as_ref().map(Fencer::of);
         Self {
             machines: fencer.iter().flat_map(Fencer::machines).cloned().collect(),
             settings: Key::ALL.map(with_source).to_vec(),
             access: settings.access.clone(),
-            lease_us_max,
+            limits_ms,
         }
     }
 
-    pub(crate) fn lease_us_max(&self) -> u64 {
-        let given = self.lease_us_max.as_ref();
-        given.map_or(LEASE_US_MAX_DEFAULT, |(us, _)| *us)
+    pub(crate) fn session_limits(&self) -> SessionLimits {
+        let us = |name, default| {
+            self.limits_ms
+                .get(name)
+                .map_or(default, |(ms, _)| ms * 1000)
+        };
+        SessionLimits {
+            lease_us_max: us(SESSION_LEASE_MS_MAX, SessionLimits::DEFAULT.lease_us_max),
+            silence_us_max: us(
+                SESSION_SILENCE_MS_MAX,
+                SessionLimits::DEFAULT.silence_us_max,
+            ),
+        }
     }
 
     /// Returns one JSON document: `settings` has a value and its source under each name; `access`, `fence` and
@@ -65,9 +71,9 @@ impl Effective {
             let machines = self.machines.iter().map(machine_parts);
             document["fence"] = machines.map(Value::from_iter).collect();
         }
-        if let Some((us, source)) = &self.lease_us_max {
-            let limit = json!({ "value": us / 1000, "source": source_of(source) });
-            document["settings"][SESSION_LEASE_MS_MAX] = limit;
+        for (name, (ms, source)) in &self.limits_ms {
+            let limit = json!({ "value": ms, "source": source_of(source) });
+            document["settings"][name] = limit;
         }
         document
     }
@@ -82,8 +88,8 @@ impl fmt::Display for Effective {
                 None => writeln!(f, "# {key} is not set")?,
             }
         }
-        if let Some((us, source)) = &self.lease_us_max {
-            writeln!(f, "{SESSION_LEASE_MS_MAX} = {}  # {source}", us / 1000)?;
+        for (name, (ms, source)) in &self.limits_ms {
+            writeln!(f, "{name} = {ms}  # {source}")?;
         }
         let mut tables = Vec::new();
         if let Access::ByCertificate { rules, servers } = &self.access {

@@ -21,9 +21,12 @@ pub(crate) struct FileContents {
     pub(crate) servers: Vec<Pattern>,
     pub(crate) servers_at: Option<Source>,
     pub(crate) machines: Vec<Machine>,
-    pub(crate) lease_us_max: Option<(u64, Source)>,
+    pub(crate) limits_ms: LimitsMs,
     pub(crate) mistakes: Vec<Mistake>,
 }
+
+/// The durations that have no flag, by their names.
+pub(crate) type LimitsMs = std::collections::BTreeMap<&'static str, (u64, Source)>;
 
 /// The file's size limit. A rule takes about a hundred bytes.
 const FILE_BYTES_MAX: u64 = 1 << 20;
@@ -33,6 +36,7 @@ const ACCESS: &str = "access";
 const SERVERS: &str = "servers";
 const FENCE: &str = "fence";
 pub(crate) const SESSION_LEASE_MS_MAX: &str = "session-lease-ms-max";
+pub(crate) const SESSION_SILENCE_MS_MAX: &str = "session-silence-ms-max";
 /// The keys of a `[[fence]]` table.
 const MACHINE: [&str; 6] = [
     "machine", "agent", "options", "action", "sessions", "server",
@@ -127,7 +131,19 @@ impl Reader<'_> {
             self.found.servers_at = Some(self.source(at));
         } else if name == SESSION_LEASE_MS_MAX {
             let lease_ms = value::lease_ms(&strings(name, Kind::Number, value)?[0])?;
-            self.found.lease_us_max = Some((lease_ms * 1000, self.source(at)));
+            self.found
+                .limits_ms
+                .insert(SESSION_LEASE_MS_MAX, (lease_ms, self.source(at)));
+        } else if name == SESSION_SILENCE_MS_MAX {
+            let text = &strings(name, Kind::Number, value)?[0];
+            let ms = if text == "0" {
+                0
+            } else {
+                value::lease_ms(text)?
+            };
+            self.found
+                .limits_ms
+                .insert(SESSION_SILENCE_MS_MAX, (ms, self.source(at)));
         } else if name == ACCESS {
             let no_array = "an access rule must be a table that begins with a line [[access]]";
             for rule in value.as_array().ok_or(no_array)?.iter() {
@@ -145,6 +161,7 @@ impl Reader<'_> {
                 SERVERS,
                 FENCE,
                 SESSION_LEASE_MS_MAX,
+                SESSION_SILENCE_MS_MAX,
             ]);
             return Err(unknown(
                 "setting",
@@ -469,8 +486,13 @@ mod tests {
 
     #[test]
     fn session_lease_ms_max_must_be_a_positive_number() {
-        let limit = |text| parse("f", text).lease_us_max.map(|(us, _)| us);
-        assert_eq!(limit("session-lease-ms-max = 9000"), Some(9_000_000));
+        let limit = |text| {
+            parse("f", text)
+                .limits_ms
+                .get(SESSION_LEASE_MS_MAX)
+                .map(|it| it.0)
+        };
+        assert_eq!(limit("session-lease-ms-max = 9000"), Some(9000));
         for bad in ["session-lease-ms-max = 0", "session-lease-ms-max = '9'"] {
             assert_eq!((limit(bad), parse("f", bad).mistakes.len()), (None, 1));
         }

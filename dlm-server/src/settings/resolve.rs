@@ -47,7 +47,7 @@ impl Settings {
                 && contents.machines.is_empty()
                 && contents.rules.is_empty()
                 && contents.servers.is_empty()
-                && contents.lease_us_max.is_none()
+                && contents.limits_ms.is_empty()
         }) {
             notes.push(format!(
                 "{} sets nothing; is it the right file?",
@@ -58,11 +58,11 @@ impl Settings {
         given.extend(layer::from_environment(environment));
         given.extend(flags.layer());
         notes.extend(doubts::of_rules(&contents.rules));
-        let lease_us_max = contents.lease_us_max.take();
+        let limits_ms = std::mem::take(&mut contents.limits_ms);
         let (settings, given) = resolve(given, contents)?;
         notes.extend(doubts::of_settings(&settings, &given));
         Ok(Loaded {
-            effective: Effective::new(&settings, &given, lease_us_max),
+            effective: Effective::new(&settings, &given, limits_ms),
             settings,
             notes,
         })

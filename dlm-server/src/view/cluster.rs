@@ -71,7 +71,7 @@ pub fn report(machine: &ServerMachine, now: Tick) -> wire::ServerReport {
         term,
         applied: machine.state().applied().0,
         lease_left_us: machine.lease_left_us(now),
-        serving: phase(PhaseName::Serving),
+        serving: phase(PhaseName::Serving) * u32::from(machine.holds_lease(now)),
         recovering: phase(PhaseName::Recovering),
         arriving: phase(PhaseName::Arriving),
         leaving: phase(PhaseName::Leaving),
@@ -84,7 +84,11 @@ pub fn report(machine: &ServerMachine, now: Tick) -> wire::ServerReport {
         server_lease_us: machine.timing().server_lease_us,
         settings: Vec::new(),
         host: String::new(),
-        warnings: Vec::new(),
+        warnings: machine
+            .troubles(now)
+            .into_iter()
+            .map(|it| it.text)
+            .collect(),
     }
 }
 

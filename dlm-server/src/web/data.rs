@@ -45,6 +45,8 @@ pub(super) enum PageError {
     NotText(&'static str),
     #[error("the server's loop did not answer within {} s", HEALTH_WAIT_MAX.as_secs())]
     Stuck,
+    #[error("this server has no lease from a leader, and grants nothing; see dlm status")]
+    NoLease,
 }
 
 impl PageError {
@@ -54,7 +56,7 @@ impl PageError {
             Self::Look(error) => Status::from(error.clone()).code(),
             Self::Wire(_) => Code::Internal,
             Self::NotText(_) => Code::InvalidArgument,
-            Self::Stuck => Code::Unavailable,
+            Self::Stuck | Self::NoLease => Code::Unavailable,
         };
         match code {
             Code::NotFound => StatusCode::NOT_FOUND,
@@ -78,7 +80,7 @@ pub(super) struct PageData<L> {
     look: L,
     service: InspectService<L>,
     graph: SharedQuery<String, GraphResult>,
-    status: SharedQuery<(), Result<ClusterStatus, PageError>>,
+    status: SharedQuery<(), Result<(ClusterStatus, Vec<String>), PageError>>,
     mounts: SharedQuery<(), Mounts>,
     drawing: Mutex<()>,
 }
@@ -110,15 +112,16 @@ impl<L: Look> PageData<L> {
         compute(render)
     }
 
-    /// Fetches the cluster's status. Omits a fence command's output, which can contain a password.
-    pub(super) async fn status(&self) -> Result<ClusterStatus, PageError> {
+    /// Fetches the cluster's status and warnings. Omits a fence command's output, which can contain a password.
+    pub(super) async fn status(&self) -> Result<(ClusterStatus, Vec<String>), PageError> {
         let look = async {
             let mut reply =
                 cluster_status(&self.look, wire::ClusterStatusRequest::default()).await?;
             for blocked in reply.blocked.iter_mut().filter(|one| one.failures > 0) {
                 blocked.failure.clear();
             }
-            Ok(reply.try_into()?)
+            let warnings = ClusterStatus::warnings(&reply);
+            Ok((reply.try_into()?, warnings))
         };
         self.status.get((), look).await
     }
@@ -197,9 +200,12 @@ impl<L: Look> PageData<L> {
             .into_inner())
     }
 
-    /// Checks that the server belongs to a cluster and that its loop responds.
-    pub(super) async fn health(&self) -> Result<(), PageError> {
-        let looking = timeout(HEALTH_WAIT_MAX, self.look.look(|_, _| ()));
+    /// Checks that the server belongs to a cluster and that its loop responds. Returns whether it has its lease.
+    pub(super) async fn health(&self) -> Result<bool, PageError> {
+        let looking = timeout(
+            HEALTH_WAIT_MAX,
+            self.look.look(|machine, now| machine.holds_lease(now)),
+        );
         Ok(looking.await.map_err(|_| PageError::Stuck)??)
     }
 }

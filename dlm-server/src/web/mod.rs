@@ -9,7 +9,7 @@
 //! | `/status.json` | the cluster's part of `dlm status --json` |
 //! | `/history` | the page with a resource's history: `?lockspace=NAME&name=NAME`; that part alone with `&part` |
 //! | `/events` | server-sent events: the parts of the page that changed |
-//! | `/health` | whether the server belongs to a cluster and its loop answers |
+//! | `/health` | whether the server can grant: its loop answers, and it has its lease |
 //! | `/metrics` | for Prometheus |
 //!
 //! | file | what |

@@ -36,14 +36,14 @@ pub(super) async fn whole<L: Look>(data: &PageData<L>, history: &str) -> String 
 pub(super) async fn cluster<L: Look>(data: &PageData<L>) -> String {
     let fetched = data.status().await;
     let found = match &fetched {
-        Ok(status) => data.mounts(status).await,
+        Ok((status, _)) => data.mounts(status).await,
         Err(_) => None,
     };
     status(fetched, &found)
 }
 
-fn status(fetched: Result<ClusterStatus, PageError>, found: &Mounts) -> String {
-    let status = match fetched {
+fn status(fetched: Result<(ClusterStatus, Vec<String>), PageError>, found: &Mounts) -> String {
+    let (status, warnings) = match fetched {
         Ok(status) => status,
         Err(error) => return paragraph("trouble", &error.to_string()),
     };
@@ -76,6 +76,7 @@ fn status(fetched: Result<ClusterStatus, PageError>, found: &Mounts) -> String {
     [
         paragraph(class, &summary),
         list("trouble", status.blocked.iter().map(ToString::to_string)),
+        list("trouble", warnings),
         coverage_gaps(&status.coverage),
         servers(&status),
         mounts(found, &status.sessions),

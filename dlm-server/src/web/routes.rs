@@ -134,13 +134,15 @@ async fn graph_json<L: Look>(site: SiteState<L>, uri: Uri) -> Reply {
 }
 
 async fn status<L: Look>(site: SiteState<L>) -> Reply {
-    let text = serde_json::to_string_pretty(&site.data.status().await?);
+    let text = serde_json::to_string_pretty(&site.data.status().await?.0);
     let text = text.expect("numbers and strings are always JSON") + "\n";
     Ok(content(JSON, visible(&text).into_owned()))
 }
 
 async fn health<L: Look>(site: SiteState<L>) -> Reply {
-    site.data.health().await?;
+    if !site.data.health().await? {
+        return Err(PageError::NoLease);
+    }
     Ok(line(StatusCode::OK, "serving"))
 }
 

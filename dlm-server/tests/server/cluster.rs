@@ -27,7 +27,7 @@ use crate::raw::{ANY_PORT, PATIENCE, Raw, SessionCalls, connect, join_request};
 const WAIT_MAX: Duration = Duration::from_secs(30);
 
 /// Lengthens the timeouts, so that a busy machine causes no election and no lost lease.
-fn long_timeouts(settings: Settings) -> Settings {
+pub(crate) fn long_timeouts(settings: Settings) -> Settings {
     let timing = Timing {
         election_us_min: 2_000_000,
         election_us_max: 3_000_000,

@@ -10,6 +10,7 @@ use dlm_server::access::{Access, Pattern, Rule};
 use dlm_server::embedded::{Server, Settings};
 use dlm_server::tls::{Tls, TlsFiles, to_server};
 use glockwork_proto::cluster::Answer;
+use glockwork_proto::internal::relay;
 use glockwork_proto::wire;
 use glockwork_proto::wire::cluster_client::ClusterClient;
 use glockwork_proto::wire::founding_client::FoundingClient;
@@ -19,7 +20,7 @@ use rcgen::{BasicConstraints, CertificateParams, CertifiedIssuer, DnType, IsCa, 
 use tempfile::TempDir;
 use tokio::time::timeout;
 use tonic::transport::{Certificate, Channel, ClientTlsConfig, Identity};
-use tonic::{Code, Status};
+use tonic::{Code, Request, Status};
 
 use crate::cluster;
 use crate::raw::{
@@ -266,5 +267,39 @@ async fn three_servers_found_a_cluster_over_mutual_tls() {
     timeout(PATIENCE, reach_each_other)
         .await
         .expect("the servers reach each other");
+    cluster.stop().await;
+}
+
+#[tokio::test]
+async fn a_relayed_call_has_the_clients_rights_and_reaches_only_the_clusters_servers() {
+    let authority = Authority::new();
+    let secured = |settings: Settings| Settings {
+        tls: Some(authority.server(settings.server.0)),
+        access: access(),
+        ..settings
+    };
+    let (_dir, cluster) = cluster::start(|it| secured(cluster::long_timeouts(it))).await;
+    let channel = connect(cluster.addr(ServerId(1)), &authority.issue("node7", &[])).await;
+    let client =
+        |target| ClusterClient::with_origin(channel.clone(), relay::origin(&endpoint(target), ""));
+    let (mut relayed, local) = (client(cluster.addr(ServerId(2))), true);
+    let status = relayed.status(wire::ClusterStatusRequest { local }).await;
+    assert_eq!(status.unwrap().into_inner().server, 2);
+    denied(
+        relayed.evict(wire::EvictRequest { session: 1 }).await,
+        &["node7"],
+    );
+
+    let mut forged = Request::new(wire::MapRequest {});
+    forged.metadata_mut().insert("glockwork-relay", 3.into());
+    let refusal = relayed.map(forged).await.unwrap_err();
+    assert!(refusal.message().contains("`servers`"), "{refusal}");
+
+    let (_, stranger) = serve().await;
+    let refusal = client(stranger.addr())
+        .map(wire::MapRequest {})
+        .await
+        .unwrap_err();
+    assert!(refusal.message().contains("no running server"), "{refusal}");
     cluster.stop().await;
 }

@@ -317,3 +317,41 @@ fn a_paused_node_withdraws_if_another_machine_has_mounted_its_volume_meanwhile()
     one.kill();
     stage.fsck();
 }
+
+#[test]
+fn a_silent_mount_outlasts_another_ones_housekeeping_and_dies_once_it_is_needed() {
+    let Some(stage) = stage() else { return };
+    let [one, other] = stage.pair(&[]);
+    stage.sh(&one.dir, "echo kept >theirs");
+    stage.sh(&other.dir, "head -c 8M /dev/zero >own; sync own");
+    let mut own = appender(&other.path("own"));
+    // The node that falls silent has the counts of free space cached, which the other one will want to publish.
+    let free = || stage.sh(&one.dir, "stat -f -c %f .");
+    until("the counts are published", || {
+        free() == stage.sh(&other.dir, "stat -f -c %f .")
+    });
+    let is_silent = || run(&mut stage.dlm(&["status"])).contains(") is silent");
+    run(&mut stage.dlm(&["fault", "partition", "1,one"]));
+    until("the status names the silent node", is_silent);
+    own.write_all(&vec![1; 2 << 20]).unwrap();
+    own.sync_all().unwrap();
+    for _ in 0..2 {
+        until("housekeeping waits", || {
+            run(&mut stage.dlm(&["sessions", "--json"]))
+                .replace(' ', "")
+                .contains("\"waiting\":1")
+        });
+        thread::sleep(Duration::from_millis(500));
+    }
+    assert!(is_silent());
+    run(&mut stage.dlm(&["fault", "heal"]));
+    stage.sh(&one.dir, "echo more >>theirs; sync theirs");
+
+    run(&mut stage.dlm(&["fault", "partition", "1,one"]));
+    until("it is silent again", is_silent);
+    assert_eq!(fs::read(other.path("theirs")).unwrap(), b"kept\nmore\n");
+    assert!(!is_silent());
+    drop(own);
+    one.kill();
+    stage.finish([other]);
+}

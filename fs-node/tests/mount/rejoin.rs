@@ -17,7 +17,7 @@ use rustix::fs::FlockOperation::{LockExclusive, Unlock};
 use crate::pause::{await_log, lock, stage};
 use crate::python::Python;
 use crate::site::together;
-use crate::stage::{Mounted, Stage, appender, assert_eio, is_mounted, run};
+use crate::stage::{Mounted, Stage, appender, assert_eio, is_mounted, run, succeeds};
 
 /// Cuts the node `one` off until the cluster has replayed its journal and forgotten its session.
 pub(crate) fn lose(stage: &Stage, meanwhile: impl FnOnce()) {
@@ -27,8 +27,22 @@ pub(crate) fn lose(stage: &Stage, meanwhile: impl FnOnce()) {
     run(&mut stage.dlm(&["fault", "heal"]));
 }
 
+/// Tries for a lock of the node `one`, so that it dies if it is silent.
+pub(crate) fn need_one(stage: &Stage) {
+    let sessions = run(&mut stage.dlm(&["sessions"]));
+    let mut silent = sessions
+        .lines()
+        .filter(|line| line.contains(" silent "))
+        .flat_map(|line| line.split([' ', ',']));
+    if let Some(nodes) = silent.find(|word| word.ends_with(".nodes")) {
+        let name = format!("{}one", dlm_admin::nodes::NODE_NAMED);
+        succeeds(&mut stage.dlm(&["lock", "--try", "--lockspace", nodes, &name, "--", "true"]));
+    }
+}
+
 pub(crate) fn await_purge(stage: &Stage) {
     until("the session is purged", || {
+        need_one(stage);
         let sessions = run(&mut stage.dlm(&["sessions"]));
         !sessions.split_whitespace().any(|word| word == "one")
     });

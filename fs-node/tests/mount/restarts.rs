@@ -365,6 +365,7 @@ impl Remote {
     fn cut_off_until_dead(&self) {
         run(&mut self.stage.dlm(&["fault", "partition", "1,one"]));
         until("the node is dead", || {
+            crate::rejoin::need_one(&self.stage);
             session_of_one(&self.stage)["state"] == "dead"
         });
         run(&mut self.stage.dlm(&["fault", "heal"]));

@@ -142,6 +142,23 @@ async fn locks_in_nl_outlast_the_session_but_not_their_values() {
 }
 
 #[tokio::test]
+async fn a_silent_agent_keeps_its_locks_until_its_fence_is_confirmed() {
+    let stage = Stage::with_flags(1, SHORT_LEASE_MS, &[]).await;
+    let mut agent = stage.agent("one", &[]).await;
+    let handle = agent.open(Kind::Create, "disk").unwrap();
+    try_lock(&handle, "volume").unwrap();
+    stage.cut("one").await;
+    stage.until_dlm_says("sessions", "silent").await;
+    stage.heal().await;
+    stage.until_dlm_says("sessions", "live").await;
+    assert_eq!(try_lock(&handle, "volume"), Err(Errno::AGAIN));
+    agent.process.kill().await;
+    stage.until_dlm_says("sessions", "silent").await;
+    run(&mut stage.dlm("fence confirm one")).await;
+    stage.until_dlm_says("sessions", "No session").await;
+}
+
+#[tokio::test]
 async fn fence_confirm_by_name_picks_the_dead_session_of_that_name() {
     let stage = Stage::new(1, SHORT_LEASE_MS).await;
     let mut agent = stage.agent("one", &[]).await;

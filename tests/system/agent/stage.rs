@@ -60,9 +60,15 @@ pub(crate) async fn run(command: &mut Command) -> String {
 }
 
 impl Stage {
+    /// Starts servers at which an agent dies with its lease, even if nobody needs its locks.
     pub(crate) async fn new(count: usize, lease_ms: u32) -> Self {
+        let settings = concat!(env!("CARGO_MANIFEST_DIR"), "/system/agent/no-silence.toml");
+        Self::with_flags(count, lease_ms, &["--config", settings]).await
+    }
+
+    pub(crate) async fn with_flags(count: usize, lease_ms: u32, flags: &[&str]) -> Self {
         let lease = lease_ms.to_string();
-        let arguments = ["--allow-faults", "--session-lease-ms", &lease];
+        let arguments = [&["--allow-faults", "--session-lease-ms", &lease], flags].concat();
         let stage = Self {
             servers: Servers::new(count, &arguments).await,
             link: "plain",

@@ -6,6 +6,7 @@
 
 mod crowd;
 mod large;
+mod lasting;
 mod looking;
 mod settings;
 mod switches;

@@ -27,6 +27,15 @@ pub(super) enum ReplyTo {
     Server(ServerId, Tick),
 }
 
+/// What a `Join` asks for beside its [`Call`].
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct JoinTerms {
+    /// 0 means the default.
+    pub lease_us: u64,
+    /// Whether the session pauses at the end of its lease.
+    pub pauses: bool,
+}
+
 /// A call that was relayed to the leader.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Relayed {
@@ -79,6 +88,12 @@ impl ServerMachine {
                 self.answer(from, CallAnswer::NotLeader(None), out);
             }
             asked => {
+                if let Call::FenceConfirmed { session } = asked
+                    && self.end_silence(self.now, session)
+                {
+                    let why = Death::LeaseRanOut;
+                    self.propose(Command::Expire { session, why }, None);
+                }
                 if let Some(command) = command(asked) {
                     self.propose(command, Some(from));
                 }

@@ -31,6 +31,7 @@ use dlm_core::{Epoch, Incarnation, LockspaceId, LogIndex, SessionId, SlotId, Tic
 
 use super::ages::{Ages, SessionAge};
 use super::fence_rule::FenceRule;
+use super::silence::Silences;
 use crate::replica::Context;
 
 /// The time after which a proposal that was not applied is repeated.
@@ -105,6 +106,7 @@ pub(super) struct Coordinator<R> {
     sessions: BTreeMap<SessionId, Tick>,
     /// No session's lease runs out before this time.
     sessions_safe_until: Tick,
+    pub(super) silences: Silences,
     /// The sessions that joined, died or were purged since the last tick.
     changed: Vec<SessionId>,
     /// No slot has changed after this entry.
@@ -149,7 +151,7 @@ enum Purpose {
 }
 
 impl<R: Copy> Coordinator<R> {
-    pub(super) const fn new(timing: Timing, fences: bool) -> Self {
+    pub(super) fn new(timing: Timing, fences: bool) -> Self {
         Self {
             timing,
             last_reading: None,
@@ -162,6 +164,7 @@ impl<R: Copy> Coordinator<R> {
             suspect: None,
             sessions: BTreeMap::new(),
             sessions_safe_until: Tick(0),
+            silences: Silences::default(),
             changed: Vec::new(),
             map_index: LogIndex(0),
             ages: Ages::new(),
@@ -314,6 +317,7 @@ impl<R: Copy> Coordinator<R> {
                     lives && {
                         let until = now.plus(state.lease_of(session, &self.timing).us);
                         self.sessions.insert(session, until);
+                        self.silences.renewed(now, session, self.sessions.len());
                         self.sessions_safe_until = self.sessions_safe_until.min(until);
                         true
                     }
@@ -339,9 +343,10 @@ impl<R: Copy> Coordinator<R> {
 
     /// Returns whether the lease has expired by this leader's count. **An expired lease is never renewed**: the
     /// entry that ends it may be in the log already, and applying it gives the locks or slots away. Until then
-    /// the renewal gets no reply.
+    /// the renewal gets no reply. The exception is a silent session whose death is not decided yet.
     fn ran_out(&self, now: Tick, renewal: &Renewal<R>) -> bool {
         let until = match renewal {
+            Renewal::Session { session, .. } if self.silences.may_return(*session) => None,
             Renewal::Session { session, .. } => self.sessions.get(session),
             Renewal::Server { incarnation, .. } => self.servers.get(incarnation),
         };
@@ -392,7 +397,7 @@ impl<R: Copy> Coordinator<R> {
         if is_new {
             self.track_leases(now, state);
         }
-        self.end_leases(now, duties);
+        self.end_leases(now, state, duties);
         // These scans cost more than all of the above, and usually find nothing.
         if is_new || !self.is_idle {
             let fences = self.fence(now, state, duties);
@@ -409,7 +414,7 @@ impl<R: Copy> Coordinator<R> {
     }
 
     /// Converts a reading of the clock to counted time.
-    fn counted_time(&self, now: Tick) -> Tick {
+    pub(super) fn counted_time(&self, now: Tick) -> Tick {
         let passed_us = self.last_reading.map_or(0, |last| now.since(last));
         let counted_us_max = self.sleep_us_max + self.timing.tick_us;
         self.counted.plus(passed_us.min(counted_us_max))
@@ -459,22 +464,34 @@ impl<R: Copy> Coordinator<R> {
                 self.sessions_safe_until = self.sessions_safe_until.min(fresh);
             } else {
                 self.sessions.remove(&session);
+                self.silences.forget(session);
             }
         }
     }
 
     /// Declares servers lost and sessions dead if their leases have expired.
-    fn end_leases(&mut self, now: Tick, duties: &mut Vec<Duty<R>>) {
+    fn end_leases(&mut self, now: Tick, state: &ClusterState, duties: &mut Vec<Duty<R>>) {
         let servers = self.servers.iter().filter(|(_, until)| **until < now);
         for incarnation in servers.map(|(&one, _)| one).collect::<Vec<_>>() {
             let lost = Command::ServerLost { incarnation };
             self.propose(now, Purpose::Lost(incarnation), lost, duties);
         }
-        if now <= self.sessions_safe_until {
+        let soon = now.plus(self.timing.session_lease_us / 2);
+        if soon <= self.sessions_safe_until {
             return;
         }
         self.sessions_safe_until = self.sessions.values().copied().min().unwrap_or(now);
-        let over = self.sessions.iter().filter(|(_, until)| **until < now);
+        let replayers = BTreeSet::from_iter(self.replays.keys().map(|&(.., by)| by));
+        let over = self.sessions.iter().filter(|&(&session, &until)| {
+            until < soon
+                && until.since(now) <= state.lease_of(session, &self.timing).us / 2
+                && self.silences.must_die(
+                    now,
+                    (session, until),
+                    replayers.contains(&session),
+                    state,
+                )
+        });
         let over = over.map(|(&session, _)| session).take(DEATHS_PER_TICK_MAX);
         for session in over.collect::<Vec<_>>() {
             let why = Death::LeaseRanOut;

@@ -1,8 +1,9 @@
 //! What a lock server does while it is the Raft leader: it carries out the duties that its coordinator decides on
 //! (answering lease renewals, running fences), and appends other servers' proposals to the log.
 
-use dlm_core::ServerId;
 use dlm_core::cluster::{Command, Name};
+use dlm_core::{ServerId, SessionId, Tick};
+use glockwork_proto::internal::pausable;
 
 use super::ServerMachine;
 use super::calls::ReplyTo;
@@ -10,6 +11,7 @@ use super::config::ASK_AGAIN_US;
 use super::coordinator::{Coordinator, Duty, Renewal};
 use super::membership::{LAG_MAX, role_of};
 use super::message::{Notice, Output, Proposal};
+use super::silence::{GRACE_US, Inquiry};
 use crate::replica::{self, Context, Event};
 
 /// How long after its own start a leader waits for the other servers to announce themselves in the log. A client keeps
@@ -57,7 +59,78 @@ impl ServerMachine {
             let quiet_us = self.now.since(self.replica.last_round());
             coordinator.suspect(process.incarnation, quiet_us, &self.state);
         }
+        coordinator.silences.limit_us = self.silence_us_max;
+        for (session, grace_us) in self.needs.graces(self.now) {
+            coordinator
+                .silences
+                .give_grace(session, Tick(grace_us), &self.state);
+        }
         coordinator
+    }
+
+    /// Sets how long a session that nobody needs may be silent. Call it before the first step.
+    #[doc(hidden)]
+    pub const fn limit_silence(&mut self, us_max: u64) {
+        self.silence_us_max = us_max;
+        if let Some(coordinator) = &mut self.coordinator {
+            coordinator.silences.limit_us = us_max;
+        }
+    }
+
+    /// Gives the sessions their grace if this server leads after a *general outage*: it has known no leader for so
+    /// long that sessions pause, or since its start. A server that alone was away finds a leader, and does not lead.
+    pub(super) fn note_outage(&mut self) {
+        let (now, timing) = (self.now, &self.config.timing);
+        let is_long_ago = |at| now.since(at) > timing.session_lease_us * 3 / 5;
+        if self.leader.is_some() && self.led_at.replace(now).is_none_or(is_long_ago) {
+            self.outage_ended = Some(now);
+        }
+        let Some(coordinator) = &mut self.coordinator else {
+            // After all servers were stopped, the leader that this one remembers may be gone.
+            self.outage_ended
+                .take_if(|at| now.since(*at) > 2 * timing.election_us());
+            return;
+        };
+        if self
+            .outage_ended
+            .take_if(|_| self.replica.knows_all())
+            .is_some()
+        {
+            let end = coordinator.counted_time(now).plus(GRACE_US);
+            for &session in self.state.pausable() {
+                coordinator.silences.give_grace(session, end, &self.state);
+            }
+        }
+    }
+
+    /// Returns the question that is due about silent sessions, and the other servers whose
+    /// [`inquire`](Self::inquire) is to get it. Call it after each tick.
+    #[doc(hidden)]
+    pub fn take_inquiry(&mut self) -> Option<(Inquiry, Vec<ServerId>)> {
+        let (coordinator, us) = (self.coordinator.as_mut()?, self.config.server);
+        let now = coordinator.counted_time(self.now);
+        let inquiry = coordinator.silences.inquiry(now, &self.state)?;
+        let needed = self.inquire(self.now, &inquiry);
+        self.inquiry_answered(self.now, us, &needed);
+        let running = self.state.running().map(|one| one.server);
+        Some((inquiry, running.filter(|&server| server != us).collect()))
+    }
+
+    #[doc(hidden)]
+    pub fn inquiry_answered(&mut self, now: Tick, master: ServerId, needed: &[SessionId]) {
+        if let Some(coordinator) = &mut self.coordinator {
+            let now = coordinator.counted_time(now);
+            coordinator.silences.answered(now, master, needed);
+        }
+    }
+
+    /// Lets a session die if it is silent and its lease is over, and returns whether it was.
+    #[doc(hidden)]
+    pub fn end_silence(&mut self, now: Tick, session: SessionId) -> bool {
+        self.coordinator.as_mut().is_some_and(|coordinator| {
+            let now = coordinator.counted_time(now);
+            coordinator.silences.end(now, session)
+        })
     }
 
     /// Queues a renewal for the next quorum round.
@@ -79,7 +152,7 @@ impl ServerMachine {
     /// Handles the result of a fence command. If this server no longer leads, the next leader runs it again.
     pub(super) fn fence_ended(
         &mut self,
-        session: dlm_core::SessionId,
+        session: SessionId,
         outcome: dlm_core::cluster::FenceOutcome,
         out: &mut Vec<Output>,
     ) {
@@ -139,7 +212,10 @@ impl ServerMachine {
         }
         let is_join = matches!(command, Command::Join(_));
         let lease_us = is_join.then(|| self.new_lease_us());
-        let bytes = glockwork_proto::render::entry(&command, lease_us);
+        let mut bytes = glockwork_proto::render::entry(&command, lease_us);
+        if is_join && self.terms.pauses {
+            pausable::mark_entry(&mut bytes);
+        }
         self.events.push_back(Event::Propose { context, bytes });
     }
 
@@ -148,8 +224,8 @@ impl ServerMachine {
     /// away while the client still trusts them. So **a lease exceeds the default only if no member is that old**.
     fn new_lease_us(&self) -> u64 {
         let default_us = self.config.timing.session_lease_us;
-        if self.wanted_lease_us > default_us && self.all_read_leases() {
-            return self.wanted_lease_us;
+        if self.terms.lease_us > default_us && self.all_read_leases() {
+            return self.terms.lease_us;
         }
         default_us
     }
@@ -164,7 +240,7 @@ impl ServerMachine {
     /// servers may not have announced their versions yet, and the session would get only the default lease for no good
     /// reason.
     pub(super) fn lease_is_undecided(&self) -> bool {
-        self.wanted_lease_us > self.config.timing.session_lease_us
+        self.terms.lease_us > self.config.timing.session_lease_us
             && self.now.since(self.started) < ANNOUNCEMENTS_US
             && !self.all_read_leases()
     }

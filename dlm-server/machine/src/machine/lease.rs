@@ -4,12 +4,18 @@
 //! leader acknowledged.** The leader acknowledges after a quorum round and counts from then, so it reassigns this
 //! server's resources only after this server has stopped. [`Timing`] has the arithmetic.
 
+use dlm_core::Tick;
 use dlm_core::cluster::Timing;
-use dlm_core::{Incarnation, Tick};
 
 /// The shortest time without the lease that counts as an outage. A shorter gap is an election or a busy moment, which
 /// clients hardly notice.
 const OUTAGE_US_MIN: u64 = 1_000_000;
+
+/// How long a lease may lapse between renewals in all. A late leader has handed over by then.
+const LAPSED_US_MAX: u64 = 2_500_000;
+
+/// The share of the time with a lease that makes up for lapses.
+const FORGIVEN_ONE_IN: u64 = 2;
 
 #[derive(Debug)]
 pub(super) struct Lease {
@@ -23,6 +29,8 @@ pub(super) struct Lease {
     pub(super) steady_since: Tick,
     /// Whether the lease held at the last call of [`Lease::ran_out`].
     held: bool,
+    renewed_at: Tick,
+    lapsed_us: u64,
 }
 
 impl Lease {
@@ -34,6 +42,8 @@ impl Lease {
             renew_at: Tick(0),
             steady_since: Tick(0),
             held: false,
+            renewed_at: Tick(0),
+            lapsed_us: 0,
         }
     }
 
@@ -77,22 +87,32 @@ impl Lease {
 
     /// Makes a renewal due, after a change of leader or incarnation.
     pub(super) const fn hurry(&mut self) {
-        self.renew_at = Tick(0);
+        (self.renew_at, self.lapsed_us) = (Tick(0), 0);
     }
 
-    /// Extends the lease from the time at which the renewal was `sent`. Ignores a renewal for another incarnation (run)
-    /// of this server.
-    pub(super) fn renewed(&mut self, ours: Option<Incarnation>, of: Incarnation, sent: Tick) {
-        if ours == Some(of) {
-            if self
-                .until
-                .is_none_or(|until| sent.since(until) >= OUTAGE_US_MIN)
-            {
-                self.steady_since = sent;
-            }
-            let until = self.timing.server_stops(sent);
-            self.until = Some(self.until.map_or(until, |known| known.max(until)));
+    /// Extends the lease from the time at which the renewal was `sent`.
+    pub(super) fn renewed(&mut self, now: Tick, sent: Tick) {
+        if self
+            .until
+            .is_none_or(|until| sent.since(until) >= OUTAGE_US_MIN)
+        {
+            self.steady_since = sent;
         }
+        // One long gap is an outage or a slow disk, which other servers have suffered too.
+        let passed_us = now.since(self.renewed_at).min(LAPSED_US_MAX / 10);
+        let lapsed_us = now.since(self.until.unwrap_or(sent)).min(passed_us);
+        let forgiven_us = (passed_us - lapsed_us) / FORGIVEN_ONE_IN;
+        self.lapsed_us = (self.lapsed_us + lapsed_us)
+            .saturating_sub(forgiven_us)
+            .min(2 * LAPSED_US_MAX);
+        self.renewed_at = now;
+        self.until = self.until.max(Some(self.timing.server_stops(sent)));
+    }
+
+    /// Returns whether the lease keeps lapsing although this leader renews it. The leader counts from a renewal's
+    /// arrival, so it cannot see that.
+    pub(super) const fn lapses(&self) -> bool {
+        self.lapsed_us >= LAPSED_US_MAX
     }
 
     /// Drops the lease, for a new incarnation.

@@ -4,7 +4,8 @@
 
 use dlm_core::LogIndex;
 use dlm_core::call::CallAnswer;
-use dlm_core::cluster::ClusterState;
+use dlm_core::cluster::{ClusterState, Reply};
+use glockwork_proto::internal::pausable;
 
 use super::ServerMachine;
 use super::message::{Notice, Output, PeerMessage};
@@ -66,6 +67,14 @@ impl ServerMachine {
         let reply = self
             .state
             .apply_entry(index, command, lease_us, &mut effects);
+        if let Reply::Joined {
+            session, joined, ..
+        } = reply
+            && joined == index
+            && pausable::is_marked(bytes)
+        {
+            self.state.allow_pause(session);
+        }
         if let Some(coordinator) = &mut self.coordinator {
             coordinator.applied(index, &effects);
         }
@@ -139,6 +148,7 @@ impl ServerMachine {
     /// under a new nonce.**
     fn start_new_incarnation(&mut self, out: &mut Vec<Output>) {
         if let Some(incarnation) = self.incarnation.take() {
+            self.reach.was_lost = true;
             out.push(Output::Log(Notice::Lost { incarnation }));
         }
         self.drop_masters(out);

@@ -17,7 +17,8 @@ use dlm_core::cluster::{Death, Origin};
 use dlm_core::link::{BulkOperation, Done, Event, OperationKind};
 use dlm_core::operation::{Action, Operation};
 use dlm_core::recovery::{
-    Claim, Config, EvictReason, ImageChunk, PhaseName, SlotInput, SlotMaster, SlotOutput,
+    Claim, ClaimedState, Config, EvictReason, ImageChunk, PhaseName, SlotInput, SlotMaster,
+    SlotOutput,
 };
 use dlm_core::{OpId, SessionId, SlotId, Status};
 use glockwork_proto::events::EventKind;
@@ -62,6 +63,8 @@ pub(super) struct Mastered {
     /// Set once the master has stopped, to send its table to the next master.
     pub(super) departure: Option<Departure>,
     pub(super) run_queue: RunQueue,
+    /// The sessions whose claims have an operation that the end of the recovery will answer.
+    pub(super) unanswered: BTreeSet<SessionId>,
     /// The operator's purge in progress, and the session that it concerns.
     pub(super) purge: Option<(OrderId, SessionId)>,
 }
@@ -178,6 +181,9 @@ impl ServerMachine {
         if !self.is_live(session) {
             return;
         }
+        if self.needs.any_silent() {
+            self.note_try(key, &operation);
+        }
         let Some(mastered) = self.masters.all.get_mut(&key) else {
             return self.not_master(key, session, Some(op), out);
         };
@@ -224,11 +230,26 @@ impl ServerMachine {
         if !self.is_live(session) {
             return;
         }
-        let Some(Mastered { master, .. }) = self.masters.all.get_mut(&key) else {
+        let Some(Mastered {
+            master, unanswered, ..
+        }) = self.masters.all.get_mut(&key)
+        else {
             return self.not_master(key, session, None, out);
         };
         if !claims.is_empty() && master.phase() == PhaseName::Recovering {
             master.introduce(session, &self.state);
+            let is_settled = |claim: &Claim| {
+                matches!(
+                    claim.stands,
+                    ClaimedState::Granted {
+                        unanswered: None,
+                        ..
+                    }
+                )
+            };
+            if !claims.iter().all(is_settled) {
+                unanswered.insert(session);
+            }
         }
         let (slot, epoch) = key;
         if done {
@@ -444,7 +465,7 @@ impl ServerMachine {
 
     /// Returns how long a session may take to claim. It may be away for its whole lease, and then needs a keepalive to
     /// learn of the recovery.
-    fn reassert_us_max(&self) -> u64 {
+    pub(super) fn reassert_us_max(&self) -> u64 {
         let timing = &self.config.timing;
         let lease_us = self.state.longest_lease_us(timing);
         timing.reassert_us_max.max(lease_us + lease_us / 4)
@@ -462,8 +483,9 @@ impl ServerMachine {
             return;
         }
         for key in recovering {
-            // A session whose claims are queued here is not late.
-            if self.is_idle(key) {
+            // A session whose claims are queued here is not late, and the leader decides about a silent one.
+            let is_excused = |it: &Mastered| self.needs.excuses(&it.master);
+            if self.is_idle(key) && !self.masters.all.get(&key).is_some_and(is_excused) {
                 self.step_master(key, SlotInput::Clock, out);
             }
         }
@@ -494,6 +516,7 @@ impl ServerMachine {
             arrival,
             departure: None,
             run_queue: self.backlog.run_queue(),
+            unanswered: BTreeSet::new(),
             purge: None,
         };
         self.masters.all.insert(key, mastered);

@@ -29,12 +29,14 @@
 //! | `moves.rs`, `reply_cache.rs` | moving a slot without applying an operation twice |
 //! | `calls.rs` | clients' calls, and relayed keepalives |
 //! | `lease.rs` | the server's own lease |
+//! | `reach.rs` | probing the other servers, and giving way if late |
+//! | `silence.rs`, `needs.rs` | letting a silent session live until it is needed |
 //! | `proposals.rs` | this server's proposals to the leader |
 //! | `coordinator.rs`, `leading.rs`, `ages.rs`, `fence_rule.rs` | the leader's duties: leases, fences, moves |
 //! | `membership.rs` | adding and removing servers |
 //! | `operator.rs` | ending a deadlocked wait, purging orphans |
 //! | `pace.rs` | when the next tick is due |
-//! | `status.rs` | read-only access |
+//! | `status.rs`, `trouble.rs` | read-only access |
 
 mod ages;
 mod backlog;
@@ -50,18 +52,22 @@ mod masters;
 mod membership;
 mod message;
 mod moves;
+mod needs;
 mod notice;
 mod operator;
 mod pace;
 mod per_slot;
 mod proposals;
+mod reach;
 mod recording;
 mod reply_cache;
 mod requests;
+mod silence;
 mod status;
 mod streams;
 #[cfg(test)]
 mod tests;
+mod trouble;
 mod waiting;
 
 pub use ages::SessionAge;
@@ -76,6 +82,14 @@ pub use reply_cache::{HandedLedger, HandedSession};
 pub use status::Leases;
 pub use streams::StreamStatus;
 
+/// What our server and simulator need beyond the released interface. It may change in any version.
+#[doc(hidden)]
+pub mod internal {
+    pub use super::calls::JoinTerms;
+    pub use super::silence::{GRACE_US, Inquiry, SILENCE_US_MAX_DEFAULT};
+    pub use super::trouble::Trouble;
+}
+
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
@@ -87,12 +101,15 @@ use dlm_core::{Incarnation, LogIndex, ServerId, SessionId, Tick};
 use crate::history::LockHistory;
 use crate::replica::{Action, Context, Event, Replica};
 use backlog::Backlog;
-use calls::{Relayed, ReplyTo};
+use calls::{JoinTerms, Relayed, ReplyTo};
 use coordinator::{Coordinator, Renewal};
 use lease::Lease;
 use masters::Masters;
 use membership::PendingChange;
+use needs::Needs;
 use proposals::PendingProposals;
+use reach::Reach;
+use silence::SILENCE_US_MAX_DEFAULT;
 use streams::Streams;
 
 #[doc(hidden)]
@@ -110,8 +127,15 @@ pub struct ServerMachine {
     /// The random number by which this process recognizes its own announcement, combined with `lease_settings`.
     nonce: u128,
     lease_settings: LeaseSettings,
-    /// The lease that the `Join` of the current step asks for.
-    wanted_lease_us: u64,
+    /// What the `Join` of the current step asks for.
+    terms: JoinTerms,
+    silence_us_max: u64,
+    reach: Reach,
+    needs: Needs,
+    /// The last tick at which this process knew a leader.
+    led_at: Option<Tick>,
+    /// When a long time without a leader ended, until the sessions have their grace.
+    outage_ended: Option<Tick>,
     fence_rule: FenceRule,
     /// `None` until the announcement is applied.
     incarnation: Option<Incarnation>,
@@ -175,7 +199,12 @@ impl ServerMachine {
             state: ClusterState::new(),
             nonce: config.nonce,
             lease_settings: LeaseSettings::of(&config.timing),
-            wanted_lease_us: 0,
+            terms: JoinTerms::default(),
+            silence_us_max: SILENCE_US_MAX_DEFAULT,
+            reach: Reach::default(),
+            needs: Needs::default(),
+            led_at: None,
+            outage_ended: None,
             fence_rule: FenceRule::NONE,
             incarnation: None,
             lease: Lease::new(config.timing),
@@ -234,9 +263,27 @@ impl ServerMachine {
     /// Takes a call like [`step`](Self::step). If it is a `Join`, the session gets at least `lease_us`, unless the
     /// cluster has a server too old to honour that. The caller has checked the limit.
     pub fn step_wanting(&mut self, now: Tick, call: Input, lease_us: u64, out: &mut Vec<Output>) {
-        self.wanted_lease_us = lease_us;
+        let pauses = false;
+        self.step_on_terms(now, call, JoinTerms { lease_us, pauses }, out);
+    }
+
+    #[doc(hidden)]
+    pub fn step_on_terms(
+        &mut self,
+        now: Tick,
+        call: Input,
+        terms: JoinTerms,
+        out: &mut Vec<Output>,
+    ) {
+        self.terms = terms;
         self.step(now, call, out);
-        self.wanted_lease_us = 0;
+        self.terms = JoinTerms::default();
+    }
+
+    /// Notes for [`troubles`](Self::troubles) that an open stream comes through another server.
+    #[doc(hidden)]
+    pub fn note_relay(&mut self, stream: StreamId, relay: ServerId) {
+        self.streams.note_relay(stream, relay);
     }
 
     /// Offers the lead to another voter, if this server leads. Only a change of [`leader`](Self::leader) shows success.
@@ -363,10 +410,13 @@ impl ServerMachine {
             self.lease.heartbeat(self.now);
         }
         self.renew_lease(out);
+        self.probe_servers(out);
+        self.note_outage();
         self.lead(out);
         self.give_up_relayed(false, out);
         self.streams.spread_map(out);
         self.want_images_again(out);
+        self.check_absent();
         self.evict_late_claimers(out);
         self.catch_up(out);
     }
@@ -376,7 +426,7 @@ impl ServerMachine {
             return;
         };
         // A server whose disk lags cannot apply the log or serve new sessions, so it lets its slots go elsewhere.
-        if !self.replica.disk_lags() && self.lease.due(self.now) {
+        if !self.replica.disk_lags() && self.lease.due(self.now) && !self.stands_aside() {
             let sent = self.now;
             let renew = PeerMessage::Renew { incarnation, sent };
             if leader == self.config.server {
@@ -401,13 +451,18 @@ impl ServerMachine {
                 applied,
             } => {
                 self.replica.leader_applied(applied.0);
-                self.lease.renewed(self.incarnation, incarnation, sent);
+                if self.incarnation == Some(incarnation) {
+                    self.lease.renewed(self.now, sent);
+                }
                 self.release_unopened(sent, applied, out);
             }
             PeerMessage::Relay { call, asked } => {
                 self.call(ReplyTo::Relay(from, call), asked, out);
             }
-            PeerMessage::Relayed { call, answer } => self.relay_answered(call, answer, out),
+            PeerMessage::Relayed { call, answer } => {
+                self.reach.answered(self.now, from, call);
+                self.relay_answered(call, answer, out);
+            }
             PeerMessage::Propose(proposal) => self.propose_for_peer(from, proposal),
             PeerMessage::ImageWanted { slot, epoch, chunk } => {
                 self.image_wanted(from, (slot, epoch), chunk, out);

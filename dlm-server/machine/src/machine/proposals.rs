@@ -7,7 +7,7 @@
 //! sent at most once a tick, and one proposal names all slots that have begun to serve.
 
 use dlm_core::Tick;
-use dlm_core::cluster::{ServerStarted, Versions};
+use dlm_core::cluster::{Origin, ServerStarted, Versions};
 use dlm_core::recovery::PhaseName;
 use glockwork_proto::VersionRange;
 
@@ -78,6 +78,9 @@ impl ServerMachine {
     fn needed_proposals(&mut self) -> Vec<Proposal> {
         // **A server announces itself, and serves only under the incarnation that the log gave it.**
         let Some(by) = self.incarnation else {
+            if self.stands_aside() {
+                return Vec::new();
+            }
             let VersionRange { min, max } = VersionRange::OURS;
             return vec![Proposal::Started(ServerStarted {
                 server: self.config.server,
@@ -101,7 +104,10 @@ impl ServerMachine {
         if !slots.is_empty() {
             proposals.push(Proposal::Serving { by, slots });
         }
-        let broken = in_phase(PhaseName::Broken);
+        let stranded = in_phase(PhaseName::Arriving).filter(|key| {
+            matches!(state.slot(key.0).origin, Origin::Planned { from } if self.is_unreachable(from.server))
+        });
+        let broken = in_phase(PhaseName::Broken).chain(stranded);
         proposals.extend(broken.map(|(slot, epoch)| Proposal::Recover { slot, epoch }));
         self.masters.tokens_low.retain(is_now);
         let low = self.masters.tokens_low.iter();

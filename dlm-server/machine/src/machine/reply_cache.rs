@@ -70,6 +70,12 @@ impl ReplyCache {
         }
     }
 
+    /// Lists the locks that wait in the table, which has no such index itself.
+    pub(super) fn waiters(&self) -> impl Iterator<Item = (SessionId, LockId)> {
+        let sessions = self.sessions.iter();
+        sessions.flat_map(|(&session, it)| it.waiting.values().map(move |op| (session, op.lock)))
+    }
+
     pub(super) fn drop_session(&mut self, session: SessionId) {
         self.sessions.remove(&session);
     }

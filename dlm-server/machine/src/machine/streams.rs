@@ -9,10 +9,10 @@
 //!   are sent, because one operation can cause a million, which would overflow the outbox.
 //! - Changes of the slot map go to a limited number of streams per step, and **to each stream before its next event**.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use dlm_core::link::{Event, FromServer, Hello, SlotMap, SlotPlace, StreamRefusal};
-use dlm_core::{Epoch, Incarnation, LogIndex, SessionId, SlotId};
+use dlm_core::{Epoch, Incarnation, LogIndex, ServerId, SessionId, SlotId};
 
 use super::config::EVENTS_KEPT_MAX;
 use super::message::{Output, StreamId};
@@ -56,6 +56,10 @@ struct Link {
     held_back: usize,
     /// The last change of the map that was sent to the stream.
     map_index: LogIndex,
+    /// The server through which `stream` comes, if any.
+    relay: Option<ServerId>,
+    /// `stream` and `last_number` at the last call of [`Streams::take_absent`].
+    checked: (Option<StreamId>, u64),
 }
 
 /// The state of a session's connection to this server.
@@ -91,7 +95,7 @@ impl Streams {
             let why = StreamRefusal::OlderGeneration;
             return out.push(Output::StreamEnd { stream, why });
         }
-        link.generation = Some(hello.generation);
+        (link.generation, link.relay) = (Some(hello.generation), None);
         if let Some(older) = link.stream.replace(stream) {
             self.streams.remove(&older);
             out.push(Output::StreamEnd {
@@ -116,6 +120,31 @@ impl Streams {
             connected: link.stream.is_some(),
             taken: link.last_number,
         })
+    }
+
+    pub(super) fn note_relay(&mut self, stream: StreamId, relay: ServerId) {
+        if let Some(link) = self
+            .session_of(stream)
+            .and_then(|it| self.sessions.get_mut(&it))
+        {
+            link.relay = Some(relay);
+        }
+    }
+
+    pub(super) fn relayed(&self) -> impl Iterator<Item = (SessionId, ServerId)> {
+        let links = self.sessions.iter();
+        links.filter_map(|(&session, link)| Some((session, link.stream.and(link.relay)?)))
+    }
+
+    /// Returns the sessions that have neither kept a stream nor got a message through since the last call.
+    pub(super) fn take_absent(&mut self) -> BTreeSet<SessionId> {
+        let absent = self.sessions.iter_mut().filter_map(|(&session, link)| {
+            let (stream, number) =
+                std::mem::replace(&mut link.checked, (link.stream, link.last_number));
+            let is_kept = stream.is_some() && stream == link.stream;
+            (!is_kept && number == link.last_number).then_some(session)
+        });
+        absent.collect()
     }
 
     /// Returns the session, if this is its newest stream.

@@ -33,7 +33,7 @@ const HEAD_BYTES: usize = 1 + 3 * 16;
 
 /// The message types that servers exchange. Proposals and reads are made only at the leader, so they are never
 /// forwarded.
-const KINDS: [MessageType; 10] = [
+const KINDS: [MessageType; 11] = [
     MessageType::MsgAppend,
     MessageType::MsgAppendResponse,
     MessageType::MsgRequestVote,
@@ -41,6 +41,7 @@ const KINDS: [MessageType; 10] = [
     MessageType::MsgSnapshot,
     MessageType::MsgHeartbeat,
     MessageType::MsgHeartbeatResponse,
+    MessageType::MsgTransferLeader,
     MessageType::MsgTimeoutNow,
     MessageType::MsgRequestPreVote,
     MessageType::MsgRequestPreVoteResponse,

@@ -13,9 +13,10 @@ use std::time::Duration;
 
 use anyhow::{bail, ensure};
 use dlm_admin::inspect::{self, ClusterSession, InspectError};
+use dlm_admin::nodes::{NODE_NAMED, nodes_lockspace};
 use dlm_admin::terminal::Stderr;
 use dlm_locks::{
-    Client, ConnectOptions, DEFAULT_ENDPOINT, GlockName, GlockType, Servers, SessionId,
+    Client, ConnectOptions, DEFAULT_ENDPOINT, GlockName, GlockType, Mode, Servers, SessionId,
 };
 use fs_node::gfs2::disk::LogFlags;
 use fs_node::gfs2::journal::{self, Head, Journal};
@@ -148,6 +149,8 @@ impl UserQuery {
             .runtime
             .block_on(Client::connect(ConnectOptions { servers, name }));
         let client = client.map_err(|error| self.query_error(&error.into()))?;
+        // If this fails, a silent node counts as a user below.
+        let _ = self.runtime.block_on(self.end_silent_nodes(&client));
         let Some(users) = self
             .runtime
             .block_on(self.users(Some(client.id())))
@@ -164,6 +167,18 @@ impl UserQuery {
             _ => "stop them first (a node that crashed counts until it is fenced)",
         };
         Err(path_error(&self.path, format!("{who}; {advice}")))
+    }
+
+    /// Waits for the name of each silent node of the volume, so that the cluster has a reason to fence it.
+    async fn end_silent_nodes(&self, client: &Client) -> anyhow::Result<()> {
+        for node in inspect::cluster(&self.servers).await?.sessions {
+            if node.is_silent() && node.lockspaces.contains(&self.lockspace) {
+                let nodes = client.lockspace(&nodes_lockspace(&self.lockspace)).await?;
+                let name = format!("{NODE_NAMED}{}", node.name);
+                drop(timeout(QUERY_WAIT_MAX, nodes.lock(name, Mode::Ex)).await);
+            }
+        }
+        Ok(())
     }
 
     fn query_error(&self, error: &anyhow::Error) -> anyhow::Error {

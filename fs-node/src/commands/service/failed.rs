@@ -217,6 +217,10 @@ impl Failed<'_> {
         // Until the fence is over, operators and fence agents must find only the old session under the name.
         let mut sessions = inspect::cluster(&servers).await?.sessions.into_iter();
         let old = sessions.find(|one| one.name == name && one.session == self.node.session().0);
+        if old.as_ref().is_some_and(|old| old.is_silent()) {
+            // The question shows the leader that the session will not come back.
+            was_evicted(self.node.client()).await;
+        }
         ensure!(
             old.is_none_or(|old| old.state == "fenced"),
             "the node is not fenced"

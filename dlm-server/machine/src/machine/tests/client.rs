@@ -64,6 +64,8 @@ pub(super) struct Client {
     pub(super) dead: bool,
     /// If set, the client sends no calls or keepalives.
     pub(super) silent: bool,
+    /// The task of its next requests.
+    pub(super) owner: Owner,
     pub(super) spaces: BTreeMap<Name, LockspaceId>,
     /// Each slot's master, with the log index of the map that named it.
     map: BTreeMap<SlotId, (LogIndex, SlotPlace)>,
@@ -163,7 +165,7 @@ impl Client {
             name: name(text),
             mode,
             flags,
-            owner: Owner(0),
+            owner: self.owner,
         };
         let known = Lock {
             name: name(text),

@@ -99,7 +99,9 @@ impl World {
 #[test]
 fn a_server_that_is_added_gets_slots_and_a_vote() {
     seeds(|seed| {
-        let mut world = World::with_clients(seed, 3, ClusterOptions::default());
+        // With a short log, a few lost messages cost a follower a snapshot, and so its slots.
+        let long_log = |world: &mut World| world.replica.entries_kept = 4096;
+        let mut world = World::configured(seed, 3, ClusterOptions::default(), long_log);
         world.loss = 3;
         let ops = queue_up(&mut world);
         let fourth = world.join();
@@ -111,7 +113,11 @@ fn a_server_that_is_added_gets_slots_and_a_vote() {
         assert!(world.masters(fourth, PhaseName::Serving) >= 64);
         for slot in world.slots_of(fourth) {
             let origin = world.leader_machine().state().slot(slot).origin;
-            assert!(matches!(origin, Origin::Planned { .. }), "{slot}");
+            assert!(
+                matches!(origin, Origin::Planned { .. }),
+                "{slot}: {:?}",
+                world.notices
+            );
         }
         // Adding it again succeeds, and it keeps its vote.
         world.ask(add_server(fourth));

@@ -12,6 +12,7 @@ mod operator;
 mod outages;
 mod sessions;
 mod settings;
+mod silence;
 mod world;
 
 use dlm_core::cluster::{

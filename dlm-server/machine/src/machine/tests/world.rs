@@ -10,6 +10,7 @@ use dlm_core::link::{FromServer, Hello, ToServer};
 use dlm_core::recovery::PhaseName;
 use dlm_core::{Limits, ServerId, SessionId, SlotId, Tick};
 
+use super::super::calls::JoinTerms;
 use super::client::Client;
 use crate::machine::{
     Input, MachineConfig, Notice, OrderId, Ordered, Output, ServerMachine, SessionAge, StreamId,
@@ -88,7 +89,7 @@ struct Wire {
 pub(super) struct World {
     pub(super) now: Tick,
     servers: Vec<Server>,
-    replica: Config,
+    pub(super) replica: Config,
     pub(super) clients: Vec<Client>,
     due: BTreeMap<(Tick, u64), Due>,
     sequence: u64,
@@ -109,6 +110,8 @@ pub(super) struct World {
     pub(super) timing: Timing,
     /// The lease that clients ask for from now on.
     pub(super) wanted_lease_us: u64,
+    /// If set, the clients can pause, and may be silent for this long.
+    pub(super) silence_us_max: Option<u64>,
     /// Whether a fence command is configured.
     pub(super) fences: bool,
     /// The session of each run of the fence command, whether or not it succeeded.
@@ -177,6 +180,7 @@ impl World {
             deaf: BTreeSet::new(),
             timing: Timing::DEFAULT,
             wanted_lease_us: 0,
+            silence_us_max: None,
             fences: false,
             fenced: Vec::new(),
             fenced_age: SessionAge::default(),
@@ -255,7 +259,8 @@ impl World {
         };
         let mut out = Vec::new();
         let replica = replica.expect("a replica");
-        let machine = ServerMachine::new(self.now, config, replica, actions, &mut out);
+        let mut machine = ServerMachine::new(self.now, config, replica, actions, &mut out);
+        machine.limit_silence(self.silence_us_max.unwrap_or(u64::MAX));
         one.lives += 1;
         let life = one.lives;
         one.life = Some(Life {
@@ -437,8 +442,11 @@ impl World {
             .life
             .as_mut()
             .expect("a running server");
-        life.machine
-            .step_wanting(now, input, self.wanted_lease_us, &mut out);
+        let terms = JoinTerms {
+            lease_us: self.wanted_lease_us,
+            pauses: self.silence_us_max.is_some(),
+        };
+        life.machine.step_on_terms(now, input, terms, &mut out);
         for &position in life.machine.lazy_replies() {
             let Output::StreamSend {
                 message: FromServer::Event { event, .. },
@@ -456,6 +464,29 @@ impl World {
             self.later(due.since(now), Due::Tick { server, life });
         }
         self.act(server, out);
+        self.inquire(server);
+    }
+
+    /// Passes a leader's inquiry to the servers that it reaches, and their answers back.
+    fn inquire(&mut self, leader: usize) -> Option<()> {
+        let (inquiry, masters) = self.servers[leader].life.as_mut()?.machine.take_inquiry()?;
+        for other in (0..self.servers.len()).filter(|&other| !self.cuts.contains(&(leader, other)))
+        {
+            let master = identity(other).server;
+            if let Some(life) = self.servers[other]
+                .life
+                .as_mut()
+                .filter(|_| masters.contains(&master))
+            {
+                let needed = life.machine.inquire(self.now, &inquiry);
+                self.servers[leader]
+                    .life
+                    .as_mut()?
+                    .machine
+                    .inquiry_answered(self.now, master, &needed);
+            }
+        }
+        Some(())
     }
 
     /// Carries out a server's outputs on the simulated disk and network.

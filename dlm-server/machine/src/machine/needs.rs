@@ -1,0 +1,258 @@
+//! Finds out, at a master, which absent sessions are *needed*: another session waits or tries for one of their locks,
+//! or for a slot that awaits their claims. Requests of silent sessions and of [`Owner::HOUSEKEEPING`] do not count.
+//!
+//! The leader asks this about silent sessions (`silence.rs`). The master asks it itself about a session that renews
+//! its lease but keeps no stream here, not even through a relay, and evicts that as a last resort.
+//!
+//! In doubt a session counts as needed, because a wrong "no" is a hang.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use dlm_core::cluster::Death;
+use dlm_core::cluster::limits::SESSIONS_MAX;
+use dlm_core::link::OperationKind;
+use dlm_core::operation::Operation;
+use dlm_core::recovery::SlotMaster;
+use dlm_core::{LockspaceId, Mode, Owner, ResourceName, SessionId, Tick};
+
+use super::ServerMachine;
+use super::masters::{Mastered, Work};
+use super::per_slot::Key;
+use super::silence::Inquiry;
+use super::waiting::WaitReason;
+
+/// How many locks one search may visit: about a millisecond of work.
+const VISITED_MAX: usize = 8192;
+
+/// How long an inquiry or a try counts. That covers an election.
+const RECENT_US: u64 = 2_000_000;
+
+/// How often a session must be found needed and without a stream. The checks span the deadline for claims.
+const CHECKS_TO_EVICT: u64 = 5;
+
+type Sessions = BTreeSet<SessionId>;
+
+#[derive(Debug, Default)]
+pub(super) struct Needs {
+    /// The sessions of the last inquiry, with the end of their grace.
+    silent: BTreeMap<SessionId, Tick>,
+    asked_at: Tick,
+    /// When each session was last without its lease, or in its grace. Kept for as long as a session may take to claim.
+    excused: BTreeMap<SessionId, Tick>,
+    /// When a try last met each silent session.
+    tried: BTreeMap<SessionId, Tick>,
+    check_at: Tick,
+    /// In how many checks in a row each session was needed, and had no stream.
+    missing: BTreeMap<SessionId, u64>,
+}
+
+impl Needs {
+    #[inline]
+    pub(super) fn any_silent(&self) -> bool {
+        !self.silent.is_empty()
+    }
+
+    /// Returns whether a master awaits the claims of a session that is silent or has just come back.
+    pub(super) fn excuses(&self, master: &SlotMaster) -> bool {
+        !self.excused.is_empty() && master.awaited().any(|it| self.excused.contains_key(&it))
+    }
+
+    /// Returns the graces that the previous leader gave, for the next one.
+    pub(super) fn graces(&self, now: Tick) -> impl Iterator<Item = (SessionId, u64)> {
+        let running = self.silent.iter().filter(move |(_, end)| now < **end);
+        running.map(move |(&session, end)| (session, end.since(now)))
+    }
+}
+
+/// Collects the sessions that are in some request's way.
+#[derive(Default)]
+struct Search {
+    found: Sessions,
+    visited: usize,
+}
+
+impl Search {
+    /// Adds the sessions that hold a resource in conflict with `wanted`, or queue for it. Returns `None` at the limit.
+    fn visit(
+        &mut self,
+        master: &SlotMaster,
+        resource: (LockspaceId, &ResourceName),
+        wanted: Mode,
+    ) -> Option<()> {
+        let room = VISITED_MAX.checked_sub(self.visited)?;
+        let Some(part) = master.table().view_part(resource, None, room) else {
+            return Some(());
+        };
+        self.visited += part.work;
+        let blocking = part.resource.locks.iter().filter(|lock| {
+            lock.requested.is_some() || lock.granted.is_some_and(|held| !held.compatible(wanted))
+        });
+        self.found.extend(blocking.map(|lock| lock.session));
+        part.rest.is_none().then_some(())
+    }
+}
+
+impl ServerMachine {
+    /// Answers the leader's inquiry with the sessions that are needed here.
+    #[doc(hidden)]
+    pub fn inquire(&mut self, now: Tick, inquiry: &Inquiry) -> Vec<SessionId> {
+        let needs = &mut self.needs;
+        (needs.silent, needs.asked_at) = (BTreeMap::new(), now);
+        for one in inquiry.iter().take(SESSIONS_MAX) {
+            let session = SessionId(one.session);
+            needs.silent.insert(session, now.plus(one.grace_us));
+            // A session that is always renewed at the last moment must still claim.
+            if one.expired || one.grace_us > 0 {
+                needs.excused.insert(session, now);
+            }
+        }
+        needs
+            .tried
+            .retain(|it, at| needs.silent.contains_key(it) && now.since(*at) < RECENT_US);
+        let mut needed = self.needed(self.needs.silent.keys().copied().collect());
+        needed.extend(self.needs.tried.keys());
+        needed.into_iter().collect()
+    }
+
+    /// Returns those of the `absent` sessions that a present one waits for.
+    fn needed(&self, absent: Sessions) -> Sessions {
+        let is_present = |session: SessionId| {
+            let known = self.state.sessions().get(&session);
+            known.is_some_and(|one| one.is_live())
+                && !absent.contains(&session)
+                && !self.needs.silent.contains_key(&session)
+        };
+        let mut search = Search::default();
+        let mut masters = self.masters.all.iter().take_while(|_| !absent.is_empty());
+        match masters.try_for_each(|(&key, it)| self.search(key, it, &is_present, &mut search)) {
+            Some(()) => &absent & &search.found,
+            None => absent.clone(),
+        }
+    }
+
+    fn search(
+        &self,
+        key: Key,
+        mastered: &Mastered,
+        is_present: &impl Fn(SessionId) -> bool,
+        search: &mut Search,
+    ) -> Option<()> {
+        let master = &mastered.master;
+        if master.awaited().next().is_some() {
+            // Even housekeeping counts here: it cannot cancel, and a program may queue behind it at its client.
+            let blocked = self.masters.waiting.get(&(WaitReason::Service, key));
+            let blocked = blocked
+                .into_iter()
+                .flatten()
+                .filter_map(|(_, work)| match work {
+                    Work::Operation(operation) if !operation.lazy_reply() => {
+                        Some(operation.session)
+                    }
+                    _ => None,
+                });
+            if blocked
+                .chain(mastered.unanswered.iter().copied())
+                .any(is_present)
+            {
+                search
+                    .found
+                    .extend(master.awaited().inspect(|_| search.visited += 1));
+            }
+            return (search.visited <= VISITED_MAX).then_some(());
+        }
+        let (table, mut seen) = (master.table(), BTreeSet::new());
+        for (session, lock) in mastered
+            .replies
+            .waiters()
+            .take_while(|_| table.waiting() > 0)
+        {
+            search.visited += 1;
+            (search.visited <= VISITED_MAX).then_some(())?;
+            if let Some((lockspace, name, waiter)) = table.lock(session, lock)
+                && let Some(wanted) = waiter.requested
+                && waiter.owner != Owner::HOUSEKEEPING
+                && is_present(session)
+                && seen.insert((lockspace, name.clone(), wanted))
+            {
+                search.visit(master, (lockspace, &name), wanted)?;
+            }
+        }
+        Some(())
+    }
+
+    /// Notes the silent sessions that make a try fail. The table keeps no trace of it.
+    #[cold]
+    pub(super) fn note_try(&mut self, key: Key, operation: &Operation) -> Option<()> {
+        let (kind, master) = (operation.as_try()?, &self.masters.all.get(&key)?.master);
+        let (resource, mode, owner) = match kind {
+            OperationKind::Request {
+                lockspace,
+                name,
+                mode,
+                owner,
+                ..
+            } => (Some((*lockspace, name.clone())), *mode, *owner),
+            OperationKind::Convert {
+                lock, mode, owner, ..
+            } => {
+                let held = master.table().lock(operation.session, *lock);
+                (
+                    held.map(|(lockspace, name, _)| (lockspace, name)),
+                    *mode,
+                    *owner,
+                )
+            }
+            OperationKind::Unlock { .. } | OperationKind::Cancel { .. } => return None,
+        };
+        let Needs { silent, tried, .. } = &mut self.needs;
+        if owner == Owner::HOUSEKEEPING || silent.contains_key(&operation.session) {
+            return None;
+        }
+        let mut search = Search::default();
+        search.found.extend(master.awaited());
+        let is_whole =
+            resource.is_none_or(|(at, name)| search.visit(master, (at, &name), mode).is_some());
+        let met = silent
+            .keys()
+            .filter(|it| !is_whole || search.found.contains(it));
+        tried.extend(met.map(|&session| (session, self.now)));
+        Some(())
+    }
+
+    /// Forgets old inquiries, and evicts the sessions that others have needed for long while they had no stream here.
+    pub(super) fn check_absent(&mut self) {
+        let now = self.now;
+        if now.since(self.needs.asked_at) >= RECENT_US {
+            self.needs.silent.clear();
+        }
+        if now < self.needs.check_at {
+            return;
+        }
+        let patience_us = self.reassert_us_max();
+        self.needs.check_at = now.plus(patience_us / (CHECKS_TO_EVICT - 1));
+        self.needs
+            .excused
+            .retain(|_, at| now.since(*at) < patience_us);
+        let mut absent = self.streams.take_absent();
+        let is_steady = self.lease.holds(now) && now.since(self.lease.steady_since) >= patience_us;
+        absent.retain(|session| is_steady && !self.needs.excused.contains_key(session));
+        let before = std::mem::take(&mut self.needs.missing);
+        for session in self.needed(absent) {
+            let checks = before.get(&session).unwrap_or(&0) + 1;
+            self.needs.missing.insert(session, checks);
+            if checks >= CHECKS_TO_EVICT {
+                self.masters
+                    .evict
+                    .entry(session)
+                    .or_insert(Death::NotAnswering);
+                self.proposals.hurry();
+            }
+        }
+    }
+
+    /// Lists the sessions that others need, and that have had no stream here for a while.
+    pub(super) fn missing_sessions(&self) -> impl Iterator<Item = SessionId> {
+        let missing = self.needs.missing.iter();
+        missing.filter_map(|(&session, &checks)| (checks > 1).then_some(session))
+    }
+}

@@ -1,0 +1,195 @@
+//! Measures this lock server's links to the others, and keeps a bad link from holding up the cluster.
+//!
+//! A *probe* is a relayed keepalive for session 0, which never exists. Servers of all versions answer it: a follower at
+//! once, and the leader after a quorum round, so that it takes as long as a renewal. No safety rests on any of this.
+//!
+//! | if | then |
+//! |---|---|
+//! | the leader answers late, and this follower reaches a majority quickly | it asks for the lead, which a leader grants only if it has no such majority itself |
+//! | this follower's renewals come too late to keep its lease | it stops renewing, and so loses its slots |
+//! | this server was lost | it announces itself only once the leader answers in time |
+//! | a slot's table cannot come from its previous master | the slot is recovered from the sessions |
+//! | a request is to be relayed to a server that answers late or never | it goes through the leader, which reaches every server that has a lease |
+//!
+//! If all links are slow, no server asks for the lead, so it does not go round.
+
+use std::collections::{BTreeMap, VecDeque};
+
+use dlm_core::call::{Call, CallId};
+use dlm_core::cluster::Endpoint;
+use dlm_core::{ServerId, SessionId, Tick};
+
+use super::ServerMachine;
+use super::message::{Output, PeerMessage};
+use crate::replica::Event;
+
+const PROBE_EVERY_US: u64 = 500_000;
+
+/// How many probes of each server await their answers, and how many of the newest decide.
+const PROBES_KEPT: usize = 8;
+const PROBES_JUDGED: usize = 3;
+
+/// After this time without an answer, a probe counts as lost.
+const PROBE_LOST_US: u64 = 1_000_000;
+
+#[derive(Debug, Default)]
+pub(super) struct Reach {
+    probe_at: Tick,
+    /// The probes of each other member, newest first.
+    probes: BTreeMap<ServerId, VecDeque<Probe>>,
+    /// Whether the cluster has ever given this process up.
+    pub(super) was_lost: bool,
+}
+
+#[derive(Clone, Copy, Debug)]
+struct Probe {
+    call: CallId,
+    sent: Tick,
+    took_us: Option<u64>,
+}
+
+impl Reach {
+    pub(super) fn answered(&mut self, now: Tick, from: ServerId, call: CallId) {
+        let mut probes = self.probes.get_mut(&from).into_iter().flatten();
+        if let Some(probe) = probes.find(|probe| probe.call == call) {
+            probe.took_us.get_or_insert_with(|| now.since(probe.sent));
+        }
+    }
+}
+
+impl ServerMachine {
+    pub(super) fn probe_servers(&mut self, out: &mut Vec<Output>) {
+        if self.now < self.reach.probe_at || self.member != Some(true) {
+            return;
+        }
+        self.reach.probe_at = self.now.plus(PROBE_EVERY_US);
+        let others = Vec::from_iter(self.other_members());
+        self.reach.probes.retain(|known, _| others.contains(known));
+        for server in others {
+            self.relays = self.relays.wrapping_add(1);
+            let (call, sent, took_us) = (CallId(self.relays), self.now, None);
+            let probes = self.reach.probes.entry(server).or_default();
+            probes.truncate(PROBES_KEPT - 1);
+            probes.push_front(Probe {
+                call,
+                sent,
+                took_us,
+            });
+            let (session, nonce) = (SessionId(0), 0);
+            let asked = Call::KeepAlive { session, nonce };
+            self.send(server, PeerMessage::Relay { call, asked }, out);
+        }
+        let has_majority = self.is_majority(|server| !self.is_late(server));
+        self.replica.set_late(!has_majority);
+        if self.leader.is_some_and(|leader| self.is_late(leader))
+            && self.is_majority(|server| self.is_quick(server))
+            && !self.replica.disk_lags()
+        {
+            self.replica.ask_for_lead();
+            self.events.push_back(Event::Tick);
+        }
+    }
+
+    pub(super) fn other_members(&self) -> impl Iterator<Item = ServerId> {
+        let members = self.replica.members().iter().map(|(server, _)| server);
+        members.filter(|&server| server != self.config.server)
+    }
+
+    /// Returns whether this server and those that pass `test` are most of the voters.
+    fn is_majority(&self, test: impl Fn(ServerId) -> bool) -> bool {
+        let members = self.replica.members();
+        let voters = members.iter().filter(|(_, member)| member.voter);
+        let passed = voters.filter(|&(server, _)| server == self.config.server || test(server));
+        2 * passed.count() > members.voters()
+    }
+
+    /// Returns the times of the newest probes that were answered, or have had `limit_us` for it.
+    fn probe_times(&self, server: ServerId, limit_us: u64) -> impl Iterator<Item = Option<u64>> {
+        let probes = self.reach.probes.get(&server).into_iter().flatten();
+        let due =
+            probes.filter(move |it| it.took_us.is_some() || self.now.since(it.sent) > limit_us);
+        due.take(PROBES_JUDGED).map(|probe| probe.took_us)
+    }
+
+    fn missed_probes(&self, server: ServerId, limit_us: u64) -> usize {
+        let times = self.probe_times(server, limit_us);
+        times
+            .filter(|took| took.is_none_or(|us| us > limit_us))
+            .count()
+    }
+
+    const fn usable_lease_us(&self) -> u64 {
+        self.config.timing.server_stops(Tick(0)).0
+    }
+
+    /// Returns how long a probe may take. A renewal needs two round trips and waits for a heartbeat, and must be back
+    /// before the previous one has run out.
+    fn probe_us_max(&self, server: ServerId) -> u64 {
+        let round_trip_us = self.usable_lease_us() / 4;
+        match self.leader == Some(server) {
+            true => 2 * round_trip_us + self.config.timing.heartbeat_us,
+            false => round_trip_us,
+        }
+    }
+
+    /// Returns whether all of the last probes were in time. A link with one late probe is neither quick nor late.
+    fn is_quick(&self, server: ServerId) -> bool {
+        self.missed_probes(server, self.probe_us_max(server)) == 0
+    }
+
+    fn is_late(&self, server: ServerId) -> bool {
+        2 * self.missed_probes(server, self.probe_us_max(server)) > PROBES_JUDGED
+    }
+
+    /// Returns the shortest time of the last probes, if all were answered late.
+    pub(super) fn lateness_us(&self, server: ServerId) -> Option<u64> {
+        let limit_us = self.probe_us_max(server);
+        let shortest_us = self.probe_times(server, u64::MAX).flatten().min()?;
+        let is_late = self.missed_probes(server, limit_us) == PROBES_JUDGED;
+        (is_late && shortest_us > limit_us).then_some(shortest_us)
+    }
+
+    pub(super) fn is_unreachable(&self, server: ServerId) -> bool {
+        let times = self.probe_times(server, PROBE_LOST_US);
+        times.filter(Option::is_none).count() == PROBES_JUDGED
+    }
+
+    /// Returns whether this server leaves its slots to the others.
+    pub(super) fn stands_aside(&self) -> bool {
+        let Some(leader) = self.leader else {
+            return false;
+        };
+        match self.incarnation {
+            Some(_) => self.lease.lapses() && !self.is_quick(leader),
+            None if !self.reach.was_lost => false,
+            None if leader != self.config.server => !self.is_quick(leader),
+            // The leader is the last resort, and serves if its lease can hold at all.
+            None => !self.is_majority(|server| {
+                self.missed_probes(server, self.usable_lease_us()) < PROBES_JUDGED
+            }),
+        }
+    }
+
+    /// Returns whether this server has its lease and reaches all running servers.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn is_connected(&self, now: Tick) -> bool {
+        self.lease.holds(now)
+            && !self
+                .state
+                .running()
+                .any(|one| self.is_unreachable(one.server))
+    }
+
+    /// Returns the server that gets a relayed request for `target` next, which may be this one. A request that
+    /// `has_hopped` already goes straight to its target, so it cannot circle.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn next_hop(&self, target: &Endpoint, has_hopped: bool) -> Option<ServerId> {
+        let mut servers = self.state.servers().iter();
+        let (&server, _) =
+            servers.find(|(_, it)| it.process().is_some_and(|it| it.endpoint == *target))?;
+        let is_direct = has_hopped || self.coordinator.is_some() || self.is_quick(server);
+        Some(self.leader.filter(|_| !is_direct).unwrap_or(server))
+    }
+}

@@ -1,0 +1,183 @@
+//! Tests when a session dies that can pause and has fallen silent. They run lock servers in a simulated cluster
+//! (`World`), in which client 0 holds the lock "a" and falls silent, and client 1 goes on.
+
+use dlm_core::call::Call;
+use dlm_core::cluster::{ClusterOptions, Timing};
+use dlm_core::{Mode, Owner, RequestFlags, Status};
+
+use super::super::Notice;
+use super::super::silence::GRACE_US;
+use super::seeds;
+use super::world::World;
+
+const LEASE_US: u64 = Timing::DEFAULT.session_lease_us;
+const LIMIT_US: u64 = 60_000_000;
+
+fn holding(seed: u64, limit_us: u64) -> World {
+    let mut world = World::configured(seed, 2, ClusterOptions::default(), |world| {
+        world.silence_us_max = Some(limit_us)
+    });
+    world.hold(0, 1, "a", Mode::Pr);
+    world
+}
+
+fn leave(world: &mut World, client: usize) {
+    world.clients[client].silent = true;
+    world.deaf.insert(client);
+}
+
+fn come_back(world: &mut World, client: usize) {
+    world.deaf.remove(&client);
+    world.clients[client].silent = false;
+    world.clients[client].break_streams();
+    world.clients[client].ask(Call::Map);
+}
+
+fn any_died(world: &World) -> bool {
+    world
+        .notices
+        .iter()
+        .any(|(_, notice)| matches!(notice, Notice::Died { .. }))
+}
+
+#[track_caller]
+fn all_live_for(world: &mut World, us: u64) {
+    world.run(us);
+    assert!(!any_died(world), "{:?}", world.notices);
+}
+
+/// Cuts all links for two leases. Client 0 stays away afterwards, and client 1 waits for its lock.
+fn after_an_outage(seed: u64) -> World {
+    let mut world = holding(seed, LIMIT_US);
+    world.clients[1].lock(1, "a", Mode::Ex);
+    world.until_callbacks(1);
+    (0..3).for_each(|server| world.cut(server));
+    leave(&mut world, 0);
+    world.run(2 * LEASE_US);
+    world.heal();
+    all_live_for(&mut world, 2 * LEASE_US);
+    world
+}
+
+#[test]
+fn a_silent_session_that_nobody_needs_comes_back_even_after_a_failover() {
+    seeds(|seed| {
+        let mut world = holding(seed, LIMIT_US);
+        leave(&mut world, 0);
+        world.cut((seed % 3) as usize);
+        all_live_for(&mut world, 5 * LEASE_US);
+        world.heal();
+        come_back(&mut world, 0);
+        all_live_for(&mut world, 3 * LEASE_US);
+        world.release(0, 1);
+    });
+}
+
+#[test]
+fn a_silent_session_dies_at_the_limit_and_with_its_lease_if_that_is_0() {
+    for limit_us in [0, LIMIT_US] {
+        let mut world = holding(1, limit_us);
+        leave(&mut world, 0);
+        all_live_for(&mut world, limit_us + LEASE_US / 2);
+        world.until_by(LEASE_US, "it dies", any_died);
+    }
+}
+
+#[test]
+fn a_waiter_loses_no_time_even_if_its_slot_was_rebuilt_or_moved() {
+    seeds(|seed| {
+        let mut world = holding(seed, LIMIT_US);
+        let op = world.clients[1].lock(1, "a", Mode::Ex);
+        world.until_callbacks(1);
+        for server in 0..(seed % 4) as usize {
+            world.kill(server);
+            world.run(2_000_000);
+            world.start(server);
+            world.run(2_000_000);
+            world.settle();
+        }
+        leave(&mut world, 0);
+        world.until_by(LEASE_US + 150_000, "it dies", any_died);
+        world.until_status(1, op, Status::Granted);
+    });
+}
+
+#[test]
+fn a_failed_try_is_a_need_but_housekeeping_and_shared_locks_are_not() {
+    seeds(|seed| {
+        let mut world = holding(seed, LIMIT_US);
+        leave(&mut world, 0);
+        all_live_for(&mut world, 2 * LEASE_US);
+        let op = world.clients[1].try_lock(1, "a", Mode::Pr);
+        world.until_status(1, op, Status::Granted);
+        world.clients[1].owner = Owner::HOUSEKEEPING;
+        for (lock, flags) in [(2, RequestFlags::NOQUEUE), (3, RequestFlags::empty())] {
+            world.clients[1].lock_with(lock, "a", Mode::Ex, flags);
+        }
+        all_live_for(&mut world, LEASE_US);
+        world.clients[1].owner = Owner(0);
+        world.clients[1].try_lock(4, "a", Mode::Ex);
+        world.until_by(500_000, "it dies", any_died);
+    });
+}
+
+#[test]
+fn a_request_in_a_slot_that_awaits_its_claims_ends_a_silent_session() {
+    seeds(|seed| {
+        let mut world = holding(seed, LIMIT_US);
+        leave(&mut world, 0);
+        world.kill(world.follower());
+        // In half of the runs, the requests go to the dead server first, and come back as claims.
+        all_live_for(&mut world, seed % 2 * 3 * LEASE_US);
+        let ops = Vec::from_iter(
+            (1..40).map(|n| world.clients[1].lock(n, &format!("own {n}"), Mode::Ex)),
+        );
+        world.until_by(LEASE_US + 500_000, "it dies", any_died);
+        ops.into_iter()
+            .for_each(|op| world.until_status(1, op, Status::Granted));
+    });
+}
+
+#[test]
+fn the_grace_after_a_general_outage_outlasts_its_leader_and_ends() {
+    seeds(|seed| {
+        let mut world = after_an_outage(seed);
+        if seed.is_multiple_of(2) {
+            world.kill(world.leader().expect("a leader"));
+        }
+        all_live_for(&mut world, GRACE_US - 3 * LEASE_US);
+        world.until_by(2 * LEASE_US, "it dies", any_died);
+    });
+}
+
+#[test]
+fn a_confirmation_or_a_renewal_ends_the_grace() {
+    seeds(|seed| {
+        let mut world = after_an_outage(seed);
+        if seed.is_multiple_of(2) {
+            let session = world.clients[0].session().expect("it has joined");
+            world.clients[1].ask(Call::FenceConfirmed { session });
+        } else {
+            come_back(&mut world, 0);
+            all_live_for(&mut world, LEASE_US);
+            leave(&mut world, 0);
+        }
+        world.until_by(LEASE_US + 500_000, "it dies", any_died);
+    });
+}
+
+#[test]
+fn sessions_that_fell_silent_together_need_not_come_back_together() {
+    seeds(|seed| {
+        let mut world = holding(seed, LIMIT_US);
+        let op = world.clients[1].lock(1, "a", Mode::Ex);
+        world.until_callbacks(1);
+        (0..2).for_each(|client| leave(&mut world, client));
+        all_live_for(&mut world, 3 * LEASE_US);
+        come_back(&mut world, 1);
+        all_live_for(&mut world, 2 * LEASE_US);
+        come_back(&mut world, 0);
+        world.release(0, 1);
+        world.until_status(1, op, Status::Granted);
+    });
+}

@@ -1,0 +1,65 @@
+//! Carries the leader's inquiries about silent sessions to the other lock servers, and their answers back.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use dlm_core::{ServerId, SessionId};
+use glockwork_proto::wire;
+use glockwork_proto::wire::silence_client::SilenceClient;
+use tokio::time::timeout;
+use tonic::{Code, Request, Response, Status};
+
+use super::context::ServiceContext;
+use crate::machine::internal::Inquiry;
+
+/// How long an answer may take. The leader has asked again many times by then.
+const ANSWER_WITHIN: Duration = Duration::from_secs(2);
+
+/// `glockwork.v1.Silence`.
+#[derive(Debug)]
+pub(crate) struct SilenceService(pub(crate) Arc<ServiceContext>);
+
+#[tonic::async_trait]
+impl wire::silence_server::Silence for SilenceService {
+    async fn inquire(
+        &self,
+        request: Request<wire::InquireRequest>,
+    ) -> Result<Response<wire::InquireReply>, Status> {
+        self.0.caller(&request)?.server()?;
+        let inquiry = request.into_inner().sessions;
+        let handle = self.0.handle()?;
+        let needed = handle.tell(move |machine, now| machine.inquire(now, &inquiry));
+        let needed = needed.await?.iter().map(|session| session.0).collect();
+        Ok(Response::new(wire::InquireReply { needed }))
+    }
+}
+
+impl ServiceContext {
+    /// Asks a master, and passes its answer to this server's machine, which also deals with the lack of one.
+    pub(crate) async fn inquire(self: Arc<Self>, master: ServerId, inquiry: Inquiry) -> Option<()> {
+        let sessions = inquiry.clone();
+        let mut client = SilenceClient::new(self.shared_channel(master).ok()?);
+        let asking = timeout(
+            ANSWER_WITHIN,
+            client.inquire(wire::InquireRequest { sessions }),
+        );
+        let needed: Vec<SessionId> = match asking.await.ok()? {
+            Ok(reply) => reply
+                .into_inner()
+                .needed
+                .into_iter()
+                .map(SessionId)
+                .collect(),
+            // An older server cannot say, and may have waiters.
+            Err(status) if status.code() == Code::Unimplemented => {
+                inquiry.iter().map(|one| SessionId(one.session)).collect()
+            }
+            Err(_) => return None,
+        };
+        let handle = self.handle().ok()?;
+        handle
+            .tell(move |machine, now| machine.inquiry_answered(now, master, &needed))
+            .await
+            .ok()
+    }
+}
