@@ -4,7 +4,7 @@
 use crate::checkers::Fact;
 use crate::process::Device;
 use crate::streams::Packet;
-use crate::world::{DiskState, Event};
+use crate::world::{Arrival, DiskState, Event};
 use crate::{Fault, Gate, Plan, Process, ProcessId, State, World};
 
 impl<P: Process> World<P> {
@@ -219,6 +219,21 @@ impl<P: Process> World<P> {
             self.schedule_after(micros, Event::Datagram(from, to, message));
         }
         self.resume_packets(from, to);
+    }
+
+    /// Ends the streams between two processes at both ends at once, as their transports do after a long silence.
+    pub fn time_out_streams(&mut self, one: ProcessId, other: ProcessId) {
+        for (key, _) in self
+            .streams
+            .of(one)
+            .into_iter()
+            .filter(|&(_, end)| end == other)
+        {
+            self.streams.lose(key);
+            for end in [one, other] {
+                self.arrive(end, Arrival::Packet(key, Packet::Close));
+            }
+        }
     }
 
     /// Breaks the streams between two processes. Messages in flight are lost. Each end notices when the reset reaches

@@ -1,12 +1,13 @@
 //! Checks that after all faults of a simulated run end (it is *healed*), every request is answered within a bound,
-//! whether it was made before or after. Sessions that have ended need no answer.
+//! whether it was made before or after. Sessions that have ended need no answer. If the faults never end, the same is
+//! asked for the clients that reach a healthy majority.
 //!
 //! The bound must allow for the time that the run's clients hold their locks.
 
 use dlm_core::Tick;
 
 use super::forgotten::{Unanswered, track};
-use super::{Fact, History, Lock, Violation};
+use super::{ClientId, Fact, History, Lock, Violation};
 
 const PROPERTY: &str = "progress";
 
@@ -15,19 +16,53 @@ const PROPERTY: &str = "progress";
 /// # Errors
 /// Reports the first late or missing answer, or a run whose faults never ended.
 pub fn check(history: &History, until: Tick, bound_us: u64) -> Result<(), Violation> {
-    let violation = |at, lock: Option<Lock>, text| {
-        let resource = lock.and_then(|lock| history.resource(lock));
-        Violation::new(PROPERTY, at, resource, text)
-    };
     let mut healed = history.entries().iter();
     let healed = healed.find(|entry| entry.fact == Fact::Healed);
     let Some(healed) = healed.map(|entry| entry.at) else {
         let text = "the run was never healed".to_owned();
-        return Err(violation(until, None, text));
+        return Err(Violation::new(PROPERTY, until, None, text));
     };
-    let due = |asked: Tick| asked.max(healed).plus(bound_us);
+    check_answers(
+        history,
+        until,
+        |asked| asked.max(healed).plus(bound_us),
+        |_| true,
+    )
+}
+
+/// Checks the healthy clients of a run whose faults never end.
+///
+/// # Errors
+/// Reports the first late or missing answer.
+pub fn check_during(
+    history: &History,
+    until: Tick,
+    bound_us: u64,
+    is_healthy: impl Fn(ClientId) -> bool,
+) -> Result<(), Violation> {
+    let counts = |fact: &Fact| match fact {
+        Fact::Asked { lock, .. } => is_healthy(lock.client),
+        // A glock's task waits for many requests in a row, and the bound is for each.
+        Fact::Called { client, what, .. } => {
+            is_healthy(*client) && !what.starts_with("holds glock")
+        }
+        _ => true,
+    };
+    check_answers(history, until, |asked| asked.plus(bound_us), counts)
+}
+
+fn check_answers(
+    history: &History,
+    until: Tick,
+    due: impl Fn(Tick) -> Tick,
+    counts: impl Fn(&Fact) -> bool,
+) -> Result<(), Violation> {
+    let violation = |at, lock: Option<Lock>, text| {
+        let resource = lock.and_then(|lock| history.resource(lock));
+        Violation::new(PROPERTY, at, resource, text)
+    };
     let mut unanswered = Unanswered::new();
-    for entry in history.entries() {
+    for entry in history.entries().iter().filter(|it| counts(&it.fact)) {
         let Some((asked, lock)) = track(&mut unanswered, entry.at, &entry.fact) else {
             continue;
         };

@@ -9,8 +9,8 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::rc::Rc;
 
-use dlm_core::call::CallAnswer;
-use dlm_core::cluster::{Name, ReplayOrder, Versions};
+use dlm_core::call::{Call, CallAnswer, CallId};
+use dlm_core::cluster::{Endpoint, Name, ReplayOrder, Versions};
 use dlm_core::link::{Event, FromServer, OperationKind, ToServer};
 use dlm_core::{Epoch, OpId, SessionId, SlotId, Tick};
 use glock_core::session::{
@@ -23,11 +23,10 @@ use super::actor::Actor;
 use super::coverage::{CoveragePoint, Reply, Route};
 use super::glocks::{Context, Glocks};
 use super::records::Records;
+use super::relay::address;
 use super::sabotage::ClientSabotage;
 use super::setup::{In, Out};
-use super::{
-    Borrowers, Counters, Message, NewAddresses, Order, Setup, TIMING, endpoint, process_at,
-};
+use super::{Borrowers, Counters, Message, NewAddresses, Order, Setup, TIMING, endpoint};
 use crate::checkers::{ClientId, Fact, Lock, Ticket};
 
 /// The longest time between two sessions.
@@ -437,16 +436,12 @@ impl Client {
                 call,
                 endpoint,
                 request,
-            } => {
-                let (to, of, asked) = (process_at(&endpoint), self.id().0, *request);
-                let message = Message::Call { of, call, asked };
-                out.push(Output::Datagram { to, message });
-            }
+            } => self.call(call, endpoint, *request, out),
             SessionOutput::Open {
                 stream,
                 endpoint,
                 hello,
-            } => self.open(stream, process_at(&endpoint), hello, out),
+            } => self.open(stream, endpoint, hello, out),
             SessionOutput::Send { stream, message } => self.send(stream, message, out),
             SessionOutput::Close { stream } => {
                 if let Some(stream) = self.streams.remove(&stream) {
@@ -527,10 +522,33 @@ impl Client {
         self.next_session_at = now.plus(self.random.below(GAP_US_MAX));
     }
 
-    fn open(&mut self, id: StreamId, to: ProcessId, hello: dlm_core::link::Hello, out: &mut Out) {
+    fn call(&self, call: CallId, target: Endpoint, asked: Call, out: &mut Out) {
+        let (of, pauses) = (self.id().0, self.pause_us_max > 0);
+        let relay = self.session.as_ref().and_then(|it| it.relay_of_call(call));
+        let (to, message) = address(
+            target,
+            relay,
+            Message::Call {
+                of,
+                call,
+                asked,
+                pauses,
+            },
+        );
+        out.push(Output::Datagram { to, message });
+    }
+
+    fn open(
+        &mut self,
+        id: StreamId,
+        target: Endpoint,
+        hello: dlm_core::link::Hello,
+        out: &mut Out,
+    ) {
         let number = (self.sessions << 32) + id.0;
         self.streams.insert(id, self.birth.stream_key(number));
-        let message = Message::Hello(hello);
+        let relay = self.session.as_ref().and_then(|it| it.relay_of_stream(id));
+        let (to, message) = address(target, relay, Message::Hello(hello));
         out.push(Output::Open {
             to,
             number,

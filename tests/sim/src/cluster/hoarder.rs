@@ -111,7 +111,12 @@ impl Hoarder {
                 request,
             } => {
                 let (to, asked) = (process_at(&endpoint), *request);
-                let message = Message::Call { of: 0, call, asked };
+                let message = Message::Call {
+                    pauses: false,
+                    of: 0,
+                    call,
+                    asked,
+                };
                 return Some(Output::Datagram { to, message });
             }
             SessionOutput::Open {

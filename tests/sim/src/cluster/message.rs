@@ -6,10 +6,12 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::rc::Rc;
 
+use dlm_core::SessionId;
 use dlm_core::call::{Call, CallAnswer, CallId};
 use dlm_core::cluster::Endpoint;
 use dlm_core::link::{FromServer, Hello, SlotMap, ToServer};
 use dlm_server::machine::PeerMessage;
+use dlm_server::machine::internal::Inquiry;
 use dlm_server::members::ServerIdentity;
 
 use super::super::ProcessId;
@@ -32,12 +34,19 @@ pub enum Message {
         of: u64,
         call: CallId,
         asked: Call,
+        /// Whether the session can pause.
+        pauses: bool,
     },
     Answer {
         of: u64,
         call: CallId,
         answer: CallAnswer,
     },
+    /// A call or hello for another server, and whether it has passed a relay already.
+    Relayed(Endpoint, bool, Box<Message>),
+    /// The leader's question about silent sessions, and a master's answer.
+    Inquiry(Inquiry),
+    Needed(Vec<SessionId>),
     /// The first message of a stream.
     Hello(Hello),
     /// A stream message from the session to the server.
@@ -51,7 +60,12 @@ impl fmt::Debug for Message {
         match self {
             Self::Peer(message) => peer(message, f),
             Self::Greeting(_, at) => write!(f, "greeting from {at}"),
-            Self::Call { of, call, asked } => write!(f, "call {of:x}/{} {asked:?}", call.0),
+            Self::Relayed(target, _, inner) => write!(f, "for {target}: {inner:?}"),
+            Self::Inquiry(silent) => write!(f, "silent {silent:?}"),
+            Self::Needed(needed) => write!(f, "needed {needed:?}"),
+            Self::Call {
+                of, call, asked, ..
+            } => write!(f, "call {of:x}/{} {asked:?}", call.0),
             Self::Answer { of, call, answer } => {
                 write!(f, "answer {of:x}/{} ", call.0)?;
                 match answer {

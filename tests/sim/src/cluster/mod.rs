@@ -5,6 +5,7 @@
 //! | `message.rs` | the messages between processes, and the servers' addresses |
 //! | `setup.rs` | the settings of a process |
 //! | `server.rs` | a server: [`ServerMachine`](dlm_server::machine::ServerMachine) and its disk |
+//! | `relay.rs` | its transport for relayed calls and streams |
 //! | `client.rs` | a client: one [`Session`](glock_core::session::Session) after the other |
 //! | `hoarder.rs` | a client with very many locks |
 //! | `records.rs` | tracks a client's locks and records their events for the checkers |
@@ -12,6 +13,7 @@
 //! | `glocks.rs` | a client's glocks (cached locks), the tasks that hold them, and a test's cache on top of one |
 //! | `coverage.rs` | counts the situations that runs reach |
 //! | `plan.rs` | targeted fault plans |
+//! | `lasting.rs` | runs whose faults never end |
 //! | `sabotage.rs` | deliberate bugs that the checkers must find |
 //! | `run.rs` | the three kinds of process, a whole run of one seed, and its checks |
 
@@ -20,9 +22,11 @@ mod client;
 mod coverage;
 mod glocks;
 mod hoarder;
+mod lasting;
 mod message;
 mod plan;
 mod records;
+mod relay;
 mod run;
 mod sabotage;
 mod server;
@@ -33,6 +37,7 @@ pub use client::Client;
 pub use coverage::{Counters, CoveragePoint, Covered};
 pub use glocks::{Borrower, Borrowers};
 pub use hoarder::Hoarder;
+pub use lasting::{LastingFaults, LinkFault, pairs};
 pub use message::{Message, NewAddresses, endpoint, process_at};
 pub use plan::PlanKind;
 pub use run::{AnyProcess, Outcome, Scenario, run, run_borrowers, world};

@@ -28,6 +28,9 @@ const CLIENTS: u32 = 4;
 /// How long each client may *pause* (outlive its lease and wait for a new one), in a scenario with pauses.
 const PAUSES_US_MAX: [u64; CLIENTS as usize] = [u64::MAX, u64::MAX, 2_000_000, 0];
 
+/// How long a session may be silent. It is short, so that dead clients are gone at the end of a run.
+const SILENCE_US_MAX: u64 = 3_000_000;
+
 /// The length of the fault phase: normally, and in a run with outages of the whole cluster.
 const PHASE_US: u64 = 8_000_000;
 const OUTAGES_US: u64 = 16_000_000;
@@ -154,14 +157,33 @@ fn world_with(
     counters: &Counters,
     borrowers: Option<&Rc<dyn Borrowers>>,
 ) -> World<AnyProcess> {
+    let clients = PAUSES_US_MAX.map(|us| if scenario.pauses { us } else { 0 });
+    world_of(
+        seed,
+        scenario,
+        (SERVERS, &clients, SILENCE_US_MAX),
+        counters,
+        borrowers,
+    )
+}
+
+/// Starts so many servers, and a client for each limit of a pause.
+pub(super) fn world_of(
+    seed: u64,
+    scenario: Scenario,
+    (servers, clients, silence_us_max): (u32, &[u64], u64),
+    counters: &Counters,
+    borrowers: Option<&Rc<dyn Borrowers>>,
+) -> World<AnyProcess> {
     let new_addresses = NewAddresses::default();
     let large = scenario.plan_kind == Some(PlanKind::Large);
     let setup = |role| Setup {
         large,
         new_addresses: new_addresses.clone(),
         role,
-        servers: SERVERS,
+        servers,
         pause_us_max: 0,
+        silence_us_max,
         workload: scenario.workload.unwrap_or_else(|| Workload::of(seed)),
         counters: counters.clone(),
         sabotage: scenario.sabotage,
@@ -169,12 +191,12 @@ fn world_with(
     };
     let mut world = World::new(seed);
     world.loud = report::loud();
-    for (identity, disk) in LogDisk::found(SERVERS) {
+    for (identity, disk) in LogDisk::found(servers) {
         world.add(setup(Role::Server(identity)), disk);
     }
-    for pause_us_max in PAUSES_US_MAX {
+    for &pause_us_max in clients {
         let mut setup = setup(Role::Client);
-        setup.pause_us_max = if scenario.pauses { pause_us_max } else { 0 };
+        setup.pause_us_max = pause_us_max;
         world.add(setup, LogDisk(None));
     }
     if large {

@@ -9,6 +9,7 @@ use dlm_core::detail::ResourceDetail;
 use dlm_core::link::{Event, FromServer, Hello};
 use dlm_core::recovery::{EvictReason, PhaseName, SlotMaster};
 use dlm_core::{Epoch, Limits, LogIndex, ServerId, SessionId, SlotId, Tick};
+use dlm_server::machine::internal::JoinTerms;
 use dlm_server::machine::{
     Input as MachineInput, MachineConfig, Notice, Output as MachineOutput, ServerMachine, StreamId,
 };
@@ -23,6 +24,7 @@ use super::super::process::Birth;
 use super::super::random::Digest;
 use super::super::{Input, Output, ProcessId, StreamKey};
 use super::coverage::{CoveragePoint, Reply};
+use super::relay::Relay;
 use super::sabotage::ServerSabotage;
 use super::setup::{In, Out};
 use super::{Counters, Message, NewAddresses, Sabotage, Setup, TIMING};
@@ -59,6 +61,9 @@ pub struct Server {
     /// The new network addresses of servers that have changed theirs.
     new_addresses: NewAddresses,
     addresses: Addresses,
+    relay: Relay,
+    /// What the last call has asked for.
+    terms: JoinTerms,
     greets_at: Tick,
     pub(super) sabotage: ServerSabotage,
     streams: BTreeMap<StreamKey, StreamId>,
@@ -119,13 +124,16 @@ impl Server {
             seed: birth.seed,
         };
         let mut outputs = Vec::new();
-        let machine = ServerMachine::new(now, config, replica, actions, &mut outputs);
+        let mut machine = ServerMachine::new(now, config, replica, actions, &mut outputs);
+        machine.limit_silence(setup.silence_us_max);
         let mut server = Self {
             machine,
             id: identity.server,
             counters: setup.counters.clone(),
             new_addresses: setup.new_addresses.clone(),
             addresses: Addresses::new(peers.collect()),
+            relay: Relay::new(birth),
+            terms: JoinTerms::default(),
             greets_at: now,
             sabotage,
             streams: BTreeMap::new(),
@@ -172,7 +180,7 @@ impl Server {
         let ticks = is_woken && !resumes;
         if resumes {
             self.resume(now, out);
-        } else {
+        } else if let Some(input) = self.relay.pass(input, &self.machine, out) {
             for input in self.inputs(now, input, out) {
                 self.step_machine(now, input, out);
             }
@@ -232,8 +240,15 @@ impl Server {
     /// Steps the machine with one input, and carries out its outputs.
     fn step_machine(&mut self, now: Tick, input: MachineInput, out: &mut Out) {
         let mut outputs = Vec::new();
-        self.machine.step(now, input, &mut outputs);
+        self.machine
+            .step_on_terms(now, input, self.terms, &mut outputs);
         self.carry_out_all(outputs, out);
+        if let Some((inquiry, masters)) = self.machine.take_inquiry() {
+            out.extend(masters.into_iter().map(|master| Output::Datagram {
+                to: process_of(master),
+                message: Message::Inquiry(inquiry.clone()),
+            }));
+        }
     }
 
     /// Translates an input from the world into inputs for the machine.
@@ -260,8 +275,15 @@ impl Server {
             }
             Input::Datagram {
                 from,
-                message: Message::Call { of, call, asked },
+                message:
+                    Message::Call {
+                        of,
+                        call,
+                        asked,
+                        pauses,
+                    },
             } => {
+                self.terms.pauses = pauses;
                 if let Some(answer) = self.sabotage.forge_keepalive(&self.machine, &asked) {
                     let message = Message::Answer { of, call, answer };
                     out.push(Output::Datagram { to: from, message });
@@ -276,6 +298,21 @@ impl Server {
                 message: Message::Greeting(identity, at),
             } => {
                 self.addresses.greeted(server_of(from), identity, at);
+                Vec::new()
+            }
+            Input::Datagram {
+                from,
+                message: Message::Inquiry(inquiry),
+            } => {
+                let message = Message::Needed(self.machine.inquire(now, &inquiry));
+                out.push(Output::Datagram { to: from, message });
+                Vec::new()
+            }
+            Input::Datagram {
+                from,
+                message: Message::Needed(needed),
+            } => {
+                self.machine.inquiry_answered(now, server_of(from), &needed);
                 Vec::new()
             }
             Input::Opened {

@@ -2,6 +2,7 @@
 //! progress, and that no lock or value is lost. A `Scenario` selects the faults and the mix of operations.
 
 mod large;
+mod lasting;
 mod machines;
 mod pauses;
 mod sabotage;
