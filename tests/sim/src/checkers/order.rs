@@ -17,7 +17,8 @@
 //!   next master, and A would not have ended as granted.
 //!
 //! Second, compatible grants share a token. If A was released before its master was lost, B may share the token of a
-//! remaining holder, which can be smaller than A's. So the check ignores tokens if A's grant arrived before B was made.
+//! remaining holder, which can be smaller than A's. So the check ignores tokens if A's grant arrived before B was made,
+//! or before B was reported to the next master as waiting.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -104,15 +105,25 @@ pub fn check(history: &History) -> Result<(), Violation> {
             else {
                 continue;
             };
-            let overtakes = |other: &Request| {
+            let overtakes = |of: &Lock, other: &Request| {
                 let later = other.granted.filter(|later| later.token < token)?;
+                let between = history
+                    .entries()
+                    .get(granted_at..later.at)
+                    .unwrap_or_default();
+                let claimed = Fact::Claimed {
+                    client: of.client,
+                    slot,
+                };
                 let is_fair = !one.is_before(other)
                     || granted_at < other.asked
-                    || one.is_regranted(token, later.token, later.mode, recoveries);
+                    || one.is_regranted(token, later.token, later.mode, recoveries)
+                    || between.iter().any(|entry| entry.fact == claimed);
                 (!is_fair).then_some(later.at)
             };
             let mut others = requests.iter();
-            let overtook = others.find_map(|(other, request)| Some((other, overtakes(request)?)));
+            let overtook =
+                others.find_map(|(other, request)| Some((other, overtakes(other, request)?)));
             if let Some((other, at)) = overtook {
                 let at = history.entries()[at].at;
                 let text = format!("{other:?} came after {lock:?} and was served before it");
