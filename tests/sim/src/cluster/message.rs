@@ -43,7 +43,7 @@ pub enum Message {
         answer: CallAnswer,
     },
     /// A call or hello for another server, and whether it has passed a relay already.
-    Relayed(Endpoint, bool, Box<Message>),
+    Relayed(Endpoint, bool, Box<Self>),
     /// The leader's question about silent sessions, and a master's answer.
     Inquiry(Inquiry),
     Needed(Vec<SessionId>),

@@ -10,8 +10,8 @@ use dlm_core::link::{FromServer, Hello, ToServer};
 use dlm_core::recovery::PhaseName;
 use dlm_core::{Limits, ServerId, SessionId, SlotId, Tick};
 
-use super::super::calls::JoinTerms;
 use super::client::Client;
+use crate::machine::internal::JoinTerms;
 use crate::machine::{
     Input, MachineConfig, Notice, OrderId, Ordered, Output, ServerMachine, SessionAge, StreamId,
 };
