@@ -282,7 +282,9 @@ mod tests {
 
     #[test]
     fn a_cluster_without_a_leader_is_in_trouble() {
-        let html = status(Ok(ClusterStatus::default()), &Some(Vec::new()));
+        let warnings = vec!["<b> (1) is silent".into()];
+        let html = status(Ok((ClusterStatus::default(), warnings)), &Some(Vec::new()));
+        assert!(html.contains("(1) is silent") && !html.contains("<b>"));
         assert!(html.contains("trouble") && html.contains("no server leads"));
     }
 }

@@ -217,7 +217,7 @@ async fn an_unlock_that_is_held_back_goes_when_its_time_is_up() {
             incarnation: None,
             after: 0,
         };
-        driver.open(stream, &Endpoint::lossy("127.0.0.1:1"), hello);
+        driver.open(stream, Endpoint::lossy("127.0.0.1:1"), hello);
     }
     let send = |driver: &mut Driver, stream, quiet| {
         let message = ToServer::Operation {

@@ -59,7 +59,7 @@ fn a_late_follower_or_leader_holds_nobody_up() {
 #[test]
 fn every_state_of_the_links_between_three_hosts_serves_the_healthy_ones() {
     let test = "tests::cluster::lasting::every_state_of_the_links_between_three_hosts_serves_the_healthy_ones";
-    let step = std::env::var_os(SEED).map_or(pick(11, 1, 1), |_| 1);
+    let step = std::env::var_os(SEED).map_or_else(|| pick(11, 1, 1), |_| 1);
     check(test, seeds(3 * 64).step_by(step), |seed| {
         let cut = pairs(3).enumerate().filter(|(bit, _)| seed >> bit & 1 == 1);
         let cut = Vec::from_iter(cut.map(|(_, link)| link));
