@@ -10,7 +10,7 @@ use std::collections::{BTreeMap, VecDeque};
 use std::rc::Rc;
 
 use dlm_core::call::{Call, CallAnswer, CallId};
-use dlm_core::cluster::{Endpoint, Name, ReplayOrder, Versions};
+use dlm_core::cluster::{Endpoint, Name, ReplayOrder, Timing, Versions};
 use dlm_core::link::{Event, FromServer, OperationKind, ToServer};
 use dlm_core::{Epoch, OpId, SessionId, SlotId, Tick};
 use glock_core::session::{
@@ -26,7 +26,7 @@ use super::records::Records;
 use super::relay::address;
 use super::sabotage::ClientSabotage;
 use super::setup::{In, Out};
-use super::{Borrowers, Counters, Message, NewAddresses, Order, Setup, TIMING, endpoint};
+use super::{Borrowers, Counters, Message, NewAddresses, Order, Setup, endpoint};
 use crate::checkers::{ClientId, Fact, Lock, Ticket};
 
 /// The longest time between two sessions.
@@ -39,6 +39,7 @@ const REPLAY_US_MAX: u64 = 400_000;
 pub struct Client {
     birth: Birth,
     servers: u32,
+    timing: Timing,
     counters: Counters,
     /// The current addresses of the servers, which a fault can change.
     new_addresses: NewAddresses,
@@ -77,6 +78,7 @@ impl Client {
         let mut client = Self {
             birth,
             servers: setup.servers,
+            timing: setup.timing,
             new_addresses: setup.new_addresses.clone(),
             random: Random::new(birth.seed),
             sabotage: ClientSabotage::new(setup.sabotage, birth.id),
@@ -350,7 +352,7 @@ impl Client {
             endpoints: (0..self.servers)
                 .map(|one| endpoint(ProcessId(one)))
                 .collect(),
-            timing: TIMING,
+            timing: self.timing,
             seed: self.random.draw(),
         };
         let session = self.session.insert(Session::new(now, config));

@@ -5,12 +5,16 @@
 use std::collections::BTreeSet;
 
 use dlm_core::Mode;
+use dlm_core::cluster::Timing;
 use dlm_server::machine::internal::SILENCE_US_MAX_DEFAULT;
 
+use super::Counters;
 use super::run::{AnyProcess, Scenario, world_of};
-use super::{Counters, TIMING};
 use crate::checkers::{ClientId, Fact, Violation, check_safety, faultless, pauses, progress};
 use crate::{Delay, Gate, ProcessId, Purpose, Random, World};
+
+/// The bounds are promised from the default lease up, because probes and elections do not shrink with it.
+const TIMING: Timing = Timing::DEFAULT;
 
 /// When the faults begin, and how often a link's state can change.
 const BEGIN_US: u64 = 2_000_000;
@@ -135,7 +139,8 @@ impl LastingFaults {
             let mut world = world_of(
                 seed,
                 Scenario::default(),
-                (self.hosts, &clients, SILENCE_US_MAX_DEFAULT),
+                (self.hosts, &clients),
+                (TIMING, SILENCE_US_MAX_DEFAULT),
                 &counters,
                 None,
             );

@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 use std::rc::Rc;
 
-use dlm_core::cluster::ClusterState;
+use dlm_core::cluster::{ClusterState, Timing};
 use dlm_core::{SessionId, Tick};
 
 use super::super::faults::Coverage;
@@ -161,7 +161,8 @@ fn world_with(
     world_of(
         seed,
         scenario,
-        (SERVERS, &clients, SILENCE_US_MAX),
+        (SERVERS, &clients),
+        (TIMING, SILENCE_US_MAX),
         counters,
         borrowers,
     )
@@ -171,7 +172,8 @@ fn world_with(
 pub(super) fn world_of(
     seed: u64,
     scenario: Scenario,
-    (servers, clients, silence_us_max): (u32, &[u64], u64),
+    (servers, clients): (u32, &[u64]),
+    (timing, silence_us_max): (Timing, u64),
     counters: &Counters,
     borrowers: Option<&Rc<dyn Borrowers>>,
 ) -> World<AnyProcess> {
@@ -183,6 +185,7 @@ pub(super) fn world_of(
         role,
         servers,
         pause_us_max: 0,
+        timing,
         silence_us_max,
         workload: scenario.workload.unwrap_or_else(|| Workload::of(seed)),
         counters: counters.clone(),

@@ -118,7 +118,7 @@ impl Server {
             nonce: sabotage.nonce(birth),
             endpoint: endpoint.clone(),
             peer_endpoint: endpoint,
-            timing: TIMING,
+            timing: setup.timing,
             limits: Limits::DEFAULT,
             fence_command: false,
             seed: birth.seed,
