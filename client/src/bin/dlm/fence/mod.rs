@@ -74,7 +74,7 @@ async fn confirm(servers: &Servers, arguments: &ConfirmArguments) -> Result<(), 
         found => found?,
     };
     let (name, number) = (&session.name, session.session);
-    if !session.dead
+    if !(session.dead || is_silent(number))
         && *name == arguments.node
         && vouching::has_vouched(servers, SessionId(number)).await
     {
