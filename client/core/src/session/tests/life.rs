@@ -35,9 +35,17 @@ fn join_follows_redirects_and_tries_another_server_after_a_failure() {
     let due = client.session.wake_at().expect("a retry is scheduled");
     assert!((10_000..=20_000).contains(&due.0), "{due:?}");
     client.tick(20);
+    let (call, at) = client.call(|_| true);
+    assert_eq!(at, endpoint(1), "this server has not failed");
+    client.answer(call, CallAnswer::NotLeader(Some(endpoint(3))));
+    let (call, at) = client.call(|_| true);
+    let relay = client.session.relay_of_call(call);
+    assert_eq!((at, relay), (endpoint(3), Some(&endpoint(1))));
+    client.answer(call, CallAnswer::Failed);
+    client.tick(60);
     let (late, at) = client.call(|_| true);
     assert_eq!(at, endpoint(2));
-    client.tick(20 + 500).tick(2000);
+    client.tick(60 + 500).tick(2000);
     let (call, _) = client.call(|call| matches!(call, Call::Join { .. }));
     client.answer(late, CallAnswer::Refused(CommandRefusal::NotYours));
     assert_eq!(lost(&client), vec![], "the attempt was abandoned");
