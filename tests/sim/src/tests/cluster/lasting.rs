@@ -83,7 +83,8 @@ fn neither_slots_nor_the_lead_keep_moving() {
         of_three(0, late(200_000), |from, to| from != 2 && to != 2),
         of_three(0, late(200_000), |from, to| from == 0 || to == 0),
         of_three(0, late(100_000), |_, _| true),
-        of_three(0, late(170_000), |_, _| true),
+        // With a round trip above the election timeout, Raft itself keeps no new leader.
+        of_three(0, late(115_000), |_, _| true),
     ] {
         let mut world = faults.start(1);
         faults.strike(&mut world, 1, 10_000_000);
