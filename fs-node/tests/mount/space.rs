@@ -108,6 +108,8 @@ fn a_survivor_frees_a_dead_nodes_open_file_without_locking_all_groups() {
     until("the file's blocks count as used", || blocks(&one).1 < empty);
     other.kill();
     drop(open);
+    // The node is only silent until its locks are needed.
+    stage.sh(&one.dir, "touch .");
     until("the file is freed", || blocks(&one).1 == empty);
     let groups = glocks(&stage, "rgrp 0x");
     assert!((1..8).contains(&groups), "{groups}");
