@@ -87,6 +87,28 @@ server_stalls() {
     exits_with_1 "$1" dlm-server
 }
 
+server_thread_fails() {
+    afflict "$1" dlm-server dlm-server "$polls:error=EBADF"
+    logs "$1" dlm-server panicked
+    exits_with_1 "$1" dlm-server
+    cure "$1"
+}
+
+# Votes reach the disks only after the next election has begun.
+elections_time_out() {
+    local host term='(dlm status || :) | grep -o "term [0-9]*" | cut -d" " -f2' before
+    lead "$2"
+    before=$(on "$1" "$term")
+    for host in "$1" three; do afflict "$host" dlm-server disk fdatasync:delay_enter=2s; done
+    on "$2" 'systemctl stop dlm-server'
+    await "$1" "(dlm status || :) | grep 'nobody leads' && ((\$($term) > $before + 3))"
+    await three '! systemctl is-active lock'
+    for host in "$1" three; do cure "$host"; done
+    on "$2" 'systemctl start dlm-server'
+    voters "$1" 3
+    hold_lock
+}
+
 node_thread_fails() {
     local health='printf "GET /health HTTP/1.0\r\n\r\n" | nc 127.0.0.1 9171 | grep'
     on "$1" 'fs-node add -o http-listen=127.0.0.1:9171 /dev/mapper/shared /srv/data' >/dev/null
@@ -178,7 +200,7 @@ server_is_full() {
 ailments() {
     local host
     for host in one two three; do on $host "sed -i '2i allow-faults = true' $settings"; done
-    while_held disk_refuses disk_lags most_disks_hang power_fails links_are_cut \
-        server_stalls {node,client}_thread_fails certificate_is_wrong port_is_wrong server_is_full disk_hangs
+    while_held disk_refuses disk_lags most_disks_hang power_fails links_are_cut elections_time_out \
+        server_stalls {server,node,client}_thread_fails certificate_is_wrong port_is_wrong server_is_full disk_hangs
     release
 }

@@ -58,6 +58,16 @@ spoil() {
     await "$1" "[ \$(systemctl show --value --property NRestarts dlm-server) != 0 ] || dlm health $subnet.${number[$1]}:7170"
 }
 
+# Restarts leaders until the host $1 leads.
+lead() {
+    local leader
+    while leader=$(on "$1" 'dlm cluster list' | awk '/lead/ { print $1 }'); [ "$leader" != "$1" ]; do
+        [ "$leader" ] || { on three 'systemctl try-restart "spare*"; dlm lock free -- true'; continue; }
+        on "$leader" 'systemctl stop dlm-server; dlm lock free -- true; systemctl start dlm-server'
+        await "$leader" "dlm health $subnet.${number[$leader]}:7170"
+    done
+}
+
 server_down() {
     on "$1" 'systemctl stop dlm-server'
     await "$1" 'dlm status | grep -w down'
@@ -78,6 +88,36 @@ disk_fails() {
         voters "$1" 3
         [ "$(cluster_of "$1")" = "$(cluster_of three)" ]
     done
+}
+
+# Starts the further server $1 on three.
+spare_server() {
+    on three "systemd-run --quiet --collect --unit spare$1 -E DLM_SERVER_SERVER_LEASE_MS=2000 \
+        -E DLM_SERVER_SESSION_LEASE_MS=15000 dlm-server --config $settings --id $1 --data /tmp/spare$1 \
+        --listen $subnet.${number[three]}:727$1 --http-listen 127.0.0.1:927$1"
+}
+
+# A server is down while that of $1 is added again, which only a cluster of five outlasts.
+server_misses_a_repair() {
+    local spare
+    for spare in 8 9; do
+        spare_server $spare
+        await three "dlm server add $spare $subnet.${number[three]}:727$spare"
+        voters three $((spare - 4))
+    done
+    on three 'systemctl stop spare9'
+    repair "$1" 'server remove'
+    voters three 5
+    lead "$1"
+    spare_server 9
+    logs three spare9 'storage does not match'
+    on "$1" 'systemctl restart dlm-server'
+    await three "dlm health $subnet.${number[three]}:7279"
+    for spare in 9 8; do
+        await three "dlm server remove $spare"
+        voters three $((spare - 5))
+    done
+    on three 'systemctl stop "spare*"; rm -r /tmp/spare?'
 }
 
 no_leader() {
@@ -121,6 +161,25 @@ replay_pending() {
         on "$host" "systemctl kill --signal KILL $mount_unit"
         await "$host" 'cat /srv/data/kept'
     done
+    hold_file three
+}
+
+# The node of $1 dies, and the disk goes back to before its mount. To the survivor $2, that is another volume.
+journal_is_missing() {
+    local host
+    on three 'systemctl stop file'
+    for host in one two three; do on $host "systemctl stop $mount_unit"; done
+    on "$2" "systemctl start $mount_unit"
+    cp "$work/disk" "$work/before"
+    on "$1" "systemctl start $mount_unit; systemctl kill --signal STOP $mount_unit"
+    dd if="$work/before" of="$work/disk" bs=64k skip=1 seek=1 conv=notrunc,sparse,fsync status=none
+    on "$1" "dlm evict $1; dlm fence confirm $1"
+    logs "$2" "$mount_unit" 'cannot be replayed.*see the same volume'
+    on "$2" "systemctl restart $mount_unit"
+    logs "$2" "$mount_unit" "journal of $1 is not replayed"
+    on "$1" "systemctl kill --signal KILL $mount_unit"
+    on three "systemctl start $mount_unit"
+    await "$1" 'cat /srv/data/image'
     hold_file three
 }
 
@@ -203,7 +262,8 @@ while_held() {
 }
 
 recovery() {
-    while_held disk_fails server_down no_leader silent_session connection_fails replay_pending most_lost host_lost
+    while_held disk_fails server_misses_a_repair server_down no_leader silent_session connection_fails \
+        replay_pending journal_is_missing most_lost host_lost
     step "most hosts are lost"
     most_hosts_lost
     held one two three
@@ -246,11 +306,7 @@ fenced_cluster() {
 
 # Pauses two while three leads.
 fence_holds() {
-    local leader
-    while leader=$(on one 'dlm cluster list' | awk '/lead/ { print $1 }'); [ "$leader" != three ]; do
-        on "${leader:-one}" 'systemctl stop dlm-server; dlm lock free -- true; systemctl start dlm-server'
-        voters one 3
-    done
+    lead three
     hold_file two
     docker pause "$run-two" >/dev/null
     on one 'rm -f /run/got; systemd-run --quiet --collect flock /srv/data/image touch /run/got'

@@ -131,8 +131,8 @@ pub enum MessageRefusal {
     Recipient,
     /// The sender's number is wrong, or its storage identity differs from that member's.
     #[error(
-        "the sender's storage does not match the member that it claims to be; remove the member, and let the server \
-         join as a new one"
+        "the sender's storage does not match the member that it claims to be; restart the leader if that member \
+         was added again, and otherwise remove the member and let the server join as a new one"
     )]
     Sender,
     #[error("the message is of a kind that servers do not send")]
