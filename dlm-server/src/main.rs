@@ -123,9 +123,12 @@ fn serve(loaded: &Loaded) -> ExitCode {
         }));
     }
     let ready = |addr| info!("serving on {}", glockwork_net::address::text(addr));
-    match embedded::run_loaded(loaded, ready, Some(stalled)) {
-        Ok(()) => ExitCode::SUCCESS,
-        Err(error) => {
+    let run = panic::AssertUnwindSafe(|| embedded::run_loaded(loaded, ready, Some(stalled)));
+    match panic::catch_unwind(run) {
+        Ok(Ok(())) => ExitCode::SUCCESS,
+        // The hook has logged the panic.
+        Err(_) => ExitCode::FAILURE,
+        Ok(Err(error)) => {
             Stderr::line(format_args!("dlm-server: {error}"));
             ExitCode::FAILURE
         }
