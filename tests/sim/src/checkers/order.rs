@@ -12,6 +12,7 @@
 //! now with a larger token than B's. The check accepts this if both of the following hold:
 //!
 //! - The slot was recovered between the two grants: in an epoch above that of B's token, and not above that of A's.
+//!   If A shares a holder's token of an old epoch, its session's claim between the grants shows the recovery.
 //! - A's mode, or its alternative mode, is compatible with B's, because A was still granted when B was. A's session
 //!   cannot have released it in between: it had not received the grant, so it would have reported the unlock to the
 //!   next master, and A would not have ended as granted.
@@ -21,6 +22,7 @@
 //! or before B was reported to the next master as waiting.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
 
 use dlm_core::{Epoch, Mode, RequestFlags, Status, Token};
 
@@ -107,18 +109,18 @@ pub fn check(history: &History) -> Result<(), Violation> {
             };
             let overtakes = |of: &Lock, other: &Request| {
                 let later = other.granted.filter(|later| later.token < token)?;
-                let between = history
-                    .entries()
-                    .get(granted_at..later.at)
-                    .unwrap_or_default();
-                let claimed = Fact::Claimed {
-                    client: of.client,
-                    slot,
+                let has_claimed = |lock: &Lock, during: Range<usize>| {
+                    let client = lock.client;
+                    let entries = history.entries().get(during).unwrap_or_default();
+                    entries
+                        .iter()
+                        .any(|entry| entry.fact == Fact::Claimed { client, slot })
                 };
                 let is_fair = !one.is_before(other)
                     || granted_at < other.asked
                     || one.is_regranted(token, later.token, later.mode, recoveries)
-                    || between.iter().any(|entry| entry.fact == claimed);
+                    || has_claimed(of, granted_at..later.at)
+                    || one.wanted.compatible(later.mode) && has_claimed(lock, later.at..granted_at);
                 (!is_fair).then_some(later.at)
             };
             let mut others = requests.iter();
