@@ -60,6 +60,11 @@ impl ServerMachine {
             coordinator.suspect(process.incarnation, quiet_us, &self.state);
         }
         coordinator.silences.limit_us = self.silence_us_max;
+        for (session, silent_us) in self.needs.silences(self.now) {
+            coordinator
+                .silences
+                .inherit(session, silent_us, &self.state);
+        }
         for (session, grace_us) in self.needs.graces(self.now) {
             coordinator
                 .silences

@@ -37,6 +37,8 @@ pub(super) struct Needs {
     /// The sessions of the last inquiry, with the end of their grace.
     silent: BTreeMap<SessionId, Tick>,
     asked_at: Tick,
+    /// When this server first heard that each of them was without its lease.
+    expired: BTreeMap<SessionId, Tick>,
     /// When each session was last without its lease, or in its grace. Kept for as long as a session may take to claim.
     excused: BTreeMap<SessionId, Tick>,
     /// When a try last met each silent session.
@@ -55,6 +57,15 @@ impl Needs {
     /// Returns whether a master awaits the claims of a session that is silent or has just come back.
     pub(super) fn excuses(&self, master: &SlotMaster) -> bool {
         !self.excused.is_empty() && master.awaited().any(|it| self.excused.contains_key(&it))
+    }
+
+    /// Returns how long each silent session has been without its lease, for the next leader.
+    pub(super) fn silences(&self, now: Tick) -> impl Iterator<Item = (SessionId, u64)> {
+        let known = self
+            .expired
+            .iter()
+            .filter(|(it, _)| self.silent.contains_key(it));
+        known.map(move |(&session, &at)| (session, now.since(at)))
     }
 
     /// Returns the graces that the previous leader gave, for the next one.
@@ -97,10 +108,14 @@ impl ServerMachine {
     #[doc(hidden)]
     pub fn inquire(&mut self, now: Tick, inquiry: &Inquiry) -> Vec<SessionId> {
         let needs = &mut self.needs;
+        needs.expired.retain(|it, _| needs.silent.contains_key(it));
         (needs.silent, needs.asked_at) = (BTreeMap::new(), now);
         for one in inquiry.iter().take(SESSIONS_MAX) {
             let session = SessionId(one.session);
             needs.silent.insert(session, now.plus(one.grace_us));
+            if one.expired {
+                needs.expired.entry(session).or_insert(now);
+            }
             // A session that is always renewed at the last moment must still claim.
             if one.expired || one.grace_us > 0 {
                 needs.excused.insert(session, now);

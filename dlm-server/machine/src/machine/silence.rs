@@ -55,10 +55,12 @@ pub(super) struct Silences {
 
 #[derive(Debug, Default)]
 struct Silent {
-    /// `None` while a session in its grace has most of a new leader's lease.
+    /// `None` while the session has most of a new leader's lease.
     lease_end: Option<Tick>,
     grace_end: Option<Tick>,
     needed_until: Tick,
+    /// When it reaches the limit, if it fell silent under an earlier leader.
+    inherited_end: Option<Tick>,
 }
 
 impl Silences {
@@ -79,6 +81,14 @@ impl Silences {
         }
     }
 
+    /// Counts a session's silence under earlier leaders towards the limit. This leader's time starts at 0.
+    pub(super) fn inherit(&mut self, session: SessionId, silent_us: u64, state: &ClusterState) {
+        let end = Tick(self.limit_us.saturating_sub(silent_us));
+        if let Some(silent) = self.entry(session, state) {
+            silent.inherited_end = Some(end);
+        }
+    }
+
     /// Returns whether a session, whose lease is at least half over, has to die now.
     pub(super) fn must_die(
         &mut self,
@@ -91,11 +101,12 @@ impl Silences {
             .unanswered
             .values()
             .any(|&asked| now.since(asked) > MUTE_US);
-        let is_too_long = now.since(lease_end) > self.limit_us;
+        let limit = lease_end.plus(self.limit_us);
         let Some(silent) = self.entry(session, state) else {
             return lease_end < now;
         };
         silent.lease_end = Some(lease_end);
+        let is_too_long = now > silent.inherited_end.unwrap_or(limit);
         let is_needed = now < silent.needed_until || is_unknown || has_replay;
         let has_grace = Some(now) < silent.grace_end;
         (is_too_long || is_needed && !has_grace) && self.end(now, session)
@@ -168,7 +179,8 @@ impl Silences {
     pub(super) fn list(&self, now: Tick) -> impl Iterator<Item = (SessionId, u64, u64)> {
         self.silent.iter().filter_map(move |(&session, it)| {
             let lease_end = it.lease_end.filter(|&end| end < now)?;
-            let left_us = lease_end.plus(self.limit_us).since(now);
+            let limit = lease_end.plus(self.limit_us);
+            let left_us = it.inherited_end.unwrap_or(limit).since(now);
             Some((session, left_us, it.grace_us(now).min(left_us)))
         })
     }

@@ -84,6 +84,16 @@ fn a_silent_session_dies_at_the_limit_and_with_its_lease_if_that_is_0() {
 }
 
 #[test]
+fn the_limit_counts_on_under_a_new_leader() {
+    let mut world = holding(1, LIMIT_US);
+    leave(&mut world, 0);
+    all_live_for(&mut world, LIMIT_US / 2);
+    world.kill(world.leader().expect("a leader"));
+    all_live_for(&mut world, LIMIT_US / 2);
+    world.until_by(2 * LEASE_US, "it dies", any_died);
+}
+
+#[test]
 fn a_waiter_loses_no_time_even_if_its_slot_was_rebuilt_or_moved() {
     seeds(|seed| {
         let mut world = holding(seed, LIMIT_US);
