@@ -48,6 +48,27 @@ pub(crate) fn await_purge(stage: &Stage) {
     });
 }
 
+/// After a replay, the survivor tries for every journal, also that of the silent node.
+#[test]
+fn cleaning_up_after_a_dead_node_ends_no_silent_one() {
+    let Some(stage) = stage() else { return };
+    let [_one, _other] = stage.pair(&["--rejoin"]);
+    let _quiet = stage.mount("quiet", &[]);
+    let is_silent = || {
+        run(&mut stage.dlm(&["sessions"]))
+            .lines()
+            .any(|it| it.contains("quiet") && it.contains(" silent "))
+    };
+    run(&mut stage.dlm(&["fault", "partition", "1,quiet"]));
+    until("it is silent", is_silent);
+    run(&mut stage.dlm(&["fault", "partition", "1,one"]));
+    await_purge(&stage);
+    sleep(Duration::from_secs(3));
+    let has_lived = is_silent();
+    run(&mut stage.dlm(&["fault", "heal"]));
+    assert!(has_lived);
+}
+
 #[test]
 fn after_a_rejoin_without_a_loss_only_open_files_that_were_removed_fail() {
     let Some(stage) = stage() else { return };

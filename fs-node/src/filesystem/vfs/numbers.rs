@@ -67,7 +67,7 @@ impl Filesystem {
             number: number as u64,
         };
         let flags = HolderFlags::TRY | HolderFlags::NOCACHE;
-        let _journal = match self.lock_glock(Owner(0), journal, State::Ex, flags) {
+        let _journal = match self.lock_glock(Owner::HOUSEKEEPING, journal, State::Ex, flags) {
             Err(GlockError::TryFailed) => return Ok(false),
             held => held?,
         };

@@ -1,5 +1,6 @@
 //! Finds unlinked inodes in the bitmaps, and makes a single attempt to free one. As in gfs2, each node that uses an
 //! inode holds its *iopen* glock (a cluster lock) in SH, so a node that gets that glock in EX may free the inode.
+//! Trying for it is housekeeping, and ends no silent node.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -43,7 +44,7 @@ impl Filesystem {
             return Ok(Attempt::UsedHere);
         }
         let flags = HolderFlags::TRY_1CB | HolderFlags::NOCACHE;
-        let attempt = match self.lock_glock(owner, iopen(number), State::Ex, flags) {
+        let attempt = match self.lock_glock(Owner::HOUSEKEEPING, iopen(number), State::Ex, flags) {
             Ok(_alone) => {
                 // The glock is then unlocked with one message, without a conversion to UN first.
                 self.glocks.free(iopen(number));
@@ -65,8 +66,14 @@ impl Filesystem {
                 && self.flush_time_of(owner, number).is_ok()
                 && self.close_idle(number)
         });
-        let request =
-            |&number: &u64| glock_request(iopen(number), State::Ex, HolderFlags::TRY_1CB, owner);
+        let request = |&number: &u64| {
+            glock_request(
+                iopen(number),
+                State::Ex,
+                HolderFlags::TRY_1CB,
+                Owner::HOUSEKEEPING,
+            )
+        };
         let requests = Vec::from_iter(numbers.iter().map(request));
         let mut granted = self.glocks.fetch(&requests, Duration::MAX).into_iter();
         numbers.retain(|_| granted.next() == Some(false));

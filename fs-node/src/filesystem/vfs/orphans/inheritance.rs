@@ -7,6 +7,7 @@
 
 use std::time::{Duration, Instant};
 
+use super::queues::USERS_CHECK_EVERY;
 use crate::filesystem::error::IoError;
 use crate::filesystem::vfs::Filesystem;
 
@@ -43,7 +44,10 @@ impl Inheritance {
     /// Makes an attempt if one is due.
     pub(super) fn publish(&mut self, filesystem: &Filesystem) {
         if self.due().is_some_and(|due| due <= Instant::now()) {
-            self.attempt(filesystem, PAUSE_MAX);
+            match filesystem.glocks.housekeeper() {
+                Some(_) => self.attempt(filesystem, PAUSE_MAX),
+                None => self.due = Instant::now() + USERS_CHECK_EVERY,
+            }
         }
     }
 

@@ -167,7 +167,13 @@ impl Sweeper {
                 break;
             }
         }
-        self.attempt_all(filesystem, batch, || ());
+        if self.is_leaving || filesystem.glocks.housekeeper().is_some() {
+            return self.attempt_all(filesystem, batch, || ());
+        }
+        // A request in a recovering slot would end the silent nodes whose claims it awaits.
+        for (number, orphan) in batch {
+            self.plan(number, orphan, USERS_CHECK_EVERY);
+        }
     }
 
     /// Makes an attempt at each inode, and calls `done` after each. The inodes that this node has just unlinked share
