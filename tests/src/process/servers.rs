@@ -196,12 +196,17 @@ impl Servers {
     /// # Panics
     /// If it serves none.
     pub async fn metrics(&mut self, number: usize) -> String {
+        self.get(number, "/metrics").await
+    }
+
+    /// Fetches a path from the port of [`Self::metrics`], with the head of the reply.
+    pub async fn get(&mut self, number: usize, path: &str) -> String {
         let said = self.process(number).log();
         let at = said.rsplit("metrics are at http://").next();
         let at = at.and_then(|rest| rest.split('/').next());
         let at = at.expect("the server says where they are").to_owned();
         let mut connection = TcpStream::connect(&at).await.expect("its metrics");
-        let request = format!("GET /metrics HTTP/1.1\r\nHost: {at}\r\nConnection: close\r\n\r\n");
+        let request = format!("GET {path} HTTP/1.1\r\nHost: {at}\r\nConnection: close\r\n\r\n");
         let mut reply = String::new();
         let asking = async {
             connection.write_all(request.as_bytes()).await?;

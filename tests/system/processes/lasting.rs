@@ -20,6 +20,18 @@ async fn until_warns(stage: &mut Stage, server: usize, words: &str) {
     stage.servers.until(server, words, warns).await;
 }
 
+async fn until_health(stage: &mut Stage, server: usize, code: &str) {
+    let head = format!("HTTP/1.1 {code}");
+    until(&head, async || {
+        stage
+            .servers
+            .get(server, "/health")
+            .await
+            .starts_with(&head)
+    })
+    .await;
+}
+
 #[tokio::test]
 async fn sessions_go_through_another_server_while_a_link_is_cut_and_then_return() {
     run_alone(LIMIT, "a partial partition", async {
@@ -85,8 +97,10 @@ async fn a_late_leader_leaves_the_lead_and_its_slots_to_the_others() {
         stage.until_all_granted("without it").await;
         until_warns(&mut stage, late % 3 + 1, &format!("server {late} is late")).await;
         until_warns(&mut stage, late % 3 + 1, "it takes no slots").await;
+        until_health(&mut stage, late, "503").await;
         stage.servers.fault(late, &["heal"], true).await;
         stage.until_balanced().await;
+        until_health(&mut stage, late, "200").await;
         assert_only_ended(&stage.judge().await, &[]);
     })
     .await;
