@@ -75,8 +75,12 @@ impl<'a> Successor<'a> {
     /// Begins a pass. A write first copies its bounced pages into the bounce buffer, with no other lock held.
     fn pass(&mut self, task: usize) {
         let work = self.direct(task);
-        let lock_set = LockSet::new(self.setup.policy, work.direction, key_of(work.target))
-            .with_rounds_max(self.setup.rounds_max);
+        let lock_set = LockSet::new(
+            self.setup.policy_of(task),
+            work.direction,
+            key_of(work.target),
+        )
+        .with_rounds_max(self.setup.rounds_max);
         let io = self.io(task);
         io.lock_set = Some(lock_set);
         (io.at, io.cycles) = (io.done, 0);
@@ -171,7 +175,7 @@ impl<'a> Successor<'a> {
 
     /// Passes an event to the lock set, and schedules the resulting actions before the task's other steps.
     fn notify(&mut self, task: usize, event: Event) {
-        let counts = self.setup.policy == Policy::Ordered;
+        let counts = self.setup.policy_of(task) == Policy::Ordered;
         let mut actions = Vec::new();
         let io = self.io(task);
         let lock_set = io.lock_set.as_mut().expect("a pass has a lock set");
@@ -211,7 +215,7 @@ impl<'a> Successor<'a> {
             Action::Prefault { bytes } => self.prefault(task, bytes / PAGE_BYTES),
             Action::Leave(why) => {
                 // `ordered` promises progress, so it must never give up for lack of it.
-                let bad = self.setup.policy == Policy::Ordered
+                let bad = self.setup.policy_of(task) == Policy::Ordered
                     && matches!(why, Why::OutOfRounds | Why::Buffered);
                 let task = self.task(task);
                 // Skip the rest of the walk through the buffer. `route` then picks another path.

@@ -6,6 +6,7 @@ use std::process::ExitCode;
 use fs_core::direct_io::Policy;
 use glockwork_model::catalogue::{self, CATALOGUE};
 use glockwork_model::check::check;
+use glockwork_model::properties::NO_DEADLOCK;
 use glockwork_model::setup::{Sabotage, Setup};
 use glockwork_model::trace;
 use glockwork_model::world::World;
@@ -18,6 +19,8 @@ Usage: glockwork-model [WORLD] [OPTIONS]
 
 Options:
   --policy POLICY   the rules of direct I/O: block, nofault, try-cycle, ordered (the default)
+  --beside POLICY   another policy for all nodes but the first
+  --pairs           answer for every pair of policies whether the world can deadlock
   --nodes N         the number of nodes that run the tasks, 1 to 3 (default: 2)
   --unbounded       without the bounds on rounds that nofault and try-cycle have here
   --slow            a page may take longer to read than the minimum hold time
@@ -35,6 +38,8 @@ Worlds (default: cross):
 struct Options {
     world: &'static catalogue::Entry,
     policy: Policy,
+    beside: Option<Policy>,
+    pairs: bool,
     nodes: u8,
     change: Vec<fn(&mut Setup)>,
     sabotage: Option<Sabotage>,
@@ -51,6 +56,7 @@ fn main() -> ExitCode {
         return ExitCode::SUCCESS;
     }
     match parse(arguments) {
+        Ok(options) if options.pairs => pairs(&options),
         Ok(options) => run(&options),
         Err(wrong) => {
             eprintln!("glockwork-model: {wrong}; see --help");
@@ -63,6 +69,8 @@ fn parse(mut arguments: impl Iterator<Item = String>) -> Result<Options, String>
     let mut options = Options {
         world: &CATALOGUE[0],
         policy: Policy::Ordered,
+        beside: None,
+        pairs: false,
         nodes: 2,
         change: Vec::new(),
         sabotage: None,
@@ -77,6 +85,10 @@ fn parse(mut arguments: impl Iterator<Item = String>) -> Result<Options, String>
             "--policy" => {
                 options.policy = value()?.parse().map_err(|error| format!("{error}"))?;
             }
+            "--beside" => {
+                options.beside = Some(value()?.parse().map_err(|error| format!("{error}"))?)
+            }
+            "--pairs" => options.pairs = true,
             "--nodes" => {
                 let nodes = value()?.parse().ok();
                 let fits = nodes.filter(|nodes| (1..=3).contains(nodes));
@@ -106,13 +118,48 @@ fn parse(mut arguments: impl Iterator<Item = String>) -> Result<Options, String>
     Ok(options)
 }
 
-fn run(options: &Options) -> ExitCode {
-    let mut setup = (options.world.make)(options.policy, options.nodes);
+fn world(options: &Options, first: Policy, others: Policy) -> World {
+    let mut setup = (options.world.make)(first, options.nodes).beside(others);
     for change in &options.change {
         change(&mut setup);
     }
     setup.sabotage = options.sabotage;
-    let world = World::new(setup);
+    World::new(setup)
+}
+
+fn pairs(options: &Options) -> ExitCode {
+    let line = |head: &str, cells: [&str; 4]| {
+        println!(
+            "{head:11}{}",
+            cells.map(|cell| format!("{cell:>11}")).concat()
+        )
+    };
+    println!(
+        "{}: a row for each policy of the first node, a column for each of the others",
+        options.world.name
+    );
+    line("", Policy::ALL.map(Policy::name));
+    let mut all_end = true;
+    for first in Policy::ALL {
+        let cells = Policy::ALL.map(|others| match check(&world(options, first, others)) {
+            Ok(found) if found.is_clean() => "ends",
+            Ok(found) if found.broken(NO_DEADLOCK).is_some() => "deadlocks",
+            Ok(found) if found.livelock.is_some() => "livelocks",
+            Ok(_) => "is wrong",
+            Err(_) => "too large",
+        });
+        all_end &= cells == ["ends"; 4];
+        line(first.name(), cells);
+    }
+    ExitCode::from(u8::from(!all_end))
+}
+
+fn run(options: &Options) -> ExitCode {
+    let world = world(
+        options,
+        options.policy,
+        options.beside.unwrap_or(options.policy),
+    );
     if let Some(address) = &options.serve {
         println!("http://{address} shows the states; stop it with Ctrl-C");
         world.checker().serve(address);
@@ -126,8 +173,12 @@ fn run(options: &Options) -> ExitCode {
         }
     };
     let (name, policy, nodes) = (options.world.name, options.policy, options.nodes);
+    let beside = options
+        .beside
+        .map(|other| format!(" beside {other}"))
+        .unwrap_or_default();
     println!(
-        "{name} under {policy} on {nodes} nodes: {} states",
+        "{name} under {policy}{beside} on {nodes} nodes: {} states",
         findings.states
     );
     for (broken, path) in &findings.broken {

@@ -98,12 +98,13 @@ fn pins_are_locked(state: &ClusterState) -> bool {
 }
 
 fn cycles_are_bounded(world: &World, state: &ClusterState) -> bool {
-    if world.setup.policy != Policy::Ordered {
-        return true;
-    }
     let mut tasks = world.setup.tasks.iter().zip(&state.tasks);
     tasks.all(|(plan, task)| match (&plan.work, &task.io) {
-        (Work::Direct { target, buffer, .. }, Some(io)) => io.cycles <= cycles_max(*target, buffer),
+        (Work::Direct { target, buffer, .. }, Some(io))
+            if world.setup.policies[usize::from(plan.node)] == Policy::Ordered =>
+        {
+            io.cycles <= cycles_max(*target, buffer)
+        }
         _ => true,
     })
 }

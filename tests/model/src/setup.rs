@@ -71,7 +71,8 @@ pub enum Sabotage {
 /// A world to explore.
 #[derive(Clone, Debug)]
 pub struct Setup {
-    pub policy: Policy,
+    /// Each node's policy.
+    pub policies: [Policy; NODES_MAX],
     /// How many times an I/O may retry without progress, under a policy that needs such a bound.
     pub rounds_max: Option<u32>,
     /// Whether a node keeps the lock of a faulted-in page for a minimum hold time.
@@ -103,7 +104,7 @@ impl Setup {
     #[must_use]
     pub const fn new(policy: Policy, nodes: u8, files: u8) -> Self {
         Self {
-            policy,
+            policies: [policy; NODES_MAX],
             // A small bound is enough: the real bounds are large only so that they are rarely reached.
             rounds_max: Some(2),
             hold_time: true,
@@ -119,6 +120,18 @@ impl Setup {
             impatient: None,
             sabotage: None,
         }
+    }
+
+    /// Gives all nodes but the first another policy.
+    #[must_use]
+    pub fn beside(mut self, other: Policy) -> Self {
+        self.policies[1..].fill(other);
+        self
+    }
+
+    #[must_use]
+    pub fn policy_of(&self, task: usize) -> Policy {
+        self.policies[usize::from(self.tasks[task].node)]
     }
 
     /// Adds a task.

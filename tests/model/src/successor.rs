@@ -304,7 +304,7 @@ pub(crate) fn can_step(setup: &Setup, state: &ClusterState, task: usize) -> bool
 /// It does only under the policy `nofault`, and with the injected bug that pins a page without its lock.
 fn depends_on_cache(setup: &Setup, task: &Task, number: usize) -> bool {
     let depends_on_cache =
-        setup.policy == Policy::Nofault || setup.sabotage == Some(Sabotage::PinsUnheld);
+        setup.policies.contains(&Policy::Nofault) || setup.sabotage == Some(Sabotage::PinsUnheld);
     let Work::Direct { buffer, .. } = &setup.tasks[number].work else {
         return false;
     };

@@ -31,6 +31,34 @@ fn block_deadlocks() {
     }
 }
 
+/// The second node's locks are out of order. A deadlock needs it to wait all the same, and the first to wait under a lock.
+#[test]
+fn a_pair_of_policies_deadlocks_only_if_block_is_out_of_order() {
+    for first in Policy::ALL {
+        for second in Policy::ALL {
+            for name in ["cross", "cross-write"] {
+                let (_, found) = findings(named(name, first, 2).beside(second));
+                let deadlocks = second == Policy::Block && first != Policy::Nofault;
+                assert_eq!(
+                    found.broken(NO_DEADLOCK).is_some(),
+                    deadlocks,
+                    "{name}: {first} beside {second}"
+                );
+                assert_eq!(
+                    found.is_clean(),
+                    !deadlocks,
+                    "{name}: {first} beside {second}"
+                );
+            }
+            if first != second && ![first, second].contains(&Policy::Block) {
+                for_each_world((first, 2, 2), &one_page_ios(2), 2, |world| {
+                    assert_clean(&World::new(world.setup.clone().beside(second)));
+                });
+            }
+        }
+    }
+}
+
 #[test]
 fn try_cycle_and_nofault_terminate_with_their_bounds() {
     for nodes in [1, 2] {
