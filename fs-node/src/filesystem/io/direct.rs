@@ -8,6 +8,7 @@
 //! If the policy gives up, the I/O goes on through *bounce memory* (a temporary buffer) or through the page cache.
 
 mod pass;
+mod steps;
 
 use dlm_locks::{HolderFlags, State};
 use fs_core::direct_io::{Direction, Why};
@@ -37,6 +38,7 @@ pub(crate) fn direct_io(
     if odd(offset as usize) || bufs.iter().any(|buf| odd(buf.addr) || odd(buf.len)) {
         return Err(IoError::Unaligned { align });
     }
+    steps::note("began", number, State::Df);
     let mut available = length(task, direction, number, offset, bufs)?;
     // The device transfers only whole sectors, and the aligned buffer has room for them.
     let total = available.next_multiple_of(align);
@@ -85,6 +87,7 @@ pub(crate) fn direct_io(
     if direction == Direction::Write && outcome.bytes > 0 {
         inode.touch(crate::filesystem::volume::now());
     }
+    steps::note("done", number, State::Df);
     filesystem.cache.reclaim(number);
     if outcome.bytes == 0 && total > 0 && available > 0 {
         return Err(IoError::Fault);
@@ -123,6 +126,7 @@ fn fall_back(
     why: Why,
     outcome: &mut Outcome,
 ) -> Result<bool, IoError> {
+    steps::note("fell back", inode.number(), State::Df);
     match why {
         Why::SameMapping => {
             outcome.bounced = true;

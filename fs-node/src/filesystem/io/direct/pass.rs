@@ -10,12 +10,13 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use dlm_locks::glocks::{GlockError, Holder, HolderRequest, Release};
-use dlm_locks::{GlockName, HolderFlags, Role};
+use dlm_locks::{GlockName, HolderFlags, Role, State};
 use fs_core::direct_io::{Access, Action, Direction, Event, InodeLock, LockSet, Stats, Trial, Why};
 use fs_core::gfs2::disk::Dinode;
 use fs_core::limits::PAGE_BYTES;
 use fs_core::order::Key;
 
+use super::steps::note;
 use crate::filesystem::cache::{CachedInode, page_of, zero_user};
 use crate::filesystem::io::bounce::Bounce;
 use crate::filesystem::io::pieces::Piece;
@@ -280,6 +281,9 @@ impl<'a> Pass<'a> {
         let mapping = Key::new(VOLUME, vma.inode());
         let access = self.direction.access();
         let resident = self.is_resident(mapping, index);
+        if !self.held.contains_key(&mapping) {
+            note("met a page", mapping.inode, access.state());
+        }
         let flow = self.drive(Event::Page {
             mapping,
             access,
@@ -346,7 +350,7 @@ impl<'a> Pass<'a> {
             let exclusive = self
                 .held
                 .get(&mapping)
-                .is_some_and(|h| h.cached_state() == dlm_locks::State::Ex);
+                .is_some_and(|h| h.cached_state() == State::Ex);
             if !exclusive || pages_of(self.offset, self.offset + self.end).contains(&index) {
                 return false;
             }
@@ -411,6 +415,7 @@ impl<'a> Pass<'a> {
                     }
                     Action::Pin => flow = Flow::Pin,
                     Action::Rewalk => {
+                        note("retried", self.inode.number(), State::Df);
                         self.discard();
                         flow = Flow::Rewalk;
                     }
@@ -465,18 +470,23 @@ impl<'a> Pass<'a> {
             owner: self.task.owner,
             role,
         })?;
+        note("took", held.key.inode, held.state);
         self.held.insert(held.key, holder);
         Ok(())
     }
 
     fn attempt(&mut self, held: InodeLock, trial: Trial) -> Result<Event, IoError> {
-        let flags = match trial {
-            Trial::OneCallback => HolderFlags::TRY_1CB,
-            Trial::Local => HolderFlags::NOBLOCK,
+        let (step, flags) = match trial {
+            Trial::OneCallback => ("tried out of order", HolderFlags::TRY_1CB),
+            Trial::Local => ("tried in the cache", HolderFlags::NOBLOCK),
         };
+        note(step, held.key.inode, held.state);
         match self.lock(held, flags) {
             Ok(()) => Ok(Event::Granted),
-            Err(GlockError::TryFailed) => Ok(Event::Refused),
+            Err(GlockError::TryFailed) => {
+                note("refused", held.key.inode, held.state);
+                Ok(Event::Refused)
+            }
             Err(error) => Err(error.into()),
         }
     }
@@ -490,11 +500,12 @@ impl<'a> Pass<'a> {
             !self.pinned.iter().any(|pinned| pinned.key == key),
             "a pin without a lock"
         );
-        holder.release(if cycle {
-            Release::Yield
-        } else {
-            Release::Normal
-        });
+        let (step, release) = match cycle {
+            true => ("dropped for a cycle", Release::Yield),
+            false => ("released", Release::Normal),
+        };
+        note(step, key.inode, holder.state());
+        holder.release(release);
     }
 
     /// Submits the pending buffers and unpins them. Returns the bytes transferred.
@@ -584,6 +595,7 @@ impl<'a> Pass<'a> {
         let (owner, number) = (self.task.owner, inode.number());
         let _holder =
             filesystem.hold_for_fault(owner, number, access.state(), HolderFlags::FAULT)?;
+        note("faulted in", number, access.state());
         let pages = filesystem.prepare_page(owner, inode, index, access)?;
         Ok(inode.fault_in(index, access, ahead.min(pages - index - 1))?)
     }
@@ -598,7 +610,7 @@ pub(super) fn clear_under_lock(
 ) -> Result<(), IoError> {
     let _holder = task
         .filesystem
-        .hold(task.owner, inode.number(), dlm_locks::State::Ex)?;
+        .hold(task.owner, inode.number(), State::Ex)?;
     inode.clear(pages_of(from, to))?;
     Ok(inode.volume.drain(GlockName::inode(inode.number()))?)
 }
