@@ -3,7 +3,7 @@
 //! The demo has nodes do direct I/O with buffers that are mapped from each other's files, under several locking
 //! policies. The policy `block` waits for locks in any order and must deadlock; `ordered` must not.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::io::{BufRead, BufReader, Lines};
 use std::path::Path;
@@ -108,6 +108,82 @@ fn the_ordered_policy_completes_and_the_block_policy_deadlocks() {
     check_ordered(&report["policies"][3]);
     let picture = fs::read_to_string(dir.path().join("deadlock.svg")).expect("a picture");
     assert!(picture.contains("<svg") && picture.contains("</svg>"));
+}
+
+#[test]
+fn the_story_agrees_with_the_lock_servers_history() {
+    if !has_userfaultfd() {
+        return;
+    }
+    let dir = tempfile::tempdir().expect("a directory");
+    let story = &document(&run(&dir, &["--json", "--seconds=1", "--policy=ordered"]))["story"];
+    let list = |value: &Value| value.as_array().expect("a list").clone();
+    let steps = list(&story["steps"]);
+    let names =
+        Vec::from_iter(steps.iter().map(|it| it["step"].as_str().expect("a name"))).join(", ");
+    let cycle = "tried out of order, refused, dropped for a cycle, took, took, retried";
+    assert_eq!(
+        names,
+        format!("began, took, met a page, {cycle}, released, released, done")
+    );
+    assert!(steps[3]["inode"].as_u64() < steps[1]["inode"].as_u64());
+
+    let mut events = Vec::new();
+    for (inode, history) in list(&story["inodes"])
+        .into_iter()
+        .zip(list(&story["history"]))
+    {
+        events.extend(
+            list(&history)
+                .into_iter()
+                .map(|event| (inode.clone(), event)),
+        );
+    }
+    events.sort_by_key(|(_, event)| number(event, "sequence"));
+    let is_grant = |event: &Value| event["kind"] == "granted" || event["kind"] == "converted";
+    // Replay the server's history, and require that it passes through the state that each step claims.
+    let mut claims = steps
+        .iter()
+        .filter(|it| it["step"] == "took" || it["step"] == "refused")
+        .peekable();
+    let mut modes = BTreeMap::new();
+    for (inode, event) in &events {
+        if is_grant(event) {
+            modes.insert(
+                (event["session_name"].as_str(), inode.as_u64()),
+                &event["mode"],
+            );
+        }
+        let has = |node, step: &Value, mode: &str| {
+            modes
+                .get(&(Some(node), step["inode"].as_u64()))
+                .is_some_and(|it| *it == mode)
+        };
+        let is_true = |step: &&Value| match step["step"] == "refused" {
+            true => {
+                event["denied"] == "try"
+                    && *inode == step["inode"]
+                    && has("node0", step, "CW")
+                    && has("node1", &steps[1], "CW")
+            }
+            false => has(
+                "node1",
+                step,
+                if step["state"] == "DF" { "CW" } else { "PR" },
+            ),
+        };
+        while claims.next_if(is_true).is_some() {}
+    }
+    assert_eq!(claims.next(), None, "{story:#}");
+    assert_eq!(
+        events
+            .iter()
+            .filter(|(_, it)| it["denied"] == "try" && it["session_name"] == "node1")
+            .count(),
+        1
+    );
+    let picture = fs::read_to_string(dir.path().join("glockwork-story.svg")).expect("a picture");
+    assert!(picture.contains("was refused"));
 }
 
 fn check_block(block: &Value) {

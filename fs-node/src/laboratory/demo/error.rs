@@ -11,6 +11,8 @@ use crate::laboratory::workload::Group;
 
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum DemoError {
+    #[error("cannot record the story of an I/O: {0}")]
+    Story(anyhow::Error),
     #[error(transparent)]
     Prepare(#[from] PrepareError),
     #[error("the volume cannot be checked: {0}")]

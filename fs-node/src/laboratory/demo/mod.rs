@@ -5,13 +5,14 @@
 //! The demo starts a lock server and nodes on a shared volume, each as a process of this program ([`child`]). For each
 //! policy it runs two workloads, called *groups* ([`phase`]): in `cross` the buffers map other files, and in
 //! `same-file` they map the file itself or are private. It watches the lock graph ([`deadlock`]), stops the nodes, and
-//! compares the volume with the written data ([`audit`]). It leaves no process or temporary file behind.
+//! compares the volume with the written data ([`audit`]). Then it follows one I/O step by step ([`story`]). It leaves no
+//! process or temporary file behind.
 
 mod audit;
 pub(crate) mod child;
 pub(crate) mod cluster;
 mod config;
-mod deadlock;
+pub(crate) mod deadlock;
 mod error;
 mod phase;
 pub(crate) mod process;
@@ -20,7 +21,9 @@ mod protocol;
 mod report;
 #[cfg(any(test, not(feature = "demo")))]
 mod server_program;
+mod story;
 mod table;
+mod timeline;
 pub(crate) mod volume;
 
 use std::fs;
@@ -99,6 +102,9 @@ async fn run_policies(
         document.policies.push(cross);
         document.same_file.push(same);
     }
+    if config.policies.contains(&Policy::Ordered) {
+        document.story = Some(tell_story(config, cluster, display).await?);
+    }
     display.clear();
     print_result(config, &document).map_err(DemoError::Output)?;
     Ok(if document.failed() {
@@ -133,7 +139,7 @@ async fn run_policy(
     if let Some(deadlock) = &cross.deadlock {
         show_deadlock(config, display, policy, deadlock, drawn)?;
     }
-    summarize(display, &cross_record, Group::Cross);
+    print_errors(display, &cross_record, Group::Cross);
 
     let length = (config.length / SAME_FILE_PART).max(SAME_FILE_LENGTH_MIN);
     let same = phase(Group::SameFile, length).run(cluster, display).await?;
@@ -148,11 +154,35 @@ async fn run_policy(
     cluster.stop_nodes().await?;
     let wrong = audit::audit(volume.path(), &config.layout, &same.ledgers);
     same_record.add_data_errors(&wrong.map_err(DemoError::Audit)?);
-    summarize(display, &same_record, Group::SameFile);
+    print_errors(display, &same_record, Group::SameFile);
     Ok([cross_record, same_record])
 }
 
-/// Reports a deadlock that was found and broken. Draws only the first one.
+async fn tell_story(
+    config: &DemoConfig,
+    cluster: &Cluster,
+    display: &mut Display,
+) -> Result<story::Story, DemoError> {
+    display.show_progress("ordered: following one I/O");
+    let story = story::record(cluster.endpoint())
+        .await
+        .map_err(DemoError::Story)?;
+    display.print_line(&format!("\n{}", story.text().trim_end()));
+    // With --svg /dev/null, the user wants no picture.
+    if config.svg.metadata().map_or(true, |it| it.is_file()) {
+        let path = config.svg.with_file_name("glockwork-story.svg");
+        display.print_line(&match fs::write(&path, timeline::render(&story)) {
+            Ok(()) => format!("The timeline is drawn in {}.", path.display()),
+            Err(error) => format!(
+                "The timeline cannot be drawn in {}: {error}",
+                path.display()
+            ),
+        });
+    }
+    Ok(story)
+}
+
+/// Reports a deadlock that was found and broken. Draws only the first one, and leaves out a second of `block`.
 fn show_deadlock(
     config: &DemoConfig,
     display: &mut Display,
@@ -160,8 +190,11 @@ fn show_deadlock(
     deadlock: &Deadlock,
     drawn: &mut bool,
 ) -> Result<(), DemoError> {
+    if *drawn && policy == Policy::Block {
+        return Ok(());
+    }
     display.print_line(&format!(
-        "{policy}: the nodes are deadlocked. The cycle in the lock graph:"
+        "\n{policy}: the nodes deadlocked, until the demo interrupted their waits. The cycle in the lock graph:"
     ));
     display.print_line(&deadlock.text);
     if !*drawn {
@@ -170,24 +203,12 @@ fn show_deadlock(
         display.print_line(&format!("The graph is drawn in {}.", config.svg.display()));
         *drawn = true;
     }
-    display
-        .print_line("The demo broke the deadlock by interrupting the waits. All tasks have ended.");
     Ok(())
 }
 
-fn summarize(display: &mut Display, record: &Record, group: Group) {
-    let how = if record.deadlocked {
-        "deadlocked"
-    } else {
-        "done"
-    };
-    let errors = record.data_errors + record.io_errors;
-    let (policy, ops) = (record.policy, record.ops);
-    display.print_line(&format!(
-        "{policy} {group}: {how}, {ops} operations, {errors} errors"
-    ));
+fn print_errors(display: &mut Display, record: &Record, group: Group) {
     for error in &record.errors {
-        display.print_line(&format!("  {error}"));
+        display.print_line(&format!("{} {group}: {error}", record.policy));
     }
 }
 
@@ -202,6 +223,10 @@ fn print_result(config: &DemoConfig, document: &Document) -> io::Result<()> {
     writeln!(out, "\n{}", table::render(cross, &document.policies))?;
     writeln!(out, "{}", table::render(same, &document.same_file))?;
     writeln!(out, "{}", table::LEGEND)?;
+    for &policy in &config.policies {
+        writeln!(out, "{policy:15}{}", table::origin(policy))?;
+    }
+    writeln!(out)?;
     for sentence in document.sentences() {
         writeln!(out, "{sentence}")?;
     }

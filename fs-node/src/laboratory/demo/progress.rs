@@ -1,11 +1,11 @@
-//! The demo's progress display, on standard error: one line that is overwritten on a terminal, otherwise a line a
-//! second. Messages go to standard output, or to standard error if standard output is reserved for JSON.
+//! The demo's progress display, on standard error: one line that is overwritten on a terminal, otherwise a line now
+//! and then. Messages go to standard output, or to standard error if standard output is reserved for JSON.
 
 use std::io::{self, IsTerminal, Write};
 use std::time::{Duration, Instant};
 
 /// How often a line is printed if standard error is not a terminal.
-const LINE_EVERY: Duration = Duration::from_secs(1);
+const LINE_EVERY: Duration = Duration::from_secs(5);
 
 #[derive(Debug)]
 pub(crate) struct Display {
@@ -28,7 +28,8 @@ impl Display {
     pub(crate) fn show_progress(&mut self, line: &str) {
         let is_due = self.printed.is_none_or(|at| at.elapsed() >= LINE_EVERY);
         if self.terminal {
-            write_stderr(format_args!("\r\x1b[K{line}"));
+            // Wrapping is off meanwhile, or a narrow terminal would scroll.
+            write_stderr(format_args!("\r\x1b[K\x1b[?7l{line}\x1b[?7h"));
         } else if is_due {
             self.printed = Some(Instant::now());
             write_stderr(format_args!("{line}\n"));
@@ -40,7 +41,6 @@ impl Display {
         if self.terminal {
             write_stderr(format_args!("\r\x1b[K"));
         }
-        self.printed = None;
     }
 
     /// Prints a message that is not overwritten.

@@ -7,6 +7,7 @@ use serde::Serialize;
 
 use super::deadlock::EdgeReport;
 use super::phase::PhaseResult;
+use super::story::Story;
 use dlm_admin::nodes::Errors;
 
 /// The whole report.
@@ -19,6 +20,8 @@ pub(crate) struct Document {
     pub(crate) policies: Vec<Record>,
     /// The same-file group.
     pub(crate) same_file: Vec<Record>,
+    /// One I/O under `ordered`, if that has run.
+    pub(crate) story: Option<Story>,
 }
 
 /// One policy on one group.
@@ -112,9 +115,27 @@ impl Document {
         self.records().any(Record::failed)
     }
 
+    /// Says what `ordered` has won over gfs2's policy in this run, and at what price.
+    fn comparison(&self) -> Option<String> {
+        let of = |policy: Policy| {
+            self.policies
+                .iter()
+                .find(|it| it.policy == policy.name() && !it.failed())
+        };
+        let (ours, theirs) = (of(Policy::Ordered)?, of(Policy::Nofault)?);
+        Some(format!(
+            "Beside nofault, ordered has bounded retries, {} against {}, and {:.2} of the longest wait, at {:.2} of the rate.",
+            counted(ours.fallbacks, "fallback"),
+            theirs.fallbacks,
+            ratio(ours.max_us as f64, theirs.max_us as f64),
+            ratio(ours.ops_per_s, theirs.ops_per_s),
+        ))
+    }
+
     /// Summarizes the results in sentences.
     pub(crate) fn sentences(&self) -> Vec<String> {
         let mut said: Vec<String> = self.policies.iter().map(sentence).collect();
+        said.extend(self.comparison());
         let data: u64 = self.records().map(|record| record.data_errors).sum();
         let io: u64 = self.records().map(|record| record.io_errors).sum();
         said.push(match data + io {
@@ -186,7 +207,7 @@ mod tests {
             seed: 7,
             nodes: 3,
             policies: vec![record(Policy::Ordered)],
-            same_file: vec![],
+            ..Document::default()
         };
         let text = serde_json::to_string(&document).unwrap();
         let keys = "policy deadlocked cycle ops ops_per_s p50_us p99_us max_us retries trylock_failed \

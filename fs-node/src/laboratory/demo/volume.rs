@@ -6,8 +6,10 @@ use std::io::{self, Write};
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 
+use dlm_locks::{HoldTime, Servers};
 use fs_node::gfs2::disk::{Geometry, Time};
 use fs_node::gfs2::format::{Options, lay_out};
+use fs_node::{CACHE_PAGES_DEFAULT, Node, NodeConfig, NodeError, OnWithdraw, Policy, QuotaMode};
 use glockwork_volume::{Access, Device, VolumeError};
 use tempfile::TempDir;
 
@@ -71,6 +73,28 @@ impl Volume {
     pub(crate) fn path(&self) -> &Path {
         &self.path
     }
+}
+
+/// Starts a node of a volume in this process.
+pub(crate) fn start_node(
+    name: &str,
+    volume: &Path,
+    endpoint: &str,
+    lockspace: Option<&str>,
+) -> Result<Node, NodeError> {
+    Node::start(NodeConfig {
+        name: name.into(),
+        volume: volume.into(),
+        servers: Servers::parse(endpoint).expect("the address of a server"),
+        lockspace: lockspace.map(Into::into),
+        fenced: false,
+        policy: Policy::Ordered,
+        hold: HoldTime::default(),
+        cache_pages_max: CACHE_PAGES_DEFAULT,
+        quotas: QuotaMode::Off,
+        allow_faults: false,
+        on_withdraw: OnWithdraw::default(),
+    })
 }
 
 /// Creates a volume, and writes the whole backing file, so that later I/O never takes the host inode's lock. A node
