@@ -46,6 +46,16 @@ async fn every_scenario_has_rows_and_no_files_are_left() {
     let ran = output(&temporary, &["--rounds=1", "--turn-ms=20", "--json"]).await;
     let document = document(&ran);
     let rows = document["rows"].as_array().expect("rows");
+    let (costs, rows): (Vec<_>, Vec<_>) = rows.iter().partition(|row| row["scenario"] == "cost");
+    assert_eq!(costs.len(), 3 * 4);
+    for row in costs {
+        let messages = row["lock_messages_per_op"].as_f64().expect("a count");
+        assert!(row["nodes"] == 1 || messages > 0.0, "{row}");
+        assert!(
+            row["deadlocks"] == 0 || row["what"] == "crosswise block",
+            "{row}"
+        );
+    }
     let text = |row: &Value, name: &str| row[name].as_str().expect("a text").to_owned();
     let names = rows
         .iter()

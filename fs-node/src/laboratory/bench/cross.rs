@@ -63,5 +63,6 @@ fn turn(
         nodes: both,
         floor: alone.into_iter().next(),
         fallbacks: Some(fallbacks.load(Ordering::Relaxed)),
+        ..Turn::default()
     })
 }

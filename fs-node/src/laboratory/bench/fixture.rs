@@ -2,10 +2,10 @@
 
 use std::path::{Path, PathBuf};
 
-use dlm_locks::{HoldTime, Servers};
-use fs_node::{CACHE_PAGES_DEFAULT, Node, NodeConfig, OnWithdraw, Policy, QuotaMode};
+use fs_node::Node;
 
 use super::BenchError;
+use crate::laboratory::demo::volume::start_node;
 
 /// Some nodes in this process, on one volume.
 pub(super) struct Fixture {
@@ -16,22 +16,7 @@ pub(super) struct Fixture {
 impl Fixture {
     /// Starts `count` nodes.
     pub(super) fn start(volume: PathBuf, endpoint: &str, count: usize) -> Result<Self, BenchError> {
-        let servers = Servers::parse(endpoint).expect("the address of a server");
-        let node = |number| {
-            Node::start(NodeConfig {
-                name: format!("node{number}"),
-                volume: volume.clone(),
-                servers: servers.clone(),
-                lockspace: None,
-                fenced: false,
-                policy: Policy::Ordered,
-                hold: HoldTime::default(),
-                cache_pages_max: CACHE_PAGES_DEFAULT,
-                quotas: QuotaMode::Off,
-                allow_faults: false,
-                on_withdraw: OnWithdraw::default(),
-            })
-        };
+        let node = |number| start_node(&format!("node{number}"), &volume, endpoint, None);
         let nodes = (1..=count).map(node).collect::<Result<_, _>>()?;
         Ok(Self { volume, nodes })
     }

@@ -4,6 +4,7 @@
 //! in short time slices, called *turns*, and only results from the same run are compared.
 
 mod cached;
+mod cost;
 mod cross;
 mod direct;
 mod error;
@@ -32,6 +33,7 @@ pub(crate) const HELP: &str = "\
 Examples:
   fs-node bench                          # everything
   fs-node bench fault --rounds 20        # only page faults, for longer
+  fs-node bench cost                     # what each policy costs
   fs-node bench cross scaling --json
 
 The benchmark starts its own lock server and nodes on a volume in a temporary directory, and removes them afterwards. \
@@ -73,6 +75,8 @@ pub(super) enum Scenario {
     Cross,
     /// One to eight nodes at once
     Scaling,
+    /// Time and lock messages of a direct write under each policy: from plain memory, from a mapping, and crosswise
+    Cost,
 }
 
 impl Scenario {
@@ -84,7 +88,7 @@ impl Scenario {
     /// Returns the number of nodes needed.
     fn nodes(self) -> usize {
         match self {
-            Self::Cross => 2,
+            Self::Cross | Self::Cost => 2,
             Self::Scaling => scaling::NODES.into_iter().max().unwrap_or(1),
             _ => 1,
         }
@@ -172,6 +176,7 @@ impl Job {
                 Scenario::Direct => direct::cases(&fixture),
                 Scenario::Cross => cross::cases(&fixture),
                 Scenario::Scaling => scaling::cases(&fixture),
+                Scenario::Cost => cost::cases(&fixture),
             };
             cases.extend(own_cases?.into_iter().map(|case| (scenario, case)));
         }

@@ -59,6 +59,11 @@ struct Summary<'a> {
     /// The percentage of operations that fell back from direct I/O to avoid a deadlock: the median over the turns.
     #[serde(skip_serializing_if = "Option::is_none")]
     fallbacks_percent: Option<f64>,
+    /// Lock requests and callbacks for each operation: the median over the turns.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    lock_messages_per_op: Option<f64>,
+    /// How many turns ended in a deadlock. If any did, the times mean nothing.
+    deadlocks: usize,
 }
 
 impl Report {
@@ -113,6 +118,10 @@ impl Row {
             smallest_share: turns().filter_map(Turn::share).reduce(f64::min),
             median_share: median_of(turns().filter_map(Turn::share)),
             fallbacks_percent: median_of(turns().filter_map(Turn::fallbacks_percent)),
+            lock_messages_per_op: median_of(
+                turns().filter_map(|it| it.per_operation(it.lock_messages)),
+            ),
+            deadlocks: turns().filter(|turn| turn.deadlocked).count(),
         }
     }
 }
@@ -137,7 +146,9 @@ fn quantile<T: Copy>(sorted: &[T], part: f64) -> Option<T> {
 
 impl fmt::Display for Report {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let all: Vec<_> = self.rows.iter().map(Row::summary).collect();
+        let rows = self.rows.iter().map(Row::summary);
+        let (costs, all): (Vec<_>, Vec<_>) =
+            rows.partition(|row| row.lock_messages_per_op.is_some());
         let is_multi_node = |row: &&Summary<'_>| row.nodes > 1 || row.floor_us.is_none();
         let (several, one): (Vec<_>, Vec<_>) = all.iter().partition(is_multi_node);
         writeln!(f, "{} processors", self.processors)?;
@@ -146,6 +157,9 @@ impl fmt::Display for Report {
         }
         if !several.is_empty() {
             write!(f, "\n{}", multi_node_table(&several))?;
+        }
+        if !costs.is_empty() {
+            write!(f, "\n{}", cost_table(&costs))?;
         }
         Ok(())
     }
@@ -214,6 +228,34 @@ fn multi_node_table(rows: &[&Summary<'_>]) -> String {
             share.unwrap_or_else(dash),
             format!("{:.1}", row.longest_us / 1000.0),
             times(row),
+        ]
+    };
+    table(heads, rows.iter().map(line))
+}
+
+/// Formats the table of the policies' costs. With two nodes, the time is that for one write of either.
+fn cost_table(rows: &[Summary<'_>]) -> String {
+    let heads = [
+        "BUFFER",
+        "POLICY",
+        "us PER I/O",
+        "MESSAGES PER I/O",
+        "LONGEST ms",
+        "SMALLEST SHARE",
+    ];
+    let line = |row: &Summary<'_>| {
+        let (buffer, policy) = row.what.split_once(' ').unwrap_or_default();
+        if row.deadlocks > 0 {
+            return [buffer, policy, "deadlock", "-", "-", "-"].map(str::to_owned);
+        }
+        [
+            buffer.to_owned(),
+            policy.to_owned(),
+            rounded(1e6 / row.per_second[1]),
+            format!("{:.3}", row.lock_messages_per_op.unwrap_or_default()),
+            format!("{:.1}", row.longest_us / 1000.0),
+            row.smallest_share
+                .map_or_else(dash, |share| format!("{share:.2}")),
         ]
     };
     table(heads, rows.iter().map(line))

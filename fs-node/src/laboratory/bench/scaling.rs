@@ -58,7 +58,6 @@ fn turn(
     };
     Ok(Turn {
         nodes: run_concurrently(nodes.len(), duration, worker)?,
-        floor: None,
-        fallbacks: None,
+        ..Turn::default()
     })
 }

@@ -82,6 +82,9 @@ pub(super) struct Turn {
     pub(super) floor: Option<Tally>,
     /// How many operations fell back from direct I/O to avoid a deadlock, if the case counts them.
     pub(super) fallbacks: Option<u64>,
+    /// Lock requests and callbacks of all nodes, if the case counts them.
+    pub(super) lock_messages: Option<u64>,
+    pub(super) deadlocked: bool,
 }
 
 impl Turn {
@@ -103,7 +106,7 @@ impl Turn {
         Ok(Self {
             nodes: vec![node_tally],
             floor: Some(baseline),
-            fallbacks: None,
+            ..Self::default()
         })
     }
 
@@ -131,8 +134,12 @@ impl Turn {
 
     /// Returns the fallbacks as a percentage of the nodes' operations.
     pub(super) fn fallbacks_percent(&self) -> Option<f64> {
+        self.per_operation(self.fallbacks).map(|part| 100.0 * part)
+    }
+
+    pub(super) fn per_operation(&self, count: Option<u64>) -> Option<f64> {
         let done: usize = self.nodes.iter().map(|one| one.latencies.len()).sum();
-        Some(100.0 * self.fallbacks? as f64 / done.max(1) as f64)
+        Some(count? as f64 / done.max(1) as f64)
     }
 }
 

@@ -1,0 +1,116 @@
+//! The `cost` scenario of `fs-node bench`: the time and the lock messages of one direct write under each policy. Its
+//! buffer is plain memory, a mapping that no other node wants, or a mapping of the file that another node writes.
+
+use std::sync::mpsc::{Receiver, RecvTimeoutError, channel};
+use std::thread;
+use std::time::Duration;
+
+use fs_node::{AlignedBuf, IoError, Node, Policy, Protection, Share, UserBuf};
+
+use super::BenchError;
+use super::fixture::Fixture;
+use super::tally::{Case, Turn, run_concurrently};
+use crate::laboratory::demo::deadlock;
+
+const BYTES: usize = 32 << 10;
+/// How long a turn may be overdue before the benchmark looks for a deadlock.
+const OVERDUE: Duration = Duration::from_millis(200);
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Buffer {
+    Plain,
+    Mapped,
+    Crosswise,
+}
+
+pub(super) fn cases(fixture: &Fixture) -> Result<Vec<Case>, BenchError> {
+    let mut cases = Vec::new();
+    for (buffer, name) in [
+        (Buffer::Plain, "plain"),
+        (Buffer::Mapped, "mapped"),
+        (Buffer::Crosswise, "crosswise"),
+    ] {
+        let file = |number: u8| fixture.file(&format!("cost-{name}{number}"), BYTES);
+        let files = [file(1)?, file(2)?];
+        for policy in Policy::ALL {
+            let nodes = fixture.nodes()[..=usize::from(buffer == Buffer::Crosswise)].to_vec();
+            let turn = Box::new(move |duration| turn(duration, policy, buffer, &nodes, files));
+            cases.push(Case {
+                what: format!("{name} {policy}"),
+                turn,
+            });
+        }
+    }
+    Ok(cases)
+}
+
+fn turn(
+    duration: Duration,
+    policy: Policy,
+    buffer: Buffer,
+    nodes: &[Node],
+    files: [u64; 2],
+) -> Result<Turn, BenchError> {
+    let writer = |index: usize| {
+        let (node, mut plain) = (&nodes[index], AlignedBuf::new(BYTES));
+        node.set_policy(policy);
+        let task = node.task("writer");
+        let mapping = node.map(
+            files[1 - index],
+            0,
+            BYTES,
+            Share::Shared,
+            Protection::ReadWrite,
+        )?;
+        Ok(move |_| {
+            let from = match buffer {
+                Buffer::Plain => UserBuf::of(&mut plain),
+                Buffer::Mapped | Buffer::Crosswise => mapping.buf(0, BYTES),
+            };
+            match task.direct_write(files[index], 0, &[from]) {
+                Err(IoError::Interrupted) => {}
+                done => assert_eq!(done?.bytes, BYTES, "a short write"),
+            }
+            Ok(())
+        })
+    };
+    let messages = || {
+        nodes
+            .iter()
+            .map(|it| it.counters().lock_messages)
+            .sum::<u64>()
+    };
+    let before = messages();
+    let (tallies, deadlocked) = thread::scope(|threads| {
+        let (running, ended) = channel();
+        let watcher = threads.spawn(move || break_deadlock(nodes, duration, &ended));
+        let tallies = run_concurrently(nodes.len(), duration, writer);
+        drop(running);
+        (tallies, watcher.join())
+    });
+    Ok(Turn {
+        nodes: tallies?,
+        lock_messages: Some(messages() - before),
+        deadlocked: deadlocked.map_err(|_| BenchError::Panicked)?,
+        ..Turn::default()
+    })
+}
+
+/// Interrupts the nodes if the lock graph shows why their turn does not end. Returns whether it did.
+fn break_deadlock(nodes: &[Node], duration: Duration, ended: &Receiver<()>) -> bool {
+    let endpoint = nodes[0].client().servers().to_string();
+    let mut wait = duration + OVERDUE;
+    while ended.recv_timeout(wait) == Err(RecvTimeoutError::Timeout) {
+        wait = OVERDUE;
+        let runtime = tokio::runtime::Builder::new_current_thread()
+            .enable_all()
+            .build();
+        if let Ok(Ok(Some(_))) = runtime.map(|it| it.block_on(deadlock::find(&endpoint))) {
+            nodes.iter().for_each(|node| node.interrupt(true));
+            let _ = ended.recv();
+            nodes.iter().for_each(|node| node.interrupt(false));
+            return true;
+        }
+    }
+    false
+}
