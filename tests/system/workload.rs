@@ -11,7 +11,7 @@ use glockwork_testing::programs::program;
 use rustix::process::Signal;
 use serde_json::Value;
 use tests::cluster::has_userfaultfd;
-use tests::process::{Nodes, PATIENCE, Process, Servers, within};
+use tests::process::{Nodes, PATIENCE, Process, Servers, until, within};
 use tokio::process::Command;
 use tokio::time::sleep;
 
@@ -122,6 +122,64 @@ async fn a_run_is_printed_kept_and_read_again_and_policies_are_compared() {
         assert_eq!(runs[0]["config"]["policy"], "block");
         assert!(runs[1]["total"]["ops"].as_u64() > Some(0), "{}", runs[1]);
         assert!(runs[1]["deadlock"].is_null());
+    })
+    .await;
+}
+
+#[tokio::test]
+async fn nodes_keep_their_own_policy_unless_a_run_gives_them_another() {
+    if !has_userfaultfd() {
+        return;
+    }
+    let servers = Servers::new(1, &[]).await;
+    let mut nodes = Nodes::start(&servers, 2, &["--policy", "nofault"]).await;
+    nodes.found(2, &[]).await;
+    for (flag, name) in [
+        ("--policy=ordered", "ordered"),
+        ("--seed=1", "nofault"),
+        ("--policy=node2=ordered", "nofault+ordered"),
+        ("--policy=ordered,try-cycle", "try-cycle+ordered"),
+    ] {
+        let report = dlm(&servers, &format!("workload --seconds 1 --no-save {flag}")).await;
+        assert!(
+            report.contains(&format!("cross under {name}\n")),
+            "{report}"
+        );
+        assert_eq!(
+            dlm(&servers, "node list").await.matches("nofault").count(),
+            2
+        );
+    }
+}
+
+#[tokio::test]
+async fn a_kept_deadlock_outlasts_its_run_until_an_interrupt_and_is_saved_with_its_picture() {
+    on_nodes(3, async |servers, _| {
+        let mut command = workload(
+            servers,
+            &["--policy=block", "--keep-deadlock", "--seconds=3"],
+        );
+        let log = servers.dir().join("kept.log");
+        let mut run = Process::start("workload", command.current_dir(servers.dir()), &log).unwrap();
+        until("a deadlock", async || {
+            run.log().contains("stands until Ctrl-C")
+        })
+        .await;
+        sleep(Duration::from_secs(4)).await;
+        let endpoints = servers.endpoints().parse().unwrap();
+        until("the graph shows it", async || {
+            let graph = dlm_client::inspect::graph(&endpoints).await;
+            graph.is_ok_and(|it| it.proven().next().is_some())
+        })
+        .await;
+        run.signal(Signal::INT);
+        assert!(run.wait().await.success(), "{}", run.log());
+        let saved = fs::read_dir(servers.dir().join("runs"))
+            .unwrap()
+            .next()
+            .unwrap();
+        let picture = fs::read_to_string(saved.unwrap().path().join("deadlock.svg")).unwrap();
+        assert!(picture.contains("</svg>"));
     })
     .await;
 }
@@ -393,6 +451,8 @@ async fn invalid_workload_fails_with_a_one_line_error() {
             (&["--scenario", "/nowhere.toml"], 2, "/nowhere.toml"),
             (&["--scenario", &kill], 2, "--control"),
             (&["--policy", "block", "--compare"], 2, "--compare"),
+            (&["--policy", "node9=block"], 2, "node1, node2"),
+            (&["--policy", "block,block,block"], 2, "one for each node"),
             (&["--exec", "true"], 2, "--control"),
             (&["--exec", "true", "--control", "true"], 1, "did not start"),
             (&["report", "/nowhere"], 1, "/nowhere"),

@@ -11,7 +11,8 @@ use crate::settings::{PAGE_BYTES, Settings, SettingsError, check_nodes};
 pub struct Config {
     /// Which operations the workload consists of.
     pub group: Group,
-    /// How direct I/O takes the locks of its file and of its mapped buffer.
+    /// How direct I/O takes the locks of its file and of its mapped buffer. If the nodes differ, this is the first
+    /// of their policies in [`Policy::ALL`], and [`crate::Run::policies`] has all.
     pub policy: Policy,
     /// The nodes' names, in the order of their indexes.
     pub nodes: Vec<String>,

@@ -3,6 +3,7 @@
 
 use std::fmt;
 
+use glockwork_proto::node::Policy;
 use serde::{Deserialize, Serialize};
 
 /// An action on a node or server, or an observation.
@@ -136,6 +137,13 @@ pub struct Event {
 }
 
 impl Event {
+    /// Notes a node's policy in a run whose nodes differ. [`crate::Run::policies`] reads it back.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn of_policy(node: &str, policy: Policy) -> Self {
+        Self::of_node(0, EventKind::Note, node, format!("its policy is {policy}"))
+    }
+
     /// Creates an event for one node.
     #[must_use]
     pub fn of_node(

@@ -1,7 +1,7 @@
 //! The *document* of a run of `dlm workload`: the JSON result that is saved, with statistics, events and the verdict.
 //! In a run, all filesystem nodes do I/O while faults may be injected.
 
-use glockwork_proto::node::{Errors, Tally};
+use glockwork_proto::node::{Errors, Policy, Tally};
 use serde::{Deserialize, Serialize};
 
 use crate::config::Config;
@@ -123,6 +123,28 @@ impl Run {
         // The verdict needs all events, but the document has a limit.
         run.events.truncate(EVENTS_MAX);
         run
+    }
+
+    /// Returns each node's policy.
+    #[must_use]
+    pub fn policies(&self) -> Vec<Policy> {
+        let of = |node: &String| {
+            let is_noted = |&policy: &Policy| self.events.contains(&Event::of_policy(node, policy));
+            Policy::ALL
+                .into_iter()
+                .find(is_noted)
+                .unwrap_or(self.config.policy)
+        };
+        self.config.nodes.iter().map(of).collect()
+    }
+
+    /// Names the run's policies, such as `nofault+ordered`.
+    pub(crate) fn policy_name(&self) -> String {
+        let used = self.policies();
+        let all = Policy::ALL
+            .into_iter()
+            .filter(|it| used.contains(it) || *it == self.config.policy);
+        Vec::from_iter(all.map(Policy::name)).join("+")
     }
 
     /// Returns the injected faults with their start and end times.

@@ -9,6 +9,8 @@ use dlm_admin::nodes::{Group, Policy};
 use glockwork_net::size::bytes;
 use glockwork_runs::Settings;
 
+use crate::policies::Choice;
+
 /// Flags of a workload.
 #[derive(Debug, Args)]
 #[command(args_conflicts_with_subcommands = true, subcommand_negates_reqs = true)]
@@ -16,9 +18,19 @@ pub struct WorkloadArguments {
     #[command(subcommand)]
     pub(crate) action: Option<Action>,
 
-    /// The direct I/O policy: block, nofault, try-cycle, ordered [default: ordered]
-    #[arg(long, value_name = "POLICY", conflicts_with = "compare")]
-    policy: Option<Policy>,
+    /// The direct I/O policy for this run: block, nofault, try-cycle, ordered. Give one for all nodes, one for each, or
+    /// NODE=POLICY for some [default: each node's own]
+    #[arg(
+        long,
+        value_name = "POLICY,...",
+        value_delimiter = ',',
+        conflicts_with = "compare"
+    )]
+    policy: Vec<Choice>,
+
+    /// Leave a deadlock standing until Ctrl-C, so that you can look at it
+    #[arg(long, conflicts_with_all = ["compare", "scenario"])]
+    pub(crate) keep_deadlock: bool,
 
     /// Run all policies, or the named ones, one after another, and compare the results
     #[arg(long, value_name = "POLICY,...", value_delimiter = ',', num_args = 0..=4, require_equals = true)]
@@ -77,9 +89,10 @@ pub struct WorkloadArguments {
     pub(crate) control: Option<String>,
 
     /// Run this shell command in each node's mount instead of the built-in operations, through the action exec of
-    /// --control. It should exit with 0 after $GLOCKWORK_SECONDS. The workload restarts it on a node that was fenced
+    /// --control. It should exit with 0 after $GLOCKWORK_SECONDS. The workload restarts it on a node that was fenced.
+    /// With --policy or --compare, it runs under fs-node exec, and has the volume at /glockwork
     #[arg(long, value_name = "COMMAND", requires = "control", value_parser = NonEmptyStringValueParser::new())]
-    #[arg(conflicts_with_all = ["policy", "compare", "group", "tasks", "files", "file_size", "io_size", "reads", "seed"])]
+    #[arg(conflicts_with_all = ["group", "tasks", "files", "file_size", "io_size", "reads", "seed"])]
     pub(crate) exec: Option<String>,
 
     /// Where to save the run's document, report, plots and settings
@@ -126,14 +139,18 @@ impl WorkloadArguments {
         }
     }
 
-    /// Returns the policies to run, in order. `None` stands for the scenario's policy or the default.
-    pub(crate) fn policies(&self) -> Vec<Option<Policy>> {
+    /// Returns the choice of policies for each run.
+    pub(crate) fn policies(&self) -> Vec<Vec<Choice>> {
         match &self.compare {
             Some(named) => {
                 let wanted = |policy: &Policy| named.is_empty() || named.contains(policy);
-                Policy::ALL.into_iter().filter(wanted).map(Some).collect()
+                Policy::ALL
+                    .into_iter()
+                    .filter(wanted)
+                    .map(|policy| vec![Choice { node: None, policy }])
+                    .collect()
             }
-            None => vec![self.policy],
+            None => vec![self.policy.clone()],
         }
     }
 

@@ -2,7 +2,7 @@
 //! does one run, compares several direct I/O locking policies, or runs the user's own program (`--exec`).
 
 use std::io::Write;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::pin::Pin;
 use std::process::ExitCode;
 
@@ -69,13 +69,15 @@ async fn execute(
         lockspace,
         nodes: arguments.nodes.clone(),
         settings: arguments.settings(),
+        policies: Vec::new(),
+        keeps_deadlock: arguments.keep_deadlock,
         scenario,
         control: control.transpose()?,
         display: Display::new(),
     };
     plan.settings.check()?;
     match &arguments.exec {
-        Some(command) => run_program(&plan, command, arguments).await,
+        Some(command) => run_program(plan, command, arguments).await,
         None => run_policies(plan, arguments).await,
     }
 }
@@ -117,25 +119,39 @@ async fn second_interrupt() -> Result<ExitCode, WorkloadError> {
 }
 
 async fn run_program(
-    plan: &Plan,
+    mut plan: Plan,
     command: &str,
     arguments: &WorkloadArguments,
 ) -> Result<ExitCode, WorkloadError> {
     let mut signals = Signals::catch()?;
-    let (run, interrupted) = tokio::select! {
-        ended = exec::run(plan, command, signals.next(&plan.display)) => ended?,
-        code = second_interrupt() => return code,
-    };
-    let code = print_exec(&run, arguments.json)?;
-    if interrupted {
-        plan.display.print("interrupted; nothing was kept");
-        return Ok(ExitCode::from(EXIT_INTERRUPTED));
+    let (mut runs, mut pictures) = (Vec::new(), Vec::new());
+    for policies in arguments.policies() {
+        plan.policies = policies;
+        let ended = tokio::select! {
+            ended = exec::run(&plan, command, signals.next(&plan.display)) => ended?,
+            code = second_interrupt() => return code,
+        };
+        runs.push(ended.run);
+        pictures.push(ended.picture);
+        if ended.interrupted {
+            print_exec(&runs, arguments.compares(), arguments.json)?;
+            plan.display.print("interrupted; nothing was kept");
+            return Ok(ExitCode::from(EXIT_INTERRUPTED));
+        }
     }
-    if !arguments.no_save {
-        let path = directory::save_exec(&arguments.out, &run, plan.scenario.as_ref())?;
+    let code = print_exec(&runs, arguments.compares(), arguments.json)?;
+    for (run, picture) in runs.iter().zip(pictures).filter(|_| !arguments.no_save) {
+        let path = directory::save_exec(&arguments.out, run, plan.scenario.as_ref())?;
+        save_picture(&path, picture)?;
         plan.display.print(&format!("kept in {}", path.display()));
     }
     Ok(code)
+}
+
+fn save_picture(directory: &Path, picture: Option<String>) -> std::io::Result<()> {
+    picture.map_or(Ok(()), |svg| {
+        std::fs::write(directory.join("deadlock.svg"), svg)
+    })
 }
 
 async fn run_policies(
@@ -143,15 +159,16 @@ async fn run_policies(
     arguments: &WorkloadArguments,
 ) -> Result<ExitCode, WorkloadError> {
     let mut signals = Signals::catch()?;
-    let mut runs = Vec::new();
-    for policy in arguments.policies() {
-        plan.settings.policy = policy;
-        let (run, interrupted) = tokio::select! {
+    let (mut runs, mut pictures) = (Vec::new(), Vec::new());
+    for policies in arguments.policies() {
+        plan.policies = policies;
+        let ended = tokio::select! {
             ended = plan.run(signals.next(&plan.display)) => ended?,
             code = second_interrupt() => return code,
         };
-        runs.push(run);
-        if interrupted {
+        runs.push(ended.run);
+        pictures.push(ended.picture);
+        if ended.interrupted {
             print(&runs, arguments.compares(), arguments.json)?;
             plan.display.print("interrupted; nothing was kept");
             return Ok(ExitCode::from(EXIT_INTERRUPTED));
@@ -166,6 +183,14 @@ async fn run_policies(
         } else {
             directory::save(&arguments.out, &runs[0], scenario)?
         };
+        for (run, picture) in runs.iter().zip(pictures) {
+            let part = if compares {
+                run.config.policy.name()
+            } else {
+                ""
+            };
+            save_picture(&path.join(part), picture)?;
+        }
         plan.display.print(&format!("kept in {}", path.display()));
     }
     Ok(verdict(&runs))
@@ -173,11 +198,11 @@ async fn run_policies(
 
 /// Prints the report of saved runs.
 fn print_saved(paths: &[PathBuf], json: bool) -> Result<ExitCode, WorkloadError> {
-    let mut runs = Vec::new();
+    let (mut runs, mut programs) = (Vec::new(), Vec::new());
     for path in paths {
         match directory::load_exec(path)? {
             None => runs.extend(directory::load(path)?),
-            Some(run) if paths.len() == 1 => return print_exec(&run, json),
+            Some(run) if paths.len() == 1 || run.policy.is_some() => programs.push(run),
             Some(_) => {
                 return Err(WorkloadError::Usage(format!(
                     "{} is a run with --exec and cannot be compared; give it alone",
@@ -185,6 +210,13 @@ fn print_saved(paths: &[PathBuf], json: bool) -> Result<ExitCode, WorkloadError>
                 )));
             }
         }
+    }
+    if programs.len() == paths.len() {
+        return print_exec(&programs, programs.len() > 1, json);
+    } else if !programs.is_empty() {
+        return Err(WorkloadError::Usage(
+            "runs with and without --exec cannot be compared; give one kind".into(),
+        ));
     }
     print(&runs, runs.len() > 1, json)?;
     Ok(verdict(&runs))
@@ -212,13 +244,14 @@ fn print(runs: &[Run], compares: bool, json: bool) -> Result<(), WorkloadError> 
 }
 
 /// Prints a report or a JSON document, and returns the verdict's exit code.
-fn print_exec(run: &ExecRun, json: bool) -> Result<ExitCode, WorkloadError> {
-    write(&if json {
-        serde_json::to_string(run).map_err(std::io::Error::from)? + "\n"
-    } else {
-        report::exec(run)
+fn print_exec(runs: &[ExecRun], compares: bool, json: bool) -> Result<ExitCode, WorkloadError> {
+    write(&match (compares, json) {
+        (true, true) => serde_json::to_string(runs).map_err(std::io::Error::from)? + "\n",
+        (false, true) => serde_json::to_string(&runs[0]).map_err(std::io::Error::from)? + "\n",
+        (true, false) => report::exec_comparison(runs),
+        (false, false) => report::exec(&runs[0]),
     })?;
-    Ok(ExitCode::from(u8::from(!run.clean)))
+    Ok(ExitCode::from(u8::from(runs.iter().any(|run| !run.clean))))
 }
 
 fn write(text: &str) -> Result<(), WorkloadError> {

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
 use dlm_admin::inspect;
-use dlm_admin::nodes::{Errors, FoundNode, NodeCallError, NodeHandle, Phase, find};
+use dlm_admin::nodes::{Errors, FoundNode, NodeCallError, NodeHandle, Phase, Policy, find};
 use dlm_locks::Servers;
 use dlm_locks::internal;
 use glockwork_runs::{Config, Finding, FindingKind, Run, Scenario, Settings};
@@ -19,6 +19,7 @@ use crate::display::Display;
 use crate::error::WorkloadError;
 use crate::follow::follow;
 use crate::injector::{Control, Injector};
+use crate::policies::{self, Choice};
 use crate::shared::Shared;
 
 /// How long tasks may take to stop.
@@ -38,19 +39,29 @@ pub(crate) struct Plan {
     /// The participating nodes. Empty means all.
     pub(crate) nodes: Vec<String>,
     pub(crate) settings: Settings,
+    pub(crate) policies: Vec<Choice>,
+    pub(crate) keeps_deadlock: bool,
     pub(crate) scenario: Option<Scenario>,
     pub(crate) control: Option<Control>,
     pub(crate) display: Display,
 }
 
+/// The result of a run.
+pub(crate) struct Ended<R> {
+    pub(crate) run: R,
+    /// Whether a signal has cut it short, so that the result is partial.
+    pub(crate) interrupted: bool,
+    /// The lock graph of its deadlock, as SVG.
+    pub(crate) picture: Option<String>,
+}
+
 impl Plan {
-    /// Runs the workload until it ends or `interrupt` completes. Also returns whether it was interrupted, in which case
-    /// the result is partial.
+    /// Runs the workload until it ends or `interrupt` completes.
     pub(crate) async fn run(
         &self,
         interrupt: impl Future<Output = ()>,
-    ) -> Result<(Run, bool), WorkloadError> {
-        let (shared, injector) = self.prepare().await?;
+    ) -> Result<Ended<Run>, WorkloadError> {
+        let (shared, injector) = self.prepare(true).await?;
         let shared = Arc::new(shared);
         self.start(&shared).await?;
         let mut actor = Actor::new(Arc::clone(&shared), injector);
@@ -60,7 +71,9 @@ impl Plan {
             wait_until_idle(&shared).await;
         }
         shared.display.clear();
-        let interrupted = ended?;
+        let picture = shared.state().picture.take();
+        // Ctrl-C is the usual end of a deadlock that was kept.
+        let interrupted = ended? && !(self.keeps_deadlock && picture.is_some());
         if !interrupted {
             verify(&shared).await;
         }
@@ -72,11 +85,18 @@ impl Plan {
             run.verdict.faults.push(Finding { kind, node, text });
             run.verdict.clean = false;
         }
-        Ok((run, interrupted))
+        Ok(Ended {
+            run,
+            interrupted,
+            picture,
+        })
     }
 
-    /// Finds the nodes and checks the scenario against the cluster.
-    pub(crate) async fn prepare(&self) -> Result<(Shared, Injector), WorkloadError> {
+    /// Finds the nodes and checks the scenario against the cluster. A program in a mount has no policy.
+    pub(crate) async fn prepare(
+        &self,
+        has_policy: bool,
+    ) -> Result<(Shared, Injector), WorkloadError> {
         let found = self.find().await?;
         let names: Vec<String> = found.iter().map(|node| node.name.clone()).collect();
         let cluster = inspect::cluster(&self.servers).await?;
@@ -86,7 +106,13 @@ impl Plan {
             let handle = NodeHandle::new(&node.name, &node.address, self.servers.tls())?;
             handles.push((handle, node.session));
         }
-        let config = self.config(names, numbers.len())?;
+        let mut config = self.config(names, numbers.len())?;
+        let policies = match has_policy {
+            true => self.choose_policies(&config.nodes, &handles).await?,
+            false => Vec::new(),
+        };
+        // `block` comes first, and one node with it is enough for a deadlock.
+        config.policy = policies.iter().copied().min().unwrap_or(config.policy);
         let injector = Injector {
             control: self.control.clone(),
             servers: self.endpoints(&cluster)?,
@@ -108,9 +134,29 @@ impl Plan {
         let (servers, lockspace) = (self.servers.clone(), self.lockspace.clone());
         let display = self.display.clone();
         Ok((
-            Shared::new(servers, lockspace, config, run, handles, display),
+            Shared::new(servers, lockspace, config, policies, run, handles, display),
             injector,
         ))
+    }
+
+    /// Returns each node's policy: that of the command line, or of the scenario, or else its own.
+    async fn choose_policies(
+        &self,
+        names: &[String],
+        handles: &[(NodeHandle, u64)],
+    ) -> Result<Vec<Policy>, WorkloadError> {
+        let of_scenario = self.scenario.as_ref().and_then(|it| it.settings.policy);
+        let mut all = Vec::new();
+        for (chosen, (handle, _)) in policies::assign(&self.policies, names)?
+            .into_iter()
+            .zip(handles)
+        {
+            all.push(match chosen.or(of_scenario) {
+                Some(policy) => policy,
+                None => handle.status().await?.policy,
+            });
+        }
+        Ok(all)
     }
 
     async fn find(&self) -> Result<Vec<FoundNode>, WorkloadError> {
@@ -170,7 +216,7 @@ impl Plan {
     /// Has all nodes write their parts of the files, then starts them.
     async fn start(&self, shared: &Shared) -> Result<(), WorkloadError> {
         let config = &shared.config;
-        let (policy, group) = (config.policy, config.group);
+        let (policy, group) = (shared.policy_name(), config.group);
         shared
             .display
             .set_progress(&format!("{group} {policy}: preparing"));
@@ -178,7 +224,7 @@ impl Plan {
         let mut preparing = JoinSet::new();
         for (index, (handle, _)) in handles.iter().enumerate() {
             let handle = handle.clone();
-            let workload = config.workload(shared.run, index, config.length_us());
+            let workload = shared.workload(index, config.length_us());
             preparing.spawn(async move { handle.prepare(&workload).await });
         }
         let mut failed = None;
@@ -210,7 +256,7 @@ impl Plan {
             followers.spawn(follow(Arc::clone(shared), index));
         }
         let mut helpers = JoinSet::new();
-        helpers.spawn(deadlock::watch(Arc::clone(shared)));
+        helpers.spawn(deadlock::watch(Arc::clone(shared), self.keeps_deadlock));
         helpers.spawn(show_progress(Arc::clone(shared)));
         let acts = async {
             if let Some(scenario) = &self.scenario {
@@ -347,7 +393,7 @@ fn progress_line(shared: &Shared) -> String {
     format!(
         "{} {}: {elapsed:.1} of {} s, {all} operations ({}{more})",
         config.group,
-        config.policy,
+        shared.policy_name(),
         config.seconds,
         each.join(", ")
     )

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use dlm_admin::graph::text;
+use dlm_admin::graph::{svg, text};
 use dlm_admin::inspect;
 use dlm_admin::nodes::Policy;
 use glockwork_runs::{Deadlock, Event, EventKind};
@@ -18,7 +18,13 @@ const POLL_EVERY: Duration = Duration::from_millis(300);
 const SUSPICIOUS: Duration = Duration::from_secs(2);
 
 /// Waits for a deadlock, then orders all nodes to interrupt their tasks.
-pub(crate) async fn watch(shared: Arc<Shared>) {
+pub(crate) async fn watch(shared: Arc<Shared>, keeps: bool) {
+    find(&shared, keeps).await;
+    stop(&shared).await;
+}
+
+/// Waits for a deadlock, and records it. Never returns if the run `keeps` it standing.
+pub(crate) async fn find(shared: &Shared, keeps: bool) {
     loop {
         sleep(POLL_EVERY).await;
         let idle = shared.state().last_progress.elapsed();
@@ -36,9 +42,17 @@ pub(crate) async fn watch(shared: Arc<Shared>) {
         let (at_us, edges) = (shared.now_us(), text::cycle(&graph, cycle));
         let waits = edges.len();
         shared.state().deadlock = Some(Deadlock { at_us, edges });
-        let said = format!("a cycle of {waits} waits, which is broken up");
+        shared.state().picture = Some(svg::render(&graph));
+        let fate = if keeps {
+            "stands until Ctrl-C; dlm graph shows it"
+        } else {
+            "is broken up"
+        };
+        let said = format!("a cycle of {waits} waits, which {fate}");
         shared.record(Event::of_all(at_us, EventKind::Deadlock, said));
-        stop(&shared).await;
+        if keeps {
+            std::future::pending::<()>().await;
+        }
         return;
     }
 }

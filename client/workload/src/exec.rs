@@ -2,13 +2,15 @@
 //! again on a node that comes back.
 //!
 //! The control command (`--control`, a script that manages the cluster's containers or machines) starts the program.
-//! The node itself executes nothing.
+//! The node itself executes nothing. If the user names a policy, `fs-node exec` makes the program a second node there,
+//! under the same name, so that the node's faults and its fence reach it too.
 
 use std::collections::VecDeque;
 use std::process::Stdio;
 use std::sync::Arc;
 use std::time::Duration;
 
+use dlm_admin::inspect;
 use dlm_admin::nodes::NodeHandle;
 use glockwork_runs::limits::{ATTEMPTS_MAX, OUTPUT_BYTES_MAX};
 use glockwork_runs::{Attempt, EventKind, ExecRun, Expect};
@@ -19,7 +21,8 @@ use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
 use crate::actor::Actor;
-use crate::coordinator::Plan;
+use crate::coordinator::{Ended, Plan};
+use crate::deadlock;
 use crate::error::WorkloadError;
 use crate::injector::{CONTROL_MAX, Control};
 use crate::shared::{ANSWER_MAX, Shared};
@@ -32,18 +35,20 @@ const SETTLE: Duration = Duration::from_secs(3);
 /// The polling interval for a node whose program has failed.
 const POLL_EVERY: Duration = Duration::from_millis(300);
 
-/// Runs `command` until it has ended everywhere or `interrupt` completes. Also returns whether it was interrupted.
+/// Runs `command` until it has ended everywhere or `interrupt` completes.
 pub(crate) async fn run(
     plan: &Plan,
     command: &str,
     interrupt: impl Future<Output = ()>,
-) -> Result<(ExecRun, bool), WorkloadError> {
+) -> Result<Ended<ExecRun>, WorkloadError> {
     let control = plan.control.as_ref().expect("--exec requires --control");
-    let (shared, injector) = plan.prepare().await?;
-    if shared.config.expect == Expect::Deadlock {
-        let text = "--exec cannot expect a deadlock; remove `verdict` from the scenario";
-        return Err(WorkloadError::Usage(text.into()));
-    }
+    let has_policy = !plan.policies.is_empty();
+    check(plan, has_policy).map_err(|text| WorkloadError::Usage(text.into()))?;
+    let (shared, injector) = plan.prepare(has_policy).await?;
+    let policy = has_policy.then(|| shared.policy_name());
+    policy
+        .iter()
+        .for_each(|name| plan.display.print(&format!("under {name}:")));
     let shared = Arc::new(shared);
     let (stop, stopping) = watch::channel(false);
     let mut starting = JoinSet::new();
@@ -74,7 +79,8 @@ pub(crate) async fn run(
     };
     let interrupted = tokio::select! {
         () = whole => false,
-        () = interrupt => true,
+        () = deadlock::find(&shared, plan.keeps_deadlock), if has_policy => false,
+        () = interrupt => !(plan.keeps_deadlock && shared.state().deadlock.is_some()),
     };
     stop.send_replace(true);
     actor.restore().await;
@@ -83,10 +89,60 @@ pub(crate) async fn run(
     let attempts = nodes.into_iter().flat_map(|(_, all)| all).collect();
     let events = std::mem::take(&mut shared.state().events);
     let mut run = ExecRun::of(command, &shared.config, events, attempts);
-    run.findings
-        .extend(actor.shortfalls(plan.scenario.as_ref()));
-    run.clean = run.findings.is_empty();
-    Ok((run, interrupted))
+    let picture = shared.state().picture.take();
+    // A deadlock ends a run early by design.
+    let due = plan.scenario.as_ref().filter(|_| picture.is_none());
+    run.findings.extend(actor.shortfalls(due));
+    if has_policy && !interrupted && timeout(2 * GRACE, await_departure(&shared)).await.is_err() {
+        run.findings
+            .push("The program's sessions have not ended; dlm status says why.".into());
+    }
+    (run.clean, run.policy) = (run.findings.is_empty(), policy);
+    Ok(Ended {
+        run,
+        interrupted,
+        picture,
+    })
+}
+
+fn check(plan: &Plan, has_policy: bool) -> Result<(), &'static str> {
+    let scenario = plan.scenario.as_ref();
+    let is_of_store = |kind| {
+        matches!(
+            kind,
+            EventKind::StallStore | EventKind::SlowStore | EventKind::FailStore
+        )
+    };
+    if !has_policy
+        && (plan.keeps_deadlock || scenario.is_some_and(|it| it.expect == Expect::Deadlock))
+    {
+        Err("--exec cannot expect a deadlock in a mount; add --policy block")
+    } else if has_policy
+        && scenario.is_some_and(|it| it.actions.iter().any(|it| is_of_store(it.verb.event())))
+    {
+        Err(
+            "a node's storage faults do not reach a program under a policy; choose another scenario",
+        )
+    } else {
+        Ok(())
+    }
+}
+
+/// Waits until each node has at most its own session, so that the next run finds free journals and no old deadlock.
+async fn await_departure(shared: &Shared) {
+    let is_calm = |cluster: inspect::ClusterStatus| {
+        let sessions = |name: &String| {
+            cluster
+                .sessions
+                .iter()
+                .filter(|it| it.name == *name)
+                .count()
+        };
+        shared.config.nodes.iter().all(|name| sessions(name) <= 1)
+    };
+    while !inspect::cluster(&shared.servers).await.is_ok_and(is_calm) {
+        sleep(POLL_EVERY).await;
+    }
 }
 
 /// Runs the program on one node.
@@ -106,7 +162,13 @@ impl Runner {
     async fn start(&self, attempt: usize) -> Result<Program, String> {
         // Even if the time is up, the program runs briefly to prove that the node has recovered.
         let seconds = self.shared.left_us().div_ceil(1_000_000).max(1);
+        let policy = self
+            .shared
+            .policies
+            .get(self.index)
+            .map_or("", |it| it.name());
         let variables = [
+            format!("GLOCKWORK_POLICY={policy}"),
             format!("GLOCKWORK_NODE={}", self.name()),
             format!("GLOCKWORK_RUN={:016x}", self.shared.run),
             format!("GLOCKWORK_ATTEMPT={attempt}"),
@@ -209,12 +271,16 @@ impl Runner {
 /// The shell script around the program. A container engine passes on no signals, so the script kills its process
 /// group when its input closes, and after the program. It reports the start and the exit status itself, because the
 /// control command's status does not tell a failed program from a failed engine.
+/// Under a policy, the program first gets time to leave the cluster, or its machine would be fenced.
 const SUPERVISOR: &str = r#"exec 3<&0 </dev/null
-(read -r _ <&3; kill -s KILL 0) >/dev/null 2>&1 &
+(trap '' TERM; read -r _ <&3; [ -z "$GLOCKWORK_POLICY" ] || { kill 0; sleep 20; }; kill -s KILL 0) >/dev/null 2>&1 &
 echo glockwork-started >&2
-sh -c "$1" 2>&1 3<&-
+set -- sh -c "$1"
+[ -z "$GLOCKWORK_POLICY" ] ||
+    set -- fs-node exec --policy "$GLOCKWORK_POLICY" --name "$GLOCKWORK_NODE" "$GLOCKWORK_VOLUME" -- "$@"
+"$@" 2>&1 3<&-
 echo "glockwork-status $?" >&2
-kill $!; wait; kill -s KILL 0"#;
+kill -s KILL $!; wait; kill -s KILL 0"#;
 
 /// The maximum number of bytes read from the control command's standard error.
 const MESSAGES_BYTES_MAX: u64 = 64 << 10;

@@ -162,7 +162,7 @@ impl Follower {
         let run = self.shared.run;
         // Even if the time is up, the node runs briefly to prove that it has recovered.
         let left_us = || self.shared.left_us().max(LAST_PART_US);
-        let workload = self.shared.config.workload(run, self.index, left_us());
+        let workload = self.shared.workload(self.index, left_us());
         let started = async {
             let found = handle.prepare(&workload).await?;
             handle.start(run, Some(left_us())).await?;

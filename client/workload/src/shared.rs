@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
-use dlm_admin::nodes::{Errors, FoundNode, Ledger, NodeHandle, find};
+use dlm_admin::nodes::{Errors, FoundNode, Ledger, NodeHandle, Policy, Workload, find};
 use dlm_locks::Servers;
 use glockwork_runs::{Config, Deadlock, Event, EventKind, NodeSeen, Observations};
 use tokio::time::timeout;
@@ -21,6 +21,8 @@ pub(crate) struct Shared {
     pub(crate) servers: Servers,
     pub(crate) lockspace: String,
     pub(crate) config: Config,
+    /// Each node's policy.
+    pub(crate) policies: Vec<Policy>,
     /// The ID by which the nodes know this run.
     pub(crate) run: u64,
     pub(crate) display: Display,
@@ -37,6 +39,8 @@ pub(crate) struct State {
     pub(crate) ledgers: BTreeMap<usize, Vec<Ledger>>,
     pub(crate) events: Vec<Event>,
     pub(crate) deadlock: Option<Deadlock>,
+    /// The deadlock's lock graph, as SVG.
+    pub(crate) picture: Option<String>,
     /// The errors found by reading back the files. `None` if they were not read, or could not be.
     pub(crate) checked: Option<Errors>,
     pub(crate) last_result_us: u64,
@@ -49,6 +53,7 @@ impl Shared {
         servers: Servers,
         lockspace: String,
         config: Config,
+        policies: Vec<Policy>,
         run: u64,
         handles: Vec<(NodeHandle, u64)>,
         display: Display,
@@ -58,12 +63,17 @@ impl Shared {
             lives: Vec::new(),
         };
         let now = Instant::now();
+        let is_mixed = policies.iter().any(|&policy| policy != config.policy);
+        let noted = config.nodes.iter().zip(&policies).filter(|_| is_mixed);
         let state = State {
             nodes: config.nodes.iter().map(seen).collect(),
             handles,
             ledgers: BTreeMap::new(),
-            events: Vec::new(),
+            events: noted
+                .map(|(node, &policy)| Event::of_policy(node, policy))
+                .collect(),
             deadlock: None,
+            picture: None,
             checked: None,
             last_result_us: 0,
             last_progress: now,
@@ -72,11 +82,28 @@ impl Shared {
             servers,
             lockspace,
             config,
+            policies,
             run,
             display,
             start: now,
             state: Mutex::new(state),
         }
+    }
+
+    /// Builds the request for the node at `index`.
+    pub(crate) fn workload(&self, index: usize, length_us: u64) -> Workload {
+        Workload {
+            policy: self.policies[index],
+            ..self.config.workload(self.run, index, length_us)
+        }
+    }
+
+    /// Names the nodes' policies, such as `nofault+ordered`.
+    pub(crate) fn policy_name(&self) -> String {
+        let used = Policy::ALL
+            .into_iter()
+            .filter(|it| self.policies.contains(it));
+        Vec::from_iter(used.map(Policy::name)).join("+")
     }
 
     pub(crate) fn elapsed(&self) -> Duration {

@@ -3,7 +3,6 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::config::Config;
 use crate::exec::ExecRun;
 use crate::plot::{self, Picture};
 use crate::report;
@@ -41,7 +40,7 @@ pub(super) fn of_run(run: &Run, scenario: Option<&Scenario>) -> Vec<Named> {
     let mut texts = vec![
         (RUN, json(run)),
         (REPORT, report::run(run)),
-        (CONFIG, config(&run.config, scenario)),
+        (CONFIG, config(run, scenario)),
     ];
     let written = scenario.map(|scenario| scenario.text.clone());
     let written = written.filter(|text| !text.is_empty());
@@ -71,7 +70,8 @@ pub(super) fn of_comparison(runs: &[Run], parts: &[String]) -> Vec<Named> {
 }
 
 /// Returns a scenario that repeats this run. Details that a scenario cannot express are written as comments.
-fn config(config: &Config, scenario: Option<&Scenario>) -> String {
+fn config(run: &Run, scenario: Option<&Scenario>) -> String {
+    let (config, policies) = (&run.config, run.policies());
     let actions = scenario.map_or(&[][..], |scenario| &scenario.actions);
     let mut text = format!(
         "# A scenario that is this run again, on a cluster of {} servers\n# with the nodes {}. Version {}.\n",
@@ -85,6 +85,15 @@ fn config(config: &Config, scenario: Option<&Scenario>) -> String {
         );
     }
     let mut again = Scenario::of_run(config, actions);
+    if policies.iter().any(|&policy| policy != config.policy) {
+        let each = config
+            .nodes
+            .iter()
+            .zip(policies)
+            .map(|(node, policy)| format!("{node}={policy}"));
+        text += &format!("# Add --policy {}\n", Vec::from_iter(each).join(","));
+        again.settings.policy = None;
+    }
     again.peers = scenario.map(|one| one.peers.clone()).unwrap_or_default();
     text + "\n" + &again.to_toml()
 }

@@ -8,6 +8,7 @@
 //!   config.toml    a scenario that repeats this run, with all defaults filled in
 //!   scenario.toml  the scenario as it was written, if there was one
 //!   ops.svg latency.svg costs.svg, and each as .png
+//!   deadlock.svg   the lock graph of a deadlock, which `dlm workload` adds
 //! runs/20261201-053000-compare-cross-seed1/
 //!   compare.json   the list of the runs, in order
 //!   report.txt and pictures, as above
@@ -54,7 +55,7 @@ pub fn save(
     for (name, data) in files::of_run(run, scenario) {
         unfinished.write(Path::new(&name), &data)?;
     }
-    unfinished.finish(&directory_name(&run.config, run.config.policy.name()))
+    unfinished.finish(&directory_name(&run.config, &run.policy_name()))
 }
 
 /// Writes runs that differ in their policy into one new directory in `parent`, and returns its path. Each run gets a
@@ -96,7 +97,12 @@ pub fn save_exec(
     for (name, data) in files::of_exec(run, scenario) {
         unfinished.write(Path::new(&name), &data)?;
     }
-    unfinished.finish(&format!("{}-exec", timestamp(run.began_unix_s)))
+    let policy = run
+        .policy
+        .as_ref()
+        .map(|name| format!("-{name}"))
+        .unwrap_or_default();
+    unfinished.finish(&format!("{}-exec{policy}", timestamp(run.began_unix_s)))
 }
 
 /// Returns a name like `20261201-053000-ordered-cross-seed1`.

@@ -4,10 +4,11 @@
 #[cfg(test)]
 mod tests;
 
+use glockwork_proto::node::Policy;
 use serde::{Deserialize, Serialize};
 
-use crate::config::Config;
-use crate::event::Event;
+use crate::config::{Config, Expect};
+use crate::event::{Event, EventKind};
 use crate::humanize::{at, span};
 use crate::limits::EVENTS_MAX;
 use crate::run::FORMAT;
@@ -24,6 +25,9 @@ pub struct ExecRun {
     /// A sentence for each broken rule.
     pub findings: Vec<String>,
     pub command: String,
+    /// The policies under which `fs-node exec` ran the command, joined by `+`. `None` if it ran in the mounts.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub policy: Option<String>,
     pub scenario: Option<String>,
     pub began_unix_s: u64,
     /// In order of time; at most [`EVENTS_MAX`].
@@ -52,6 +56,18 @@ pub struct Attempt {
 }
 
 impl Attempt {
+    /// Reads the summary of `fs-node exec`: direct I/Os, retries, lock cycles, the most in one I/O, and fallbacks.
+    pub(crate) fn counts(&self) -> Option<[u64; 5]> {
+        let (_, line) = self
+            .output
+            .lines()
+            .rfind(|line| line.contains(" direct I/Os, "))?
+            .rsplit_once(':')?;
+        Vec::from_iter(line.split(' ').filter_map(|word| word.parse().ok()))
+            .try_into()
+            .ok()
+    }
+
     /// Describes the end, as the predicate of a sentence about the program.
     #[must_use]
     pub fn ending(&self) -> String {
@@ -75,7 +91,23 @@ impl ExecRun {
         events.sort_by_key(|event| event.at_us);
         let excuses = Excuses::of_events(config, &events);
         let mut findings = Vec::new();
+        let deadlock_us = deadlock_us(&events);
+        match deadlock_us {
+            Some(us) if config.policy != Policy::Block => {
+                findings.push(format!(
+                    "The nodes deadlocked at {}; their policies must not.",
+                    at(us)
+                ));
+            }
+            None if config.expect == Expect::Deadlock => {
+                findings.push("A deadlock was expected, and there was none.".into())
+            }
+            _ => {}
+        }
         for (index, attempt) in attempts.iter().enumerate() {
+            if deadlock_us.is_some() && attempt.stopped {
+                continue;
+            }
             let next = attempts
                 .get(index + 1)
                 .filter(|next| next.node == attempt.node);
@@ -97,12 +129,21 @@ impl ExecRun {
             clean: findings.is_empty(),
             findings,
             command: command.to_owned(),
+            policy: None,
             scenario: config.scenario.clone(),
             began_unix_s: config.began_unix_s,
             events,
             attempts,
         }
     }
+}
+
+/// Returns when the nodes were found deadlocked.
+pub(crate) fn deadlock_us(events: &[Event]) -> Option<u64> {
+    events
+        .iter()
+        .find(|event| event.kind == EventKind::Deadlock)
+        .map(|event| event.at_us)
 }
 
 /// Returns the finding about an attempt, if there is one. `next` is its successor on the same node.

@@ -79,7 +79,7 @@ pub(super) fn of_nodes(run: &Run) -> Drawing {
 pub(super) fn of_runs(runs: &[Run]) -> Drawing {
     let rows = runs.iter().map(|run| {
         let style = LineStyle::of_policy(run.config.policy);
-        (run.config.policy.to_string(), style)
+        (run.policy_name(), style)
     });
     let rows: Vec<(String, LineStyle)> = rows.collect();
     let count = |title, unit, of: &dyn Fn(&Run) -> u64| Column {

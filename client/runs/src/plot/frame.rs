@@ -33,7 +33,7 @@ fn describe_workload(config: &Config) -> String {
 
 /// Describes the workload with its locking policy.
 pub(super) fn describe_run(run: &Run) -> String {
-    format!("{}, {}", run.config.policy, describe_workload(&run.config))
+    format!("{}, {}", run.policy_name(), describe_workload(&run.config))
 }
 
 /// Draws a horizontal axis at height `y`, with ticks and a title below it.

@@ -57,7 +57,7 @@ pub(super) fn of_nodes(run: &Run) -> Drawing {
 /// Draws a curve for each run.
 pub(super) fn of_runs(runs: &[Run]) -> Drawing {
     let curves = runs.iter().map(|run| Curve {
-        name: run.config.policy.to_string(),
+        name: run.policy_name(),
         style: LineStyle::of_policy(run.config.policy),
         width: 2.,
         summary: &run.total,

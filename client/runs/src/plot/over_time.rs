@@ -40,7 +40,7 @@ pub(super) fn of_nodes(run: &Run) -> Drawing {
 /// Draws a row for each run, summed over its nodes.
 pub(super) fn of_runs(runs: &[Run]) -> Drawing {
     let rows = runs.iter().map(|run| Row {
-        name: run.config.policy.to_string(),
+        name: run.policy_name(),
         caption: format!("{} ops", short(run.total.ops)),
         style: LineStyle::of_policy(run.config.policy),
         interval_us: run.interval_us,

@@ -11,7 +11,7 @@ use table::{Table, shorten_name};
 use time::OffsetDateTime;
 
 use crate::config::Config;
-use crate::exec::ExecRun;
+use crate::exec::{ExecRun, deadlock_us};
 use crate::humanize::{at, counted, ms, short, workload};
 use crate::node::NodeRun;
 use crate::run::Run;
@@ -55,7 +55,7 @@ const COST_HEADS: [[&str; 2]; 10] = [
 #[must_use]
 pub fn run(run: &Run) -> String {
     let config = &run.config;
-    let mut text = format!("{} under {}", config.group, config.policy);
+    let mut text = format!("{} under {}", config.group, run.policy_name());
     if let Some(scenario) = &config.scenario {
         text += &format!(", scenario {scenario}");
     }
@@ -106,7 +106,7 @@ pub fn comparison(runs: &[Run]) -> String {
 
 /// Names each run after its locking policy, and numbers runs that share one.
 fn names(runs: &[Run]) -> Vec<String> {
-    let of = |run: &Run| run.config.policy;
+    let of = Run::policy_name;
     let name = |(number, run): (usize, &Run)| {
         let before = runs[..number]
             .iter()
@@ -116,7 +116,7 @@ fn names(runs: &[Run]) -> Vec<String> {
         if several {
             format!("{} {}", of(run), before + 1)
         } else {
-            of(run).to_string()
+            of(run)
         }
     };
     runs.iter().enumerate().map(name).collect()
@@ -259,6 +259,9 @@ pub fn exec(run: &ExecRun) -> String {
 
 pub(crate) fn exec_with_lines(run: &ExecRun, lines_max: usize) -> String {
     let mut text = format!("$ {}\n", run.command);
+    if let Some(policy) = &run.policy {
+        text += &format!("under {policy}\n");
+    }
     if let Some(scenario) = &run.scenario {
         text += &format!("scenario {scenario}\n");
     }
@@ -284,9 +287,72 @@ pub(crate) fn exec_with_lines(run: &ExecRun, lines_max: usize) -> String {
     for finding in &run.findings {
         text += &format!("{finding}\n");
     }
+    if run.clean && deadlock_us(&run.events).is_some() {
+        return text + "The run ended in a deadlock, which this policy does not prevent.\n";
+    }
     if run.clean {
         return text + "The program exited with 0 unless a fault ended it. The run was clean.\n";
     }
     let reasons = counted(run.findings.len() as u64, "reason");
     text + &format!("The run was not clean, for {reasons}; see above.\n")
+}
+
+/// Formats a table of one program's runs under several policies, and the whole report of each that was not clean.
+#[must_use]
+pub fn exec_comparison(runs: &[ExecRun]) -> String {
+    let mut table = Table::new(&[
+        ["", ""],
+        ["", "result"],
+        ["", "ran"],
+        ["direct", "I/Os"],
+        ["slowest to", "fastest node"],
+        ["", "retries"],
+        ["lock", "cycles"],
+        ["most", "in one"],
+        ["fall-", "backs"],
+    ]);
+    let mut text = String::new();
+    for run in runs {
+        let result = match (run.clean, deadlock_us(&run.events)) {
+            (false, _) => "not clean",
+            (true, Some(_)) => "deadlocked",
+            (true, None) => "finished",
+        };
+        let ran_us = run.attempts.iter().map(|it| it.to_us).max().unwrap_or(0);
+        let mut row = vec![
+            run.policy.clone().unwrap_or_default(),
+            result.into(),
+            at(ran_us),
+        ];
+        row.extend(exec_cells(run).unwrap_or_else(|| ["-"; 6].map(String::from)));
+        table.row(row);
+        text.extend((!run.clean).then(|| exec(run) + "\n"));
+    }
+    text += &table.render(false);
+    if runs
+        .iter()
+        .flat_map(|run| &run.attempts)
+        .any(|it| it.session_lost)
+    {
+        text += "The counts leave out the attempts that a fault ended.\n";
+    }
+    text
+}
+
+fn exec_cells(run: &ExecRun) -> Option<[String; 6]> {
+    let column = |at: usize| {
+        run.attempts
+            .iter()
+            .filter_map(move |it| Some(it.counts()?[at]))
+    };
+    let [ios, retries, cycles, fallbacks] = [0, 1, 2, 4].map(|at| short(column(at).sum()));
+    let share = column(0).min()? as f64 / column(0).max()?.max(1) as f64;
+    Some([
+        ios,
+        format!("{share:.2}"),
+        retries,
+        cycles,
+        short(column(3).max()?),
+        fallbacks,
+    ])
 }

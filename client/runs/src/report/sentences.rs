@@ -9,7 +9,7 @@ use crate::run::Run;
 
 /// Summarizes one run: the policy's results, lost statistics, excused errors, and the verdict.
 pub(super) fn of(run: &Run) -> Vec<String> {
-    let mut sentences = vec![format!("{}: {}", run.config.policy, policy(run))];
+    let mut sentences = vec![format!("{}: {}", run.policy_name(), policy(run))];
     if run.total.ops_untold > 0 {
         sentences.push(format!(
             "{} of {} are only counted: the node was lost before it reported their details. They are not in the \

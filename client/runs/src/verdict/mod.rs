@@ -199,7 +199,7 @@ impl Judge<'_> {
             Some(found) if config.policy != Policy::Block => {
                 let text = format!(
                     "{} deadlocked at {}, in a cycle of {}; that policy must not deadlock.",
-                    config.policy,
+                    self.run.policy_name(),
                     at(found.at_us),
                     counted(found.edges.len() as u64, "wait")
                 );

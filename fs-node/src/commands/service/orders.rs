@@ -97,7 +97,7 @@ impl Orders for OrderHandler {
             volume: self.volume.clone(),
             bytes_total: space.bytes_total,
             bytes_free: space.bytes_free,
-            policy: policy_name(self.node.policy()),
+            policy: policy_name(self.runs.policy()),
             phase,
             run,
             counters: nodes::NodeCounters {

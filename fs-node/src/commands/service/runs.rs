@@ -26,6 +26,8 @@ const TICK: Duration = Duration::from_millis(50);
 #[derive(Clone)]
 pub(super) struct Runs {
     node: Node,
+    /// The node's `--policy`. A workload replaces it only for its own tasks, which do all of the node's direct I/O.
+    own_policy: Policy,
     mount: Option<Mount>,
     state: Arc<Mutex<State>>,
 }
@@ -79,7 +81,20 @@ impl State {
 impl Runs {
     pub(super) fn new(node: Node, mount: Option<Mount>) -> Self {
         let state = Arc::new(Mutex::new(State::Idle));
-        Self { node, mount, state }
+        Self {
+            own_policy: node.policy(),
+            node,
+            mount,
+            state,
+        }
+    }
+
+    /// Returns the policy of the running workload, or else the node's own.
+    pub(super) fn policy(&self) -> Policy {
+        match &*self.state() {
+            State::Running { workload, .. } => policy(workload.policy),
+            _ => self.own_policy,
+        }
     }
 
     /// Makes the tasks' changes visible in the mount. The tasks and the mount share the node's glocks (cluster locks),
