@@ -30,8 +30,8 @@ use crate::commands::host::sentinel;
 use crate::commands::service::{MountConfig, ServiceConfig};
 use crate::commands::spans::Export;
 use crate::commands::{
-    EXIT_INTERRUPTED, add, cli, config, freeze, growth, mount, mount_arguments, offline, service,
-    vouch,
+    EXIT_INTERRUPTED, add, cli, config, exec, freeze, growth, mount, mount_arguments, offline,
+    service, vouch,
 };
 use crate::laboratory::bench::{self, BenchArgs, BenchOutcome};
 use crate::laboratory::demo::{self, DemoOutcome};
@@ -133,6 +133,7 @@ fn run(command: Command) -> anyhow::Result<ExitCode> {
     glockwork_net::files::raise_limit();
     match command {
         Command::Demo(args) => demo(*args),
+        Command::Exec(args) => runtime()?.block_on(exec::exec(&args, &log_filter().to_string())),
         Command::Bench(args) => bench(args),
         Command::Mkfs(args) => offline::mkfs(&args),
         Command::Inspect(args) => offline::inspect(&args),

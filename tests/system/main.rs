@@ -6,6 +6,7 @@ mod bench;
 mod connections;
 mod demo;
 mod direct_io;
+mod exec;
 mod filesystem;
 mod hosts;
 mod logs;

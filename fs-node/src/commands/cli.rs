@@ -14,113 +14,15 @@ use glockwork_volume::mkfs::{Mkfs, Size};
 use glockwork_volume::quotacheck::Quotacheck;
 use glockwork_volume::replay::Replay;
 
+use super::examples;
 use crate::laboratory::bench::BenchArgs;
 use crate::laboratory::workload::layout::{
     FILES_MAX, IO_PAGES_MAX, NODES_MAX, PAGE_BYTES, TASKS_MAX,
 };
 
-const NODE_EXAMPLES: &str = "\
-Examples:
-  fs-node demo                            # show the deadlock, and how to avoid it
-  fs-node mkfs volume.img 1g              # create a volume
-  fs-node mount --alone volume.img /mnt   # mount it without a lock server";
-
-const DEMO_EXAMPLES: &str = "\
-Examples:
-  fs-node demo
-  fs-node demo --nodes 4 --policy block,ordered --seconds 10";
-
-const MKFS_EXAMPLES: &str = "\
-Examples:
-  fs-node mkfs -j 4 volume.img 1g            # a 1 GiB image for four nodes
-  fs-node mkfs -p lock_nolock local.img 1g   # an image for one machine";
-
-const INSPECT_EXAMPLES: &str = "\
-Examples:
-  fs-node inspect volume.img   # format, usage and dirty journals
-  fs-node inspect volume.img inode /a/b";
-
-const REPLAY_EXAMPLES: &str = "\
-Examples:
-  fs-node replay --dry-run volume.img
-  fs-node replay volume.img";
-
-const QUOTACHECK_EXAMPLES: &str = "\
-Examples:
-  fs-node quotacheck --dry-run volume.img
-  fs-node quotacheck volume.img";
-
-const RESERVATIONS_EXAMPLES: &str = "\
-Examples:
-  fs-node reservations --on /dev/mapper/shared
-  fs-node reservations /dev/mapper/shared   # which machines may write";
-
-const GROW_EXAMPLES: &str = "\
-Examples:
-  fs-node grow /mnt                   # after the device has grown; all nodes go on working
-  fs-node grow --size 2g volume.img   # an unmounted volume";
-
-const ADD_JOURNALS_EXAMPLES: &str = "\
-Examples:
-  fs-node add-journals /mnt              # for one more node; all others go on working
-  fs-node add-journals -j 2 volume.img   # an unmounted volume";
-
-const MOUNT_EXAMPLES: &str = "\
-Examples:
-  fs-node mount volume.img /mnt               # use the local lock server
-  fs-node mount --alone volume.img /mnt       # one machine, no lock server
-  fs-node mount --read-only volume.img /mnt   # rescue files
-  fs-node mount --endpoints dlm1:7170,dlm2:7170 -o noatime,quota=on /dev/sdb /mnt";
-
-const ADD_EXAMPLES: &str = "\
-It needs root, and a host of a cluster: see dlm cluster --help.
-
-Examples:
-  fs-node add --create /dev/mapper/shared /srv/data   # on the first host
-  fs-node add /dev/mapper/shared /srv/data            # on each other one";
-
-const UMOUNT_EXAMPLES: &str = "\
-Examples:
-  fs-node umount /mnt
-  fs-node umount --lazy /mnt   # even if files are open";
-
-const VOUCH_EXAMPLES: &str = "\
-It uses the servers and certificates that each session had, and vouches only for those that have provably stopped.
-
-Examples:
-  fs-node vouch --wait 600";
-
-const FREEZE_EXAMPLES: &str = "\
-Exit status:
-  With a command, its status if the volume was frozen for all of its run, and otherwise 1.
-
-Examples:
-  fs-node freeze volume.img -- cp --reflink volume.img copy.img
-  fs-node freeze --timeout 300 /dev/sdb   # until fs-node thaw, or for five minutes";
-
-const THAW_EXAMPLES: &str = "\
-Examples:
-  fs-node thaw /dev/sdb";
-
-const RUN_EXAMPLES: &str = "\
-Examples:
-  fs-node run --volume volume.img --name node1
-  fs-node run --volume volume.img --name node2 --mount /mnt";
-
-#[cfg(feature = "laboratory")]
-const WORKLOAD_EXAMPLES: &str = "\
-Examples:
-  fs-node workload --policy ordered --seconds 30
-  fs-node workload --compare --seconds 10   # all policies, side by side";
-
-#[cfg(feature = "laboratory")]
-const REPORT_EXAMPLES: &str = "\
-Examples:
-  fs-node workload report runs/*   # compare all saved runs";
-
 /// A cluster-filesystem node.
 #[derive(Debug, Parser)]
-#[command(name = "fs-node", version = glockwork_manual::VERSION, about, after_long_help = NODE_EXAMPLES)]
+#[command(name = "fs-node", version = glockwork_manual::VERSION, about, after_long_help = examples::NODE)]
 pub(crate) struct Cli {
     /// What to do.
     #[command(subcommand)]
@@ -130,56 +32,59 @@ pub(crate) struct Cli {
 #[derive(Debug, Subcommand)]
 pub(crate) enum Command {
     /// Run a cluster on this machine to show a direct I/O deadlock and the policies that avoid it
-    #[command(after_long_help = DEMO_EXAMPLES)]
+    #[command(after_long_help = examples::DEMO)]
     Demo(Box<DemoArgs>),
+    /// Run your own program as a node, so that its direct I/O follows a policy
+    #[command(after_long_help = examples::EXEC)]
+    Exec(Box<ExecArgs>),
     /// Measure a node's overhead, using a temporary lock server, volume and nodes
     #[command(after_long_help = crate::laboratory::bench::HELP)]
     Bench(BenchArgs),
-    #[command(after_long_help = MKFS_EXAMPLES)]
+    #[command(after_long_help = examples::MKFS)]
     Mkfs(Box<Offline<Mkfs>>),
-    #[command(after_long_help = INSPECT_EXAMPLES)]
+    #[command(after_long_help = examples::INSPECT)]
     Inspect(Offline<Inspect>),
-    #[command(after_long_help = REPLAY_EXAMPLES)]
+    #[command(after_long_help = examples::REPLAY)]
     Replay(Offline<Replay>),
-    #[command(after_long_help = QUOTACHECK_EXAMPLES)]
+    #[command(after_long_help = examples::QUOTACHECK)]
     Quotacheck(Offline<Quotacheck>),
     /// Show or change how a SCSI or NVMe disk fences a volume's dead nodes, with persistent reservations
-    #[command(after_long_help = RESERVATIONS_EXAMPLES)]
+    #[command(after_long_help = examples::RESERVATIONS)]
     Reservations(Offline<ReservationsArgs>),
     /// Extend a volume over the rest of its device, while it is mounted or not
-    #[command(after_long_help = GROW_EXAMPLES)]
+    #[command(after_long_help = examples::GROW)]
     Grow(GrowArgs),
     /// Add journals, so that more nodes can mount a volume; it may be mounted meanwhile
-    #[command(after_long_help = ADD_JOURNALS_EXAMPLES)]
+    #[command(after_long_help = examples::ADD_JOURNALS)]
     AddJournals(AddJournalsArgs),
     /// Mount a shared volume now and at every boot, with the best fence that its disk has
-    #[command(after_long_help = ADD_EXAMPLES)]
+    #[command(after_long_help = examples::ADD)]
     Add(AddArgs),
     /// Undo fs-node add on this host, unless a program uses the volume. Its files stay
     #[command(after_long_help = "Example:\n  fs-node remove /srv/data")]
     Remove(RemoveArgs),
     /// Mount a volume as a cluster node, on one machine alone, or to rescue its files
-    #[command(after_long_help = MOUNT_EXAMPLES)]
+    #[command(after_long_help = examples::MOUNT)]
     Mount(Box<MountArgs>),
     /// Unmount a volume, and wait until its daemon has written everything and closed its journal
-    #[command(after_long_help = UMOUNT_EXAMPLES)]
+    #[command(after_long_help = examples::UMOUNT)]
     Umount(UmountArgs),
     /// Stop all nodes' writes to a volume and make its journals clean, so that its device can be copied
-    #[command(after_long_help = FREEZE_EXAMPLES)]
+    #[command(after_long_help = examples::FREEZE)]
     Freeze(Box<FreezeArgs>),
     /// End a freeze; fails unless the volume has been frozen all the time
-    #[command(after_long_help = THAW_EXAMPLES)]
+    #[command(after_long_help = examples::THAW)]
     Thaw(Box<FrozenArgs>),
     /// Tell the servers that this machine's former sessions have ended and need no fence. A unit runs this at boot
-    #[command(after_long_help = VOUCH_EXAMPLES)]
+    #[command(after_long_help = examples::VOUCH)]
     Vouch(VouchArgs),
     /// Run a cluster node that shares a volume with other nodes and accepts commands over gRPC
-    #[command(after_long_help = RUN_EXAMPLES)]
+    #[command(after_long_help = examples::RUN)]
     Run(Box<RunArgs>),
     /// Run a workload on the cluster's nodes in parallel; the same as dlm workload
     #[cfg(feature = "laboratory")]
-    #[command(after_long_help = WORKLOAD_EXAMPLES)]
-    #[command(mut_subcommand("report", |report| report.after_long_help(REPORT_EXAMPLES)))]
+    #[command(after_long_help = examples::WORKLOAD)]
+    #[command(mut_subcommand("report", |report| report.after_long_help(examples::REPORT)))]
     Workload(Box<LoadArgs>),
     /// Print the completion script for a shell
     #[command(after_long_help = "Example:\n  source <(fs-node completions bash)")]
@@ -316,7 +221,7 @@ pub(crate) struct DemoArgs {
     /// creates its own files and touches no others [default: a file in a temporary directory]
     #[arg(long, value_name = "PATH")]
     pub(crate) volume: Option<PathBuf>,
-    /// Write the deadlock's lock graph to this file
+    /// Write the deadlock's lock graph to this file, and the timeline of one I/O to glockwork-story.svg beside it
     #[arg(long, default_value = "glockwork-deadlock.svg", value_name = "FILE")]
     pub(crate) svg: PathBuf,
     /// Print one JSON document instead of the table
@@ -327,6 +232,42 @@ pub(crate) struct DemoArgs {
     pub(crate) hold_ms: Option<u64>,
     #[command(flatten)]
     pub(crate) cluster: ClusterArgs,
+}
+
+/// Flags of `exec`.
+#[derive(Debug, Args)]
+pub(crate) struct ExecArgs {
+    /// File or block device that all nodes share
+    pub(crate) volume: PathBuf,
+    /// The program and its arguments
+    #[arg(last = true, required = true)]
+    pub(crate) command: Vec<OsString>,
+    /// Use this direct I/O policy: block, nofault, try-cycle, ordered
+    #[arg(long, default_value_t = Policy::Ordered)]
+    pub(crate) policy: Policy,
+    /// Paths under this directory go to the volume. It must not exist
+    #[arg(long, value_name = "DIR", default_value = "/glockwork")]
+    pub(crate) directory: PathBuf,
+    /// Use this node name in the cluster and for its fence command [default: HOST:PID]
+    #[arg(long, env = "GLOCKWORK_NODE_NAME")]
+    pub(crate) name: Option<String>,
+    /// Connect to these lock servers, separated by commas; the others are discovered
+    #[arg(long, env = "GLOCKWORK_ENDPOINTS", default_value = dlm_locks::DEFAULT_ENDPOINT, value_name = "HOST:PORT,...")]
+    pub(crate) endpoints: Servers,
+    /// Use this lockspace for the volume [default: the filesystem's name in the superblock]
+    #[arg(long, env = "GLOCKWORK_LOCKSPACE")]
+    pub(crate) lockspace: Option<String>,
+    /// Join a volume whose other nodes have --fenced
+    #[arg(long, env = "GLOCKWORK_FENCED")]
+    pub(crate) fenced: bool,
+    /// Set the quota mode, as on the volume's other nodes: off, account, on
+    #[arg(long, env = "GLOCKWORK_QUOTA", value_name = "MODE", default_value_t = QuotaMode::Off)]
+    pub(crate) quota: QuotaMode,
+    /// Use a fixed minimum hold time for glocks [default: adaptive, starting at 2 ms]
+    #[arg(long, value_name = "MS", value_parser = clap::value_parser!(u64).range(0..=10_000))]
+    pub(crate) hold_ms: Option<u64>,
+    #[command(flatten)]
+    pub(crate) tls: TlsArgs,
 }
 
 /// Flags of `run`.

@@ -3,6 +3,7 @@
 //! | module | job |
 //! |---|---|
 //! | `add.rs` | `add` and `remove` |
+//! | `exec.rs` | `exec` |
 //! | `growth.rs` | `grow` and `add-journals` |
 //! | `mount.rs` | `mount` and `umount` |
 //! | `mount_arguments.rs` | the command lines of mount(8) and umount(8), and `-o` |
@@ -11,6 +12,7 @@
 //! | `offline/` | `mkfs`, `inspect`, `replay`, `quotacheck` and `reservations` |
 //! | `config.rs` | turns flags into settings |
 //! | `cli.rs` | the command line |
+//! | `examples.rs` | the examples in `--help` |
 //! | `service/` | the running node behind `run` and `mount` |
 //! | `host/` | this machine's mounts and their daemons |
 //! | `spans.rs` | exports tracing spans |
@@ -18,6 +20,8 @@
 pub(crate) mod add;
 pub(crate) mod cli;
 pub(crate) mod config;
+mod examples;
+pub(crate) mod exec;
 pub(crate) mod freeze;
 pub(crate) mod growth;
 pub(crate) mod host;

@@ -31,7 +31,7 @@ fn build() -> PathBuf {
     let directory = above.find(|above| !above.ends_with("deps"));
     let directory: &Path = directory.expect("a profile's directory");
     let mut cargo = Command::new(env!("CARGO"));
-    cargo.args(["build", "--quiet", "--workspace", "--profile"]);
+    cargo.args(["build", "--quiet", "--workspace", "--lib", "--profile"]);
     match directory.file_name().expect("a profile") {
         name if name == "debug" => cargo.arg("dev"),
         name => cargo.arg(name),

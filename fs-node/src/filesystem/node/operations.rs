@@ -24,6 +24,12 @@ impl Task {
         self.filesystem().root()
     }
 
+    /// Returns the volume's block size, which is the unit of [`Dinode::blocks`].
+    #[must_use]
+    pub fn block_bytes(&self) -> u64 {
+        1 << self.filesystem().block_shift()
+    }
+
     /// Returns the inode of the entry `name` in a directory.
     ///
     /// # Errors

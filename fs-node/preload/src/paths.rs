@@ -1,0 +1,147 @@
+//! The program's calls on paths of the volume. They follow no symbolic link, and check no permission.
+
+use std::ffi::{CStr, OsStr, c_int};
+use std::os::unix::ffi::OsStrExt;
+use std::path::{Component, Path, PathBuf};
+use std::{fs, mem};
+
+use fs_node::Task;
+use fs_node::gfs2::namespace::{Content, New};
+use libc::{EISDIR, ENOTSUP, O_CREAT, O_EXCL, S_IFDIR, S_IFMT, S_IFREG};
+
+use crate::files;
+use crate::process::{self, Errno, require};
+
+/// The size that `stat` recommends for I/O.
+const IO_BYTES: u16 = 4096;
+
+/// Returns the part of `path` below the volume's directory, if it leads there without `..`.
+pub(crate) fn on_volume(base: c_int, path: &CStr) -> Option<PathBuf> {
+    let directory = process::setting("DIRECTORY")?;
+    let path = Path::new(OsStr::from_bytes(path.to_bytes()));
+    // No working directory is on the volume, so most other paths need neither a system call nor an allocation.
+    path.iter()
+        .find(|&name| Some(name) == directory.file_name())?;
+    (path.is_absolute() || base == libc::AT_FDCWD).then_some(())?;
+    let whole = std::path::absolute(path).ok()?;
+    let rest = whole.strip_prefix(directory).ok()?;
+    rest.components()
+        .all(|name| name != Component::ParentDir)
+        .then(|| rest.into())
+}
+
+pub(crate) fn find(task: &Task, path: &Path) -> Result<u64, Errno> {
+    Ok(path
+        .iter()
+        .try_fold(task.root(), |at, name| task.look_up(at, name.as_bytes()))?)
+}
+
+/// Returns a path's directory and last name. The root has none, and gives `errno`.
+fn split<'a>(task: &Task, path: &'a Path, errno: c_int) -> Result<(u64, &'a [u8]), Errno> {
+    let (parent, name) = path.parent().zip(path.file_name()).ok_or(Errno(errno))?;
+    Ok((find(task, parent)?, name.as_bytes()))
+}
+
+pub(crate) fn create(
+    task: &Task,
+    path: &Path,
+    content: Content<'_>,
+    mode: u32,
+) -> Result<c_int, Errno> {
+    let (parent, name) = split(task, path, libc::EEXIST)?;
+    // umask(2) would change the mask under other threads.
+    let status = fs::read_to_string("/proc/thread-self/status")?;
+    let mask = status
+        .lines()
+        .find_map(|line| u32::from_str_radix(line.strip_prefix("Umask:\t")?, 8).ok());
+    let permissions = mode & 0o7777 & !mask.unwrap_or(0o077);
+    // SAFETY: the calls have no arguments.
+    let (uid, gid) = unsafe { (libc::geteuid(), libc::getegid()) };
+    task.create(
+        parent,
+        name,
+        &New {
+            content,
+            permissions,
+            uid,
+            gid,
+        },
+    )?;
+    Ok(0)
+}
+
+pub(crate) fn open(task: &Task, path: &Path, flags: c_int, mode: u32) -> Result<c_int, Errno> {
+    let has = |all: c_int| flags & all == all;
+    require(
+        ![
+            libc::O_PATH,
+            libc::O_TMPFILE,
+            libc::O_APPEND | libc::O_DIRECT,
+        ]
+        .into_iter()
+        .any(has),
+        ENOTSUP,
+    )?;
+    if has(O_CREAT) && (has(O_EXCL) || find(task, path).is_err()) {
+        match create(task, path, Content::Regular, mode) {
+            Err(Errno(libc::EEXIST)) if !has(O_EXCL) => {}
+            made => _ = made?,
+        }
+    }
+    let found = stat(task, find(task, path)?)?;
+    if found.st_mode & S_IFMT == S_IFDIR {
+        require(
+            flags & (libc::O_ACCMODE | O_CREAT | libc::O_TRUNC) == 0,
+            EISDIR,
+        )?;
+        return files::add(found.st_ino, None, flags);
+    }
+    require(!has(libc::O_DIRECTORY), libc::ENOTDIR)?;
+    let (parent, name) = split(task, path, EISDIR)?;
+    let open = task.open(parent, name)?;
+    if has(libc::O_TRUNC) {
+        task.truncate(open.inode(), 0)?;
+    }
+    files::add(open.inode(), Some(open), flags)
+}
+
+pub(crate) fn remove(task: &Task, path: &Path, flags: c_int) -> Result<c_int, Errno> {
+    let (parent, name) = split(task, path, libc::EBUSY)?;
+    match flags {
+        0 => task.unlink(parent, name)?,
+        libc::AT_REMOVEDIR => task.remove_directory(parent, name)?,
+        _ => return Err(Errno(libc::EINVAL)),
+    }
+    Ok(0)
+}
+
+pub(crate) fn stat(task: &Task, inode: u64) -> Result<libc::stat, Errno> {
+    let found = task.attributes(inode)?;
+    require(matches!(found.mode & S_IFMT, S_IFREG | S_IFDIR), ENOTSUP)?;
+    // SAFETY: zeros are a valid `stat`.
+    let mut to: libc::stat = unsafe { mem::zeroed() };
+    (to.st_ino, to.st_mode, to.st_nlink) = (inode, found.mode, found.links as _);
+    (to.st_uid, to.st_gid, to.st_blksize) = (found.uid, found.gid, IO_BYTES.into());
+    (to.st_size, to.st_blocks) = (
+        found.size as i64,
+        (found.blocks * (task.block_bytes() / 512)) as i64,
+    );
+    (to.st_atime, to.st_atime_nsec) = (found.accessed.seconds, found.accessed.nanoseconds.into());
+    (to.st_mtime, to.st_mtime_nsec) = (found.modified.seconds, found.modified.nanoseconds.into());
+    (to.st_ctime, to.st_ctime_nsec) = (found.changed.seconds, found.changed.nanoseconds.into());
+    Ok(to)
+}
+
+pub(crate) fn statx(task: &Task, inode: u64) -> Result<libc::statx, Errno> {
+    let from = stat(task, inode)?;
+    // SAFETY: zeros are a valid `statx`.
+    let mut to: libc::statx = unsafe { mem::zeroed() };
+    to.stx_mask = libc::STATX_BASIC_STATS;
+    (to.stx_ino, to.stx_mode, to.stx_nlink) = (inode, from.st_mode as u16, from.st_nlink as _);
+    (to.stx_uid, to.stx_gid, to.stx_blksize) = (from.st_uid, from.st_gid, IO_BYTES.into());
+    (to.stx_size, to.stx_blocks) = (from.st_size as u64, from.st_blocks as u64);
+    (to.stx_atime.tv_sec, to.stx_atime.tv_nsec) = (from.st_atime, from.st_atime_nsec as u32);
+    (to.stx_mtime.tv_sec, to.stx_mtime.tv_nsec) = (from.st_mtime, from.st_mtime_nsec as u32);
+    (to.stx_ctime.tv_sec, to.stx_ctime.tv_nsec) = (from.st_ctime, from.st_ctime_nsec as u32);
+    Ok(to)
+}

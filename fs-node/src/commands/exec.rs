@@ -1,0 +1,244 @@
+//! `fs-node exec`: runs a program with the library of `fs-node/preload/`, which makes it a node.
+//!
+//! The settings travel in variables. Each process that becomes a node connects to this one, sends a line when it has
+//! joined, and another with its counts when it has left. Closing the connection tells it to leave, even in a deadlock.
+
+use std::ffi::{OsStr, OsString};
+use std::os::unix::fs::FileExt;
+use std::os::unix::process::ExitStatusExt;
+use std::path::{Path, PathBuf, absolute};
+use std::process::ExitCode;
+use std::time::Duration;
+use std::{env, fs};
+
+use anyhow::{anyhow, bail, ensure};
+use dlm_admin::terminal::Stderr;
+use glockwork_volume::{Access, Device};
+use rustix::process::{Pid, Signal, geteuid, kill_process};
+use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
+use tokio::net::{UnixListener, UnixStream};
+use tokio::process::{Child, Command};
+use tokio::sync::watch;
+use tokio::task::JoinSet;
+use tokio::time::timeout;
+
+use super::EXIT_INTERRUPTED;
+use super::cli::ExecArgs;
+use crate::laboratory::demo::process::interruption;
+
+const LIBRARY: &str = "libglockwork_preload.so";
+/// How long a program may take to end by itself after a signal.
+const GRACE: Duration = Duration::from_secs(2);
+/// How long a node may take to leave. Without its servers, it takes a lease and 10 s.
+const LEAVE_MAX: Duration = Duration::from_secs(30);
+const REPORT_BYTES_MAX: u64 = 256;
+
+/// How a process that has used the volume ended.
+enum Ending {
+    /// It has printed the reason.
+    NotJoined,
+    Crashed,
+    /// With its direct I/Os, retries, lock cycles, the most cycles in one I/O, and fallbacks.
+    Left([u64; 5]),
+}
+
+/// Runs the program, and returns its exit status. `log` is the nodes' log filter.
+pub(crate) async fn exec(args: &ExecArgs, log: &str) -> anyhow::Result<ExitCode> {
+    let directory = args.directory.display();
+    let exists = || args.directory.symlink_metadata().is_ok();
+    ensure!(
+        !exists(),
+        "{directory} exists, so some calls would reach its files; give a --directory that does not"
+    );
+    Device::open(&args.volume, Access::Read)?;
+    let socket = format!("glockwork-exec-{:016x}", dlm_locks::internal::draw()?.seed);
+    let listener = UnixListener::bind(format!("\0{socket}"))?;
+    let interrupted = interruption()?;
+    let mut child = start(args, &socket, log)?;
+    let (leave, leaving) = watch::channel(());
+    let mut nodes = JoinSet::new();
+    let accept = async {
+        while let Ok((node, _)) = listener.accept().await {
+            nodes.spawn(follow(node, leaving.clone()));
+        }
+    };
+    let code = tokio::select! {
+        biased;
+        () = accept => bail!("cannot follow the program's nodes; raise the limit of open files"),
+        code = wait(&mut child, interrupted) => code?,
+    };
+    drop((listener, leave));
+    let endings = timeout(LEAVE_MAX, nodes.join_all()).await;
+    report(
+        args,
+        &endings.unwrap_or_else(|_| vec![Ending::Crashed]),
+        code,
+    )?;
+    ensure!(
+        !exists(),
+        "the program has made {directory} on this machine, and not on the volume; remove it"
+    );
+    Ok(code.into())
+}
+
+async fn wait(child: &mut Child, interrupted: impl Future<Output = ()>) -> anyhow::Result<u8> {
+    tokio::select! {
+        biased;
+        () = interrupted => {}
+        status = child.wait() => {
+            let status = status?;
+            return Ok(status.code().unwrap_or_else(|| 128 + status.signal().unwrap_or(0)) as u8);
+        }
+    }
+    if let Some(program) = child.id().and_then(|id| Pid::from_raw(id as i32)) {
+        kill_process(program, Signal::TERM)?;
+    }
+    let _ = timeout(GRACE, child.wait()).await;
+    Ok(EXIT_INTERRUPTED)
+}
+
+async fn follow(mut node: UnixStream, mut leaving: watch::Receiver<()>) -> Ending {
+    if !node
+        .peer_cred()
+        .is_ok_and(|peer| peer.uid() == geteuid().as_raw())
+    {
+        return Ending::NotJoined;
+    }
+    let (from, mut to) = node.split();
+    let mut lines = BufReader::new(from.take(REPORT_BYTES_MAX)).lines();
+    let read = async {
+        lines.next_line().await.ok()??;
+        let counts = lines.next_line().await.ok().flatten().unwrap_or_default();
+        Some(serde_json::from_str(&counts).map_or(Ending::Crashed, Ending::Left))
+    };
+    let dismiss = async {
+        let _ = leaving.changed().await;
+        let _ = to.shutdown().await;
+        std::future::pending().await
+    };
+    let ending = tokio::select! {
+        ending = read => ending,
+        never = dismiss => never,
+    };
+    ending.unwrap_or(Ending::NotJoined)
+}
+
+/// Prints the nodes' counts, in a line that `dlm workload` reads. Fails if a node has crashed and `code` hides that.
+fn report(args: &ExecArgs, endings: &[Ending], code: u8) -> anyhow::Result<()> {
+    let column = |at: usize| {
+        endings.iter().filter_map(move |ending| match ending {
+            Ending::Left(counts) => Some(counts[at]),
+            Ending::NotJoined | Ending::Crashed => None,
+        })
+    };
+    if let Some(most) = column(3).max() {
+        let [ios, retries, cycles, fallbacks]: [u64; 4] = [0, 1, 2, 4].map(|at| column(at).sum());
+        Stderr::line(format_args!(
+            "fs-node: {}: {ios} direct I/Os, {retries} retries, {cycles} lock cycles (at most {most} in one), \
+             {fallbacks} fallbacks",
+            args.policy
+        ));
+    }
+    if endings.is_empty() {
+        Stderr::line(format_args!(
+            "fs-node: the program has not used the volume, which is at {}",
+            args.directory.display()
+        ));
+    }
+    if endings.iter().any(|it| matches!(it, Ending::Crashed)) {
+        let text = "a node has ended without leaving the cluster, so changes that it had not synced are lost";
+        ensure!(code != 0, text);
+        Stderr::line(format_args!("fs-node: {text}"));
+    }
+    Ok(())
+}
+
+fn start(args: &ExecArgs, socket: &str, log: &str) -> anyhow::Result<Child> {
+    let (program, tls) = (&args.command[0], &args.tls);
+    let shown = program.display();
+    ensure!(
+        is_static(program) != Some(true),
+        "{shown} is linked statically, and loads no library; link it dynamically"
+    );
+    let mut command = Command::new(program);
+    command
+        .args(&args.command[1..])
+        .env("LD_PRELOAD", libraries()?)
+        .kill_on_drop(true);
+    let mut set = |name: &str, value: Option<OsString>| {
+        let name = format!("GLOCKWORK_EXEC_{name}");
+        command
+            .env_remove(&name)
+            .envs(value.map(|value| (name, value)));
+    };
+    for (name, path) in [
+        ("VOLUME", Some(&args.volume)),
+        ("DIRECTORY", Some(&args.directory)),
+        ("TLS_CA", tls.tls_ca.as_ref()),
+        ("TLS_CERT", tls.tls_cert.as_ref()),
+        ("TLS_KEY", tls.tls_key.as_ref()),
+    ] {
+        set(name, path.map(absolute).transpose()?.map(Into::into));
+    }
+    for (name, text) in [
+        ("SOCKET", Some(socket.to_owned())),
+        ("LOG", Some(log.to_owned())),
+        (
+            "NAME",
+            Some(
+                args.name
+                    .clone()
+                    .unwrap_or_else(fs_node::store::process_name),
+            ),
+        ),
+        ("ENDPOINTS", Some(args.endpoints.to_string())),
+        ("POLICY", Some(args.policy.to_string())),
+        ("FENCED", Some(args.fenced.to_string())),
+        ("QUOTA", Some(args.quota.to_string())),
+        ("LOCKSPACE", args.lockspace.clone()),
+        ("HOLD_US", args.hold_ms.map(|ms| (ms * 1000).to_string())),
+    ] {
+        set(name, text.map(Into::into));
+    }
+    command
+        .spawn()
+        .map_err(|error| anyhow!("cannot run {shown}: {error}"))
+}
+
+/// Returns the value for `LD_PRELOAD`.
+fn libraries() -> anyhow::Result<OsString> {
+    let beside = env::current_exe()?.with_file_name(LIBRARY);
+    let path = absolute(env::var_os("GLOCKWORK_PRELOAD").map_or(beside, PathBuf::from))?;
+    let shown = path.display().to_string();
+    ensure!(
+        path.is_file(),
+        "there is no {shown}; run cargo build --workspace --lib, or name the library in GLOCKWORK_PRELOAD"
+    );
+    ensure!(
+        !shown.contains([' ', ':']),
+        "{shown} has a space or a colon, and cannot be preloaded; name a copy in GLOCKWORK_PRELOAD"
+    );
+    let mut all = env::var_os("LD_PRELOAD").unwrap_or_default();
+    all.extend([" ".as_ref(), path.as_os_str()]);
+    Ok(all)
+}
+
+/// Returns whether a 64-bit ELF program lacks an interpreter, or `None` for any other file. See elf(5).
+fn is_static(program: &OsStr) -> Option<bool> {
+    let folders = env::var_os("PATH")
+        .filter(|_| Path::new(program).components().count() == 1)
+        .unwrap_or_default();
+    let file =
+        env::split_paths(&folders).find_map(|folder| fs::File::open(folder.join(program)).ok())?;
+    let field = |at: u64, bytes: usize| {
+        let mut value = [0; 8];
+        file.read_exact_at(&mut value[..bytes], at).ok()?;
+        Some(u64::from_le_bytes(value))
+    };
+    field(0, 5).filter(|magic| magic.to_le_bytes().starts_with(b"\x7fELF\x02"))?;
+    let (table, size, count) = (field(32, 8)?, field(54, 2)?, field(56, 2)?);
+    Some(
+        (0..count)
+            .all(|at| field(table.saturating_add(at * size), 4) != Some(libc::PT_INTERP.into())),
+    )
+}
