@@ -19,6 +19,8 @@ pub mod mounts;
 pub mod names;
 pub mod pattern;
 pub mod protection;
+#[doc(hidden)]
+pub mod ranges;
 pub mod terminal;
 
 mod blocked;

@@ -3,6 +3,9 @@
 use dlm_core::ResourceName;
 use glock_core::{GlockName, GlockType};
 
+use crate::pattern::inode_number;
+use crate::ranges;
+
 /// Returns the resources that a text may stand for, the most likely first. It is read as listings show names: a glock
 /// as `inode 0x102ab` or `2/102ab`, and a byte as `\xNN`. A text that looks like a glock may also be a plain name. The
 /// result is empty if the text is not a valid name.
@@ -13,6 +16,32 @@ pub fn names(text: &[u8]) -> Vec<ResourceName> {
     let mut names: Vec<ResourceName> = glock.map(GlockName::resource).into_iter().collect();
     names.extend(plain.filter(|plain| !names.contains(plain)));
     names
+}
+
+/// Works like [`names`], and also reads the text as an inode number or a range.
+#[doc(hidden)]
+#[must_use]
+pub fn names_in(lockspace: &str, text: &[u8]) -> Vec<ResourceName> {
+    let (mut all, text) = (names(text), String::from_utf8_lossy(text));
+    let range = ranges::name_of(&text).and_then(|name| ResourceName::new(name.as_bytes()).ok());
+    let of_file = inode_number(&text)
+        .into_iter()
+        .flat_map(|inode| of_file(lockspace, inode));
+    let more = Vec::from_iter(of_file.chain(range).filter(|name| !all.contains(name)));
+    all.extend(more);
+    all
+}
+
+/// Lists a file's main resources in a lockspace. Every range lock also takes the block of the whole file.
+#[doc(hidden)]
+#[must_use]
+pub fn of_file(lockspace: &str, number: u64) -> Vec<ResourceName> {
+    if lockspace.ends_with(ranges::SUFFIX) {
+        return Vec::from_iter(ResourceName::new(format!("{number:x} *").as_bytes()));
+    }
+    [GlockType::Inode, GlockType::Flock]
+        .map(|kind| GlockName { kind, number }.resource())
+        .into()
 }
 
 /// Parses `2/102ab` or `inode 0x102ab`.

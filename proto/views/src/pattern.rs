@@ -12,6 +12,7 @@ pub fn fits(pattern: &str, name: &str) -> bool {
 
 /// Returns whether the pattern matches any spelling of a resource's name: the displayed one (`inode 0x102ab`,
 /// `nightly`), `2/102ab` for a gfs2 glock, or the name with `\xNN` for every byte that is not printable ASCII.
+/// A file's resources also match its inode number in decimal, as `6972` or `inode 6972`.
 #[must_use]
 pub fn fits_object(pattern: &str, object: &Object) -> bool {
     let matcher = WildMatch::new(pattern);
@@ -20,9 +21,18 @@ pub fn fits_object(pattern: &str, object: &Object) -> bool {
     let glock = object.glock();
     let as_glock = glock.map(|glock| [object.resource(), glock.to_string()]);
     matcher.matches(&name)
+        || inode_number(pattern).is_some_and(|number| object.inode() == Some(number))
+        || object.range().is_some_and(|(inode, _)| matcher.matches(&object.resource()) || pattern == format!("inode {inode:#x}"))
         || as_glock.iter().flatten().any(|name| matcher.matches(name))
         // Only if the pattern contains an escape. Otherwise `*3*` would match `büro`.
         || (pattern.contains("\\x") && matcher.matches(&in_ascii(&name)))
+}
+
+/// Parses an inode number as `ls -i` prints it.
+#[doc(hidden)]
+#[must_use]
+pub fn inode_number(text: &str) -> Option<u64> {
+    text.strip_prefix("inode ").unwrap_or(text).parse().ok()
 }
 
 fn in_ascii(shown: &str) -> String {
@@ -70,6 +80,9 @@ mod tests {
             ("a\\xfe*", b"a\xffb", false),
             ("inode *", glock, true),
             ("2/102ab", glock, true),
+            ("66219", glock, true),
+            ("inode 66219", glock, true),
+            ("6621", glock, false),
             ("       2*", glock, true),
             ("inode *", b"2/102ab", false),
         ] {

@@ -19,6 +19,12 @@ fn write_graph(text: &mut String, snapshot: &GraphSnapshot) -> fmt::Result {
     writeln!(text, "digraph locks {{")?;
     writeln!(text, "  node [shape=box, fontname=monospace];")?;
     writeln!(text, "  edge [fontname=monospace, fontsize=10];")?;
+    if snapshot.suspected().next().is_some() {
+        writeln!(
+            text,
+            "  label=\"a cycle with a task that may continue is a suspected deadlock\";"
+        )?;
+    }
     let both = |edge: usize| [&snapshot.edges[edge].waiter, &snapshot.edges[edge].holder];
     let tasks: BTreeSet<_> = (0..snapshot.edges.len()).flat_map(both).collect();
     let red: BTreeSet<_> = snapshot

@@ -29,20 +29,26 @@ impl GraphFilter {
         if *self == Self::default() {
             return snapshot;
         }
+        self.apply_among(snapshot, |_| true)
+    }
+
+    /// Works like [`Self::apply`], but only the resources that `has` accepts can match.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn apply_among(
+        &self,
+        snapshot: GraphSnapshot,
+        has: impl Fn(&Object) -> bool,
+    ) -> GraphSnapshot {
+        let wants_edge = |edge: &Edge| has(&edge.object) && self.wants_edge(edge);
         let cycles = snapshot.cycles.iter();
         let cycles: Vec<&Vec<usize>> = cycles
-            .filter(|cycle| {
-                cycle
-                    .iter()
-                    .any(|&edge| self.wants_edge(&snapshot.edges[edge]))
-            })
+            .filter(|cycle| cycle.iter().any(|&edge| wants_edge(&snapshot.edges[edge])))
             .collect();
         let in_cycles: BTreeSet<usize> = cycles.iter().copied().flatten().copied().collect();
         let edges = snapshot.edges.iter().enumerate();
         let kept: Vec<usize> = edges
-            .filter(|(at, edge)| {
-                in_cycles.contains(at) || (!self.cycles_only && self.wants_edge(edge))
-            })
+            .filter(|(at, edge)| in_cycles.contains(at) || (!self.cycles_only && wants_edge(edge)))
             .map(|(at, _)| at)
             .collect();
         let moved = |edge: &usize| kept.binary_search(edge).expect("edges of cycles are kept");
@@ -54,7 +60,8 @@ impl GraphFilter {
         let waited: BTreeSet<&Object> = edges.iter().map(|edge| &edge.object).collect();
         let resources = snapshot.resources.into_iter();
         let resources = resources.filter(|one| {
-            waited.contains(&one.object) || (!self.cycles_only && self.wants_resource(one))
+            waited.contains(&one.object)
+                || (!self.cycles_only && has(&one.object) && self.wants_resource(one))
         });
         GraphSnapshot {
             resources: resources.collect(),

@@ -24,9 +24,15 @@ pub fn render_part(snapshot: &GraphSnapshot, left_out: LeftOut) -> String {
         snapshot: &'a GraphSnapshot,
         #[serde(skip_serializing_if = "Option::is_none")]
         left_out: Option<&'static str>,
+        #[serde(skip_serializing_if = "Vec::is_empty")]
+        suspected: Vec<usize>,
     }
     let left_out = (left_out != LeftOut::Nothing).then(|| left_out.name());
-    let text = serde_json::to_string_pretty(&Part { snapshot, left_out });
+    let text = serde_json::to_string_pretty(&Part {
+        snapshot,
+        left_out,
+        suspected: snapshot.suspected().collect(),
+    });
     text.expect("numbers and strings are always JSON") + "\n"
 }
 
@@ -37,6 +43,10 @@ impl Serialize for Object {
         fields.serialize_field("name", &self.name.to_string())?;
         let glock = self.glock().map(|glock| glock.to_string());
         fields.serialize_field("glock", &glock)?;
+        if let Some((inode, bytes)) = self.range() {
+            fields.serialize_field("inode", &inode)?;
+            fields.serialize_field("bytes", &bytes)?;
+        }
         fields.end()
     }
 }

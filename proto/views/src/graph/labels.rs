@@ -6,7 +6,10 @@ use dlm_core::deadlock::{Reason, Role};
 use dlm_core::{Mode, ResourceName};
 use glock_core::{GlockName, GlockType, State};
 
-use super::{Edge, Object, nesting};
+use super::{Edge, Object, nesting, processes};
+use crate::ranges::{Bytes, SUFFIX};
+
+const UNOPPOSED: &str = "with no lock in its way";
 
 impl Object {
     /// Decodes the name as a glock's, if it has gfs2's layout: 24 bytes, with the type in columns 0 to 7 and the
@@ -20,7 +23,7 @@ impl Object {
     /// locks.
     #[must_use]
     pub fn inode(&self) -> Option<u64> {
-        if self.lockspace.ends_with(".ranges") {
+        if self.lockspace.ends_with(SUFFIX) {
             let (file, _) = str::from_utf8(self.name.as_bytes()).ok()?.split_once(' ')?;
             return u64::from_str_radix(file, 16).ok();
         }
@@ -32,6 +35,24 @@ impl Object {
         .then_some(glock.number)
     }
 
+    /// Returns the lockspace of the file's volume, with [`Self::inode`].
+    #[doc(hidden)]
+    #[must_use]
+    pub fn file(&self) -> Option<(String, u64)> {
+        let volume = self
+            .lockspace
+            .strip_suffix(SUFFIX)
+            .unwrap_or(&self.lockspace);
+        self.inode().map(|inode| (volume.into(), inode))
+    }
+
+    /// Decodes the name as a range lock's: the file's number, and the bytes.
+    pub(crate) fn range(&self) -> Option<(u64, Bytes)> {
+        let inode = self.lockspace.ends_with(SUFFIX).then(|| self.inode())??;
+        let (_, block) = str::from_utf8(self.name.as_bytes()).ok()?.split_once(' ')?;
+        Some((inode, Bytes::of_block(block)?))
+    }
+
     /// Formats a mode. For a glock, adds the glock state in parentheses if its name differs.
     #[must_use]
     pub fn mode(&self, mode: Mode) -> String {
@@ -39,13 +60,19 @@ impl Object {
         let state = STATES.into_iter().find(|state| state.mode() == mode);
         match state.filter(|state| state.name() != mode.name()) {
             Some(state) if self.glock().is_some() => format!("{mode} ({state})"),
+            _ if matches!(mode, Mode::Cr | Mode::Cw) && self.range().is_some() => {
+                format!("{mode} part")
+            }
             _ => mode.to_string(),
         }
     }
 
-    /// Formats the resource without its lockspace: the object that a glock protects, or the quoted name.
+    /// Formats the resource without its lockspace: the object that a glock protects, a range, or the quoted name.
     #[must_use]
     pub fn resource(&self) -> String {
+        if let Some((inode, bytes)) = self.range() {
+            return format!("inode {inode:#x} {bytes}");
+        }
         self.glock().map_or_else(|| quoted(&self.name), protected)
     }
 }
@@ -112,19 +139,30 @@ impl fmt::Display for Edge {
         let mode = object.mode(self.holds);
         match self.reason {
             Reason::Holds => {
-                let role = role(self.role, self.pins);
+                let (holder, role) = (holder.without_path(), role(self.role, self.pins));
                 write!(f, "held by {holder} in {mode}, {role}")
             }
             Reason::Queued if self.is_nested() => write!(f, "through its command {holder}"),
+            Reason::Queued if self.is_unopposed() => f.write_str(UNOPPOSED),
             Reason::Queued => write!(f, "queued behind {holder}, which wants {mode}"),
         }
     }
 }
 
 impl Edge {
-    /// Returns whether the edge leads from a `dlm lock -- COMMAND` to another `dlm lock` that COMMAND has started.
+    /// Returns whether the edge leads from a process to a command that it has started: between two `dlm lock`, or from
+    /// or to a program with a file lock.
     fn is_nested(&self) -> bool {
+        let has_program = self.waiter.owner.max(self.holder.owner) >= processes::FIRST_OWNER;
         nesting::outer(&self.holder.name) == Some(self.waiter.session)
+            || has_program && self.holds == Mode::Nl && !self.is_unopposed()
+    }
+
+    /// Returns whether the task waits only for its own node, or for a recovery.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn is_unopposed(&self) -> bool {
+        (self.holder.session, self.holder.owner, self.holds) == (self.waiter.session, 0, Mode::Nl)
     }
 
     /// Describes the blocking lock, as a label for the edge's arrow.
@@ -133,6 +171,7 @@ impl Edge {
         match self.reason {
             Reason::Holds => format!("held in {mode}, {}", role(self.role, self.pins)),
             Reason::Queued if self.is_nested() => "through its command".into(),
+            Reason::Queued if self.is_unopposed() => UNOPPOSED.into(),
             Reason::Queued => format!("queued behind, wants {mode}"),
         }
     }

@@ -16,6 +16,8 @@ pub mod filter;
 pub mod json;
 pub mod nesting;
 pub mod part;
+#[doc(hidden)]
+pub mod processes;
 pub mod svg;
 pub mod text;
 
@@ -46,13 +48,24 @@ impl GraphSnapshot {
         self.cycles[cycle].iter().map(|&edge| &self.edges[edge])
     }
 
-    /// Returns the cycles that are certainly deadlocks, because all their sessions reported their tasks.
+    /// Returns the cycles that are certainly deadlocks, because all their sessions reported their tasks, and none is
+    /// only [suspected](Cycle::is_suspected).
     ///
     /// For a session in `silent`, the task that last requested a lock is assumed to hold it. But a node caches locks
     /// that no task holds, so a cycle through a stopped or dead node may be only a wait for that node.
     pub fn proven(&self) -> impl Iterator<Item = usize> {
-        let speaks = |edge: &Edge| !self.silent.contains(&edge.waiter.session_name);
+        let speaks = |edge: &Edge| {
+            !self.silent.contains(&edge.waiter.session_name)
+                && !processes::may_continue(&edge.waiter.name)
+        };
         (0..self.cycles.len()).filter(move |&cycle| self.cycle(cycle).all(speaks))
+    }
+
+    /// Returns the cycles that are only [suspected](Cycle::is_suspected).
+    pub fn suspected(&self) -> impl Iterator<Item = usize> {
+        self.rings()
+            .enumerate()
+            .filter_map(|(at, cycle)| cycle.is_suspected().then_some(at))
     }
 
     /// Returns each cycle with its own copy of the edges.
@@ -93,7 +106,15 @@ pub struct Cycle {
 }
 
 impl Cycle {
-    /// Returns whether `other` is the same deadlock, ignoring wait times.
+    /// Returns whether a thread or a process outside the cycle may end it.
+    #[must_use]
+    pub fn is_suspected(&self) -> bool {
+        self.edges
+            .iter()
+            .any(|edge| processes::may_continue(&edge.waiter.name))
+    }
+
+    /// Returns whether `other` is the same deadlock, ignoring wait times and the names of tasks, which may have paths.
     #[must_use]
     pub fn is_same(&self, other: &Self) -> bool {
         let timeless = |cycle: &Self| {
@@ -104,6 +125,10 @@ impl Cycle {
                     ..edge
                 })
                 .collect();
+            for edge in &mut edges {
+                edge.waiter.name.clear();
+                edge.holder.name.clear();
+            }
             // A cycle may start at any edge.
             edges.sort_by(|a, b| (&a.waiter, &a.holder).cmp(&(&b.waiter, &b.holder)));
             edges
@@ -192,6 +217,20 @@ pub struct Task {
     pub name: String,
 }
 
+impl Task {
+    /// Returns the task without the path in its name. That is the file that it waits for, which would mislead next to a
+    /// lock that it holds.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn without_path(&self) -> Self {
+        let name = self.name.split(" on /").next().unwrap_or_default().into();
+        Self {
+            name,
+            ..self.clone()
+        }
+    }
+}
+
 impl fmt::Display for Task {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         if self.name.is_empty() {
@@ -233,6 +272,18 @@ pub(crate) mod examples;
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn every_format_says_that_a_cycle_is_only_suspected() {
+        let mut graph = examples::cross();
+        graph.edges[0].waiter.name = "job[7] on /mnt/a (may continue)".into();
+        assert_eq!(graph.proven().count(), 1);
+        graph.edges[0].waiter.name = "job[7] (may continue) on /mnt/a".into();
+        assert_eq!(graph.proven().count(), 0);
+        for render in [text::render, json::render, dot::render, svg::render] {
+            assert!(render(&graph).to_lowercase().contains("suspected"));
+        }
+    }
 
     #[test]
     fn a_cycle_through_a_silent_session_is_not_proven() {

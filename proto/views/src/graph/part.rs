@@ -10,6 +10,15 @@ pub const ONE_RESOURCE_KEY: &str = "glockwork-one-resource-bin";
 /// In a request, with any value: a large graph is cut down, and never refused.
 pub const SUMMARY_KEY: &str = "glockwork-summary";
 
+/// In a request, with any value: the graph has only the resources with a waiter.
+#[doc(hidden)]
+pub const WAITED_FOR_KEY: &str = "glockwork-waited-for";
+
+/// In a request of `Inspect.Programs`: a volume's lockspace. The reply has the files that its mounts are using, each
+/// with the inode number as the owner and the path as the name.
+#[doc(hidden)]
+pub const PATHS_KEY: &str = "glockwork-paths-bin";
+
 /// In a reply: the [`LeftOut::name`].
 pub const LEFT_OUT_KEY: &str = "glockwork-left-out";
 

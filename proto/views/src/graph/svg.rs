@@ -51,10 +51,19 @@ pub fn render(snapshot: &GraphSnapshot) -> String {
 }
 
 fn caption(snapshot: &GraphSnapshot, left_out: usize) -> String {
-    let mut caption = match snapshot.cycles.len() {
-        0 => String::from("no deadlock"),
-        1 => String::from("1 deadlock"),
-        many => format!("{many} deadlocks"),
+    let suspected = snapshot.suspected().count();
+    let counted = |count, kind| match count {
+        0 => format!("no {kind}"),
+        1 => format!("1 {kind}"),
+        _ => format!("{count} {kind}s"),
+    };
+    let mut caption = match (snapshot.cycles.len() - suspected, suspected) {
+        (certain, 0) => counted(certain, "deadlock"),
+        (0, _) => counted(suspected, "suspected deadlock"),
+        (certain, _) => format!(
+            "{}, and {suspected} suspected",
+            counted(certain, "deadlock")
+        ),
     };
     if snapshot.edges.is_empty() {
         caption.push_str(", nobody waits");

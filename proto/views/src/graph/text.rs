@@ -1,12 +1,15 @@
 //! Renders the lock graph (holders, waiters and deadlocks) as text for a terminal.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::{self, Write};
 
+use dlm_core::Mode;
 use dlm_core::deadlock::Queue;
 
 use super::labels::{role, time};
 use super::part::LeftOut;
 use super::{Cycle, GraphSnapshot, Holder, Lock, Resource};
+use crate::ranges::Bytes;
 
 /// The maximum number of uncontended resources to list. Above this, only their count is printed, because readers are
 /// looking for the contended ones.
@@ -35,21 +38,77 @@ pub fn cycle(snapshot: &GraphSnapshot, cycle: usize) -> Vec<String> {
 /// Formats one deadlock: its number of tasks, then a line for each edge.
 #[must_use]
 pub fn ring(cycle: &Cycle) -> String {
-    let count = cycle.edges.len();
-    let tasks = if count == 1 { "task" } else { "tasks" };
-    let mut text = format!("DEADLOCK of {count} {tasks}:\n");
+    let mut text = title(cycle, cycle.is_suspected()) + "\n";
     for edge in &cycle.edges {
         let _ = writeln!(text, "  {edge}");
     }
     text
 }
 
+/// Formats the line above a deadlock's edges.
+#[doc(hidden)]
+#[must_use]
+pub fn title(cycle: &Cycle, is_suspected: bool) -> String {
+    let count = cycle.edges.len();
+    let tasks = if count == 1 { "task" } else { "tasks" };
+    let kind = if is_suspected {
+        "Suspected deadlock"
+    } else {
+        "DEADLOCK"
+    };
+    format!("{kind} of {count} {tasks}:")
+}
+
+/// Writes the ranges that each task holds, joined from their blocks. Returns the files that it has written.
+fn write_ranges<'a>(
+    text: &mut String,
+    snapshot: &'a GraphSnapshot,
+) -> Result<BTreeSet<(&'a String, u64)>, fmt::Error> {
+    let mut files = BTreeMap::<_, Vec<(_, Bytes)>>::new();
+    for Resource { object, locks } in &snapshot.resources {
+        let Some((inode, bytes)) = object.range() else {
+            continue;
+        };
+        for lock in locks {
+            // The other modes only announce locks on smaller blocks, as PW does in addition to PR.
+            let mode = match lock.granted {
+                Some(Mode::Ex) => Mode::Ex,
+                Some(Mode::Pr | Mode::Pw) => Mode::Pr,
+                _ => continue,
+            };
+            let task = lock.holders.first().map_or("", |it| &it.task);
+            let held = files.entry((&object.lockspace, inode)).or_default();
+            held.push(((&lock.session_name, task, mode), bytes));
+        }
+    }
+    for ((lockspace, inode), held) in files.iter_mut().take(IDLE_RESOURCES_MAX) {
+        writeln!(text, "{lockspace} inode {inode:#x}")?;
+        held.sort_unstable();
+        for run in
+            held.chunk_by(|a, b| a.0 == b.0 && a.1.last.is_some_and(|it| it + 1 == b.1.first))
+        {
+            let ((session, task, mode), mut bytes) = run[0];
+            bytes.last = run[run.len() - 1].1.last;
+            writeln!(
+                text,
+                "  granted     {session:16}  {task:16}  holds {mode} of {bytes}"
+            )?;
+        }
+    }
+    Ok(files.into_keys().take(IDLE_RESOURCES_MAX).collect())
+}
+
 fn write_snapshot(text: &mut String, snapshot: &GraphSnapshot, left_out: LeftOut) -> fmt::Result {
     let is_whole = left_out == LeftOut::Nothing;
     let idle = |resource: &&Resource| !resource.is_contended();
-    let idle_count = snapshot.resources.iter().filter(idle).count();
+    let joined = write_ranges(text, snapshot)?;
+    let rest = snapshot.resources.iter().filter(|it| {
+        let is_joined = |(inode, _)| joined.contains(&(&it.object.lockspace, inode));
+        !(idle(it) && it.object.range().is_some_and(is_joined))
+    });
+    let idle_count = rest.clone().filter(idle).count();
     let shown = |resource: &&Resource| idle_count <= IDLE_RESOURCES_MAX || !idle(resource);
-    for resource in snapshot.resources.iter().filter(shown) {
+    for resource in rest.filter(shown) {
         write_resource(text, resource)?;
     }
     if idle_count > IDLE_RESOURCES_MAX && is_whole {
@@ -58,7 +117,11 @@ fn write_snapshot(text: &mut String, snapshot: &GraphSnapshot, left_out: LeftOut
             "{idle_count} resources that nobody waits for (JSON has them all)"
         )?;
     }
-    if snapshot.resources.is_empty() {
+    // The servers may have no lock for such a wait.
+    for edge in snapshot.edges.iter().filter(|it| it.is_unopposed()) {
+        writeln!(text, "{edge}")?;
+    }
+    if snapshot.resources.is_empty() && snapshot.edges.is_empty() {
         text.push_str(if is_whole {
             "no locks\n"
         } else {
