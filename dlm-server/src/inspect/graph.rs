@@ -8,28 +8,30 @@
 
 use std::collections::BTreeSet;
 
-use dlm_core::deadlock::{self, Graph, NodeReport, ResourceView};
+use dlm_core::deadlock::{self, Graph, NodeReport, ResourceView, Task};
 use dlm_core::{LockspaceId, ResourceName, SessionId, Tick};
 use glockwork_proto::coverage::Coverage;
 use glockwork_proto::holders::HoldersReport;
 use glockwork_proto::limits::GRAPH_REPLY_BYTES_MAX;
 use glockwork_proto::render::{GraphParts, Names};
 use glockwork_proto::{convert, render, wire};
+use glockwork_views::graph::Object;
 use glockwork_views::graph::part::{LEFT_OUT_KEY, LeftOut, RESOURCE_KEY, SUMMARY_KEY};
+use glockwork_views::pattern::fits_object;
 use tokio::time::sleep;
 use tonic::metadata::MetadataValue;
 use tonic::transport::Channel;
 use tonic::{Request, Response, Status};
 
 use super::ask::{holders, others};
+use super::processes::{self, Processes};
 use super::programs::Notes;
-use super::{Look, nesting, pieces, summary};
+use super::{Look, nesting, pieces, summary, waits};
 use crate::access::{Access, Caller};
 use crate::aside::compute;
 use crate::error::LookError;
 use crate::limits::{GRAPH_EDGES_MAX, SECOND_LOOK_AFTER};
 use crate::view::graph::{breaking, dead};
-use crate::view::listing::fits;
 use crate::view::merge::{self, Joined};
 use crate::view::names;
 
@@ -184,6 +186,16 @@ impl Snapshot {
         }
     }
 
+    /// Adds the waits of programs, which are only for display. Returns the tasks that may go on although they wait.
+    fn add_programs(&mut self) -> BTreeSet<Task> {
+        nesting::add(&mut self.graph, &self.reports, &self.names);
+        let mut processes = Processes::new(&self.reports);
+        if !processes.add_locks(&mut self.graph, &self.joined.resources, self.now) {
+            self.left_out = LeftOut::Unsearched;
+        }
+        processes.add_commands(&mut self.graph, &self.names)
+    }
+
     /// Returns the resources in these lockspaces.
     pub(super) fn within(&self, lockspaces: &BTreeSet<LockspaceId>) -> Vec<ResourceView> {
         let resources = self.joined.resources.iter();
@@ -218,7 +230,11 @@ pub(super) async fn take_snapshot<L: Look>(look: &L, scope: &Scope) -> Result<Sn
         // Filter again: the other servers answer with a server's rights, and older versions ignore the pattern.
         let lockspaces = BTreeSet::from_iter(lockspaces);
         let is_wanted = |lockspace, name: &ResourceName| {
-            lockspaces.contains(&lockspace) && fits(pattern, || name.clone())
+            let object = || Object {
+                lockspace: names.lockspace(lockspace),
+                name: name.clone(),
+            };
+            lockspaces.contains(&lockspace) && pattern.is_none_or(|it| fits_object(it, &object()))
         };
         resources.retain(|(_, one)| is_wanted(one.lockspace, &one.name));
         for report in &mut reports {
@@ -263,18 +279,46 @@ fn node_report((session, report): (SessionId, HoldersReport)) -> Option<NodeRepo
 pub(super) async fn confirmed<L: Look>(look: &L, scope: &Scope) -> Result<Snapshot, Status> {
     let take = || async {
         let mut taken = take_snapshot(look, scope).await?;
+        let doubted = compute(|| taken.add_programs());
         scope.check_left_out(taken.left_out)?;
-        compute(|| nesting::add(&mut taken.graph, &taken.reports, &taken.names));
-        Ok::<_, Status>(taken)
+        Ok::<_, Status>((taken, doubted))
     };
-    let first = take().await?;
-    if first.graph.cycles.is_empty() {
-        return Ok(first);
+    let (mut last, mut doubted) = take().await?;
+    if !last.graph.cycles.is_empty() {
+        sleep(SECOND_LOOK_AFTER).await;
+        let first = last.graph;
+        (last, doubted) = take().await?;
+        last.graph = compute(|| processes::confirm(first, &last.graph, &doubted));
     }
-    sleep(SECOND_LOOK_AFTER).await;
-    let mut second = take().await?;
-    second.graph = compute(|| deadlock::confirm(&first.graph, &second.graph));
-    Ok(second)
+    compute(|| {
+        if !waits::add(
+            &mut last.graph,
+            &last.joined.resources,
+            &last.reports,
+            &last.dead,
+            last.now,
+        ) {
+            last.left_out = last.left_out.max(LeftOut::Waits);
+        }
+        processes::name_tasks(&mut last.reports, &last.graph, &doubted);
+    });
+    Ok(last)
+}
+
+/// Asks the mounts of a volume for the paths of the files that they are using.
+pub(super) async fn paths<L: Look>(
+    look: &L,
+    volume: String,
+) -> Result<Vec<wire::Program>, LookError> {
+    let members = look.look(move |machine, _| {
+        let mut open = machine.state().lockspaces().values();
+        open.find(|it| it.name.as_str() == volume)
+            .map(|it| it.sessions.clone())
+    });
+    let members = members.await?.unwrap_or_default();
+    let (reports, _) = holders(look, move |session| members.contains(session)).await?;
+    let reports = reports.into_iter().filter_map(node_report);
+    Ok(compute(|| Notes::new(&Vec::from_iter(reports)).paths()))
 }
 
 /// Answers a client with the graph over all servers.

@@ -13,6 +13,8 @@
 //! | `caches.rs` | the sessions' glock counters |
 //! | `graph.rs` | the cluster's lock graph, confirmed by a second snapshot |
 //! | `programs.rs` | the programs and paths in a graph |
+//! | `processes.rs` | the waits of programs for file locks, and for their commands |
+//! | `waits.rs` | the waits that no task blocks |
 //! | `nesting.rs` | the waits of nested `dlm lock` commands |
 //! | `resource.rs` | the locks and past events of one resource |
 //! | `summary.rs` | trimming a large graph |
@@ -33,6 +35,7 @@ mod locks;
 mod nesting;
 mod operate;
 mod pieces;
+mod processes;
 mod programs;
 mod resource;
 mod search;
@@ -40,6 +43,7 @@ mod service;
 mod summary;
 #[cfg(test)]
 mod tests;
+mod waits;
 mod watch;
 
 use std::time::Duration;

@@ -1,16 +1,17 @@
 //! Adds program names and file paths to a wait-for graph, for display. Mounted filesystem nodes send them as *notes*
 //! ([`Note`]): extra entries in their reports of tasks.
-//!
-//! The locks of `flock` and `fcntl` are not glocks (the locks that a node caches), so the deadlock search sees no task
-//! for them. Their holders and edges are added here, after that search, and only for display.
 
 use std::collections::BTreeMap;
 
-use dlm_core::deadlock::{NodeReport, QUEUED_EDGES_PER_WAIT_MAX};
-use dlm_core::{Owner, ResourceName};
+use dlm_core::deadlock::{NodeReport, Task};
+use dlm_core::{Owner, ResourceName, SessionId};
 use glockwork_proto::holders::Note;
 use glockwork_proto::{convert, wire};
 use glockwork_views::graph::Object;
+use glockwork_views::graph::processes::Fact;
+
+/// The maximum number of paths in a reply, which then stays below the size limit of a graph.
+const PATHS_MAX: usize = 1 << 16;
 
 /// The notes of all sessions.
 pub(super) struct Notes<'a>(BTreeMap<(u64, Owner), &'a str>);
@@ -28,20 +29,40 @@ impl<'a> Notes<'a> {
         self.0.get(&(session, note.owner()?)).copied()
     }
 
-    /// For each lock that a program holds without a glock, adds the program as its holder, and the edges of its wait.
+    /// Returns the name of the program, if the task is the owner of a mount's file locks.
+    pub(super) fn program(&self, task: Task) -> Option<&'a str> {
+        self.get(task.session.0, Note::Program(task.owner))
+    }
+
+    pub(super) fn fact(&self, session: SessionId, fact: Fact) -> Option<&'a str> {
+        self.get(session.0, Note::Program(fact.owner()))
+    }
+
+    /// Lists all paths, each with its file's inode number as the owner.
+    pub(super) fn paths(&self) -> Vec<wire::Program> {
+        let (first, pieces) = (
+            Note::Path { inode: 0, piece: 0 }.owner(),
+            u64::from(Note::PIECES_MAX),
+        );
+        let path = |&(session, key): &(u64, Owner)| {
+            let owner = key.0.checked_sub(first?.0).filter(|it| it % pieces == 0)? / pieces;
+            let name = self.path_of(session, owner)?;
+            Some(wire::Program {
+                session,
+                owner,
+                name,
+            })
+        };
+        self.0.keys().filter_map(path).take(PATHS_MAX).collect()
+    }
+
+    /// For each lock that a program holds without a glock, adds the program as its holder.
     pub(super) fn add_programs(&self, reply: &mut wire::GraphReply) {
         for resource in &mut reply.resources {
-            let mut blockers: Vec<(wire::GraphTask, i32)> = Vec::new();
             let locks = resource.locks.iter_mut();
             for lock in locks.filter(|lock| lock.holders.is_empty()) {
                 let Some(name) = self.get(lock.session, Note::Program(Owner(lock.owner))) else {
                     continue;
-                };
-                let task = wire::GraphTask {
-                    session: lock.session,
-                    session_name: lock.session_name.clone(),
-                    owner: lock.owner,
-                    name: name.into(),
                 };
                 let wants = convert::mode(lock.requested).ok();
                 lock.holders.push(wire::GraphHolder {
@@ -53,30 +74,6 @@ impl<'a> Notes<'a> {
                     age_us: lock.age_us,
                     owner: lock.owner,
                 });
-                let excludes = |(_, holds): &&(wire::GraphTask, i32)| {
-                    wants
-                        .zip(convert::mode(*holds).ok())
-                        .is_some_and(|(wants, holds)| !wants.compatible(holds))
-                };
-                let in_the_way = blockers.iter().filter(|_| wants.is_some()).filter(excludes);
-                for (holder, holds) in in_the_way.take(QUEUED_EDGES_PER_WAIT_MAX) {
-                    reply.edges.push(wire::GraphEdge {
-                        waiter: Some(task.clone()),
-                        holder: Some(holder.clone()),
-                        lockspace: resource.lockspace.clone(),
-                        name: resource.name.clone(),
-                        wants: lock.requested,
-                        holds: *holds,
-                        reason: wire::Reason::Holds.into(),
-                        role: wire::Role::Operation.into(),
-                        pins: 0,
-                        waited_us: lock.age_us,
-                    });
-                }
-                // Granted locks come first.
-                if convert::mode(lock.granted).is_ok() {
-                    blockers.push((task, lock.granted));
-                }
             }
         }
     }
@@ -96,7 +93,18 @@ impl<'a> Notes<'a> {
         // A drawing of the graph has one box per task, so a task needs the same name in all edges. Prefer the file that
         // it waits for.
         let mut paths = BTreeMap::new();
-        let waiters = reply.edges.iter().map(|edge| (&edge.waiter, edge));
+        // A process that waits through its command gets the file that it holds.
+        let is_direct = |edge: &&wire::GraphEdge| {
+            edge.holds() != wire::Mode::Nl
+                || edge.holder.as_ref().is_some_and(|it| {
+                    it.owner == 0 && Some(it.session) == edge.waiter.as_ref().map(|it| it.session)
+                })
+        };
+        let waiters = reply
+            .edges
+            .iter()
+            .filter(is_direct)
+            .map(|edge| (&edge.waiter, edge));
         let holders = reply.edges.iter().map(|edge| (&edge.holder, edge));
         for (task, edge) in waiters.chain(holders) {
             if let Some(task) = task.as_ref().filter(|task| task.owner != 0) {
@@ -121,6 +129,10 @@ impl<'a> Notes<'a> {
             name: ResourceName::new(resource).ok()?,
         }
         .inode()?;
+        self.path_of(session, inode)
+    }
+
+    fn path_of(&self, session: u64, inode: u64) -> Option<String> {
         let pieces =
             (0..Note::PIECES_MAX).map_while(|piece| self.get(session, Note::Path { inode, piece }));
         Some(String::from_iter(pieces)).filter(|path| !path.is_empty())

@@ -8,7 +8,9 @@ use dlm_core::deadlock::Victim;
 use dlm_core::{Epoch, LockId, SessionId, SlotId};
 use glockwork_proto::wire::inspect_client::InspectClient;
 use glockwork_proto::{WireError, convert, render, wire};
-use glockwork_views::graph::part::{LEFT_OUT_KEY, ONE_RESOURCE_KEY, RESOURCE_KEY, SUMMARY_KEY};
+use glockwork_views::graph::part::{
+    LEFT_OUT_KEY, ONE_RESOURCE_KEY, PATHS_KEY, RESOURCE_KEY, SUMMARY_KEY, WAITED_FOR_KEY,
+};
 use prost::Message;
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
@@ -117,7 +119,8 @@ impl<L: Look> wire::inspect_server::Inspect for InspectService<L> {
             lockspace: request.lockspace,
             caller,
             pattern: given.transpose()?,
-            waited_for: request.local && request.waited_for,
+            waited_for: request.local && request.waited_for
+                || metadata.contains_key(WAITED_FOR_KEY),
             summary: metadata.contains_key(SUMMARY_KEY),
             paths: true,
         };
@@ -241,9 +244,15 @@ impl<L: Look> wire::inspect_server::Inspect for InspectService<L> {
         &self,
         request: Request<wire::ProgramsRequest>,
     ) -> Result<Response<wire::ProgramsReply>, Status> {
-        let (caller, request) = (self.caller(&request)?, request.into_inner());
+        let (caller, (metadata, _, request)) = (self.caller(&request)?, request.into_parts());
         caller.check_look_at("")?;
         let _permit = self.limiters(&caller, false).graphs.acquire().await?;
+        if let Some(volume) = metadata.get_bin(PATHS_KEY) {
+            let volume = pattern(volume.to_bytes().as_deref().ok())?;
+            caller.check_look_at(&volume)?;
+            let programs = graph::paths(&self.look, volume).await?;
+            return Ok(Response::new(wire::ProgramsReply { programs }));
+        }
         let programs = programs(&self.look, request.sessions).await?;
         Ok(Response::new(programs))
     }

@@ -83,11 +83,17 @@ impl Listing<ResourceView> {
     }
 }
 
-/// Checks whether a name matches the pattern. Without a pattern, every name does.
-pub(crate) fn fits(pattern: Option<&str>, name: impl FnOnce() -> ResourceName) -> bool {
+/// Checks whether a name may match the pattern, in any lockspace. Without a pattern, every name does.
+fn fits(pattern: Option<&str>, name: impl FnOnce() -> ResourceName) -> bool {
     pattern.is_none_or(|pattern| {
-        let (lockspace, name) = (String::new(), name());
-        fits_object(pattern, &Object { lockspace, name })
+        let mut object = Object {
+            lockspace: String::new(),
+            name: name(),
+        };
+        if object.glock().is_none() {
+            object.lockspace.push_str(glockwork_views::ranges::SUFFIX);
+        }
+        fits_object(pattern, &object)
     })
 }
 

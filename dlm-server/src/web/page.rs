@@ -182,9 +182,14 @@ pub(super) fn graph(fetched: GraphResult) -> String {
         Err(error) => return paragraph("trouble", &error.to_string()),
     };
     let mut html = String::new();
-    for cycle in 0..graph.cycles.len() {
+    for (cycle, ring) in graph.rings().enumerate() {
+        let kind = if ring.is_suspected() {
+            "Suspected deadlock"
+        } else {
+            "Deadlock"
+        };
         let lines = text::cycle(&graph, cycle);
-        let title = format!("Deadlock of {}", counted(lines.len(), "task", "tasks"));
+        let title = format!("{kind} of {}", counted(lines.len(), "task", "tasks"));
         html.push_str(&paragraph("summary deadlock", &title));
         html.push_str(&list("deadlock", lines));
     }
@@ -230,7 +235,12 @@ fn counted(count: usize, one: &str, many: &str) -> String {
 fn resources(graph: &GraphSnapshot, left_out: LeftOut) -> String {
     let contended = graph.resources.iter().filter(|one| one.is_contended());
     let rows: Vec<[Cell; 5]> = contended
-        .flat_map(|resource| resource.locks.iter().map(move |lock| row(resource, lock)))
+        .flat_map(|resource| {
+            resource
+                .locks
+                .iter()
+                .flat_map(move |lock| rows_of(resource, lock))
+        })
         .collect();
     let total = counted(graph.resources.len(), "resource", "resources");
     let caption = match left_out {
@@ -241,18 +251,36 @@ fn resources(graph: &GraphSnapshot, left_out: LeftOut) -> String {
     table(&caption, columns, rows, ROWS_MAX)
 }
 
-fn row(resource: &Resource, lock: &Lock) -> [Cell; 5] {
+/// Makes a row for a lock, and one for each task that waits for it.
+fn rows_of(resource: &Resource, lock: &Lock) -> Vec<[Cell; 5]> {
     let mode = |mode: Option<_>| mode.map(|mode| resource.object.mode(mode));
-    [
-        Cell::Link {
-            text: resource.object.to_string(),
-            address: address(&resource.object),
-        },
-        lock.session_name.clone().into(),
-        mode(lock.granted).unwrap_or_default().into(),
-        mode(lock.requested).unwrap_or_default().into(),
-        time(lock.age_us).into(),
-    ]
+    let row = |who: String, granted, wanted, age_us| {
+        let (text, address) = (resource.object.to_string(), address(&resource.object));
+        let [granted, wanted] = [granted, wanted].map(|it| mode(it).unwrap_or_default().into());
+        [
+            Cell::Link { text, address },
+            who.into(),
+            granted,
+            wanted,
+            time(age_us).into(),
+        ]
+    };
+    let session = &lock.session_name;
+    let mut rows = vec![row(
+        session.clone(),
+        lock.granted,
+        lock.requested,
+        lock.age_us,
+    )];
+    for it in lock.holders.iter().filter(|it| !it.granted) {
+        rows.push(row(
+            format!("{session}/{}", it.task),
+            None,
+            Some(it.mode),
+            it.age_us,
+        ));
+    }
+    rows
 }
 
 #[cfg(test)]

@@ -12,7 +12,9 @@ use axum::{Extension, Router};
 use dlm_core::visible;
 use glockwork_net::metrics::negotiate;
 use glockwork_proto::convert;
+use glockwork_views::events::History;
 use glockwork_views::graph::{Object, json, svg};
+use glockwork_views::names::names_in;
 use hyper::body::Incoming;
 use hyper::header::{
     ACCEPT, ALLOW, CACHE_CONTROL, CONTENT_SECURITY_POLICY, CONTENT_TYPE, HeaderMap, HeaderName,
@@ -26,6 +28,7 @@ use tonic::codegen::Service;
 
 use super::data::PageError;
 use super::live::{Connection, LISTENERS_MAX};
+use super::tables::paragraph;
 use super::{Site, Whole, history, page};
 use crate::error::LookError;
 use crate::inspect::Look;
@@ -111,11 +114,37 @@ async fn index<L: Look>(site: SiteState<L>) -> Response {
 
 async fn resource_history<L: Look>(site: SiteState<L>, uri: Uri) -> Reply {
     let query = Query::of(&uri);
-    let object = Object {
-        lockspace: query.text("lockspace")?,
-        name: convert::resource_name(&query.bytes("name")).map_err(LookError::from)?,
+    let (lockspace, text) = (query.text("lockspace")?, query.bytes("name"));
+    let name = convert::resource_name(&text).map_err(LookError::from)?;
+    let mut object = Object { lockspace, name };
+    let has_locks = |found: &Result<History, _>| {
+        found
+            .iter()
+            .flat_map(|it| &it.events)
+            .any(|it| !it.kind.is_of_slot())
     };
-    let mut html = history::of_resource(&object, site.data.history(&object).await);
+    let exact = site.data.history(&object).await;
+    let (is_exact, mut html) = (exact.is_err() || has_locks(&exact), String::new());
+    let exact = history::of_resource(&object, exact);
+    for name in names_in(&object.lockspace, &text)
+        .into_iter()
+        .filter(|_| !is_exact)
+    {
+        object.name = name;
+        let found = site.data.history(&object).await;
+        if found.is_err() || has_locks(&found) {
+            html += &history::of_resource(&object, found);
+        }
+    }
+    if html.is_empty() {
+        html = exact;
+    }
+    if !is_exact && text.starts_with(b"/") {
+        html += &paragraph(
+            "trouble",
+            "this page knows no paths; name a file by its number from ls -i",
+        );
+    }
     if !query.has("part") {
         html = page::whole(&site.data, &html).await;
     }

@@ -1,0 +1,262 @@
+//! Adds the waits of programs for a mount's `flock` and `fcntl` locks to a wait-for graph. Each open file may be an
+//! owner of its own, so the vertices are processes. A process also waits through its command, as `flock FILE COMMAND`
+//! and `dlm lock` do.
+//!
+//! These edges rest on what the mounts read in `/proc`, and Linux breaks no such cycle. So they are only for display,
+//! and no request is ever failed because of them.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::iter::successors;
+
+use dlm_core::deadlock::{
+    self, Edge, Graph, LockView, NodeReport, QUEUED_EDGES_PER_WAIT_MAX, Reason, ResourceView, Task,
+};
+use dlm_core::{Mode, Owner, SessionId, Tick};
+use glockwork_proto::limits::NAME_BYTES_MAX;
+use glockwork_proto::render::Names;
+use glockwork_views::graph::processes::{DLM, Fact, MAY_CONTINUE, OTHER};
+
+use super::programs::Notes;
+use super::waits::{task_of, wait_of};
+use crate::limits::GRAPH_EDGES_MAX;
+
+/// Bounds a walk from parents to children, which a mount reads at different moments.
+const GENERATIONS_MAX: usize = 64;
+
+/// The session of a machine's first mount, and a process id there.
+type Process = (SessionId, u32);
+
+pub(super) struct Processes<'a> {
+    notes: Notes<'a>,
+    /// The sessions of each machine's mounts.
+    machines: BTreeMap<&'a str, Vec<SessionId>>,
+    /// The task that stands for a process, or for one of its threads.
+    vertices: BTreeMap<(Process, Option<&'a str>), Task>,
+}
+
+impl<'a> Processes<'a> {
+    pub(super) fn new(reports: &'a [NodeReport]) -> Self {
+        let (notes, mut machines) = (Notes::new(reports), BTreeMap::<_, Vec<_>>::new());
+        for report in reports {
+            if let Some(machine) = notes.fact(report.session, Fact::Machine) {
+                machines.entry(machine).or_default().push(report.session);
+            }
+        }
+        Self {
+            notes,
+            machines,
+            vertices: BTreeMap::new(),
+        }
+    }
+
+    fn mounts_beside(&self, session: SessionId) -> Option<&Vec<SessionId>> {
+        self.machines.get(self.notes.fact(session, Fact::Machine)?)
+    }
+
+    /// Returns the process behind the owner of a file lock, whose name is like `sqlite3[812]`.
+    fn process_of(&self, task: Task) -> Option<Process> {
+        let (_, id) = self
+            .notes
+            .program(task)?
+            .strip_suffix(']')?
+            .rsplit_once('[')?;
+        let machine = self
+            .mounts_beside(task.session)
+            .map_or(task.session, |all| all[0]);
+        Some((machine, id.parse().ok()?))
+    }
+
+    /// Returns the process of a `dlm lock`, whose session has a name like `host:812`, with a long host cut short.
+    fn command_named(&self, name: &str) -> Option<Process> {
+        let (start, id) = name.rsplit_once(':')?;
+        let id = id.parse().ok()?;
+        let is_host =
+            |host: &str| host == start || name.len() == NAME_BYTES_MAX && host.starts_with(start);
+        self.machines
+            .values()
+            .map(|all| (all[0], id))
+            .find(|&process| {
+                self.notes.fact(process.0, Fact::Host).is_some_and(is_host)
+                    && self.state(process).0 == DLM
+            })
+    }
+
+    /// Returns a process's kind, and the child that it waits for.
+    fn state(&self, (machine, id): Process) -> (&'a str, Option<Process>) {
+        let mut mounts = self.mounts_beside(machine).into_iter().flatten();
+        let fact =
+            mounts.find_map(|&mount| self.notes.fact(mount, Fact::Process(id))?.split_once(' '));
+        let (kind, child) = fact.unwrap_or((OTHER, ""));
+        let child = child.parse().ok().filter(|&child| child != 0);
+        (kind, child.map(|child| (machine, child)))
+    }
+
+    fn vertex(&mut self, task: Task, by_thread: bool) -> Task {
+        let Some(process) = self.process_of(task) else {
+            return task;
+        };
+        let thread = self.notes.fact(task.session, Fact::Thread(task.owner));
+        *self
+            .vertices
+            .entry((process, thread.filter(|_| by_thread)))
+            .or_insert(task)
+    }
+
+    /// Adds an edge from each program that waits for a file lock to the holders. Such a request overtakes other
+    /// waiters, so none of them is in its way. Returns whether the graph had room for all edges.
+    pub(super) fn add_locks(
+        &mut self,
+        graph: &mut Graph,
+        resources: &[ResourceView],
+        now: Tick,
+    ) -> bool {
+        let mut waits = Vec::new();
+        // The holder of a file's serialization lock waits for no other program.
+        for resource in resources
+            .iter()
+            .filter(|it| !it.name.as_bytes().ends_with(b" door"))
+        {
+            for lock in resource.locks.iter().filter(|it| it.requested.is_some()) {
+                if self.notes.program(task_of(lock)).is_some() {
+                    self.vertex(task_of(lock), false);
+                    self.vertex(task_of(lock), true);
+                    waits.extend(wait_of(resource, lock, now).map(|wait| (resource, wait)));
+                }
+            }
+        }
+        let waiting = BTreeSet::from_iter(self.vertices.keys().map(|key| key.0));
+        let mut blockers = BTreeMap::new();
+        for (resource, wait) in waits {
+            let known = blockers.entry((resource.lockspace, &resource.name, wait.wants));
+            let locks = known.or_insert_with(|| self.blockers(resource, wait.wants, &waiting));
+            for lock in locks.iter().filter(|it| task_of(it) != wait.waiter) {
+                // Threads that take turns at a lock are no cycle.
+                let by_thread = self.process_of(wait.waiter) == self.process_of(task_of(lock));
+                graph.edges.push(Edge {
+                    waiter: self.vertex(wait.waiter, by_thread),
+                    holder: self.vertex(task_of(lock), by_thread),
+                    holds: lock.granted.unwrap_or(Mode::Nl),
+                    reason: Reason::Holds,
+                    holder_serial: lock.serial,
+                    ..wait.clone()
+                });
+            }
+            if graph.edges.len() > GRAPH_EDGES_MAX {
+                return false;
+            }
+        }
+        true
+    }
+
+    /// Lists the programs' locks that exclude `wants`: the first few, and all that may be part of a cycle.
+    fn blockers<'r>(
+        &self,
+        resource: &'r ResourceView,
+        wants: Mode,
+        waiting: &BTreeSet<Process>,
+    ) -> Vec<&'r LockView> {
+        let (mut found, waits) = (Vec::new(), |it| {
+            waiting.contains(&it) || self.state(it).1.is_some()
+        });
+        for lock in &resource.locks {
+            if lock.granted.is_some_and(|held| !held.compatible(wants))
+                && self.notes.program(task_of(lock)).is_some()
+                && (found.len() < QUEUED_EDGES_PER_WAIT_MAX
+                    || self.process_of(task_of(lock)).is_some_and(waits))
+            {
+                found.push(lock);
+            }
+        }
+        found
+    }
+
+    /// Adds an edge from each process to its nearest descendant that waits for a lock, and searches for cycles again.
+    /// Returns the tasks that may go on although they wait.
+    pub(super) fn add_commands(mut self, graph: &mut Graph, names: &Names) -> BTreeSet<Task> {
+        let (mut doubted, mut added) = (BTreeSet::new(), Vec::new());
+        if self.vertices.is_empty() {
+            return doubted;
+        }
+        for (&session, name) in &names.sessions {
+            let (process, owner) = (self.command_named(name.as_str()), Owner(0));
+            self.vertices
+                .extend(process.map(|it| ((it, None), Task { session, owner })));
+        }
+        let waits = BTreeMap::from_iter(graph.edges.iter().map(|edge| (edge.waiter, edge)));
+        let holders = BTreeSet::from_iter(graph.edges.iter().map(|edge| edge.holder));
+        for (&(process, thread), &task) in self
+            .vertices
+            .iter()
+            .filter(|it| holders.contains(it.1) || waits.contains_key(it.1))
+        {
+            for parent in successors(Some(process), |&it| self.state(it).1).take(GENERATIONS_MAX) {
+                let (kind, child) = self.state(parent);
+                // A `dlm lock` that waits already has its edge from `nesting.rs`.
+                if task.owner == Owner(0) && waits.contains_key(&task) {
+                    break;
+                }
+                doubted.extend((kind == OTHER).then_some(task));
+                if let Some(&wait) = child.and_then(|it| waits.get(self.vertices.get(&(it, None))?))
+                {
+                    added.extend(thread.is_none().then(|| Edge {
+                        waiter: task,
+                        holder: wait.waiter,
+                        holds: Mode::Nl,
+                        reason: Reason::Queued,
+                        holder_serial: wait.waiter_serial,
+                        ..wait.clone()
+                    }));
+                    break;
+                }
+            }
+        }
+        graph.edges.append(&mut added);
+        *graph = deadlock::confirm(graph, graph);
+        doubted
+    }
+}
+
+/// Works like [`deadlock::confirm`], but lets no cycle through a `doubted` task hide a certain one.
+pub(super) fn confirm(mut first: Graph, second: &Graph, doubted: &BTreeSet<Task>) -> Graph {
+    let all = deadlock::confirm(&first, second);
+    if doubted.is_empty() {
+        return all;
+    }
+    first.edges.retain(|edge| !doubted.contains(&edge.waiter));
+    let mut certain = deadlock::confirm(&first, second);
+    let is_doubted = |&edge: &usize| doubted.contains(&second.edges[edge].waiter);
+    certain.cycles.extend(
+        all.cycles
+            .into_iter()
+            .filter(|it| it.iter().any(is_doubted)),
+    );
+    certain
+}
+
+/// Adds the names of the graph's programs to the reports, with a mark on the `doubted` tasks of cycles.
+pub(super) fn name_tasks(reports: &mut Vec<NodeReport>, graph: &Graph, doubted: &BTreeSet<Task>) {
+    let notes = Notes::new(reports);
+    let tasks = BTreeSet::from_iter(graph.edges.iter().flat_map(|it| [it.waiter, it.holder]));
+    let in_cycles = BTreeSet::from_iter(
+        graph
+            .cycles
+            .iter()
+            .flatten()
+            .map(|&it| graph.edges[it].waiter),
+    );
+    let named = Vec::from_iter(tasks.into_iter().filter_map(|task| {
+        let name = match doubted.contains(&task) && in_cycles.contains(&task) {
+            true => format!(
+                "{}{MAY_CONTINUE}",
+                notes.program(task).unwrap_or("dlm lock")
+            ),
+            false => notes.program(task)?.into(),
+        };
+        Some(NodeReport {
+            session: task.session,
+            tasks: vec![(task.owner, name)],
+            glocks: Vec::new(),
+        })
+    }));
+    reports.extend(named);
+}
