@@ -35,7 +35,9 @@ pub use request::{ANSWER_WAIT_MAX, InspectError};
 pub use watch::{Heard, Missed, News, WATCH_SILENCE_MAX, Watch, WatchFilter, history, watch};
 
 use crate::graph::GraphSnapshot;
-use crate::graph::part::{LEFT_OUT_KEY, LeftOut, RESOURCE_KEY, SUMMARY_KEY};
+use crate::graph::part::{
+    LEFT_OUT_KEY, LeftOut, PATHS_KEY, RESOURCE_KEY, SUMMARY_KEY, WAITED_FOR_KEY,
+};
 pub(crate) use request::{answer, channel, unreadable};
 use request::{connect, next, refused};
 
@@ -108,6 +110,9 @@ pub struct GraphQuery {
     pub resource: Option<String>,
     /// If too many locks wait, return the deadlocks and the longest waits instead of an error.
     pub summary: bool,
+    /// Only resources with a waiter. Older servers ignore it.
+    #[doc(hidden)]
+    pub waited_for: bool,
 }
 
 /// Fetches a part of the lock graph, and what the servers omitted from it because of its size.
@@ -126,6 +131,9 @@ pub async fn graph_part(
     }
     if query.summary {
         metadata.insert(SUMMARY_KEY, MetadataValue::from_static("1"));
+    }
+    if query.waited_for {
+        metadata.insert(WAITED_FOR_KEY, MetadataValue::from_static("1"));
     }
     // Wrap the response again, so that its metadata survives unwrapping.
     let asking = async { client.graph(request).await.map(tonic::Response::new) };
@@ -189,4 +197,15 @@ pub async fn programs(servers: &Servers, sessions: Vec<u64>) -> Result<Vec<Progr
         name: one.name,
     });
     Ok(programs.collect())
+}
+
+/// Lists the inode number and the path of each file that a volume's mounts are using. An older server lists none.
+#[doc(hidden)]
+pub async fn paths(servers: &Servers, volume: &str) -> Result<Vec<(u64, String)>, InspectError> {
+    let (endpoint, mut client) = connect(servers).await?;
+    let mut request = tonic::Request::new(wire::ProgramsRequest::default());
+    let volume = MetadataValue::from_bytes(volume.as_bytes());
+    request.metadata_mut().insert_bin(PATHS_KEY, volume);
+    let files = answer(&endpoint, client.programs(request)).await?.programs;
+    Ok(files.into_iter().map(|it| (it.owner, it.name)).collect())
 }

@@ -16,6 +16,7 @@ use dlm_locks::Servers;
 use tokio::time::sleep;
 
 use crate::error::CommandError;
+use crate::files::Selection;
 use crate::signals::until_interrupted;
 use crate::{duration, output, warning};
 
@@ -38,7 +39,7 @@ pub(crate) struct GraphArguments {
     lockspace: Option<String>,
 
     /// Show only resources whose names match: * matches any text, ? one character. A glock matches as "inode 0x102ab"
-    /// or "2/102ab".
+    /// or "2/102ab". A file matches by its path, or by its number from `ls -i`.
     #[arg(long, value_name = "PATTERN", value_parser = NonEmptyStringValueParser::new())]
     resource: Option<String>,
 
@@ -144,12 +145,13 @@ impl GraphArguments {
     async fn fetch_unfiltered(
         &self,
         servers: &Servers,
+        pattern: Option<String>,
     ) -> Result<(GraphSnapshot, LeftOut), InspectError> {
         let mut query = GraphQuery::default();
         query.lockspace.clone_from(&self.lockspace);
         let mut whole = graph_part(servers, &query).await;
         let is_refused = matches!(whole, Err(InspectError::Refused { .. }));
-        query.resource.clone_from(&self.resource);
+        query.resource = pattern;
         query.summary = self.cycles_only;
         if is_refused && (query.summary || query.resource.is_some()) {
             return graph_part(servers, &query).await;
@@ -169,16 +171,22 @@ impl GraphArguments {
     }
 
     async fn fetch(&self, servers: &Servers) -> Result<PartialGraph, CommandError> {
-        let (graph, left_out) = self.fetch_unfiltered(servers).await?;
+        let selection = Selection::find(servers, self.resource.as_deref()).await?;
+        let (graph, left_out) = self
+            .fetch_unfiltered(servers, selection.pattern_for_servers())
+            .await?;
+        if !graph.resources.iter().any(|it| selection.has(&it.object)) {
+            selection.check_found()?;
+        }
         let filter = GraphFilter {
             lockspace: None,
-            resource: self.resource.clone(),
+            resource: None,
             node: self.node.clone(),
             cycles_only: self.cycles_only,
             waits_longer_than_us: self.waits_longer_than.map(duration::micros),
         };
         let stalls = dlm_admin::nodes::stalls(&graph);
-        let graph = filter.apply(graph);
+        let graph = filter.apply_among(graph, |object| selection.has(object));
         Ok(PartialGraph {
             graph,
             left_out,

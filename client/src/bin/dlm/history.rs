@@ -1,6 +1,7 @@
 //! `dlm history`: prints the recent lock events of one resource, from the server that is its master. Resources are
 //! hashed into *slots*; each slot has one master, and an *epoch* that grows when its master changes.
 
+use std::ffi::OsString;
 use std::fmt::Write;
 use std::os::unix::ffi::OsStrExt;
 use std::time::SystemTime;
@@ -9,10 +10,11 @@ use clap::Args;
 use dlm_admin::events::{self, EventDocument, History};
 use dlm_admin::graph::Object;
 use dlm_admin::{inspect, names};
-use dlm_locks::{ResourceName, Servers};
+use dlm_locks::Servers;
 use serde::Serialize;
 
 use crate::error::CommandError;
+use crate::files::Selection;
 use crate::output;
 
 #[derive(Debug, Args)]
@@ -21,9 +23,10 @@ pub(crate) struct HistoryArguments {
     #[arg(value_name = "LOCKSPACE", value_parser = clap::builder::NonEmptyStringValueParser::new())]
     lockspace: String,
 
-    /// The resource as listings show it: a glock as "inode 0x102ab" or as 2/102ab, a byte as \xNN.
-    #[arg(value_name = "RESOURCE", value_parser = CandidatesParser)]
-    resource: Candidates,
+    /// The resource as listings show it: a glock as "inode 0x102ab" or as 2/102ab, a byte as \xNN. Or a file's path, or
+    /// its number from `ls -i`.
+    #[arg(value_name = "RESOURCE")]
+    resource: OsString,
 
     /// Print one JSON document.
     #[arg(long)]
@@ -36,34 +39,6 @@ resources. It has no events from before it took over a resource's slot.
 
 Example: show the events of a file's lock
   dlm history volume 'inode 0x102ab'";
-
-/// The resources that the argument may name, most likely first. Never empty. There can be several, because the text may
-/// be a literal name or the displayed form of one.
-#[derive(Clone, Debug)]
-struct Candidates(Vec<ResourceName>);
-
-/// The parser for `Candidates`.
-#[derive(Clone)]
-struct CandidatesParser;
-
-impl clap::builder::TypedValueParser for CandidatesParser {
-    type Value = Candidates;
-
-    fn parse_ref(
-        &self,
-        command: &clap::Command,
-        _: Option<&clap::Arg>,
-        value: &std::ffi::OsStr,
-    ) -> Result<Candidates, clap::Error> {
-        let names = names::names(value.as_bytes());
-        if names.is_empty() {
-            let why = "a resource's name has at most 64 bytes\n";
-            let error = clap::Error::raw(clap::error::ErrorKind::ValueValidation, why);
-            return Err(error.with_cmd(command));
-        }
-        Ok(Candidates(names))
-    }
-}
 
 /// The output of `--json`.
 #[derive(Serialize)]
@@ -83,12 +58,13 @@ pub(crate) async fn run(
     servers: &Servers,
     arguments: &HistoryArguments,
 ) -> Result<(), CommandError> {
-    let (object, history) = find(servers, arguments).await?;
+    let found = find(servers, arguments).await?;
     let fetched_at = SystemTime::now();
     let rendered = if arguments.json {
+        let (object, history) = &found[0];
         let events = history.events.iter();
         output::json(&Document {
-            object: &object,
+            object,
             server: history.server.0,
             slot: history.slot.number(),
             epoch: history.epoch.0,
@@ -98,31 +74,56 @@ pub(crate) async fn run(
                 .collect(),
         })
     } else {
-        text(&object, &history, fetched_at)
+        Vec::from_iter(
+            found
+                .iter()
+                .map(|(object, history)| text(object, history, fetched_at)),
+        )
+        .join("\n")
     };
     output::write(None, &rendered)
 }
 
-/// Fetches the history of the first candidate that has lock events (not just events of its slot), or else of the first
-/// candidate.
+/// Fetches the histories of the resources that the argument may name, most likely first: those with lock events (not
+/// just events of their slots), or else the first.
 async fn find(
     servers: &Servers,
     arguments: &HistoryArguments,
-) -> Result<(Object, History), CommandError> {
-    let mut found = None;
-    for name in &arguments.resource.0 {
-        let history = inspect::history(servers, &arguments.lockspace, name).await?;
-        let has_lock_events = history.events.iter().any(|event| !event.kind.is_of_slot());
-        let object = Object {
-            lockspace: arguments.lockspace.clone(),
-            name: name.clone(),
-        };
-        if has_lock_events {
-            return Ok((object, history));
-        }
-        found.get_or_insert((object, history));
+) -> Result<Vec<(Object, History)>, CommandError> {
+    let (lockspace, text) = (&arguments.lockspace, &arguments.resource);
+    let selection = Selection::find(servers, text.to_str()).await?;
+    let object = |name| Object {
+        lockspace: lockspace.clone(),
+        name,
+    };
+    let of_files = selection
+        .files
+        .iter()
+        .flat_map(|file| names::of_file(lockspace, file.1));
+    let of_files = of_files.map(object).filter(|it| selection.has(it));
+    let mut found = Vec::new();
+    for object in names::names_in(lockspace, text.as_bytes())
+        .into_iter()
+        .map(object)
+        .chain(of_files)
+    {
+        let history = inspect::history(servers, lockspace, &object.name).await?;
+        found.push((object, history));
     }
-    Ok(found.expect("there is at least one candidate"))
+    let has_locks =
+        |(_, history): &(Object, History)| history.events.iter().any(|it| !it.kind.is_of_slot());
+    if found.iter().any(has_locks) {
+        found.retain(has_locks);
+    } else {
+        selection.check_found()?;
+        found.truncate(1);
+    }
+    match found.is_empty() {
+        true => Err(CommandError::Usage(
+            "a resource's name has at most 64 bytes",
+        )),
+        false => Ok(found),
+    }
 }
 
 fn text(object: &Object, history: &History, fetched_at: SystemTime) -> String {

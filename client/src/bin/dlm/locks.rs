@@ -1,17 +1,18 @@
 //! `dlm locks`: lists the cluster's granted and waiting locks, and streams them as text or JSON.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write;
 
 use clap::Args;
-use dlm_admin::graph::time;
+use dlm_admin::graph::{Edge, GraphSnapshot, time};
 use dlm_admin::inspect::{self, Lock, Resource};
-use dlm_admin::pattern::fits_object;
+use dlm_admin::pattern::inode_number;
 use dlm_locks::{Mode, Servers};
 
 use crate::error::CommandError;
+use crate::files::Selection;
 use crate::output::{Elements, Output};
-use crate::{status, warning};
+use crate::{status, waits, warning};
 
 #[derive(Debug, Args)]
 pub(crate) struct LocksArguments {
@@ -20,11 +21,11 @@ pub(crate) struct LocksArguments {
     lockspace: Option<String>,
 
     /// Show only resources whose displayed names match: * matches any text, ? one character. A glock matches as
-    /// "inode 0x102ab" or "2/102ab".
+    /// "inode 0x102ab" or "2/102ab". A file matches by its path, or by its number from `ls -i`.
     #[arg(long, value_name = "PATTERN")]
     name: Option<String>,
 
-    /// Show only waiting and converting locks.
+    /// Show only waiting and converting locks, and the tasks that wait within a node.
     #[arg(long)]
     waiting: bool,
 
@@ -52,11 +53,13 @@ Example: list the waiting locks whose names start with job
 const HEADER: &str = "MODE     TIME           TOKEN    TASK  SESSION             RESOURCE\n";
 
 pub(crate) async fn run(servers: &Servers, arguments: &LocksArguments) -> Result<(), CommandError> {
+    let selection = Selection::find(servers, arguments.name.as_deref()).await?;
+    let graph = arguments.graph(servers, &selection).await;
+    let (tasks, mut programs) = (tasks_of(&graph), None::<Programs>);
     let mut locks = inspect::locks(servers, arguments.lockspace.as_deref()).await?;
     let mut output = Output::open(None)?;
     let mut elements = Elements::begin();
-    let (mut text, mut any) = (String::new(), false);
-    let mut programs: Option<Programs> = None;
+    let (mut text, mut any, mut is_known) = (String::new(), false, false);
     if arguments.json {
         text.push_str("{\"locks\": [");
     }
@@ -67,7 +70,8 @@ pub(crate) async fn run(servers: &Servers, arguments: &LocksArguments) -> Result
         let Some(mut part) = locks.next_part().await? else {
             break;
         };
-        if !arguments.select(&mut part) {
+        is_known = is_known || selection.has(&part.object);
+        if !arguments.select(&selection, &mut part) {
             continue;
         }
         if arguments.json {
@@ -84,7 +88,8 @@ pub(crate) async fn run(servers: &Servers, arguments: &LocksArguments) -> Result
                 }
                 write_line(&part, lock, &mut text).expect("writing to a string");
                 let known = programs.as_ref().filter(|_| !lock.orphan);
-                if let Some(name) = known.and_then(|all| all.get(&(lock.session, lock.owner))) {
+                let name = known.and_then(|all| all.get(&(lock.session, lock.owner)));
+                if let Some(name) = name.or_else(|| tasks.get(&(lock.session, lock.lock))) {
                     text.insert_str(text.len() - 1, &format!(", for {name}"));
                 }
             }
@@ -93,9 +98,22 @@ pub(crate) async fn run(servers: &Servers, arguments: &LocksArguments) -> Result
         output.text(&text)?;
         text.clear();
     }
+    if !is_known {
+        selection.check_found()?;
+    }
+    let on_nodes = waits_on_nodes(&graph, &selection);
     if arguments.json {
         elements.end(&mut text);
+        if !on_nodes.is_empty() {
+            text.push_str("], \"waits_within_nodes\": [");
+            elements = Elements::begin();
+            on_nodes.iter().for_each(|it| elements.push(it, &mut text));
+            elements.end(&mut text);
+        }
         text.push_str("]}\n");
+    } else if !on_nodes.is_empty() {
+        text.push_str("Waits within nodes:\n");
+        text.extend(on_nodes.iter().map(|edge| format!("  {edge}\n")));
     } else if !any {
         text.push_str(arguments.empty_message());
     }
@@ -103,6 +121,32 @@ pub(crate) async fn run(servers: &Servers, arguments: &LocksArguments) -> Result
     output.flush()?;
     warning::incomplete(locks.coverage());
     Ok(())
+}
+
+/// Names the tasks behind each lock, by its session and number.
+fn tasks_of(graph: &GraphSnapshot) -> BTreeMap<(u64, u64), String> {
+    let locks = graph.resources.iter().flat_map(|it| &it.locks);
+    let named = locks.map(|lock| {
+        let names = lock.holders.iter().map(|it| dlm_core::visible(&it.task));
+        let names = Vec::from_iter(names.filter(|it| !it.is_empty() && !it.starts_with("on /")));
+        ((lock.session, lock.lock), names.join(", "))
+    });
+    named.filter(|(_, names)| !names.is_empty()).collect()
+}
+
+/// Lists the waits of tasks for which no lock waits at a server.
+fn waits_on_nodes<'a>(graph: &'a GraphSnapshot, selection: &Selection) -> Vec<&'a Edge> {
+    let mut queued = BTreeSet::new();
+    for resource in &graph.resources {
+        let locks = resource.locks.iter().filter(|it| it.requested.is_some());
+        queued.extend(locks.map(|it| (&resource.object, it.session)));
+    }
+    let edges = graph.edges.iter().filter(|it| {
+        it.waiter.session == it.holder.session
+            && selection.has(&it.object)
+            && !queued.contains(&(&it.object, it.waiter.session))
+    });
+    edges.collect()
 }
 
 /// Program names by session and owner.
@@ -121,16 +165,23 @@ async fn all_programs(servers: &Servers) -> Programs {
 }
 
 impl LocksArguments {
+    /// Fetches the tasks behind the locks, if the user asks who waits or who has a file.
+    async fn graph(&self, servers: &Servers, selection: &Selection) -> GraphSnapshot {
+        let is_file =
+            !selection.files.is_empty() || self.name.as_deref().and_then(inode_number).is_some();
+        if !self.waiting && (self.json || !is_file) {
+            return GraphSnapshot::default();
+        }
+        let pattern = selection.pattern_for_servers().filter(|_| is_file);
+        waits::graph(servers, self.lockspace.clone(), pattern).await
+    }
+
     /// Applies the filters, and returns whether anything is left to show.
-    fn select(&self, part: &mut Resource) -> bool {
+    fn select(&self, selection: &Selection, part: &mut Resource) -> bool {
         if self.waiting {
             part.locks.retain(|lock| lock.requested.is_some());
         }
-        !part.locks.is_empty()
-            && self
-                .name
-                .as_ref()
-                .is_none_or(|name| fits_object(name, &part.object))
+        !part.locks.is_empty() && selection.has(&part.object)
     }
 
     const fn empty_message(&self) -> &'static str {
@@ -259,9 +310,14 @@ PR>EX   1.2 s              42       7  node1 (3)           volume inode 0x102ab,
             ("2/102ab", glock, true),
             ("       2*", glock, true),
         ] {
-            let selected = arguments(Some(pattern), false).select(&mut resource(name, held()));
+            let selection = Selection {
+                pattern: Some(pattern.into()),
+                ..Selection::default()
+            };
+            let selected =
+                arguments(Some(pattern), false).select(&selection, &mut resource(name, held()));
             assert_eq!(selected, expected, "{pattern}");
         }
-        assert!(!arguments(None, true).select(&mut resource(b"r", held())));
+        assert!(!arguments(None, true).select(&Selection::default(), &mut resource(b"r", held())));
     }
 }

@@ -25,6 +25,7 @@ mod error;
 mod evict;
 mod fault_injection;
 mod fence;
+mod files;
 mod graph;
 mod health;
 mod history;
@@ -42,6 +43,7 @@ mod signals;
 mod status;
 mod table;
 mod top;
+mod waits;
 mod warning;
 mod watch;
 mod watchdog;
@@ -49,6 +51,9 @@ mod watchdog;
 fn main() -> ExitCode {
     let mut arguments = env::args_os();
     let name = arguments.next().unwrap_or_default();
+    if name == files::LOOKUP {
+        return files::print_inodes(arguments);
+    }
     if name == watchdog::NAME {
         return watchdog::main(arguments);
     }

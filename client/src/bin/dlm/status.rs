@@ -11,7 +11,7 @@ use std::time::Duration;
 use dlm_admin::inspect::{self, ClusterStatus, InspectError, Program};
 use dlm_admin::inspect::{SLOTS, ServerStatus};
 use dlm_admin::nodes::here::{self, Trouble};
-use dlm_admin::nodes::{FoundMount, find_faults, find_mounts, nodes_lockspace};
+use dlm_admin::nodes::{FoundMount, find_faults, find_mounts};
 use dlm_locks::{Servers, Tls};
 use glockwork_views::protection::{Guard, Protection};
 use serde::Serialize;
@@ -21,7 +21,8 @@ use crate::error::CommandError;
 use crate::output::{self, JsonFlag};
 use crate::server::state;
 use crate::table::{Table, or_dash, seconds};
-use crate::warning;
+use crate::waits::{self, Waits};
+use crate::{files, warning};
 
 /// The output of `--json`.
 #[derive(Serialize)]
@@ -40,6 +41,8 @@ struct Document<'a> {
     mounts_in_trouble: &'a [FoundMount],
     #[serde(skip_serializing_if = "<[Trouble]>::is_empty")]
     mounts_here: &'a [Trouble],
+    #[serde(flatten)]
+    waits: &'a Waits,
 }
 
 /// The width of the usual terminal.
@@ -92,13 +95,9 @@ async fn mounts_in_trouble(
     if status.coverage.slots < SLOTS {
         return Vec::new();
     }
-    let (suffix, mut mounts) = (nodes_lockspace(""), Vec::new());
+    let mut mounts = Vec::new();
     let finding = async {
-        for volume in status
-            .lockspaces
-            .iter()
-            .filter_map(|name| name.strip_suffix(&suffix))
-        {
+        for volume in files::volumes(status) {
             // The caller may lack the right to look at a volume.
             mounts.extend(find_mounts(servers, volume).await.unwrap_or_default());
             warnings.extend(find_faults(servers, volume).await.unwrap_or_default());
@@ -139,7 +138,14 @@ async fn show_cluster(
     }
     let live = status.sessions.iter().filter(|one| !one.dead);
     let locking = live.filter(|one| one.locks + one.waiting > 0);
-    let programs = programs(servers, locking.map(|one| one.session).collect()).await;
+    let programs = programs(servers, locking.map(|one| one.session).collect());
+    let waits = async {
+        match status.locks {
+            0 => Waits::default(),
+            _ => Waits::of(&waits::graph(servers, None, None).await),
+        }
+    };
+    let (programs, waits) = tokio::join!(programs, waits);
     let mounts = mounts_in_trouble(servers, &status, &mut warnings).await;
     let rendered = if arguments.json {
         output::json(&Document {
@@ -151,10 +157,12 @@ async fn show_cluster(
             programs: &programs,
             mounts_in_trouble: &mounts,
             mounts_here: here,
+            waits: &waits,
         })
     } else {
         wrap_for_terminal(
-            text(&servers.to_string(), &status, cluster.as_ref())
+            text(&servers.to_string(), &status, cluster.as_ref(), &warnings)
+                + &waits.text()
                 + &mount_table(&mounts)
                 + &program_table(&status, &programs)
                 + &protection_table(&protection)
@@ -167,10 +175,15 @@ async fn show_cluster(
     Ok(())
 }
 
-fn text(asked: &str, status: &ServerStatus, cluster: Option<&ClusterStatus>) -> String {
+fn text(
+    asked: &str,
+    status: &ServerStatus,
+    cluster: Option<&ClusterStatus>,
+    warnings: &[String],
+) -> String {
     let mut lines = String::new();
     write_text(&mut lines, (asked, status), cluster).expect("writing to a string");
-    lines
+    lines + &session_table(status, warnings).section()
 }
 
 fn write_text(
@@ -205,9 +218,6 @@ fn write_text(
     if let Some(cluster) = cluster {
         write!(text, "\n{}\n{}", server_table(cluster), load_table(cluster))?;
         *text += &section("blocked", &cluster.blocked);
-    }
-    if !status.sessions.is_empty() {
-        write!(text, "\n{}", session_table(status))?;
     }
     Ok(())
 }
@@ -291,7 +301,7 @@ fn load_table(cluster: &ClusterStatus) -> Table {
     table
 }
 
-fn session_table(status: &ServerStatus) -> Table {
+fn session_table(status: &ServerStatus, warnings: &[String]) -> Table {
     let mut table = Table::new(&[
         "<SESSION",
         ">NAME",
@@ -301,10 +311,21 @@ fn session_table(status: &ServerStatus) -> Table {
         "<MESSAGES",
     ]);
     for each in &status.sessions {
+        // Only the leader's warnings say that a session is silent.
+        let silent = format!("{} ({}) is silent", each.name, each.session);
+        let says_so = |line: &String| {
+            line.split_once(": ")
+                .is_some_and(|it| it.1.starts_with(&silent))
+        };
+        let live = if warnings.iter().any(says_so) {
+            "silent"
+        } else {
+            "live"
+        };
         table.row([
             each.session.to_string(),
             each.name.clone(),
-            if each.dead { "dead" } else { "live" }.into(),
+            if each.dead { "dead" } else { live }.into(),
             each.locks.to_string(),
             each.waiting.to_string(),
             each.operations.to_string(),
@@ -446,12 +467,14 @@ sessions    1 live, 0 dead
 SESSION  NAME   STATE  LOCKS  WAITING  MESSAGES
       4  node1  live       5        1        77
 ";
-        assert_eq!(text("host:1", &status(), None), expected);
+        assert_eq!(text("host:1", &status(), None, &[]), expected);
+        let warnings = ["server 1: node1 (4) is silent, and dies".into()];
+        assert!(text("host:1", &status(), None, &warnings).contains("node1  silent"));
         let nobody = ServerStatus {
             sessions: Vec::new(),
             ..status()
         };
-        let said = text("host:1", &nobody, None);
+        let said = text("host:1", &nobody, None, &[]);
         assert!(said.ends_with("sessions    none\n"), "{said}");
     }
 
@@ -462,7 +485,7 @@ SESSION  NAME   STATE  LOCKS  WAITING  MESSAGES
             lockspaces,
             ..status()
         };
-        let said = text("host:1", &status, None);
+        let said = text("host:1", &status, None, &[]);
         assert!(said.lines().all(|line| line.len() <= COLUMNS), "{said}");
         let words = Vec::from_iter(said.split_whitespace()).join(" ");
         assert!(words.contains(&status.lockspaces.join(", ")), "{said}");
@@ -535,6 +558,6 @@ blocked:
 SESSION  NAME   STATE  LOCKS  WAITING  MESSAGES
       4  node1  live       5        1        77
 ";
-        assert_eq!(text("host:1", &status(), Some(&cluster)), expected);
+        assert_eq!(text("host:1", &status(), Some(&cluster), &[]), expected);
     }
 }

@@ -14,8 +14,10 @@ use serde::Serialize;
 
 use crate::duration::micros;
 use crate::error::CommandError;
+use crate::files::Selection;
 use crate::output::Output;
 use crate::signals::until_interrupted;
+use crate::warning;
 
 #[derive(Debug, Args)]
 pub(crate) struct WatchArguments {
@@ -24,7 +26,7 @@ pub(crate) struct WatchArguments {
     lockspace: Option<String>,
 
     /// Show only resources whose names match: * matches any text, ? one character. A glock matches as "inode 0x102ab"
-    /// or "2/102ab".
+    /// or "2/102ab". A file matches by its path, or by its number from `ls -i`.
     #[arg(long, value_name = "PATTERN", value_parser = NonEmptyStringValueParser::new())]
     resource: Option<String>,
 
@@ -73,9 +75,15 @@ pub(crate) async fn run(
 }
 
 async fn follow(servers: &Servers, arguments: &WatchArguments) -> Result<(), CommandError> {
+    let selection = Selection::find(servers, arguments.resource.as_deref()).await?;
+    // The path may also be the name of a lock that is yet to be taken.
+    selection.check_found().unwrap_or_else(warning::say);
     let filter = WatchFilter {
         lockspace: arguments.lockspace.clone(),
-        resource: arguments.resource.clone(),
+        resource: arguments
+            .resource
+            .clone()
+            .filter(|_| selection.files.is_empty()),
         session: arguments.node.clone(),
         kinds: arguments.kind.clone(),
     };
@@ -86,7 +94,12 @@ async fn follow(servers: &Servers, arguments: &WatchArguments) -> Result<(), Com
         output.flush()?;
     }
     loop {
-        let news = watch.next().await?;
+        let mut news = watch.next().await?;
+        if let (News::Heard(heard), false) = (&mut news, selection.files.is_empty()) {
+            heard
+                .events
+                .retain(|it| events::object(it).is_some_and(|it| selection.has(&it)));
+        }
         let now = SystemTime::now();
         let mut said = String::new();
         if arguments.json {

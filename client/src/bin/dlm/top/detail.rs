@@ -19,7 +19,7 @@ pub(super) const FAINT: Style = Style::new().fg(Color::DarkGray);
 const BAR: usize = 40;
 
 pub(super) fn draw(model: &Model, object: &Object, now_us: u64, area: Rect, to: &mut Buffer) {
-    let mut lines = vec![Line::styled(object.to_string(), TITLE)];
+    let mut lines = vec![Line::styled(model.label(object), TITLE)];
     let rates = model.rates(object, now_us);
     lines.push(Line::from(format!(
         "{:.1} grants/s, {:.1} waits/s, {:.1} callbacks/s, {:.1} demotions/s",

@@ -1,7 +1,7 @@
 //! Draws the screen of `dlm top` into a buffer: deadlocks on top, then the hottest resources, the longest waiters, and
 //! the nodes' caches.
 
-use dlm_admin::graph::{Cycle, time};
+use dlm_admin::graph::{Cycle, text, time};
 use ratatui::buffer::Buffer;
 use ratatui::layout::{Constraint, Layout, Rect};
 use ratatui::style::{Color, Modifier, Style};
@@ -81,8 +81,7 @@ fn lines_of(cycles: &[Cycle]) -> usize {
 fn draw_cycles(cycles: &[Cycle], area: Rect, to: &mut Buffer) {
     let mut lines = Vec::new();
     for cycle in cycles {
-        let tasks = cycle.edges.len();
-        lines.push(Line::styled(format!("DEADLOCK of {tasks} tasks:"), BAD));
+        lines.push(Line::styled(text::title(cycle, cycle.is_suspected()), BAD));
         let edges = cycle.edges.iter();
         lines.extend(edges.map(|edge| Line::styled(format!("  {edge}"), RED)));
     }
@@ -160,7 +159,7 @@ fn draw_hot(model: &Model, now_us: u64, area: Rect, to: &mut Buffer) {
             number(rates.waits),
             number(rates.callbacks),
             number(rates.demotions),
-            name_cell(&object),
+            name_cell(&model.label(object)),
         ])
     });
     let selected = (model.view.list == List::Hot).then(|| model.selected_row(now_us, List::Hot));
@@ -188,7 +187,7 @@ fn draw_waiters(model: &Model, now_us: u64, area: Rect, to: &mut Buffer) {
             Cell::from(Line::from(time(one.waited_us)).right_aligned()),
             name_cell(&one.task),
             Cell::from(one.object.mode(one.wants)),
-            name_cell(&one.object),
+            name_cell(&model.label(&one.object)),
             name_cell(&blocker),
         ]);
         if one.in_cycle { row.style(RED) } else { row }

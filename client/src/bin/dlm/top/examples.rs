@@ -149,6 +149,7 @@ pub(super) fn poll_update(graph: GraphSnapshot, requests: u64) -> Update {
         ..SessionStatus::default()
     };
     Update::Polled(Box::new(Polled {
+        paths: super::model::Paths::new(),
         graph,
         left_out: dlm_admin::graph::part::LeftOut::Nothing,
         caches: Caches {

@@ -9,7 +9,8 @@ use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 use tokio::time::sleep;
 
-use super::model::{Polled, Update};
+use super::model::{Paths, Polled, Update};
+use crate::files::volumes;
 
 /// The pause between polls, and before a retry.
 const PAUSE: Duration = Duration::from_secs(1);
@@ -110,7 +111,15 @@ async fn poll(servers: &Servers) -> Result<Polled, InspectError> {
     );
     let ((graph, left_out), caches, status, cluster) =
         tokio::try_join!(graph, caches, status, cluster)?;
+    let mut paths = Paths::new();
+    for volume in volumes(&status) {
+        // The caller may lack the right to look at a volume.
+        for (inode, path) in inspect::paths(servers, volume).await.unwrap_or_default() {
+            paths.entry((volume.into(), inode)).or_default().push(path);
+        }
+    }
     Ok(Polled {
+        paths,
         graph,
         left_out,
         caches,

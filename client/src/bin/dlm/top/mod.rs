@@ -70,7 +70,8 @@ A second list shows the waiters, longest wait first.
 
 Keys:
   g w c d n   sort by grants, waits, callbacks, demotions, or name
-  /           filter by name: a substring, or a pattern with * and ?
+  /           filter by name or path: a substring, or a pattern with * and ?;
+              or by a file's number from ls -i
   Tab         switch to the other list
   Up, Down    select; k and j do the same
   Enter       show one resource: its queues, and a breakdown of its time

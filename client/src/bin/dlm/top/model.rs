@@ -6,16 +6,20 @@ use std::collections::BTreeMap;
 use dlm_admin::graph::part::LeftOut;
 use dlm_admin::graph::{Cycle, Edge, GraphSnapshot, Object, Resource, Task};
 use dlm_admin::inspect::{Caches, ClusterStatus, Coverage, Heard, News, SLOTS, ServerStatus};
-use dlm_admin::pattern::fits_object;
+use dlm_admin::pattern::{fits, fits_object};
 use dlm_locks::Mode;
 
 use super::nodes::{NodeRow, Nodes};
 use super::rates::Window;
 use super::resources::{Rates, Resources};
 use super::time_by_state::Shares;
+use crate::files::File;
 
 /// The limit on deadlocks kept from the event stream: more than fit on a screen.
 const CYCLES_MAX: usize = 64;
+
+/// The paths of files, one for each mount that uses the file.
+pub(super) type Paths = BTreeMap<File, Vec<String>>;
 
 /// An input from the servers.
 #[derive(Debug)]
@@ -33,6 +37,7 @@ pub(super) enum Update {
 /// The results of the poll that runs every second.
 #[derive(Debug, Default)]
 pub(super) struct Polled {
+    pub(super) paths: Paths,
     pub(super) graph: GraphSnapshot,
     pub(super) left_out: LeftOut,
     pub(super) caches: Caches,
@@ -96,6 +101,7 @@ pub(super) struct Model {
     streamed_cycles: Vec<Cycle>,
     graph: GraphSnapshot,
     pub(super) left_out: LeftOut,
+    paths: Paths,
     has_polled: bool,
     status: ServerStatus,
     cluster: Option<ClusterStatus>,
@@ -169,6 +175,7 @@ impl Model {
         self.resources
             .update(now_us, &polled.graph, polled.left_out);
         self.nodes.update(now_us, polled.caches);
+        self.paths = polled.paths;
         self.graph = polled.graph;
         self.status = polled.status;
         self.cluster = polled.cluster;
@@ -308,16 +315,31 @@ impl Model {
             .unwrap_or_default()
     }
 
+    fn paths_of(&self, object: &Object) -> &[String] {
+        object
+            .file()
+            .and_then(|file| self.paths.get(&file))
+            .map_or(&[], Vec::as_slice)
+    }
+
+    /// Formats a resource, with its file's path if a mount has reported that.
+    pub(super) fn label(&self, object: &Object) -> String {
+        match self.paths_of(object) {
+            [] => object.to_string(),
+            [path, ..] => format!("{object} {path}"),
+        }
+    }
+
     /// Applies the filter: as a pattern if it has `*` or `?`, otherwise as a substring.
     fn is_wanted(&self, object: &Object) -> bool {
         let filter = &self.view.filter;
         if filter.is_empty() {
             return true;
         }
-        if filter.contains(['*', '?']) {
-            return fits_object(filter, object);
-        }
-        fits_object(&format!("*{filter}*"), object)
+        let matches = |pattern: &str| {
+            fits_object(pattern, object) || self.paths_of(object).iter().any(|it| fits(pattern, it))
+        };
+        matches(filter) || !filter.contains(['*', '?']) && matches(&format!("*{filter}*"))
     }
 }
 
@@ -327,7 +349,7 @@ fn waiter(edge: &Edge, in_cycle: bool) -> Waiter {
         object: edge.object.clone(),
         wants: edge.wants,
         waited_us: edge.waited_us,
-        blocker: edge.holder.clone(),
+        blocker: edge.holder.without_path(),
         holds: edge.holds,
         more: 0,
         in_cycle,

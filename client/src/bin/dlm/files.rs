@@ -1,0 +1,199 @@
+//! Finds the files of shared volumes that a user names by their paths in place of a resource.
+//!
+//! The mounts report the paths of the files that are in use. Any other path is looked up on this machine. That can
+//! hang for the very reason that the user is looking for, so another process does it.
+
+use std::collections::BTreeSet;
+use std::ffi::OsString;
+use std::os::unix::fs::{DirEntryExt, MetadataExt};
+use std::path::{self, Path, PathBuf};
+use std::process::{ExitCode, Stdio};
+use std::time::Duration;
+use std::{env, fs};
+
+use dlm_admin::graph::Object;
+use dlm_admin::inspect::{self, ServerStatus};
+use dlm_admin::nodes::{find_mounts, nodes_lockspace};
+use dlm_admin::pattern::{fits, fits_object};
+use dlm_locks::Servers;
+use glockwork_views::names::names;
+use tokio::process::Command;
+use tokio::time::timeout;
+
+use crate::error::CommandError;
+
+/// The `argv[0]` of the process that looks paths up.
+pub(crate) const LOOKUP: &str = "dlm-lookup";
+
+/// How long a lookup may take. If a mount knows the path, the lookup only finds a file that has replaced that one.
+const LOOKUP_WAIT_MAX: Duration = Duration::from_secs(3);
+const KNOWN_LOOKUP_WAIT_MAX: Duration = Duration::from_millis(500);
+
+/// A volume's lockspace, and an inode number there.
+pub(crate) type File = (String, u64);
+
+/// The resources that a user's pattern or path stands for.
+#[derive(Debug, Default)]
+pub(crate) struct Selection {
+    pub(crate) pattern: Option<String>,
+    pub(crate) files: BTreeSet<File>,
+    /// Whether the pattern is a path in a volume, or may be one.
+    pub(crate) is_path: bool,
+}
+
+pub(crate) fn volumes(status: &ServerStatus) -> Vec<&str> {
+    let (suffix, names) = (nodes_lockspace(""), status.lockspaces.iter());
+    names
+        .filter_map(|name| name.strip_suffix(&suffix))
+        .collect()
+}
+
+impl Selection {
+    pub(crate) async fn find(
+        servers: &Servers,
+        pattern: Option<&str>,
+    ) -> Result<Self, CommandError> {
+        let mut found = Self {
+            pattern: pattern.map(str::to_owned),
+            ..Self::default()
+        };
+        // A text with two readings is a glock's short form.
+        let Some(text) = pattern.filter(|it| !it.is_empty() && names(it.as_bytes()).len() < 2)
+        else {
+            return Ok(found);
+        };
+        let (path, here) = (path::absolute(text).unwrap_or_default(), mounts_here());
+        if !text.contains('/') && !here.iter().any(|(_, top)| path.starts_with(top)) {
+            return Ok(found);
+        }
+        for volume in volumes(&inspect::status(servers).await?) {
+            let (mounts, known) = tokio::join!(
+                find_mounts(servers, volume),
+                inspect::paths(servers, volume)
+            );
+            // The caller may lack the right to look at a volume, or its mounts cannot be listed during a recovery.
+            let mounts = mounts.unwrap_or_default();
+            let tops = BTreeSet::from_iter(mounts.iter().map(|it| Path::new(&it.directory)));
+            let below = Vec::from_iter(tops.iter().filter_map(|top| path.strip_prefix(top).ok()));
+            // The same file has a path on each mount.
+            let mut paths = BTreeSet::from([path.clone()]);
+            paths.extend(
+                tops.iter()
+                    .flat_map(|top| below.iter().map(|rest| top.join(rest))),
+            );
+            let is_it = |known: &str| {
+                let is_like = |it: &str| fits(it, known) || it == dlm_core::visible(known);
+                is_like(text) || paths.iter().any(|it| is_like(&it.to_string_lossy()))
+            };
+            let known = known.into_iter().flatten().filter(|(_, path)| is_it(path));
+            found
+                .files
+                .extend(known.map(|(inode, _)| (volume.into(), inode)));
+            let ours = Vec::from_iter(here.iter().filter(|(_, top)| tops.contains(top.as_path())));
+            if !ours.is_empty() {
+                let looked_up = look_up_aside(&paths, !found.files.is_empty()).await;
+                let inodes = looked_up.lines().filter_map(|line| {
+                    let (device, inode) = line.split_once(' ')?;
+                    inode
+                        .parse()
+                        .ok()
+                        .filter(|_| ours.iter().any(|it| it.0 == device))
+                });
+                found
+                    .files
+                    .extend(inodes.map(|inode| (volume.into(), inode)));
+            }
+            let is_within = !below.is_empty() || here.iter().any(|(_, top)| path.starts_with(top));
+            found.is_path |= is_within && text.contains('/');
+        }
+        Ok(found)
+    }
+
+    pub(crate) fn has(&self, object: &Object) -> bool {
+        self.pattern
+            .as_ref()
+            .is_none_or(|pattern| fits_object(pattern, object))
+            || object.file().is_some_and(|file| self.files.contains(&file))
+    }
+
+    /// Returns a pattern that servers of any version understand, and that matches at least the files' resources.
+    pub(crate) fn pattern_for_servers(&self) -> Option<String> {
+        match Vec::from_iter(&self.files)[..] {
+            [] => self.pattern.clone(),
+            [(_, inode)] => Some(format!("*{inode:x}*")),
+            _ => None,
+        }
+    }
+
+    /// Fails if a path has led to no file, so that an empty listing would prove nothing.
+    pub(crate) fn check_found(&self) -> Result<(), CommandError> {
+        match &self.pattern {
+            Some(path) if self.is_path && self.files.is_empty() => {
+                Err(CommandError::NoFile { path: path.clone() })
+            }
+            _ => Ok(()),
+        }
+    }
+}
+
+/// Lists the device number and the directory of each mount of a volume on this machine.
+fn mounts_here() -> Vec<(String, PathBuf)> {
+    let table = fs::read("/proc/self/mountinfo").unwrap_or_default();
+    let mount = |line: &str| {
+        let mut fields = line.split_once(" - fuse.glockwork ")?.0.split(' ');
+        let (device, top) = (fields.nth(2)?, fields.nth(1)?);
+        Some((
+            device.into(),
+            top.replace("\\040", " ").replace("\\134", "\\").into(),
+        ))
+    };
+    String::from_utf8_lossy(&table)
+        .lines()
+        .filter_map(mount)
+        .collect()
+}
+
+/// Returns the output of [`print_inodes`], or nothing if that takes too long.
+async fn look_up_aside(paths: &BTreeSet<PathBuf>, is_known: bool) -> String {
+    let limit = if is_known {
+        KNOWN_LOOKUP_WAIT_MAX
+    } else {
+        LOOKUP_WAIT_MAX
+    };
+    let mut command = Command::new(env::current_exe().unwrap_or_default());
+    command
+        .arg0(LOOKUP)
+        .args(paths)
+        .stdin(Stdio::null())
+        .kill_on_drop(true);
+    match timeout(limit, command.output()).await {
+        Ok(Ok(output)) => String::from_utf8_lossy(&output.stdout).into_owned(),
+        _ => String::new(),
+    }
+}
+
+/// Prints the device and the inode number of each path that exists.
+pub(crate) fn print_inodes(paths: impl Iterator<Item = OsString>) -> ExitCode {
+    for path in paths.map(PathBuf::from) {
+        // Unlike stat(2), a listing neither waits for the file's glock, nor takes it from the node that has it.
+        let listed = || {
+            let (directory, name) = (path.parent()?, path.file_name()?);
+            let entry = fs::read_dir(directory)
+                .ok()?
+                .map_while(Result::ok)
+                .find(|it| it.file_name() == name)?;
+            entry.file_type().ok().filter(fs::FileType::is_file)?;
+            Some((directory.metadata().ok()?.dev(), entry.ino()))
+        };
+        if let Some((device, inode)) =
+            listed().or_else(|| path.metadata().ok().map(|it| (it.dev(), it.ino())))
+        {
+            println!(
+                "{}:{} {inode}",
+                rustix::fs::major(device),
+                rustix::fs::minor(device)
+            );
+        }
+    }
+    ExitCode::SUCCESS
+}
