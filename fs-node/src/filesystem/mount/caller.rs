@@ -166,19 +166,19 @@ pub(super) fn processes() -> HashSet<u32> {
     (entries.filter_map(|entry| entry.file_name().to_str()?.parse().ok())).collect()
 }
 
-struct Status(String);
+pub(super) struct Status(String);
 
 impl Status {
-    fn of(thread: u32) -> Option<Self> {
+    pub(super) fn of(thread: u32) -> Option<Self> {
         proc_file(thread, "status").map(Self)
     }
 
-    fn field(&self, name: &str) -> Option<&str> {
+    pub(super) fn field(&self, name: &str) -> Option<&str> {
         let mut lines = self.0.lines();
         lines.find_map(|line| Some(line.strip_prefix(name)?.strip_prefix(':')?.trim()))
     }
 
-    fn state(&self) -> Option<char> {
+    pub(super) fn state(&self) -> Option<char> {
         self.field("State")?.chars().next()
     }
 }

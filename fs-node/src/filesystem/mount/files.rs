@@ -97,11 +97,13 @@ impl Call {
         state.handles += 1;
         self.daemon.act_on_size(&self.inode, state);
         let (daemon, inode) = (Arc::clone(&self.daemon), Arc::clone(&self.inode));
+        let opener = self.caller.pid;
         let opened: Reply<()> = Box::new(move |result| {
             let mut state = inode.state();
             state.handles -= u32::from(result.is_err());
             if result.is_ok() {
                 state.pins.push(pin);
+                state.openers.insert(handle, opener);
                 if handle & MAPS != 0 {
                     state.mappers += 1;
                     locked(&daemon.inodes.mappable).insert(inode.number, Arc::clone(&inode));
@@ -398,6 +400,7 @@ impl Daemon {
         };
         let mut state = inode.state();
         state.unpin(handle);
+        state.openers.remove(&handle);
         state.repetitions.retain(|it| it.handle != handle);
         state.handles = state.handles.saturating_sub(1);
         if state.handles == 0 {

@@ -155,6 +155,8 @@ pub(super) struct InodeState {
     pub(super) mappers: u32,
     /// The id of the request that opened the first of these files.
     pub(super) opened: u64,
+    /// The thread that opened each handle, for the lock graph.
+    pub(super) openers: HashMap<u64, u32>,
     /// One for each open handle or lingering lookup. They keep all nodes from freeing the inode.
     pub(super) pins: Vec<Arc<CachedInode>>,
     /// Whether this node removed the last name, and frees the inode once the kernel forgets it.

@@ -14,12 +14,12 @@ use std::sync::{Arc, Mutex, MutexGuard};
 use std::task::{Context, Waker};
 use std::time::Duration;
 
-use dlm_locks::Owner;
 use tokio::sync::watch;
 use tokio::time::sleep;
 
 use self::believed::Believed;
 use self::call::{Call, Table};
+pub(super) use self::owners::Requester;
 use self::owners::{Conflict, OwnerId};
 use super::inodes::{EIO, Errno, Reply};
 use crate::Node;
@@ -41,6 +41,7 @@ pub(super) struct LockRequest {
     pub(super) handle: u64,
     pub(super) owner: u64,
     pub(super) pid: u32,
+    pub(super) thread: u32,
     /// `None` unlocks.
     pub(super) kind: Option<LockKind>,
     pub(super) first: u64,
@@ -143,7 +144,7 @@ impl FileLocks {
     }
 
     /// Lists up to `most` owners that have a lock or ask for one, each with its file and its process.
-    pub(super) fn users(&self, most: usize) -> Vec<(Owner, u64, u32)> {
+    pub(super) fn users(&self, most: usize) -> Vec<Requester> {
         self.table.owners().users(most)
     }
 
@@ -154,7 +155,9 @@ impl FileLocks {
             self.believed().unlock((inode, who), range.clone());
             return self.spawn(inode, call.unlock(range), done);
         };
-        self.table.owners().note_requester(inode, who, request.pid);
+        self.table
+            .owners()
+            .note_requester(inode, who, (request.pid, request.thread));
         if self.may_rejoin {
             let (believed, range) = (Arc::clone(&self.believed), range.clone());
             done = Box::new(move |result| {

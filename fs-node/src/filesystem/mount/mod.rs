@@ -33,6 +33,7 @@ mod options;
 mod own_calls;
 mod pages;
 mod pause;
+mod processes;
 mod rejoin;
 mod saving;
 mod short_reads;

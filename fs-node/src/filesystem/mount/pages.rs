@@ -377,6 +377,7 @@ const fn job_of(request: u64) -> u64 {
 impl KernelCaches for Daemon {
     fn invalidate(self: Arc<Self>, number: u64) {
         if let Some(inode) = self.inodes.get(number) {
+            self.users.note_file(number);
             self.revoke(&inode);
         }
     }

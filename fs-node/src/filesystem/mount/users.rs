@@ -2,7 +2,7 @@
 //!
 //! A FUSE request records only its thread id and the file's link. Program names and paths are resolved on demand.
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::{BTreeMap, HashMap, VecDeque};
 use std::sync::Mutex;
 
 use dlm_locks::glocks::{Description, User};
@@ -11,19 +11,27 @@ use dlm_locks::{GlockType, Owner};
 use super::caller::program_of;
 use super::daemon::Daemon;
 use super::inodes::InodeState;
+use super::locks::Requester;
+use super::processes;
 use crate::filesystem::locked;
 
 /// The maximum number of holders and waiters in a description. It bounds the reads of `/proc`.
 const DESCRIBED_MAX: usize = 1024;
+/// The maximum number of files that keep their path in a description while no task uses them.
+const RECENT_FILES_MAX: usize = 256;
 /// The maximum depth of a path. Outdated names can form a cycle.
 const DEPTH_MAX: usize = 64;
 
 /// A file's *link*: the inode number of its directory, and its name there.
 pub(super) type Link = (u64, Box<[u8]>);
 
-/// For each of the daemon's tasks, the thread whose FUSE request it is serving (from `begin` to `end`).
 #[derive(Default)]
-pub(super) struct Users(Mutex<HashMap<Owner, Served>>);
+pub(super) struct Users {
+    /// For each of the daemon's tasks, the thread whose FUSE request it is serving (from `begin` to `end`).
+    tasks: Mutex<HashMap<Owner, Served>>,
+    /// The files that last went to another node or got a file lock. Most descriptions find no task at a busy file.
+    recent: Mutex<VecDeque<u64>>,
+}
 
 #[derive(Clone)]
 struct Served {
@@ -35,18 +43,26 @@ struct Served {
 impl Users {
     pub(super) fn begin(&self, owner: Owner, thread: u32) {
         let found = None;
-        locked(&self.0).insert(owner, Served { thread, found });
+        locked(&self.tasks).insert(owner, Served { thread, found });
     }
 
     /// Notes the name of an inode that a task is about to lock.
     pub(super) fn note_name(&self, owner: Owner, number: u64, directory: u64, name: &[u8]) {
-        if let Some(served) = locked(&self.0).get_mut(&owner) {
+        if let Some(served) = locked(&self.tasks).get_mut(&owner) {
             served.found = Some((number, (directory, name.into())));
         }
     }
 
+    pub(super) fn note_file(&self, number: u64) {
+        let mut recent = locked(&self.recent);
+        if !recent.contains(&number) {
+            recent.truncate(RECENT_FILES_MAX - 1);
+            recent.push_front(number);
+        }
+    }
+
     pub(super) fn end(&self, owner: Owner) {
-        locked(&self.0).remove(&owner);
+        locked(&self.tasks).remove(&owner);
     }
 }
 
@@ -62,7 +78,7 @@ impl InodeState {
 impl Daemon {
     /// Adds the programs and paths of glock holders and waiters (`users`), and of fcntl and flock locks.
     pub(super) fn describe_users(&self, users: &[User], description: &mut Description) {
-        let tasks = locked(&self.users.0).clone();
+        let tasks = locked(&self.users.tasks).clone();
         let mut programs = HashMap::new();
         let mut program = |thread| {
             let name = programs.entry(thread).or_insert_with(|| program_of(thread));
@@ -86,8 +102,18 @@ impl Daemon {
                 }
             }
         }
-        for (owner, number, process) in self.locks.users(DESCRIBED_MAX) {
-            description.program(owner, &program(process).unwrap_or_else(|| "?".into()));
+        let requesters = self.locks.users(DESCRIBED_MAX);
+        let opener = |it: &Requester| {
+            self.inodes
+                .get(it.inode)?
+                .state()
+                .openers
+                .get(&it.handle?)
+                .copied()
+        };
+        processes::describe(&requesters, opener, description);
+        let recent = locked(&self.users.recent).clone();
+        for number in requesters.iter().map(|it| it.inode).chain(recent) {
             files.entry(number).or_insert(None);
         }
         for (number, link) in files {

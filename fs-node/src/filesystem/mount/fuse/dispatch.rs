@@ -228,6 +228,7 @@ impl Arrival {
         let this = self.with(Effect::Lock).on_handle(FileHandle(lock.handle));
         let mut reply = this.accept(reply);
         if lock.kind.is_some() {
+            this.daemon.users.note_file(lock.inode);
             reply = this.daemon.after_size((this.caller, lock.inode), reply);
         }
         this.lock_with(reply, move |locks, done| submit(locks, lock, done));
@@ -246,6 +247,7 @@ impl Arrival {
             handle: handle.0,
             owner: owner.0,
             pid,
+            thread: self.caller.pid,
             kind: match kind {
                 libc::F_RDLCK => Some(LockKind::Shared),
                 libc::F_WRLCK => Some(LockKind::Exclusive),

@@ -40,6 +40,16 @@ impl OwnerId {
     }
 }
 
+/// An owner in a file, with the process and the thread of its last request.
+pub(crate) struct Requester {
+    pub(crate) owner: Owner,
+    pub(crate) inode: u64,
+    pub(crate) handle: Option<u64>,
+    pub(crate) process: u32,
+    pub(crate) thread: u32,
+    pub(crate) is_asking: bool,
+}
+
 /// One owner's locks in one file.
 #[derive(Default)]
 pub(super) struct Held {
@@ -102,8 +112,8 @@ struct Entry {
     /// `None` if it holds no lock.
     handle: Option<u64>,
     pid: u32,
-    /// The process of the last request for a lock.
-    requester: u32,
+    /// The process and the thread of the last request for a lock.
+    requester: (u32, u32),
     ranges: Ranges,
 }
 
@@ -127,9 +137,9 @@ impl Owners {
         (Arc::clone(&entry.turns), file.releases.clone())
     }
 
-    pub(super) fn note_requester(&mut self, inode: u64, who: OwnerId, pid: u32) {
+    pub(super) fn note_requester(&mut self, inode: u64, who: OwnerId, by: (u32, u32)) {
         if let Some(entry) = self.entry(inode, who) {
-            entry.requester = pid;
+            entry.requester = by;
         }
     }
 
@@ -138,12 +148,19 @@ impl Owners {
     }
 
     /// See [`super::FileLocks::users`]. Owners with a request come first.
-    pub(super) fn users(&self, most: usize) -> Vec<(Owner, u64, u32)> {
+    pub(super) fn users(&self, most: usize) -> Vec<Requester> {
         let all = |has_request: bool| {
             self.0.iter().flat_map(move |(&inode, file)| {
                 let entries = file.entries.iter();
                 let entries = entries.filter(move |(_, entry)| (entry.requests > 0) == has_request);
-                entries.map(move |(who, entry)| (who.owner(), inode, entry.requester))
+                entries.map(move |(who, entry)| Requester {
+                    owner: who.owner(),
+                    inode,
+                    handle: entry.handle,
+                    process: entry.requester.0,
+                    thread: entry.requester.1,
+                    is_asking: has_request,
+                })
             })
         };
         all(true).chain(all(false)).take(most).collect()
