@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write;
 
 use clap::Args;
+use dlm_admin::graph::part::LeftOut;
 use dlm_admin::graph::{Edge, GraphSnapshot, time};
 use dlm_admin::inspect::{self, Lock, Resource};
 use dlm_admin::pattern::inode_number;
@@ -49,6 +50,9 @@ Columns:
 
 Example: list the waiting locks whose names start with job
   dlm locks --waiting --lockspace default --name 'job*'";
+
+/// If more locks wait, the listing does without the lock graph, which would cost far more than the listing itself.
+const GRAPH_WAITS_MAX: u64 = 256;
 
 const HEADER: &str = "MODE     TIME           TOKEN    TASK  SESSION             RESOURCE\n";
 
@@ -169,11 +173,21 @@ impl LocksArguments {
     async fn graph(&self, servers: &Servers, selection: &Selection) -> GraphSnapshot {
         let is_file =
             !selection.files.is_empty() || self.name.as_deref().and_then(inode_number).is_some();
-        if !self.waiting && (self.json || !is_file) {
+        if !self.waiting && (self.json || !is_file)
+            || !is_file
+                && inspect::status(servers)
+                    .await
+                    .is_ok_and(|it| it.waiting > GRAPH_WAITS_MAX)
+        {
             return GraphSnapshot::default();
         }
         let pattern = selection.pattern_for_servers().filter(|_| is_file);
-        waits::graph(servers, self.lockspace.clone(), pattern).await
+        let (mut graph, left_out) = waits::graph(servers, self.lockspace.clone(), pattern).await;
+        // If the queues are cut short, a wait at a server could pass for one within a node.
+        graph
+            .edges
+            .retain(|it| left_out <= LeftOut::Idle || it.is_unopposed());
+        graph
     }
 
     /// Applies the filters, and returns whether anything is left to show.

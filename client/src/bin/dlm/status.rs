@@ -142,7 +142,7 @@ async fn show_cluster(
     let waits = async {
         match status.locks {
             0 => Waits::default(),
-            _ => Waits::of(&waits::graph(servers, None, None).await),
+            _ => Waits::of(&waits::graph(servers, None, None).await.0),
         }
     };
     let (programs, waits) = tokio::join!(programs, waits);

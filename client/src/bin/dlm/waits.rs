@@ -27,16 +27,16 @@ pub(crate) async fn graph(
     servers: &Servers,
     lockspace: Option<String>,
     pattern: Option<String>,
-) -> GraphSnapshot {
+) -> (GraphSnapshot, LeftOut) {
     let mut query = GraphQuery::default();
     (query.summary, query.waited_for) = (true, pattern.is_none());
     (query.lockspace, query.resource) = (lockspace, pattern);
     let (graph, why) = match timeout(GRAPH_WAIT_MAX, graph_part(servers, &query)).await {
-        Ok(Ok((graph, left_out @ LeftOut::Unsearched))) => (graph, left_out.complaint()),
-        Ok(Ok((graph, _))) => (graph, None),
+        Ok(Ok(part @ (_, LeftOut::Unsearched))) => (part, LeftOut::Unsearched.complaint()),
+        Ok(Ok(part)) => (part, None),
         Ok(Err(InspectError::NotFound { .. } | InspectError::Connect(_))) => Default::default(),
         _ => (
-            GraphSnapshot::default(),
+            Default::default(),
             Some("the servers did not send the lock graph; try dlm graph"),
         ),
     };
