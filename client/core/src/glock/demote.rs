@@ -223,9 +223,18 @@ impl Glock {
             self.fail_tries(out);
             self.arm(Due::At(self.in_use_until), out);
         } else {
-            self.start(demand.to, Why::Demote, out);
+            self.start(self.demotion_for(demand), Why::Demote, out);
         }
         true
+    }
+
+    /// Returns the state to demote to. A kept glock goes to UN if no cached page would remain anyway. A shared state
+    /// would save little, and block the other node's next conversion, which would end its turn after one operation.
+    fn demotion_for(&self, demand: Demand) -> State {
+        match (self.kept, self.state, demand.to) {
+            (Some(_), State::Df, _) | (Some(_), _, State::Df) => State::Un,
+            (_, _, to) => to,
+        }
     }
 
     /// Asks the caller for a timer at `due`, unless that time is still unknown or the timer is already set.
@@ -238,9 +247,10 @@ impl Glock {
         }
     }
 
-    /// Sets the deadline of a demand that was waiting for the reply.
+    /// Sets the deadline of a demand that was waiting for the reply. A kept glock has its deadline already: a store
+    /// between two I/Os converts it to EX, and that must not end the node's turn.
     pub(super) fn fix_due_after_reply(&mut self, now: Tick) {
-        let at = now.plus(self.hold.now);
+        let at = now.plus(self.hold.now).max(self.kept.unwrap_or(now));
         if let Some(demand) = &mut self.demand {
             demand.due = demand.due.min(Due::At(at));
         }

@@ -323,6 +323,23 @@ fn a_kept_glock_is_promoted_ahead_of_other_nodes_and_keeps_its_deadline() {
 }
 
 #[test]
+fn a_promotion_does_not_shorten_a_turn_to_the_minimum_hold_time() {
+    let mut node = kept();
+    node.glock.hold.now = 10;
+    node.callback(Mode::Ex);
+    node.enqueue(2, State::Ex, PLAIN);
+    node.granted(Mode::Ex);
+    assert_eq!(node.after(50).release(2), []);
+    assert_eq!(node.after(50).timer(), [Output::Sync]);
+}
+
+#[test]
+fn a_kept_glock_is_given_up_whole_instead_of_being_shared() {
+    let mut node = kept();
+    assert_eq!(node.after(100).callback(Mode::Pr), [invalidate(State::Un)]);
+}
+
+#[test]
 fn a_promotion_queues_as_usual_once_the_glock_is_no_longer_kept() {
     let mut node = kept();
     let outputs = node.after(100).enqueue(2, State::Ex, FAULT);
