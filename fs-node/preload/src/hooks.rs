@@ -22,6 +22,11 @@ type Served<T> = Option<Result<T, Errno>>;
 type Name = *const c_char;
 type Start = unsafe extern "C-unwind" fn(usize) -> usize;
 
+unsafe extern "C-unwind" {
+    /// Ends the thread if it has been cancelled, as libc's reads and writes do.
+    safe fn pthread_testcancel();
+}
+
 /// Defines functions from lines such as `[open, open64] (arguments) -> type = served;`. They return -1 for an error.
 macro_rules! hooks {
     ($([$($name:ident),+] $arguments:tt -> $result:ty = $served:expr;)+) => {
@@ -215,6 +220,7 @@ unsafe fn describe<T>(
 }
 
 fn single(fd: c_int, way: Way, addr: usize, len: usize, at: Option<i64>) -> Served<isize> {
+    pthread_testcancel();
     on_file(fd, |_, task, file| {
         file.transfer(task, way, &[UserBuf { addr, len }], at)
     })
@@ -228,6 +234,7 @@ unsafe fn vectored(
     at: Option<i64>,
     flags: c_int,
 ) -> Served<isize> {
+    pthread_testcancel();
     on_file(fd, |_, task, file| {
         require(flags == 0, ENOTSUP)?;
         require((0..=libc::UIO_MAXIOV).contains(&count), libc::EINVAL)?;

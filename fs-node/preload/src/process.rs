@@ -94,11 +94,18 @@ pub(crate) fn may_have_files() -> bool {
     STARTED.get().is_some() && !IN_NODE.get()
 }
 
-/// Runs the node's code on a thread of the program. A panic ends the process.
+unsafe extern "C-unwind" {
+    safe fn pthread_setcancelstate(state: c_int, before: &mut c_int) -> c_int;
+}
+
+/// Runs the node's code on a thread of the program, which cannot be cancelled meanwhile. A panic ends the process.
 pub(crate) fn in_node<T>(work: impl FnOnce() -> T) -> T {
-    let before = IN_NODE.replace(true);
+    const PTHREAD_CANCEL_DISABLE: c_int = 1;
+    let (before, mut cancels) = (IN_NODE.replace(true), 0);
+    pthread_setcancelstate(PTHREAD_CANCEL_DISABLE, &mut cancels);
     let result = catch_unwind(AssertUnwindSafe(work)).unwrap_or_else(|_| process::abort());
     IN_NODE.set(before);
+    pthread_setcancelstate(cancels, &mut 0);
     result
 }
 
