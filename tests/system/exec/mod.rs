@@ -95,12 +95,15 @@ async fn fio_deadlocks_under_block_and_finishes_verified_under_the_other_policie
         }
         for policy in ["nofault", "try-cycle", "ordered"] {
             let mut both = String::new();
-            for node in crosswise(servers, policy, "--runtime=4") {
+            for node in crosswise(servers, policy, "--runtime=6") {
                 both += &finish(node, 0).await;
             }
-            // fio reads only in order to verify.
+            assert_eq!(both.matches("err= 0").count(), 4, "{both}");
+            // The first count is that of reads, which fio makes only in order to verify.
             assert!(
-                both.matches("err= 0").count() == 2 && both.contains("READ:"),
+                both.split("issued rwts: total=")
+                    .skip(1)
+                    .any(|it| !it.starts_with('0')),
                 "{both}"
             );
             for bound in [
