@@ -73,10 +73,11 @@ impl Filesystem {
         };
         self.publish_left_quotas(number)?;
         let (all, own) = self.number_files(number);
-        let _all = self.hold(Owner(0), all, State::Ex)?;
         let _own = self.hold(Owner(0), own, State::Ex)?;
         let left = journal::numbers(&*self.volume, own).map_err(|error| self.log_damage(error))?;
         if left != StatfsChange::default() {
+            // Any node may have this glock cached, and a wait for it ends a silent one.
+            let _all = self.hold(Owner(0), all, State::Ex)?;
             self.change(Owner(0), all, |transaction| {
                 journal::publish(transaction, all, own, left)
             })?;
