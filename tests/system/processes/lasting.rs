@@ -6,7 +6,7 @@ use tests::process::{ServersOptions, Stage, StageOptions, run_alone, until};
 use super::{LIMIT, assert_only_ended};
 
 async fn stage() -> Stage {
-    let flags = ["--allow-faults", "--metrics-listen", "127.0.0.1:0"];
+    let flags = ["--allow-faults", "--http-listen", "127.0.0.1:0"];
     let servers = ServersOptions::new(3, &flags);
     Stage::start(StageOptions {
         servers,
