@@ -1,7 +1,8 @@
-//! Tests how `dlm` handles empty lock names and environment variables, and how its listings ("views") show names that
-//! are not ASCII.
+//! Tests how `dlm` handles empty lock names and environment variables, how its listings ("views") show names that
+//! are not ASCII, and which sessions a host's name stands for.
 
 use dlm_client::{Mode, ResourceName, names};
+use dlm_server::embedded::{Server, Settings};
 
 use super::fixture::{dlm, run, spawn, succeeds, wait_for_counts};
 use crate::{open, serve};
@@ -108,4 +109,32 @@ async fn no_view_prints_bidi_control_characters() {
     }
     let sessions = succeeds(&endpoint, &["sessions"]).await;
     assert!(sessions.contains(r"no\u202ede"), "{sessions}");
+}
+
+#[tokio::test]
+async fn a_hosts_name_evicts_and_confirms_all_its_sessions_and_no_others() {
+    let mut settings = Settings::alone(([127, 0, 0, 1], 0).into());
+    // The end of a lease would fence the evicted sessions.
+    settings.timing.session_lease_us = 60_000_000;
+    settings.timing.reassert_us_max = 70_000_000;
+    let server = Server::start_with(&settings).await.unwrap();
+    let endpoint = server.addr().to_string();
+    let mut sessions = Vec::new();
+    for name in ["two", "two", "Two.example:7", "two2"] {
+        sessions.push(open(&endpoint, name, "default").await);
+    }
+    for refused in [&["evict", "two"][..], &["fence", "confirm", "two"]] {
+        assert_eq!(run(&endpoint, refused).await.status.code(), Some(1));
+    }
+    let said = succeeds(&endpoint, &["evict", "--all", "two"]).await;
+    assert_eq!(said.matches("is dead").count(), 3, "{said}");
+    succeeds(&endpoint, &["evict", "two2"]).await;
+    let rebooted = open(&endpoint, "two", "default").await;
+    let said = succeeds(&endpoint, &["fence", "confirm", "two"]).await;
+    assert_eq!(said.matches("is fenced").count(), 3, "{said}");
+    assert!(
+        said.contains("is left alone") && !said.contains("two2"),
+        "{said}"
+    );
+    drop(rebooted.lock("job", Mode::Ex).await.unwrap());
 }

@@ -1,11 +1,13 @@
 //! `dlm evict`: declares a session dead by hand. The cluster then fences it and releases its locks.
 
+use anyhow::anyhow;
 use clap::Args;
 use dlm_admin::inspect;
 use dlm_admin::rights::{self, Right};
 use dlm_locks::Servers;
 
 use crate::error::CommandError;
+use crate::fence::host::{label, sessions_of};
 use crate::{output, purge};
 
 #[derive(Debug, Args)]
@@ -13,16 +15,50 @@ pub(crate) struct EvictArguments {
     /// The session's number or name, as `dlm sessions` shows it.
     #[arg(value_name = "NODE", value_parser = clap::builder::NonEmptyStringValueParser::new())]
     node: String,
+    /// Take NODE for a host, and evict all its sessions: its mounts, its agent, and those named `HOST:PID`.
+    #[arg(long)]
+    all: bool,
 }
 
 pub(crate) async fn run(servers: &Servers, arguments: &EvictArguments) -> Result<(), CommandError> {
     rights::require(servers, Right::Admin, "").await?;
+    if arguments.all {
+        return evict_host(servers, &arguments.node).await;
+    }
     let status = inspect::status(servers).await?;
-    let session = purge::find(&arguments.node, &status.sessions)?;
+    let session = match purge::find(&arguments.node, &status.sessions) {
+        Err(several @ CommandError::SeveralSessions { .. }) => {
+            return Err(anyhow!("{several}, or add --all").into());
+        }
+        found => found?,
+    };
     inspect::evict(servers, session.session).await?;
-    let (name, number) = (&session.name, session.session);
-    let said = format!(
-        "{name} ({number}) is dead. Its locks stay until it is fenced; dlm status shows the progress.\n"
-    );
+    output::write(
+        None,
+        &dead(&format!("{} ({})", session.name, session.session)),
+    )
+}
+
+async fn evict_host(servers: &Servers, host: &str) -> Result<(), CommandError> {
+    let all = inspect::cluster(servers).await?.sessions;
+    let mut said = String::new();
+    for one in sessions_of(host, &all)? {
+        if let Err(error) = inspect::evict(servers, one.session).await {
+            // It may have died before, or of the first one's fence.
+            let now = inspect::cluster(servers).await?.sessions;
+            if now
+                .iter()
+                .any(|it| it.session == one.session && it.state == "live")
+            {
+                output::write(None, &said)?;
+                return Err(error.into());
+            }
+        }
+        said += &dead(&label(one));
+    }
     output::write(None, &said)
+}
+
+fn dead(who: &str) -> String {
+    format!("{who} is dead. Its locks stay until it is fenced; dlm status shows the progress.\n")
 }

@@ -1,0 +1,131 @@
+//! `dlm fence confirm`, by which an operator declares that a host can no longer write. A restarted node can declare the
+//! same about its own former session, which is called *vouching*. The command then has nothing left to confirm.
+
+use std::time::{Duration, Instant};
+
+use anyhow::anyhow;
+use clap::Args;
+use dlm_admin::inspect::{self, ClusterSession};
+use dlm_admin::rights::{self, Right};
+use dlm_admin::vouching;
+use dlm_locks::{Servers, SessionId};
+use tokio::time::sleep;
+
+use super::host::{label, sessions_of};
+use crate::error::CommandError;
+use crate::output;
+
+/// The pause between two looks at the leases. It is shorter than the time between two keepalives.
+const PAUSE: Duration = Duration::from_millis(150);
+/// How long to wait for a lease to be renewed or to run out. Those of `fs-node add` are shorter.
+const WATCH_MAX: Duration = Duration::from_secs(30);
+
+#[derive(Debug, Args)]
+pub(super) struct ConfirmArguments {
+    /// A host's name, for all its dead and silent sessions; or one session's number, as `dlm sessions` shows it.
+    #[arg(value_name = "NODE", value_parser = clap::builder::NonEmptyStringValueParser::new())]
+    node: String,
+}
+
+pub(super) async fn run(
+    servers: &Servers,
+    arguments: &ConfirmArguments,
+) -> Result<(), CommandError> {
+    rights::require(servers, Right::Admin, "").await?;
+    let all = inspect::cluster(servers).await?.sessions;
+    let found = sessions_of(&arguments.node, &all)?;
+    if found.iter().any(|one| is_lost(one)) {
+        return confirm_lost(servers, found.into_iter().cloned().collect()).await;
+    }
+    for one in &found {
+        let is_by_name = arguments.node.parse() != Ok(one.session);
+        if is_by_name && vouching::has_vouched(servers, SessionId(one.session)).await {
+            let said = format!(
+                "{} is running again, and has vouched for its former session; nothing is left to confirm.\n",
+                one.name
+            );
+            return output::write(None, &said);
+        }
+    }
+    // The leader says why it refuses, unless the lease has run out just now.
+    inspect::confirm_fence(servers, found[0].session).await?;
+    confirm_lost(servers, found[1..].iter().copied().cloned().collect()).await?;
+    output::write(None, &fenced(found[0]))
+}
+
+fn is_lost(session: &ClusterSession) -> bool {
+    session.state == "dead" || session.is_silent()
+}
+
+fn fenced(session: &ClusterSession) -> String {
+    format!(
+        "{} is fenced, and its locks are released.\n",
+        label(session)
+    )
+}
+
+/// Prints only at the end, so that a reader which closes its pipe cannot leave a part of the host unconfirmed.
+async fn confirm_lost(
+    servers: &Servers,
+    sessions: Vec<ClusterSession>,
+) -> Result<(), CommandError> {
+    let mut said = String::new();
+    let ended = follow(servers, sessions, &mut said).await;
+    ended.and(output::write(None, &said))
+}
+
+/// Follows each session until it is lost or renews its lease, and confirms the lost ones. The leases of a dead host end
+/// at different times, and a host that has rebooted has live sessions of the same name.
+async fn follow(
+    servers: &Servers,
+    mut open: Vec<ClusterSession>,
+    said: &mut String,
+) -> Result<(), CommandError> {
+    let began = Instant::now();
+    loop {
+        for one in open.extract_if(.., |one| is_lost(one)) {
+            confirm(servers, one.session).await?;
+            *said += &fenced(&one);
+        }
+        let Some(first) = open.first() else {
+            return Ok(());
+        };
+        if began.elapsed() >= WATCH_MAX {
+            let who = label(first);
+            return Err(anyhow!(
+                "{who} still has its lease; run this again once dlm sessions shows none"
+            )
+            .into());
+        }
+        sleep(PAUSE).await;
+        let all = inspect::cluster(servers).await?.sessions;
+        for before in std::mem::take(&mut open) {
+            let Some(now) = find_unfenced(&all, before.session) else {
+                continue;
+            };
+            if !is_lost(now) && now.lease_left_us > before.lease_left_us {
+                *said += &format!("{} has a new lease, and is left alone.\n", label(now));
+            } else {
+                open.push(now.clone());
+            }
+        }
+    }
+}
+
+/// Succeeds also if the session's own fence has been faster.
+async fn confirm(servers: &Servers, session: u64) -> Result<(), CommandError> {
+    let Err(error) = inspect::confirm_fence(servers, session).await else {
+        return Ok(());
+    };
+    match inspect::cluster(servers).await {
+        Ok(now) if now.leader.is_some() && find_unfenced(&now.sessions, session).is_none() => {
+            Ok(())
+        }
+        _ => Err(error.into()),
+    }
+}
+
+fn find_unfenced(all: &[ClusterSession], session: u64) -> Option<&ClusterSession> {
+    all.iter()
+        .find(|one| one.session == session && one.state != "fenced")
+}
