@@ -22,6 +22,7 @@
 //! 6. `replica/election.rs`: election timeouts, Raft's only randomness, from our own seeded generator.
 //! 7. `replica/slow_disk.rs`: a server whose disk hangs gives up its work.
 //! 8. `replica/last_round.rs`: what a new leader knows about the leases of earlier ones.
+//! 9. `replica/rollback.rs`: a storage that has gone back to an older copy.
 //!
 //! This file and `slow_disk.rs` import each other: that file holds one field of [`Replica`] together with the
 //! methods of `Replica` that act on it.
@@ -39,6 +40,7 @@ mod envelope;
 mod last_round;
 mod log_view;
 mod propose;
+mod rollback;
 mod slow_disk;
 
 pub use action::{Action, Context, Dropped, MessageRefusal, Role};
@@ -46,6 +48,8 @@ pub use config::{Config, PROPOSAL_BYTES_MAX, ReplicaError};
 pub use envelope::MESSAGE_BYTES_MAX;
 pub use event::Event;
 pub use propose::SNAPSHOT_BYTES_MAX;
+#[doc(hidden)]
+pub use rollback::Rollback;
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -60,6 +64,7 @@ use action::Sending;
 use election::Election;
 use last_round::LastRound;
 use log_view::LogView;
+use rollback::RollbackCheck;
 use slow_disk::DiskLag;
 
 /// One server's replica of the log.
@@ -92,6 +97,7 @@ pub struct Replica {
     /// Whether this server reaches no majority in good time, and so gives the lead to a follower that asks.
     is_late: bool,
     last_round: LastRound,
+    rollback: RollbackCheck,
     /// This server's proposals that are not applied yet, by log index: the term of each, and the caller's id for it.
     proposals: BTreeMap<u64, (u64, Context)>,
     /// The reads whose quorum round is under way, by read number.
@@ -164,6 +170,7 @@ impl Replica {
             is_late: false,
             // The previous process may have taken part in a quorum round until now.
             last_round: LastRound(now),
+            rollback: RollbackCheck::new(term_on_disk),
             proposals: BTreeMap::new(),
             reads: BTreeMap::new(),
             read: 0,
@@ -249,6 +256,14 @@ impl Replica {
     #[must_use]
     pub fn identity(&self) -> Identity {
         self.identity
+    }
+
+    /// Returns why this log does not fit the cluster's, once a leader has shown that. The replica then takes no more
+    /// messages, so it neither votes nor wins votes. The caller must stop, and never use the storage again.
+    #[doc(hidden)]
+    #[must_use]
+    pub const fn rollback(&self) -> Option<Rollback> {
+        self.rollback.found
     }
 
     /// Returns the last entry that was emitted to be applied.
@@ -378,6 +393,10 @@ impl Replica {
 
     fn message(&mut self, now: Tick, from: ServerId, bytes: &[u8]) -> Result<(), MessageRefusal> {
         let message = envelope::open(self.identity, self.members(), from, bytes)?;
+        self.rollback.received(&self.raw.raft, &message);
+        if self.rollback().is_some() {
+            return Ok(());
+        }
         self.last_round.received(now, &message);
         if message.get_msg_type() == MessageType::MsgTransferLeader {
             if self.is_late && message.term == self.raw.raft.term {

@@ -307,3 +307,65 @@ fn a_snapshot_beyond_the_applied_index_panics() {
     let now = Tick(world.now.0);
     world.replica(0).step(now, made, &mut Vec::new());
 }
+
+#[test]
+fn a_restored_server_notices_that_and_elects_nobody() {
+    let mut world = World::new(3, 3);
+    world.converge();
+    let leader = world.leader().unwrap();
+    let [restored, behind] = [1, 2].map(|step| (leader + step) % 3);
+    let copy = world.back_up(restored);
+    world.start(restored);
+    world.converge();
+    world.crash(behind);
+    world.converge();
+    world.restore(restored, copy);
+    world.run(200_000);
+    assert_eq!(world.replica(restored).rollback(), Some(Rollback::Ours));
+    // Both lack a committed entry, and they would be a majority.
+    world.crash(leader);
+    world.start(behind);
+    world.run(5_000_000);
+    assert_eq!(world.leader(), None);
+}
+
+#[test]
+fn a_restored_server_commits_no_entries_that_were_replaced() {
+    let mut world = World::new(3, 3);
+    world.converge();
+    let deposed = world.leader().unwrap();
+    world.cut(deposed);
+    (0..20).for_each(|_| drop(world.propose()));
+    world.run(2_000_000);
+    let copy = world.back_up(deposed);
+    world.heal();
+    world.converge();
+    // An append that is still on its way would repair the log.
+    world.run(500_000);
+    world.restore(deposed, copy);
+    world.run(200_000);
+    assert_eq!(world.replica(deposed).rollback(), Some(Rollback::Ours));
+}
+
+#[test]
+fn a_server_does_not_follow_a_restored_majority() {
+    let mut world = World::new(3, 3);
+    world.converge();
+    let intact = world.leader().unwrap();
+    let copies = [1, 2].map(|step| {
+        let server = (intact + step) % 3;
+        let copy = world.back_up(server);
+        world.start(server);
+        world.converge();
+        (server, copy)
+    });
+    world.cut(intact);
+    world.run(1_000_000);
+    for (server, copy) in copies {
+        world.restore(server, copy);
+    }
+    world.run(3_000_000);
+    world.heal();
+    world.run(1_000_000);
+    assert_eq!(world.replica(intact).rollback(), Some(Rollback::Others));
+}

@@ -81,6 +81,8 @@ pub(super) struct World {
     pub(super) reads: Vec<Action>,
     pub(super) refused: Vec<MessageRefusal>,
     changes: Vec<(Context, bool)>,
+    /// Whether a disk has gone back to a copy. No other fault may look like that.
+    has_restored: bool,
 }
 
 impl World {
@@ -120,6 +122,7 @@ impl World {
             reads: Vec::new(),
             refused: Vec::new(),
             changes: Vec::new(),
+            has_restored: false,
         }
     }
 
@@ -190,6 +193,19 @@ impl World {
         let one = &mut self.servers[server];
         one.identity.server_identity = server_identity;
         one.disk = MemoryStorage::create(one.identity, Founding::Join);
+        self.start(server);
+    }
+
+    /// Stops the server, and returns a copy of its disk.
+    pub(super) fn back_up(&mut self, server: usize) -> MemoryStorage {
+        self.crash(server);
+        self.servers[server].disk.clone()
+    }
+
+    pub(super) fn restore(&mut self, server: usize, disk: MemoryStorage) {
+        self.crash(server);
+        self.servers[server].disk = disk;
+        self.has_restored = true;
         self.start(server);
     }
 
@@ -393,6 +409,7 @@ impl World {
             Due::Arrive { from, to, bytes } if self.servers[to].life.is_some() => {
                 let from = ServerId(from as u64 + 1);
                 self.event(to, Event::Message { from, bytes });
+                assert!(self.has_restored || self.replica(to).rollback().is_none());
             }
             _ => {}
         }
