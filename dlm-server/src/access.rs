@@ -5,6 +5,7 @@
 //! and may do everything. That is meant for loopback, or for a network that the operator trusts (`--insecure`).
 
 mod grants;
+mod nonce;
 pub(crate) mod owners;
 mod rule;
 mod session_names;
@@ -14,7 +15,6 @@ use std::net::IpAddr;
 use dlm_core::call::Call;
 use dlm_core::cluster::Text;
 use glockwork_net::ConnectInfo;
-use ring::digest::{SHA256, digest};
 use thiserror::Error;
 use tonic::codegen::http::Extensions;
 use tonic::transport::server::{TcpConnectInfo, TlsConnectInfo};
@@ -192,15 +192,7 @@ impl Caller {
     /// digest, and cannot forge a match even if it knows the nonce.
     #[must_use]
     pub fn nonce(&self, nonce: u128) -> u128 {
-        let Some(known) = &self.0 else {
-            return nonce;
-        };
-        let mut input = NONCE_OF_NAME.to_vec();
-        input.extend(nonce.to_be_bytes());
-        input.extend(known.name.as_bytes());
-        let digest = digest(&SHA256, &input);
-        let bytes = digest.as_ref().iter().take(size_of::<u128>());
-        bytes.fold(0, |sum, &byte| sum << 8 | u128::from(byte))
+        self.name().map_or(nonce, |name| nonce::bind(nonce, name))
     }
 
     /// Binds all nonces in a call to this caller's name.
@@ -251,9 +243,6 @@ fn covers(patterns: &[Pattern], lockspace: &str) -> bool {
 fn any_matches(patterns: &[Pattern], name: &str) -> bool {
     patterns.iter().any(|one| one.matches(name))
 }
-
-/// The domain separation prefix for the digest of a nonce and a name.
-const NONCE_OF_NAME: &[u8] = b"glockwork session nonce\0";
 
 /// Longer names are truncated. A domain name has up to 253 bytes.
 const NAME_SHOWN_BYTES_MAX: usize = 253;

@@ -84,6 +84,14 @@ pub enum ServeError {
 }
 
 impl ServeError {
+    /// Blames the disk only if the fault is not in the log itself.
+    pub(crate) fn of_loop(error: EngineError) -> Self {
+        match error {
+            EngineError::Disk(error @ StorageError::Corrupt { .. }) => Self::Storage(error),
+            EngineError::Disk(_) => Self::Engine(error),
+        }
+    }
+
     pub(crate) fn listen(addr: SocketAddr, source: io::Error) -> Self {
         match source.kind() {
             io::ErrorKind::AddrInUse => Self::AddressInUse { addr },

@@ -11,7 +11,7 @@ use dlm_server::embedded;
 use dlm_server::fence::Fencer;
 use dlm_server::runtime;
 use dlm_server::settings::{Environment, Loaded, LogFormat, Settings};
-use dlm_server::storage::Forced;
+use dlm_server::storage::{Forced, retired};
 use dlm_server::tls::Tls;
 use glockwork_manual::ManualArguments;
 use glockwork_views::terminal::Stderr;
@@ -130,7 +130,11 @@ fn serve(loaded: &Loaded) -> ExitCode {
         Err(_) => ExitCode::FAILURE,
         Ok(Err(error)) => {
             Stderr::line(format_args!("dlm-server: {error}"));
-            ExitCode::FAILURE
+            // Like a wrong setting, such a directory stays wrong, and the units know not to restart after this code.
+            match settings.data.as_deref().is_some_and(retired::is_retired) {
+                true => ExitCode::from(USAGE),
+                false => ExitCode::FAILURE,
+            }
         }
     }
 }

@@ -8,6 +8,7 @@
 
 mod admission;
 mod agreement;
+mod attestation;
 mod cluster;
 mod context;
 mod fault_injection;

@@ -18,7 +18,7 @@
 //!
 //! Two faults cannot be detected from the directory alone: its replacement by an older copy, and the loss of both the
 //! last batch *and* the newer of the mark's two copies. Never restore a server's directory from a backup; let the
-//! server join as a new member.
+//! server join as a new member. If a leader reveals the loss, `storage/retired.rs` keeps the server from starting.
 //!
 //! # Recovering from a lost majority
 //!
@@ -32,6 +32,8 @@ pub(crate) mod guarded;
 pub(crate) mod last_run;
 mod mark;
 pub(crate) mod note;
+#[doc(hidden)]
+pub mod retired;
 
 pub use dlm_machine::storage::*;
 pub use draft::Draft;

@@ -7,10 +7,12 @@
 //! If unknown owners decide whether a join is within the limit, the leader waits to learn them. That takes one lease at
 //! most, because a live session presents its certificate to some server once per lease.
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 
 use dlm_core::cluster::Session;
 use dlm_core::{SessionId, Tick};
+
+use super::nonce::bind;
 
 type Sessions = BTreeMap<SessionId, Session>;
 
@@ -22,6 +24,8 @@ pub(crate) struct Owners {
     joining: HashMap<u128, (String, Tick)>,
     /// Sessions with an unknown owner, and when each was first seen.
     unknown: HashMap<u128, Tick>,
+    /// The owners that the server keeps through a restart (`rpc/attestation.rs`).
+    pub(crate) noted: BTreeSet<String>,
 }
 
 /// Whether a certificate's limit leaves room for another session.
@@ -40,6 +44,38 @@ impl Owners {
 
     pub(crate) fn learn(&mut self, nonce: u128, owner: &str) {
         self.known.entry(nonce).or_insert_with(|| owner.into());
+    }
+
+    /// Returns whether the session has joined with `nonce`, under any name that its owner may have.
+    pub(crate) fn proves(&self, session: &Session, nonce: u128) -> bool {
+        let likely = likely_owners(session);
+        let mut names = self
+            .known
+            .get(&session.nonce)
+            .into_iter()
+            .chain(&likely)
+            .chain(&self.noted);
+        names.any(|name| bind(nonce, name) == session.nonce)
+    }
+
+    /// Notes the owners of these sessions that their names do not reveal. Returns all as lines if one is new.
+    pub(crate) fn note<'a>(
+        &mut self,
+        sessions: impl Iterator<Item = &'a Session>,
+    ) -> Option<String> {
+        let mut needed = BTreeSet::from_iter(sessions.filter_map(|session| {
+            let owner = self.known.get(&session.nonce)?;
+            (!likely_owners(session).contains(owner)).then(|| owner.clone())
+        }));
+        if needed.is_subset(&self.noted) {
+            return None;
+        }
+        // A session from before the restart may belong to any of the earlier names.
+        if !self.unknown.is_empty() {
+            needed.append(&mut self.noted);
+        }
+        self.noted = needed;
+        Some(self.noted.iter().flat_map(|name| [name, "\n"]).collect())
     }
 
     /// Releases a join's reservation.
@@ -100,6 +136,13 @@ impl Owners {
             .insert(nonce, (owner.into(), now.plus(patience_us)));
         Reservation::Reserved
     }
+}
+
+/// Returns the host that a session is named after, as it is and as `dlm cluster` writes it into a certificate.
+fn likely_owners(session: &Session) -> [String; 2] {
+    let host = session.name.as_str().split(':').next().unwrap_or_default();
+    let short = host.split('.').next().unwrap_or_default();
+    [host.to_owned(), short.to_ascii_lowercase()]
 }
 
 #[cfg(test)]

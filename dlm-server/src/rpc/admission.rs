@@ -2,6 +2,7 @@
 //! sessions per certificate. A session's *owner* is the name in its certificate, and its *nonce* is a random number
 //! from its client. Owners are not in the Raft log, so servers ask each other for them.
 
+use std::path::PathBuf;
 use std::sync::{Arc, Once};
 use std::time::Duration;
 
@@ -85,10 +86,25 @@ impl ServiceContext {
         let Some(owner) = caller.name() else {
             return Ok(handle.call(asked, terms).await?);
         };
+        let attested_nonce = match asked {
+            Call::Join {
+                attests: Some(attest),
+                ..
+            } => self.attested_nonce(caller, attest).await?,
+            _ => None,
+        };
         let mut asked = caller.of_its_own(asked);
         let mut presented_nonce = None;
         match &mut asked {
-            Call::Join { nonce, name, .. } => {
+            Call::Join {
+                nonce,
+                name,
+                attests,
+                ..
+            } => {
+                if let (Some(attest), Some(stored)) = (attests, attested_nonce) {
+                    attest.nonce = stored;
+                }
                 let has_command = handle
                     .look(|machine, _| machine.has_fence_command())
                     .await?;
@@ -180,7 +196,7 @@ impl ServiceContext {
     }
 
     /// Tracks the owners of all sessions, in case this server becomes the leader. Never returns.
-    pub(crate) async fn follow_owners(self: Arc<Self>) {
+    pub(crate) async fn follow_owners(self: Arc<Self>, data: Option<PathBuf>) {
         loop {
             sleep(ASK_EVERY).await;
             let Ok(handle) = self.handle() else { continue };
@@ -192,6 +208,9 @@ impl ServiceContext {
             if !unknown.is_empty() {
                 // After a timeout, the next round asks again.
                 let _ = timeout(ASK_EVERY, self.ask_for_owners(&unknown)).await;
+            }
+            if let Some(dir) = &data {
+                self.save_owners(dir).await;
             }
         }
     }

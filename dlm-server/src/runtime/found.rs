@@ -28,6 +28,7 @@ use crate::settings::Settings;
 use crate::storage::note::{self, FORMER_CLUSTERS};
 use crate::storage::{
     ClusterId, Draft, EngineStorage, Forced, Founding, Identity, StorageError, force_single_member,
+    retired,
 };
 
 /// The pause between rounds of introductions. An incoming introduction ends it early.
@@ -49,6 +50,7 @@ pub(super) async fn open_storage(
     if !Identity::is_kept_in(dir) {
         found_or_join(dir, settings, context).await?;
     }
+    retired::check(dir)?;
     let (storage, stored) = EngineStorage::open(dir)?;
     let of = stored.identity.server;
     if of != settings.server {

@@ -409,6 +409,7 @@ impl ServerTask {
         let server_loop = self.server_loop(opened, inherited, handle.clone(), searches)?;
         if let Some(dir) = &self.settings.data {
             self.context.load_fencing_servers(dir)?;
+            self.context.load_owners(dir);
             if self.settings.fence.is_none() {
                 let follow = Arc::clone(&self.context).follow_fences(handle.clone(), dir.clone());
                 vital.spawn("follows the other servers' fences", aside::run(follow));
@@ -431,10 +432,8 @@ impl ServerTask {
         let search = break_deadlocks_while(wanted, Arc::clone(&self.context));
         vital.spawn("breaks deadlocks", aside::run(search));
         if self.settings.tls.is_some() {
-            vital.spawn(
-                "counts sessions by certificate",
-                Arc::clone(&self.context).follow_owners(),
-            );
+            let follow = Arc::clone(&self.context).follow_owners(self.settings.data.clone());
+            vital.spawn("counts sessions by certificate", follow);
         }
         if !self.settings.peers.is_empty() {
             let compare = Arc::clone(&self.context).compare_settings();
@@ -452,7 +451,9 @@ impl ServerTask {
             handle.stop().await;
         });
         let mut run = Box::pin(Box::new(server_loop).run(receiver));
-        poll_fn(|context| poll_apart(run.as_mut(), context)).await?;
+        poll_fn(|context| poll_apart(run.as_mut(), context))
+            .await
+            .map_err(ServeError::of_loop)?;
         failed.try_recv().map_or(Ok(()), Err)
     }
 
@@ -506,6 +507,7 @@ impl ServerTask {
             machine,
             first,
             disk,
+            data: settings.data.clone(),
             troubles: TroubleReport::new(context.metrics.clone(), self.health.clone()),
             inquire: Box::new(move |to, it| drop(tokio::spawn(Arc::clone(&asker).inquire(to, it)))),
             peers: Peers::new(dial, settings.peers.clone()),

@@ -11,6 +11,7 @@
 use std::collections::BTreeMap;
 use std::future::poll_fn;
 use std::iter;
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::task::{Context, Poll, Waker, ready};
 use std::time::Duration;
@@ -48,7 +49,7 @@ use crate::limits::STREAMS_MAX;
 use crate::machine::internal::Inquiry;
 use crate::machine::{CALLS_MAX, Input, Notice, OrderId, Ordered, Output, ServerMachine, StreamId};
 use crate::metrics::Metrics;
-use crate::storage::StorageError;
+use crate::storage::{StorageError, retired};
 use crate::view;
 
 /// Operators' log filters name this target, so it does not follow the name of the module.
@@ -72,6 +73,7 @@ type Inquire = Box<dyn Fn(ServerId, Inquiry) + Send>;
 pub(super) struct ServerLoop {
     machine: ServerMachine,
     disk: Disk,
+    data: Option<PathBuf>,
     /// A storage error, which ends the loop at its next tick. Until then the server sends nothing.
     failure: Option<StorageError>,
     /// Warns if the server has no leader or its disk lags.
@@ -124,6 +126,7 @@ pub(super) struct LoopParts {
     /// The machine's initial outputs.
     pub(super) first: Vec<Output>,
     pub(super) disk: Disk,
+    pub(super) data: Option<PathBuf>,
     pub(super) troubles: TroubleReport,
     pub(super) inquire: Inquire,
     pub(super) peers: Peers,
@@ -145,6 +148,7 @@ impl ServerLoop {
             tick_us: parts.machine.timing().tick_us,
             machine: parts.machine,
             disk: parts.disk,
+            data: parts.data,
             failure: None,
             warnings: StatusWarnings::default(),
             troubles: parts.troubles,
@@ -489,6 +493,9 @@ impl ServerLoop {
     fn after_step(&mut self, now: Tick) {
         if let Err(error) = self.disk.record(now, self.machine.state()) {
             self.failure = Some(error);
+        }
+        if let (Some(rollback), None) = (self.machine.replica().rollback(), &self.failure) {
+            self.failure = Some(retired::retire(self.data.as_deref(), rollback));
         }
         if self.failure.is_some() {
             return self.out.clear();

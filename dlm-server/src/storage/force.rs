@@ -15,7 +15,7 @@ use std::path::Path;
 use raft::eraftpb::{Entry, EntryType};
 
 use super::identity::{ClusterId, Identity};
-use super::note::{self, FORMER_CLUSTERS};
+use super::note::{self, FORMER_CLUSTERS, RETIRED};
 use super::{EngineStorage, HardState, Storage, StorageError, Write};
 use crate::members::{Member, Members};
 
@@ -93,6 +93,10 @@ pub fn force_single_member(
         entries,
         ..Write::default()
     })?;
+    // The new cluster has no other log that this one could contradict.
+    if !note::read(dir, RETIRED)?.is_empty() {
+        note::write(dir, RETIRED, "")?;
+    }
     Ok(Forced {
         identity,
         term,

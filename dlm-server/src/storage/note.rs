@@ -10,6 +10,10 @@ use super::StorageError;
 pub(crate) const FORMER_CLUSTERS: &str = "former-clusters";
 /// The numbers of the other servers that have a fence.
 pub(crate) const FENCING_SERVERS: &str = "fencing-servers";
+/// Why no server may start with this storage any more.
+pub(crate) const RETIRED: &str = "retired";
+/// The names in the certificates of nodes whose sessions have other names, one in each line.
+pub(crate) const OWNERS: &str = "owners";
 
 /// Returns an empty text if there is no such file.
 pub(crate) fn read(dir: &Path, name: &str) -> Result<String, StorageError> {

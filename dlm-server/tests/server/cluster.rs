@@ -5,6 +5,7 @@
 use std::collections::BTreeMap;
 use std::convert::identity;
 use std::path::{Path, PathBuf};
+use std::process::Command;
 use std::time::{Duration, SystemTime};
 
 use dlm_core::cluster::{ClusterOptions, Timing};
@@ -12,8 +13,9 @@ use dlm_core::{Mode, ServerId, SessionId};
 use dlm_server::error::ServeError;
 use dlm_server::fence::FenceCommand;
 use dlm_server::founding::FoundingError;
-use dlm_server::runtime::{Cluster, Server};
+use dlm_server::runtime::{Cluster, Server, force_single};
 use dlm_server::settings::Settings;
+use dlm_server::storage::{EngineStorage, retired};
 use glockwork_proto::cluster::Answer;
 use glockwork_proto::wire::cluster_client::ClusterClient;
 use glockwork_proto::{render, wire};
@@ -154,6 +156,58 @@ async fn a_stopped_cluster_restarts_but_a_wiped_server_cannot_rejoin() {
     let text = error.to_string();
     assert!(text.contains("dlm server remove 3"), "{text}");
     cluster.stop().await;
+}
+
+#[tokio::test]
+async fn a_server_whose_data_has_gone_back_stops_and_does_not_start_again() {
+    let (dir, mut cluster) = start(long_timeouts).await;
+    let leader = status(&mut client(&cluster, 1).await).await.leader;
+    let [victim, other] = [leader, leader + 1].map(|one| ServerId(one % 3 + 1));
+    let (data, copy) = (
+        dir.path().join(victim.0.to_string()),
+        dir.path().join("copy"),
+    );
+    cluster.stop_server(victim).await;
+    // Its disk's thread may still have the storage open.
+    let mut calls = client(&cluster, leader).await;
+    until(&mut calls, |_| EngineStorage::open(&data).is_ok()).await;
+    assert!(
+        Command::new("cp")
+            .arg("-r")
+            .args([&data, &copy])
+            .status()
+            .unwrap()
+            .success()
+    );
+    cluster.start_server(victim).await.unwrap();
+    // Without the other follower, a join needs the victim's acknowledgement.
+    cluster.stop_server(other).await;
+    assert_ne!(join(&mut calls).await.session, 0);
+    cluster.stop_server(victim).await;
+
+    let settings = Settings {
+        data: Some(copy.clone()),
+        ..cluster.settings(victim)
+    };
+    let mut restored = Server::start_with(&settings).await.unwrap();
+    let ended = timeout(WAIT_MAX, restored.ended()).await.expect("the exit");
+    let text = ended.unwrap_err().to_string();
+    assert!(
+        text.contains("snapshot") && text.contains("A disk fails"),
+        "{text}"
+    );
+    cluster.stop().await;
+
+    let mut again = Command::new(env!("CARGO_BIN_EXE_dlm-server"));
+    let output = again
+        .args(["--listen", "127.0.0.1:0", "--data"])
+        .arg(&copy)
+        .output()
+        .unwrap();
+    assert_eq!(output.status.code(), Some(2));
+    assert!(String::from_utf8_lossy(&output.stderr).contains(&text));
+    glockwork_testing::wait::until("the storage is closed", || force_single(&copy).is_ok());
+    assert!(!retired::is_retired(&copy));
 }
 
 #[tokio::test]

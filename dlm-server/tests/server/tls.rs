@@ -2,23 +2,25 @@
 
 use std::fs;
 use std::net::SocketAddr;
+use std::time::Duration;
 
-use dlm_core::cluster::{CommandRefusal, Endpoint};
+use dlm_core::cluster::{ClusterOptions, CommandRefusal, Endpoint};
 use dlm_core::link::{Hello, StreamRefusal};
 use dlm_core::{Mode, ServerId};
 use dlm_server::access::{Access, Pattern, Rule};
 use dlm_server::embedded::{Server, Settings};
+use dlm_server::storage::EngineStorage;
 use dlm_server::tls::{Tls, TlsFiles, to_server};
 use glockwork_proto::cluster::Answer;
 use glockwork_proto::internal::relay;
-use glockwork_proto::wire;
 use glockwork_proto::wire::cluster_client::ClusterClient;
 use glockwork_proto::wire::founding_client::FoundingClient;
 use glockwork_proto::wire::inspect_client::InspectClient;
 use glockwork_proto::wire::lock_client::LockClient;
+use glockwork_proto::{convert, render, wire};
 use rcgen::{BasicConstraints, CertificateParams, CertifiedIssuer, DnType, IsCa, KeyPair};
 use tempfile::TempDir;
-use tokio::time::timeout;
+use tokio::time::{sleep, timeout};
 use tonic::transport::{Certificate, Channel, ClientTlsConfig, Identity};
 use tonic::{Code, Request, Status};
 
@@ -205,6 +207,80 @@ async fn a_session_is_bound_to_the_certificate_that_joined() {
     let answer = calls.keep_alive().await;
     assert!(matches!(answer, Answer::Done(_)), "{answer:?}");
     a.goodbye().await;
+}
+
+async fn eventually(is_so: impl Fn() -> bool) {
+    let waiting = async {
+        while !is_so() {
+            sleep(Duration::from_millis(20)).await;
+        }
+    };
+    timeout(PATIENCE, waiting).await.unwrap();
+}
+
+#[tokio::test]
+async fn only_an_operator_with_the_nonce_attests_for_another_certificate_after_a_restart() {
+    let (authority, data) = (Authority::new(), TempDir::new().unwrap());
+    let settings = cluster::long_timeouts(Settings {
+        tls: Some(authority.server(1)),
+        access: access(),
+        data: Some(data.path().into()),
+        ..Settings::alone(ANY_PORT)
+    });
+    let server = Server::start_with(&settings).await.unwrap();
+    let mut ended = Vec::new();
+    for (owner, name) in [("node1", "Node1.example"), ("node2", "renamed")] {
+        let channel = connect(server.addr(), &authority.issue(owner, &[])).await;
+        let mut node = Raw::join_over(&channel, name, "abc").await;
+        let options = ClusterOptions {
+            replayed: true,
+            ..ClusterOptions::default()
+        };
+        node.open("a-volume", Some(options)).await.unwrap();
+        ended.push((node.session.0, node.nonce));
+    }
+    eventually(|| data.path().join("owners").exists()).await;
+    let at = server.addr();
+    server.stop().await;
+    eventually(|| EngineStorage::open(data.path()).is_ok()).await;
+    // With a list of peers, the start does not wait for the old sessions' claims.
+    let peers = [(settings.server, endpoint(at))].into();
+    let _server = Server::start_with(&Settings {
+        listen: at,
+        peers,
+        ..settings
+    })
+    .await
+    .unwrap();
+
+    let attests = async |caller, session, proof| {
+        let mut calls = ClusterClient::new(connect(at, &authority.issue(caller, &[])).await);
+        let request = wire::JoinRequest {
+            attests: Some(wire::Attest {
+                session,
+                nonce: render::identity(proof),
+            }),
+            ..join_request(nonce(), caller)
+        };
+        loop {
+            let reply = calls.join(request.clone()).await;
+            match reply.map(|reply| convert::join_reply(reply.into_inner()).unwrap()) {
+                Ok(Answer::Done(_)) => return Ok(()),
+                Ok(Answer::Refused(why)) => return Err(why),
+                Ok(Answer::Leader(_)) | Err(_) => sleep(Duration::from_millis(20)).await,
+            }
+        }
+    };
+    for (session, proof) in ended {
+        for (caller, proof, expected) in [
+            ("node8", proof, Err(CommandRefusal::NotYours)),
+            ("operator", !proof, Err(CommandRefusal::NotYours)),
+            ("operator", proof, Ok(())),
+        ] {
+            let answer = timeout(PATIENCE, attests(caller, session, proof)).await;
+            assert_eq!(answer, Ok(expected), "{caller} for {session}");
+        }
+    }
 }
 
 #[tokio::test]

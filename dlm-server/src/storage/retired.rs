@@ -1,0 +1,47 @@
+//! *Retires* a storage whose log has turned out not to fit its cluster's, so that no server starts with it again.
+//!
+//! Only the present leader knows what this server has acknowledged. Without a note on the disk, the server would
+//! forget the finding at its next start, and could help to elect a leader that lacks committed entries.
+
+use std::path::Path;
+
+use super::StorageError;
+use super::note::{self, RETIRED};
+use crate::replica::Rollback;
+
+/// Retires the storage, and returns the error with which the server stops.
+pub(crate) fn retire(dir: Option<&Path>, rollback: Rollback) -> StorageError {
+    let cause = match rollback {
+        Rollback::Ours => {
+            "it lacks entries that this server has acknowledged, so it was restored from a snapshot or backup"
+        }
+        Rollback::Others => {
+            "the leader lacks entries that are committed here, so other servers were restored from a snapshot or backup"
+        }
+    };
+    if let Some(Err(error)) = dir.map(|dir| note::write(dir, RETIRED, cause)) {
+        tracing::error!("{error}");
+    }
+    refusal(dir.unwrap_or(Path::new("memory")), cause)
+}
+
+/// Fails if the storage is retired.
+pub(crate) fn check(dir: &Path) -> Result<(), StorageError> {
+    match note::read(dir, RETIRED)?.as_str() {
+        "" => Ok(()),
+        cause => Err(refusal(dir, cause)),
+    }
+}
+
+/// Returns whether starting a server with this storage again would be in vain.
+#[must_use]
+pub fn is_retired(dir: &Path) -> bool {
+    matches!(check(dir), Err(StorageError::Corrupt { .. }))
+}
+
+fn refusal(dir: &Path, cause: &str) -> StorageError {
+    StorageError::Corrupt {
+        dir: dir.to_owned(),
+        what: format!("{cause}; see \"A disk fails\" in docs/recovery.md"),
+    }
+}
