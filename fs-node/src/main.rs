@@ -145,6 +145,7 @@ fn run(command: Command) -> anyhow::Result<ExitCode> {
             Err(why) => misused(&why),
         },
         Command::Remove(args) => add::remove(&args),
+        Command::PrepareMount { instance } => add::prepare(instance.as_deref()),
         Command::Grow(args) => growth::grow(&args),
         Command::AddJournals(args) => growth::add_journals(&args),
         Command::Mount(args) if args.remount && !args.fake => mount::remount(&args),

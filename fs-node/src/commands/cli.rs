@@ -10,6 +10,7 @@ use fs_node::node::Sharing;
 use fs_node::{Policy, QuotaMode};
 use glockwork_manual::{CompletionsArguments, ManualArguments};
 use glockwork_volume::inspect::Inspect;
+use glockwork_volume::mkfs::Uuid;
 use glockwork_volume::mkfs::{Mkfs, Size};
 use glockwork_volume::quotacheck::Quotacheck;
 use glockwork_volume::replay::Replay;
@@ -98,6 +99,9 @@ pub(crate) enum Command {
     /// The process that a mount starts to clean up after it
     #[command(hide = true)]
     Sentinel,
+    /// What glockwork-mount@INSTANCE runs to find its volume. Without an instance, it records the mounted volumes
+    #[command(hide = true)]
+    PrepareMount { instance: Option<String> },
 }
 
 fn seconds_or_forever(text: &str) -> Result<u32, &'static str> {
@@ -312,6 +316,9 @@ pub(crate) struct MountArgs {
     /// node, use -o ro instead
     #[arg(long)]
     pub(crate) read_only: bool,
+    /// Refuse a volume that has another UUID, also when the mount joins again
+    #[arg(long)]
+    pub(crate) uuid: Option<Uuid>,
     /// Apply -o to the existing mount on DIR. Only ro, sync, nosuid, nodev and noexec change
     #[arg(long)]
     pub(crate) remount: bool,
@@ -428,7 +435,7 @@ pub(crate) struct AddArgs {
     /// What to do without reservations or a fence command [default: what the volume's other hosts do]
     #[arg(long, ignore_case = true)]
     pub(crate) fence: Option<FenceChoice>,
-    /// Set mount options as in /etc/fstab, separated by commas
+    /// Add mount options as in /etc/fstab, separated by commas. Those of an earlier run stay
     #[arg(short = 'o', value_name = "OPTIONS")]
     pub(crate) options: Vec<String>,
 }

@@ -2,7 +2,7 @@
 //!
 //! | module | job |
 //! |---|---|
-//! | `add.rs` | `add` and `remove` |
+//! | `add.rs` | `add`, `remove` and `prepare-mount` |
 //! | `exec.rs` | `exec` |
 //! | `growth.rs` | `grow` and `add-journals` |
 //! | `mount.rs` | `mount` and `umount` |

@@ -46,6 +46,7 @@ pub(crate) fn mount(
             pause_max: seconds(args.pause_max),
             lease: args.lease.map(seconds),
         },
+        uuid: args.uuid,
         is_dedicated: true,
         patience: seconds(args.wait),
         caller,

@@ -33,11 +33,10 @@ pub(super) struct Machine {
 
 impl Machine {
     pub(super) fn here() -> Self {
-        let read = |path: &str| unique_id(&fs::read_to_string(path).ok()?);
-        let hardware = HARDWARE.into_iter().find_map(read);
+        let [hardware, installation] = machine_ids();
         Self {
             boot: read("/proc/sys/kernel/random/boot_id"),
-            identity: hardware.zip(read("/etc/machine-id")),
+            identity: hardware.zip(installation),
         }
     }
 
@@ -51,6 +50,16 @@ impl Machine {
         let is_same = self.identity.is_some() && self.identity == other.identity;
         is_same && boots.is_some_and(|(one, other)| one != other)
     }
+}
+
+/// Reads the hardware's id and the installation's.
+#[must_use]
+pub fn machine_ids() -> [Option<String>; 2] {
+    [HARDWARE.into_iter().find_map(read), read("/etc/machine-id")]
+}
+
+fn read(path: &str) -> Option<String> {
+    unique_id(&fs::read_to_string(path).ok()?)
 }
 
 /// Returns the hexadecimal number in a file's text, unless it is a placeholder that other machines may share.

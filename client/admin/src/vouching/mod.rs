@@ -20,6 +20,7 @@ use dlm_locks::{Servers, SessionId};
 use tokio::task::{JoinSet, spawn_blocking};
 use tokio::time::{sleep, timeout};
 
+pub use self::machine::machine_ids;
 pub use self::record::{FOLDER_VARIABLE, Record, Writer};
 use self::record::{FormerSession, Proof};
 use self::watch::{Fate, await_fate, find, find_unfenced, is_gone, is_renewing, leaders_status};

@@ -26,6 +26,7 @@ use crate::node::NodeArguments;
 use crate::output::JsonFlag;
 use crate::purge::PurgeArguments;
 use crate::server::ServerArguments;
+use crate::status::StatusArguments;
 use crate::top::{self, TopArguments};
 use crate::watch::{self, WatchArguments};
 
@@ -42,7 +43,7 @@ pub(crate) struct Cli {
         env = "GLOCKWORK_ENDPOINTS",
         default_value = DEFAULT_ENDPOINT
     )]
-    endpoints: Servers,
+    pub(crate) endpoints: Servers,
 
     /// Use TLS, and verify the servers with this CA certificate (PEM).
     #[arg(long, global = true, value_name = "FILE", env = "GLOCKWORK_TLS_CA")]
@@ -91,8 +92,10 @@ pub(crate) enum Command {
     #[command(after_long_help = history::HELP)]
     History(HistoryArguments),
     /// Show the state of the cluster: servers, sessions, slots, locks and waits.
+    ///
+    /// On a host of dlm cluster, it begins with a verdict, the problems, the hosts and the volumes.
     #[command(after_long_help = "Example:\n  dlm status --endpoints dlm1:7170,dlm2:7170")]
-    Status(JsonFlag),
+    Status(StatusArguments),
     /// List the sessions with their remaining lease time and lock counts.
     #[command(after_long_help = "Example:\n  dlm sessions --json")]
     Sessions(JsonFlag),

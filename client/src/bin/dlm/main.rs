@@ -43,6 +43,7 @@ mod signals;
 mod status;
 mod table;
 mod top;
+mod verdict;
 mod waits;
 mod warning;
 mod watch;
@@ -63,7 +64,8 @@ fn main() -> ExitCode {
     {
         return terminal::exec_in_foreground(arguments);
     }
-    match run(&environment::parse(), name == lock::KEEPER) {
+    let cli: Cli = environment::parse();
+    match run(&cli, name == lock::KEEPER) {
         Ok(code) => code,
         // The reader, such as `head`, has closed the pipe.
         Err(CommandError::Output(error)) if error.kind() == io::ErrorKind::BrokenPipe => {
@@ -71,6 +73,7 @@ fn main() -> ExitCode {
         }
         Err(CommandError::Usage(why)) => cli::usage(why),
         Err(error) => {
+            let error = verdict::explain(error, &cli.endpoints);
             warning::say(&error);
             ExitCode::from(error.exit_code())
         }
@@ -81,6 +84,8 @@ fn run(cli: &Cli, is_keeper: bool) -> Result<ExitCode, CommandError> {
     let mut builder = match cli.command {
         // While a write to a pager blocks, a second thread answers the server's probes.
         Command::Locks(_) | Command::Dump(_) => tokio::runtime::Builder::new_multi_thread(),
+        // While the command waits for systemd, a second thread keeps its session.
+        Command::Cluster(_) => tokio::runtime::Builder::new_multi_thread(),
         _ => tokio::runtime::Builder::new_current_thread(),
     };
     let runtime = builder

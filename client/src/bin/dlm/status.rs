@@ -8,21 +8,34 @@ use std::io::{IsTerminal, stdout};
 use std::mem::take;
 use std::time::Duration;
 
-use dlm_admin::inspect::{self, ClusterStatus, InspectError, Program};
+use anyhow::anyhow;
+use clap::Args;
+use dlm_admin::inspect::{self, ClusterStatus, InspectError, Overview, Program};
 use dlm_admin::inspect::{SLOTS, ServerStatus};
 use dlm_admin::nodes::here::{self, Trouble};
 use dlm_admin::nodes::{FoundMount, find_faults, find_mounts};
 use dlm_locks::{Servers, Tls};
+use glockwork_hosts::health::{self, Health, Seen};
 use glockwork_views::protection::{Guard, Protection};
 use serde::Serialize;
 use tokio::time::timeout;
 
+use crate::cluster::this_host;
 use crate::error::CommandError;
 use crate::output::{self, JsonFlag};
 use crate::server::state;
 use crate::table::{Table, or_dash, seconds};
 use crate::waits::{self, Waits};
-use crate::{files, warning};
+use crate::{files, verdict, warning};
+
+#[derive(Debug, Args)]
+pub(crate) struct StatusArguments {
+    #[command(flatten)]
+    format: JsonFlag,
+    /// Exit with 1 while nobody leads, as if no server answered.
+    #[arg(long)]
+    check: bool,
+}
 
 /// The output of `--json`.
 #[derive(Serialize)]
@@ -43,6 +56,8 @@ struct Document<'a> {
     mounts_here: &'a [Trouble],
     #[serde(flatten)]
     waits: &'a Waits,
+    #[serde(flatten)]
+    health: Option<&'a Health>,
 }
 
 /// The width of the usual terminal.
@@ -63,37 +78,142 @@ pub(crate) async fn programs(servers: &Servers, sessions: Vec<u64>) -> Vec<Progr
     asked.ok().and_then(Result::ok).unwrap_or_default()
 }
 
-pub(crate) async fn run(servers: &Servers, arguments: &JsonFlag) -> Result<(), CommandError> {
+pub(crate) async fn run(
+    servers: &Servers,
+    arguments: &StatusArguments,
+) -> Result<(), CommandError> {
     // Check this machine's mounts first: while a mount is paused because its lease was not renewed, the servers usually
     // do not answer.
-    let here = here::troubles(servers);
-    let lines = here
-        .iter()
-        .map(|one| format!("{}: {}", one.directory, one.state));
-    let lines = Vec::from_iter(lines);
-    if !arguments.json && !lines.is_empty() {
-        let lines = lines.join("\n  ");
-        output::write(
-            None,
-            &wrap_for_terminal(format!("this machine's mounts:\n  {lines}\n\n")),
-        )?;
+    let (here, is_json) = (here::troubles(servers), arguments.format.json);
+    let lines = Vec::from_iter(
+        here.iter()
+            .map(|one| format!("{}: {}", one.directory, one.state)),
+    );
+    let unanswered = judge(servers, None, &lines);
+    let print = |text| output::write(None, &wrap_for_terminal(text));
+    if !is_json && !lines.is_empty() && unanswered.is_none() {
+        print(format!(
+            "this machine's mounts:\n  {}\n\n",
+            lines.join("\n  ")
+        ))?;
     }
-    let shown = show_cluster(servers, arguments, &here).await;
-    if arguments.json && shown.is_err() {
-        lines.iter().for_each(warning::say);
+    let mut answers = match Answers::fetch(servers).await {
+        Ok(answers) => answers,
+        Err(error) => {
+            match unanswered {
+                _ if is_json => lines.iter().for_each(warning::say),
+                Some(health) => print(verdict::text(&health, None))?,
+                None => {}
+            }
+            return Err(error);
+        }
+    };
+    let seen = answers.overview.as_ref().map(|overview| Seen {
+        overview,
+        mounts: answers.mounts.as_deref(),
+    });
+    let mut health = seen.and_then(|seen| judge(servers, Some(seen), &lines));
+    if let Some(health) = health.as_mut().filter(|_| answers.waits.has_deadlock()) {
+        health.add(
+            "programs wait for each other in a deadlock",
+            "end one of those that are listed below",
+        );
     }
-    shown
+    let mut troubled = answers.mounts.take().unwrap_or_default();
+    troubled.retain(|one| one.failure.is_some() || one.stall.is_some());
+    let overview = answers.overview.as_ref();
+    let document = Document {
+        status: &answers.status,
+        cluster: overview.map(|all| &all.status),
+        protection: overview.map_or(&[], |all| &all.protection),
+        disagreements: overview.map_or(&[], |all| &all.disagreements),
+        warnings: overview.map_or(&[], |all| &all.warnings),
+        programs: &answers.programs,
+        mounts_in_trouble: &troubled,
+        mounts_here: &here,
+        waits: &answers.waits,
+        health: health.as_ref(),
+    };
+    match (is_json, &health) {
+        (true, _) => output::write(None, &output::json(&document))?,
+        (false, Some(health)) => print(document.text_on_host(health))?,
+        (false, None) => print(document.text(&servers.to_string()))?,
+    }
+    warning::incomplete(&answers.status.coverage);
+    match document.cluster {
+        Some(cluster) if arguments.check && cluster.leader.is_none() => Err(anyhow!(
+            "nobody leads; start most of the lock servers, or repair their network"
+        )
+        .into()),
+        _ => Ok(()),
+    }
 }
 
-/// Lists the mounts that have failed or stall. A mount publishes that state by holding a lock, so this needs a cluster
-/// that serves all slots. Nodes publish their injected faults in the same way, and those go into `warnings`.
-async fn mounts_in_trouble(
+/// Judges the cluster if this machine is one of its hosts. `here` has the troubles of this machine's mounts.
+fn judge(servers: &Servers, seen: Option<Seen<'_>>, here: &[String]) -> Option<Health> {
+    let mut health = health::judge(&this_host(), servers, seen)?;
+    for line in here {
+        health.add_line(line, "the mount goes on once that is over");
+    }
+    Some(health)
+}
+
+/// What the servers have answered.
+struct Answers {
+    status: ServerStatus,
+    /// An older, standalone server has none.
+    overview: Option<Overview>,
+    programs: Vec<Program>,
+    waits: Waits,
+    mounts: Option<Vec<FoundMount>>,
+}
+
+impl Answers {
+    async fn fetch(servers: &Servers) -> Result<Self, CommandError> {
+        let status = inspect::status(servers).await?;
+        let mut overview = match inspect::overview(servers).await {
+            Err(InspectError::Unknown { .. }) => None,
+            overview => Some(overview?),
+        };
+        let live = status.sessions.iter().filter(|one| !one.dead);
+        let locking = live.filter(|one| one.locks + one.waiting > 0);
+        let programs = programs(servers, locking.map(|one| one.session).collect());
+        let waits = async {
+            match status.locks {
+                0 => Waits::default(),
+                _ => Waits::of(&waits::graph(servers, None, None).await.0),
+            }
+        };
+        let ((programs, waits), mut mounts) = (tokio::join!(programs, waits), None);
+        if let Some(all) = &mut overview {
+            all.ask_absent_servers(servers).await;
+            let own = servers.tls().and_then(Tls::expiry_warning);
+            all.warnings
+                .extend(own.map(|text| format!("this client: {text}")));
+            if all.status.servers.len() == 2 {
+                all.warnings.push(health::TWO_SERVERS.into());
+            }
+            mounts = list_mounts(servers, &status, &mut all.warnings).await;
+        }
+        Ok(Self {
+            status,
+            overview,
+            programs,
+            waits,
+            mounts,
+        })
+    }
+}
+
+/// Lists the mounts. A mount publishes its state by holding a lock, so this needs a cluster that serves all slots.
+/// Nodes publish their injected faults in the same way, and those go into `warnings`.
+async fn list_mounts(
     servers: &Servers,
     status: &ServerStatus,
     warnings: &mut Vec<String>,
-) -> Vec<FoundMount> {
+) -> Option<Vec<FoundMount>> {
     if status.coverage.slots < SLOTS {
-        return Vec::new();
+        return None;
     }
     let mut mounts = Vec::new();
     let finding = async {
@@ -105,74 +225,40 @@ async fn mounts_in_trouble(
     };
     if timeout(MOUNTS_WAIT_MAX, finding).await.is_err() {
         warning::say("the output is incomplete: the servers did not list the mounts in time");
+        return None;
     }
-    mounts.retain(|one| one.failure.is_some() || one.stall.is_some());
-    mounts
+    Some(mounts)
 }
 
-async fn show_cluster(
-    servers: &Servers,
-    arguments: &JsonFlag,
-    here: &[Trouble],
-) -> Result<(), CommandError> {
-    let status = inspect::status(servers).await?;
-    let (cluster, protection, disagreements, mut warnings) = match inspect::overview(servers).await
-    {
-        Ok(mut all) => {
-            all.ask_absent_servers(servers).await;
-            (
-                Some(all.status),
-                all.protection,
-                all.disagreements,
-                all.warnings,
-            )
-        }
-        // An older, standalone server does not have this method.
-        Err(InspectError::Unknown { .. }) => Default::default(),
-        Err(error) => return Err(error.into()),
-    };
-    let own = servers.tls().and_then(Tls::expiry_warning);
-    warnings.extend(own.map(|text| format!("this client: {text}")));
-    if cluster.as_ref().is_some_and(|it| it.servers.len() == 2) {
-        warnings.push("two servers stop if either is down; add a third, which may be small".into());
+impl Document<'_> {
+    fn text(&self, asked: &str) -> String {
+        text(asked, self.status, self.cluster, self.warnings)
+            + &self.waits.text()
+            + &mount_table(self.mounts_in_trouble)
+            + &program_table(self.status, self.programs)
+            + &protection_table(self.protection)
+            + &section("the servers' settings differ", self.disagreements)
+            + &section("warnings", self.warnings)
     }
-    let live = status.sessions.iter().filter(|one| !one.dead);
-    let locking = live.filter(|one| one.locks + one.waiting > 0);
-    let programs = programs(servers, locking.map(|one| one.session).collect());
-    let waits = async {
-        match status.locks {
-            0 => Waits::default(),
-            _ => Waits::of(&waits::graph(servers, None, None).await.0),
-        }
-    };
-    let (programs, waits) = tokio::join!(programs, waits);
-    let mounts = mounts_in_trouble(servers, &status, &mut warnings).await;
-    let rendered = if arguments.json {
-        output::json(&Document {
-            status: &status,
-            cluster: cluster.as_ref(),
-            protection: &protection,
-            disagreements: &disagreements,
-            warnings: &warnings,
-            programs: &programs,
-            mounts_in_trouble: &mounts,
-            mounts_here: here,
-            waits: &waits,
-        })
-    } else {
-        wrap_for_terminal(
-            text(&servers.to_string(), &status, cluster.as_ref(), &warnings)
-                + &waits.text()
-                + &mount_table(&mounts)
-                + &program_table(&status, &programs)
-                + &protection_table(&protection)
-                + &section("the servers' settings differ", &disagreements)
-                + &section("warnings", &warnings),
-        )
-    };
-    output::write(None, &rendered)?;
-    warning::incomplete(&status.coverage);
-    Ok(())
+
+    /// Puts the verdict first, and leaves out what that has said.
+    fn text_on_host(&self, health: &Health) -> String {
+        let (mut status, mut protection) = (self.status.clone(), self.protection.to_vec());
+        status.lockspaces.retain(|name| !Health::is_auxiliary(name));
+        let is_volume = |name: &str| health.volumes.iter().any(|volume| volume.lockspace == name);
+        protection
+            .retain(|one| !Health::is_auxiliary(&one.lockspace) && !is_volume(&one.lockspace));
+        let cluster = self.cluster.map(|all| ClusterStatus {
+            blocked: Vec::new(),
+            ..all.clone()
+        });
+        verdict::text(health, self.cluster)
+            + "\n"
+            + &text("", &status, cluster.as_ref(), self.warnings)
+            + &self.waits.text()
+            + &program_table(&status, self.programs)
+            + &protection_table(&protection)
+    }
 }
 
 fn text(

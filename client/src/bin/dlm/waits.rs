@@ -88,6 +88,10 @@ impl Waits {
         }
     }
 
+    pub(crate) fn has_deadlock(&self) -> bool {
+        self.deadlocks.iter().any(|one| !one.suspected)
+    }
+
     pub(crate) fn text(&self) -> String {
         let cycles = self
             .deadlocks

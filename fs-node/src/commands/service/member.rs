@@ -5,6 +5,7 @@ use std::cell::Cell;
 use std::convert::Infallible;
 use std::future::pending;
 use std::net::SocketAddr;
+use std::path::Path;
 use std::pin::pin;
 use std::time::{Duration, Instant};
 
@@ -15,6 +16,7 @@ use dlm_locks::{ConnectError, Tls};
 use fs_node::node::{Cancel, Sharing};
 use fs_node::store::{VolumeError, is_temporary};
 use fs_node::{Node, NodeConfig, NodeError, Presence};
+use glockwork_volume::mkfs::Uuid;
 use glockwork_volume::{Access, Device};
 use tokio::task::spawn_blocking;
 use tokio::time::{sleep, timeout};
@@ -169,6 +171,11 @@ async fn start(
     let dedicated = mount.filter(|mount| mount.is_dedicated);
     let dedicated = dedicated.map(|mount| (mount.sharing, mount.terms));
     loop {
+        // Each attempt opens the device anew, and its name may have gone to another disk.
+        if let Some(uuid) = mount.and_then(|mount| mount.uuid) {
+            let device = config.node.volume.clone();
+            spawn_blocking(move || check_uuid(&device, uuid)).await??;
+        }
         let (config, cancel) = (config.node.clone(), cancel.clone());
         // A node's calls block their thread.
         let starting = spawn_blocking(move || match dedicated {
@@ -192,6 +199,17 @@ async fn start(
             Err(NodeError::Volume(VolumeError::Journals { .. })) if may_retry() => {}
             started => return Ok(started?),
         }
+    }
+}
+
+/// Fails if the device has another volume. The node reports a device that cannot be read.
+fn check_uuid(path: &Path, wanted: Uuid) -> anyhow::Result<()> {
+    match Device::find(path, Access::Read).map(|device| Uuid(device.superblock().uuid)) {
+        Ok(found) if found != wanted => anyhow::bail!(
+            "{} has the volume {found} instead of {wanted}; lsblk -f shows the right device",
+            path.display()
+        ),
+        _ => Ok(()),
     }
 }
 

@@ -14,6 +14,7 @@ use fs_node::Node;
 use fs_node::mount::{Mount, MountOptions};
 use fs_node::node::Sharing;
 use glockwork_net::systemd::notify;
+use glockwork_volume::mkfs::Uuid;
 use tokio::sync::watch;
 use tokio::task::spawn_blocking;
 use tokio::time::timeout;
@@ -29,6 +30,8 @@ pub(crate) struct MountConfig {
     pub(crate) directory: PathBuf,
     pub(crate) options: MountOptions,
     pub(crate) sharing: Sharing,
+    /// The only volume to accept on the device.
+    pub(crate) uuid: Option<Uuid>,
     /// The lease to ask for, and how long programs wait after it has run out. Applies only if `is_dedicated`.
     pub(crate) terms: Terms,
     /// Whether the node exists only for the mount. It then runs no workloads, and its process outlives a failure.
@@ -59,6 +62,7 @@ impl MountConfig {
             directory,
             options,
             sharing: Sharing::Cluster,
+            uuid: None,
             terms: Terms::default(),
             is_dedicated: false,
             patience: Duration::ZERO,

@@ -12,14 +12,14 @@ use dlm_locks::{Servers, internal};
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 
-use super::roster::Cluster;
-use super::server_file;
-use super::store::Store;
+use crate::roster::Cluster;
+use crate::server_file;
+use crate::store::Store;
 
 const ANSWER_WAIT_MAX: Duration = Duration::from_secs(3);
 
 /// Records the id if it is unknown or was forced on this host. Returns whether it is known now.
-pub(super) async fn learn(store: &Store) -> Result<bool> {
+pub(crate) async fn learn(store: &Store) -> Result<bool> {
     let known = store.membership()?.roster.cluster;
     let found = match forced(store, known.as_ref()) {
         None if known.is_none() => match store.servers() {
@@ -39,7 +39,7 @@ pub(super) async fn learn(store: &Store) -> Result<bool> {
 }
 
 /// Returns whether this host's server has the data of another cluster.
-pub(super) fn has_foreign_data(store: &Store, known: &Cluster) -> bool {
+pub(crate) fn has_foreign_data(store: &Store, known: &Cluster) -> bool {
     stored_id(store).is_some_and(|id| id != known.id)
 }
 

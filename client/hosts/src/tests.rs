@@ -17,12 +17,12 @@ use tokio::io::AsyncWriteExt;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::task::JoinHandle;
 
-use super::calls::{PORT, Reply, Request, call};
-use super::keys::{Authority, RENEWAL_SECONDS, Token, digest, now};
-use super::roster::{Host, Membership, Roster};
-use super::store::{SERVER_DATA, Store};
-use super::waiting::retry_until_ok;
-use super::{identity, joining, service};
+use crate::calls::{PORT, Reply, Request, call};
+use crate::keys::{Authority, RENEWAL_SECONDS, Token, digest, now};
+use crate::roster::{Host, Membership, Roster};
+use crate::store::Store;
+use crate::turn::retry;
+use crate::{Linux, calls, identity, joining, service};
 
 struct Machine {
     name: &'static str,
@@ -37,7 +37,7 @@ impl Machine {
         Self {
             name,
             address: free_address().split(':').next().unwrap().to_owned(),
-            store: Store(directory.path().join("etc")),
+            store: Store::new(directory.path(), Arc::new(Linux { program: "test" })),
             _directory: directory,
         }
     }
@@ -48,6 +48,7 @@ impl Machine {
         let (own, mut roster) = (machine.describe(&authority), Roster::default());
         roster.hosts.insert(authority.id(), own.clone());
         machine.store.begin(Membership::new(own, roster)).unwrap();
+        service::describe_machine(&machine.store).unwrap();
         machine
     }
 
@@ -57,6 +58,7 @@ impl Machine {
             address: self.address.clone(),
             authority: authority.pem.clone(),
             server: Some(1),
+            ..Host::default()
         }
     }
 
@@ -77,7 +79,16 @@ impl Machine {
     }
 
     async fn join(&self, token: &Token) -> Result<()> {
-        joining::present_token(&self.store, token, |own| Ok(self.describe(own)), true).await
+        joining::present_token(
+            &self.store,
+            token,
+            Host {
+                name: self.name.into(),
+                address: self.address.clone(),
+                ..Host::default()
+            },
+        )
+        .await
     }
 
     fn id(&self) -> String {
@@ -98,10 +109,9 @@ impl Machine {
             self.store.server_settings(),
             self.store.membership().unwrap(),
         );
-        self.store.write_server_settings(1, &all).unwrap();
+        self.store.write_server_settings(1, None).unwrap();
         let text = fs::read_to_string(&path).unwrap().replace("\nhttp-", "\n#");
-        let data = self.store.0.join("data").display().to_string();
-        fs::write(&path, text.replace(SERVER_DATA, &data)).unwrap();
+        fs::write(&path, text).unwrap();
         let ca = self.store.own_directory().join(ca);
         let environment = Environment::from([
             ("DLM_SERVER_CONFIG".into(), path.display().to_string()),
@@ -112,14 +122,16 @@ impl Machine {
             .unwrap()
             .settings;
         // The port of a server that has failed closes a moment later.
-        retry_until_ok(async || Ok(Server::start_with(&settings).await?))
-            .await
-            .unwrap()
+        retry(&self.store, async || {
+            Ok(Server::start_with(&settings).await?)
+        })
+        .await
+        .unwrap()
     }
 
     /// Waits until the host's commands accept its server.
     async fn accepts(&self, server: Server) {
-        let accepted = retry_until_ok(async || {
+        let accepted = retry(&self.store, async || {
             anyhow::ensure!(identity::learn(&self.store).await?);
             self.store.publish(now())?;
             Ok(inspect::cluster(&self.store.servers()?).await?)
@@ -131,7 +143,7 @@ impl Machine {
     /// Waits until this host trusts the authority of `other`, or no longer does if `is_trusted` is false.
     async fn comes_to_trust(&self, other: &Self, is_trusted: bool) {
         let pem = other.store.authority().unwrap().pem;
-        let checked = retry_until_ok(async || {
+        let checked = retry(&self.store, async || {
             anyhow::ensure!(self.file("authorities.pem").contains(&pem) == is_trusted);
             Ok(())
         });
@@ -192,14 +204,28 @@ async fn requests_of_a_non_member_are_refused_and_do_not_block_a_valid_join() {
     let (before, own) = (one.roster(), stranger.store.authority().unwrap());
     let join = |host| Request::Join {
         secret: one.invite("stranger", u64::MAX).secret,
-        host,
+        host: Box::new(host),
         can_serve: true,
     };
     let mut hosts = [(); 3].map(|()| stranger.describe(&own));
     hosts[0].authority += &one.store.authority().unwrap().pem;
     hosts[1].authority = Machine::first("other").store.authority().unwrap().pem;
     hosts[2].address = "a\"\nfence-command = \"b".into();
-    let plain = [Request::Exchange(stranger.roster()), Request::Unmount];
+    let plain = [
+        Request::Exchange(stranger.roster()),
+        Request::Unmount,
+        Request::Settings,
+        Request::Serve {
+            number: 1,
+            shared: None,
+        },
+        Request::Remind(own.seal(own.id())),
+        Request::Move(calls::Move {
+            address: "elsewhere".into(),
+            is_at_old_address: false,
+            roster: Some(before.clone()),
+        }),
+    ];
     for request in plain.into_iter().chain(hosts.into_iter().map(join)) {
         let reply = call(&own, (&one.id(), &one.address), &request).await;
         assert!(
@@ -238,8 +264,7 @@ async fn hosts_that_were_down_learn_of_a_join_and_of_a_removal() {
 
     let mut without = two.roster();
     without.remove(&three.id());
-    let own = Arc::new(two.store.authority().unwrap());
-    let silent = service::exchange(&two.store, &own, &without, &without.hosts).await;
+    let silent = calls::exchange(&two.store, &without, &without.hosts).await;
     assert_eq!(silent.unwrap(), [""; 0]);
     for host in [&one, &two] {
         host.comes_to_trust(&three, false).await;
@@ -247,7 +272,9 @@ async fn hosts_that_were_down_learn_of_a_join_and_of_a_removal() {
     // The host comes back with its old roster, learns of its removal, and stops serving.
     three.serve().await.await.unwrap().unwrap();
     assert!(!first.is_finished());
-    assert_eq!((one.roster(), two.roster()), (without.clone(), without));
+    for roster in [one.roster(), two.roster()] {
+        assert!(roster.hosts.keys().eq(without.hosts.keys()) && roster.removed == without.removed);
+    }
 }
 
 #[test]
@@ -270,18 +297,25 @@ fn a_certificate_is_renewed_early_and_also_after_it_has_expired() {
 #[test]
 fn the_servers_settings_are_valid_and_keep_the_operators_additions() {
     let one = Machine::first("one");
-    let (path, all) = (one.store.server_settings(), one.store.membership().unwrap());
-    fs::copy(
-        glockwork_testing::repository("deploy/systemd/dlm-server.toml"),
+    let path = one.store.server_settings();
+    let packaged = fs::read_to_string(glockwork_testing::repository(
+        "deploy/systemd/dlm-server.toml",
+    ))
+    .unwrap();
+    fs::write(
         &path,
+        packaged.replace(
+            "/var/lib/glockwork",
+            one.store.server_data().to_str().unwrap(),
+        ),
     )
     .unwrap();
     assert!(!one.store.has_server_settings().unwrap());
     one.store.publish(now()).unwrap();
-    one.store.write_server_settings(1, &all).unwrap();
+    one.store.write_server_settings(1, None).unwrap();
     let text = format!("log = \"debug\"\n{}", fs::read_to_string(&path).unwrap());
     fs::write(&path, text).unwrap();
-    one.store.write_server_settings(1, &all).unwrap();
+    one.store.write_server_settings(1, None).unwrap();
 
     let environment = Environment::from([("DLM_SERVER_CONFIG".into(), path.display().to_string())]);
     let loaded = Settings::load(Flags::default(), &environment).unwrap();
@@ -306,11 +340,14 @@ fn the_servers_settings_are_valid_and_keep_the_operators_additions() {
 #[tokio::test]
 async fn a_host_founds_once_and_then_accepts_only_that_cluster_or_its_forced_successor() {
     let one = Machine::first("one");
-    let (data, ca) = (one.store.0.join("data"), "authorities.pem");
+    let (data, ca) = (one.store.server_data(), "authorities.pem");
     let refusal = async || {
         let mut server = one.start_server(ca).await;
         let announced = async {
-            retry_until_ok(async || Ok(inspect::cluster(&one.store.servers()?).await?)).await
+            retry(&one.store, async || {
+                Ok(inspect::cluster(&one.store.servers()?).await?)
+            })
+            .await
         };
         tokio::select! {
             ended = server.ended() => ended.unwrap_err().to_string(),
@@ -339,9 +376,11 @@ async fn a_host_founds_once_and_then_accepts_only_that_cluster_or_its_forced_suc
     one.accepts(one.start_server(ca).await).await;
     let mut before = one.roster();
     for _ in 0..2 {
-        retry_until_ok(async || Ok(dlm_server::runtime::force_single(&data)?))
-            .await
-            .unwrap();
+        retry(&one.store, async || {
+            Ok(dlm_server::runtime::force_single(&data)?)
+        })
+        .await
+        .unwrap();
     }
     one.accepts(one.start_server(ca).await).await;
     assert_ne!(before, one.roster());
@@ -363,7 +402,7 @@ async fn a_host_founds_once_and_then_accepts_only_that_cluster_or_its_forced_suc
     identity::learn(&one.store).await.unwrap();
     assert_eq!(before, one.roster());
     second.stop().await;
-    let refused = retry_until_ok(async || {
+    let refused = retry(&one.store, async || {
         anyhow::ensure!(refusal().await.contains("and this host is in"));
         Ok(())
     });

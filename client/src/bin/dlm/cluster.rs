@@ -1,33 +1,22 @@
-//! `dlm cluster`: creates a cluster, and adds and removes its hosts. It sets each host up with TLS certificates,
-//! systemd units and possibly a lock server. This file has the command line; `roster.rs` explains the design.
+//! The command line of `dlm cluster`, which creates a cluster, and adds and removes its hosts. [`glockwork_hosts`] does
+//! the work.
 
-mod calls;
-mod identity;
-mod joining;
-mod keys;
-mod leaving;
-mod roster;
-mod server_file;
-mod service;
-mod store;
-#[cfg(test)]
-mod tests;
-mod units;
-mod waiting;
-
+use std::io::{self, Read};
+use std::sync::Arc;
 use std::time::Duration;
 
-use anyhow::{Result, anyhow};
+use anyhow::{Context, Result, anyhow};
 use clap::{Args, Subcommand};
-use dlm_admin::inspect;
-use dlm_admin::machine;
+use dlm_admin::inspect::{self, ClusterStatus};
+use glockwork_hosts::health::{self, HostState};
+use glockwork_hosts::{self as hosts, Linux, Store, server_count_advice, service};
 use serde_json::json;
 
-use self::store::Store;
-use self::waiting::server_count_advice;
 use crate::error::CommandError;
 use crate::table::{Table, or_dash};
 use crate::{duration, output, warning};
+
+const TOKEN_BYTES_MAX: u64 = 4096;
 
 pub(crate) const HELP: &str = "\
 These commands need root, ignore --endpoints and the TLS options, and can be repeated.
@@ -46,17 +35,19 @@ pub(crate) struct ClusterArguments {
 #[derive(Debug, Subcommand)]
 enum ClusterCommand {
     /// Make this machine the first host of a new cluster, with TLS and a lock server.
+    ///
+    /// On a host that has a cluster, this completes the set-up, and starts a lock server if the cluster lacks one.
     #[command(after_long_help = "Example:\n  dlm cluster init --address 10.0.0.1")]
     Init {
         /// The IP address or DNS name at which the other hosts reach this one [default: that of its default route].
-        #[arg(long, value_parser = keys::address)]
+        #[arg(long, value_parser = hosts::address)]
         address: Option<String>,
     },
     /// Print a token with which one host can join once.
     #[command(after_long_help = "Example:\n  dlm cluster invite two | ssh two dlm cluster join -")]
     Invite {
         /// The host's name, as the command hostname prints it there.
-        #[arg(value_parser = keys::host_name)]
+        #[arg(value_parser = hosts::host_name)]
         host: String,
         /// How long the token is valid.
         #[arg(long, value_name = "TIME", default_value = "60m", value_parser = duration::parse)]
@@ -69,7 +60,7 @@ enum ClusterCommand {
         token: String,
         /// The IP address or DNS name at which the other hosts reach this one [default: that of its route to the
         /// inviting host].
-        #[arg(long, value_parser = keys::address)]
+        #[arg(long, value_parser = hosts::address)]
         address: Option<String>,
     },
     /// List the hosts.
@@ -79,14 +70,25 @@ enum ClusterCommand {
         #[arg(long)]
         json: bool,
     },
+    /// Tell the cluster the new addresses of hosts. They keep their volumes and their servers' data.
+    ///
+    /// Run this once, on any host, after the machines have their new addresses. It restarts their lock servers.
+    #[command(
+        after_long_help = "Example:\n  dlm cluster address one=10.1.0.1 two=10.1.0.2 three=10.1.0.3"
+    )]
+    Address {
+        /// A host's name, and its IP address or DNS name.
+        #[arg(value_name = "HOST=ADDRESS", required = true, value_parser = host_and_address)]
+        hosts: Vec<(String, String)>,
+    },
     /// Remove a host, dead or alive, with its lock server, and revoke its certificates.
     ///
     /// A live host unmounts the volumes of fs-node add, and refuses if a program uses one. It deletes its keys and its
-    /// server's data. A dead host does that when it comes back.
+    /// server's data. A dead host does that when it comes back. A host without a lock server gets one in its place.
     #[command(after_long_help = "Example:\n  dlm cluster remove --powered-off three")]
     Remove {
         /// The host's name.
-        #[arg(value_parser = keys::host_name)]
+        #[arg(value_parser = hosts::host_name)]
         host: String,
         /// Also confirm the fence of its dead sessions. If the host can still write, this can corrupt data.
         #[arg(long)]
@@ -106,8 +108,19 @@ enum ClusterCommand {
     Serve,
 }
 
+fn host_and_address(text: &str) -> Result<(String, String), &'static str> {
+    let (name, address) = text
+        .split_once('=')
+        .ok_or("write HOST=ADDRESS, such as two=10.1.0.2")?;
+    Ok((hosts::host_name(name)?, hosts::address(address)?))
+}
+
+pub(crate) fn this_host() -> Store {
+    Store::new("/", Arc::new(Linux { program: "dlm" }))
+}
+
 pub(crate) async fn run(arguments: &ClusterArguments) -> Result<(), CommandError> {
-    let store = Store(machine::DIRECTORY.into());
+    let store = this_host();
     let report = match &arguments.command {
         ClusterCommand::Reset { yes: false } => {
             return Err(CommandError::Usage(
@@ -115,9 +128,9 @@ pub(crate) async fn run(arguments: &ClusterArguments) -> Result<(), CommandError
             ));
         }
         _ if !rustix::process::geteuid().is_root() => Err(anyhow!("run this as root")),
-        ClusterCommand::Init { address } => joining::init(&store, address.as_deref()).await,
+        ClusterCommand::Init { address } => hosts::init(&store, address.as_deref()).await,
         ClusterCommand::Invite { host, expires } => {
-            let token = joining::invite(&store, host, *expires).await?;
+            let token = hosts::invite(&store, host, *expires).await?;
             warning::say(format_args!(
                 "on {host}, run dlm cluster join with this token"
             ));
@@ -125,43 +138,63 @@ pub(crate) async fn run(arguments: &ClusterArguments) -> Result<(), CommandError
         }
         ClusterCommand::Join { token, address } => {
             let text = match token.as_str() {
-                "-" => joining::read_token()?,
+                "-" => read_token()?,
                 _ => token.clone(),
             };
             // Parse it here: clap's error message would print a token that is almost right, with its secret.
             let token = text.parse().map_err(CommandError::Usage)?;
-            joining::join(&store, &token, address.as_deref()).await
+            hosts::join(&store, &token, address.as_deref()).await
         }
+        ClusterCommand::Address { hosts } => hosts::change_addresses(&store, hosts).await,
         ClusterCommand::List { json } => list(&store, *json).await,
         ClusterCommand::Remove { host, powered_off } => {
-            leaving::remove(&store, host, *powered_off).await
+            hosts::remove(&store, host, *powered_off).await
         }
-        ClusterCommand::Reset { yes: true } => leaving::reset(&store),
+        ClusterCommand::Reset { yes: true } => hosts::reset(&store),
         ClusterCommand::Serve => service::run(&store).await.map(|()| String::new()),
     };
     output::write(None, &report?)
 }
 
+fn read_token() -> Result<String> {
+    let mut text = String::new();
+    let read = io::stdin().take(TOKEN_BYTES_MAX).read_to_string(&mut text);
+    read.context("cannot read the token as UTF-8 from standard input")?;
+    Ok(text)
+}
+
 async fn list(store: &Store, is_json: bool) -> Result<String> {
-    let mut hosts = Vec::from_iter(store.membership()?.roster.hosts.into_values());
-    hosts.sort_by(|one, other| one.name.cmp(&other.name));
+    let hosts = health::hosts(store)?;
     // Print the list even if the servers do not answer: it is most useful then.
-    let cluster = inspect::cluster(&store.servers()?).await;
-    let cluster = cluster.map_err(warning::say).ok();
-    let mut table = Table::new(&[">HOST", ">ADDRESS", "<SERVER", ">STATE"]);
-    let mut documents = Vec::new();
-    for host in hosts {
-        let state = cluster.as_ref().zip(host.server).map(|(cluster, number)| {
-            let found = cluster.servers.iter().find(|one| one.server == number);
-            found.map_or("not added", |one| crate::server::state(one, cluster.leader))
-        });
-        let (name, address, server) = (host.name, host.address, host.server);
-        documents
-            .push(json!({ "name": name, "address": address, "server": server, "state": state }));
-        table.row([name, address, or_dash(server), or_dash(state)]);
-    }
+    let cluster = async { anyhow::Ok(inspect::cluster(&store.servers()?).await?) }.await;
+    let failure = cluster.as_ref().err().map(ToString::to_string);
+    health::own_problem(store)
+        .or(failure)
+        .into_iter()
+        .for_each(warning::say);
+    let cluster = cluster.as_ref().ok();
+    let document = |host: &HostState| json!({ "name": host.name, "address": host.address, "server": host.server, "state": state(host, cluster) });
     Ok(match is_json {
-        true => output::json(&json!({ "hosts": documents })),
-        false => table.to_string() + cluster.as_ref().map_or("", server_count_advice),
+        true => output::json(&json!({ "hosts": Vec::from_iter(hosts.iter().map(document)) })),
+        false => table(&hosts, cluster).to_string() + cluster.map_or("", server_count_advice),
     })
+}
+
+pub(crate) fn table(hosts: &[HostState], cluster: Option<&ClusterStatus>) -> Table {
+    let mut table = Table::new(&[">HOST", ">ADDRESS", "<SERVER", ">STATE"]);
+    for host in hosts {
+        table.row([
+            host.name.clone(),
+            host.address.clone(),
+            or_dash(host.server),
+            or_dash(state(host, cluster)),
+        ]);
+    }
+    table
+}
+
+fn state(host: &HostState, cluster: Option<&ClusterStatus>) -> Option<&'static str> {
+    let (cluster, number) = cluster.zip(host.server)?;
+    let found = cluster.servers.iter().find(|one| one.server == number);
+    Some(found.map_or("not added", |one| crate::server::state(one, cluster.leader)))
 }

@@ -19,46 +19,144 @@ use rustls::{PeerIncompatible, ServerConfig, SignatureScheme};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use tokio::io::{AsyncBufReadExt, AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, BufReader};
+use tokio::task::JoinSet;
 use tokio::time::timeout;
 use tokio_rustls::{TlsAcceptor, TlsConnector};
 
-use super::keys::{Authority, digest};
-use super::roster::{Digest, Host, Roster};
+use crate::keys::{Authority, digest};
+use crate::roster::{Admission, Digest, Host, Roster};
+use crate::store::Store;
 
-pub(super) const PORT: u16 = 7178;
+/// The port of every host's service.
+pub const PORT: u16 = 7178;
 
 /// The maximum size of a message from a host in the roster, and from any other caller.
-pub(super) const MESSAGE_BYTES_MAX: u64 = 1 << 20;
-pub(super) const STRANGER_BYTES_MAX: u64 = 4 << 10;
+pub(crate) const MESSAGE_BYTES_MAX: u64 = 32 << 20;
+pub(crate) const STRANGER_BYTES_MAX: u64 = 4 << 10;
 
 /// How long a connection, a handshake or a message may take.
-pub(super) const STEP_MAX: Duration = Duration::from_secs(10);
-/// How long an unmount may take. It writes back all changes first.
-const UNMOUNT_MAX: Duration = Duration::from_secs(300);
+pub(crate) const STEP_MAX: Duration = Duration::from_secs(10);
+/// How long the other host's units may take. An unmount writes back all changes first.
+const UNITS_MAX: Duration = Duration::from_secs(300);
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub(super) enum Request {
+pub(crate) enum Request {
     Join {
         secret: String,
-        host: Host,
+        host: Box<Host>,
         can_serve: bool,
     },
     /// Sends the caller's roster, and asks for that of the called host.
     Exchange(Roster),
     /// Asks the host to unmount the volumes that `fs-node add` has set up, unless a program uses one.
     Unmount,
+    /// Asks for the settings that should be equal on all servers. They may have passwords, so the roster lacks them.
+    Settings,
+    /// Asks the host to start a lock server.
+    Serve {
+        number: u64,
+        shared: Option<String>,
+    },
+    Move(Move),
+    /// Shows a host that does not know the caller what it has once done itself.
+    Remind(Admission),
+}
+
+/// Gives a host the address at which it is called.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) struct Move {
+    pub(crate) address: String,
+    /// Whether a machine with the host's key answers at its old address.
+    pub(crate) is_at_old_address: bool,
+    /// The caller's roster. Without it, the host only says whether it would move.
+    pub(crate) roster: Option<Roster>,
 }
 
 #[derive(Debug, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub(super) enum Reply {
+pub(crate) enum Reply {
     Done(Roster),
+    Settings(String),
     Refused(String),
 }
 
+impl Reply {
+    /// Returns the roster of the host `who`, or its refusal as an error.
+    pub(crate) fn roster(self, who: &str) -> Result<Roster> {
+        match self {
+            Self::Done(roster) => Ok(roster),
+            Self::Refused(why) => bail!("{who} says: {why}"),
+            Self::Settings(_) => bail!("{who} gives an unexpected answer; upgrade all hosts"),
+        }
+    }
+}
+
+/// Sends a request to a host, and merges the roster with which that answers.
+pub(crate) async fn ask(
+    store: &Store,
+    (id, host): (&Digest, &Host),
+    request: &Request,
+) -> Result<()> {
+    let reply = call(&store.authority()?, (id, &host.address), request).await?;
+    merge(store, id, reply.roster(&host.name)?)
+}
+
+fn merge(store: &Store, from: &Digest, theirs: Roster) -> Result<()> {
+    store.change(|all| {
+        // The other host may have been removed during the call.
+        if all.roster.hosts.contains_key(from) {
+            all.merge(theirs);
+        }
+    })
+}
+
+/// Exchanges rosters with the `hosts`, and returns the names of those that did not answer.
+pub(crate) async fn exchange(
+    store: &Store,
+    roster: &Roster,
+    hosts: impl IntoIterator<Item = (&Digest, &Host)>,
+) -> Result<Vec<String>> {
+    let (own, request) = (
+        Arc::new(store.authority()?),
+        Arc::new(Request::Exchange(roster.clone())),
+    );
+    let (mut calls, mut silent) = (JoinSet::new(), Vec::new());
+    for (id, host) in hosts.into_iter().filter(|(id, _)| **id != own.id()) {
+        let (own, request, id, host) = (
+            Arc::clone(&own),
+            Arc::clone(&request),
+            id.clone(),
+            host.clone(),
+        );
+        calls.spawn(async move {
+            let reply = call(&own, (&id, &host.address), &request).await;
+            if let Some(admission) = host
+                .last_admitted
+                .filter(|_| matches!(reply, Ok(Reply::Refused(_))))
+            {
+                let _ = call(&own, (&id, &host.address), &Request::Remind(admission)).await;
+            }
+            (id, host.name, reply)
+        });
+    }
+    while let Some(called) = calls.join_next().await {
+        match called? {
+            (id, _, Ok(Reply::Done(theirs))) => merge(store, &id, theirs)?,
+            (_, name, _) => silent.push(name),
+        }
+    }
+    silent.sort();
+    Ok(silent)
+}
+
+pub(crate) async fn exchange_with_all(store: &Store) -> Result<Vec<String>> {
+    let roster = store.membership()?.roster;
+    exchange(store, &roster, &roster.hosts).await
+}
+
 /// Calls the host at `address`. Sends the request only after that host has proved that it has the authority `id`.
-pub(super) async fn call(
+pub(crate) async fn call(
     own: &Authority,
     (id, address): (&str, &str),
     request: &Request,
@@ -88,7 +186,7 @@ pub(super) async fn call(
         );
     }
     let limit = match request {
-        Request::Unmount => UNMOUNT_MAX,
+        Request::Unmount | Request::Serve { .. } | Request::Move(_) => UNITS_MAX,
         _ => STEP_MAX,
     };
     let asking = async {
@@ -99,7 +197,7 @@ pub(super) async fn call(
     answered.map_err(|why| anyhow!("{} ({why})", silent()))
 }
 
-pub(super) fn acceptor(own: &Authority) -> Result<TlsAcceptor> {
+pub(crate) fn acceptor(own: &Authority) -> Result<TlsAcceptor> {
     let mut config = ServerConfig::builder_with_provider(provider())
         .with_protocol_versions(&[&TLS13])?
         .with_client_cert_verifier(Arc::new(Verifier))
@@ -109,11 +207,11 @@ pub(super) fn acceptor(own: &Authority) -> Result<TlsAcceptor> {
 }
 
 /// Returns the digest of the authority whose key the other side has proved to have.
-pub(super) fn peer(connection: &rustls::CommonState) -> Option<Digest> {
+pub(crate) fn peer(connection: &rustls::CommonState) -> Option<Digest> {
     Some(digest(connection.peer_certificates()?.first()?))
 }
 
-pub(super) async fn send(
+pub(crate) async fn send(
     to: &mut (impl AsyncWrite + Unpin),
     message: &impl Serialize,
 ) -> Result<()> {
@@ -122,7 +220,7 @@ pub(super) async fn send(
     Ok(to.flush().await?)
 }
 
-pub(super) async fn receive<T: DeserializeOwned>(
+pub(crate) async fn receive<T: DeserializeOwned>(
     from: &mut (impl AsyncRead + Unpin),
     bytes_max: u64,
 ) -> Result<T> {

@@ -6,8 +6,9 @@ use std::fs::{self, File};
 use std::io::ErrorKind;
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
-use anyhow::{Context, Result, anyhow, ensure};
+use anyhow::{Context, Result, anyhow, bail, ensure};
 use dlm_admin::machine::{self, Readers, put};
 use dlm_locks::{DEFAULT_PORT, Servers, Tls};
 use glockwork_net::tls::TrustedCluster;
@@ -16,17 +17,21 @@ use rcgen::KeyPair;
 use rustix::fs::{FlockOperation, flock};
 use serde::{Deserialize, Serialize};
 
-use super::keys::{Authority, HOST_ROLE, RENEWAL_SECONDS};
-use super::roster::{Host, Membership, Roster};
-use super::server_file;
+use crate::keys::{Authority, HOST_ROLE, RENEWAL_SECONDS};
+use crate::roster::{Host, Membership, Roster};
+use crate::server_file;
+use crate::standing::Standing;
+use crate::system::System;
 
 const AUTHORITY: &str = "authority.key";
 const MEMBERSHIP: &str = "hosts.json";
+/// A copy of the membership for users other than root.
+const PUBLIC: &str = "public.json";
 const AUTHORITIES: &str = "authorities.pem";
 const KEY: &str = "host.key";
 const CERTIFICATE: &str = "host.pem";
 
-pub(super) const SERVER_DATA: &str = "/var/lib/glockwork";
+const SERVER_DATA: &str = "/var/lib/glockwork";
 const SERVER_HEADER: &str = "# dlm cluster has written this file, and keeps peer and join up to date. You may add settings.";
 const FORMAT: u32 = 1;
 
@@ -37,21 +42,57 @@ struct Stored {
     membership: Membership,
 }
 
-/// The directory with the machine's settings.
-#[derive(Clone, Debug)]
-pub(super) struct Store(pub(super) PathBuf);
+/// A host's files and its operating system.
+#[derive(Clone)]
+pub struct Store {
+    root: PathBuf,
+    pub(crate) system: Arc<dyn System>,
+}
 
 impl Store {
-    pub(super) fn own_directory(&self) -> PathBuf {
-        self.0.join("cluster")
+    /// Opens the host whose `/etc`, `/run` and `/var` are in `root`.
+    pub fn new(root: impl Into<PathBuf>, system: Arc<dyn System>) -> Self {
+        Self {
+            root: root.into(),
+            system,
+        }
     }
 
-    pub(super) fn client_settings(&self) -> PathBuf {
-        self.0.join(machine::SETTINGS_NAME)
+    /// Returns the host's place for an absolute path.
+    pub(crate) fn place(&self, path: &str) -> PathBuf {
+        self.root.join(path.trim_start_matches('/'))
     }
 
-    pub(super) fn server_settings(&self) -> PathBuf {
-        self.0.join("dlm-server.toml")
+    /// Undoes [`Self::place`].
+    pub(crate) fn name_of(&self, place: &Path) -> String {
+        format!(
+            "/{}",
+            place.strip_prefix(&self.root).unwrap_or(place).display()
+        )
+    }
+
+    pub(crate) fn directory(&self) -> PathBuf {
+        self.place(machine::DIRECTORY)
+    }
+
+    pub(crate) fn server_data(&self) -> PathBuf {
+        self.place(SERVER_DATA)
+    }
+
+    fn data_line(&self) -> String {
+        format!("data = {:?}", self.server_data())
+    }
+
+    pub(crate) fn own_directory(&self) -> PathBuf {
+        self.directory().join("cluster")
+    }
+
+    pub(crate) fn client_settings(&self) -> PathBuf {
+        self.directory().join(machine::SETTINGS_NAME)
+    }
+
+    pub(crate) fn server_settings(&self) -> PathBuf {
+        self.directory().join("dlm-server.toml")
     }
 
     fn path(&self, name: &str) -> PathBuf {
@@ -60,16 +101,16 @@ impl Store {
 
     /// Locks the files against other commands and the service, until the result is dropped.
     fn lock(&self) -> Result<File> {
-        let locked = File::open(&self.0).and_then(|directory| {
+        let locked = File::open(self.directory()).and_then(|directory| {
             flock(&directory, FlockOperation::LockExclusive)?;
             Ok(directory)
         });
-        locked.with_context(|| format!("cannot lock {}", self.0.display()))
+        locked.with_context(|| format!("cannot lock {}", self.directory().display()))
     }
 
     /// Creates the host's authority, unless an interrupted command has done that.
-    pub(super) fn create_authority(&self) -> Result<Authority> {
-        for directory in [&self.0, &self.own_directory()] {
+    pub(crate) fn create_authority(&self) -> Result<Authority> {
+        for directory in [&self.directory(), &self.own_directory()] {
             if !directory.exists() {
                 // The lock server's user needs its key, whatever the umask is.
                 fs::create_dir_all(directory)
@@ -85,14 +126,14 @@ impl Store {
         self.authority()
     }
 
-    pub(super) fn authority(&self) -> Result<Authority> {
+    pub(crate) fn authority(&self) -> Result<Authority> {
         let path = self.path(AUTHORITY);
         let text = read(&path)?.unwrap_or_default();
         Authority::parse(&text).map_err(|why| damaged(&path, &why))
     }
 
     /// Returns `None` if the host belongs to no cluster.
-    pub(super) fn find(&self) -> Result<Option<Membership>> {
+    pub(crate) fn find(&self) -> Result<Option<Membership>> {
         let path = self.path(MEMBERSHIP);
         let Some(text) = read(&path)? else {
             return Ok(None);
@@ -106,14 +147,14 @@ impl Store {
         Ok(Some(stored.membership))
     }
 
-    pub(super) fn membership(&self) -> Result<Membership> {
+    pub(crate) fn membership(&self) -> Result<Membership> {
         self.find()?.context(
             "dlm cluster has not set this host up; run dlm cluster init, or dlm cluster join with a token",
         )
     }
 
     /// Stores the host's first membership.
-    pub(super) fn begin(&self, membership: Membership) -> Result<()> {
+    pub(crate) fn begin(&self, membership: Membership) -> Result<()> {
         let _lock = self.lock()?;
         ensure!(
             self.find()?.is_none(),
@@ -123,7 +164,7 @@ impl Store {
     }
 
     /// Changes the membership, and makes that durable before it returns.
-    pub(super) fn change<T>(&self, change: impl FnOnce(&mut Membership) -> T) -> Result<T> {
+    pub(crate) fn change<T>(&self, change: impl FnOnce(&mut Membership) -> T) -> Result<T> {
         let _lock = self.lock()?;
         let mut membership = self.membership()?;
         let result = change(&mut membership);
@@ -132,20 +173,62 @@ impl Store {
     }
 
     fn save(&self, membership: Membership) -> Result<()> {
-        let format = FORMAT;
-        let text = crate::output::json(&Stored { format, membership });
-        Ok(put(&self.path(MEMBERSHIP), &text, Readers::Owner)?)
+        Ok(put(
+            &self.path(MEMBERSHIP),
+            &json(membership)?,
+            Readers::Owner,
+        )?)
+    }
+
+    /// Returns the membership as any user can read it.
+    pub(crate) fn public(&self) -> Option<Membership> {
+        let copy = || serde_json::from_slice::<Stored>(&fs::read(self.path(PUBLIC)).ok()?).ok();
+        self.find().unwrap_or_else(|_| Some(copy()?.membership))
+    }
+
+    pub(crate) fn standing(&self, all: &Membership) -> Standing {
+        Standing::of(all, &self.system.machine(), |address| {
+            self.system.has_address(address)
+        })
+    }
+
+    /// Returns the membership, if this machine may act as the host and the others can reach it.
+    pub(crate) fn member(&self) -> Result<Membership> {
+        let all = self.membership()?;
+        ensure!(
+            !all.is_removed(),
+            "this host was removed from its cluster; run dlm cluster reset, and join again"
+        );
+        match self.standing(&all).problem(&all.own) {
+            Some(why) => bail!(why),
+            None => Ok(all),
+        }
+    }
+
+    pub(crate) fn has_certificate(&self) -> bool {
+        self.path(CERTIFICATE).exists()
     }
 
     /// Updates the files that programs read. Returns whether it has renewed the certificate.
-    pub(super) fn publish(&self, now: u64) -> Result<bool> {
+    pub(crate) fn publish(&self, now: u64) -> Result<bool> {
         let _lock = self.lock()?;
+        let all = self.membership()?;
+        put(
+            &self.path(PUBLIC),
+            &json(all.clone().without_invitations())?,
+            Readers::All,
+        )?;
+        if self.standing(&all).is_barred() {
+            // No server, mount or command of any version can do without it.
+            machine::delete(&self.path(CERTIFICATE))?;
+            return Ok(false);
+        }
         let Membership {
             own,
             roster,
             may_found,
             ..
-        } = self.membership()?;
+        } = all;
         let id = roster
             .cluster
             .as_ref()
@@ -166,9 +249,12 @@ impl Store {
         let readers = group.map_or(Readers::Owner, |group| Readers::Group(group.gid.as_raw()));
         put(&self.path(KEY), &key, readers)?;
         let expiry = self.tls().ok().and_then(|tls| tls.expires_at());
-        let is_due = expiry.is_none_or(|at| at < (now + RENEWAL_SECONDS).cast_signed());
+        let note = format!("# {} at {}\n", own.name, own.address);
+        let is_due = expiry.is_none_or(|at| at < (now + RENEWAL_SECONDS).cast_signed())
+            || !own.former_addresses.is_empty()
+                && !read(&self.path(CERTIFICATE))?.is_some_and(|old| old.ends_with(&note));
         if is_due {
-            let certificate = self.authority()?.issue(&own, &key, now)?;
+            let certificate = self.authority()?.issue(&own, &key, now)? + &note;
             put(&self.path(CERTIFICATE), &certificate, Readers::All)?;
         }
         let text = self.client_text(&own, &roster);
@@ -188,7 +274,7 @@ impl Store {
              GLOCKWORK_NODE_LISTEN={}:0\n\
              GLOCKWORK_NODE_ADVERTISE={}\n",
             endpoints(roster),
-            any_address(own),
+            own.any_address(),
             own.endpoint(0),
         )
     }
@@ -198,29 +284,46 @@ impl Store {
         Ok(Tls::read(&self.path(AUTHORITIES), Some(identity))?)
     }
 
-    pub(super) fn servers(&self) -> Result<Servers> {
-        let servers = Servers::parse(&endpoints(&self.membership()?.roster))?;
-        Ok(servers.with_tls(self.tls()?))
+    /// Returns the hosts' lock servers, with this host's certificate.
+    pub fn servers(&self) -> Result<Servers> {
+        self.servers_of(&self.membership()?.roster)
+    }
+
+    pub(crate) fn servers_of(&self, roster: &Roster) -> Result<Servers> {
+        Ok(Servers::parse(&endpoints(roster))?.with_tls(self.tls()?))
     }
 
     /// Returns whether the server's settings file has settings beyond those that the package installs.
-    pub(super) fn has_server_settings(&self) -> Result<bool> {
+    pub(crate) fn has_server_settings(&self) -> Result<bool> {
         let text = read(&self.server_settings())?.unwrap_or_default();
         let lines = text.trim_start_matches('\u{feff}').lines().map(str::trim);
         let mut settings = lines.filter(|line| !line.is_empty() && !line.starts_with('#'));
-        Ok(settings.any(|line| line != data_line()))
+        Ok(settings.any(|line| line != self.data_line()))
     }
 
     /// Returns whether `dlm cluster` has written the server's settings file.
-    pub(super) fn runs_server(&self) -> Result<bool> {
+    pub(crate) fn runs_server(&self) -> Result<bool> {
         let text = read(&self.server_settings())?.unwrap_or_default();
         Ok(text.contains(&*self.path(KEY).to_string_lossy()))
     }
 
-    pub(super) fn write_server_settings(&self, number: u64, all: &Membership) -> Result<()> {
+    /// Writes the server's settings, unless it has some. `shared` is the part that another host's server has too.
+    pub(crate) fn write_server_settings(&self, number: u64, shared: Option<&str>) -> Result<()> {
         if self.has_server_settings()? {
             return Ok(());
         }
+        let all = self.membership()?;
+        let shared = match shared {
+            Some(text) => server_file::shared_part(text)?,
+            None => format!(
+                "servers = [\"{HOST_ROLE}\"]\n\n\
+                 # Other settings go above this line, and further tables below the rule.\n\
+                 [[access]]\n\
+                 name = \"{HOST_ROLE}\"\n\
+                 lockspaces = [\"*\"]\n\
+                 admin = true\n"
+            ),
+        };
         let peer =
             |(number, host): (u64, &Host)| format!("{number}={}", host.endpoint(DEFAULT_PORT));
         let peers = Vec::from_iter(all.roster.servers().into_iter().map(peer));
@@ -237,22 +340,19 @@ impl Store {
              tls-ca = \"{directory}/{AUTHORITIES}\"\n\
              tls-cert = \"{directory}/{CERTIFICATE}\"\n\
              tls-key = \"{directory}/{KEY}\"\n\
-             servers = [\"{HOST_ROLE}\"]\n\n\
-             # Other settings go above this line, and further tables below the rule.\n\
-             [[access]]\n\
-             name = \"{HOST_ROLE}\"\n\
-             lockspaces = [\"*\"]\n\
-             admin = true\n",
-            any_address(&all.own),
+             {}",
+            all.own.any_address(),
             number > 1,
-            data_line(),
+            self.data_line(),
+            shared.trim_start_matches(SERVER_HEADER),
         );
-        put(&self.server_settings(), &text, Readers::All)?;
-        self.hide_server_settings()
+        let path = self.server_settings();
+        server_file::create(&path, &text)
+            .with_context(|| format!("cannot write {}", path.display()))
     }
 
     /// Keeps fences' passwords from other users, also in the copy that a former membership has left.
-    pub(super) fn hide_server_settings(&self) -> Result<()> {
+    pub(crate) fn hide_server_settings(&self) -> Result<()> {
         let path = self.server_settings();
         let old = path.with_extension("toml.old");
         for path in self
@@ -269,38 +369,31 @@ impl Store {
         Ok(())
     }
 
-    /// Names the other hosts' servers in the settings of this host's.
-    pub(super) fn update_server_peers(&self) -> Result<()> {
+    /// Names the hosts' servers in the settings of this host's. Returns whether that has to restart.
+    pub(crate) fn update_server_peers(&self) -> Result<bool> {
         let _lock = self.lock()?;
         let (all, path) = (self.membership()?, self.server_settings());
-        let Some(own) = all.own.server else {
-            return Ok(());
-        };
-        let others = all
-            .roster
-            .servers()
-            .into_iter()
-            .filter(|(number, _)| *number != own);
-        let others =
-            Vec::from_iter(others.map(|(number, host)| (number, host.endpoint(DEFAULT_PORT))));
-        server_file::follow(&path, &others)
+        if all.own.server.is_none() || all.is_removed() || !path.exists() {
+            return Ok(false);
+        }
+        server_file::follow(&path, &all.own, &all.roster.servers())
             .with_context(|| format!("cannot update {}", path.display()))
     }
 
     /// Restores the package's settings file for the server. Keeps the old file, which may have the operator's
     /// additions.
-    pub(super) fn reset_server_settings(&self) -> Result<()> {
+    pub(crate) fn reset_server_settings(&self) -> Result<()> {
         let path = self.server_settings();
         if self.has_server_settings()? {
             let kept = fs::rename(&path, path.with_extension("toml.old"));
             kept.with_context(|| format!("cannot rename {}", path.display()))?;
         }
-        Ok(put(&path, &(data_line() + "\n"), Readers::All)?)
+        Ok(put(&path, &(self.data_line() + "\n"), Readers::All)?)
     }
 
     /// Deletes the host's keys and membership. The membership goes first, so that a retry does not find a membership
     /// without keys.
-    pub(super) fn delete_membership(&self) -> Result<()> {
+    pub(crate) fn delete_membership(&self) -> Result<()> {
         let _lock = self.lock()?;
         machine::delete(&self.client_settings())?;
         machine::delete(&self.path(MEMBERSHIP))?;
@@ -308,24 +401,17 @@ impl Store {
     }
 }
 
-fn data_line() -> String {
-    format!("data = \"{SERVER_DATA}\"")
-}
-
 fn endpoints(roster: &Roster) -> String {
     let servers = roster.servers().into_iter();
     Vec::from_iter(servers.map(|(_, host)| host.endpoint(DEFAULT_PORT))).join(",")
 }
 
-/// Returns the wildcard to listen on. A specific address may not be up yet at boot.
-pub(super) fn any_address(host: &Host) -> &'static str {
-    match host.address.contains(':') {
-        true => "[::]",
-        false => "0.0.0.0",
-    }
+fn json(membership: Membership) -> Result<String> {
+    let format = FORMAT;
+    Ok(serde_json::to_string_pretty(&Stored { format, membership })? + "\n")
 }
 
-fn read(path: &Path) -> Result<Option<String>> {
+pub(crate) fn read(path: &Path) -> Result<Option<String>> {
     match fs::read_to_string(path) {
         Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
         read => (read.map(Some)).with_context(|| format!("cannot read {}", path.display())),

@@ -12,31 +12,35 @@ use rcgen::{
     Issuer, KeyPair, KeyUsagePurpose, SanType, SerialNumber, date_time_ymd,
 };
 use ring::digest::{SHA256, SHA256_OUTPUT_LEN};
+use ring::hmac;
 use ring::rand::{SecureRandom, SystemRandom};
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, DnsName, PrivateKeyDer};
 
-use super::roster::{Digest, Host};
-use crate::output::hexadecimal;
+use crate::roster::{Admission, Digest, Host};
 
 /// The name in every host's certificate, to which the lock servers' access rules give all rights.
-pub(super) const HOST_ROLE: &str = "glockwork:host";
+pub(crate) const HOST_ROLE: &str = "glockwork:host";
 
 const DAY_SECONDS: u64 = 24 * 3600;
 const CERTIFICATE_SECONDS: u64 = 90 * DAY_SECONDS;
 /// A certificate is renewed this long before it expires, which is before any program warns of the expiry.
-pub(super) const RENEWAL_SECONDS: u64 = 45 * DAY_SECONDS;
+pub(crate) const RENEWAL_SECONDS: u64 = 45 * DAY_SECONDS;
 
 const SECRET_BYTES: usize = 16;
 
 /// Returns the seconds since 1970.
-pub(super) fn now() -> u64 {
+pub(crate) fn now() -> u64 {
     let since = SystemTime::now().duration_since(UNIX_EPOCH);
     since.unwrap_or_default().as_secs()
 }
 
-pub(super) fn digest(bytes: &[u8]) -> Digest {
+pub(crate) fn digest(bytes: &[u8]) -> Digest {
     hexadecimal(ring::digest::digest(&SHA256, bytes).as_ref())
+}
+
+fn hexadecimal(bytes: &[u8]) -> String {
+    bytes.iter().map(|byte| format!("{byte:02x}")).collect()
 }
 
 fn random() -> Result<[u8; SECRET_BYTES]> {
@@ -46,22 +50,22 @@ fn random() -> Result<[u8; SECRET_BYTES]> {
     Ok(bytes)
 }
 
-pub(super) struct Authority {
+pub(crate) struct Authority {
     key: KeyPair,
-    pub(super) certificate: CertificateDer<'static>,
+    pub(crate) certificate: CertificateDer<'static>,
     /// The certificate as PEM, without the key.
-    pub(super) pem: String,
+    pub(crate) pem: String,
 }
 
 impl Authority {
     /// Returns the file of a new authority: its key, and then its certificate.
-    pub(super) fn generate() -> Result<String> {
+    pub(crate) fn generate() -> Result<String> {
         let key = KeyPair::generate()?;
         let certificate = authority_parameters(&key).self_signed(&key)?;
         Ok(key.serialize_pem() + &certificate.pem())
     }
 
-    pub(super) fn parse(file: &str) -> Result<Self> {
+    pub(crate) fn parse(file: &str) -> Result<Self> {
         let start = file.find("-----BEGIN CERTIFICATE");
         let (key, pem) = file.split_at(start.ok_or_else(|| anyhow!("it has no certificate"))?);
         Ok(Self {
@@ -71,17 +75,37 @@ impl Authority {
         })
     }
 
-    pub(super) fn id(&self) -> Digest {
+    pub(crate) fn id(&self) -> Digest {
         digest(&self.certificate)
     }
 
-    pub(super) fn private_key(&self) -> PrivateKeyDer<'static> {
+    pub(crate) fn private_key(&self) -> PrivateKeyDer<'static> {
         PrivateKeyDer::Pkcs8(self.key.serialize_der().into())
+    }
+
+    pub(crate) fn seal(&self, host: Digest) -> Admission {
+        let seal = hmac::sign(&self.sealing_key(), host.as_bytes())
+            .as_ref()
+            .into();
+        Admission { host, seal }
+    }
+
+    pub(crate) fn has_sealed(&self, admission: &Admission) -> bool {
+        hmac::verify(
+            &self.sealing_key(),
+            admission.host.as_bytes(),
+            &admission.seal,
+        )
+        .is_ok()
+    }
+
+    fn sealing_key(&self) -> hmac::Key {
+        hmac::Key::new(hmac::HMAC_SHA256, self.key.serialized_der())
     }
 
     /// Signs the certificate that the host's programs present. It is valid from 1975 (rcgen's default), because the
     /// hosts' clocks may differ.
-    pub(super) fn issue(&self, host: &Host, key: &str, now: u64) -> Result<String> {
+    pub(crate) fn issue(&self, host: &Host, key: &str, now: u64) -> Result<String> {
         let mut names = vec![host.name.clone(), host.address.clone()];
         names.dedup();
         let mut own = CertificateParams::new(names)?;
@@ -120,7 +144,7 @@ fn common_name(name: &str) -> DistinguishedName {
 }
 
 /// Checks an address for a host's certificate and settings.
-pub(super) fn address(text: &str) -> Result<String, &'static str> {
+pub fn address(text: &str) -> Result<String, &'static str> {
     match text.parse::<IpAddr>() {
         Ok(ip) if !ip.is_unspecified() => Ok(ip.to_string()),
         Err(_) if DnsName::try_from(text).is_ok() => Ok(text.to_ascii_lowercase()),
@@ -129,7 +153,7 @@ pub(super) fn address(text: &str) -> Result<String, &'static str> {
 }
 
 /// Returns a host's name without its domain, in lowercase.
-pub(super) fn host_name(text: &str) -> Result<String, &'static str> {
+pub fn host_name(text: &str) -> Result<String, &'static str> {
     let short = text.split('.').next().unwrap_or_default();
     match DnsName::try_from(short) {
         Ok(_) => Ok(short.to_ascii_lowercase()),
@@ -139,14 +163,14 @@ pub(super) fn host_name(text: &str) -> Result<String, &'static str> {
 
 /// An invitation for a new host: the inviting host's address and authority, and the secret to present to it.
 #[derive(Clone, Debug)]
-pub(super) struct Token {
-    pub(super) address: String,
-    pub(super) authority: Digest,
-    pub(super) secret: String,
+pub struct Token {
+    pub(crate) address: String,
+    pub(crate) authority: Digest,
+    pub(crate) secret: String,
 }
 
 impl Token {
-    pub(super) fn generate(address: &str, authority: Digest) -> Result<Self> {
+    pub(crate) fn generate(address: &str, authority: Digest) -> Result<Self> {
         Ok(Self {
             address: address.to_owned(),
             authority,

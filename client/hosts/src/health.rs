@@ -1,0 +1,496 @@
+//! Judges a cluster of hosts for `dlm status`: compares what the roster expects with what the lock servers see, and
+//! gives each problem its next step.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use anyhow::Result;
+use dlm_admin::inspect::{Blocked, ClusterServer, ClusterSession, ClusterStatus, Guard, Overview};
+use dlm_admin::nodes::FoundMount;
+use dlm_locks::{DEFAULT_PORT, Servers};
+use serde::Serialize;
+
+use crate::roster::{Host, Membership, Mount, Roster, short_name};
+use crate::servers::{is_wanted, server_of};
+use crate::store::Store;
+use crate::turn;
+use crate::volumes::{guard_of, unit_name};
+
+pub const TWO_SERVERS: &str = "two servers stop if either is down; add a third, which may be small";
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Verdict {
+    Healthy,
+    /// Locks are granted, but there are problems.
+    Degraded,
+    /// Nobody leads, or no server answers.
+    Down,
+}
+
+#[derive(Clone, Debug, Serialize)]
+pub struct Health {
+    pub verdict: Verdict,
+    pub problems: Vec<Problem>,
+    pub hosts: Vec<HostState>,
+    pub volumes: Vec<VolumeState>,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+pub struct Problem {
+    pub what: String,
+    pub next: String,
+}
+
+#[derive(Clone, Debug, Serialize)]
+pub struct HostState {
+    pub name: String,
+    pub address: String,
+    pub server: Option<u64>,
+    /// The numbers of its sessions, dead ones included.
+    pub sessions: Vec<u64>,
+}
+
+#[derive(Clone, Debug, Serialize)]
+pub struct VolumeState {
+    pub uuid: String,
+    pub lockspace: String,
+    /// The directory on which most hosts have it.
+    pub directory: String,
+    /// `None` if that depends on servers that do not answer.
+    pub fence: Option<Guard>,
+    pub mounts: Vec<MountState>,
+}
+
+#[derive(Clone, Debug, Serialize)]
+pub struct MountState {
+    pub host: String,
+    pub directory: String,
+    pub device: String,
+    pub state: Activity,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Activity {
+    Mounted,
+    Starting,
+    Unmounted,
+    Stalled,
+    Failed,
+    Silent,
+    Dead,
+    Unknown,
+}
+
+/// What the lock servers have answered.
+#[derive(Clone, Copy)]
+pub struct Seen<'a> {
+    pub overview: &'a Overview,
+    /// `None` if they could not list all mounts.
+    pub mounts: Option<&'a [FoundMount]>,
+}
+
+/// Says why this machine cannot act as its host, and what to do.
+#[must_use]
+pub fn own_problem(store: &Store) -> Option<String> {
+    let all = store.public()?;
+    store.standing(&all).problem(&all.own)
+}
+
+/// Lists the hosts by name.
+pub fn hosts(store: &Store) -> Result<Vec<HostState>> {
+    Ok(host_states(&store.membership()?.roster, &[]))
+}
+
+/// Lists the sessions that the host `name` has under other names, such as its former hostname.
+#[must_use]
+pub fn sessions_under_other_names<'a>(
+    store: &Store,
+    servers: &Servers,
+    name: &str,
+    all: &'a [ClusterSession],
+) -> Vec<&'a ClusterSession> {
+    let roster = membership_for(store, servers)
+        .map(|all| all.roster)
+        .unwrap_or_default();
+    let host = roster.find(name).filter(|_| !name.contains(':'));
+    let mut found = host
+        .map(|(_, host)| sessions_of(&roster, host, all))
+        .unwrap_or_default();
+    found.retain(|one| short_name(&one.name) != short_name(name));
+    found
+}
+
+/// Returns the membership, unless the `servers` are not those of this host's cluster.
+fn membership_for(store: &Store, servers: &Servers) -> Option<Membership> {
+    let all = store.public()?;
+    let ours = Vec::from_iter(
+        all.roster
+            .hosts
+            .values()
+            .map(|host| host.endpoint(DEFAULT_PORT)),
+    );
+    let is_ours = servers
+        .endpoints()
+        .iter()
+        .any(|one| ours.iter().any(|at| at == one.as_str()));
+    is_ours.then_some(all)
+}
+
+/// Judges the cluster. Returns `None` if this machine is none of its hosts.
+#[must_use]
+pub fn judge(store: &Store, servers: &Servers, seen: Option<Seen<'_>>) -> Option<Health> {
+    let roster = membership_for(store, servers)?.roster;
+    let cluster = seen.map(|seen| &seen.overview.status);
+    let is_led = cluster.is_some_and(|cluster| cluster.leader.is_some());
+    let mut health = Health {
+        verdict: if is_led {
+            Verdict::Healthy
+        } else {
+            Verdict::Down
+        },
+        problems: Vec::new(),
+        hosts: host_states(&roster, cluster.map_or(&[], |cluster| &cluster.sessions)),
+        volumes: volume_states(&roster, seen.filter(|_| is_led)),
+    };
+    if let Some(line) = own_problem(store) {
+        health.add_line(&line, "");
+    }
+    match seen {
+        None => health.add(
+            "no lock server answers",
+            "check the network, and systemctl status dlm-server on each host",
+        ),
+        Some(seen) => {
+            health.judge_servers(&roster, &seen.overview.status);
+            health.judge_waits(&roster, &seen.overview.status);
+            health.judge_mounts(seen.mounts.unwrap_or_default());
+            for line in &seen.overview.disagreements {
+                health.add(
+                    line,
+                    "make dlm-server.toml equal, and restart one server at a time",
+                );
+            }
+            // A server that is down is one problem, however many others miss it.
+            let is_about_absent = |line: &str| {
+                absent(&seen.overview.status)
+                    .any(|one| line.ends_with(&format!("cannot reach server {}", one.server)))
+            };
+            for line in seen
+                .overview
+                .warnings
+                .iter()
+                .filter(|line| !is_about_absent(line))
+            {
+                health.add_line(
+                    line,
+                    "see journalctl -u dlm-server on that server's host, and docs/partitions.md",
+                );
+            }
+        }
+    }
+    health.judge_records(&roster);
+    Some(health)
+}
+
+impl Health {
+    pub fn add(&mut self, what: impl Into<String>, next: impl Into<String>) {
+        let problem = Problem {
+            what: what.into(),
+            next: next.into(),
+        };
+        if !self.problems.contains(&problem) {
+            self.problems.push(problem);
+        }
+        if self.verdict == Verdict::Healthy {
+            self.verdict = Verdict::Degraded;
+        }
+    }
+
+    /// Adds a message. Its own advice follows a semicolon, and `next` stands in if it has none.
+    pub fn add_line(&mut self, line: &str, next: &str) {
+        let (what, next) = line.rsplit_once("; ").unwrap_or((line, next));
+        self.add(what, next);
+    }
+
+    /// Returns whether a lockspace only accompanies a volume or a command, and so needs no fence.
+    #[must_use]
+    pub fn is_auxiliary(lockspace: &str) -> bool {
+        lockspace == turn::LOCKSPACE
+            || [".nodes", ".ranges"]
+                .iter()
+                .any(|end| lockspace.ends_with(end))
+    }
+
+    fn judge_servers(&mut self, roster: &Roster, cluster: &ClusterStatus) {
+        for server in absent(cluster) {
+            let host = roster
+                .hosts
+                .values()
+                .find(|host| server_of(cluster, host) == Some(server));
+            let (number, at) = (server.server, &server.peer_endpoint);
+            match host.map(|host| &host.name) {
+                Some(name) => self.add(
+                    format!("the lock server of {name} is down or out of reach"),
+                    format!(
+                        "start {name}, or see dlm status and systemctl status dlm-server there"
+                    ),
+                ),
+                None => self.add(
+                    format!("server {number} at {at} is down"),
+                    format!("start it, or run dlm server remove {number}"),
+                ),
+            }
+        }
+        if cluster.servers.len() == 2 {
+            self.add_line(TWO_SERVERS, "");
+        }
+        for host in roster.hosts.values().filter(|_| cluster.leader.is_some()) {
+            if is_wanted(roster, host)
+                || host.server.is_some() && server_of(cluster, host).is_none()
+            {
+                let name = &host.name;
+                self.add(
+                    format!("{name} should run a lock server"),
+                    format!("run dlm cluster init on {name}"),
+                );
+            }
+        }
+    }
+
+    fn judge_waits(&mut self, roster: &Roster, cluster: &ClusterStatus) {
+        let soon = "this should end within seconds; if not, see docs/recovery.md";
+        for blocked in &cluster.blocked {
+            let line = blocked.to_string();
+            match blocked {
+                Blocked::NoLeader => self.add(
+                    "nobody leads",
+                    "start most of the lock servers, or repair their network",
+                ),
+                Blocked::Fence {
+                    session,
+                    command: true,
+                    ..
+                } => {
+                    let name = roster
+                        .find(&session.name)
+                        .map_or(&session.name, |(_, host)| &host.name);
+                    // All sessions of a host make one problem.
+                    let what = line
+                        .rsplit_once("; ")
+                        .map_or(&*line, |(what, _)| what)
+                        .replacen(&session.to_string(), name, 1);
+                    self.add(
+                        what,
+                        format!("boot {name}, or power it off and run dlm fence confirm {name}"),
+                    );
+                }
+                Blocked::Replay { replayer: None, .. } => {
+                    self.add(line, "mount that volume on any host")
+                }
+                // The fence or replay that it waits for is a problem of its own.
+                Blocked::UnknownLocks { .. } => {}
+                _ => self.add(line, soon),
+            }
+        }
+    }
+
+    fn judge_mounts(&mut self, found: &[FoundMount]) {
+        for mount in self
+            .volumes
+            .clone()
+            .into_iter()
+            .flat_map(|volume| volume.mounts)
+        {
+            let MountState {
+                host,
+                directory,
+                state,
+                ..
+            } = mount;
+            match state {
+                Activity::Unmounted | Activity::Starting => self.add(
+                    format!("{directory} is not mounted on {host}"),
+                    format!(
+                        "see systemctl status {} there, or repeat fs-node add",
+                        unit_name(&directory)
+                    ),
+                ),
+                Activity::Silent => self.add(
+                    format!("the mount of {directory} on {host} is silent"),
+                    format!(
+                        "check {host} and its network; if it is off, run dlm fence confirm {host}"
+                    ),
+                ),
+                _ => {}
+            }
+        }
+        for FoundMount {
+            name,
+            directory,
+            failure,
+            stall,
+            ..
+        } in found
+        {
+            if let Some(why) = failure {
+                let next = format!(
+                    "end its programs, and run systemctl restart {} there",
+                    unit_name(directory)
+                );
+                self.add(format!("{directory} has failed on {name}: {why}"), next);
+            } else if let Some(why) = stall {
+                self.add(
+                    format!("{directory} on {name}: {why}"),
+                    "check that host's way to the disk",
+                );
+            }
+        }
+    }
+
+    /// Finds what the commands refuse, but an earlier version, a snapshot or an editor can leave.
+    fn judge_records(&mut self, roster: &Roster) {
+        let mut volumes_on = BTreeMap::<_, BTreeSet<_>>::new();
+        let mut fences_of = BTreeMap::<_, BTreeSet<_>>::new();
+        for (_, directory, Mount { volume, .. }) in roster.mounts() {
+            volumes_on.entry(directory).or_default().insert(volume.id());
+            fences_of
+                .entry(volume.id())
+                .or_default()
+                .insert(volume.is_fenced);
+        }
+        let again = "run fs-node remove and fs-node add on the hosts that are wrong";
+        for (directory, _) in volumes_on
+            .into_iter()
+            .filter(|(_, volumes)| volumes.len() > 1)
+        {
+            self.add(
+                format!("the hosts have different volumes on {directory}"),
+                again,
+            );
+        }
+        for ((uuid, _), _) in fences_of.into_iter().filter(|(_, fences)| fences.len() > 1) {
+            self.add(
+                format!("the hosts have different fences for the volume {uuid}"),
+                again,
+            );
+        }
+        for host in roster.hosts.values() {
+            let hostname = host
+                .machine
+                .as_ref()
+                .map_or(&host.name, |machine| &machine.hostname);
+            if roster.find(hostname).is_none_or(|(_, found)| found != host) {
+                let what = format!(
+                    "{} at {} has the name of another host, {hostname}",
+                    host.name, host.address
+                );
+                self.add(what, "give it another with hostnamectl");
+            }
+        }
+    }
+}
+
+fn absent(cluster: &ClusterStatus) -> impl Iterator<Item = &ClusterServer> {
+    cluster
+        .servers
+        .iter()
+        .filter(|one| one.report.is_none() || one.incarnation.is_none())
+}
+
+fn sessions_of<'a>(
+    roster: &Roster,
+    host: &Host,
+    all: &'a [ClusterSession],
+) -> Vec<&'a ClusterSession> {
+    let is_there = |name| {
+        roster
+            .find(name)
+            .is_some_and(|(_, found)| found.authority == host.authority)
+    };
+    all.iter().filter(|one| is_there(&one.name)).collect()
+}
+
+fn host_states(roster: &Roster, sessions: &[ClusterSession]) -> Vec<HostState> {
+    let mut all = Vec::from_iter(roster.hosts.values().map(|host| {
+        HostState {
+            name: host.name.clone(),
+            address: host.address.clone(),
+            server: host.server,
+            sessions: sessions_of(roster, host, sessions)
+                .iter()
+                .map(|one| one.session)
+                .collect(),
+        }
+    }));
+    all.sort_by(|one, other| one.name.cmp(&other.name));
+    all
+}
+
+fn volume_states(roster: &Roster, seen: Option<Seen<'_>>) -> Vec<VolumeState> {
+    let (mut mounts, mut volumes) = (Vec::from_iter(roster.mounts()), BTreeMap::new());
+    mounts.sort_by_key(|(host, ..)| &host.name);
+    for (host, directory, mount @ Mount { volume, .. }) in mounts {
+        let fence = |overview: &Overview| {
+            let running = overview
+                .protection
+                .iter()
+                .find(|one| one.lockspace == volume.lockspace);
+            running.map_or_else(
+                || guard_of(volume, overview.has_fence_command),
+                |one| one.by,
+            )
+        };
+        let state = volumes.entry(volume.id()).or_insert_with(|| VolumeState {
+            uuid: volume.uuid.clone(),
+            lockspace: volume.lockspace.clone(),
+            directory: roster.usual_directory(volume).unwrap_or(directory).into(),
+            fence: seen.map(|seen| fence(seen.overview)),
+            mounts: Vec::new(),
+        });
+        state.mounts.push(MountState {
+            host: host.name.clone(),
+            directory: directory.into(),
+            device: mount.device.clone(),
+            state: seen.map_or(Activity::Unknown, |seen| {
+                activity(roster, (host, directory, mount), seen)
+            }),
+        });
+    }
+    let mut volumes = Vec::from_iter(volumes.into_values());
+    volumes.sort_by(|one, other| one.directory.cmp(&other.directory));
+    volumes
+}
+
+fn activity(
+    roster: &Roster,
+    (host, directory, mount): (&Host, &str, &Mount),
+    seen: Seen<'_>,
+) -> Activity {
+    let is_there = |name: &str| match &mount.node_name {
+        Some(own) => name == own,
+        None => roster
+            .find(name)
+            .is_some_and(|(_, found)| found.authority == host.authority),
+    };
+    let mut found = seen.mounts.unwrap_or_default().iter();
+    let found = found.rfind(|one| one.directory == directory && is_there(&one.name));
+    let sessions = seen.overview.status.sessions.iter();
+    let sessions = sessions
+        .filter(|one| one.lockspaces.contains(&mount.volume.lockspace) && is_there(&one.name));
+    // A successor waits for the older session.
+    match (sessions.min_by_key(|one| one.session), found) {
+        (
+            _,
+            Some(FoundMount {
+                failure: Some(_), ..
+            }),
+        ) => Activity::Failed,
+        (None, _) => Activity::Unmounted,
+        (Some(session), _) if session.state != "live" => Activity::Dead,
+        (Some(session), _) if session.is_silent() => Activity::Silent,
+        (_, Some(FoundMount { stall: Some(_), .. })) => Activity::Stalled,
+        (_, None) if seen.mounts.is_some() => Activity::Starting,
+        _ => Activity::Mounted,
+    }
+}

@@ -1,0 +1,214 @@
+//! `dlm cluster init`, `invite` and `join`, which create a cluster and add hosts to it. Every host is its own
+//! certificate *authority*, and the *roster* lists all hosts with their authorities. A *token* is a single-use
+//! invitation.
+
+use std::net::{IpAddr, UdpSocket};
+use std::time::Duration;
+
+use anyhow::{Context, Result, anyhow, ensure};
+use dlm_admin::inspect;
+
+use crate::calls::{self, PORT, Request};
+use crate::keys::{self, Token, digest, now};
+use crate::roster::{Host, Membership, Roster};
+use crate::servers::{self, await_voter, server_count_advice};
+use crate::store::Store;
+use crate::turn::{self, retry};
+use crate::{identity, service, units};
+
+/// An IPv4 and an IPv6 address that no host has, for looking up the default route (RFC 5737, RFC 3849).
+const UNASSIGNED_ADDRESSES: [&str; 2] = ["192.0.2.1", "2001:db8::1"];
+
+/// Founds a cluster, or completes the set-up of a host that has one.
+pub async fn init(store: &Store, address: Option<&str>) -> Result<String> {
+    if store.find()?.is_none() {
+        units::check_unused(store)?;
+        ensure!(
+            units::can_serve(store),
+            "the first host runs a lock server; install the package glockwork-server"
+        );
+        let mut own = describe(store, address, &UNASSIGNED_ADDRESSES)?;
+        let authority = store.create_authority()?;
+        (own.authority, own.server) = (authority.pem.clone(), Some(1));
+        let roster = Roster {
+            hosts: [(authority.id(), own.clone())].into(),
+            last_server: 1,
+            ..Roster::default()
+        };
+        let mut membership = Membership::new(own, roster);
+        membership.may_found = true;
+        store.begin(membership)?;
+    }
+    start(store, address).await
+}
+
+pub async fn invite(store: &Store, name: &str, valid: Duration) -> Result<Token> {
+    let own = store.member()?.own;
+    let cluster = inspect::cluster(&store.servers()?).await?;
+    let highest = cluster.servers.iter().map(|one| one.server).max();
+    let token = Token::generate(&own.address, store.authority()?.id())?;
+    let expires = now().saturating_add(valid.as_secs());
+    store.change(|all| {
+        // The operator may have added a server by hand.
+        all.roster.last_server = all.roster.last_server.max(highest.unwrap_or(0));
+        all.invite(name, digest(token.secret.as_bytes()), now(), expires)
+    })??;
+    Ok(token)
+}
+
+pub async fn join(store: &Store, token: &Token, address: Option<&str>) -> Result<String> {
+    if store.find()?.is_some() {
+        let roster = store.member()?.roster;
+        ensure!(
+            roster.hosts.contains_key(&token.authority)
+                || roster.removed.contains(&token.authority),
+            "this host belongs to another cluster than the token; run dlm cluster remove for it first, or \
+             dlm cluster reset"
+        );
+    } else {
+        units::check_unused(store)?;
+        present_token(store, token, describe(store, address, &[&token.address])?).await?;
+    }
+    start(store, address).await
+}
+
+/// Presents the token to the inviting host, and stores the roster that it returns.
+pub(crate) async fn present_token(store: &Store, token: &Token, own: Host) -> Result<()> {
+    let (name, is_first_attempt) = (own.name.clone(), !store.own_directory().exists());
+    let authority = store.create_authority()?;
+    let request = Request::Join {
+        secret: token.secret.clone(),
+        host: Box::new(Host {
+            authority: authority.pem.clone(),
+            ..own
+        }),
+        can_serve: false,
+    };
+    // Without an answer the key stays, because the inviter may have admitted it.
+    let reply = calls::call(&authority, (&token.authority, &token.address), &request).await?;
+    let roster = reply.roster(&token.address);
+    if roster.is_err() && is_first_attempt && store.find()?.is_none() {
+        store.delete_membership()?;
+    }
+    let roster = roster?;
+    // A clone of a machine whose join was interrupted has that machine's key.
+    let own = roster
+        .hosts
+        .get(&authority.id())
+        .filter(|own| own.name == name)
+        .cloned();
+    let own = own.context(
+        "this host's key was removed, or is another's; run dlm cluster reset, and join again",
+    )?;
+    store.begin(Membership::new(own, roster))
+}
+
+/// Makes this machine's entry. Its address is the given one, or that of its first route to one of the `targets`.
+fn describe(store: &Store, given: Option<&str>, targets: &[&str]) -> Result<Host> {
+    let machine = store.system.machine();
+    let name = keys::host_name(&machine.hostname).map_err(|_| {
+        anyhow!(
+            "{:?} is no DNS name; give this machine one with hostnamectl",
+            machine.hostname
+        )
+    })?;
+    let source = |target: &str, any: &str| {
+        // Connecting a datagram socket sends nothing.
+        let socket = UdpSocket::bind((any, 0)).ok()?;
+        socket.connect((target, PORT)).ok()?;
+        Some(socket.local_addr().ok()?.ip().to_canonical().to_string())
+    };
+    let routed = || {
+        targets
+            .iter()
+            .find_map(|to| source(to, "0.0.0.0").or_else(|| source(to, "::")))
+    };
+    let address = given.map(str::to_owned).or_else(routed);
+    let address =
+        address.context("no route shows this host's address; give the one that the other hosts reach with --address")?;
+    // A name may stand for another address here than on the other hosts.
+    ensure!(
+        address.parse::<IpAddr>().is_err() || store.system.has_address(&address),
+        "this machine does not have the address {address}; ip address lists its own"
+    );
+    Ok(Host {
+        name,
+        address,
+        machine: Some(machine),
+        ..Host::default()
+    })
+}
+
+/// Writes the settings and starts the services, unless that is already done. Returns the report for the user.
+async fn start(store: &Store, address: Option<&str>) -> Result<String> {
+    let Host {
+        name, address: at, ..
+    } = store.member()?.own;
+    ensure!(
+        address.is_none_or(|given| given == at),
+        "this host is in a cluster with the address {at}; to change that, run dlm cluster address {name}=ADDRESS"
+    );
+    let (can_serve, has_ipv6_name) = (units::can_serve(store), service::is_ipv6_name(&at));
+    store.change(|all| {
+        all.revise(|own| (own.can_serve, own.has_ipv6_name) = (can_serve, has_ipv6_name))
+    })?;
+    service::describe_machine(store)?;
+    store.publish(now())?;
+    store.system.systemctl(&["enable", "--now", units::HOST])?;
+    start_server(store).await?;
+
+    let all = store.member()?;
+    let cluster = await_voter(store, &store.servers()?, &all.own).await?;
+    let learned = retry(store, async || {
+        ensure!(
+            identity::learn(store).await? || !all.may_found,
+            "the lock server does not name its cluster; see journalctl -u dlm-server, and run this again"
+        );
+        store.publish(now())
+    });
+    learned.await?;
+    let mut report = format!(
+        "keys       {}\nsettings   {}\n",
+        store.own_directory().display(),
+        store.client_settings().display()
+    );
+    let (mut started, mut role) = (units::HOST.to_owned(), "no lock server".to_owned());
+    if let Some(number) = all.own.server {
+        report += &format!("           {}\n", store.server_settings().display());
+        (started, role) = (
+            format!("{started}, {}", units::SERVER),
+            format!("lock server {number}"),
+        );
+    }
+    Ok(format!(
+        "{report}units      {started}\n{name} is in the cluster at {at}, and runs {role}.\n{}",
+        server_count_advice(&cluster)
+    ))
+}
+
+/// Starts the host's lock server, if it has one or the cluster needs another.
+async fn start_server(store: &Store) -> Result<()> {
+    let is_due =
+        |all: &Membership| all.own.server.is_some() || servers::is_wanted(&all.roster, &all.own);
+    let all = store.member()?;
+    match all.own.server {
+        // Without this server, there may be no leader to give turns.
+        Some(number) if number == 1 || store.has_server_settings()? => {
+            return servers::start(store, number, None);
+        }
+        _ if !is_due(&all) => return Ok(()),
+        _ => {}
+    }
+    let servers = store.servers()?;
+    // The servers refuse a new host until they have loaded its authority.
+    await_voter(store, &servers, &Host::default()).await?;
+    let taken = turn::take(store, &servers, async |turn| {
+        let silent = turn.share().await?;
+        let all = store.member()?;
+        if is_due(&all) {
+            servers::give(turn, (&store.authority()?.id(), &all.own), &silent).await?;
+        }
+        Ok(())
+    });
+    taken.await
+}

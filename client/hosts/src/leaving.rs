@@ -1,0 +1,204 @@
+//! `dlm cluster remove`, which takes a host and its lock server out of the cluster, and `dlm cluster reset`, which
+//! undoes this host's set-up without telling the cluster. Each host runs a service that exchanges the *roster*, the
+//! list of trusted hosts, with the others.
+
+use anyhow::{Context, Result, bail, ensure};
+use dlm_admin::inspect::{self, ClusterSession};
+use dlm_locks::Servers;
+use glockwork_proto::node::nodes_lockspace;
+
+use crate::calls::{self, Request};
+use crate::roster::{Digest, Host, Roster};
+use crate::servers::{self, check_majority, server_count_advice};
+use crate::store::Store;
+use crate::turn::{self, Turn, retry};
+use crate::{keys, units, volumes};
+
+/// Removes a host. Checks all that can refuse before it changes anything. Revokes the host's key last, because its
+/// mounts and its server need the key to shut down cleanly.
+pub async fn remove(store: &Store, name: &str, is_off: bool) -> Result<String> {
+    let all = store.membership()?;
+    if store.standing(&all).is_barred() {
+        store.member()?;
+    }
+    let (id, host) = find(&all.roster, name)?;
+    check_majority(&inspect::cluster(&store.servers()?).await?, host)?;
+    let mut others = all.roster.clone();
+    others.remove(id);
+    // A server that has left no longer knows the leader.
+    let servers = store.servers_of(&others).or_else(|_| store.servers())?;
+    if is_off {
+        ensure!(
+            !answers(store, (id, host)).await?,
+            "{name} answers, so it is not powered off; leave --powered-off out"
+        );
+        // This comes before the turn, because the host may have died in its own.
+        for session in await_sessions(store, &servers, id, |_| false).await? {
+            inspect::confirm_fence(&servers, session).await?;
+        }
+    }
+    turn::take(store, &servers, async |turn| {
+        remove_in_turn(turn, name).await
+    })
+    .await
+}
+
+fn find<'a>(roster: &'a Roster, name: &str) -> Result<(&'a Digest, &'a Host)> {
+    roster
+        .find(name)
+        .with_context(|| format!("the cluster has no host {name}; dlm cluster list shows them"))
+}
+
+async fn answers(store: &Store, host: (&Digest, &Host)) -> Result<bool> {
+    let request = Request::Exchange(store.membership()?.roster);
+    Ok(calls::ask(store, host, &request).await.is_ok())
+}
+
+async fn remove_in_turn(turn: &Turn<'_>, name: &str) -> Result<String> {
+    let (store, servers) = (turn.store, turn.servers);
+    let silent = calls::exchange_with_all(store).await?;
+    let all = store.membership()?;
+    ensure!(
+        !all.is_removed(),
+        "this host has just been removed; run this on another one"
+    );
+    let (id, host) = find(&all.roster, name)?;
+    check_majority(&inspect::cluster(servers).await?, host)?;
+    if !silent.contains(&host.name) {
+        await_sessions(store, servers, id, |one| {
+            takes_turns(one) || is_added_mount(one, host)
+        })
+        .await?;
+        turn.check()?;
+        calls::ask(store, (id, host), &Request::Unmount).await?;
+    }
+    let unfenced = await_sessions(store, servers, id, takes_turns).await?;
+    turn.check()?;
+    let cluster = retry(store, async || servers::take_away(servers, host).await).await?;
+    let replaced = replace_servers(turn, id, &silent).await?;
+    let cluster = inspect::cluster(servers).await.unwrap_or(cluster);
+    if *host == all.own {
+        // The goodbye needs this host's certificate.
+        turn.client.clone().close().await;
+    }
+    let silent = revoke(store, id).await?;
+
+    let mut report = format!("{name} is removed, and its certificates are revoked.\n{replaced}");
+    if !silent.is_empty() {
+        report += &format!(
+            "These hosts did not answer, and will learn of the removal when they are back: {}.\n",
+            silent.join(", ")
+        );
+    }
+    for session in unfenced {
+        report += &format!(
+            "Its files wait for its fence. Once it is powered off, run: dlm fence confirm {session}\n"
+        );
+    }
+    Ok(report + server_count_advice(&cluster))
+}
+
+/// Gives other hosts the servers that the cluster lacks without the host `leaving`. Returns lines for the report.
+async fn replace_servers(turn: &Turn<'_>, leaving: &Digest, silent: &[String]) -> Result<String> {
+    let mut report = String::new();
+    loop {
+        let mut roster = turn.store.membership()?.roster;
+        roster.remove(leaving);
+        let is_fit =
+            |host: &Host| servers::is_wanted(&roster, host) && !silent.contains(&host.name);
+        let fit = roster.hosts.iter().filter(|(_, host)| is_fit(host));
+        let Some((id, host)) = fit.min_by_key(|(_, host)| &host.name) else {
+            return Ok(report);
+        };
+        match servers::give(turn, (id, host), silent).await {
+            Ok(number) => report += &format!("{} now runs lock server {number}.\n", host.name),
+            Err(why) => {
+                let name = &host.name;
+                turn.store.system.say(&format!(
+                    "{name} has no lock server until you run dlm cluster init there: {why:#}"
+                ));
+                return Ok(report);
+            }
+        }
+    }
+}
+
+/// Takes a host off the roster, and returns the names of the hosts that have yet to learn that.
+async fn revoke(store: &Store, id: &Digest) -> Result<Vec<String>> {
+    let before = store.membership()?.roster;
+    let mut after = before.clone();
+    after.remove(id);
+    if *id != store.authority()?.id() {
+        store.change(|all| all.roster.remove(id))?;
+        store.publish(keys::now())?;
+    }
+    // If this host removes itself, its own service learns of the removal only from the other hosts' answers. So the
+    // service ends only after another host knows of the removal.
+    let silent = calls::exchange(store, &after, &before.hosts).await;
+    match store.find()? {
+        Some(all) if all.roster.removed.contains(id) => silent,
+        Some(_) => {
+            bail!("no other host answers; check glockwork-host.service there, and run this again")
+        }
+        None => Ok(silent.unwrap_or_default()),
+    }
+}
+
+/// Returns whether the session is that of a command like this one.
+fn takes_turns(session: &ClusterSession) -> bool {
+    session.lockspaces == [turn::LOCKSPACE]
+}
+
+/// Returns whether the session ends with the mounts of `fs-node add`. Other mounts have a process id in their names.
+fn is_added_mount(session: &ClusterSession, host: &Host) -> bool {
+    // A host of 0.1.1 does not list its mounts.
+    let is_listed = |name: &str| {
+        host.revision == 0 || host.mounts.values().any(|one| one.volume.lockspace == name)
+    };
+    let suffix = nodes_lockspace("");
+    let mut volumes = session
+        .lockspaces
+        .iter()
+        .filter_map(|name| name.strip_suffix(&suffix));
+    !session.name.contains(':') && volumes.any(is_listed)
+}
+
+/// Waits until the host has only live sessions that `may_stay`. Returns its dead sessions that are not fenced yet.
+async fn await_sessions(
+    store: &Store,
+    servers: &Servers,
+    host: &Digest,
+    may_stay: impl Fn(&ClusterSession) -> bool,
+) -> Result<Vec<u64>> {
+    let roster = store.membership()?.roster;
+    retry(store, async || {
+        let mut unfenced = Vec::new();
+        for one in inspect::cluster(servers).await?.sessions {
+            let Some((_, host)) = roster.find(&one.name).filter(|(id, _)| *id == host) else {
+                continue;
+            };
+            if one.state == "dead" || one.is_silent() {
+                unfenced.push(one.session);
+            } else if one.state == "live" && !may_stay(&one) {
+                bail!(
+                    "{} still has the session {}; end that program or power the host off, and run this again",
+                    host.name,
+                    one.name
+                );
+            }
+        }
+        Ok(unfenced)
+    })
+    .await
+}
+
+pub fn reset(store: &Store) -> Result<String> {
+    if !store.own_directory().exists() {
+        return Ok("dlm cluster has not set this host up, so nothing has changed.\n".into());
+    }
+    // This fails if a volume is busy, so do it before anything else has changed.
+    volumes::remove_here(store, None)?;
+    store.system.systemctl(&["stop", units::HOST])?;
+    units::take_down(store)?;
+    Ok("This host has no keys, mounts or lock server of its cluster any more.\n".into())
+}

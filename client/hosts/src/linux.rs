@@ -1,0 +1,188 @@
+//! The real machine, with systemd.
+
+use std::fs::File;
+use std::io;
+use std::net::{IpAddr, ToSocketAddrs, UdpSocket};
+use std::path::{Path, PathBuf};
+use std::process::{self, Command};
+use std::sync::mpsc::{self, RecvTimeoutError};
+use std::thread;
+use std::time::Duration;
+
+use dlm_admin::machine;
+use dlm_admin::signals::IgnoredSignals;
+use dlm_admin::terminal::Stderr;
+use dlm_admin::vouching::machine_ids;
+use dlm_locks::Client;
+use rustix::fs::{IFlags, Mode, OFlags, ioctl_getflags, ioctl_setflags};
+use rustix::io::Errno;
+use rustix::mount::{UnmountFlags, unmount};
+use tokio::signal::unix::{SignalKind, signal};
+
+use crate::keys::digest;
+use crate::roster::Machine;
+use crate::system::System;
+
+/// How often a slow start reports what it waits for.
+const EXPLAIN_EVERY: Duration = Duration::from_secs(5);
+
+pub struct Linux {
+    /// The name that begins each warning.
+    pub program: &'static str,
+}
+
+impl System for Linux {
+    fn machine(&self) -> Machine {
+        // machine-id(5) asks programs to keep the id itself off the network.
+        let hide = |id: String| digest(format!("glockwork {id}").as_bytes());
+        let [hardware, installation] = machine_ids().map(|id| id.map(hide));
+        let hostname = rustix::system::uname()
+            .nodename()
+            .to_string_lossy()
+            .into_owned();
+        Machine {
+            hostname,
+            hardware,
+            installation,
+        }
+    }
+
+    fn has_address(&self, address: &str) -> bool {
+        // Debian's /etc/hosts gives the machine's own name a loopback address, and a clone has that file too.
+        let is_name = address.parse::<IpAddr>().is_err();
+        let mut all = (address, 0).to_socket_addrs().into_iter().flatten();
+        all.any(|one| !(is_name && one.ip().is_loopback()) && UdpSocket::bind(one).is_ok())
+    }
+
+    fn check_unit(&self, unit: &str, package: &str) -> io::Result<()> {
+        machine::check_systemd(unit, package)
+    }
+
+    fn systemctl(&self, arguments: &[&str]) -> io::Result<()> {
+        machine::systemctl(arguments)?;
+        match arguments {
+            ["enable", ..] => machine::sync(),
+            _ => Ok(()),
+        }
+    }
+
+    fn is_starting(&self, unit: &str) -> bool {
+        output("systemctl", &["is-active", unit]) == "activating"
+    }
+
+    fn start_watched(&self, unit: &str) -> io::Result<()> {
+        let (name, (started, result)) = (unit.to_owned(), mpsc::channel());
+        let mut printed = last_log_line(unit);
+        thread::spawn(move || started.send(machine::systemctl(&["start", &name])));
+        loop {
+            match result.recv_timeout(EXPLAIN_EVERY) {
+                Err(RecvTimeoutError::Timeout) => {}
+                Ok(Ok(())) => return Ok(()),
+                _ => return Err(io::Error::other(last_log_line(unit))),
+            }
+            let line = last_log_line(unit);
+            if line != printed {
+                self.say(&line);
+                printed = line;
+            }
+        }
+    }
+
+    fn check_server_settings(&self, path: &Path) -> io::Result<()> {
+        let ended = Command::new("dlm-server")
+            .args(["--check", "--config"])
+            .arg(path)
+            .output()?;
+        match ended.status.success() {
+            true => Ok(()),
+            false => Err(io::Error::other(
+                String::from_utf8_lossy(&ended.stderr)
+                    .trim()
+                    .replace('\n', " "),
+            )),
+        }
+    }
+
+    fn mounted_on(&self, directory: &Path) -> Option<PathBuf> {
+        // With a path as its argument, findmnt would look at the mount, which may hang.
+        let arguments = [
+            "--json",
+            "--list",
+            "--types=fuse.glockwork",
+            "--output=TARGET,SOURCE",
+        ];
+        let table: serde_json::Value = output("findmnt", &arguments).parse().ok()?;
+        let mut mounts = table["filesystems"].as_array()?.iter();
+        let found = mounts.rfind(|one| one["target"].as_str().map(Path::new) == Some(directory))?;
+        Some(found["source"].as_str()?.into())
+    }
+
+    fn is_busy(&self, directory: &Path) -> bool {
+        // umount(2): this only marks an idle mount, unless it has that mark already. Any use takes the mark off.
+        drop(rustix::fs::open(
+            directory,
+            OFlags::PATH | OFlags::CLOEXEC,
+            Mode::empty(),
+        ));
+        unmount(directory, UnmountFlags::EXPIRE | UnmountFlags::NOFOLLOW) == Err(Errno::BUSY)
+    }
+
+    fn unmount(&self, directory: &Path) -> io::Result<()> {
+        Ok(unmount(directory, UnmountFlags::NOFOLLOW)?)
+    }
+
+    fn set_immutable(&self, directory: &Path, is_immutable: bool) -> io::Result<()> {
+        let directory = File::open(directory)?;
+        let mut flags = ioctl_getflags(&directory)?;
+        flags.set(IFlags::IMMUTABLE, is_immutable);
+        ioctl_setflags(&directory, flags)?;
+        directory.sync_all()
+    }
+
+    fn close_on_signal(&self, client: &Client) -> io::Result<()> {
+        let ignored = IgnoredSignals::read()?;
+        for kind in [
+            SignalKind::interrupt(),
+            SignalKind::terminate(),
+            SignalKind::hangup(),
+        ] {
+            if !ignored.contains(kind.as_raw_value()) {
+                let (mut signals, client) = (signal(kind)?, client.clone());
+                tokio::spawn(async move {
+                    signals.recv().await;
+                    client.close().await;
+                    process::exit(128 + kind.as_raw_value());
+                });
+            }
+        }
+        Ok(())
+    }
+
+    fn patience(&self) -> Duration {
+        Duration::from_secs(60)
+    }
+
+    fn say(&self, line: &str) {
+        Stderr::line(format_args!("{}: {line}", self.program));
+    }
+}
+
+fn last_log_line(unit: &str) -> String {
+    let of_unit = format!("_SYSTEMD_UNIT={unit}");
+    let line = output(
+        "journalctl",
+        &["--quiet", "--boot", "--lines=1", "--output=cat", &of_unit],
+    );
+    line.trim_start_matches("fs-node: ").to_owned()
+}
+
+/// Returns what a program prints, also if it fails.
+pub(crate) fn output(program: &str, arguments: &[&str]) -> String {
+    let bytes = Command::new(program)
+        .args(arguments)
+        .output()
+        .map(|ended| ended.stdout);
+    String::from_utf8_lossy(&bytes.unwrap_or_default())
+        .trim()
+        .to_owned()
+}

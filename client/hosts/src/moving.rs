@@ -1,0 +1,98 @@
+//! `dlm cluster address`, which gives hosts new addresses. It needs no lock server, because all may have moved.
+//!
+//! A host proves by its key that it is at the new address. The hosts move one after another, and each is told where the
+//! earlier ones are. So of any two servers, the later one can greet the earlier one.
+
+use anyhow::{Context, Result, ensure};
+
+use crate::calls::{self, Move, Request};
+use crate::keys::now;
+use crate::roster::{Digest, Host, Roster};
+use crate::servers::await_voter;
+use crate::store::Store;
+
+/// Moves each named host to its address. Changes nothing unless all of them answer there.
+pub async fn change_addresses(store: &Store, wanted: &[(String, String)]) -> Result<String> {
+    let (own, before) = (store.authority()?, store.membership()?.roster);
+    let (moving, mut orders) = (new_entries(&before, wanted)?, Vec::new());
+    for &(id, ref host) in &moving {
+        let old = &before.hosts[id].address;
+        let is_at_old_address = *old != host.address
+            && calls::call(&own, (id, old), &Request::Settings)
+                .await
+                .is_ok();
+        let order = Move {
+            address: host.address.clone(),
+            is_at_old_address,
+            roster: None,
+        };
+        calls::ask(store, (id, host), &Request::Move(order.clone())).await?;
+        orders.push((id, host, order));
+    }
+    let mut report = String::new();
+    for (id, host, order) in orders {
+        let (roster, was_serving) = (Some(store.membership()?.roster), order.is_at_old_address);
+        calls::ask(store, (id, host), &Request::Move(Move { roster, ..order })).await?;
+        if was_serving {
+            // The next restart must not cost the majority.
+            await_voter(
+                store,
+                &store.servers()?,
+                &store
+                    .membership()?
+                    .roster
+                    .hosts
+                    .remove(id)
+                    .unwrap_or_default(),
+            )
+            .await?;
+        }
+        report += &format!("{} is at {}.\n", host.name, host.address);
+    }
+    store.publish(now())?;
+    let silent = calls::exchange_with_all(store).await?;
+    if !silent.is_empty() {
+        report += &format!(
+            "These hosts did not answer: {}. If they have moved, name them too.\n",
+            silent.join(", ")
+        );
+    }
+    Ok(report + "If a mount stays paused, restart its unit: it knows only the old addresses.\n")
+}
+
+/// Returns the entries that the named hosts are to have.
+fn new_entries<'a>(
+    before: &'a Roster,
+    wanted: &[(String, String)],
+) -> Result<Vec<(&'a Digest, Host)>> {
+    let (mut after, mut moving) = (before.hosts.clone(), Vec::new());
+    for (name, address) in wanted {
+        let (id, host) = (before.find(name)).with_context(|| {
+            format!("the cluster has no host {name}; dlm cluster list shows them")
+        })?;
+        ensure!(
+            !moving.contains(&id),
+            "{name} is given twice; give each host one address"
+        );
+        after.insert(
+            id.clone(),
+            Host {
+                address: address.clone(),
+                ..host.clone()
+            },
+        );
+        moving.push(id);
+    }
+    for host in after.values() {
+        let (name, address) = (&host.name, &host.address);
+        let sharing = after.values().filter(|other| other.address == *address);
+        ensure!(
+            sharing.count() == 1,
+            "{name} and another host would both have {address}; give the address of each"
+        );
+    }
+    Ok(moving
+        .into_iter()
+        .map(|id| (id, after[id].clone()))
+        .collect())
+}

@@ -1,0 +1,507 @@
+//! The state behind `dlm cluster`: the cluster's hosts and volumes, and the open invitations. An invited host gets a
+//! *token* with a secret, which it presents to join.
+//!
+//! Every host is a certificate authority, and signs only its own certificates. The cluster trusts the authorities in
+//! its *roster*, the list of its hosts. So no key ever moves, no host is special, and a removal revokes all
+//! certificates that the host has signed.
+//!
+//! Hosts exchange whole rosters. Only a host itself revises its entry, the later revision counts, and a removal is
+//! final. So the rosters converge after any order of exchanges. Hosts of 0.1.1 drop the fields that they do not know,
+//! which makes their copies revision 0. This file does no I/O.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use serde::{Deserialize, Serialize};
+use thiserror::Error;
+
+/// With these limits, a roster fits into one message.
+const HOSTS_MAX: usize = 128;
+const REMOVED_MAX: usize = 4096;
+pub(crate) const MOUNTS_MAX: usize = 256;
+const INVITATIONS_MAX: usize = HOSTS_MAX;
+
+/// The number of hosts that get a lock server. Further servers would only slow the others down.
+pub(crate) const SERVERS_WANTED: usize = 5;
+
+/// The SHA-256 of an authority's certificate or of a token's secret, in hexadecimal.
+pub(crate) type Digest = String;
+
+/// A host's entry. Of two, the greater one counts.
+#[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub(crate) struct Host {
+    #[serde(default)]
+    pub(crate) revision: u64,
+    /// The name with which the host has joined, without its domain and in lowercase.
+    pub(crate) name: String,
+    /// An IP address or a DNS name.
+    pub(crate) address: String,
+    /// Its authority's certificate, as PEM.
+    pub(crate) authority: String,
+    /// The number of its lock server.
+    pub(crate) server: Option<u64>,
+    /// Whether it has the lock server's package.
+    #[serde(default)]
+    pub(crate) can_serve: bool,
+    /// Whether `address` is a name that may stand for an IPv6 address.
+    #[serde(default)]
+    pub(crate) has_ipv6_name: bool,
+    /// These tell an outdated line in a server's settings from the operator's own.
+    #[serde(default)]
+    pub(crate) former_addresses: Vec<String>,
+    pub(crate) machine: Option<Machine>,
+    /// The name of its mounts' sessions. It outlasts a new hostname, because fences and vouching go by it.
+    pub(crate) node_name: Option<String>,
+    /// Its volumes, by directory.
+    #[serde(default)]
+    pub(crate) mounts: BTreeMap<String, Mount>,
+    pub(crate) last_admitted: Option<Admission>,
+}
+
+/// The machine on which a host runs.
+#[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct Machine {
+    pub hostname: String,
+    /// A digest of the firmware's id, which a copy of the disks does not include.
+    pub hardware: Option<String>,
+    /// A digest of `/etc/machine-id`.
+    pub installation: Option<String>,
+}
+
+/// The proof that a host has admitted another. It convinces that host even if it has gone back to an earlier snapshot.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub(crate) struct Admission {
+    pub(crate) host: Digest,
+    pub(crate) seal: Vec<u8>,
+}
+
+/// What all hosts of a volume agree on.
+#[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub(crate) struct Volume {
+    pub(crate) uuid: String,
+    /// A copy has its original's UUID, and becomes another volume by a lockspace of its own.
+    pub(crate) lockspace: String,
+    /// Whether its mounts have `--fenced`.
+    pub(crate) is_fenced: bool,
+    pub(crate) has_reservations: bool,
+}
+
+impl Volume {
+    pub(crate) fn id(&self) -> (&str, &str) {
+        (&self.uuid, &self.lockspace)
+    }
+}
+
+/// A volume on one host.
+#[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub(crate) struct Mount {
+    pub(crate) volume: Volume,
+    /// The device on which the host has last found it.
+    pub(crate) device: String,
+    /// The id of that disk, which a copy does not have.
+    pub(crate) disk: Option<String>,
+    /// The name of its session, if its options give one.
+    pub(crate) node_name: Option<String>,
+    /// False until `fs-node add` has told the other hosts, and has written the settings.
+    pub(crate) is_set_up: bool,
+}
+
+impl Host {
+    pub(crate) fn endpoint(&self, port: u16) -> String {
+        endpoint(&self.address, port)
+    }
+
+    /// Returns the wildcard to listen on. A specific address may not be up yet at boot.
+    pub(crate) fn any_address(&self) -> &'static str {
+        match self.address.contains(':') || self.has_ipv6_name {
+            true => "[::]",
+            false => "0.0.0.0",
+        }
+    }
+}
+
+pub(crate) fn endpoint(address: &str, port: u16) -> String {
+    match address.contains(':') {
+        true => format!("[{address}]:{port}"),
+        false => format!("{address}:{port}"),
+    }
+}
+
+/// Cuts the domain and the process id off the name of a machine or a session.
+pub(crate) fn short_name(name: &str) -> String {
+    let first = name.split(['.', ':']).next();
+    first.unwrap_or_default().to_ascii_lowercase()
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Roster {
+    pub(crate) hosts: BTreeMap<Digest, Host>,
+    pub(crate) removed: BTreeSet<Digest>,
+    /// The highest server number so far. A number is never reused, so that a stale list of peers cannot mistake a new
+    /// server for an old one.
+    pub(crate) last_server: u64,
+    /// `None` until a host has learned it from the lock servers. Hosts of earlier versions drop it.
+    pub(crate) cluster: Option<Cluster>,
+}
+
+/// The cluster of lock servers that the hosts accept. Of two, the greater one counts.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub(crate) struct Cluster {
+    /// How often `dlm-server force-single` has replaced the id.
+    pub(crate) generation: u64,
+    /// In hexadecimal.
+    pub(crate) id: String,
+}
+
+impl Roster {
+    pub(crate) fn merge(&mut self, other: Self) {
+        self.removed.extend(other.removed);
+        self.last_server = self.last_server.max(other.last_server);
+        self.cluster = self.cluster.take().max(other.cluster);
+        for (id, mut host) in other.hosts {
+            let known = self.hosts.entry(id).or_default();
+            // A host that has gone back to a snapshot may have revised an entry from before it got its server.
+            let server = known.server.max(host.server);
+            (known.server, host.server) = (server, server);
+            if host > *known {
+                *known = host;
+            }
+        }
+        self.hosts.retain(|id, _| !self.removed.contains(id));
+    }
+
+    pub(crate) fn remove(&mut self, id: &Digest) {
+        self.hosts.remove(id);
+        self.removed.insert(id.clone());
+    }
+
+    /// Lists the hosts that run a lock server, sorted by the server's number.
+    pub(crate) fn servers(&self) -> Vec<(u64, &Host)> {
+        let all = self.hosts.values();
+        let mut servers = Vec::from_iter(all.filter_map(|host| Some((host.server?, host))));
+        servers.sort_by_key(|(number, _)| *number);
+        servers
+    }
+
+    /// Finds the host of a name, a hostname or a session's name.
+    pub(crate) fn find(&self, name: &str) -> Option<(&Digest, &Host)> {
+        let name = short_name(name);
+        let mut renamed = self.hosts.iter().filter(|(_, host)| {
+            let hostname = host.machine.iter().map(|machine| &machine.hostname);
+            let given = host.mounts.values().flat_map(|mount| &mount.node_name);
+            hostname
+                .chain(&host.node_name)
+                .chain(given)
+                .any(|one| short_name(one) == name)
+        });
+        let joined = self.hosts.iter().find(|(_, host)| host.name == name);
+        joined.or_else(|| renamed.next().filter(|_| renamed.next().is_none()))
+    }
+
+    /// Lists the mounts of all hosts, each with its directory. The cluster knows a volume while a host has it.
+    pub(crate) fn mounts(&self) -> impl Iterator<Item = (&Host, &str, &Mount)> {
+        let hosts = self.hosts.values();
+        hosts.flat_map(|host| {
+            host.mounts
+                .iter()
+                .map(move |(at, mount)| (host, &**at, mount))
+        })
+    }
+
+    /// Lists the mounts on a directory. That of an interrupted command counts only if there is no other.
+    pub(crate) fn mounts_on(&self, directory: &str) -> Vec<(&Host, &Mount)> {
+        let hosts = self.hosts.values();
+        let mut all =
+            Vec::from_iter(hosts.filter_map(|host| Some((host, host.mounts.get(directory)?))));
+        if all.iter().any(|(_, mount)| mount.is_set_up) {
+            all.retain(|(_, mount)| mount.is_set_up);
+        }
+        all
+    }
+
+    /// Returns the directory on which most hosts have the volume.
+    pub(crate) fn usual_directory(&self, volume: &Volume) -> Option<&str> {
+        let mut counts = BTreeMap::<&str, usize>::new();
+        for (_, directory, _) in self
+            .mounts()
+            .filter(|(.., one)| one.volume.id() == volume.id())
+        {
+            *counts.entry(directory).or_default() += 1;
+        }
+        Some(counts.into_iter().rev().max_by_key(|(_, count)| *count)?.0)
+    }
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+struct Invitation {
+    name: String,
+    /// In seconds since 1970.
+    expires: u64,
+    used_by: Option<Digest>,
+}
+
+/// The state that a host stores. An invitation stays on the host that made it, so that it can be used only once.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Membership {
+    /// A copy of the host's entry, which outlasts its removal.
+    pub(crate) own: Host,
+    pub(crate) roster: Roster,
+    /// Whether `dlm cluster init` lets this host's server found the cluster. It ends when the host learns the id.
+    #[serde(default)]
+    pub(crate) may_found: bool,
+    /// Whether another host has proved that this state is from a snapshot, in which the host had the only server.
+    #[serde(default)]
+    pub(crate) is_outdated: bool,
+    invitations: BTreeMap<Digest, Invitation>,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Error)]
+pub(crate) enum Refusal {
+    #[error("the token is wrong or out of date; make a new one with dlm cluster invite")]
+    Unknown,
+    #[error("the token has expired; make a new one with dlm cluster invite")]
+    Expired,
+    #[error("the token has been used; make a new one with dlm cluster invite")]
+    Used,
+    #[error(
+        "the token is for the host {invited}, and this is {name}; use it there, or invite {name}"
+    )]
+    OtherHost { invited: String, name: String },
+    #[error(
+        "the cluster has the host {name} at {address} already; to replace it, first run dlm cluster remove {name}"
+    )]
+    Taken { name: String, address: String },
+    #[error("the cluster has {HOSTS_MAX} hosts, or has removed {REMOVED_MAX}, and takes no more")]
+    Full,
+    #[error("{INVITATIONS_MAX} tokens are open; use them, or wait until they expire")]
+    TooManyInvitations,
+}
+
+impl Membership {
+    pub(crate) const fn new(own: Host, roster: Roster) -> Self {
+        let invitations = BTreeMap::new();
+        Self {
+            own,
+            roster,
+            may_found: false,
+            is_outdated: false,
+            invitations,
+        }
+    }
+
+    pub(crate) fn is_removed(&self) -> bool {
+        self.roster
+            .hosts
+            .values()
+            .all(|host| host.authority != self.own.authority)
+    }
+
+    pub(crate) fn merge(&mut self, other: Roster) {
+        self.roster.merge(other);
+        self.revise(|_| {});
+    }
+
+    /// Changes the host's own entry.
+    pub(crate) fn revise(&mut self, change: impl FnOnce(&mut Host)) {
+        let mut hosts = self.roster.hosts.values_mut();
+        if let Some(entry) = hosts.find(|host| host.authority == self.own.authority) {
+            let before = entry.clone();
+            change(entry);
+            entry.revision = entry.revision.saturating_add((*entry != before).into());
+            self.own = entry.clone();
+        }
+    }
+
+    pub(crate) fn without_invitations(mut self) -> Self {
+        self.invitations.clear();
+        self
+    }
+
+    /// Records an invitation, and replaces any earlier one for that name.
+    pub(crate) fn invite(
+        &mut self,
+        name: &str,
+        secret: Digest,
+        now: u64,
+        expires: u64,
+    ) -> Result<(), Refusal> {
+        self.check_room(|host| host.name == name)?;
+        self.invitations
+            .retain(|_, one| one.name != name && now < one.expires);
+        if self.invitations.len() >= INVITATIONS_MAX {
+            return Err(Refusal::TooManyInvitations);
+        }
+        let (name, used_by) = (name.to_owned(), None);
+        let invitation = Invitation {
+            name,
+            expires,
+            used_by,
+        };
+        self.invitations.insert(secret, invitation);
+        Ok(())
+    }
+
+    /// Adds the host that has presented the secret. Only a host of 0.1.1 asks for a server's number here, with
+    /// `can_serve`. Others take one in their turn, because two inviters could give out the same.
+    pub(crate) fn admit(
+        &mut self,
+        secret: &Digest,
+        (id, mut host): (Digest, Host),
+        can_serve: bool,
+        now: u64,
+    ) -> Result<(), Refusal> {
+        let invitation = self.invitations.get(secret).ok_or(Refusal::Unknown)?;
+        match &invitation.used_by {
+            // A repeated call: the answer to the host's first one was lost.
+            Some(user) if *user == id && self.roster.hosts.contains_key(&id) => return Ok(()),
+            Some(_) => return Err(Refusal::Used),
+            None if now >= invitation.expires => return Err(Refusal::Expired),
+            None if invitation.name != host.name => {
+                let (invited, name) = (invitation.name.clone(), host.name);
+                return Err(Refusal::OtherHost { invited, name });
+            }
+            None => {}
+        }
+        self.check_room(|other| other.name == host.name || other.address == host.address)?;
+        host.server = None;
+        if can_serve && self.roster.servers().len() < SERVERS_WANTED {
+            self.roster.last_server += 1;
+            host.server = Some(self.roster.last_server);
+        }
+        self.roster.hosts.insert(id.clone(), host);
+        self.invitations
+            .entry(secret.clone())
+            .and_modify(|one| one.used_by = Some(id));
+        Ok(())
+    }
+
+    fn check_room(&self, collides: impl Fn(&Host) -> bool) -> Result<(), Refusal> {
+        if let Some(host) = self.roster.hosts.values().find(|host| collides(host)) {
+            let (name, address) = (host.name.clone(), host.address.clone());
+            return Err(Refusal::Taken { name, address });
+        }
+        if self.roster.hosts.len() >= HOSTS_MAX || self.roster.removed.len() >= REMOVED_MAX {
+            return Err(Refusal::Full);
+        }
+        Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn host(name: &str) -> (Digest, Host) {
+        let host = Host {
+            name: name.into(),
+            address: format!("{name}.example"),
+            authority: name.into(),
+            ..Host::default()
+        };
+        (format!("id of {name}"), host)
+    }
+
+    fn cluster_of(names: &[&str]) -> Membership {
+        let mut all = Membership::new(host("own").1, Roster::default());
+        for name in names {
+            all.invite(name, (*name).into(), 0, 9).unwrap();
+            all.admit(&(*name).into(), host(name), true, 0).unwrap();
+        }
+        all
+    }
+
+    #[test]
+    fn a_token_admits_only_its_host_only_once_and_only_before_it_expires() {
+        let (mut all, secret) = (cluster_of(&["one"]), "secret".to_owned());
+        all.invite("two", secret.clone(), 0, 9).unwrap();
+        let before = all.clone();
+        let mut admit = |secret: &str, host, now| all.admit(&secret.into(), host, true, now);
+        assert_eq!(admit("guess", host("two"), 0), Err(Refusal::Unknown));
+        assert_eq!(admit("secret", host("two"), 9), Err(Refusal::Expired));
+        let other = admit("secret", host("three"), 0);
+        assert!(matches!(other, Err(Refusal::OtherHost { .. })));
+        assert_eq!(all, before);
+
+        for now in [8, 99] {
+            assert_eq!(all.admit(&secret, host("two"), true, now), Ok(()));
+            assert_eq!(all.roster.find("two").unwrap().1.server, Some(2));
+        }
+        let twin = ("another key".to_owned(), host("two").1);
+        assert_eq!(all.admit(&secret, twin, true, 0), Err(Refusal::Used));
+        all.roster.remove(&host("two").0);
+        assert_eq!(all.admit(&secret, host("two"), true, 0), Err(Refusal::Used));
+    }
+
+    #[test]
+    fn five_hosts_get_servers_and_no_number_is_reused() {
+        let mut all = cluster_of(&["a", "b", "c", "d", "e", "f"]);
+        assert_eq!(all.roster.find("f").unwrap().1.server, None);
+        let taken = all.invite("e", "again".into(), 0, 9);
+        assert!(matches!(taken, Err(Refusal::Taken { .. })));
+        all.roster.remove(&host("e").0);
+        all.invite("g", "g".into(), 0, 9).unwrap();
+        all.admit(&"g".into(), host("g"), true, 0).unwrap();
+        assert_eq!(all.roster.find("g").unwrap().1.server, Some(6));
+    }
+
+    #[test]
+    fn no_order_of_exchanges_brings_a_removed_host_back() {
+        let old = cluster_of(&["a", "b"]).roster;
+        let grown = cluster_of(&["a", "b", "c"]).roster;
+        let mut shrunk = old.clone();
+        shrunk.remove(&host("b").0);
+        let all = [old, grown, shrunk];
+        for order in [
+            [0, 1, 2],
+            [0, 2, 1],
+            [1, 0, 2],
+            [1, 2, 0],
+            [2, 0, 1],
+            [2, 1, 0],
+        ] {
+            let mut merged = Roster::default();
+            for index in order {
+                merged.merge(all[index].clone());
+            }
+            let names = Vec::from_iter(merged.hosts.values().map(|host| &*host.name));
+            assert_eq!((names, merged.last_server), (vec!["a", "c"], 3));
+        }
+    }
+
+    #[test]
+    fn a_restored_host_learns_its_later_entry_and_keeps_its_server() {
+        let mut snapshot = cluster_of(&["a", "b", "c", "d", "e", "own"]);
+        let mut later = snapshot.clone();
+        later.revise(|own| own.server = Some(6));
+        for address in ["x", "y"] {
+            snapshot.revise(|own| own.address = address.into());
+        }
+        let sent = snapshot.roster.clone();
+        snapshot.merge(later.roster.clone());
+        later.merge(sent);
+        assert_eq!(snapshot, later);
+        assert_eq!((&*later.own.address, later.own.server), ("y", Some(6)));
+    }
+
+    #[test]
+    fn a_new_hostname_leads_to_its_host_unless_another_has_joined_under_it() {
+        let mut all = cluster_of(&["a", "own"]);
+        for (hostname, found) in [("New.example", "own"), ("a", "a")] {
+            all.revise(|own| own.machine.get_or_insert_default().hostname = hostname.into());
+            assert_eq!(
+                all.roster.find(&format!("{hostname}:77")).unwrap().1.name,
+                found
+            );
+        }
+    }
+
+    #[test]
+    fn expired_invitations_make_room_for_new_ones() {
+        let mut all = cluster_of(&[]);
+        for name in (0..INVITATIONS_MAX).map(|number| number.to_string()) {
+            all.invite(&name, name.clone(), 0, 9).unwrap();
+        }
+        let refused = all.invite("late", "late".into(), 8, 99);
+        assert_eq!(refused, Err(Refusal::TooManyInvitations));
+        assert_eq!(all.invite("late", "late".into(), 9, 99), Ok(()));
+    }
+}

@@ -1,0 +1,206 @@
+//! Gives a host a lock server, and takes it away. Both happen in a command's *turn*, so no two hosts get one number.
+
+use anyhow::{Result, anyhow, bail, ensure};
+use dlm_admin::inspect::{self, ClusterServer, ClusterStatus};
+use dlm_admin::machine;
+use dlm_locks::{DEFAULT_PORT, Servers};
+
+use crate::calls::{self, Reply, Request};
+use crate::keys::now;
+use crate::roster::{Digest, Host, Roster, SERVERS_WANTED};
+use crate::store::Store;
+use crate::turn::{Turn, retry};
+use crate::{server_file, units};
+
+/// Returns advice if the cluster has too few servers to survive the loss of one.
+#[must_use]
+pub const fn server_count_advice(cluster: &ClusterStatus) -> &'static str {
+    match cluster.servers.len() {
+        1 => "Add two more hosts with dlm cluster invite, so that one of them may fail.\n",
+        2 => machine::TWO_SERVERS,
+        _ => "",
+    }
+}
+
+/// Finds a host's lock server. The number is not enough, because 0.1.1 could give it to two hosts.
+pub(crate) fn server_of<'a>(cluster: &'a ClusterStatus, host: &Host) -> Option<&'a ClusterServer> {
+    let is_there = |at: &str| at == host.endpoint(DEFAULT_PORT) || server_file::is_former(host, at);
+    cluster
+        .servers
+        .iter()
+        .find(|one| Some(one.server) == host.server && is_there(&one.peer_endpoint))
+}
+
+/// Returns whether the host should get a server that it does not have yet.
+pub(crate) fn is_wanted(roster: &Roster, host: &Host) -> bool {
+    host.can_serve && host.server.is_none() && roster.servers().len() < SERVERS_WANTED
+}
+
+/// Starts a server on the host `id`, and waits until it votes. `silent` names the hosts that are not worth asking for
+/// their settings.
+pub(crate) async fn give(
+    turn: &Turn<'_>,
+    (id, host): (&Digest, &Host),
+    silent: &[String],
+) -> Result<u64> {
+    let (store, cluster) = (turn.store, inspect::cluster(turn.servers).await?);
+    let number = match host.server {
+        Some(number) => number,
+        None => store.change(|all| {
+            // The operator may have added a server by hand.
+            let taken = cluster.servers.iter().map(|one| one.server);
+            all.roster.last_server = taken.fold(all.roster.last_server, u64::max) + 1;
+            all.roster.last_server
+        })?,
+    };
+    turn.share().await?;
+    let shared = shared_settings(store, &cluster, silent).await?;
+    let name = &host.name;
+    match &shared {
+        None => store.system.say(&format!(
+            "no host has sent its server's settings; copy any fences, rules and leases to dlm-server.toml on {name}"
+        )),
+        Some(text) if server_file::has_fence(text) => store.system.say(&format!(
+            "server {number} on {name} gets the others' fence; check that it works there, and that it covers {name}"
+        )),
+        Some(_) => {}
+    }
+    if *id == store.authority()?.id() {
+        start(store, number, shared.as_deref())?;
+    } else {
+        calls::ask(store, (id, host), &Request::Serve { number, shared }).await?;
+    }
+    // Whoever removes the host must know of its server.
+    turn.share().await?;
+    let host = Host {
+        server: Some(number),
+        ..host.clone()
+    };
+    await_voter(store, turn.servers, &host).await?;
+    Ok(number)
+}
+
+/// Fetches the settings that should be equal on all servers. If they differ, prefers a fence, and then the leader's.
+async fn shared_settings(
+    store: &Store,
+    cluster: &ClusterStatus,
+    silent: &[String],
+) -> Result<Option<String>> {
+    let (own, mut found) = (store.authority()?, Vec::new());
+    for (id, host) in &store.membership()?.roster.hosts {
+        if server_of(cluster, host).is_some()
+            && !silent.contains(&host.name)
+            && let Ok(Reply::Settings(text)) =
+                calls::call(&own, (id, &host.address), &Request::Settings).await
+        {
+            found.push((
+                server_file::has_fence(&text),
+                host.server == cluster.leader,
+                text,
+            ));
+        }
+    }
+    Ok(found.into_iter().max().map(|(.., text)| text))
+}
+
+/// Starts this host's server, now and at every boot.
+pub(crate) fn start(store: &Store, number: u64, shared: Option<&str>) -> Result<()> {
+    let has_number = store.change(|all| {
+        all.revise(|own| own.server = own.server.or(Some(number)));
+        all.own.server == Some(number)
+    })?;
+    ensure!(
+        has_number,
+        "this host has another server than {number}; run this again"
+    );
+    store.publish(now())?;
+    if !store.has_server_settings()? {
+        store.write_server_settings(number, shared)?;
+        // The other servers' fence may need a program that this machine lacks.
+        let checked = store.system.check_server_settings(&store.server_settings());
+        checked.map_err(|why| anyhow!("{why}; then run dlm cluster init on that host"))?;
+    }
+    if store.update_server_peers()? {
+        store.system.systemctl(&["try-restart", units::SERVER])?;
+    }
+    Ok(store
+        .system
+        .systemctl(&["enable", "--now", units::SERVER])?)
+}
+
+/// Waits until the cluster serves this host, and until the server of `host` votes, if it has one. Asks the leader to
+/// add a missing server.
+pub(crate) async fn await_voter(
+    store: &Store,
+    servers: &Servers,
+    host: &Host,
+) -> Result<ClusterStatus> {
+    let waited = retry(store, async || {
+        let cluster = inspect::cluster(servers).await?;
+        ensure!(cluster.leader.is_some(), "the cluster has no leader");
+        let Some(number) = host.server else {
+            return Ok(cluster);
+        };
+        match cluster.servers.iter().find(|one| one.server == number) {
+            None => inspect::add_server(servers, number, &host.endpoint(DEFAULT_PORT)).await?,
+            Some(other) if server_of(&cluster, host).is_none() => bail!(
+                "server {number} is at {} already, so remove this host and invite it again",
+                other.peer_endpoint
+            ),
+            Some(ours) if ours.role == "voter" && ours.report.is_some() => return Ok(cluster),
+            Some(_) => {}
+        }
+        bail!("server {number} has not caught up with the cluster")
+    });
+    waited.await.map_err(|why| {
+        anyhow!("{why:#}; see journalctl -u dlm-server, open port {DEFAULT_PORT} on all hosts, and run this again")
+    })
+}
+
+/// Fails if the cluster cannot do without the host's server.
+pub(crate) fn check_majority(cluster: &ClusterStatus, host: &Host) -> Result<()> {
+    ensure!(
+        cluster.leader.is_some(),
+        "the cluster has no leader; start more of its servers, or see docs/recovery.md if most are lost"
+    );
+    let leaving = server_of(cluster, host).map(|one| one.server);
+    let others = cluster
+        .servers
+        .iter()
+        .filter(|one| Some(one.server) != leaving);
+    let voters = Vec::from_iter(others.filter(|one| one.role == "voter"));
+    ensure!(
+        !voters.is_empty(),
+        "{} runs the only lock server; to end the cluster, run dlm cluster reset on each host",
+        host.name
+    );
+    let running = voters
+        .iter()
+        .filter(|one| one.incarnation.is_some())
+        .count();
+    ensure!(
+        2 * running > voters.len(),
+        "without {}, too few lock servers would run; first start or remove those that dlm status shows as down",
+        host.name
+    );
+    Ok(())
+}
+
+/// Succeeds if the host's server has left. Otherwise asks the leader to remove it.
+pub(crate) async fn take_away(servers: &Servers, host: &Host) -> Result<ClusterStatus> {
+    let cluster = inspect::cluster(servers).await?;
+    ensure!(
+        cluster.leader.is_some(),
+        "the cluster has no leader; run this again once it has one"
+    );
+    let Some(server) = server_of(&cluster, host) else {
+        return Ok(cluster);
+    };
+    if server.role != "leaving" {
+        inspect::remove_server(servers, server.server).await?;
+    }
+    bail!(
+        "server {} has not left yet; see dlm status, and run this again",
+        server.server
+    )
+}

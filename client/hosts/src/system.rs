@@ -1,0 +1,41 @@
+//! What the set-up needs of a host's operating system, apart from files and sockets. Tests put many hosts into one
+//! process by replacing it.
+
+use std::io;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use dlm_locks::Client;
+
+use crate::roster::Machine;
+
+pub trait System: Send + Sync {
+    fn machine(&self) -> Machine;
+    /// Returns whether an IP address or a DNS name leads to this machine.
+    fn has_address(&self, address: &str) -> bool;
+
+    /// Checks that systemd runs and has the `unit`, which comes with the `package`.
+    fn check_unit(&self, unit: &str, package: &str) -> io::Result<()>;
+    /// Runs systemctl, and makes the effect of `enable` durable.
+    fn systemctl(&self, arguments: &[&str]) -> io::Result<()>;
+    fn is_starting(&self, unit: &str) -> bool;
+    /// Starts a unit, and tells the operator what it waits for. The error is the unit's last line in the log.
+    fn start_watched(&self, unit: &str) -> io::Result<()>;
+    /// Asks the lock server whether it would start with this file.
+    fn check_server_settings(&self, path: &Path) -> io::Result<()>;
+
+    /// Returns the device of the volume that is mounted on a directory.
+    fn mounted_on(&self, directory: &Path) -> Option<PathBuf>;
+    /// Returns whether a program uses the mount.
+    fn is_busy(&self, directory: &Path) -> bool;
+    fn unmount(&self, directory: &Path) -> io::Result<()>;
+    /// Keeps even root from writing into a directory, or undoes that.
+    fn set_immutable(&self, directory: &Path, is_immutable: bool) -> io::Result<()>;
+
+    /// Closes the session if a signal ends the process. It would expire otherwise, and the servers would fence it.
+    fn close_on_signal(&self, client: &Client) -> io::Result<()>;
+    /// Returns how long a command waits for the cluster to apply a change.
+    fn patience(&self) -> Duration;
+    /// Shows the operator a line that is no result.
+    fn say(&self, line: &str);
+}

@@ -1,0 +1,119 @@
+//! Chooses a volume's fence, and puts it into a mount's options.
+
+use std::path::Path;
+
+use anyhow::{Result, anyhow, ensure};
+use dlm_admin::inspect::{Guard, Overview};
+
+use super::disks::Storage;
+use super::settings::Settings;
+use crate::roster::{Roster, Volume};
+
+/// The mount's lease. It is longer than a network switch's failover, and leaves time for a replay before virtual
+/// machines time out on their disks after 30 s.
+const LEASE_SECONDS: u32 = 10;
+/// The lease if nothing fences a dead host. A node begins no write in the last eighth of its lease. Without a fence,
+/// only that margin keeps late writes from corrupting the volume, and a longer lease widens it.
+const UNFENCED_LEASE_SECONDS: u32 = 20;
+
+/// The operator's choice for a disk without reservations.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Fence {
+    Manual,
+    Lease,
+}
+
+/// Returns what protects a volume from its dead hosts.
+pub(crate) const fn guard_of(volume: &Volume, servers_have_fence: bool) -> Guard {
+    match volume {
+        Volume {
+            has_reservations: true,
+            ..
+        } => Guard::Reservations,
+        _ if servers_have_fence => Guard::FenceCommand,
+        Volume {
+            is_fenced: true, ..
+        } => Guard::Operator,
+        _ => Guard::Lease,
+    }
+}
+
+pub(super) fn none_found(device: &Path, why: &str) -> anyhow::Error {
+    anyhow!(
+        "{}: the disk cannot fence a dead host, because {why}; add --fence manual, and that host's files wait until \
+         it has rebooted or you confirm that it is off, or --fence lease, and a host that was only paused can corrupt \
+         the volume",
+        device.display()
+    )
+}
+
+/// Gives the volume the fence of its running mounts, or that of the `others`, or else the best one.
+pub(super) fn choose(
+    volume: &mut Volume,
+    wanted: Option<Fence>,
+    (storage, device): (&dyn Storage, &Path),
+    (overview, others): (&Overview, &Roster),
+) -> Result<()> {
+    let running = overview
+        .protection
+        .iter()
+        .find(|one| one.lockspace == volume.lockspace);
+    let recorded = others
+        .mounts()
+        .find(|(.., one)| one.volume.id() == volume.id());
+    let agreed = running
+        .map(|one| one.is_fenced)
+        .or_else(|| Some(recorded?.2.volume.is_fenced));
+    let wanted = wanted.map(|fence| fence == Fence::Manual);
+    if agreed.or(wanted).is_none() && !volume.has_reservations {
+        match storage.try_reservations(device)? {
+            Ok(()) => volume.has_reservations = true,
+            Err(why) => ensure!(overview.has_fence_command, none_found(device, &why)),
+        }
+    }
+    // With `--fenced`, the volume waits for a fence even if the servers lose theirs.
+    volume.is_fenced = agreed.or(wanted).unwrap_or(!volume.has_reservations);
+    ensure!(
+        wanted.is_none_or(|wanted| wanted == volume.is_fenced),
+        "{}: its other hosts rely on {}; leave --fence out, or first run fs-node remove on all of them",
+        device.display(),
+        guard_of(volume, overview.has_fence_command).words()[0]
+    );
+    Ok(())
+}
+
+/// Puts the fence and its lease into the options, and returns lines for the report. The operator's own lease stays.
+pub(super) fn apply(
+    settings: &mut Settings,
+    volume: &Volume,
+    overview: &Overview,
+) -> Result<String> {
+    let guard = guard_of(volume, overview.has_fence_command);
+    let [short, long] =
+        [LEASE_SECONDS, UNFENCED_LEASE_SECONDS].map(|seconds| format!("--lease {seconds}"));
+    let seconds = if guard == Guard::Lease {
+        UNFENCED_LEASE_SECONDS
+    } else {
+        LEASE_SECONDS
+    };
+    settings.replace_options(&["--fenced", &short, &long], "")?;
+    // These go first, because later options override them.
+    let (fenced, rest) = (
+        if volume.is_fenced { " --fenced" } else { "" },
+        settings.get("OPTIONS"),
+    );
+    let (start, rest) = rest
+        .strip_prefix("--rejoin")
+        .map_or(("", rest), |rest| ("--rejoin ", rest.trim()));
+    let options = format!("{start}--lease {seconds}{fenced} {rest}");
+    settings.set("OPTIONS", options.trim())?;
+
+    let [by, not_against] = guard.words();
+    let mut report =
+        format!("fence      {by}, with a lease of {seconds} s\nrisk       {not_against}\n");
+    if guard == Guard::Operator {
+        report += "stall      until you confirm a dead host's fence, its files wait, and so do\n           \
+                   about a third of the other hosts' new locks on their own files\n";
+    }
+    Ok(report)
+}

@@ -1,0 +1,208 @@
+//! A site of containers with systemd and our packages. `tests/hosts/run walk` makes them, and says in
+//! `GLOCKWORK_HOSTS` how their names begin. Each runs `/site/NAME.sh` once at its next boot.
+
+use std::fs::{self, OpenOptions};
+use std::io::Write;
+use std::path::PathBuf;
+use std::{env, process};
+
+use glockwork_hosts::volumes::{Fence, Wanted};
+
+use crate::site::{Command, NAMES, Outcome, Site, Surgery, eventually};
+
+/// What the product keeps on a system disk.
+const STATE: &str = "etc/glockwork etc/systemd/system var/lib/glockwork var/lib/glockwork-sessions";
+
+pub(crate) struct Containers {
+    start: String,
+    /// The folder that all see as `/site`.
+    folder: PathBuf,
+}
+
+fn docker(arguments: &[&str]) -> Outcome {
+    let ended = process::Command::new("docker")
+        .args(arguments)
+        .output()
+        .unwrap();
+    match ended.status.success() {
+        true => Ok(String::from_utf8_lossy(&ended.stdout).into()),
+        false => Err(String::from_utf8_lossy(&ended.stderr).into()),
+    }
+}
+
+impl Containers {
+    pub(crate) fn given() -> Option<Self> {
+        let site = Self {
+            start: env::var("GLOCKWORK_HOSTS").ok()?,
+            folder: env::var("GLOCKWORK_SITE").ok()?.into(),
+        };
+        site.shell(
+            0,
+            &format!("tar -C / --ignore-failed-read -cf /site/new.tar {STATE}"),
+        )
+        .unwrap();
+        Some(site)
+    }
+
+    fn name(&self, machine: usize) -> String {
+        format!("{}-{}", self.start, NAMES[machine])
+    }
+
+    fn shell(&self, machine: usize, line: &str) -> Outcome {
+        docker(&[
+            "exec",
+            &self.name(machine),
+            "timeout",
+            "300",
+            "bash",
+            "-ec",
+            line,
+        ])
+    }
+}
+
+impl Site for Containers {
+    fn start(&self, machine: usize, command: &Command, interruption: Option<u64>) -> Outcome {
+        let line = match command {
+            Command::Init => "dlm cluster init".into(),
+            Command::Invite(name) => format!("dlm cluster invite {name}"),
+            Command::Join(token) => format!("dlm cluster join {token}"),
+            Command::Remove {
+                host,
+                is_off: false,
+            } => format!("dlm cluster remove {host}"),
+            Command::Remove { host, is_off: true } => {
+                format!("dlm cluster remove --powered-off {host}")
+            }
+            Command::Reset => "dlm cluster reset --yes".into(),
+            Command::Address(all) => all
+                .iter()
+                .fold("dlm cluster address".into(), |line, (host, at)| {
+                    format!("{line} {host}={at}")
+                }),
+            Command::Add(Wanted {
+                device,
+                directory,
+                fence,
+                ..
+            }) => {
+                format!(
+                    "fs-node add --create -j 4 --fence {:?} {device} {directory}",
+                    fence.unwrap()
+                )
+            }
+            Command::RemoveVolume(directory) => format!("fs-node remove {directory}"),
+            Command::Status => "dlm status --json".into(),
+            Command::TryLock => "dlm lock --try walk -- true".into(),
+        };
+        let limit = |at| {
+            format!(
+                "timeout -s {} {}e-3 ",
+                ["KILL", "INT"][at as usize % 2],
+                50 + at % 1500
+            )
+        };
+        self.shell(
+            machine,
+            &(interruption.map(limit).unwrap_or_default() + &line),
+        )
+    }
+
+    fn power_on(&self, machine: usize) {
+        docker(&["start", &self.name(machine)]).unwrap();
+        eventually(|| {
+            self.shell(
+                machine,
+                "systemctl is-active basic.target; ! systemctl list-jobs | grep glockwork-host",
+            )
+        });
+    }
+
+    fn cut_power(&self, machine: usize) {
+        docker(&["kill", &self.name(machine)]).unwrap();
+    }
+
+    fn operate(&self, machine: usize, surgery: &Surgery) {
+        let restore = |name| format!("rm -rf {STATE}; tar -xf /site/{name}.tar");
+        let line = match surgery {
+            Surgery::Snapshot => format!(
+                "tar --ignore-failed-read -cf /site/{}.tar {STATE}",
+                NAMES[machine]
+            ),
+            Surgery::Restore(original) => restore(NAMES[*original]),
+            Surgery::Wipe => restore("new"),
+            Surgery::WipeServer => "rm -rf var/lib/glockwork".into(),
+            // The engine makes the hostname and /dev anew at each boot.
+            Surgery::Rename(name) => format!("echo 'echo {name} >/etc/hostname' >>/etc/at-boot"),
+            Surgery::SwapDisks => {
+                "echo '(cd /dev/mapper; mv a c; mv b a; mv c b)' >>/etc/at-boot".into()
+            }
+        };
+        let path = self.folder.join(format!("{}.sh", NAMES[machine]));
+        writeln!(
+            OpenOptions::new()
+                .create(true)
+                .append(true)
+                .open(path)
+                .unwrap(),
+            "{line}"
+        )
+        .unwrap();
+    }
+
+    fn set_busy(&self, machine: usize, directory: &str, is_busy: bool) {
+        let start = format!(
+            "systemd-run --collect --service-type exec --unit busy --working-directory {directory} sleep 1d"
+        );
+        self.shell(
+            machine,
+            if is_busy {
+                &start
+            } else {
+                "systemctl stop busy"
+            },
+        )
+        .unwrap();
+    }
+
+    fn holding(&self, machine: usize, during: &mut dyn FnMut()) -> bool {
+        let held = self.folder.join("held");
+        let line = "dlm lock --try walk -- sh -c '>/site/held; while [ -e /site/held ]; do sleep 0.1; done'";
+        std::thread::scope(|scope| {
+            let holder = scope.spawn(|| self.shell(machine, line));
+            crate::site::until("the lock is held", || held.exists() || holder.is_finished());
+            during();
+            let _ = fs::remove_file(&held);
+            holder.join().unwrap().is_ok()
+        })
+    }
+
+    fn disk_on(&self, machine: usize, directory: &str) -> Option<String> {
+        let line = format!(
+            "device=$(grep ' {directory} fuse.glockwork' /proc/mounts | tail -n 1 | cut -d' ' -f1)
+            cat /sys/dev/block/$(stat -Lc %Hr:%Lr $device)/loop/backing_file"
+        );
+        Some(
+            self.shell(machine, &line)
+                .ok()?
+                .trim()
+                .rsplit('/')
+                .next()?
+                .into(),
+        )
+    }
+
+    fn read(&self, machine: usize, path: &str) -> Option<String> {
+        self.shell(machine, &format!("cat {path}")).ok()
+    }
+
+    fn state(&self, machine: usize) -> String {
+        let line = "find /etc/glockwork /etc/systemd/system -xtype f ! -path '*/cluster/*.json*' | sort | xargs cksum
+            head -c 1M /dev/mapper/local | cksum; grep /srv /proc/mounts || :; pgrep -f '^/usr/bin/fs-node mount' || :";
+        self.shell(machine, line).unwrap()
+    }
+
+    fn fence(&self) -> Fence {
+        Fence::Manual
+    }
+}

@@ -1,0 +1,8 @@
+//! Tests of whole clusters of hosts, with real lock servers and leases.
+
+mod containers;
+mod mishaps;
+mod site;
+mod systemd;
+mod threads;
+mod walk;

@@ -1,0 +1,345 @@
+//! A machine within the test's process. Its units are threads with the real host's service and the real lock server. A
+//! disk is a file with a UUID, and a mount is only its session.
+
+use std::cell::{Cell, RefCell};
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::{Path, PathBuf};
+use std::sync::{Arc, Mutex, MutexGuard, Weak, mpsc};
+use std::thread::{self, JoinHandle};
+use std::time::Duration;
+use std::{fs, io, panic};
+
+use anyhow::{Context, Result, ensure};
+use dlm_admin::nodes::announce_mount;
+use dlm_locks::{Client, ConnectOptions, DEFAULT_PORT};
+use dlm_server::embedded::Server;
+use dlm_server::settings::{Environment, Flags, Settings};
+use glockwork_hosts::volumes::{self, Label, Storage};
+use glockwork_hosts::{Machine, PORT, Store, System, service};
+use tokio::sync::oneshot;
+use tokio::time::{sleep, timeout};
+
+use crate::site::until;
+
+const HOST: &str = "glockwork-host.service";
+const ENABLED: &str = "etc/systemd/system/wants";
+
+thread_local! {
+    /// The session of the thread's program.
+    static SESSION: RefCell<Option<Client>> = const { RefCell::new(None) };
+    /// The program is killed before it calls systemctl for this time.
+    pub(crate) static CALLS_LEFT: Cell<u64> = const { Cell::new(u64::MAX) };
+}
+
+/// Runs a program until it ends or `stop` does. Closes its session if `stop` says so.
+pub(crate) fn run_program<T>(
+    program: impl Future<Output = T>,
+    stop: impl Future<Output = bool>,
+) -> Option<T> {
+    let runtime = tokio::runtime::Builder::new_multi_thread()
+        .worker_threads(1)
+        .enable_all()
+        .build()
+        .unwrap();
+    runtime.block_on(async {
+        let is_orderly = tokio::select! {
+            ended = Box::pin(program) => return Some(ended),
+            is_orderly = stop => is_orderly,
+        };
+        if let Some(session) = SESSION.take().filter(|_| is_orderly) {
+            let _ = timeout(Duration::from_secs(2), session.close()).await;
+        }
+        None
+    })
+}
+
+#[derive(Default)]
+pub(crate) struct State {
+    pub(crate) machine: Machine,
+    pub(crate) address: String,
+    pub(crate) busy: BTreeSet<PathBuf>,
+    /// Each mount's unit and device, and a number that tells it from a later mount.
+    pub(crate) mounts: BTreeMap<PathBuf, (String, PathBuf, u64)>,
+    is_on: bool,
+    units: BTreeMap<String, (oneshot::Sender<bool>, JoinHandle<()>)>,
+}
+
+pub(crate) struct Computer {
+    pub(crate) root: PathBuf,
+    state: Mutex<State>,
+    this: Weak<Self>,
+}
+
+impl Computer {
+    pub(crate) fn new(root: PathBuf) -> Arc<Self> {
+        Arc::new_cyclic(|this| Self {
+            root,
+            state: Mutex::default(),
+            this: this.clone(),
+        })
+    }
+
+    pub(crate) fn state(&self) -> MutexGuard<'_, State> {
+        self.state.lock().unwrap()
+    }
+
+    pub(crate) fn store(&self) -> Store {
+        Store::new(&self.root, self.this.upgrade().unwrap())
+    }
+
+    pub(crate) fn place(&self, path: &str) -> PathBuf {
+        self.root.join(path.trim_start_matches('/'))
+    }
+
+    pub(crate) fn boot(&self) {
+        fs::create_dir_all(self.place(ENABLED)).unwrap();
+        self.state().is_on = true;
+        let enabled = fs::read_dir(self.place(ENABLED)).unwrap();
+        let mut units =
+            Vec::from_iter(enabled.map(|one| one.unwrap().file_name().into_string().unwrap()));
+        units.sort_by_key(|unit| unit != HOST);
+        units.iter().for_each(|unit| self.start(unit));
+    }
+
+    pub(crate) fn cut_power(&self) {
+        self.state().is_on = false;
+        let units = Vec::from_iter(self.state().units.keys().cloned());
+        units.iter().for_each(|unit| self.stop(unit, false));
+    }
+
+    fn is_running(&self, unit: &str) -> bool {
+        self.state()
+            .units
+            .get(unit)
+            .is_some_and(|(_, thread)| !thread.is_finished())
+    }
+
+    fn start(&self, unit: &str) {
+        let ((stop, stopped), (ready, is_ready)) = (oneshot::channel(), mpsc::channel());
+        let (this, name, mut state) = (self.this.upgrade().unwrap(), unit.to_owned(), self.state());
+        if !state.is_on
+            || state
+                .units
+                .get(unit)
+                .is_some_and(|(_, thread)| !thread.is_finished())
+        {
+            return;
+        }
+        let restarting = move || {
+            let program = async {
+                let mut said = String::new();
+                while let Err(why) = this.run_unit(&name, &ready).await {
+                    if std::mem::replace(&mut said, format!("{name}: {why:#}")) != said {
+                        this.say(&said);
+                    }
+                    sleep(Duration::from_millis(300)).await;
+                }
+            };
+            run_program(program, async { stopped.await.unwrap_or(false) });
+        };
+        state
+            .units
+            .insert(unit.into(), (stop, thread::spawn(restarting)));
+        drop(state);
+        if unit == HOST {
+            let _ = is_ready.recv();
+        }
+    }
+
+    fn stop(&self, unit: &str, is_orderly: bool) {
+        let running = self.state().units.remove(unit);
+        if let Some((stop, thread)) = running {
+            let _ = stop.send(is_orderly);
+            thread.join().unwrap();
+        }
+        self.state().mounts.retain(|_, mount| mount.0 != unit);
+    }
+
+    async fn run_unit(&self, unit: &str, ready: &mpsc::Sender<()>) -> Result<()> {
+        let address = self.state().address.clone();
+        match unit.split_once('@') {
+            Some((_, rest)) => self.mount(unit, rest.trim_end_matches(".service")).await,
+            None if unit == HOST => {
+                service::run_on(&self.store(), &format!("{address}:{PORT}"), || {
+                    ready.send(()).unwrap_or(())
+                })
+                .await
+            }
+            None => match self.server_settings() {
+                Ok(settings) => Ok(Server::start_with(&settings).await?.ended().await?),
+                // The unit does not restart a server whose settings are wrong.
+                Err(_) => Ok(()),
+            },
+        }
+    }
+
+    fn server_settings(&self) -> io::Result<Settings> {
+        let address = self.state().address.clone();
+        let environment = [
+            (
+                "CONFIG",
+                self.place("etc/glockwork/dlm-server.toml")
+                    .display()
+                    .to_string(),
+            ),
+            ("LISTEN", format!("{address}:{DEFAULT_PORT}")),
+            ("HTTP_LISTEN", format!("{address}:9170")),
+            ("SERVER_LEASE_MS", "700".into()),
+        ];
+        let environment = Environment::from(
+            environment.map(|(name, value)| (format!("DLM_SERVER_{name}"), value)),
+        );
+        let loaded = Settings::load(Flags::default(), &environment);
+        loaded
+            .map(|loaded| loaded.settings)
+            .map_err(|why| io::Error::other(format!("{why:?}")))
+    }
+
+    async fn mount(&self, unit: &str, instance: &str) -> Result<()> {
+        let prepared = volumes::prepare(&self.store(), &Files, instance)?;
+        ensure!(prepared.is_ok(), "{prepared:?}");
+        let text =
+            fs::read_to_string(self.place(&format!("run/glockwork-mounts/{instance}.conf")))?;
+        let value = |start: &str| {
+            text.split_whitespace()
+                .find_map(|word| word.strip_prefix(start))
+                .context("no value")
+        };
+        let (device, directory) = (self.place(value("VOLUME=")?), value("DIRECTORY=")?);
+        let options = ConnectOptions {
+            servers: self.store().servers()?,
+            name: value("--name=")?.into(),
+        };
+        let (client, lockspace) = (
+            Client::connect(options).await?,
+            Files.label(&device)?.lockspace,
+        );
+        SESSION.set(Some(client.clone()));
+        let _held = (
+            client.lockspace(&lockspace).await?,
+            announce_mount(&client, &lockspace, directory, None).await?,
+        );
+        self.state()
+            .mounts
+            .entry(self.place(directory))
+            .or_insert_with(|| (unit.into(), device, rand::random()));
+        Err(client.ended().await.into())
+    }
+}
+
+impl System for Computer {
+    fn machine(&self) -> Machine {
+        self.state().machine.clone()
+    }
+
+    fn has_address(&self, address: &str) -> bool {
+        self.state().address == address
+    }
+
+    fn check_unit(&self, _: &str, _: &str) -> io::Result<()> {
+        Ok(())
+    }
+
+    fn systemctl(&self, arguments: &[&str]) -> io::Result<()> {
+        if CALLS_LEFT.replace(CALLS_LEFT.get().wrapping_sub(1)) == 0 {
+            panic::resume_unwind(Box::new("killed"));
+        }
+        let (verb, unit, is_now) = (
+            arguments[0],
+            arguments[arguments.len() - 1],
+            arguments.contains(&"--now"),
+        );
+        match verb {
+            "enable" => fs::write(self.place(ENABLED).join(unit), "")?,
+            "disable" => drop(fs::remove_file(self.place(ENABLED).join(unit))),
+            "is-active" if !self.is_running(unit) => return Err(io::Error::other("inactive")),
+            "try-restart" if !self.is_running(unit) => return Ok(()),
+            _ => {}
+        }
+        if verb == "stop" || verb.ends_with("restart") || verb == "disable" && is_now {
+            self.stop(unit, true);
+        }
+        if verb.ends_with("start") || verb == "enable" && is_now {
+            self.start(unit);
+        }
+        Ok(())
+    }
+
+    fn is_starting(&self, unit: &str) -> bool {
+        self.is_running(unit) && self.state().mounts.values().all(|mount| mount.0 != unit)
+    }
+
+    fn start_watched(&self, unit: &str) -> io::Result<()> {
+        self.systemctl(&["start", unit])?;
+        until("the mount has started", || !self.is_starting(unit));
+        Ok(())
+    }
+
+    fn check_server_settings(&self, _: &Path) -> io::Result<()> {
+        self.server_settings().map(drop)
+    }
+
+    fn mounted_on(&self, directory: &Path) -> Option<PathBuf> {
+        Some(self.state().mounts.get(directory)?.1.clone())
+    }
+
+    fn is_busy(&self, directory: &Path) -> bool {
+        self.state().busy.contains(directory)
+    }
+
+    fn unmount(&self, directory: &Path) -> io::Result<()> {
+        if self.is_busy(directory) {
+            return Err(io::ErrorKind::ResourceBusy.into());
+        }
+        let mount = self.state().mounts.remove(directory);
+        self.stop(&mount.ok_or(io::ErrorKind::InvalidInput)?.0, true);
+        Ok(())
+    }
+
+    fn set_immutable(&self, _: &Path, _: bool) -> io::Result<()> {
+        Ok(())
+    }
+
+    fn close_on_signal(&self, client: &Client) -> io::Result<()> {
+        SESSION.set(Some(client.clone()));
+        Ok(())
+    }
+
+    fn patience(&self) -> Duration {
+        Duration::from_secs(20)
+    }
+
+    fn say(&self, line: &str) {
+        println!("  {}: {line}", self.machine().hostname);
+    }
+}
+
+pub(crate) struct Files;
+
+impl Storage for Files {
+    fn label(&self, device: &Path) -> Result<Label> {
+        let uuid = fs::read_to_string(device)?;
+        ensure!(!uuid.is_empty(), "no volume");
+        Ok(Label {
+            lockspace: uuid.clone(),
+            uuid,
+        })
+    }
+
+    fn create(&self, device: &Path, _: usize, _: &Client) -> Result<()> {
+        assert!(self.label(device).is_err(), "a volume is made twice");
+        Ok(fs::write(device, format!("{:x}", rand::random::<u64>()))?)
+    }
+
+    fn has_reservations(&self, _: &Path) -> Result<bool> {
+        Ok(false)
+    }
+
+    fn lacks_reservations(&self, _: &Path) -> Option<String> {
+        Some("it is a file".into())
+    }
+
+    fn try_reservations(&self, _: &Path) -> Result<Result<(), String>> {
+        Ok(Err("it is a file".into()))
+    }
+}

@@ -1,0 +1,74 @@
+//! The opening of `dlm status` on a host of `dlm cluster`: the verdict, the problems, the hosts and the volumes.
+
+use dlm_admin::inspect::ClusterStatus;
+use dlm_core::visible;
+use dlm_locks::{ConnectError, Servers};
+use glockwork_hosts::health::{self, Health, Verdict};
+
+use crate::cluster::{self, this_host};
+use crate::error::CommandError;
+use crate::table::{Table, or_dash};
+
+pub(crate) fn text(health: &Health, cluster: Option<&ClusterStatus>) -> String {
+    let count = |number: usize, noun: &str| {
+        format!("{number} {noun}{}", if number == 1 { "" } else { "s" })
+    };
+    let size = format!(
+        "{}, {}",
+        count(health.hosts.len(), "host"),
+        count(health.volumes.len(), "volume")
+    );
+    let mut text = match health.verdict {
+        Verdict::Healthy => format!("HEALTHY: {size}\n"),
+        Verdict::Degraded => format!(
+            "DEGRADED: {size}, {}\n",
+            count(health.problems.len(), "problem")
+        ),
+        Verdict::Down if cluster.is_none() => "DOWN: no lock server answers this host\n".into(),
+        Verdict::Down => "DOWN: nobody leads, so no lock is granted\n".into(),
+    };
+    for problem in &health.problems {
+        text += &format!(
+            "  * {}\n    next: {}\n",
+            visible(&problem.what),
+            visible(&problem.next)
+        );
+    }
+    text += &cluster::table(&health.hosts, cluster).section();
+    let mut volumes = Table::new(&[">VOLUME", ">UUID", ">FENCE"]);
+    let mut mounts = Table::new(&[">MOUNT", ">HOST", ">STATE", ">DEVICE"]);
+    for volume in health.volumes.iter().cloned() {
+        volumes.row([
+            volume.directory,
+            volume.uuid,
+            or_dash(volume.fence.map(|guard| guard.words()[0])),
+        ]);
+        for mount in volume.mounts {
+            mounts.row([
+                mount.directory,
+                mount.host,
+                format!("{:?}", mount.state).to_lowercase(),
+                mount.device,
+            ]);
+        }
+    }
+    text + &volumes.section() + &mounts.section()
+}
+
+/// Gives a failed connection the advice that fits a host, where nobody should start a server by hand.
+pub(crate) fn explain(error: CommandError, servers: &Servers) -> CommandError {
+    let what = match &error {
+        CommandError::Unreachable { tried } if !tried.advice("none").is_empty() => {
+            Some(format!("cannot reach a lock server at {tried}"))
+        }
+        CommandError::Unreachable { .. }
+        | CommandError::Connect(ConnectError::Tls { .. } | ConnectError::Silent { .. }) => None,
+        _ => return error,
+    };
+    let store = this_host();
+    let line = health::judge(&store, servers, None).and_then(|health| {
+        health::own_problem(&store)
+            .or_else(|| Some(format!("{}; {}", what?, health.problems.first()?.next)))
+    });
+    line.map_or(error, |line| anyhow::Error::msg(line).into())
+}
