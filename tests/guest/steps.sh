@@ -349,3 +349,36 @@ the_kernel_replays_the_journals_of_two_nodes() {
     done
     false
 }
+
+# The steps from here on are those of tests/guest/shutdown.
+a_service_uses_a_volume_on_shared_lvm() {
+    rm -f /var/lib/man-db/auto-update
+    dpkg --install ./*.deb
+    dlm cluster init --address 127.0.0.1
+    glockwork-enable-lvm 127.0.0.1:7170
+    vgcreate --shared data /dev/vdc
+    lvcreate -y -L 512M -n files data
+    lvchange -an data/files
+    block shared-lvm.md '[Unit]' >/etc/systemd/system/activate-files.service
+    # This has the order of Debian's sanlock, which lvmlocks.service follows.
+    printf '%s\n' '[Unit]' After=remote-fs.target '[Service]' ExecStart=true RemainAfterExit=yes \
+        '[Install]' WantedBy=multi-user.target >/etc/systemd/system/sanlock.service
+    systemctl enable --now activate-files sanlock
+    fs-node mkfs -q -j 2 -J 8 /dev/data/files
+    fs-node add --fence manual /dev/data/files /srv/data
+    systemd-run --unit guests -p After=remote-fs.target -p ExecStop='sh -c "sleep 40; echo last >/srv/data/disk"' \
+        sh -c 'exec sleep infinity >/srv/data/disk'
+}
+
+the_shutdown_has_kept_its_order() {
+    local log=(journalctl --no-pager --boot -1 --unit 'lvmlock*' --unit 'glockwork-*')
+    # It holds the lockspaces back until the mount's first start has ended.
+    systemctl stop sanlock
+    "${log[@]}" --lines 40
+    "${log[@]}" --grep ' 0 logical volume.*now active'
+    fails "${log[@]}" --grep 'in use|timed out'
+    fails journalctl --grep 'ordering cycle'
+    await systemctl is-active glockwork-mount@srv-data
+    grep -x last /srv/data/disk
+    dlm status | grep ' 0 dead'
+}
