@@ -21,6 +21,7 @@ use serde::{Deserialize, Serialize};
 
 use super::counter::Counter;
 use super::machine::Machine;
+use crate::machine::DIRECTORY;
 
 /// The environment variable that names the folder of the records.
 pub const FOLDER_VARIABLE: &str = "GLOCKWORK_SESSIONS";
@@ -118,11 +119,20 @@ impl FormerSession {
         &self.content.name
     }
 
-    /// Returns whether the session had this name and one of these servers.
+    /// Returns whether the session had this name, and one of these servers or the same keys of `dlm cluster`. Those
+    /// serve only one cluster, all of whose addresses may have changed.
     pub(super) fn belongs_to(&self, options: &ConnectOptions) -> bool {
         let mut servers = options.servers.endpoints().iter();
+        let (keys, of_host) = (
+            options.servers.tls().map(Tls::paths),
+            Path::new(DIRECTORY).join("cluster"),
+        );
+        let is_same_host = keys == self.content.tls.as_deref()
+            && keys
+                .and_then(<[_]>::first)
+                .is_some_and(|ca| ca.starts_with(of_host));
         without_process_id(self.name()) == without_process_id(&options.name)
-            && servers.any(|one| self.content.servers.contains(&one.to_string()))
+            && (is_same_host || servers.any(|one| self.content.servers.contains(&one.to_string())))
     }
 
     /// Returns the options with which the session connected, or why they cannot be used again.
