@@ -242,6 +242,8 @@ impl Server {
         let mut outputs = Vec::new();
         self.machine
             .step_on_terms(now, input, self.terms, &mut outputs);
+        // No simulated disk goes back, so this would retire a sound server.
+        assert_eq!(self.machine.replica().rollback(), None);
         self.carry_out_all(outputs, out);
         if let Some((inquiry, masters)) = self.machine.take_inquiry() {
             out.extend(masters.into_iter().map(|master| Output::Datagram {
