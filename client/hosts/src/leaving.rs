@@ -70,7 +70,10 @@ async fn remove_in_turn(turn: &Turn<'_>, name: &str) -> Result<String> {
         })
         .await?;
         turn.check()?;
-        calls::ask(store, (id, host), &Request::Unmount).await?;
+        match *host == all.own {
+            true => drop(volumes::remove_here(store, None)?),
+            false => calls::ask(store, (id, host), &Request::Unmount).await?,
+        }
     }
     let unfenced = await_sessions(store, servers, id, takes_turns).await?;
     turn.check()?;
@@ -194,6 +197,8 @@ async fn await_sessions(
 
 pub fn reset(store: &Store) -> Result<String> {
     if !store.own_directory().exists() {
+        // An interrupted command may have left only this step.
+        let _ = store.system.systemctl(&["disable", units::HOST]);
         return Ok("dlm cluster has not set this host up, so nothing has changed.\n".into());
     }
     // This fails if a volume is busy, so do it before anything else has changed.

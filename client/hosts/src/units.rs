@@ -38,7 +38,7 @@ pub(crate) fn check_unused(store: &Store) -> Result<()> {
 }
 
 /// Undoes the set-up, but does not stop the host's service, which may be the caller. After an interruption it can be
-/// repeated, unless its last step had begun.
+/// repeated.
 pub(crate) fn take_down(store: &Store) -> Result<()> {
     volumes::remove_here(store, None)?;
     // The host's membership file also records whether the host runs a server, but it may be damaged.

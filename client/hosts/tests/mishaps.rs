@@ -61,6 +61,12 @@ fn volumes_keep_their_directories_if_devices_exchange_names_also_after_an_upgrad
         "volume on /dev/mapper/b",
         &[0],
     );
+    site.refuses(
+        0,
+        &Command::Add(site.wanted("a", "/srv/c")),
+        "has that volume on /srv/b",
+        &[0],
+    );
 
     let waits_for = || {
         volumes::prepare(&computer.store(), &Files, "srv-a")

@@ -17,7 +17,7 @@ use super::fence::{self, Fence};
 use super::preparing::{describe, record_mounted, scan, uuid_on};
 use super::removing::delete_unit;
 use super::settings::Settings;
-use super::unit::{HEADER, ORDER_DROP_IN, Record, TMPFS_COVER, Unit, announce, write};
+use super::unit::{HEADER, ORDER_DROP_IN, Record, TMPFS_COVER, Unit, announce, recorded, write};
 use crate::calls::exchange_with_all;
 use crate::roster::{MOUNTS_MAX, Roster};
 use crate::store::Store;
@@ -271,7 +271,7 @@ impl Addition<'_> {
         Ok(())
     }
 
-    /// Fails if the disk has only a copy of the volume, or if the mount could not tell.
+    /// Fails if the disk has only a copy of the volume, if the mount could not tell, or if it is mounted elsewhere.
     fn check_disk(
         &self,
         disks: &Disks,
@@ -295,6 +295,22 @@ impl Addition<'_> {
                     original.path.display()
                 );
             }
+        }
+        // A second mount would wait for the first one's name.
+        for (directory, other) in recorded(self.unit.store) {
+            let is_same =
+                other.volume.id() == volume.id() && other.node_name == record.mount.node_name;
+            let is_mounted = || {
+                self.unit
+                    .store
+                    .system
+                    .mounted_on(&self.unit.store.place(&directory))
+                    .is_some()
+            };
+            ensure!(
+                !(is_same && directory != record.directory && is_mounted()),
+                "this host has that volume on {directory}; use mount --bind, or give a copy -o lockspace=NAME"
+            );
         }
         Ok(())
     }
