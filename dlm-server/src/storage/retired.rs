@@ -22,7 +22,7 @@ pub(crate) fn retire(dir: Option<&Path>, rollback: Rollback) -> StorageError {
     if let Some(Err(error)) = dir.map(|dir| note::write(dir, RETIRED, cause)) {
         tracing::error!("{error}");
     }
-    refusal(dir.unwrap_or(Path::new("memory")), cause)
+    refusal(dir.unwrap_or_else(|| Path::new("memory")), cause)
 }
 
 /// Fails if the storage is retired.

@@ -298,8 +298,17 @@ fn write_text(
         writeln!(text, "sessions    none")?;
     } else {
         let dead = status.sessions.iter().filter(|one| one.dead).count();
-        let live = status.sessions.len() - dead;
-        writeln!(text, "sessions    {live} live, {dead} dead")?;
+        let all = cluster.into_iter().flat_map(|cluster| &cluster.sessions);
+        let silent = all
+            .filter(|one| one.state == "live" && one.is_silent())
+            .count();
+        let live = status.sessions.len().saturating_sub(dead + silent);
+        let silent = if silent > 0 {
+            format!("{silent} silent, ")
+        } else {
+            String::new()
+        };
+        writeln!(text, "sessions    {live} live, {silent}{dead} dead")?;
     }
     if let Some(cluster) = cluster {
         write!(text, "\n{}\n{}", server_table(cluster), load_table(cluster))?;

@@ -9,9 +9,11 @@ use dlm_admin::inspect::{self, ClusterSession};
 use dlm_admin::rights::{self, Right};
 use dlm_admin::vouching;
 use dlm_locks::{Servers, SessionId};
+use glockwork_hosts::health::sessions_under_other_names;
 use tokio::time::sleep;
 
 use super::host::{label, sessions_of};
+use crate::cluster::this_host;
 use crate::error::CommandError;
 use crate::output;
 
@@ -33,7 +35,11 @@ pub(super) async fn run(
 ) -> Result<(), CommandError> {
     rights::require(servers, Right::Admin, "").await?;
     let all = inspect::cluster(servers).await?.sessions;
-    let found = sessions_of(&arguments.node, &all)?;
+    let renamed = sessions_under_other_names(&this_host(), servers, &arguments.node, &all);
+    let found = match sessions_of(&arguments.node, &all) {
+        Err(CommandError::NoSession { .. }) if !renamed.is_empty() => renamed,
+        found => [found?, renamed].concat(),
+    };
     if found.iter().any(|one| is_lost(one)) {
         return confirm_lost(servers, found.into_iter().cloned().collect()).await;
     }
@@ -71,7 +77,8 @@ async fn confirm_lost(
 ) -> Result<(), CommandError> {
     let mut said = String::new();
     let ended = follow(servers, sessions, &mut said).await;
-    ended.and(output::write(None, &said))
+    let printed = output::write(None, &said);
+    ended.and(printed)
 }
 
 /// Follows each session until it is lost or renews its lease, and confirms the lost ones. The leases of a dead host end
