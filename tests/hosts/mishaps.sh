@@ -323,16 +323,26 @@ fence_holds() {
 fences() {
     end_cluster
     fenced_cluster
+    on three "grep '# ours' $settings; sed -i '/# ours/d' $settings; systemctl restart dlm-server"
+    voters three 3
     fence_holds
     on two 'grep -e --fenced /etc/glockwork/mount-srv-data.conf'
 }
 
-upgrade() {
-    local host old install='apt install -o Dpkg::Options::=--force-confold --allow-downgrades'
+install='apt install -o Dpkg::Options::=--force-confold --allow-downgrades'
+
+# Ends the cluster, and gives all hosts the packages of the last release.
+install_old_packages() {
+    local host old
     old=$("$top/tests/upgrade/build" c9c9d6fb)
     DPKG_DEB_COMPRESSOR_TYPE=none "$old/deploy/packages" --from "$old/bin" --version 0.1.1 "$work/packages/old"
     end_cluster
     for host in one two three; do on $host "$install ./old/glockwork-*.deb" >/dev/null 2>&1; done
+}
+
+upgrade() {
+    local host
+    install_old_packages
     fenced_cluster
     on one "systemctl stop $mount_unit"
     hold_lock

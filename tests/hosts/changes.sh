@@ -1,0 +1,149 @@
+# shellcheck shell=bash disable=SC2016,SC2154 # the hosts' shells expand single quotes; tests/hosts/run sets variables
+# The parts of tests/hosts/run in which disks, addresses and versions change. It builds on mishaps.sh.
+
+healthy() { await "$1" "dlm status --check | sed -n 1p | grep -x 'HEALTHY: $2'"; }
+reboot() { shut_down "$@"; power_on "$@"; }
+at_each_boot() { on "$1" "echo '$2' >/etc/at-boot"; }
+
+add_two_volumes() {
+    on "$1" 'for disk in a b; do
+        fs-node add --create --fence manual -o nosuid /dev/mapper/$disk /srv/$disk; touch /srv/$disk/of-$disk; done'
+}
+
+# Edits the settings of /srv/a in ways that systemd misreads.
+edit_by_hand() {
+    on "$1" "sed -i '1s/.*/# managed/; s/ -o/\xc2\xa0-o/; s/\$/ # ours\r/' /etc/glockwork/mount-srv-a.conf"
+}
+
+swap_disks() {
+    at_each_boot "$1" '(cd /dev/mapper; mv a c; mv b a; mv c b)'
+    reboot "$1"
+    await "$1" '[ -e /srv/a/of-a -a -e /srv/b/of-b ] && findmnt -t fuse.glockwork /srv/a | grep "mapper/b.*nosuid"'
+    at_each_boot "$1" :
+}
+
+volumes() {
+    local before
+    add_two_volumes two
+    refused one 'the host two has the volume' 'fs-node add --create --fence manual /dev/mapper/local /srv/a'
+    on one 'cmp -n 1M /dev/mapper/local /dev/zero; [ ! -e /srv/a ]'
+    on two 'fs-node add -o async-direct-io /dev/mapper/a /srv/a'
+    edit_by_hand two
+    on two 'head -c 1M /dev/mapper/a | dd of=/dev/mapper/local conv=fsync status=none'
+    swap_disks two
+    healthy one '3 hosts, 3 volumes'
+    on one 'dlm status | awk "{ print } length > 80 || /\.nodes|lease only/ { exit 1 }"'
+    on one 'setpriv --reuid nobody --regid glockwork --clear-groups dlm status | grep HEALTHY'
+
+    step "a refused removal unmounts nothing"
+    before=$(sessions)
+    on two 'systemd-run --quiet --service-type exec --unit user --working-directory /srv/a sleep 1d'
+    refused one busy 'dlm cluster remove two'
+    refused two busy 'fs-node remove --all'
+    [ "$(sessions)" = "$before" ]
+
+    step "a host with a new hostname dies"
+    at_each_boot two 'echo second >/etc/hostname'
+    reboot two
+    healthy one '3 hosts, 3 volumes'
+    on two 'touch /srv/data/file'
+    power_cut two
+    want_file one
+    await one "dlm status | grep 'next: boot two, or .* dlm fence confirm two'"
+    on one 'dlm status; dlm fence confirm second; cat /srv/data/file'
+    echo ': >/etc/at-boot' >"$work/site/two.sh"
+    power_on two
+    healthy two '3 hosts, 3 volumes'
+    on two 'fs-node remove /srv/a; fs-node remove /srv/b; head -c 1M /dev/zero >/dev/mapper/local'
+    healthy one '3 hosts, 1 volume'
+}
+
+addresses() {
+    local host line
+    for host in one two three; do
+        at_each_boot $host "ip address flush dev eth0; ip address add $subnet.$((number[$host] + 10))/24 dev eth0"
+    done
+    reboot one two three
+    await two '(dlm status || :) | grep -z "^DOWN.*dlm cluster address two=ADDRESS"'
+    refused two 'lacks the address' 'dlm lock free -- true'
+    line=$(block docs/hosts.md 'cluster address' | sed 's/^.*# //')
+    on two "${line//10.1.0./$subnet.2}"
+    share one two three
+    healthy three '3 hosts, 1 volume'
+
+    step "the old addresses come back after a power cut"
+    for host in one two three; do at_each_boot $host :; done
+    power_cut one two three
+    power_on one two three
+    await one "${line//10.1.0./$subnet.1}"
+    share one two three
+
+    step "a script sees that nobody leads"
+    for host in two three; do on $host 'systemctl stop dlm-server'; done
+    await one 'dlm status | grep "^DOWN: nobody leads"'
+    refused one 'nobody leads' 'dlm status --check >/dev/null'
+    for host in two three; do on $host 'systemctl start dlm-server'; done
+    share one two three
+
+    step "a name has only an IPv6 address"
+    new_host four
+    on four 'apt install ./glockwork-*.deb' >/dev/null 2>&1
+    on four 'echo ::1 four.test >>/etc/hosts; dlm cluster init --address four.test; dlm lock free -- true'
+    docker rm --force "$run-four" >/dev/null
+}
+
+# Appends numbers to a file of its own, and notes on its system disk which of them were synced.
+start_writer() {
+    on "$1" 'cat >/run/writer <<"END"
+while [ ! -e /run/enough ]; do
+    word=$EPOCHREALTIME; echo $word >>/srv/data/log-$HOSTNAME; sync /srv/data/log-$HOSTNAME
+    echo $word >>/root/synced; sleep 0.2
+done
+END
+        rm -f /run/enough; systemd-run --quiet --unit logger --remain-after-exit bash -e /run/writer'
+}
+stop_writer() {
+    on "$1" 'systemctl --quiet is-active logger; touch /run/enough'
+    await "$1" 'systemctl show logger | grep -x SubState=exited'
+    on "$1" 'systemctl stop logger'
+}
+
+rolling() {
+    local host line
+    install_old_packages
+    on one 'dlm cluster init; fs-node add --fence manual /dev/mapper/shared /srv/data'
+    for host in two three; do join_through one $host; on $host 'fs-node add /dev/mapper/shared /srv/data'; done
+    add_two_volumes two
+    edit_by_hand two
+    for host in one two three; do start_writer $host; done
+    line=$(block docs/upgrading.md only-upgrade)
+    for host in two one three; do
+        step "$host is upgraded under writes"
+        on $host "${line#\# }" >/dev/null 2>&1
+        voters $host 3
+        await $host "[ \$(wc -l </root/synced) -gt $(($(on $host 'wc -l </root/synced') + 5)) ]"
+        stop_writer $host
+        if [ $host = two ]; then swap_disks two; else on $host "systemctl restart $mount_unit"; fi
+        await $host 'fs-node add /dev/mapper/shared /srv/data'
+        start_writer $host
+    done
+    healthy one '3 hosts, 3 volumes'
+    for host in one two three; do
+        stop_writer $host
+        [ "$(on $host 'cksum </root/synced')" = "$(on one "cksum </srv/data/log-$host")" ]
+    done
+    on one 'wc -l /srv/data/log-*'
+    refused one 'the host two has the volume' 'fs-node add --create /dev/mapper/local /srv/a'
+    on two 'grep "# ours" /etc/glockwork/mount-srv-a.conf; fs-node remove /srv/a; fs-node remove /srv/b'
+    reboot two
+    share one two three
+}
+
+walk() {
+    end_cluster
+    new_host four
+    on four 'apt install ./glockwork-*.deb' >/dev/null 2>&1
+    lengthen_leases four
+    GLOCKWORK_HOSTS=$run GLOCKWORK_SITE=$work/site \
+        cargo test --locked --manifest-path "$top/Cargo.toml" --workspace --test system an_operators_walk -- --nocapture
+}
