@@ -45,6 +45,7 @@
 //! `tests/model/src/mount/sizes.rs` runs this machine against a model of the kernel.
 
 mod event;
+pub(crate) mod rest;
 
 use alloc::collections::BTreeSet;
 use alloc::vec::Vec;
@@ -192,6 +193,11 @@ impl KernelSize {
     #[must_use]
     pub const fn is_current(&self) -> bool {
         self.is_current
+    }
+
+    /// Returns the value of the last [`Input::Hidden`].
+    pub(crate) const fn is_hidden(&self) -> bool {
+        self.is_hidden
     }
 
     /// Returns whether an answer with the attributes last seen changes neither size nor permissions.

@@ -23,6 +23,8 @@ pub mod kernel_places;
 pub mod kernel_size;
 pub mod limits;
 #[doc(hidden)]
+pub mod mounted_file;
+#[doc(hidden)]
 pub mod name_cache;
 pub mod order;
 pub mod page;

@@ -50,6 +50,7 @@ mod pages;
 mod patch;
 mod pause;
 mod reach;
+pub(crate) mod rest;
 #[cfg(test)]
 mod tests;
 
@@ -393,8 +394,7 @@ impl KernelCache {
                 || self.bypasses.iter().all(|one| one.is_serving),
             "a bypass waits only for a recall, or for the sweeps and backlog of a pause"
         );
-        let passes = self.invalidations.iter();
-        let passes = passes.filter(|one| one.purpose == Purpose::Pass);
+        let passes = (self.invalidations.iter()).filter(|one| one.purpose == Purpose::Pass);
         assert!(passes.count() <= 1, "passes run one at a time");
     }
 

@@ -37,7 +37,7 @@ const FIRST_SWEEP: u64 = 1 << 63;
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub(super) struct Pause {
-    is_on: bool,
+    pub(super) is_on: bool,
     backlog: VecDeque<Request>,
     /// The pages of the backlog's write-backs. These may lack the bytes of a write that was still being applied, and
     /// would undo it. So `mod.rs` treats them as cached pages, and corrects their bytes before they reach the disk.

@@ -1,0 +1,45 @@
+//! A small form of [`KernelSize`], the state machine for a mounted file's cached size, for a file whose size is right.
+
+use super::{Attributes, KernelSize, Thread, Timing};
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
+pub(crate) struct Rest {
+    pub(crate) file: Attributes,
+    pub(crate) is_current: bool,
+    floor: u64,
+    least_recent: u64,
+    changer: Thread,
+    is_imposed: bool,
+}
+
+impl KernelSize {
+    /// Returns what fits into the small form. The caller must check that [`Rest::wake`] restores the machine.
+    pub(crate) const fn rest(&self) -> Rest {
+        Rest {
+            file: self.file,
+            is_current: self.is_current,
+            floor: self.floor,
+            least_recent: self.recent.0,
+            changer: self.changer,
+            is_imposed: self.imposed.is_some(),
+        }
+    }
+}
+
+impl Rest {
+    pub(crate) fn wake(self, timing: Timing) -> KernelSize {
+        let Attributes { size, rights } = self.file;
+        KernelSize {
+            file: self.file,
+            is_current: self.is_current,
+            floor: self.floor,
+            least: size,
+            most: size,
+            rights,
+            recent: (self.least_recent, size),
+            imposed: self.is_imposed.then_some((self.changer, size)),
+            changer: self.changer,
+            ..KernelSize::new(timing)
+        }
+    }
+}

@@ -1,0 +1,287 @@
+//! The state machine for one file of a FUSE mount. It keeps the kernel's cached pages and size of that file coherent
+//! with other nodes. This module is internal, and can change in any release.
+//!
+//! It owns two inner machines, [`crate::kernel_cache`] for the pages and [`crate::kernel_size`] for the size, and has
+//! all the rules that couple them. The FUSE *daemon* feeds it requests and completions, and carries out its outputs.
+//! The models in `tests/model/src/mount/` do the same.
+//!
+//! | term | meaning |
+//! |---|---|
+//! | job | A request, from its arrival until its end. |
+//! | glock | The node's cluster lock on the file: UN (unlocked), SH (shared) or EX (exclusive). |
+//! | loan | The node keeps the glock while the kernel may cache pages. |
+//! | recall | Drops those pages in one or more *passes*, and ends the loan. |
+//! | repair | Drops the cached pages that may be wrong after a write. |
+//! | inode lock | The kernel's lock on the file, which each write and truncation holds. |
+//! | own call | The daemon's system call on its own mount. The answer to its request lowers the kernel's size. |
+//! | cut | The kernel then drops the later pages, and zeroes the rest of the last one. |
+//! | pause | The time in which the node has no lease on its locks. The kernel must cache no page, and new jobs wait. |
+//!
+//! This is a write after another node has extended the file:
+//!
+//! ```text
+//! input        the write                                 output        rules in
+//! Arrived      waits for a loan                          Acquire       pages.rs
+//! Granted      gets a thread, which reads the size       Lend, Serve
+//! Ready        waits for the kernel to have that size    Raise         transfers.rs
+//! Raised       gets a thread again                       Serve         sizes.rs
+//! Ready        goes to the volume                        Apply         plan.rs
+//! Written      waits for a repair, if it needs one       Invalidate    transfers.rs, appends.rs, last_page.rs
+//! Invalidated  ends                                      Answer
+//! ```
+
+mod appends;
+mod event;
+mod last_page;
+mod pages;
+mod plan;
+mod sizes;
+mod state;
+#[cfg(test)]
+mod tests;
+mod transfers;
+mod turn;
+
+use alloc::boxed::Box;
+use alloc::vec::Vec;
+use core::mem::take;
+
+use glock_core::{State, Tick};
+
+pub use self::event::{
+    Access, CallEnd, Exposed, Input, Moment, Output, Refusal, Request, Route, Seen, Timer, Use,
+    Write, Zeroing,
+};
+pub use self::last_page::LastPage;
+pub use self::plan::{Contents, Plan};
+use self::state::{Active, Append, Resting};
+use self::turn::Turn;
+use crate::kernel_cache::Input as ToPages;
+use crate::kernel_size::{Input as ToSize, Thread};
+
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
+pub struct MountedFile(Form);
+
+/// Most of a mount's files are not in use, so they have a form without queues.
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+enum Form {
+    Resting(Resting),
+    Active(Box<Active>),
+}
+
+impl Default for Form {
+    fn default() -> Self {
+        Self::Resting(Resting::default())
+    }
+}
+
+impl MountedFile {
+    pub fn step(&mut self, now: &Moment, input: Input<'_>, out: &mut Vec<Output>) {
+        if let Form::Resting(resting) = &mut self.0 {
+            self.0 = Form::Active(Box::new(take(resting).wake(now)));
+        }
+        if let Form::Active(file) = &mut self.0 {
+            let mut turn = Turn::new(file, now, out);
+            turn.take(input);
+            turn.finish();
+            if let Some(resting) = file.rest(now) {
+                self.0 = Form::Resting(resting);
+            }
+        }
+    }
+
+    fn active(&self) -> Option<&Active> {
+        match &self.0 {
+            Form::Resting(_) => None,
+            Form::Active(file) => Some(file),
+        }
+    }
+
+    #[must_use]
+    pub fn loan(&self) -> State {
+        match &self.0 {
+            Form::Resting(file) => file.pages.loan,
+            Form::Active(file) => file.pages.loan(),
+        }
+    }
+
+    /// Returns whether the machine knows the file's attributes, so that a job need not read them.
+    #[must_use]
+    pub fn is_current(&self) -> bool {
+        match &self.0 {
+            Form::Resting(file) => file.size.is_current,
+            Form::Active(file) => file.size.is_current(),
+        }
+    }
+
+    /// Returns the upper bound of the kernel's size.
+    #[must_use]
+    pub fn size_max(&self) -> u64 {
+        match &self.0 {
+            Form::Resting(file) => file.size.file.size,
+            Form::Active(file) => file.size.bounds().1,
+        }
+    }
+
+    #[must_use]
+    pub fn last_page(&self) -> &LastPage {
+        match &self.0 {
+            Form::Resting(file) => &file.history.last_page,
+            Form::Active(file) => &file.history.last_page,
+        }
+    }
+
+    /// Returns whether there is no loan, and the machine expects no input.
+    #[must_use]
+    pub fn is_idle(&self) -> bool {
+        let is_idle = |it: &Active| it.jobs.is_empty() && it.pages.is_idle() && it.size.is_idle();
+        self.loan() == State::Un && self.active().is_none_or(is_idle)
+    }
+
+    /// Returns whether this id is still in use, which it can be after its answer.
+    #[must_use]
+    pub fn has_job(&self, id: u64) -> bool {
+        self.awaits_writer(id) || self.active().is_some_and(|it| it.find(id).is_ok())
+    }
+
+    /// Returns whether this job is a write that will land at the end of the file.
+    #[must_use]
+    pub fn appends(&self, id: u64) -> bool {
+        let write = self
+            .active()
+            .and_then(|it| it.jobs[it.find(id).ok()?].write());
+        write.is_some_and(|write| write.appends)
+    }
+
+    /// Returns whether a handle is open, or is being opened.
+    #[must_use]
+    pub fn is_open(&self) -> bool {
+        self.active().is_some_and(|it| it.handles > 0)
+    }
+
+    /// Returns whether a handle allows a writable shared mapping.
+    #[must_use]
+    pub fn is_mappable(&self) -> bool {
+        self.active().is_some_and(|it| it.mappers > 0)
+    }
+
+    /// Returns whether a program may have changed a cached page through a mapping.
+    #[must_use]
+    pub fn may_be_dirty(&self) -> bool {
+        self.active().is_some_and(Active::may_be_dirty)
+    }
+
+    /// Returns whether such a page may lie in a hole of the stored file.
+    #[must_use]
+    pub fn may_have_dirty_holes(&self) -> bool {
+        self.loan() == State::Ex && self.active().is_some_and(|it| it.history.has_read)
+    }
+
+    /// Returns whether a `stat` should take a [`Request::Loan`], so that the `read` after it finds the same file.
+    #[must_use]
+    pub fn expects_read(&self) -> bool {
+        let only_reads = |it: &Active| it.handles > 0 && !it.pages.has_writers();
+        self.active().is_some_and(only_reads) && !self.is_current()
+    }
+
+    /// Returns whether a write-back has arrived and is not yet applied.
+    #[must_use]
+    pub fn is_saving(&self) -> bool {
+        self.active().is_some_and(|it| it.pages.is_saving())
+    }
+
+    /// Returns whether a job is under way for which an invalidation may be waiting.
+    #[must_use]
+    pub fn has_transfers(&self) -> bool {
+        self.active().is_some_and(|it| it.pages.has_requests())
+    }
+
+    /// Returns whether a pause has yet to drop pages that may be dirty.
+    #[must_use]
+    pub fn has_stuck_pages(&self) -> bool {
+        self.is_mappable() && self.active().is_some_and(|it| it.pages.is_invalidating())
+    }
+
+    /// Returns whether the loan is still held for an [`Output::AwaitWriter`].
+    #[must_use]
+    pub fn awaits_writer(&self, id: u64) -> bool {
+        matches!(self.active().map(|it| it.append), Some(Append::Between(part, _)) if part == id)
+    }
+
+    /// Returns a thread that may yet undo an own call with the answer to its change.
+    #[must_use]
+    pub fn changer(&self) -> Thread {
+        self.active()?.size.changer()
+    }
+
+    /// Moves the stored times that belong to one timer, so that a model can compare states from different times.
+    pub fn rebase(&mut self, timer: Timer, shift: impl Fn(Tick) -> Tick) {
+        match (&mut self.0, timer) {
+            (Form::Active(file), Timer::Pages) => file.pages.rebase(shift),
+            (Form::Active(file), Timer::Size) => file.size.rebase(shift),
+            (Form::Resting(file), Timer::Pages) => {
+                file.pages.held_until = shift(file.pages.held_until)
+            }
+            (Form::Resting(_), Timer::Size) => {}
+        }
+    }
+}
+
+impl Turn<'_> {
+    fn take(&mut self, input: Input<'_>) {
+        match input {
+            Input::Arrived {
+                id,
+                thread,
+                request,
+                seen,
+            } => self.arrive(id, thread, request, seen),
+            Input::Ready {
+                id,
+                seen,
+                data,
+                exposed,
+            } => self.ready(id, seen, data, exposed),
+            Input::Written {
+                id,
+                data,
+                landed,
+                patches,
+            } => self.written(id, data, landed, patches),
+            Input::Served(id) => self.served(id),
+            Input::CaughtUp => self.file.pages.shorten_hold(self.now.time),
+            Input::Resized(thread, end) => self.resized(thread, end),
+            Input::Abandoned(id) => {
+                self.file.pages.abandon(id);
+                self.wake_pages();
+            }
+            Input::Unanswered(size_max) => self.step_size(ToSize::Unanswered(size_max)),
+            Input::Closed(access) => self.close(access),
+            Input::Synced(thread) => self.file.history.last_page.note_sync(thread),
+            Input::Created(seen) => self.created(seen),
+            Input::LookedUp(thread, seen) => self.looked_up(thread, seen),
+            Input::Changed(thread, seen) => self.changed(thread, seen),
+            Input::Evicted => self.step_pages(ToPages::Evicted),
+            Input::Granted => self.step_pages(ToPages::Granted),
+            Input::Denied => self.step_pages(ToPages::Refused),
+            Input::Recalled => self.step_pages(ToPages::Recalled),
+            Input::Revoked => {
+                self.file.history.is_revoked = self.file.pages.loan() != State::Ex;
+                self.step_size(ToSize::Revoked);
+            }
+            Input::PauseChanged | Input::Timer(Timer::Pages) => self.wake_pages(),
+            Input::Lost => self.step_pages(ToPages::Lost),
+            Input::Rejoined => self.file.pages.revive(),
+            Input::Dropped(purpose) => self.dropped(purpose),
+            Input::Invalidated(purpose, took) => self.invalidated(purpose, took),
+            Input::RepairAwaited(id) => self.answer_write(id),
+            Input::WriterLeft(id) => self.writer_left(id),
+            Input::WriterOverdue(id) => self.stop_awaiting_writer(id),
+            Input::Raised(size) => self.step_size(ToSize::Raised(size)),
+            Input::Probed(size) => self.step_size(ToSize::Probed(size)),
+            Input::CallBlocked => self.step_size(ToSize::Blocked),
+            Input::CallEnded(call, end) => self.end_call(call, end),
+            Input::Timer(Timer::Size) => self.step_size(ToSize::Timer),
+        }
+    }
+}

@@ -1,0 +1,93 @@
+//! Applies a FUSE write or write-back to the stored file, and finds where the kernel's cached pages differ afterwards.
+//!
+//! Each such place gets a [`Patch`] with the stale and the right bytes. The file's state machine has those pages
+//! dropped, and until then corrects their write-backs with the patch.
+
+use alloc::vec::Vec;
+use core::ops::Range;
+
+use crate::kernel_cache::Patch;
+
+/// The stored file. The node keeps its cluster lock while a plan is applied.
+pub trait Contents {
+    type Error;
+    /// The error for the rest of an append, if another node has changed the file's end since the previous part.
+    const TORN: Self::Error;
+
+    fn size(&mut self) -> Result<u64, Self::Error>;
+    /// Reads those of the bytes that lie within the file.
+    fn read(&mut self, bytes: Range<u64>) -> Result<Vec<u8>, Self::Error>;
+    /// Writes at an offset or else at the end, and returns the range that was written.
+    fn write(&mut self, offset: Option<u64>, data: &[u8]) -> Result<Range<u64>, Self::Error>;
+}
+
+/// How to apply one request.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Plan {
+    /// Where the kernel has placed the bytes.
+    pub(super) offset: u64,
+    /// Whether a cached page may lack them.
+    pub(super) may_be_missed: bool,
+    pub(super) action: Action,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Action {
+    Overwrite,
+    Append {
+        /// Whether the kernel has a copy at `offset`, which is wrong if another node has moved the end.
+        is_cached: bool,
+        /// The size that the file must have, because the previous part of the same `write(2)` ended there.
+        follows: Option<u64>,
+    },
+    /// The kernel has zeroed its page from the end of the bytes to `zeroed_to`, where another node may have appended.
+    WriteBack {
+        zeroed_to: u64,
+    },
+}
+
+impl Plan {
+    /// Writes `data`, and returns where it has landed. The added `patches` count even after an error.
+    pub fn apply<C: Contents>(
+        self,
+        data: &[u8],
+        file: &mut C,
+        patches: &mut Vec<Patch>,
+    ) -> Result<Range<u64>, C::Error> {
+        let (offset, end) = (self.offset, self.offset + data.len() as u64);
+        let mut old = Vec::new();
+        let landed = match self.action {
+            Action::Overwrite => {
+                if self.may_be_missed {
+                    old = file.read(offset..end)?;
+                }
+                file.write(Some(offset), data)?
+            }
+            Action::Append { is_cached, follows } => {
+                if follows.is_some() && follows != Some(file.size()?) {
+                    patches.push(Patch::dropping(offset..end));
+                    return Err(C::TORN);
+                }
+                let landed = file.write(None, data)?;
+                if is_cached && landed.start != offset {
+                    patches.push(Patch::new(offset, data.to_vec(), file.read(offset..end)?));
+                }
+                landed
+            }
+            Action::WriteBack { zeroed_to } => {
+                file.write(Some(offset), data)?;
+                if end < zeroed_to {
+                    let appended = Some(file.read(end..zeroed_to)?).filter(|it| !it.is_empty());
+                    patches.extend(appended.map(|it| Patch::new(end, Vec::new(), it)));
+                }
+                offset..end
+            }
+        };
+        if self.may_be_missed || landed.start != offset {
+            let count = (landed.end - landed.start) as usize;
+            old.truncate(count);
+            patches.push(Patch::new(landed.start, old, data[..count].to_vec()));
+        }
+        Ok(landed)
+    }
+}

@@ -1,0 +1,190 @@
+//! Lets a mounted file's jobs wait until the kernel has the right size, and follows what the rules for that size
+//! ([`crate::kernel_size`]) decide: when a job goes on, and when an own call is answered. `mod.rs` defines the terms.
+
+use alloc::vec::Vec;
+
+use super::event::{CallEnd, Output, Refusal, Request, Seen, Timer, Use};
+use super::state::{Job, Stage};
+use super::turn::Turn;
+use crate::kernel_size::{self as size, Attributes, Call, Input, Need, Outcome, Thread, Verdict};
+
+/// The id under which the file itself asks for the right size, in [`Turn::lower_size`].
+const FILE: u64 = u64::MAX;
+
+impl Turn<'_> {
+    pub(super) fn see(&mut self, seen: Option<Seen>) {
+        let Some(seen) = seen else { return };
+        self.step_size(Input::Seen(seen.attributes));
+        if seen.is_first {
+            self.step_size(Input::Assumed);
+        }
+    }
+
+    pub(super) fn created(&mut self, seen: Seen) {
+        if seen.is_first {
+            self.see(Some(seen));
+            // Another node may have changed the new inode already.
+            self.step_size(Input::Revoked);
+        }
+    }
+
+    /// Makes the kernel discard a lookup's attributes, unless its cached size and permissions are the same.
+    pub(super) fn looked_up(&mut self, thread: Thread, seen: Seen) {
+        self.see(Some(seen));
+        self.step_size(Input::Heard(thread));
+        if !self.file.size.is_exact() {
+            self.out.push(Output::DropAttributes);
+        }
+        self.step_size(Input::Offered);
+    }
+
+    pub(super) fn changed(&mut self, thread: Thread, seen: Seen) {
+        self.step_size(Input::Locked);
+        self.see(Some(seen));
+        self.step_size(Input::Imposed(thread));
+    }
+
+    pub(super) fn resized(&mut self, thread: Thread, end: Option<u64>) {
+        // A failed resize may have changed the size, so the daemon has to read it again.
+        if end.is_none() {
+            self.step_size(Input::Revoked);
+        }
+        let end = end.unwrap_or(0);
+        self.step_size(Input::Changed {
+            thread,
+            kernel_end: end,
+            file_end: end,
+        });
+    }
+
+    pub(super) fn ask_for_size(&mut self, id: u64, purpose: Use, seen: Option<Seen>) {
+        if purpose == Use::Read {
+            self.see(seen);
+            return self.await_size(id, Stage::AwaitsSize, Need::Pages);
+        }
+        let thread = self.file.job(id).thread;
+        self.step_size(Input::Heard(thread));
+        self.see(seen);
+        let verdict = self.file.size.verdict(self.now.time, thread, Need::Answer);
+        if purpose == Use::Attributes && verdict.is_some() {
+            self.file.remove(id);
+            return self.out.push(Output::Proceed);
+        }
+        self.await_size(id, Stage::AwaitsSize, Need::Answer);
+    }
+
+    pub(super) fn await_size(&mut self, id: u64, stage: Stage, need: Need) {
+        let job = self.file.job(id);
+        job.stage = stage;
+        let wait = Input::Wait(id, job.thread, need);
+        self.step_size(wait);
+    }
+
+    /// Starts to correct a size that is too large, before any request needs that.
+    pub(super) fn lower_size(&mut self) {
+        self.step_size(Input::Wait(FILE, None, Need::Answer));
+    }
+
+    pub(super) fn follow_size(&mut self, output: size::Output) {
+        match output {
+            size::Output::Release(FILE, _) => {}
+            size::Output::Release(id, verdict) => self.release(id, result_of(verdict)),
+            size::Output::Answer(call) => self.answer_call(call, Ok(())),
+            size::Output::Refuse(call) => self.answer_call(call, Err(Refusal::Retry)),
+            size::Output::Raise(size) => self.out.push(Output::Raise(size)),
+            size::Output::Start(call) => self.out.push(Output::Call(call)),
+            size::Output::Probe => self.out.push(Output::Probe),
+            size::Output::ArmTimer(at) => self.out.push(Output::ArmTimer(Timer::Size, at)),
+        }
+    }
+
+    /// Continues a job that has waited for the size.
+    fn release(&mut self, id: u64, result: Result<(), Refusal>) {
+        let is_unused = self.file.handles == 0;
+        let job = self.file.job(id);
+        match (&job.stage, &job.request) {
+            (Stage::Withdrawn, _) => drop(self.file.remove(id)),
+            (&Stage::AwaitsRaise(ends), _) => self.answer_append(id, ends),
+            // The lock is granted by now and the read needs no size, so only later calls report a failed correction.
+            (Stage::AwaitsCuts, _) | (_, Request::Size(Use::Read)) => self.answer(id, Ok(())),
+            (_, Request::Size(Use::Lock)) => self.await_size(id, Stage::AwaitsCuts, Need::Grant),
+            (_, Request::Size(Use::Open)) => self.answer(id, result),
+            // Without a handle there is no write that a cut could zero, so the answer itself may set the size.
+            (_, Request::Size(Use::Attributes))
+                if result == Err(Refusal::Unreachable) && is_unused =>
+            {
+                self.step_size(Input::Assumed);
+                self.answer(id, Ok(()));
+            }
+            // The attributes may be outdated by now, so they are only for the program.
+            (_, Request::Size(Use::Attributes)) => {
+                self.out.push(Output::DropAttributes);
+                self.answer(id, result);
+            }
+            _ => {
+                job.stage = result.err().map_or(Stage::Queued, Stage::Doomed);
+                self.file.pages.resume(id);
+                self.wake_pages();
+            }
+        }
+    }
+
+    /// Notes the attributes with which the daemon can answer its own call.
+    pub(super) fn offer_correction(&mut self, id: u64, call: Call, seen: Seen) {
+        self.see(Some(seen));
+        self.file.job(id).stage = Stage::Asked(seen.attributes);
+        self.step_size(Input::Asked(call));
+    }
+
+    fn answer_call(&mut self, call: Call, result: Result<(), Refusal>) {
+        for job in &mut self.file.jobs {
+            if let Stage::Asked(attributes) = job.stage
+                && job.request == Request::Correction(call)
+            {
+                job.stage = Stage::Answered(attributes);
+                self.out.push(Output::Answer(job.id, result));
+            }
+        }
+    }
+
+    pub(super) fn end_call(&mut self, call: Call, end: CallEnd) {
+        // A call ends without its answer if the connection to the kernel breaks.
+        self.answer_call(call, Err(Refusal::Failed));
+        let sent = |job: &Job| match job.stage {
+            Stage::Answered(sent) if job.request == Request::Correction(call) => {
+                Some((job.id, sent))
+            }
+            _ => None,
+        };
+        let answers = Vec::from_iter(self.file.jobs.iter().filter_map(sent));
+        let outcome = outcome_of(end, answers.last().map(|it| it.1));
+        self.step_size(Input::Ended(call, outcome));
+        answers.into_iter().for_each(|(id, _)| self.served(id));
+    }
+}
+
+/// Decides whether the kernel has applied the attributes that were `sent`. The call's own result cannot tell, because
+/// some kernels report their cached size in place of an answer that they discard.
+fn outcome_of(end: CallEnd, sent: Option<Attributes>) -> Outcome {
+    match (end, sent) {
+        (CallEnd::Applied, _) => Outcome::Applied,
+        (CallEnd::Failed, _) => Outcome::Failed,
+        (CallEnd::Cached { size, mode, ids }, Some(sent))
+            if size == sent.size
+                && mode & 0o7777 == sent.rights[0] & 0o7777
+                && ids[0].is_none_or(|user| user == sent.rights[1])
+                && ids[1].is_none_or(|group| group == sent.rights[2]) =>
+        {
+            Outcome::Applied
+        }
+        _ => Outcome::Discarded,
+    }
+}
+
+pub(super) const fn result_of(verdict: Verdict) -> Result<(), Refusal> {
+    match verdict {
+        Verdict::Go => Ok(()),
+        Verdict::Retry => Err(Refusal::Retry),
+        Verdict::Unreachable => Err(Refusal::Unreachable),
+    }
+}

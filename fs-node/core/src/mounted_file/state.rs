@@ -1,0 +1,229 @@
+//! What the state machine for one file of a FUSE mount remembers, and its invariants. `mod.rs` defines the terms.
+
+use alloc::collections::VecDeque;
+use alloc::vec::Vec;
+
+use glock_core::State;
+
+use super::event::{Moment, Refusal, Request, Write};
+use super::last_page::LastPage;
+use crate::kernel_cache::{self, KernelCache, Patch};
+use crate::kernel_size::{self, Attributes, KernelSize, Thread};
+
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+pub(super) struct Job {
+    pub(super) id: u64,
+    pub(super) thread: Thread,
+    pub(super) request: Request,
+    pub(super) stage: Stage,
+    /// For a write, whether the kernel may have cached pages that lack its bytes.
+    pub(super) is_suspect: bool,
+    /// For the rest of an [`Append::Overdue`], the size at which the previous part left the file.
+    pub(super) follows: Option<u64>,
+}
+
+impl Job {
+    pub(super) const fn write(&self) -> Option<&Write> {
+        match &self.request {
+            Request::Write(write) => Some(write),
+            _ => None,
+        }
+    }
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+pub(super) enum Stage {
+    /// Waits for the rules for pages: for a loan, a recall or an overlapping job.
+    Queued,
+    /// Waits likewise, and will then fail.
+    Doomed(Refusal),
+    /// Waits for the kernel's size.
+    AwaitsSize,
+    /// Has failed during that wait, which is still running.
+    Withdrawn,
+    /// A file lock has the size, and waits until no cut can fail a write.
+    AwaitsCuts,
+    /// A thread of the daemon has the job.
+    Serving,
+    /// A part of an append has landed, and waits until the loan is held for the next part.
+    AwaitsHold(Ends, Vec<Patch>),
+    /// A write is over, and its answer is due.
+    Written(Landing),
+    /// A write is over, and its repair is running.
+    Repairing(Landing),
+    /// A misplaced append is repaired, and waits until the kernel's size covers the other node's data.
+    AwaitsRaise(Ends),
+    /// A correction has read these attributes, and waits until it may answer with them.
+    Asked(Attributes),
+    /// It has its answer, and keeps the loan until its call ends.
+    Answered(Attributes),
+}
+
+/// The end of a write as the kernel sees it, and in the file.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
+pub(super) struct Ends {
+    pub(super) kernel: u64,
+    pub(super) file: u64,
+}
+
+/// What has become of a write.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub(super) enum Landing {
+    Refused(Refusal),
+    /// It has landed at the kernel's offset, or has failed on the volume.
+    Plain,
+    /// It is an append that has landed elsewhere, because another node had moved the end.
+    Misplaced(Ends),
+    /// It is an append of which another part may follow.
+    Partial(Ends),
+}
+
+/// The progress of an append through the kernel's cache, with the job of its latest part (`appends.rs`).
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub(super) enum Append {
+    None,
+    Writing(u64),
+    /// That part is answered, and the loan is held for the next one.
+    Between(u64, Ends),
+    /// The loan is no longer held, although the writer is still in its system call.
+    Overdue(u64, Ends),
+}
+
+/// Facts about the past, which outlast the file's handles and jobs.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
+pub(super) struct History {
+    /// Whether the kernel has ever cached a page.
+    pub(super) had_pages: bool,
+    /// Whether a read has begun under this loan. If not, the kernel caches no page of a hole.
+    pub(super) has_read: bool,
+    /// Whether the node has given up the glock since the last loan in EX.
+    pub(super) is_revoked: bool,
+    pub(super) last_page: LastPage,
+}
+
+/// A file without handles, jobs or corrections.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
+pub(super) struct Resting {
+    pub(super) pages: kernel_cache::rest::Rest,
+    pub(super) size: kernel_size::rest::Rest,
+    pub(super) history: History,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+pub(super) struct Active {
+    pub(super) pages: KernelCache,
+    pub(super) size: KernelSize,
+    pub(super) history: History,
+    /// Sorted by id.
+    pub(super) jobs: VecDeque<Job>,
+    /// The handles, including those that are being opened, and the open ones that allow a writable shared mapping.
+    pub(super) handles: u32,
+    pub(super) mappers: u32,
+    pub(super) append: Append,
+    /// The write whose cached pages may lack its bytes, and are not yet dropped. The kernel sends one at a time.
+    pub(super) undropped_write: Option<u64>,
+    /// The bounds of the kernel's size before the daemon raised it, if a read had begun by then.
+    pub(super) raised_from: Option<(u64, u64)>,
+    /// How many passes of the present recall have taken time.
+    pub(super) passes: u32,
+}
+
+impl Resting {
+    pub(super) fn wake(self, now: &Moment) -> Active {
+        Active {
+            pages: self.pages.wake(now.page_timing),
+            size: self.size.wake(now.size_timing),
+            history: self.history,
+            jobs: VecDeque::new(),
+            handles: 0,
+            mappers: 0,
+            append: Append::None,
+            undropped_write: None,
+            raised_from: None,
+            passes: 0,
+        }
+    }
+}
+
+impl Active {
+    /// Returns the small form of this state, if that loses nothing.
+    pub(super) fn rest(&self, now: &Moment) -> Option<Resting> {
+        if self.handles > 0 || !self.jobs.is_empty() {
+            return None;
+        }
+        let resting = Resting {
+            pages: self.pages.rest(),
+            size: self.size.rest(),
+            history: self.history.clone(),
+        };
+        (resting.clone().wake(now) == *self).then_some(resting)
+    }
+
+    pub(super) fn find(&self, id: u64) -> Result<usize, usize> {
+        self.jobs.binary_search_by_key(&id, |job| job.id)
+    }
+
+    pub(super) fn add(&mut self, job: Job) {
+        let at = self.find(job.id).expect_err("each job has its own id");
+        self.jobs.insert(at, job);
+    }
+
+    pub(super) fn job(&mut self, id: u64) -> &mut Job {
+        let at = self.find(id).expect("the job has not ended");
+        &mut self.jobs[at]
+    }
+
+    pub(super) fn remove(&mut self, id: u64) -> Job {
+        let job = self.find(id).ok().and_then(|at| self.jobs.remove(at));
+        job.expect("a job ends once")
+    }
+
+    pub(super) fn may_be_dirty(&self) -> bool {
+        self.mappers > 0 && self.pages.loan() == State::Ex
+    }
+
+    /// Returns whether only the kernel's small size hides cached pages that lack a write's bytes.
+    pub(super) const fn hides_pages(&self) -> bool {
+        matches!(self.append, Append::Writing(_) | Append::Between(..))
+            || self.undropped_write.is_some()
+    }
+
+    /// Notes that the kernel has no page that lacks the bytes of this job.
+    pub(super) fn note_dropped(&mut self, id: u64) {
+        self.undropped_write.take_if(|write| *write == id);
+    }
+
+    /// Ends the append, unless a later job has continued it.
+    pub(super) fn end_append(&mut self, id: u64) {
+        if self.append == Append::Writing(id) {
+            self.append = Append::None;
+        }
+    }
+
+    pub(super) fn check(&self) {
+        let is_write = |id| {
+            self.find(id)
+                .is_ok_and(|at| self.jobs[at].write().is_some())
+        };
+        assert!(
+            self.undropped_write.is_none_or(is_write)
+                && !matches!(self.append, Append::Writing(id) if !is_write(id)),
+            "a write that has ended keeps no size from being raised"
+        );
+        assert!(
+            self.mappers <= self.handles && (self.mappers == 0 || self.pages.has_writers()),
+            "a writable mapping needs a handle that can write"
+        );
+        assert!(
+            !self.history.has_read || self.pages.loan() != State::Un,
+            "a read needs a loan"
+        );
+        assert!(
+            self.jobs.is_empty()
+                || !self.pages.is_idle()
+                || !self.size.is_idle()
+                || (self.jobs.iter()).all(|job| matches!(job.stage, Stage::Written(_))),
+            "a job waits for pages, for the size, or for the thread that watched its repair"
+        );
+    }
+}

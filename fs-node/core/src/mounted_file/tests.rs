@@ -1,0 +1,140 @@
+//! Tests the rules of a mounted file's state machine that the models in `tests/model/` do not reach.
+
+use core::ops::Range;
+
+use super::*;
+use crate::kernel_size::Attributes;
+use crate::{kernel_cache, kernel_size};
+
+const NOW: Moment = Moment {
+    time: Tick(1),
+    page_timing: kernel_cache::Timing::DEFAULT,
+    size_timing: kernel_size::Timing::DEFAULT,
+    is_shared: true,
+    is_paused: false,
+    has_stopped: false,
+    zeroing: Zeroing::Possible,
+};
+
+fn feed(file: &mut MountedFile, inputs: &[Input<'_>]) -> Vec<Output> {
+    let mut out = Vec::new();
+    for input in inputs {
+        file.step(&NOW, input.clone(), &mut out);
+    }
+    out
+}
+
+const fn arrived(id: u64, request: Request) -> Input<'static> {
+    Input::Arrived {
+        id,
+        thread: Some(7),
+        request,
+        seen: None,
+    }
+}
+
+const fn write(id: u64, bytes: Range<u64>) -> Input<'static> {
+    arrived(
+        id,
+        Request::Write(Write {
+            bytes,
+            route: Route::Cached,
+            appends: false,
+        }),
+    )
+}
+
+const fn write_back(id: u64, bytes: Range<u64>) -> Input<'static> {
+    arrived(
+        id,
+        Request::WriteBack {
+            bytes,
+            follows_pause: false,
+        },
+    )
+}
+
+const fn written(id: u64, bytes: Range<u64>) -> Input<'static> {
+    Input::Written {
+        id,
+        data: &[],
+        landed: Some(bytes),
+        patches: Vec::new(),
+    }
+}
+
+const OPEN: [Input<'_>; 2] = [arrived(1, Request::Open(Access::Map)), Input::Granted];
+
+fn opened(size: u64) -> MountedFile {
+    let (mut file, attributes) = (
+        MountedFile::default(),
+        Attributes {
+            size,
+            rights: [0; 3],
+        },
+    );
+    feed(
+        &mut file,
+        &[Input::LookedUp(
+            None,
+            Seen {
+                attributes,
+                is_first: true,
+            },
+        )],
+    );
+    feed(&mut file, &OPEN);
+    file
+}
+
+#[test]
+fn a_file_that_was_written_and_closed_is_small() {
+    let mut file = opened(0);
+    feed(
+        &mut file,
+        &[
+            write(2, 0..10_000),
+            Input::ready(2, None),
+            written(2, 0..10_000),
+            Input::Closed(Access::Map),
+        ],
+    );
+    assert!(file.active().is_none(), "{file:?}");
+    assert_eq!((file.loan(), file.size_max()), (State::Sh, 10_000));
+    assert!(size_of::<MountedFile>() <= 144);
+}
+
+#[test]
+fn a_write_back_casts_doubt_on_zeros_only_while_the_file_stays_open() {
+    let mut file = opened(100);
+    feed(
+        &mut file,
+        &[
+            write_back(2, 0..100),
+            Input::ready(2, None),
+            written(2, 0..100),
+        ],
+    );
+    let exposed = |mut file: MountedFile| {
+        feed(&mut file, &[write(3, 100..200)]);
+        file.last_page().may_have_zeroed(Some(7))
+    };
+    assert!(exposed(file.clone()));
+    feed(&mut file, &[Input::Closed(Access::Map)]);
+    feed(&mut file, &OPEN);
+    assert!(!exposed(file));
+}
+
+#[test]
+fn a_write_back_without_the_glock_needs_a_write_that_has_filled_its_page() {
+    let mut file = opened(8192);
+    feed(
+        &mut file,
+        &[Input::Evicted, Input::Revoked, write(2, 0..5000)],
+    );
+    let out = feed(
+        &mut file,
+        &[write_back(3, 0..4096), write_back(4, 4096..8192)],
+    );
+    assert_eq!(out, [Output::Answer(4, Err(Refusal::Late))]);
+}

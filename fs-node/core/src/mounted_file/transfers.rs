@@ -1,0 +1,276 @@
+//! Decides when a mounted file's reads, writes and resizes may touch the volume, and which cached pages must go before
+//! a write is answered. Here the rules for pages meet those for the size. `mod.rs` defines the terms.
+//!
+//! | the kernel may have | so |
+//! |---|---|
+//! | zeroed a write's bytes in a cut | a write with zeros there is refused |
+//! | zeroed real data in the gap before a write | the pages around the gap are dropped |
+//! | filled pages for a write while its size is too large | those pages are dropped |
+//! | pages that lack a write's bytes behind its size | the size is not raised until they are dropped |
+
+use alloc::vec::Vec;
+use core::ops::Range;
+
+use super::event::{Exposed, Output, Refusal, Request, Route, Seen, Write, Zeroing};
+use super::last_page::PAGE;
+use super::plan::{Action, Plan};
+use super::sizes::result_of;
+use super::state::{Ends, Job, Landing, Stage};
+use super::turn::Turn;
+use crate::kernel_cache::{self as pages, Patch};
+use crate::kernel_size::{self as size, Need, Thread};
+
+impl Turn<'_> {
+    /// Gives work to the thread that has taken up a job, unless the job has to wait or fail.
+    pub(super) fn ready(&mut self, id: u64, seen: Option<Seen>, data: &[u8], exposed: Exposed) {
+        match self.file.job(id).request.clone() {
+            Request::Read(_) => {
+                self.file.history.has_read = true;
+                self.see(seen);
+                if self.admit(id, Need::Pages) {
+                    self.out.push(Output::Proceed);
+                }
+            }
+            Request::Resize => {
+                self.step_size(size::Input::Locked);
+                self.see(seen);
+                if self.admit(id, Need::Change) {
+                    self.step_size(size::Input::Changing);
+                    self.out.push(Output::Proceed);
+                }
+            }
+            Request::Write(_) if self.has_lost_bytes(id, exposed) => {
+                self.refuse(id, Refusal::Retry)
+            }
+            Request::Write(write) => {
+                self.step_size(size::Input::Locked);
+                self.see(seen);
+                if self
+                    .need_of(&write, data)
+                    .is_none_or(|need| self.admit(id, need))
+                {
+                    self.begin_write(id, &write);
+                }
+            }
+            Request::WriteBack { bytes, .. } => {
+                let zeroed_to = match self.file.history.last_page.is_absent(bytes.end) {
+                    true => bytes.end,
+                    false => bytes.end.next_multiple_of(PAGE),
+                };
+                self.out.push(Output::Apply(Plan {
+                    offset: bytes.start,
+                    may_be_missed: false,
+                    action: Action::WriteBack { zeroed_to },
+                }));
+            }
+            Request::Correction(call) => {
+                self.offer_correction(id, call, seen.expect("a correction reads the attributes"));
+            }
+            _ => unreachable!("no other job waits for `Ready`"),
+        }
+    }
+
+    /// Returns what a write needs of the kernel's size. A write past the cache needs nothing, unless there was a cut.
+    fn need_of(&self, write: &Write, data: &[u8]) -> Option<Need> {
+        let (cuts, Range { start, end }) = (self.file.size.cuts(), write.bytes.clone());
+        if write.route != Route::Cached {
+            return cuts.map(|_| Need::Change);
+        }
+        // Nothing tells the program's zeros from a cut's: another node may have had the file since the kernel's copy.
+        let index = |at: u64| (at.clamp(start, end) - start) as usize;
+        let cleared = cuts.map(|(first, last)| index(first)..index(last.next_multiple_of(PAGE)));
+        let has_zeros = cleared.is_some_and(|part| data[part].contains(&0));
+        Some(Need::Write { end, has_zeros })
+    }
+
+    /// Returns whether the kernel's size lets a job go on. If not, refuses the job, or lets it wait with the loan kept.
+    fn admit(&mut self, id: u64, need: Need) -> bool {
+        let thread = self.file.job(id).thread;
+        match self
+            .file
+            .size
+            .verdict(self.now.time, thread, need)
+            .map(result_of)
+        {
+            Some(Ok(())) => return true,
+            Some(Err(refusal)) => self.refuse(id, refusal),
+            None => {
+                self.file.pages.defer(id);
+                self.await_size(id, Stage::AwaitsSize, need);
+                self.wake_pages();
+            }
+        }
+        false
+    }
+
+    /// Fails a job whose turn has come.
+    pub(super) fn refuse(&mut self, id: u64, refusal: Refusal) {
+        let Some(write) = self.file.job(id).write() else {
+            self.answer(id, Err(refusal));
+            return self.step_pages(pages::Input::Served(id));
+        };
+        // An error makes the kernel discard the write's pages, even if dirty, so have them written back first.
+        let patches = Vec::from([Patch::dropping(write.bytes.clone())]);
+        self.file.end_append(id);
+        self.repair(id, Landing::Refused(refusal), patches);
+    }
+
+    fn begin_write(&mut self, id: u64, write: &Write) {
+        let (file, is_cached) = (&mut *self.file, write.route == Route::Cached);
+        let Job {
+            is_suspect,
+            follows,
+            ..
+        } = *file.job(id);
+        let may_lack = !is_cached || file.history.last_page.exposed_by(id).is_some();
+        file.undropped_write = (file.history.had_pages && may_lack).then_some(id);
+        self.out.push(Output::Apply(Plan {
+            offset: write.bytes.start,
+            may_be_missed: is_suspect
+                || file.size.cuts().is_some()
+                || write.route == Route::Uncached,
+            action: match write.appends {
+                true => Action::Append { is_cached, follows },
+                false => Action::Overwrite,
+            },
+        }));
+        self.step_size(size::Input::Changing);
+    }
+
+    /// Notes the size that the kernel will derive from a write, and has the pages dropped that may be wrong now.
+    pub(super) fn written(
+        &mut self,
+        id: u64,
+        data: &[u8],
+        landed: Option<Range<u64>>,
+        mut patches: Vec<Patch>,
+    ) {
+        let job = self.file.job(id);
+        let (thread, Some(write)) = (job.thread, job.write().cloned()) else {
+            return self.repair(id, Landing::Plain, patches);
+        };
+        let mut ends = Ends::default();
+        if let Some(landed) = landed {
+            ends.kernel = write.bytes.start + (landed.end - landed.start);
+            ends.file = landed.end;
+            let (page, zeroing) = (&mut self.file.history.last_page, self.now.zeroing);
+            page.note_written(id, thread, &write);
+            if landed == write.bytes {
+                patches.extend(page.drop_exposed(id, &landed, data, zeroing));
+            }
+        }
+        patches.extend(self.zeroed_by(&write));
+        self.step_size(size::Input::Changed {
+            thread,
+            kernel_end: ends.kernel,
+            file_end: ends.file,
+        });
+        patches.extend(self.filled_by(&write));
+        if self.may_continue(&write, ends) {
+            self.hold_for_next_part(id, ends, patches);
+        } else if ends.kernel == ends.file {
+            self.file.end_append(id);
+            self.repair(id, Landing::Plain, patches);
+        } else {
+            self.repair(id, Landing::Misplaced(ends), patches);
+        }
+    }
+
+    /// Returns patches that make the kernel drop the pages that it may have zeroed for this write.
+    ///
+    /// If a write begins past the kernel's size, the kernel first zeroes the gap in its pages. While it waits for a
+    /// page that a read has locked, the daemon may raise the size, so the kernel then zeroes real data. The patches
+    /// cannot restore that data in a write-back, because the zeros look like a program's stores through a mapping.
+    fn zeroed_by(&mut self, write: &Write) -> Vec<Patch> {
+        let old = self
+            .file
+            .raised_from
+            .take_if(|_| write.route == Route::Cached);
+        let start = write.bytes.start;
+        let Some((least, most)) = old.filter(|&(least, _)| least < start) else {
+            return Vec::new();
+        };
+        let offsets = [least, most.min(start), start].into_iter();
+        let partial = offsets.filter(|offset| !offset.is_multiple_of(PAGE));
+        partial.map(|at| Patch::dropping(at..at + 1)).collect()
+    }
+
+    /// Returns a patch that makes the kernel drop the pages that this write has filled, if its size may be too large.
+    /// A read of those pages would send no request, and so would not correct the size.
+    fn filled_by(&self, write: &Write) -> Option<Patch> {
+        let pages = write.bytes.start.next_multiple_of(PAGE)..write.bytes.end / PAGE * PAGE;
+        let has_filled = write.route == Route::Cached && !pages.is_empty();
+        (has_filled && self.file.size.may_be_too_large()).then(|| Patch::dropping(pages))
+    }
+
+    /// Has the cached pages under `patches` dropped, if there are any. [`Self::answer_write`] follows.
+    pub(super) fn repair(&mut self, id: u64, landing: Landing, patches: Vec<Patch>) {
+        self.file.job(id).stage = Stage::Written(landing);
+        self.step_pages(pages::Input::Written { id, patches });
+    }
+
+    pub(super) fn answer_write(&mut self, id: u64) {
+        let (landing, is_stalled) = match self.file.job(id).stage {
+            Stage::Written(landing) => (landing, false),
+            Stage::Repairing(landing) => (landing, true),
+            _ => unreachable!("the write is over"),
+        };
+        self.file.history.last_page.note_answer(id, is_stalled);
+        match landing {
+            Landing::Refused(refusal) => self.answer(id, Err(refusal)),
+            Landing::Plain => self.answer(id, Ok(())),
+            Landing::Misplaced(ends) => self.correct_misplaced(id, ends),
+            Landing::Partial(ends) => self.await_next_part(id, ends),
+        }
+    }
+
+    /// Notes a job's arrival, on a kernel whose write-backs zero the last page.
+    pub(super) fn watch_last_page(&mut self, id: u64, thread: Thread, request: &Request) {
+        let file = &mut *self.file;
+        let may_be_dirty = file.may_be_dirty() && file.history.had_pages;
+        let page = &mut file.history.last_page;
+        match request {
+            Request::Read(_) => page.note_reader(thread),
+            Request::Write(write) if write.route == Route::Cached => {
+                page.note_write(id, &write.bytes, file.size.bounds().1, may_be_dirty);
+            }
+            Request::WriteBack { bytes, .. } => {
+                let hits_write = page.note_write_back(bytes.end);
+                self.note_zeroing(hits_write);
+            }
+            _ => {}
+        }
+    }
+
+    /// Returns whether a write-back seems to have zeroed a write's bytes for good.
+    fn has_lost_bytes(&mut self, id: u64, exposed: Exposed) -> bool {
+        let thread = self.file.job(id).thread;
+        let page = &mut self.file.history.last_page;
+        if exposed == Exposed::Restored {
+            let hits_write = page
+                .exposed_by(id)
+                .is_some_and(|it| page.note_zeroed(it.start));
+            self.note_zeroing(hits_write);
+            return false;
+        }
+        exposed == Exposed::Blank && page.may_have_zeroed(thread)
+    }
+
+    fn note_zeroing(&mut self, hits_write: bool) {
+        if hits_write && self.now.zeroing != Zeroing::Proven {
+            self.out.push(Output::ZeroingProven);
+        }
+    }
+
+    /// Notes that a read is about to fill pages.
+    pub(super) fn note_fill(&mut self, bytes: &Range<u64>) {
+        let page = &mut self.file.history.last_page;
+        // The read shows that the old page is gone, so a larger size cannot expose its zeros.
+        let is_read = |exposed: Range<u64>| bytes.contains(&(exposed.start / PAGE * PAGE));
+        (self.file.undropped_write).take_if(|id| page.exposed_by(*id).is_some_and(is_read));
+        if page.note_fill(bytes) {
+            // The last write then counts as another node's, so the read waits until the daemon has raised the size.
+            self.step_size(size::Input::Revoked);
+        }
+    }
+}

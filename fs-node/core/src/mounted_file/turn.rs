@@ -1,0 +1,96 @@
+//! One step of the state machine for a mounted file, and how it passes work to the machines for pages and for the size.
+//!
+//! An output of one inner machine often causes an input to the other. Those outputs queue here, so that each rule runs
+//! to its end before the next one begins. `mod.rs` defines the terms.
+
+use alloc::collections::VecDeque;
+use alloc::vec::Vec;
+
+use super::event::{Moment, Output, Refusal, Request};
+use super::state::{Active, Job};
+use crate::{kernel_cache as pages, kernel_size as size};
+
+pub(super) struct Turn<'a> {
+    pub(super) file: &'a mut Active,
+    pub(super) now: &'a Moment,
+    pub(super) out: &'a mut Vec<Output>,
+    pending: VecDeque<Inner>,
+}
+
+enum Inner {
+    Pages(pages::Output),
+    Size(size::Output),
+}
+
+impl<'a> Turn<'a> {
+    pub(super) const fn new(
+        file: &'a mut Active,
+        now: &'a Moment,
+        out: &'a mut Vec<Output>,
+    ) -> Self {
+        let pending = VecDeque::new();
+        Self {
+            file,
+            now,
+            out,
+            pending,
+        }
+    }
+
+    /// Follows the inner machines' outputs until they have no more.
+    pub(super) fn finish(mut self) {
+        while let Some(output) = self.pending.pop_front() {
+            match output {
+                Inner::Pages(output) => self.follow_pages(output),
+                Inner::Size(output) => self.follow_size(output),
+            }
+        }
+        // A running correction hears of this with its next input, for which it has a timer. An idle one has no outputs.
+        if self.file.size.is_idle() {
+            self.report_hidden_pages();
+        }
+        self.file.check();
+    }
+
+    /// Ends a job.
+    pub(super) fn answer(&mut self, id: u64, result: Result<(), Refusal>) {
+        self.file.remove(id);
+        self.out.push(Output::Answer(id, result));
+    }
+
+    pub(super) fn step_pages(&mut self, input: pages::Input) {
+        let mut outputs = Vec::new();
+        self.file.pages.set_paused(self.now.is_paused);
+        self.file.pages.step(self.now.time, input, &mut outputs);
+        self.pending.extend(outputs.into_iter().map(Inner::Pages));
+    }
+
+    /// Lets the machine for pages act on the time, or on a change that was made through one of its methods.
+    pub(super) fn wake_pages(&mut self) {
+        self.step_pages(pages::Input::Timer);
+    }
+
+    pub(super) fn step_size(&mut self, input: size::Input) {
+        self.report_hidden_pages();
+        self.feed_size(input);
+    }
+
+    fn report_hidden_pages(&mut self) {
+        let is_hidden = self.file.hides_pages();
+        if is_hidden != self.file.size.is_hidden() {
+            self.feed_size(size::Input::Hidden(is_hidden));
+        }
+    }
+
+    fn feed_size(&mut self, input: size::Input) {
+        let file = &mut *self.file;
+        let (bounds, mut outputs) = (file.size.bounds(), Vec::new());
+        file.size.step(self.now.time, input, &mut outputs);
+        let raises = |it: &size::Output| matches!(*it, size::Output::Raise(to) if to != bounds.1);
+        let is_read = |job: &Job| matches!(job.request, Request::Read(_));
+        if outputs.iter().any(raises) && (file.history.has_read || file.jobs.iter().any(is_read)) {
+            file.raised_from = Some(bounds);
+        }
+        self.pending.extend(outputs.into_iter().map(Inner::Size));
+    }
+}
