@@ -4,18 +4,19 @@
 //! to check a directory's permissions before it uses a name there (a *search*), so it waits until the stale names are
 //! dropped (`directories.rs`). It also waits until the kernel's cached size and permissions are corrected (`sizes.rs`).
 
+use dlm_locks::glocks::Holder;
 use fs_core::gfs2::Error;
 use fs_core::gfs2::attribute::{self, SetMode};
 use fs_core::gfs2::disk::{Dinode, DinodeFlags, FileType};
 use fs_core::kernel_names as names;
-use fs_core::kernel_size::{Input, Need, Verdict};
+use fs_core::mounted_file::{Input, Request, Use};
 use rustix::fs::IFlags;
 
 use super::daemon::{Call, Daemon};
 use super::fuse::readers::resume_reading;
 use super::growth::GROW;
 use super::inodes::{ENOENT, ESTALE, Errno, Reply};
-use super::sizes::result_of;
+use super::jobs::Job;
 use crate::filesystem::vfs::SetAttributes;
 
 const ACLS: [&[u8]; 2] = [b"system.posix_acl_access", b"system.posix_acl_default"];
@@ -39,38 +40,68 @@ impl Daemon {
 }
 
 enum Progress {
-    /// The attributes can be sent. The flag says whether the kernel may cache them.
-    Ready(Dinode, bool),
+    /// The attributes were read. The flag says whether the inode's names allow the kernel to cache them.
+    Read(Holder, Dinode, bool),
+    /// Another node has freed the inode, and these were its last attributes.
+    Removed(Dinode),
     /// The kernel may have stale names of this directory.
     NeedsNames,
-    /// The size or permissions that the kernel has cached must be corrected before these attributes are sent.
-    NeedsSize(Dinode),
 }
 
 impl Call {
     /// Serves GETATTR. `reply` gets the attributes, and whether the kernel may cache them.
     pub(super) fn attributes(self, has_searched: bool, reply: Reply<(Dinode, bool)>) {
-        let read = self.read_attributes(has_searched);
-        resume_reading();
-        let (daemon, inode) = (self.daemon.clone(), self.inode.clone());
-        match read {
-            Ok(Progress::Ready(dinode, may_cache)) => reply(Ok((dinode, may_cache))),
+        let result = match self.read_attributes(has_searched) {
+            Ok(Progress::Read(holder, dinode, may_cache)) => {
+                return self.send_attributes(holder, dinode, may_cache, reply);
+            }
+            Ok(Progress::Removed(last)) => Ok((last, false)),
             Ok(Progress::NeedsNames) => {
-                let need = (inode.number, names::Need::Search);
-                daemon.await_names(need, |verdict| match verdict {
+                resume_reading();
+                let (daemon, need) = (
+                    self.daemon.clone(),
+                    (self.inode.number, names::Need::Search),
+                );
+                return daemon.await_names(need, |verdict| match verdict {
                     names::Verdict::Go => self.spawn(|call| call.attributes(true, reply)),
                     names::Verdict::Fail => reply(Err(ESTALE)),
                 });
             }
-            Ok(Progress::NeedsSize(dinode)) => {
-                let mut state = inode.state();
-                state.await_size(&daemon, (self.caller, Need::Answer), move |verdict| {
-                    reply(self.after_correction(verdict, dinode));
-                });
-                daemon.act_on_size(&inode, state);
-            }
-            Err(errno) => reply(Err(errno)),
+            Err(errno) => Err(errno),
+        };
+        resume_reading();
+        reply(result);
+    }
+
+    /// Answers with attributes that were read under `holder`, once the kernel's size and permissions agree with them.
+    fn send_attributes(
+        &self,
+        holder: Holder,
+        dinode: Dinode,
+        may_cache: bool,
+        reply: Reply<(Dinode, bool)>,
+    ) {
+        let (daemon, request) = (&self.daemon, Request::Size(Use::Attributes));
+        let (id, thread) = (daemon.new_id(), self.caller.thread());
+        let mut steps = daemon.steps(&self.inode);
+        let seen = Some(steps.state.see(&dinode));
+        let work = steps.step(Input::Arrived {
+            id,
+            thread,
+            request,
+            seen,
+        });
+        if work.is_none() {
+            steps.keep(id, Job::Attributes(Box::new(dinode), reply));
+            return steps.act();
         }
+        steps.state.note_sent(&dinode);
+        steps.state.has_attributes = true;
+        let has_fetches = (daemon.inodes.places.lock()).has_fetch(self.inode.number, None);
+        steps.act();
+        drop(holder);
+        resume_reading();
+        reply(Ok((dinode, may_cache && !has_fetches)));
     }
 
     /// Reads the attributes. `has_searched` means that the names which were stale at the request's arrival are gone.
@@ -81,33 +112,21 @@ impl Call {
         let read = self.read_dinode();
         let is_directory = || self.inode.state().sent.iter().all(Dinode::is_directory);
         let is_searchable = !is_directory() || daemon.names().is_searchable(number);
-        let (_holder, dinode) = match read {
-            Ok(_) | Err(ENOENT) if !is_searchable && !has_searched => {
-                return Ok(Progress::NeedsNames);
-            }
-            Ok(read) => read,
+        match read {
+            Ok(_) | Err(ENOENT) if !is_searchable && !has_searched => Ok(Progress::NeedsNames),
+            Ok((holder, dinode)) => Ok(Progress::Read(
+                holder,
+                daemon.with_times(dinode),
+                is_searchable,
+            )),
             // The kernel does not report the use of a working directory or an open pipe, so another node can free its
             // inode. The program then gets the last attributes, with no links.
             Err(errno @ (ENOENT | ESTALE)) => {
                 let last = self.attributes_after_removal().ok_or(errno)?;
-                return Ok(Progress::Ready(last, false));
+                Ok(Progress::Removed(last))
             }
-            Err(errno) => return Err(errno),
-        };
-        let (dinode, mut state, now) =
-            (daemon.with_times(dinode), self.inode.state(), daemon.now());
-        state.step_size(now, Input::Heard(self.caller.thread()));
-        state.note_on_disk(now, &dinode);
-        let progress = if state.size.verdict(now, None, Need::Answer).is_some() {
-            state.note_sent(&dinode);
-            state.has_attributes = true;
-            let has_fetches = daemon.inodes.places.lock().has_fetch(number, None);
-            Progress::Ready(dinode, is_searchable && !has_fetches)
-        } else {
-            Progress::NeedsSize(dinode)
-        };
-        daemon.act_on_size(&self.inode, state);
-        Ok(progress)
+            Err(errno) => Err(errno),
+        }
     }
 
     /// Returns the last attributes of an inode that another node has removed, unless it is a regular file or a symlink.
@@ -118,30 +137,13 @@ impl Call {
         Some(Dinode { links: 0, ..last })
     }
 
-    /// Builds the answer to a GETATTR that has waited for a correction of the cached size. The attributes may be
-    /// outdated by now, so they are only for the program, and the kernel must not cache them.
-    fn after_correction(&self, verdict: Verdict, dinode: Dinode) -> Result<(Dinode, bool), Errno> {
-        let (daemon, mut state) = (&self.daemon, self.inode.state());
-        state.note_sent(&dinode);
-        if verdict == Verdict::Unreachable && state.handles == 0 {
-            state.step_size(daemon.now(), Input::Assumed);
-            daemon.act_on_size(&self.inode, state);
-            return Ok((dinode, false));
-        }
-        drop(state);
-        daemon.kernel().drop_attributes(self.inode.number);
-        result_of(verdict).map(|()| (dinode, false))
-    }
-
     /// If another node may have changed an open file, keeps the file's glock on this node for a short time (a *loan*,
     /// see `pages.rs`). A program's `stat` and its following `read` then find the file in the same state.
     fn hold_for_read(&self) -> Result<(), Errno> {
-        let state = self.inode.state();
-        if state.handles == 0 || state.pages.has_writers() || state.size.is_current() {
+        if !self.inode.state().file.expects_read() {
             return Ok(());
         }
-        drop(state);
-        self.daemon.hold_loan(self.inode.number).map(drop)
+        self.daemon.wait_for(&Request::Loan, &[self.inode.number])
     }
 
     /// The kernel caches the attributes in a change's answer even after an invalidation, so this also tells `sizes.rs`.

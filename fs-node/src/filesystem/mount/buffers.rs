@@ -50,10 +50,17 @@ pub(super) struct DirtyPages {
     readers: Vec<(Caller, Instant)>,
 }
 
+impl DirtyPages {
+    /// Returns whether no invalidation is running, and the next one need not wait.
+    pub(super) const fn is_idle(&self) -> bool {
+        self.dropping == 0 && self.readers.is_empty()
+    }
+}
+
 impl Daemon {
     pub(super) fn note_write_back(&self, number: u64, request: u64) {
         if let Some(inode) = self.inodes.get(number) {
-            inode.state().dirty.last_written_back = request;
+            inode.state().busy().dirty.last_written_back = request;
         }
     }
 
@@ -61,7 +68,8 @@ impl Daemon {
     pub(super) fn dropping_pages(&self, inode: &Inode, work: impl FnOnce()) {
         let copying = self.buffers.copying.write();
         let readers = {
-            let dirty = &mut inode.state().dirty;
+            let mut state = inode.state();
+            let dirty = &mut state.busy().dirty;
             dirty.dropping += 1;
             dirty.readers.clone()
         };
@@ -72,7 +80,8 @@ impl Daemon {
             }
         }
         work();
-        let dirty = &mut inode.state().dirty;
+        let mut state = inode.state();
+        let dirty = &mut state.busy().dirty;
         dirty.dropping -= 1;
         dirty.last_dropped = dirty.last_written_back;
     }
@@ -81,7 +90,7 @@ impl Daemon {
 impl Call {
     /// Notes an uncached read as it arrives. Returns the id of a request sent before the read's buffer was pinned.
     pub(super) fn request_before_pin(&self) -> u64 {
-        let opened = self.inode.state().opened;
+        let opened = self.inode.state().busy().opened;
         let mut readers = locked(&self.daemon.buffers.readers);
         if readers.len() >= READERS_MAX {
             readers.clear();
@@ -107,10 +116,10 @@ impl Call {
                 files.retain(|file| mapped.contains(&file.number));
             }
             // Check `dropping` first: an invalidation that ends between the two checks then shows in `last_dropped`.
-            let is_dropping = files.iter().any(|it| it.state().dirty.dropping > 0);
+            let is_dropping = files.iter().any(|it| it.state().busy().dirty.dropping > 0);
             let is_lost = files
                 .iter()
-                .any(|it| it.state().dirty.last_dropped > before_pin);
+                .any(|it| it.state().busy().dirty.last_dropped > before_pin);
             if data.is_empty() || !is_lost && !is_dropping {
                 files.iter().for_each(|it| self.note_reader(it, before_pin));
                 return reply(Ok(data));
@@ -128,7 +137,8 @@ impl Call {
 
     /// Adds the caller to the file's `readers` if its buffer may have been written back, and removes outdated entries.
     fn note_reader(&self, file: &Inode, before_pin: u64) {
-        let dirty = &mut file.state().dirty;
+        let mut state = file.state();
+        let dirty = &mut state.busy().dirty;
         let is_due = |it: &(Caller, Instant)| it.1.elapsed() < ASLEEP_MAX;
         let is_other = |it: &(Caller, Instant)| it.0.pid != self.caller.pid;
         let stays = |it: &(Caller, Instant)| is_due(it) && (is_other(it) || it.0.pid == 0);

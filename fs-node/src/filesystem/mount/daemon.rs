@@ -84,6 +84,7 @@ pub(super) struct Daemon {
     pub(super) mount_point: PathBuf,
     /// Whether other nodes can change the volume.
     pub(super) is_shared: bool,
+    pub(super) timing: Timing,
     pub(super) inodes: Arc<Inodes>,
     pub(super) locks: FileLocks,
     pub(super) users: Users,
@@ -129,10 +130,11 @@ impl Daemon {
         let filesystem = Arc::clone(&node.inner().filesystem);
         let is_shared = node.sharing() == Sharing::Cluster;
         let hold = u64::try_from(options.hold.as_micros()).unwrap_or(u64::MAX);
-        let inodes = Inodes::new(Timing {
+        let inodes = Inodes::default();
+        let timing = Timing {
             hold: if is_shared { hold } else { 0 },
             ..Timing::DEFAULT
-        });
+        };
         if is_shared {
             filesystem.directory_turn.get_or_init(|| options.hold);
         }
@@ -148,6 +150,7 @@ impl Daemon {
             options,
             mount_point: at.into(),
             is_shared,
+            timing,
             inodes: Arc::new(inodes),
             locks,
             users: Users::default(),

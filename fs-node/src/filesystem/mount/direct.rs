@@ -9,14 +9,23 @@ use std::sync::Arc;
 use std::sync::mpsc::channel;
 
 use dlm_locks::Owner;
-use fs_core::kernel_size::{Input, Need};
+use fs_core::mounted_file::{Input, Request, Use};
 
-use super::daemon::Call;
+use super::daemon::{Call, Daemon};
 use super::files::bypasses_cache;
-use super::inodes::{EIO, Errno, Job, Reply, Write};
-use super::pages::JobGuard;
+use super::inodes::{EIO, Errno, Inode, Reply};
+use super::jobs::{Job, Write};
 use crate::filesystem::cache::CachedInode;
 use crate::filesystem::vfs::{WriteKind, WritePosition};
+
+/// Ends the job of a direct write when it is dropped, so that no error leaves its pages blocked.
+struct Bypass<'a>(&'a Arc<Daemon>, &'a Arc<Inode>, u64);
+
+impl Drop for Bypass<'_> {
+    fn drop(&mut self) {
+        self.0.step(self.1, Input::Served(self.2));
+    }
+}
 
 impl Call {
     /// Starts an uncached read, through a handle that now has these flags.
@@ -39,25 +48,14 @@ impl Call {
     /// Reads the bytes. `bypasses_cache` is true for a `FOPEN_DIRECT_IO` handle, false for mere `O_DIRECT`.
     fn read_direct(&self, bytes: &Range<u64>, bypasses_cache: bool) -> Result<Vec<u8>, Errno> {
         let (daemon, owner) = (&self.daemon, self.owner);
-        // Before Linux 6.6, such a read would miss dirty mapped pages. Waiting for a bypass gets them written back.
+        // Before Linux 6.6, such a read would miss dirty mapped pages. Dropping them gets them written back.
         if bypasses_cache && !daemon.abilities().maps_any_handle {
-            let (done, dropped) = channel();
-            let reply = Box::new(move |it: Result<JobGuard, Errno>| {
-                let _ = done.send(it.map(drop));
-            });
-            daemon.submit(self.inode.number, Job::Bypass(bytes.clone(), reply));
-            dropped.recv().unwrap_or(Err(EIO))?;
+            daemon.wait_for(&Request::Drop(bytes.clone()), &[self.inode.number])?;
         }
         let (fresh, (done, sized)) = (daemon.read_if_outdated(owner, &self.inode), channel());
-        let mut state = self.inode.state();
-        if let Some((_holder, dinode)) = &fresh {
-            state.note_on_disk(daemon.now(), dinode);
-        }
-        // Wait until the kernel's size is corrected. This read does not need that, but the program's next calls do.
-        state.await_size(daemon, (self.caller, Need::Pages), move |_| drop(done));
-        daemon.act_on_size(&self.inode, state);
-        drop(fresh);
-        let _: Result<(), _> = sized.recv();
+        let reply = Box::new(move |result| _ = done.send(result));
+        daemon.with_size(&self.inode, (self.caller, Use::Read), fresh, reply);
+        sized.recv().unwrap_or(Err(EIO))?;
         let (file, offset, len) = (self.pin()?, bytes.start, (bytes.end - bytes.start) as usize);
         if !daemon.options.async_direct_io {
             return daemon.read_to_vec(owner, &file, offset, len);
@@ -70,20 +68,26 @@ impl Call {
 
     pub(super) fn write_past_cache(self, write: Write, reply: Reply<u32>) {
         let (daemon, number) = (Arc::clone(&self.daemon), self.inode.number);
-        let bytes = write.bytes();
-        let begin = move |bypass: Result<JobGuard, Errno>| match bypass {
-            Ok(bypass) => self.spawn(move |call| reply(call.write_direct(&write, bypass))),
-            Err(errno) => reply(Err(errno)),
-        };
-        daemon.submit(number, Job::Bypass(bytes, Box::new(begin)));
+        let (caller, request) = (self.caller, Request::DirectWrite(write.bytes()));
+        daemon.submit(
+            caller,
+            number,
+            request,
+            Job::DirectWrite(self, write, reply),
+        );
     }
 
-    fn write_direct(&self, write: &Write, bypass: JobGuard) -> Result<u32, Errno> {
-        let (owner, file, bytes) = (self.owner, self.pin()?, write.bytes());
-        // The kernel may later raise its size to this write's end, even if another node has truncated the file by then.
-        (self.daemon).step_size(&self.inode, Input::DirectBegun(bytes.end));
+    /// Serves a direct write, as the job `id` of its file's state machine.
+    pub(super) fn write_direct(
+        &self,
+        (inode, id): (&Arc<Inode>, u64),
+        write: &Write,
+    ) -> Result<u32, Errno> {
+        let bypass = Bypass(&self.daemon, inode, id);
+        let (owner, file) = (self.owner, self.pin()?);
         let written = self.apply(owner, &file, write);
-        self.drop_outdated(&bytes, bypass);
+        drop(bypass);
+        self.drop_outdated();
         let written = written?;
         if write.kind == WriteKind::Durable {
             self.filesystem().sync_file(owner, file.number())?;
@@ -103,17 +107,14 @@ impl Call {
         Ok(filesystem.write_from_kernel(owner, file, at, &write.data, WriteKind::Direct)?)
     }
 
-    /// Ends a direct write, and drops the attributes that the kernel cached before it. The kernel drops them by itself
-    /// only if the system call waits for the write.
-    fn drop_outdated(&self, bytes: &Range<u64>, bypass: JobGuard) {
+    /// Drops the attributes that the kernel cached before a direct write. The kernel drops them by itself only if the
+    /// system call waits for the write.
+    fn drop_outdated(&self) {
         let (daemon, inode) = (&self.daemon, &self.inode);
-        let mut state = inode.state();
-        let ended = Input::DirectEnded(self.caller.thread(), bytes.end);
-        state.step_size(daemon.now(), ended);
+        let state = inode.state();
         let sent = state.attributes_sent;
         let has_attributes = state.attributes_dropped != sent;
-        daemon.act_on_size(inode, state);
-        drop(bypass);
+        drop(state);
         if has_attributes {
             daemon.kernel().drop_attributes(inode.number);
             inode.state().attributes_dropped = sent;

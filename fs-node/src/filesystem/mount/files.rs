@@ -2,7 +2,7 @@
 //!
 //! Each handle has a *pin*, which keeps all nodes from freeing its inode. An open waits until the kernel's cached
 //! file size is up to date (`sizes.rs`). An open for writing also waits for a *loan* in EX, which keeps the file's
-//! glock (cluster lock) on this node while the kernel may cache pages. A *job* is a request queued in `pages.rs`.
+//! glock (cluster lock) on this node while the kernel may cache pages. A *job* is a request queued in `machine.rs`.
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -11,11 +11,11 @@ use std::time::Duration;
 use dlm_locks::State;
 use fs_core::gfs2::disk::DinodeFlags;
 use fs_core::gfs2::namespace::{Content, New};
-use fs_core::kernel_cache::Input;
-use fs_core::kernel_size as size;
+use fs_core::mounted_file::{Access, Input, Request, Use};
 
-use super::daemon::{Call, Daemon, poll_until};
-use super::inodes::{ENOENT, ESTALE, Errno, Job, Reply};
+use super::daemon::{Call, Daemon};
+use super::inodes::{ENOENT, ESTALE, Errno, Reply};
+use super::jobs::Job;
 use super::names::Entry;
 use crate::filesystem::cache::CachedInode;
 use crate::filesystem::locked;
@@ -47,17 +47,18 @@ impl Call {
         };
         let (daemon, this) = (&self.daemon, self.clone());
         let fresh = daemon.read_if_outdated(self.owner, &self.inode);
-        daemon.with_size(&self.inode, (self.caller, fresh), move |done| match done {
+        let open = Box::new(move |sized| match sized {
             Ok(()) => this.open_pinned(pin, flags, reply),
             Err(errno) => reply(Err(errno)),
         });
+        daemon.with_size(&self.inode, (self.caller, Use::Open), fresh, open);
     }
 
     /// Starts a trylock of the glock in EX if the first read will have to update the access time. That saves the read a
     /// round trip.
     fn prepare_access(&self) {
         let (filesystem, mut state) = (self.filesystem(), self.inode.state());
-        let is_first = state.pages.loan() == State::Un && !state.is_contended();
+        let is_first = state.file.loan() == State::Un && !state.is_contended();
         let is_due = is_first && self.daemon.options.atime;
         let sent = state.sent.as_ref().filter(|_| is_due);
         let request = sent.and_then(|dinode| filesystem.try_for_access(self.owner, dinode));
@@ -89,33 +90,23 @@ impl Call {
         }
         handle |= u64::from(asks_for_sync(flags)) * SYNCS;
         handle |= u64::from(flags & libc::O_ACCMODE == libc::O_RDWR) * MAPS;
-        let mut state = self.inode.state();
-        if state.handles == 0 {
-            state.opened = self.caller.request;
-            state.step_size(self.daemon.now(), size::Input::Unused);
-        }
-        state.handles += 1;
-        self.daemon.act_on_size(&self.inode, state);
         let (daemon, inode) = (Arc::clone(&self.daemon), Arc::clone(&self.inode));
         let opener = self.caller.pid;
         let opened: Reply<()> = Box::new(move |result| {
             let mut state = inode.state();
-            state.handles -= u32::from(result.is_err());
             if result.is_ok() {
                 state.pins.push(pin);
-                state.openers.insert(handle, opener);
+                state.busy().openers.insert(handle, opener);
                 if handle & MAPS != 0 {
-                    state.mappers += 1;
                     locked(&daemon.inodes.mappable).insert(inode.number, Arc::clone(&inode));
                 }
             }
             drop(state);
             reply(result.map(|()| handle));
         });
-        match can_write(flags) {
-            true => self.daemon.submit(self.inode.number, Job::Open(opened)),
-            false => opened(Ok(())),
-        }
+        let (request, job) = (Request::Open(access_of(handle)), Job::Wait(opened));
+        self.daemon
+            .submit(self.caller, self.inode.number, request, job);
     }
 
     pub(super) fn create(
@@ -183,7 +174,8 @@ impl Call {
             return reply(Err(Errno(libc::EISDIR)));
         }
         // Refuse an open file too: the kernel would set its size from this answer, unlocked, and cut off cached pages.
-        let is_unused = matches!(self.for_inode(number), Ok(it) if it.inode.state().handles == 0);
+        let is_unused =
+            matches!(self.for_inode(number), Ok(it) if !it.inode.state().file.is_open());
         let may_open = |(_, parent)| self.caller.may_open(&parent, dinode);
         let is_allowed = is_unused && self.read_dinode().is_ok_and(may_open);
         let (pin, file) = match self.pin_child(number, Some(name)) {
@@ -306,27 +298,18 @@ impl Call {
             let result = owner.and_then(|owner| {
                 let call = self.for_task(owner);
                 let result = operation(&call);
-                // A failed operation may have changed the size, so the daemon has to read it again.
-                if result.is_err() {
-                    call.daemon.step_size(&call.inode, size::Input::Revoked);
-                }
-                call.note_extension(0);
+                call.note_resize(result.is_ok().then_some(0));
                 result
             });
             drop(pin);
             reply(result);
         }));
-        daemon.submit_for(caller, number, job);
+        daemon.submit(caller, number, Request::Resize, job);
     }
 
-    /// Reports to `sizes.rs` that a resize is over, and that the kernel will raise its cached size to at least `end`.
-    fn note_extension(&self, end: u64) {
-        let changed = size::Input::Changed {
-            thread: self.caller.thread(),
-            kernel_end: end,
-            file_end: end,
-        };
-        self.daemon.step_size(&self.inode, changed);
+    /// Reports that a resize is over, and that the kernel will raise its size to at least `end`. `None` means an error.
+    fn note_resize(&self, end: Option<u64>) {
+        (self.daemon).step(&self.inode, Input::Resized(self.caller.thread(), end));
     }
 
     pub(super) fn fallocate(&self, bytes: Range<u64>, mode: i32) -> Result<(), Errno> {
@@ -335,7 +318,7 @@ impl Call {
             0 => {
                 let end = if keeps_size { 0 } else { bytes.end };
                 self.change(|fs, owner, number| fs.allocate(owner, number, bytes, keeps_size))?;
-                self.note_extension(end);
+                self.note_resize(Some(end));
                 Ok(())
             }
             libc::FALLOC_FL_PUNCH_HOLE => {
@@ -346,19 +329,6 @@ impl Call {
         }
     }
 
-    /// Makes the kernel write back the pages changed through `mmap`, and returns whether there could be any. Until then
-    /// they may have no blocks, so `SEEK_DATA` would report them as holes, and `cp` would skip them.
-    fn collect_stores(&self) -> bool {
-        let state = self.inode.state();
-        let first_read = state.first_read;
-        if first_read.is_none() || state.pages.loan() != State::Ex {
-            return false;
-        }
-        self.daemon.step_locked(&self.inode, state, Input::Recalled);
-        poll_until(|| self.inode.state().first_read != first_read);
-        true
-    }
-
     pub(super) fn seek(&self, offset: i64, hole: bool) -> Result<i64, Errno> {
         let beyond = Errno(libc::ENXIO);
         let offset = u64::try_from(offset).map_err(|_| beyond)?;
@@ -366,7 +336,11 @@ impl Call {
             || self.read(|filesystem, owner, number| filesystem.seek(owner, number, offset, hole));
         let (mut found, size) = (seek()?, self.read_dinode()?.1.size);
         let without_holes = (offset < size).then_some(if hole { size } else { offset });
-        if found != without_holes && self.collect_stores() {
+        // Pages that were changed through `mmap` have no blocks until their write-back, so `cp` would skip them as
+        // holes.
+        if found != without_holes && self.inode.state().file.may_have_dirty_holes() {
+            self.daemon
+                .wait_for(&Request::Stores, &[self.inode.number])?;
             found = seek()?;
         }
         found.map(u64::cast_signed).ok_or(beyond)
@@ -398,22 +372,24 @@ impl Daemon {
         let Some(inode) = self.inodes.get(number) else {
             return;
         };
-        let mut state = inode.state();
+        let mut steps = self.steps(&inode);
+        steps.step(Input::Closed(access_of(handle)));
+        let state = &mut steps.state;
         state.unpin(handle);
-        state.openers.remove(&handle);
-        state.repetitions.retain(|it| it.handle != handle);
-        state.handles = state.handles.saturating_sub(1);
-        if state.handles == 0 {
-            state.step_size(self.now(), size::Input::Unused);
-        }
-        state.mappers -= u32::from(handle & MAPS != 0);
-        if handle & MAPS != 0 && state.mappers == 0 {
+        state.busy().openers.remove(&handle);
+        state.busy().repetitions.retain(|it| it.handle != handle);
+        if handle & MAPS != 0 && !state.file.is_mappable() {
             locked(&self.inodes.mappable).remove(&number);
         }
-        self.act_on_size(&inode, state);
-        if handle & WRITES != 0 {
-            self.step(&inode, Input::Closed);
-        }
+        steps.act();
+    }
+}
+
+const fn access_of(handle: u64) -> Access {
+    match handle & (WRITES | MAPS) {
+        0 => Access::Read,
+        WRITES => Access::Write,
+        _ => Access::Map,
     }
 }
 

@@ -9,10 +9,10 @@
 //! | pause | The time in which the node's *lease*, its time-limited right to its locks, is not renewed. Requests wait. |
 //!
 //! `fuse/` decodes the requests, and `daemon.rs` and `inodes.rs` have the shared state. `names.rs`, `attributes.rs`,
-//! `files.rs`, `transfer.rs`, `direct.rs` and `locks.rs` serve the requests. `pages.rs`, `sizes.rs`, `directories.rs`
-//! and `moved.rs` each run one machine. `saving.rs`, `pause.rs` and `rejoin.rs` deal with a lease that is not renewed.
+//! `files.rs`, `transfer.rs`, `direct.rs` and `locks.rs` serve the requests. `machine.rs` runs each file's machine, and
+//! `pages.rs` and `sizes.rs` carry out its outputs. `directories.rs` and `moved.rs` run the machines for names.
+//! `saving.rs`, `pause.rs` and `rejoin.rs` deal with a lease that is not renewed.
 
-mod appends;
 mod attributes;
 mod buffers;
 mod caller;
@@ -24,9 +24,11 @@ mod files;
 mod fuse;
 mod growth;
 mod inodes;
+mod jobs;
 mod last_page;
 mod locks;
 mod losses;
+mod machine;
 mod moved;
 mod names;
 mod options;
@@ -52,8 +54,8 @@ use std::time::{Duration, Instant};
 use std::{io, thread};
 
 use dlm_locks::internal::has_expired;
-use fs_core::kernel_cache::Input;
 use fs_core::kernel_names;
+use fs_core::mounted_file::Input;
 use tokio::time::timeout;
 
 pub use self::counters::MountCounters;
@@ -223,7 +225,12 @@ impl Mount {
     #[must_use]
     pub fn awaited(&self) -> Option<String> {
         let daemon = self.daemon();
-        let is_idle = daemon.is_idle() && daemon.inodes.all().iter().all(|it| it.state().is_idle());
+        let is_idle = daemon.is_idle()
+            && daemon
+                .inodes
+                .all()
+                .iter()
+                .all(|it| it.state().file.is_idle());
         let busy = || (!is_idle).then(|| "its last requests to end".to_owned());
         daemon.lost_lock().or_else(busy)
     }
@@ -401,15 +408,15 @@ fn fail(daemon: &Arc<Daemon>, why: &str) {
     daemon.filesystem.retirement.client.abandon(why);
 }
 
-/// Steps every file's page machine with `input` until none has pages. The daemon must be refusing new requests.
-fn take_caches_back(daemon: &Arc<Daemon>, input: &Input) {
+/// Steps every file's machine with `input` until none has pages. The daemon must be refusing new requests.
+fn take_caches_back(daemon: &Arc<Daemon>, input: &Input<'_>) {
     let mut inodes = daemon.inodes.all();
     poll_until(|| {
         inodes.retain(|inode| {
             daemon.step(inode, input.clone());
             // Without a directory's attributes, the kernel has to ask the daemon before it uses a name there.
             daemon.revoke(inode);
-            !inode.state().is_idle()
+            !inode.state().file.is_idle()
         });
         inodes.is_empty()
     });

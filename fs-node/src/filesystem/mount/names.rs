@@ -11,7 +11,7 @@ use fs_core::gfs2::directory::{self, Listed};
 use fs_core::gfs2::disk::{Dinode, Inum};
 use fs_core::gfs2::limits::NAME_BYTES_MAX;
 use fs_core::gfs2::namespace::{New, RenameMode};
-use fs_core::{kernel_cache, kernel_names, kernel_places, kernel_size};
+use fs_core::{kernel_names, kernel_places, mounted_file};
 
 use super::caller::Caller;
 use super::daemon::{Call, Daemon};
@@ -125,19 +125,17 @@ impl Call {
             self.change(|fs, owner, parent| fs.make(owner, parent, name, new, umask))?;
         name.map_or(Ok(()), |name| self.note_named(name))?;
         let child = self.remember(&dinode);
-        let mut state = child.inode.state();
+        let mut steps = self.daemon.steps(&child.inode);
+        let state = &mut steps.state;
         state.is_nameless = name.is_none();
         state.link = name.map(|name| (self.inode.number, name.into()));
         if let Some(name) = name.filter(|_| dinode.is_directory()) {
             let made = kernel_places::Input::Made(self.place_of(name), child.inode.number);
             self.daemon.inodes.places.note(made);
         }
-        if state.sent.is_none() {
-            state.note_on_disk(self.daemon.now(), &dinode);
-            // Another node may have changed the new inode already.
-            state.step_size(self.daemon.now(), kernel_size::Input::Revoked);
-        }
-        self.daemon.act_on_size(&child.inode, state);
+        let seen = state.see(&dinode);
+        steps.step(mounted_file::Input::Created(seen));
+        steps.act();
         Ok(Entry {
             pin,
             ..self.daemon.entry(Some(dinode))
@@ -317,12 +315,12 @@ impl Daemon {
         let Some(inode) = self.inodes.get(number) else {
             return;
         };
-        let mut state = inode.state();
         if number != node {
-            state.stand_ins.remove(&node);
-            drop(state);
+            inode.state().stand_ins.remove(&node);
             return self.inodes.remove_if_unused(number);
         }
+        let mut steps = self.steps(&inode);
+        let state = &mut steps.state;
         state.lookups = state.lookups.saturating_sub(lookups);
         if state.lookups > 0 {
             return;
@@ -334,7 +332,8 @@ impl Daemon {
         // Report this under the inode's mutex, so that a new lookup of the inode cannot be reported first.
         let (forgotten, mut outputs) = (kernel_names::Input::Forgotten(number), Vec::new());
         self.names().step(self.now(), forgotten, &mut outputs);
-        self.step_locked(&inode, state, kernel_cache::Input::Evicted);
+        steps.step(mounted_file::Input::Evicted);
+        steps.act();
         self.act_on_names(outputs);
         if let Some(inum) = nameless {
             locked(&self.to_free).push(inum);

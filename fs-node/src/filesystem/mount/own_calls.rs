@@ -51,8 +51,8 @@ pub(super) struct OwnCalls(Mutex<HashMap<u32, Arc<OwnCall>>>);
 pub(super) enum Purpose {
     /// Corrects the kernel's size and permissions of this inode (`sizes.rs`).
     CorrectSize(u64, kernel_size::Call),
-    /// Waits for the kernel's lock on a file, to learn that an append has ended (`appends.rs`).
-    AwaitLock,
+    /// Waits for the kernel's lock on a file, to learn that the append of this job has ended (`pages.rs`).
+    AwaitWriter(u64),
     /// Looks a name up as a program does, so that the kernel moves a directory (`moved.rs`).
     MoveDentry,
     #[default]

@@ -2,7 +2,7 @@
 //!
 //! Other nodes may then be changing the files, so the kernel must drop its cached pages and attributes. Without a
 //! directory's attributes, it uses none of the names there. New requests wait in the *admission queue*. A request for
-//! pages waits instead in its file's state machine (*machine*, see `pages.rs`), which has to know the pages that the
+//! pages waits instead in its file's state machine (*machine*, `machine.rs`), which has to know the pages that the
 //! kernel has locked for the request. Requests that began before the pause go on until they need the device or a
 //! server, since their results were right while the lease ran.
 //!
@@ -20,7 +20,7 @@ use std::thread::sleep;
 use std::time::{Duration, Instant};
 
 use dlm_locks::Lease;
-use fs_core::kernel_cache::Input;
+use fs_core::mounted_file::Input;
 
 use super::daemon::Daemon;
 use super::inodes::{EIO, Errno};
@@ -195,9 +195,8 @@ impl Daemon {
     /// Lets each file's machine see whether the mount is paused.
     fn step_all(self: &Arc<Self>) {
         for inode in self.inodes.all() {
-            let state = inode.state();
-            if !state.pages.is_idle() {
-                self.step_locked(&inode, state, Input::Timer);
+            if !inode.state().file.is_idle() {
+                self.step(&inode, Input::PauseChanged);
             }
         }
     }

@@ -10,6 +10,8 @@
 use std::io;
 use std::sync::Arc;
 
+use fs_core::mounted_file::Input;
+
 use super::caller::{Caller, program_of};
 use super::daemon::Daemon;
 use super::inodes::{EIO, ENOENT, ESTALE, Errno, Inode};
@@ -38,7 +40,7 @@ impl Daemon {
     pub(super) fn loss(&self) -> Option<&'static str> {
         let has_lost_lock = |inode: &Arc<Inode>| {
             let had_lock = self.locks.believed().had_lock(inode.number);
-            had_lock && inode.state().handles > 0
+            had_lock && inode.state().file.is_open()
         };
         if self.losses().has_unsaved() {
             return Some("it may have lost changes");
@@ -52,10 +54,10 @@ impl Daemon {
         let owner = self.filesystem.glocks.task("rejoin");
         self.inodes.end_lingering_now();
         let adopted = self.inodes.all().into_iter().try_for_each(|inode| {
+            self.step(&inode, Input::Rejoined);
             let mut state = inode.state();
             // The journal's replayer frees the old node's unlinked files (`vfs/orphans/`).
             state.is_nameless = false;
-            state.pages.revive();
             if state.pins.is_empty() {
                 return Ok(());
             }

@@ -58,8 +58,8 @@ impl Call {
             (it.thread, it.handle, it.missing) == (thread, handle, len)
                 && [it.got.start, it.got.end].contains(&bytes.start)
         };
-        let nth = state.repetitions.iter().position(is_continued);
-        let first = nth.and_then(|nth| state.repetitions.remove(nth));
+        let nth = state.busy().repetitions.iter().position(is_continued);
+        let first = nth.and_then(|nth| state.busy().repetitions.remove(nth));
         if first.is_some_and(|it| it.got.start == bytes.start) {
             return Err(Errno(libc::EINTR));
         }
@@ -70,7 +70,8 @@ impl Call {
         let data = read()?;
         let count = data.len() as u64;
         if (1..len).contains(&count) && self.is_first_try() != Some(false) {
-            let expected = &mut self.inode.state().repetitions;
+            let mut state = self.inode.state();
+            let expected = &mut state.busy().repetitions;
             if expected.len() >= REPETITIONS_MAX {
                 expected.pop_front();
             }

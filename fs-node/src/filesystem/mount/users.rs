@@ -107,6 +107,7 @@ impl Daemon {
             self.inodes
                 .get(it.inode)?
                 .state()
+                .busy()
                 .openers
                 .get(&it.handle?)
                 .copied()

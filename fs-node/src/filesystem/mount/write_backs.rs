@@ -7,8 +7,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use dlm_locks::State;
-use fs_core::gfs2::disk::Inum;
-use fs_core::kernel_cache::Input;
+use fs_core::mounted_file::Request;
 use rustix::fs::{fstatfs, syncfs};
 
 use super::daemon::{Daemon, poll_until};
@@ -26,16 +25,15 @@ impl Daemon {
     /// A later probe that finds no write-back needs no lock, so the daemon starts more probes until one of them ends.
     pub(super) fn await_leftover_write_backs(self: &Arc<Self>, inode: &Inode) {
         let state = inode.state();
-        let (address, formal, bytes) = (inode.number, state.formal, state.size.bounds().1);
-        let may_be_dirty = state.pages.loan() == State::Ex && state.mappers > 0;
+        let (bytes, may_be_dirty) = (state.file.size_max(), state.file.may_be_dirty());
         drop(state);
         if !self.is_shared || self.abilities().awaits_write_backs || !may_be_dirty {
             return;
         }
-        let inum = Inum { formal, address };
+        let inum = inode.inum();
         let (mut probes, mut patience) = (Vec::new(), FIRST_PROBE);
         loop {
-            poll_until(|| !inode.state().pages.is_saving());
+            poll_until(|| !inode.state().file.is_saving());
             let probe = move |root: BorrowedFd<'_>| await_write_backs(root, inum, bytes);
             let (call, result) = self.call_self(Purpose::Other, probe);
             probes.push(call);
@@ -49,28 +47,19 @@ impl Daemon {
     /// Makes the stores into all mappings durable.
     pub(super) fn save_stores(self: &Arc<Self>) {
         let mut files = Vec::from_iter(locked(&self.inodes.mappable).values().cloned());
-        files.retain(|inode| inode.state().pages.loan() == State::Ex);
+        files.retain(|inode| inode.state().file.loan() == State::Ex);
         if !files.is_empty() {
             // `syncfs` only starts the write-backs. `fstatfs` queues behind them, so it returns once they have arrived.
             let start = |root: BorrowedFd<'_>| Ok(syncfs(root).and_then(|()| fstatfs(root))?);
             if !matches!(self.call_self(Purpose::Other, start).1.recv(), Ok(Ok(_))) {
-                // The own call failed, so invalidate each file's pages (a *recall*), which also writes them back. That
-                // needs no mount point, but empties the cache. It is over when the file's *loan* (`pages.rs`) changes.
-                let recall = |inode: &Arc<Inode>| {
-                    let loans = inode.state().loans;
-                    self.step(inode, Input::Recalled);
-                    loans
-                };
-                for (inode, loans) in files.iter().zip(Vec::from_iter(files.iter().map(recall))) {
-                    poll_until(|| {
-                        let state = inode.state();
-                        state.loans != loans || state.pages.loan() != State::Ex
-                    });
-                }
+                // The own call failed, so have each file's pages dropped, which also writes them back. That needs no
+                // mount point, but empties the cache.
+                let numbers = Vec::from_iter(files.iter().map(|it| it.number));
+                let _ = self.wait_for(&Request::Stores, &numbers);
             }
         }
         for inode in files {
-            poll_until(|| !inode.state().pages.is_saving());
+            poll_until(|| !inode.state().file.is_saving());
         }
         if self.has_write_backs.swap(false, Ordering::SeqCst) || self.options.may_rejoin {
             let _ = self.save_changes();

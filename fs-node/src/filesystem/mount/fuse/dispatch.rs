@@ -5,7 +5,7 @@
 
 use std::sync::Arc;
 
-use fs_core::{kernel_names, kernel_size};
+use fs_core::{kernel_names, kernel_size, mounted_file};
 use fuser::{FileHandle, INodeNo, LockOwner, ReplyAttr, ReplyEmpty, Request};
 
 use super::answers::Answer;
@@ -16,10 +16,10 @@ use crate::filesystem::locked;
 use crate::filesystem::mount::caller::Caller;
 use crate::filesystem::mount::daemon::{Call, Current, Daemon};
 use crate::filesystem::mount::inodes::{EIO, Errno, Reply};
+use crate::filesystem::mount::jobs::REFUSED;
 use crate::filesystem::mount::locks::{FileLocks, LockRequest};
 use crate::filesystem::mount::own_calls::Purpose;
 use crate::filesystem::mount::pause::Admission;
-use crate::filesystem::mount::sizes::REFUSED;
 
 pub(super) struct Requests(pub(super) Current);
 
@@ -143,11 +143,14 @@ impl Arrival {
             let pending =
                 Pending::new(Arc::clone(daemon), self.caller, number, Effect::None, reply);
             let reply = Box::new(|result| pending.answer(result));
-            self.queue_accepted(reply, move |call, reply| {
-                call.spawn(move |call| call.correct(kind, reply))
-            });
+            self.queue_accepted(reply, move |call, reply| call.correct(kind, reply));
         } else if has_lock {
             call.arrive();
+            if let (Purpose::AwaitWriter(id), Some(inode)) =
+                (call.purpose, daemon.inodes.get(number))
+            {
+                daemon.step(&inode, mounted_file::Input::WriterLeft(id));
+            }
             reply.answer(Err(REFUSED), 0);
         } else if call.purpose == Purpose::MoveDentry && number != daemon.filesystem.root() {
             return Some(reply);

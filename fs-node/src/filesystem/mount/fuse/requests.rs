@@ -14,6 +14,7 @@ use std::time::SystemTime;
 use fs_core::gfs2::attribute::SetMode;
 use fs_core::gfs2::disk::StatfsChange;
 use fs_core::gfs2::namespace::{Content, New, RenameMode};
+use fs_core::mounted_file as file;
 use fuser::{
     BsdFileFlags, FileHandle, FopenFlags, INodeNo, InitFlags, IoctlFlags, KernelConfig, LockOwner,
     OpenFlags, Owner, PollEvents, PollFlags, PollNotifier, RenameFlags, ReplyAttr, ReplyCreate,
@@ -29,7 +30,8 @@ use super::waiters::Effect;
 use crate::filesystem::mount::caller::Caller;
 use crate::filesystem::mount::daemon::Call;
 use crate::filesystem::mount::files::{Directory, asks_for_sync, bypasses_cache, must_sync};
-use crate::filesystem::mount::inodes::{ENOENT, Errno, Job, Write};
+use crate::filesystem::mount::inodes::{ENOENT, Errno};
+use crate::filesystem::mount::jobs::{Job, Write};
 use crate::filesystem::mount::locks::FileLocks;
 use crate::filesystem::mount::moved::behind_stand_in;
 use crate::filesystem::mount::own_calls::OWN_HANDLE;
@@ -371,8 +373,9 @@ impl fuser::Filesystem for Requests {
         }
         let req = req.with(Effect::Read);
         let pending = req.pending::<&[u8], _>(reply);
-        let job = Job::Read(bytes, Box::new(|data| pending.answer(data)));
-        req.daemon.submit_for(req.caller, node.0, job);
+        let job = Job::Read(bytes.clone(), Box::new(|data| pending.answer(data)));
+        req.daemon
+            .submit(req.caller, node.0, file::Request::Read(bytes), job);
     }
 
     fn write(
@@ -418,7 +421,6 @@ impl fuser::Filesystem for Requests {
             cached: uncached.is_none(),
             append: flags & libc::O_APPEND != 0,
             drops_privileges: how.contains(WriteFlags::FUSE_WRITE_KILL_SUIDGID),
-            is_suspect: false,
         };
         let reply = match kind {
             WriteKind::WriteBack => req.accept_async(reply),
@@ -429,7 +431,8 @@ impl fuser::Filesystem for Requests {
             }
             _ => req.accept(reply),
         };
-        (req.daemon).submit_for(caller, node.0, Job::Write(write, reply));
+        let request = write.request(&req.daemon);
+        (req.daemon).submit(caller, node.0, request, Job::Write(write, reply));
     }
 
     fn flush(
@@ -479,7 +482,7 @@ impl fuser::Filesystem for Requests {
     ) {
         let req = self.receive(request, "fsync", node);
         req.on_handle(handle).serve(reply, move |call| {
-            call.inode.state().last_page.note_sync(call.caller);
+            (call.daemon).step(&call.inode, file::Input::Synced(call.caller.thread()));
             call.fsync(handle.0)
         });
     }

@@ -10,7 +10,7 @@ use std::marker::PhantomData;
 use std::sync::{Arc, Mutex};
 
 use dlm_locks::Lease;
-use fs_core::kernel_size;
+use fs_core::mounted_file::Input;
 use fuser::ReplyWrite;
 
 use super::answers::{Answer, Refuse};
@@ -126,7 +126,7 @@ impl<R: Refuse> Pending<R> {
                 if let (Effect::Change | Effect::Truncation, Some(inode)) =
                     (effect, daemon.inodes.get(inode))
                 {
-                    daemon.step_size(&inode, kernel_size::Input::Unanswered(size_max));
+                    daemon.step(&inode, Input::Unanswered(size_max));
                 }
             }
             (None, _) => {}
@@ -174,16 +174,15 @@ impl Daemon {
 
     /// Returns whether the file may have a writable mapping, and the kernel has not finished dropping its pages.
     fn has_stuck_pages(&self, number: u64) -> bool {
-        self.inodes.get(number).is_some_and(|inode| {
-            let state = inode.state();
-            state.mappers > 0 && state.pages.is_invalidating()
-        })
+        self.inodes
+            .get(number)
+            .is_some_and(|inode| inode.state().file.has_stuck_pages())
     }
 
     /// Answers a request with an error now. It is cancelled unless it has already begun.
     fn refuse_early(self: &Arc<Self>, caller: Caller, number: u64, errno: Errno) {
         let inode = self.inodes.get(number);
-        let size_max = inode.as_ref().map_or(0, |it| it.state().size.bounds().1);
+        let size_max = inode.as_ref().map_or(0, |it| it.state().file.size_max());
         let mut waiters = locked(&self.waiters.0);
         let reply = waiters.get_mut(&caller.request).and_then(|waiter| {
             waiter.size_max = size_max;
