@@ -36,7 +36,9 @@ pub enum Broken {
     LoanWithoutLock,
     /// A program or the stored file has a value that a finished store or write had replaced.
     StaleValue,
-    /// Another program's data lies between the parts of an append.
+    /// The daemon has served a `stat` or a page fault, and the kernel has a wrong size.
+    StaleSize,
+    /// An append has overwritten another program's data, or that lies between its parts.
     TornAppend,
     /// Two nodes have loans in incompatible modes.
     ConflictingLoans,
@@ -46,7 +48,7 @@ pub enum Broken {
     ServedInPause,
     /// A paused node has changed the file after its lock went to the other node.
     WriteInPause,
-    /// A paused node's daemon would fail a truncation in order to drop pages, although the kernel has none.
+    /// A request has failed without need, such as a truncation in a pause although the kernel has no page to drop.
     NeedlessError,
     /// The glock has broken this invariant.
     Glock(&'static str),
@@ -102,6 +104,12 @@ impl File {
         for cell in 0..CELLS {
             self.loaded(cell, self.cells[cell]);
         }
+    }
+
+    pub(super) fn resize(&mut self, size: usize) {
+        self.size = size;
+        self.cells[size..].fill(0);
+        (size..CELLS).for_each(|cell| self.stored(cell, 0));
     }
 
     pub(super) fn require(&mut self, holds: bool, otherwise: Broken) {

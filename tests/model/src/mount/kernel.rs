@@ -259,12 +259,18 @@ impl Kernel {
         }
     }
 
-    /// Drops the cached data beyond the size.
-    pub(super) fn truncate(&mut self) -> Option<()> {
-        let mut pages = self.pages[self.size / 2..].iter();
+    /// Drops the cached data beyond `size`. In the page that stays, that zeroes the bytes of an unsent write too.
+    pub(super) fn cut(&mut self, size: usize) -> Option<()> {
+        let mut pages = self.pages[size / 2..].iter();
         only_if(pages.all(|page| !page.is_locked && !page.is_saving))?;
-        self.cells[self.size..].fill(0);
-        (self.size.div_ceil(2)..PAGES).for_each(|index| self.drop_page(index));
+        self.cells[size..].fill(0);
+        if let Some(write) = &mut self.write
+            && size % 2 == 1
+            && self.pages[size / 2].carries_write
+        {
+            write.data[size] = 0;
+        }
+        (size.div_ceil(2)..PAGES).for_each(|index| self.drop_page(index));
         Some(())
     }
 

@@ -3,12 +3,42 @@
 //! (`Master`). Before a glock is given up, it invalidates its cache; here that lasts until the model calls
 //! [`Lock::end_invalidation`].
 
-use glock_core::{GlockName, HolderFlags, HolderId, Input, State};
+use glock_core::{Glock, GlockName, HolderFlags, HolderId, Input, Release, State};
 
-use super::daemon::Call;
+use super::memo::Memo;
 use crate::master::{Master, Masters};
 use crate::shared::Shared;
 use crate::site::{HolderResult, Site};
+
+/// A call that the mount needs to make on its glock.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub enum Call {
+    Hold(HolderId, State, HolderFlags),
+    Release(HolderId),
+    Lend(State),
+}
+
+impl Call {
+    /// Begins the call, and returns the input with which to step the glock.
+    pub fn begin(self, glock: &mut Glock) -> Input {
+        match self {
+            Self::Hold(holder, state, flags) => Input::Enqueue {
+                holder,
+                state,
+                flags,
+                owner: dlm_core::Owner(0),
+            },
+            Self::Release(holder) => Input::Dequeue {
+                holder,
+                release: Release::Normal,
+            },
+            Self::Lend(state) => {
+                glock.lend(state);
+                Input::Timer
+            }
+        }
+    }
+}
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(super) struct Lock {
@@ -16,16 +46,23 @@ pub(super) struct Lock {
     master: Master,
     /// A bit for each thread whose holder is granted.
     granted: u16,
+    /// Whether each glock has asked for the end of its loan.
+    pub(super) recalls: [bool; 2],
     /// Whether messages take time to reach a glock.
     pub(super) delays_messages: bool,
 }
 
+thread_local!(static CALLS: Memo<Lock> = Memo::new());
+
 impl Lock {
     pub(super) fn new(number: u64) -> Self {
+        // The results of an earlier search refer to the tables of its own `Masters`.
+        CALLS.with(Memo::clear);
         Self {
             sites: [(); 2].map(|()| Shared::new(Site::new(GlockName::inode(number), false))),
             master: Master::NEW,
             granted: 0,
+            recalls: [false; 2],
             delays_messages: false,
         }
     }
@@ -48,13 +85,7 @@ impl Lock {
     }
 
     pub(super) fn release(&mut self, masters: &Masters, node: usize, thread: usize) {
-        self.granted &= !(1 << thread);
         self.call(masters, node, Call::Release(HolderId(thread as u64)));
-    }
-
-    /// Keeps the glock in `state` for the kernel's cache, beyond the caller's holder. `State::Un` ends that.
-    pub(super) fn lend(&mut self, masters: &Masters, node: usize, state: State) {
-        self.call(masters, node, Call::Lend(state));
     }
 
     /// Starts a hold time, during which the node keeps the glock. The caller must have a holder.
@@ -81,7 +112,19 @@ impl Lock {
         });
     }
 
-    fn call(&mut self, masters: &Masters, node: usize, call: Call) {
+    pub(super) fn call(&mut self, masters: &Masters, node: usize, call: Call) {
+        let compute = || {
+            let mut next = self.clone();
+            next.make_call(masters, node, call);
+            next
+        };
+        *self = CALLS.with(|calls| calls.get(&(&*self, node, call), compute));
+    }
+
+    fn make_call(&mut self, masters: &Masters, node: usize, call: Call) {
+        if let Call::Release(holder) = call {
+            self.granted &= !(1 << holder.0);
+        }
         self.step(masters, node, |site, answers| {
             let input = call.begin(&mut site.glock);
             site.step(input, answers);
@@ -105,7 +148,7 @@ impl Lock {
             assert_eq!(result, Ok(()));
             self.granted |= 1 << holder.0;
         }
-        site.glock.take_recall();
+        self.recalls[node] |= site.glock.take_recall();
         for message in std::mem::take(&mut site.to_master) {
             let (master, outputs) = masters.step(self.master, node, message);
             self.master = master;

@@ -1,6 +1,6 @@
-//! A model of one file under the FUSE mounts of several nodes. It checks that the kernels' cached pages stay coherent.
+//! A model of one file under the FUSE mounts of several nodes. It checks the kernels' cached pages and sizes.
 //!
-//! [`fs_core::kernel_cache::KernelCache`], the glocks and the lock table are the real ones. The simulator runs the same
+//! [`fs_core::mounted_file::MountedFile`], the glocks and the lock table are the real ones. The simulator runs the same
 //! [`Mount`] over real sessions.
 //!
 //! | file | what |
@@ -8,7 +8,8 @@
 //! | `file.rs` | the stored file, and the values that a program may see |
 //! | `kernel.rs` | the kernel's pages, write-back and invalidation |
 //! | `program.rs` | system calls, loads and stores |
-//! | `daemon.rs` | the FUSE daemon around `KernelCache`, and its deliberate bugs |
+//! | `node.rs`, `volume.rs` | one node, whose threads carry out the machine's outputs |
+//! | `sabotage.rs` | their deliberate bugs |
 //! | `search.rs` | the exhaustive check, and random walks |
 //!
 //! Node 0 can *pause*: its lease has run out, but its session may still resume. The model has no clock for that lease.
@@ -32,7 +33,7 @@
 //! | scene | the programs and settings for one search |
 //! | sabotage | a deliberate bug in the driver, which the search must find |
 //!
-//! [`fs_core::kernel_cache`] has the rules that this model checks.
+//! [`fs_core::mounted_file`] has the rules that this model checks.
 //!
 //! # Abstractions
 //!
@@ -46,20 +47,25 @@
 //! driver instead reports an invalidation as done only once the kernel's queue has no write-back.
 //! [`Sabotage::NoBarrier`] shows that data is lost without this wait.
 
-mod daemon;
 mod faults;
 mod file;
 mod kernel;
 mod lock;
+mod memo;
 pub mod names;
+mod node;
 pub mod places;
 mod program;
+mod sabotage;
 mod search;
 pub mod sizes;
+mod volume;
 
-pub use daemon::{Call, Mount, Sabotage, Step};
 pub use faults::{Fault, Found};
 pub use file::{Broken, CELLS, File};
 pub use kernel::Linux;
+pub use lock::Call;
+pub use node::{Mount, Step};
 pub use program::Op;
+pub use sabotage::Sabotage;
 pub use search::{Counterexample, Scene, check, walk};

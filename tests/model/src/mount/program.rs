@@ -100,6 +100,12 @@ impl Program {
         self.stage != Stage::Begins
     }
 
+    /// Returns whether the running call changes the size, which the kernel believes to be `size`.
+    pub(super) fn resizes(&self, size: usize) -> bool {
+        self.is_in_call() && matches!(self.op(), Some(Op::Append(..) | Op::Truncate(_)))
+            || self.writing().end > size
+    }
+
     /// Returns the cells of the running write. The range is empty for an append, whose offset is not fixed.
     pub(super) fn writing(&self) -> Range<usize> {
         match self.op() {
@@ -317,7 +323,7 @@ impl Program {
                 }
             }
             (_, None) => {
-                kernel.truncate()?;
+                kernel.cut(kernel.size)?;
                 kernel.is_inode_locked = false;
                 return Some(self.finish(ToDaemon::Nothing));
             }

@@ -20,13 +20,15 @@ use std::fmt::Write;
 use std::mem::discriminant;
 
 use fs_core::kernel_cache::Timing;
+use fs_core::mounted_file;
 use glock_core::{GlockName, Input, Message, Tick};
 use stateright::Model;
 
-use super::daemon::{Mount, Sabotage, Step};
 use super::file::{Broken, File};
 use super::kernel::{Linux, only_if};
+use super::node::{Mount, Step};
 use super::program::Op;
+use super::sabotage::Sabotage;
 use crate::check::STATES_MAX;
 use crate::graph::Graph;
 use crate::master::{Master, Masters};
@@ -56,7 +58,9 @@ pub struct Scene {
     pub delays_messages: bool,
     /// Whether a repair or the rest of an append can take longer than the daemon waits for it.
     pub is_slow: bool,
-    /// Whether a program's load from a mapping may see stale bytes while its node repairs a page.
+    /// Whether page faults leave the kernel's size uncorrected, as one does that has waited too long for it.
+    pub faults_keep_size: bool,
+    /// Whether a program's load from a mapping may see stale bytes while its node repairs a page or appends one.
     pub is_lenient: bool,
     /// Whether node 0 can lose its session.
     pub loses: bool,
@@ -195,6 +199,7 @@ impl<'a> Search<'a> {
         });
         let mut mount = Mount::new(file, scene.linux, timing, scene.sabotage);
         (mount.pages, mount.is_lenient) = (size_max.div_ceil(2), scene.is_lenient);
+        (mount.is_slow, mount.faults_keep_size) = (scene.is_slow, scene.faults_keep_size);
         mount
     }
 
@@ -208,6 +213,13 @@ impl<'a> Search<'a> {
         let (site, mut answers) = (cluster.sites[node].edit(), Vec::new());
         step(site, &mut answers);
         while site.syncing().or_else(|| site.invalidating()).is_some() {
+            if site.invalidating().is_some() {
+                cluster.mounts[node].edit().tell(
+                    NOW,
+                    mounted_file::Input::Revoked,
+                    &mut cluster.file,
+                );
+            }
             site.step(Input::HookDone, &mut answers);
         }
         for (holder, _) in answers {
@@ -342,8 +354,7 @@ fn fire_timer(mount: &mut Mount, file: &mut File) -> Option<()> {
         left @ 0..=SHORT => Tick(left),
         _ => Tick(LONG),
     };
-    mount.cache.rebase(shift);
-    mount.timer = mount.timer.map(shift);
+    mount.rebase(shift);
     Some(())
 }
 
@@ -449,7 +460,9 @@ impl Model for Search<'_> {
             }
             Action::Stay => {}
         }
-        while let Some(call) = cluster.mounts[node].edit().take_call() {
+        while let Some(node) = cluster.mounts.iter().position(|it| it.has_calls())
+            && let Some(call) = cluster.mounts[node].edit().take_call()
+        {
             self.at_glock(&mut cluster, node, |site, answers| {
                 let input = call.begin(&mut site.glock);
                 site.step(input, answers);

@@ -9,28 +9,31 @@
 //! An answer alone is thus no reliable way to correct the size. Instead, requests wait while the daemon (the *driver*)
 //! corrects it. The driver *raises* a size that is too small with a notification. It lowers one with a system call on
 //! its own mount, which either takes the kernel's lock on the file (the *locked call*) or does not (the *unlocked
-//! call*). The real [`KernelSize`], here the *machine*, chooses among these.
+//! call*). The real [`MountedFile`], here the *machine*, chooses among these.
 //!
 //! The glocks (cluster locks) and the lock table are real too. The daemon has two threads for requests, and knows a
-//! caller only by its requests. Its steps are in `sizes/daemon.rs`; that file and this one import each other.
+//! caller only by its requests. Its steps are in `sizes/threads.rs`; that file and this one import each other.
 //!
 //! # Abstractions
 //!
 //! The file lies in one page. Its size counts *cells*, and each write (a *record*, if at the end) is one cell. Another
 //! model covers the contents of pages, so here a read only checks the size. In place of the attributes' version, each
 //! request has a flag that a new version clears. `flock` takes no time. The daemon can always call its own mount.
-//! Permissions never change.
+//! Permissions never change. The daemon drops the page for the other node as soon as that asks, unless it is locked.
 
-mod daemon;
+mod threads;
 
+use std::hash::{Hash, Hasher};
 use std::mem::{replace, take};
 
-use fs_core::kernel_size::{Attributes, Call, Input, KernelSize, Outcome, Timing};
+use fs_core::kernel_cache::Purpose;
+use fs_core::kernel_size::{Call, Timing};
+use fs_core::mounted_file::{Input, MountedFile, Timer};
 use glock_core::Tick;
 
 use super::faults::{Fault, Found, World, search};
 use super::kernel::only_if;
-use super::lock::Lock;
+use super::lock::{self, Lock};
 use crate::master::Masters;
 use crate::shared::Shared;
 
@@ -83,14 +86,18 @@ pub enum Sabotage {
     WaitsOnThreads,
     /// Never makes the unlocked call, as if it knew that no waiting request has the file locked.
     OnlyLocked,
-    /// Serves a write that the machine refuses.
+    /// Hides a write's zeros from the machine.
     TrustsWrites,
     /// Lets the kernel keep its attributes after a direct write.
     KeepsAttributes,
-    /// Tells the machine only after a direct write that the write may raise the kernel's size.
-    LateExtension,
-    /// Tells the machine too early that it has answered an append which the kernel placed at a wrong offset.
-    ForgetsAppend,
+    /// Hides from the machine how far a direct write may raise the kernel's size.
+    HiddenExtension,
+    /// Tells the machine that each append has landed at the kernel's offset.
+    HiddenMisplacement,
+    /// Does not drop the page that a write has filled.
+    KeepsFilledPage,
+    /// Takes the unlocked call's answer for applied, without a look at the kernel's size.
+    TrustsCall,
     /// Does not tell the machine that the unlocked call's cut waits for a page.
     IgnoresBlockedCut,
 }
@@ -105,6 +112,8 @@ pub struct Scene {
     pub programs: Vec<(usize, Vec<Op>)>,
     /// Whether requests carry a thread ID.
     pub has_ids: bool,
+    /// Whether each cell is a page, so that a write fills it. Programs may then read and write only the first one.
+    pub has_whole_pages: bool,
     /// Whether a thread can be so slow to apply the answer to its own write or truncation that the daemon times out.
     pub starves_changes: bool,
     pub sabotage: Option<Sabotage>,
@@ -112,10 +121,7 @@ pub struct Scene {
 
 /// Checks every state of a scene, and that the programs can still end from each. Returns the number of states.
 pub fn check(scene: &Scene) -> Result<usize, Found> {
-    let (masters, size, mut machine) = (Masters::new(), scene.size, KernelSize::new(TIMING));
-    for input in [seen(size), Input::Assumed, Input::Revoked] {
-        machine.step(NOW, input, &mut Vec::new());
-    }
+    let (masters, size) = (Masters::new(), scene.size);
     let node = Node {
         size,
         ..Node::default()
@@ -124,7 +130,10 @@ pub fn check(scene: &Scene) -> Result<usize, Found> {
     let mut pair = Pair {
         size,
         nodes: [node; 2],
-        machines: [(); 2].map(|()| Shared::new(machine.clone())),
+        machines: [(); 2].map(|()| Shared::new(MountedFile::default())),
+        invalidations: Vec::new(),
+        calls: Vec::new(),
+        has_whole_pages: scene.has_whole_pages,
         threads: (0..2 * HELPERS).map(helper).collect(),
         lock: Lock::new(1),
         is_flocked: false,
@@ -133,6 +142,7 @@ pub fn check(scene: &Scene) -> Result<usize, Found> {
         sabotage: None,
         fault: None,
     };
+    pair.open();
     for program in &scene.before {
         pair.threads.push(Thread::new(program));
         pair.finish(&masters);
@@ -141,11 +151,6 @@ pub fn check(scene: &Scene) -> Result<usize, Found> {
     pair.sabotage = scene.sabotage;
     pair.threads.extend(scene.programs.iter().map(Thread::new));
     search(&masters, pair)
-}
-
-fn seen(size: u8) -> Input {
-    let (size, rights) = (size.into(), [0; 3]);
-    Input::Seen(Attributes { size, rights })
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
@@ -177,6 +182,8 @@ struct Node {
     has_shown: bool,
     /// Whether the machine's timer is running.
     is_armed: bool,
+    /// The time from which the machine counts its delays, or 0 if there is none.
+    since: u8,
     /// Whether a read may have stopped waiting for the size, because another call was extending the file.
     has_given_way: bool,
 }
@@ -195,8 +202,6 @@ enum Work {
     Append(u8),
     WriteDirect(u8),
     Resize(u8),
-    /// Answers an append that the kernel placed at a wrong offset. The value is its end as the kernel sees it.
-    AnswerAppend(u8),
     Touch,
     /// Answers the daemon's call on its own mount.
     Own(Call),
@@ -214,9 +219,10 @@ enum Step {
     Begin,
     /// Asks for the attributes, unless they are cached.
     Ask,
-    /// Sends a request. `Take` then gets a daemon thread and a holder for it.
+    /// Sends a request. `Take` then lets the daemon read it, and `Hold` asks for the glock if there is no loan.
     Send(Work),
     Take(Work),
+    Hold(Work),
     Serve(Work),
     /// Waits until the machine releases the request. The value is the size that the request has seen.
     Parked(Work, u8),
@@ -241,14 +247,14 @@ enum Step {
     },
     /// Copies a write's bytes into this cell of the page.
     Copy(u8, Work),
-    /// The daemon has dropped the page with a misplaced append. The value is the append's end as the kernel sees it.
-    Repaired(u8),
+    /// The daemon delays a write's answer until its page is dropped, or turns out to be locked.
+    AwaitRepair,
     /// Raises the kernel's size to this end of a write, and unlocks the file. The end is 0 if the write has failed.
     EndWrite(u8),
     /// Sends a direct write. The kernel keeps the file locked only if the write ends beyond its size.
     Submit(u8),
-    /// The daemon has done a direct write that ends here.
-    Landed(u8),
+    /// The daemon has done a direct write.
+    Landed,
     /// Ends a direct write that lay within the kernel's size.
     Complete,
     /// Sets the kernel's size by a notification. `Raised` then waits for the page, and reports to the machine.
@@ -257,12 +263,13 @@ enum Step {
     /// Lets the daemon read the kernel's size without a request. `Probed` reports that size to the machine.
     Probe,
     Probed(u8),
-    /// Finds out whether the kernel has applied the unlocked call's answer, by comparing its size with this one.
+    /// Reads the kernel's size after the unlocked call was answered with this one.
     Verify(u8),
-    End(Call, Outcome),
+    /// Ends the daemon's call, with the kernel's size unless the call was refused.
+    End(Call, Option<u8>),
 }
 
-#[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 struct Thread {
     node: usize,
     /// A stack: the next step is at the end.
@@ -271,12 +278,40 @@ struct Thread {
     is_current: bool,
     /// Whether its request occupies a thread of the daemon's pool.
     has_thread: bool,
-    /// Whether its request keeps the glock on its node while it waits.
-    keeps: bool,
+    /// The id of its request in the machine, or 0.
+    job: u64,
     /// Bit `n` is set if the running call may see size `n`, because the file had that size during the call.
     allowed: u8,
     /// The bit of the size before this thread's change. Other calls may still see that size until the change returns.
     replaced: u8,
+}
+
+/// Packs the small fields into one word, because hashing threads is much of the search's work.
+impl Hash for Thread {
+    fn hash<H: Hasher>(&self, state: &mut H) {
+        let Self {
+            node,
+            ref steps,
+            is_current,
+            has_thread,
+            job,
+            allowed,
+            replaced,
+        } = *self;
+        let [node, count, job] = [node, steps.len(), job as usize].map(|it| it as u8);
+        let word = [
+            node,
+            count,
+            job,
+            is_current.into(),
+            has_thread.into(),
+            allowed,
+            replaced,
+            0,
+        ];
+        state.write_u64(u64::from_le_bytes(word));
+        Step::hash_slice(steps, state);
+    }
 }
 
 impl Thread {
@@ -307,12 +342,14 @@ impl Thread {
     }
 }
 
-/// An action of the model. Except in `Thread`, the number is a node.
+/// An action of the model. Except in `Thread` and `Repair`, the number is a node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Action {
     Thread(usize),
     /// Runs the glock's invalidation hook, after which the node gives the glock up.
     Invalidate(usize),
+    /// Drops the page after a write. The number indexes `Pair::invalidations`.
+    Repair(usize),
     Timer(usize),
     /// Lets [`Timing::holder`] pass, after which the machine stops waiting for the thread that has the file locked.
     Wait(usize),
@@ -327,7 +364,11 @@ enum Action {
 struct Pair {
     size: u8,
     nodes: [Node; 2],
-    machines: [Shared<KernelSize>; 2],
+    machines: [Shared<MountedFile>; 2],
+    /// The requests to drop the page, and the calls to make on the glocks, each with its node.
+    invalidations: Vec<(usize, Purpose)>,
+    calls: Vec<(usize, lock::Call)>,
+    has_whole_pages: bool,
     threads: Vec<Thread>,
     lock: Lock,
     is_flocked: bool,
@@ -339,6 +380,27 @@ struct Pair {
 
 /// The kernel's steps, and the checks on the results of calls.
 impl Pair {
+    /// Returns false for the usual ways in which a thread is blocked, which saves the search a copy of the state.
+    fn may_run(&self, id: usize) -> bool {
+        let (thread, here) = (&self.threads[id], &self.nodes[self.threads[id].node]);
+        match thread.steps.last() {
+            None | Some(Step::Parked(..)) => false,
+            Some(
+                Step::LockFile(_)
+                | Step::BeginWrite { .. }
+                | Step::BeginAppend { .. }
+                | Step::Submit(_),
+            ) => !here.is_locked,
+            Some(Step::Cut(_) | Step::Raised(_) | Step::Copy(..) | Step::NeedPage) => {
+                here.page != Page::Locked
+            }
+            Some(Step::Serve(Work::Getattr | Work::Lock | Work::Touch | Work::WriteDirect(_))) => {
+                self.lock.is_held_by(id)
+            }
+            Some(_) => true,
+        }
+    }
+
     fn then(&mut self, id: usize, steps: &[Step]) {
         self.threads[id].steps.extend(steps.iter().rev());
     }
@@ -431,7 +493,10 @@ impl Pair {
             Step::Impose(size) => self.impose(id, size),
             Step::Cut(size) => {
                 only_if(here.page != Page::Locked)?;
-                self.nodes[node].is_zeroed |= here.written.is_some_and(|at| at >= size);
+                // A page that is dropped as a whole keeps the write's bytes.
+                let is_partial = size > 0 && !self.has_whole_pages;
+                self.nodes[node].is_zeroed |=
+                    is_partial && here.written.is_some_and(|at| at >= size);
             }
             Step::NeedPage if here.page == Page::Absent => {
                 self.nodes[node].page = Page::Locked;
@@ -477,6 +542,7 @@ impl Pair {
             }
             Step::Copy(at, work) => {
                 match here.page {
+                    Page::Absent if self.has_whole_pages => here.page = Page::Valid,
                     Page::Absent => here.page = Page::Locked,
                     Page::Locked => return None,
                     Page::Valid => here.written = Some(at),
@@ -507,10 +573,7 @@ impl Pair {
                     true => Step::EndWrite(at + 1),
                     false => Step::Complete,
                 };
-                self.then(
-                    id,
-                    &[Step::Send(Work::WriteDirect(at)), Step::Landed(at + 1), end],
-                );
+                self.then(id, &[Step::Send(Work::WriteDirect(at)), Step::Landed, end]);
             }
             Step::Complete => {
                 self.renew_version(node);
@@ -526,8 +589,9 @@ impl World for Pair {
     type Action = Action;
 
     fn candidates(&self) -> Vec<Action> {
-        let threads = (0..self.threads.len()).filter(|&id| !self.threads[id].steps.is_empty());
+        let threads = (0..self.threads.len()).filter(|&id| self.may_run(id));
         let mut actions = Vec::from_iter(threads.map(Action::Thread));
+        actions.extend((0..self.invalidations.len()).map(Action::Repair));
         for (node, here) in self.nodes.iter().enumerate() {
             actions.extend(
                 self.lock
@@ -535,9 +599,13 @@ impl World for Pair {
                     .then_some(Action::Invalidate(node)),
             );
             if here.is_armed {
-                actions.extend([Action::Wait(node), Action::Timer(node)]);
+                actions.extend((here.since > 1).then_some(Action::Wait(node)));
+                actions.push(Action::Timer(node));
                 if here.is_unstable || here.is_appending_uncached || self.starves_changes {
-                    actions.extend([Action::WaitLong(node), Action::NoticeBlockedCut(node)]);
+                    actions.extend((here.since > 0).then_some(Action::WaitLong(node)));
+                    actions.extend(
+                        (here.page == Page::Locked).then_some(Action::NoticeBlockedCut(node)),
+                    );
                 }
             }
         }
@@ -548,9 +616,10 @@ impl World for Pair {
         match action {
             Action::Thread(id) => self.advance(masters, id)?,
             Action::Invalidate(node) => self.invalidate(masters, node),
+            Action::Repair(at) => self.drop_page(at)?,
             Action::Timer(node) => {
                 self.nodes[node].is_armed = false;
-                self.step_machine(node, Input::Timer);
+                self.step_machine(node, Input::Timer(Timer::Size));
             }
             Action::Wait(node) => self.wait(node, Tick(1))?,
             Action::WaitLong(node) => {
@@ -559,9 +628,10 @@ impl World for Pair {
             }
             Action::NoticeBlockedCut(node) => self.notice_blocked_cut(node)?,
         }
+        self.settle(masters);
         // The nodes are symmetric, so only node 0's daemon threads can be delayed. Node 1's run at once.
         let helper = |pair: &Self| {
-            let mut busy = (HELPERS..2 * HELPERS).filter(|&id| !pair.threads[id].steps.is_empty());
+            let mut busy = (HELPERS..2 * HELPERS).filter(|&id| pair.may_run(id));
             busy.find_map(|id| pair.after(masters, Action::Thread(id)))
         };
         if let Some(next) = helper(self) {

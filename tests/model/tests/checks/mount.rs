@@ -64,6 +64,14 @@ fn split_appends() -> Scene {
     )
 }
 
+fn read_beside_append() -> Scene {
+    scene(
+        2,
+        &[&[Append(3, 7), Load(2)], &[Stat, Load(2)]],
+        &[Append(1, 8)],
+    )
+}
+
 fn truncation() -> Scene {
     scene(4, &[&[Truncate(1)], &[Add(0), Store(2, 7)]], &[Add(0)])
 }
@@ -72,7 +80,7 @@ fn truncation() -> Scene {
 /// size that it knows, and so hides the append.
 fn zeroed_tail() -> Scene {
     let scene = scene(1, &[&[Add(0), Stat, Add(0), Load(1)]], &[Append(1, 7)]);
-    on(Linux::V6_17, scene)
+    with(on(Linux::V6_17, scene), |it| it.faults_keep_size = true)
 }
 
 fn write_through() -> Scene {
@@ -195,6 +203,9 @@ fn a_write_of_several_pages_survives() {
 #[test]
 fn appended_records_stay_whole() {
     assert_always_clean(&split_appends());
+    // If the daemon stops waiting for the second part, it refuses that part rather than tear the record.
+    let appends = scene(1, &[&[Append(2, 7)]], &[Append(2, 8)]);
+    assert_clean(&with(appends, |it| it.is_slow = true));
     assert_always_clean(&scene(
         1,
         &[&[Append(1, 7), Load(1)], &[Add(0), Add(0)]],
@@ -202,13 +213,15 @@ fn appended_records_stay_whole() {
     ));
     assert_always_clean(&scene(
         2,
-        &[&[Append(3, 7), Load(2)], &[Stat, Load(2)]],
+        &[&[Append(3, 7), Load(2)], &[Stat]],
         &[Append(1, 8)],
     ));
+    assert_always_clean(&with(read_beside_append(), |it| it.is_lenient = true));
 }
 
 #[test]
 fn an_append_survives_a_kernel_that_zeroes_it() {
+    assert_clean(&with(zeroed_tail(), |it| it.faults_keep_size = false));
     // `is_lenient` leaves loads unchecked until the repair has ended. The stored data is still checked.
     assert_clean(&with(zeroed_tail(), |it| it.is_lenient = true));
 }
@@ -309,7 +322,8 @@ fn the_known_anomalies_exist() {
     assert_finds(&slow(partial_write()), Broken::StaleValue);
     let restores = scene(2, &[&[Write(1, 2, 7), Store(1, 0)], &[Load(0)]], &[Load(0)]);
     assert_finds(&slow(restores), Broken::StaleValue);
-    assert_finds(&slow(split_appends()), Broken::TornAppend);
+    // After the other node's append, a load sees this node's record at the old end.
+    assert_finds(&read_beside_append(), Broken::StaleValue);
     // A load sees the kernel's zeros until the repair.
     assert_finds(&zeroed_tail(), Broken::StaleValue);
     // On Linux 6.1, no invalidation waits for a write-back that a truncation holds back.

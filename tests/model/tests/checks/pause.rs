@@ -98,7 +98,12 @@ fn appended_records_stay_whole() {
     assert_all_clean(&[appends], &[], &[]);
     if is_thorough() {
         let zeroed = paused(1, &[&[Add(0), Stat, Add(0)]], &[Append(1, 7)]);
-        assert_clean(&on(Linux::V6_17, with(zeroed, |it| it.is_lenient = true)));
+        assert_clean(&on(
+            Linux::V6_17,
+            with(zeroed, |it| {
+                (it.is_lenient, it.faults_keep_size) = (true, true)
+            }),
+        ));
     }
 }
 
@@ -109,6 +114,28 @@ fn a_truncation_fails_only_if_it_holds_up_a_sweep() {
     if is_long() {
         assert_clean(&paused(2, &[&[Truncate(1)], &[Add(0)]], &[Load(0)]));
     }
+}
+
+#[test]
+fn the_size_is_corrected_through_a_pause() {
+    let resized = |size, change, node_0: &[&[Op]]| {
+        with(paused(size, node_0, &[]), |it| {
+            it.before.push((1, vec![change]))
+        })
+    };
+    let grown = resized(1, Append(1, 8), &[&[Add(0), Load(1)]]);
+    let shrunk = resized(4, Truncate(1), &[&[Add(0), Stat]]);
+    for scene in [grown.clone(), shrunk.clone()] {
+        let scene = with(scene, |it| it.sabotage = Some(Sabotage::NoCorrection));
+        assert_finds(&scene, Broken::StaleSize);
+    }
+    let written = resized(2, Truncate(1), &[&[Write(1, 2, 7), Load(1)], &[Load(0)]]);
+    let appended = resized(1, Append(1, 8), &[&[Append(1, 7), Load(2)], &[Stat]]);
+    assert_all_clean(
+        &[grown, shrunk.clone()],
+        &[killing(shrunk)],
+        &[written, appended],
+    );
 }
 
 #[test]

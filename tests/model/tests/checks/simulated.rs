@@ -33,10 +33,12 @@ struct Volume {
 struct Mounts {
     volume: Rc<RefCell<Volume>>,
     sabotage: Option<Sabotage>,
+    /// Selects other programs under the same seed's faults.
+    variant: u64,
 }
 
 impl Mounts {
-    fn new(sabotage: Option<Sabotage>) -> Rc<Self> {
+    fn new(sabotage: Option<Sabotage>, variant: u64) -> Rc<Self> {
         let volume = Rc::new(RefCell::new(Volume {
             file: File::new(CELLS),
             mounts: BTreeMap::new(),
@@ -45,12 +47,17 @@ impl Mounts {
             recalls: 0,
             lost_loans: 0,
         }));
-        Rc::new(Self { volume, sabotage })
+        Rc::new(Self {
+            volume,
+            sabotage,
+            variant,
+        })
     }
 }
 
 impl Borrowers for Mounts {
     fn begin(&self, mut random: Random) -> Box<dyn Borrower> {
+        random = Random::new(random.draw() ^ self.variant);
         let volume = &mut *self.volume.borrow_mut();
         let linux = [Linux::V6_1, Linux::V6_16][random.below(2) as usize];
         let hold = random.below(2) * Timing::DEFAULT.hold;
@@ -238,11 +245,16 @@ impl Drop for Node {
 fn mounts_stay_coherent_under_faults() {
     const TEST: &str = "-p glockwork-model simulated::mounts_stay_coherent_under_faults";
     let (mut recalls, mut lost_loans) = (0, 0);
-    // Few seeds lose a session that has a loan. If timing changes, the printed count finds others.
-    let losing = [11, 178].into_iter();
+    // Few seeds end a session, and timing decides whether that has a loan. So their programs vary until one is lost.
+    let losing = (1..=20).flat_map(|variant| [(11, variant), (178, variant)]);
     let losing = losing.filter(|_| std::env::var_os(SEED).is_none());
-    for seed in seeds(if is_long() { 300 } else { 3 }).chain(losing) {
-        let mounts = Mounts::new(None);
+    let usual = seeds(if is_long() { 300 } else { 3 }).map(|seed| (seed, 0));
+    for (seed, variant) in usual.chain(losing) {
+        if variant > 0 && lost_loans > 0 && recalls > 1000 {
+            break;
+        }
+        println!("seed {seed}, variant {variant}");
+        let mounts = Mounts::new(None, variant);
         assert_passes(seed, TEST, || run_borrowers(seed, mounts.clone()));
         recalls += mounts.volume.borrow().recalls;
         lost_loans += mounts.volume.borrow().lost_loans;
@@ -258,7 +270,8 @@ fn sabotaged_mounts_are_found() {
         .into_iter()
         .chain([(Sabotage::NoPass, "PageWithoutLoan")])
     {
-        let found = (0..50).find_map(|seed| run_borrowers(seed, Mounts::new(Some(sabotage))).err());
+        let found =
+            (0..50).find_map(|seed| run_borrowers(seed, Mounts::new(Some(sabotage), 0)).err());
         assert_eq!(found.map(|(it, _)| it.text).as_deref(), Some(text));
     }
 }

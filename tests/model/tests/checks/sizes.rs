@@ -157,7 +157,7 @@ fn every_call_sees_the_size_that_a_direct_write_leaves() {
         Some(Sabotage::KeepsAttributes),
         Fault::ShortRead,
     );
-    assert_found(grown, Some(Sabotage::LateExtension), Fault::StaleSize);
+    assert_found(grown, Some(Sabotage::HiddenExtension), Fault::StaleSize);
 }
 
 /// The kernel places an append at the size that it has cached, and then takes the append's end as the new size. If the
@@ -174,7 +174,7 @@ fn a_read_after_a_misplaced_append_ends_where_the_file_does() {
             assert_clean(&after(size, there, AppendUncached, beside));
         }
     }
-    let sabotage = Some(Sabotage::ForgetsAppend);
+    let sabotage = Some(Sabotage::HiddenMisplacement);
     assert_found(
         after(2, Truncate(1), Append, Read),
         sabotage,
@@ -199,6 +199,25 @@ fn a_read_ends_although_a_write_undoes_the_correction() {
         assert_clean(&scene);
         assert_found(scene, Some(Sabotage::IgnoresBlockedCut), Fault::Deadlock);
     }
+}
+
+/// A fault on a cached page sends no request, so it cannot correct the size.
+#[test]
+fn a_fault_on_a_page_just_written_sees_another_nodes_truncation() {
+    let scene = Scene {
+        has_whole_pages: true,
+        ..truncated(&[&[Write(0), Op::Fault]])
+    };
+    assert_clean(&scene);
+    assert_found(scene, Some(Sabotage::KeepsFilledPage), Fault::StaleSize);
+}
+
+/// The kernel discards the answer to the unlocked call while a truncation is under way.
+#[test]
+fn a_discarded_correction_is_repeated() {
+    let scene = truncated(&[&[Truncate(2)], &[Read]]);
+    assert_clean(&scene);
+    assert_found(scene, Some(Sabotage::TrustsCall), Fault::StaleSize);
 }
 
 #[test]
