@@ -17,7 +17,7 @@ use glockwork_testing::machine::{disguise, may_disguise};
 use glockwork_testing::needs::has_strace;
 use glockwork_testing::programs::program;
 use glockwork_testing::wait::until;
-use rustix::process::Signal;
+use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
 
 use crate::stage::{Mounted, Plan, Stage, run, succeeds};
@@ -358,7 +358,7 @@ impl Remote {
             let trace = fs::read_to_string(self.stage.path("trace")).unwrap();
             trace.lines().filter(|line| line.contains("late")).count() > 1
         });
-        drop(strace);
+        end_between_injections(strace, one.pid());
         assert!(writer.0.wait().unwrap().success());
     }
 
@@ -399,6 +399,30 @@ impl Remote {
         self.stage.sh(&self.storage.dir, "fsck.gfs2 -n image");
         self.storage.unmount();
     }
+}
+
+/// Kills strace while it has changed no call of the process. It injects an error by giving the call the number -1 and
+/// replacing its result later, so a call that it leaves in between fails with `ENOSYS`.
+fn end_between_injections(strace: Killed, pid: u32) {
+    let signal = |signal| kill_process(Pid::from_child(&strace.0), signal).unwrap();
+    let has_call = |start: &str| {
+        let mut threads = fs::read_dir(format!("/proc/{pid}/task")).unwrap().flatten();
+        threads.any(|it| {
+            fs::read_to_string(it.path().join("syscall")).is_ok_and(|it| it.starts_with(start))
+        })
+    };
+    until("strace is stopped between two injections", || {
+        signal(Signal::STOP);
+        until("strace and the process stand still", || {
+            let status = fs::read_to_string(format!("/proc/{}/status", strace.0.id())).unwrap();
+            status.contains("State:\tT") && !has_call("running")
+        });
+        let is_injecting = has_call("-1 ");
+        if is_injecting {
+            signal(Signal::CONT);
+        }
+        !is_injecting
+    });
 }
 
 #[test]
