@@ -11,8 +11,10 @@
 //! | `volume/` | the volume's blocks and the node's journal |
 //! | `error.rs` | the errors of I/O |
 //! | `store/` | the shared device |
+//! | `budget.rs` | the memory that the caches may take |
 
 pub(crate) mod advisory;
+mod budget;
 pub mod cache;
 mod error;
 pub mod io;

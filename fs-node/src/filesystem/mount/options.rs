@@ -5,6 +5,8 @@ use std::time::Duration;
 
 use fs_core::kernel_cache::Timing;
 
+use crate::filesystem::budget::BUDGET;
+
 /// How to mount a volume. The kernel always checks permissions.
 #[derive(Clone, Debug)]
 #[non_exhaustive]
@@ -54,7 +56,7 @@ impl Default for MountOptions {
             devices: false,
             exec: true,
             atime: true,
-            inodes_max: 1 << 17,
+            inodes_max: BUDGET.inodes(),
             sync: false,
             dirsync: false,
             name_cache: true,

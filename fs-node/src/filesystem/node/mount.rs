@@ -29,15 +29,13 @@ use tokio::time::sleep;
 
 use super::recover::{Clean, MOUNT};
 use super::{Cancel, NodeConfig, NodeError};
+use crate::filesystem::budget::BUDGET;
 use crate::filesystem::cache::{ALL, Cache};
 use crate::filesystem::error::IoError;
 use crate::filesystem::glock_request;
 use crate::filesystem::store::VolumeError;
 use crate::filesystem::vfs::{Filesystem, Groups, Hooks, Orphans, QuotaMode, Quotas, Retirement};
 use crate::filesystem::volume::{Log, Uncached, Volume, now};
-
-/// Above this many glocks, a node drops the least recently used. A file has two, and each takes about 1 KiB.
-const GLOCKS_KEPT: usize = 1 << 18;
 
 /// How long a node waits for a journal. A crashed predecessor's journal becomes free after the fence and the replay.
 const JOURNAL_WAIT_MAX: Duration = Duration::from_secs(60);
@@ -112,7 +110,7 @@ pub(super) fn mount(
         ..GlockConfig::default()
     };
     let glocks = Glocks::new(lockspace, Arc::new(hooks), glock_config);
-    glocks.shrink_above(GLOCKS_KEPT);
+    glocks.shrink_above(BUDGET.glocks());
     // The glock is not cached, so that a dead node holds it only if it died while mounting.
     let one = lock(&glocks, MOUNT, HolderFlags::NOCACHE, cancel).map_err(IoError::from)?;
     // No glock protects the blocks that were read so far.

@@ -9,11 +9,7 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 use dlm_locks::GlockName;
 use fs_core::gfs2::Block;
 
-/// The cache's capacity: 128 MiB at the largest block size.
-const BLOCKS_MAX: usize = 32 << 10;
-
-/// Blocks evicted at once from a full cache.
-const EVICTED: usize = BLOCKS_MAX / 8;
+use crate::filesystem::budget::BUDGET;
 
 /// Cached blocks are always current, because a change enters the journal and this cache together.
 #[derive(Debug, Default)]
@@ -46,7 +42,7 @@ impl BlockCache {
 
     pub(super) fn put(&self, under: GlockName, number: u64, block: Block) {
         let mut inner = self.lock();
-        if inner.blocks.len() >= BLOCKS_MAX {
+        if inner.blocks.len() >= BUDGET.blocks() {
             inner.evict();
         }
         inner.uses += 1;
@@ -72,11 +68,11 @@ impl BlockCache {
 }
 
 impl Inner {
-    /// Drops the least recently used blocks. Any block can be dropped, because the journal keeps those not yet written
+    /// Drops the least recently used eighth. Any block can be dropped, because the journal keeps those not yet written
     /// in place.
     fn evict(&mut self) {
         let mut uses: Vec<u64> = self.blocks.values().map(|&(_, used)| used).collect();
-        let oldest_kept = *uses.select_nth_unstable(EVICTED).1;
+        let oldest_kept = *uses.select_nth_unstable(self.blocks.len() / 8).1;
         self.blocks.retain(|(under, _), (_, used)| {
             let is_kept = *used >= oldest_kept;
             if !is_kept {
@@ -113,7 +109,7 @@ mod tests {
         for leaf in 0..LEAVES {
             cache.put(directory, leaf, block.clone());
         }
-        for file in LEAVES..3 * BLOCKS_MAX as u64 {
+        for file in LEAVES..3 * BUDGET.blocks() as u64 {
             cache.put(GlockName::inode(file), file, block.clone());
             assert!(cache.get(directory, file % LEAVES).is_some(), "{file}");
         }
@@ -123,11 +119,11 @@ mod tests {
     fn cache_size_is_bounded() {
         let cache = BlockCache::default();
         let block = Block::from(vec![0; 512]);
-        for number in 0..3 * BLOCKS_MAX as u64 {
+        for number in 0..3 * BUDGET.blocks() as u64 {
             cache.put(GlockName::inode(1), number, block.clone());
         }
-        assert!(cache.lock().blocks.len() <= BLOCKS_MAX);
-        let newest = cache.get(GlockName::inode(1), 3 * BLOCKS_MAX as u64 - 1);
+        assert!(cache.lock().blocks.len() <= BUDGET.blocks());
+        let newest = cache.get(GlockName::inode(1), 3 * BUDGET.blocks() as u64 - 1);
         assert!(newest.is_some());
     }
 }

@@ -20,6 +20,7 @@ use fs_core::gfs2::journal::log::{Flush, Release, Which, WriteBack};
 use fs_core::gfs2::{Block, Blocks, Changes, Error};
 
 use super::{Volume, now};
+use crate::filesystem::budget::BUDGET;
 use crate::filesystem::store::write_blocks;
 
 /// A glock's release writes back all committed blocks if there are at most this many: 16 MiB at the largest block size.
@@ -81,9 +82,12 @@ impl std::fmt::Debug for Log {
 }
 
 impl State {
-    /// Adds a whole operation to the state machine and the block cache. Returns false if the journal is full.
+    /// Adds a whole operation to the state machine and the block cache. Returns false if the journal is full, or
+    /// has used up its share of memory.
     fn take(&mut self, volume: &Volume, changes: &Changes) -> bool {
-        let taken = self.machine.add(changes.clone()).is_ok();
+        let usage = self.machine.usage();
+        let has_memory = usage.batch as usize + usage.committed < BUDGET.journaled_blocks();
+        let taken = has_memory && self.machine.add(changes.clone()).is_ok();
         if taken {
             self.operations += 1;
             for (&number, changed) in &changes.blocks {

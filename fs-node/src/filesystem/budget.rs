@@ -1,0 +1,106 @@
+//! One budget of memory, from which a node derives the limits of its caches.
+//!
+//! The budget is the lowest limit of the process's cgroups, and at most the machine's memory. The caches get about half
+//! of it. The rest is for threads, requests under way, and the gaps in the allocator's memory.
+
+use std::fs;
+use std::path::Path;
+use std::sync::LazyLock;
+
+/// From this budget on, the caches have their full sizes. Below the minimum, smaller ones would save little.
+const FULL_BYTES: u64 = 2 << 30;
+const BYTES_MIN: u64 = 64 << 20;
+
+pub(super) static BUDGET: LazyLock<Budget> =
+    LazyLock::new(|| Budget::find(|path| fs::read_to_string(path).ok()));
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct Budget {
+    bytes: u64,
+}
+
+impl Budget {
+    /// Finds the budget in the files of `/proc` and `/sys`, which `read` returns.
+    fn find(read: impl Fn(&Path) -> Option<String>) -> Self {
+        let memory = read(Path::new("/proc/meminfo")).unwrap_or_default();
+        let total = memory.strip_prefix("MemTotal:");
+        let kib = total.and_then(|it| it.split_whitespace().next()?.parse::<u64>().ok());
+        let mut limits = Vec::from_iter(kib.map(|kib| kib << 10));
+        let groups = read(Path::new("/proc/self/cgroup")).unwrap_or_default();
+        for line in groups.lines() {
+            let (root, group, files) = match Vec::from_iter(line.splitn(3, ':'))[..] {
+                [_, "", group] => ("/sys/fs/cgroup", group, &["memory.max", "memory.high"][..]),
+                [_, "memory", group] => (
+                    "/sys/fs/cgroup/memory",
+                    group,
+                    &["memory.limit_in_bytes"][..],
+                ),
+                _ => continue,
+            };
+            // A parent's limit holds too, and a container may see its own group at the root.
+            for group in Path::new(group.trim_start_matches('/')).ancestors() {
+                let texts = files
+                    .iter()
+                    .filter_map(|file| read(&Path::new(root).join(group).join(file)));
+                limits.extend(texts.filter_map(|it| it.trim().parse::<u64>().ok()));
+            }
+        }
+        let bytes = limits
+            .into_iter()
+            .min()
+            .unwrap_or(FULL_BYTES)
+            .max(BYTES_MIN);
+        Self { bytes }
+    }
+
+    fn share_of(self, full: u64) -> usize {
+        (full * self.bytes.min(FULL_BYTES) / FULL_BYTES) as usize
+    }
+
+    /// Returns how many cluster locks a node keeps. A file has two, and each takes about 1 KiB.
+    pub(super) fn glocks(self) -> usize {
+        self.share_of(1 << 18)
+    }
+
+    /// Returns how many unused inodes a mount lets the kernel keep.
+    pub(super) fn inodes(self) -> usize {
+        self.share_of(1 << 17)
+    }
+
+    /// Returns how many blocks of metadata a node caches. Each has up to 4 KiB.
+    pub(super) fn blocks(self) -> usize {
+        self.share_of(1 << 15)
+    }
+
+    /// Returns how many changed blocks may wait in memory until they are written in place: an eighth of the budget.
+    pub(super) const fn journaled_blocks(self) -> usize {
+        (self.bytes / 8 / 4096) as usize
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn mib_with(files: &[(&str, &str)]) -> u64 {
+        let files = [files, &[("/proc/meminfo", "MemTotal:  4194304 kB\n")]].concat();
+        let read = |path: &Path| Some(files.iter().find(|it| Path::new(it.0) == path)?.1.into());
+        Budget::find(read).bytes >> 20
+    }
+
+    #[test]
+    fn the_lowest_limit_is_the_budget() {
+        let unified = [
+            ("/proc/self/cgroup", "0::/slice/unit\n"),
+            ("/sys/fs/cgroup/slice/unit/memory.max", "max\n"),
+            ("/sys/fs/cgroup/slice/memory.high", "268435456\n"),
+        ];
+        let container = [
+            ("/proc/self/cgroup", "5:cpu:/\n4:memory:/outside\n"),
+            ("/sys/fs/cgroup/memory/memory.limit_in_bytes", "134217728\n"),
+        ];
+        assert_eq!(mib_with(&unified[..2]), 4096);
+        assert_eq!(mib_with(&unified), 256);
+        assert_eq!(mib_with(&container), 128);
+    }
+}
