@@ -333,7 +333,7 @@ pub(crate) struct MountArgs {
     #[arg(long)]
     pub(crate) no_name_cache: bool,
     /// Have the kernel evict unused files if it caches more than this many. Each takes about 2 KiB of memory. Needs
-    /// Linux 6.18 [default: 131072]
+    /// Linux 6.18 [default: 131072, or fewer with under 2 GiB of memory]
     #[arg(long, value_name = "N", value_parser = count::<1, 100_000_000>)]
     pub(crate) inodes_max: Option<usize>,
     /// For disk images and databases: run O_DIRECT I/O at any queue depth, on all nodes at once, without caching. In
