@@ -60,6 +60,14 @@ pub(crate) struct Queue {
 }
 
 impl Queue {
+    /// Makes an empty queue. Most glocks never have two holders, and a growing queue would begin with room for four.
+    pub(crate) fn with_room_for_one() -> Self {
+        Self {
+            holders: VecDeque::with_capacity(1),
+            granted: 0,
+        }
+    }
+
     pub(crate) fn first_waiter(&self) -> Option<&Holder> {
         self.holders.get(self.granted)
     }

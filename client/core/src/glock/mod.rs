@@ -117,7 +117,7 @@ impl Glock {
             state: State::Un,
             linked: false,
             phase: GlockPhase::Idle,
-            queue: Queue::default(),
+            queue: Queue::with_room_for_one(),
             demand: None,
             wants_unlock: false,
             instantiated: false,

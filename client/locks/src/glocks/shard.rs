@@ -41,8 +41,9 @@ pub(super) type GrantResult = Result<Token, GlockError>;
 #[derive(Default)]
 #[repr(align(128))]
 pub(super) struct Shard {
-    /// Uses a fast hash: lookups are most of the cost of a cached hold.
-    pub(super) glocks: HashMap<GlockName, Entry, RandomState>,
+    /// Uses a fast hash: lookups are most of the cost of a cached hold. The entries are boxed, because up to half of a
+    /// table's slots are empty.
+    pub(super) glocks: HashMap<GlockName, Box<Entry>, RandomState>,
     pub(super) counters: GlockCounters,
     /// See [`super::Glocks::round_trips`].
     pub(super) round_trips: u64,

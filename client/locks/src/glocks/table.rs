@@ -240,12 +240,14 @@ impl GlockTable {
         }
         let mut effects = Effects::default();
         shard.counters.requests += 1;
-        let entry = shard.glocks.entry(name).or_insert_with(|| Entry {
-            glock: Glock::new(name, self.config.hold_of(name)),
-            lock: LockId(0),
-            slots: Vec::with_capacity(1),
-            last_holder: id,
-            aged: (id, 0),
+        let entry = shard.glocks.entry(name).or_insert_with(|| {
+            Box::new(Entry {
+                glock: Glock::new(name, self.config.hold_of(name)),
+                lock: LockId(0),
+                slots: Vec::with_capacity(1),
+                last_holder: id,
+                aged: (id, 0),
+            })
         });
         entry.last_holder = id;
         entry.slots.push(HolderSlot {
