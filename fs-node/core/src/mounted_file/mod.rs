@@ -57,7 +57,7 @@ pub use self::plan::{Contents, Plan};
 use self::state::{Active, Append, Resting};
 use self::turn::Turn;
 use crate::kernel_cache::Input as ToPages;
-use crate::kernel_size::{Input as ToSize, Thread};
+use crate::kernel_size::{Attributes, Input as ToSize, Thread};
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct MountedFile(Form);
@@ -111,6 +111,15 @@ impl MountedFile {
         match &self.0 {
             Form::Resting(file) => file.size.is_current,
             Form::Active(file) => file.size.is_current(),
+        }
+    }
+
+    /// Returns the attributes that the daemon last read, with this node's changes since.
+    #[must_use]
+    pub fn last_seen(&self) -> Attributes {
+        match &self.0 {
+            Form::Resting(file) => file.size.file,
+            Form::Active(file) => file.size.rest().file,
         }
     }
 

@@ -3,7 +3,6 @@
 use core::ops::Range;
 
 use super::*;
-use crate::kernel_size::Attributes;
 use crate::{kernel_cache, kernel_size};
 
 const NOW: Moment = Moment {

@@ -7,7 +7,7 @@
 use dlm_locks::glocks::Holder;
 use fs_core::gfs2::Error;
 use fs_core::gfs2::attribute::{self, SetMode};
-use fs_core::gfs2::disk::{Dinode, DinodeFlags, FileType};
+use fs_core::gfs2::disk::{Dinode, DinodeFlags};
 use fs_core::kernel_names as names;
 use fs_core::mounted_file::{Input, Request, Use};
 use rustix::fs::IFlags;
@@ -15,7 +15,7 @@ use rustix::fs::IFlags;
 use super::daemon::{Call, Daemon};
 use super::fuse::readers::resume_reading;
 use super::growth::GROW;
-use super::inodes::{ENOENT, ESTALE, Errno, Reply};
+use super::inodes::{ENOENT, ESTALE, Errno, Reply, Sent};
 use super::jobs::Job;
 use crate::filesystem::vfs::SetAttributes;
 
@@ -110,7 +110,7 @@ impl Call {
         self.await_fetches();
         self.hold_for_read()?;
         let read = self.read_dinode();
-        let is_directory = || self.inode.state().sent.iter().all(Dinode::is_directory);
+        let is_directory = || self.inode.state().sent.may_be_directory();
         let is_searchable = !is_directory() || daemon.names().is_searchable(number);
         match read {
             Ok(_) | Err(ENOENT) if !is_searchable && !has_searched => Ok(Progress::NeedsNames),
@@ -131,10 +131,13 @@ impl Call {
 
     /// Returns the last attributes of an inode that another node has removed, unless it is a regular file or a symlink.
     pub(super) fn attributes_after_removal(&self) -> Option<Dinode> {
-        let sent = self.inode.state().sent.clone();
-        let is_file = |kind| matches!(kind, FileType::Regular | FileType::Link);
-        let last = sent.filter(|last| !last.file_type().is_some_and(is_file))?;
-        Some(Dinode { links: 0, ..last })
+        match &self.inode.state().sent {
+            Sent::Whole(last) => Some(Dinode {
+                links: 0,
+                ..Dinode::clone(last)
+            }),
+            Sent::Nothing | Sent::File { .. } => None,
+        }
     }
 
     /// If another node may have changed an open file, keeps the file's glock on this node for a short time (a *loan*,

@@ -27,7 +27,7 @@ use super::counters::Counters;
 use super::fuse::notify::{Abilities, Kernel};
 use super::fuse::readers;
 use super::fuse::waiters::Waiters;
-use super::inodes::{EIO, ENOENT, ESTALE, Errno, Inode, Inodes};
+use super::inodes::{EIO, ENOENT, ESTALE, Errno, Inode, Inodes, Stamp};
 use super::locks::FileLocks;
 use super::losses::Losses;
 use super::options::MountOptions;
@@ -341,7 +341,7 @@ impl Call {
     pub(super) fn read_dinode(&self) -> Result<(Holder, Dinode), Errno> {
         let (holder, dinode) = self.read_any()?;
         let state = self.inode.state();
-        let is_kept = dinode.links > 0 || state.is_nameless || !state.pins.is_empty();
+        let is_kept = dinode.links > 0 || state.is_nameless || state.pin().is_some();
         drop(state);
         is_kept
             .then_some((holder, dinode))
@@ -351,7 +351,7 @@ impl Call {
     /// Returns the error for an inode that another node has removed. A directory gets `ENOENT`, because it stays empty.
     /// Any other file may have been replaced, so `ESTALE` makes the kernel look its name up again.
     fn removed_errno(&self) -> Errno {
-        match self.inode.state().sent.iter().any(Dinode::is_directory) {
+        match self.inode.state().sent.is_directory() {
             true => ENOENT,
             false => ESTALE,
         }
@@ -384,7 +384,7 @@ impl Call {
 
     /// Checks the inode as [`Self::read_dinode`] does, and keeps all nodes from freeing it until the result is dropped.
     pub(super) fn pin(&self) -> Result<Arc<CachedInode>, Errno> {
-        if let Some(pin) = self.inode.state().pins.last() {
+        if let Some(pin) = self.inode.state().pin() {
             return Ok(Arc::clone(pin));
         }
         self.new_pin()
@@ -434,7 +434,7 @@ impl Call {
         let _pin = self.pin()?;
         let is_synchronous = self.is_synchronous()?;
         let result = operation(self.filesystem(), self.owner, self.inode.number)?;
-        self.inode.state().changed_at = Some(Instant::now());
+        self.inode.state().changed_at = Some(Stamp::now());
         match is_synchronous {
             true => self.sync_changes()?,
             false => self.daemon.acknowledge(&self.inode)?,

@@ -111,13 +111,13 @@ impl Call {
     /// system call waits for the write.
     fn drop_outdated(&self) {
         let (daemon, inode) = (&self.daemon, &self.inode);
-        let state = inode.state();
-        let sent = state.attributes_sent;
-        let has_attributes = state.attributes_dropped != sent;
+        let mut state = inode.state();
+        let sent = Some(state.busy().attributes_sent);
+        let has_attributes = state.busy().attributes_dropped != sent;
         drop(state);
         if has_attributes {
             daemon.kernel().drop_attributes(inode.number);
-            inode.state().attributes_dropped = sent;
+            inode.state().busy().attributes_dropped = sent;
         }
     }
 }

@@ -14,7 +14,7 @@ use fs_core::gfs2::namespace::{Content, New};
 use fs_core::mounted_file::{Access, Input, Request, Use};
 
 use super::daemon::{Call, Daemon};
-use super::inodes::{ENOENT, ESTALE, Errno, Reply};
+use super::inodes::{ENOENT, ESTALE, Errno, Reply, Sent};
 use super::jobs::Job;
 use super::names::Entry;
 use crate::filesystem::cache::CachedInode;
@@ -59,9 +59,9 @@ impl Call {
     fn prepare_access(&self) {
         let (filesystem, mut state) = (self.filesystem(), self.inode.state());
         let is_first = state.file.loan() == State::Un && !state.is_contended();
-        let is_due = is_first && self.daemon.options.atime;
-        let sent = state.sent.as_ref().filter(|_| is_due);
-        let request = sent.and_then(|dinode| filesystem.try_for_access(self.owner, dinode));
+        let is_due = matches!(state.sent, Sent::File { needs_access_time } if needs_access_time);
+        let request = filesystem.try_for_access(self.owner, self.inode.number);
+        let request = request.filter(|_| is_first && is_due && self.daemon.options.atime);
         state.has_tried_for_access = request.is_some();
         drop(state);
         filesystem.glocks.fetch(request.as_slice(), Duration::ZERO);
@@ -95,7 +95,7 @@ impl Call {
         let opened: Reply<()> = Box::new(move |result| {
             let mut state = inode.state();
             if result.is_ok() {
-                state.pins.push(pin);
+                state.busy().pins.push(pin);
                 state.busy().openers.insert(handle, opener);
                 if handle & MAPS != 0 {
                     locked(&daemon.inodes.mappable).insert(inode.number, Arc::clone(&inode));
@@ -221,7 +221,7 @@ impl Call {
     /// Keeps a directory from being freed while it is open. Otherwise its block could become another inode.
     pub(super) fn open_directory(&self) -> Result<Directory, Errno> {
         let pin = self.pin()?;
-        self.inode.state().pins.push(pin);
+        self.inode.state().busy().pins.push(pin);
         Ok(Directory(self.daemon.new_handle()))
     }
 
@@ -276,7 +276,7 @@ impl Call {
         operation: impl FnOnce(&Self) -> Result<T, Errno> + Send + 'static,
         reply: Reply<T>,
     ) {
-        let pin = self.inode.state().pins.last().cloned();
+        let pin = self.inode.state().pin().cloned();
         match pin {
             Some(pin) => self.resize_pinned(pin, operation, reply),
             // Pin before the job holds the loan, because pinning may wait for a node that is freeing the inode.

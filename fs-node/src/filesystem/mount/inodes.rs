@@ -6,10 +6,11 @@
 //! *formal number*, gfs2's generation number, tells the two inodes apart.
 
 use std::collections::{BTreeMap, HashMap, VecDeque};
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::num::NonZeroU32;
+use std::sync::{Arc, LazyLock, Mutex, MutexGuard};
 use std::time::{Duration, Instant};
 
-use fs_core::gfs2::disk::{Dinode, Inum};
+use fs_core::gfs2::disk::{Dinode, FileType, Inum};
 use fs_core::kernel_places::Input::Forgotten;
 use fs_core::mounted_file::MountedFile;
 
@@ -23,6 +24,7 @@ use super::users::Link;
 use crate::filesystem::cache::CachedInode;
 use crate::filesystem::error::IoError;
 use crate::filesystem::locked;
+use crate::filesystem::vfs::needs_access_time;
 
 /// The least and most time for which a lookup's pin *lingers* (stays after the answer), and how many pins may linger.
 const LINGER: Duration = Duration::from_secs(1);
@@ -54,6 +56,8 @@ pub(super) struct Inode {
     state: Mutex<InodeState>,
 }
 
+/// What the daemon keeps of every inode that the kernel knows. Before Linux 6.18 there can be millions of unused ones,
+/// so all that those do not need is in [`Busy`].
 #[derive(Default)]
 pub(super) struct InodeState {
     pub(super) formal: u64,
@@ -66,37 +70,76 @@ pub(super) struct InodeState {
     pub(super) lister: u32,
     /// FUSE's lookup count: the answers that gave the kernel this inode, less those that it has forgotten.
     pub(super) lookups: u64,
-    /// The single-use numbers under which lookups have returned this inode (`moved.rs`), each with the directory of its
-    /// lookup. They keep this entry until the kernel forgets them, even if it has forgotten the inode itself.
-    pub(super) stand_ins: BTreeMap<u64, u64>,
-    /// One for each open handle or lingering lookup. They keep all nodes from freeing the inode.
-    pub(super) pins: Vec<Arc<CachedInode>>,
     /// Whether this node removed the last name, and frees the inode once the kernel forgets it.
     pub(super) is_nameless: bool,
     /// Whether the kernel has got the inode's attributes or access list since the daemon last invalidated them.
     pub(super) has_attributes: bool,
-    /// A count of the answers with attributes, and that count when a direct write last invalidated the attributes.
-    pub(super) attributes_sent: u64,
-    pub(super) attributes_dropped: u64,
-    /// The attributes of the last answer.
-    pub(super) sent: Option<Dinode>,
+    pub(super) sent: Sent,
     /// Whether the last open has tried for EX, in order to set the access time.
     pub(super) has_tried_for_access: bool,
-    pub(super) changed_at: Option<Instant>,
-    /// The error of a write-back that was answered early, while the node had no lease. The next `fsync` reports it.
-    pub(super) write_back_error: Option<Errno>,
-    /// The file's handles below this one have no pin: their file was freed before the mount rejoined the cluster.
-    pub(super) first_handle: u64,
+    pub(super) changed_at: Option<Stamp>,
     /// When the node last gave up the inode's glock.
-    pub(super) revoked_at: Option<Instant>,
+    pub(super) revoked_at: Option<Stamp>,
     /// The state machine for the kernel's pages and size of the inode. Only `machine.rs` steps it.
     pub(super) file: MountedFile,
     busy: Option<Box<Busy>>,
 }
 
-/// The state that only an inode with handles or requests needs.
+/// What the daemon remembers of the attributes in its last answer.
+#[derive(Default)]
+pub(super) enum Sent {
+    #[default]
+    Nothing,
+    /// A regular file or a symlink. Its machine has the size and the permissions.
+    File { needs_access_time: bool },
+    /// Any other inode. Programs can use it without a request, and so after another node has freed it.
+    Whole(Box<Dinode>),
+}
+
+impl Sent {
+    pub(super) fn of(dinode: &Dinode) -> Self {
+        match dinode.file_type() {
+            Some(FileType::Regular | FileType::Link) => Self::File {
+                needs_access_time: needs_access_time(dinode),
+            },
+            _ => Self::Whole(Box::new(dinode.clone())),
+        }
+    }
+
+    pub(super) fn is_directory(&self) -> bool {
+        matches!(self, Self::Whole(dinode) if dinode.is_directory())
+    }
+
+    pub(super) fn may_be_directory(&self) -> bool {
+        matches!(self, Self::Nothing) || self.is_directory()
+    }
+}
+
+/// A time in milliseconds that repeats after 49 days, and so is good only for hints.
+#[derive(Clone, Copy)]
+pub(super) struct Stamp(NonZeroU32);
+
+impl Stamp {
+    pub(super) fn now() -> Self {
+        static ORIGIN: LazyLock<Instant> = LazyLock::new(Instant::now);
+        Self(NonZeroU32::new(ORIGIN.elapsed().as_millis() as u32).unwrap_or(NonZeroU32::MIN))
+    }
+
+    pub(super) fn elapsed(self) -> Duration {
+        Duration::from_millis(Self::now().0.get().wrapping_sub(self.0.get()).into())
+    }
+}
+
+/// The state that only an inode in use needs.
 #[derive(Default)]
 pub(super) struct Busy {
+    /// One for each open handle or lingering lookup. They keep all nodes from freeing the inode.
+    pub(super) pins: Vec<Arc<CachedInode>>,
+    /// The file's handles below this one have no pin: their file was freed before the mount rejoined the cluster.
+    pub(super) first_handle: u64,
+    /// The single-use numbers under which lookups have returned this inode (`moved.rs`), each with the directory of its
+    /// lookup. They keep this entry until the kernel forgets them, even if it has forgotten the inode itself.
+    pub(super) stand_ins: BTreeMap<u64, u64>,
     /// The requests that wait in the state machine, by their ids there.
     pub(super) jobs: HashMap<u64, Job>,
     /// The jobs of the writes whose pages are being dropped, each with the thread for that once it has started.
@@ -105,8 +148,26 @@ pub(super) struct Busy {
     pub(super) opened: u64,
     /// The thread that opened each handle, for the lock graph.
     pub(super) openers: HashMap<u64, u32>,
+    /// A count of the answers with attributes, and that count when a direct write last invalidated the attributes.
+    pub(super) attributes_sent: u64,
+    pub(super) attributes_dropped: Option<u64>,
+    /// The error of a write-back that was answered early, while the node had no lease. The next `fsync` reports it.
+    pub(super) write_back_error: Option<Errno>,
     pub(super) dirty: DirtyPages,
     pub(super) repetitions: VecDeque<Repetition>,
+}
+
+impl Busy {
+    /// Returns whether an inode without an open file needs none of this.
+    fn is_idle(&self) -> bool {
+        self.pins.is_empty()
+            && self.first_handle == 0
+            && self.stand_ins.is_empty()
+            && self.jobs.is_empty()
+            && self.repairs.is_empty()
+            && self.write_back_error.is_none()
+            && self.dirty.is_idle()
+    }
 }
 
 impl InodeState {
@@ -114,22 +175,56 @@ impl InodeState {
         self.revoked_at.is_some_and(|at| at.elapsed() < CONTENDED)
     }
 
-    pub(super) fn unpin(&mut self, handle: u64) {
-        if handle >= self.first_handle {
-            self.pins.pop();
-        }
-    }
-
     pub(super) fn busy(&mut self) -> &mut Busy {
         self.busy.get_or_insert_default()
     }
 
-    /// Frees the memory that an inode without handles and requests does not need.
+    /// Works like [`Self::busy`], but allocates nothing.
+    pub(super) fn if_busy(&mut self) -> Option<&mut Busy> {
+        self.busy.as_deref_mut()
+    }
+
+    pub(super) fn pin(&self) -> Option<&Arc<CachedInode>> {
+        self.busy.as_ref()?.pins.last()
+    }
+
+    pub(super) fn has_pin_for(&self, handle: u64) -> bool {
+        self.busy.iter().all(|it| handle >= it.first_handle)
+    }
+
+    /// Drops a closed handle's pin.
+    pub(super) fn unpin(&mut self, handle: u64) {
+        if self.has_pin_for(handle) {
+            self.drop_pin();
+        }
+    }
+
+    fn drop_pin(&mut self) {
+        self.busy().pins.pop();
+        self.shrink();
+    }
+
+    pub(super) fn drop_all_pins(&mut self) {
+        if let Some(busy) = self.if_busy() {
+            busy.pins.clear();
+        }
+    }
+
+    /// Returns the directory in which a lookup has returned this stand-in, unless the kernel has forgotten it.
+    pub(super) fn parent_of(&self, stand_in: u64) -> Option<u64> {
+        self.busy.as_ref()?.stand_ins.get(&stand_in).copied()
+    }
+
+    pub(super) fn drop_stand_ins(&mut self) {
+        if let Some(busy) = self.if_busy() {
+            busy.stand_ins.clear();
+        }
+    }
+
+    /// Frees the memory that an unused inode does not need.
     pub(super) fn shrink(&mut self) {
         if !self.file.is_open() {
-            (self.busy)
-                .take_if(|it| it.jobs.is_empty() && it.repairs.is_empty() && it.dirty.is_idle());
-            self.pins.shrink_to_fit();
+            self.busy.take_if(|it| it.is_idle());
         }
     }
 }
@@ -196,7 +291,6 @@ impl Inodes {
                 number: inum.address,
                 state: Mutex::new(InodeState {
                     formal: inum.formal,
-                    attributes_sent: 1,
                     ..InodeState::default()
                 }),
             })
@@ -205,7 +299,8 @@ impl Inodes {
         state.lookups += 1;
         if state.formal != inum.formal {
             (state.formal, state.is_nameless) = (inum.formal, false);
-            (state.sent, state.link, state.stand_ins) = (None, None, BTreeMap::new());
+            (state.sent, state.link) = (Sent::Nothing, None);
+            state.drop_stand_ins();
             self.places.note(Forgotten(inum.address));
         }
         Arc::clone(inode)
@@ -216,7 +311,8 @@ impl Inodes {
         let Some(state) = table.get(&number).map(|inode| inode.state()) else {
             return;
         };
-        if state.lookups == 0 && state.stand_ins.is_empty() && state.file.is_idle() {
+        let has_stand_ins = state.busy.iter().any(|it| !it.stand_ins.is_empty());
+        if state.lookups == 0 && !has_stand_ins && state.file.is_idle() {
             self.places.note(Forgotten(number));
             drop(state);
             table.remove(&number);
@@ -225,20 +321,20 @@ impl Inodes {
 
     /// Pins an inode for a while, so that the open after a lookup finds it even if another node has replaced it.
     pub(super) fn linger(&self, caller: Caller, inode: Arc<Inode>, pin: Arc<CachedInode>) {
-        inode.state().pins.push(pin);
+        inode.state().busy().pins.push(pin);
         let mut lingering = locked(&self.lingering);
         lingering.push_back((Instant::now(), caller, inode));
         if lingering.len() > LINGERING_MAX
             && let Some((.., oldest)) = lingering.pop_front()
         {
-            oldest.state().pins.pop();
+            oldest.state().drop_pin();
         }
     }
 
     pub(super) fn end_lingering_now(&self) {
         let lingering = std::mem::take(&mut *locked(&self.lingering));
         for (.., inode) in lingering {
-            inode.state().pins.pop();
+            inode.state().drop_pin();
         }
     }
 
@@ -252,8 +348,18 @@ impl Inodes {
             if is_running(caller.pid) && since.elapsed() < LINGER_MAX {
                 locked(&self.lingering).push_front((since, caller, inode));
             } else {
-                inode.state().pins.pop();
+                inode.state().drop_pin();
             }
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_unused_inode_is_small() {
+        assert!(size_of::<Inode>() <= 256, "{}", size_of::<Inode>());
     }
 }

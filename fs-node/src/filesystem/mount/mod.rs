@@ -260,7 +260,7 @@ impl Mount {
         match loss {
             None => self.go_on_in_place(&new).inspect_err(|_| {
                 self.flags.has_lost_files.store(true, Ordering::SeqCst);
-                (new.inodes.all().iter()).for_each(|inode| inode.state().pins.clear());
+                (new.inodes.all().iter()).for_each(|inode| inode.state().drop_all_pins());
             })?,
             Some(loss) => self.replace(&new).map_err(|error| {
                 self.flags.must_not_rejoin.store(true, Ordering::SeqCst);

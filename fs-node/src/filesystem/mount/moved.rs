@@ -85,8 +85,7 @@ impl Daemon {
             self.expect_restart(caller, inode.number);
         }
         let is_opendir = kind == "opendir";
-        let may_wait =
-            |it: &Arc<Inode>| is_opendir || !it.state().sent.iter().any(Dinode::is_directory);
+        let may_wait = |it: &Arc<Inode>| is_opendir || !it.state().sent.is_directory();
         let Some(inode) = behind.filter(may_wait) else {
             return reply();
         };
@@ -200,7 +199,7 @@ impl Call {
         dinode.inum.address = STAND_IN | daemon.new_id() << NUMBER_BITS | number;
         if let Some(child) = daemon.inodes.get(number) {
             child.state().set_link(self.inode.number, name);
-            (child.state().stand_ins).insert(dinode.inum.address, self.inode.number);
+            (child.state().busy().stand_ins).insert(dinode.inum.address, self.inode.number);
             if dinode.is_directory() {
                 self.note_dir_lookup(number, name, Answer::StandIn);
             }
@@ -211,7 +210,7 @@ impl Call {
     /// Returns the attributes for a stand-in of this inode. For a directory, a rename needs them, but they would also
     /// let `chdir` enter the stand-in. So a directory gets `ESTALE` unless its parent is locked, as in a rename.
     pub(super) fn attributes_of_stand_in(&self, stand_in: u64) -> Result<(Dinode, bool), Errno> {
-        let parent = *self.inode.state().stand_ins.get(&stand_in).ok_or(ESTALE)?;
+        let parent = self.inode.state().parent_of(stand_in).ok_or(ESTALE)?;
         let dinode = match self.read_dinode() {
             Ok((_, dinode)) => self.daemon.with_times(dinode),
             // Another node has removed the directory. A rename goes on, and finds out what the name is now.

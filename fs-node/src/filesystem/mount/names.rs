@@ -146,7 +146,7 @@ impl Call {
         self.note_lock();
         let number = behind_stand_in(node).unwrap_or(node);
         let target = self.for_inode(number)?;
-        if number != node && !target.inode.state().stand_ins.contains_key(&node) {
+        if number != node && target.inode.state().parent_of(node).is_none() {
             return Err(ESTALE);
         }
         let _pin = target.pin()?;
@@ -316,7 +316,10 @@ impl Daemon {
             return;
         };
         if number != node {
-            inode.state().stand_ins.remove(&node);
+            let mut state = inode.state();
+            state.busy().stand_ins.remove(&node);
+            state.shrink();
+            drop(state);
             return self.inodes.remove_if_unused(number);
         }
         let mut steps = self.steps(&inode);
@@ -345,8 +348,8 @@ impl Daemon {
     pub(super) fn forget_all(self: &Arc<Self>) {
         self.inodes.end_lingering_now();
         for inode in self.inodes.all() {
-            inode.state().pins.clear();
-            inode.state().stand_ins.clear();
+            inode.state().drop_all_pins();
+            inode.state().drop_stand_ins();
             self.forget(inode.number, u64::MAX);
         }
     }

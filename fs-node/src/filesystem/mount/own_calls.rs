@@ -26,6 +26,7 @@ use rustix::process::geteuid;
 
 use super::caller::{Caller, OwnThread};
 use super::daemon::{Daemon, POLL_INTERVAL};
+use super::inodes::{Inode, Sent};
 use super::names::{CACHED, Entry};
 use crate::filesystem::locked;
 
@@ -176,7 +177,7 @@ impl Daemon {
     /// Returns an inode's last known attributes, to answer an own call without a glock. They may be stale, so it makes
     /// the kernel discard them, except for the root's: the kernel would then deny all access to the mount.
     pub(super) fn last_attributes(&self, number: u64) -> Option<Dinode> {
-        let sent = self.inodes.get(number)?.state().sent.clone();
+        let sent = last_attributes_of(&*self.inodes.get(number)?);
         if number != self.filesystem.root() {
             self.kernel().drop_attributes(number);
         }
@@ -211,6 +212,28 @@ impl Daemon {
             may_cache_attributes: false,
             ..self.entry(file())
         })
+    }
+}
+
+/// Returns the attributes that were last sent. Those of a file have only what the kernel needs in order to open it.
+fn last_attributes_of(inode: &Inode) -> Option<Dinode> {
+    let (inum, state) = (inode.inum(), inode.state());
+    let kernel_size::Attributes {
+        size,
+        rights: [mode, uid, gid],
+    } = state.file.last_seen();
+    match &state.sent {
+        Sent::Nothing => None,
+        Sent::Whole(dinode) => Some(Dinode::clone(dinode)),
+        Sent::File { .. } => Some(Dinode {
+            inum,
+            mode,
+            uid,
+            gid,
+            size,
+            links: 1,
+            ..Dinode::default()
+        }),
     }
 }
 

@@ -13,14 +13,13 @@ use std::time::Instant;
 
 use dlm_locks::glocks::{Description, User};
 use dlm_locks::{GlockName, HolderFlags, Owner, State};
-use fs_core::gfs2::disk::Dinode;
 use fs_core::kernel_cache::Purpose;
 use fs_core::kernel_names;
 use fs_core::mounted_file::Input;
 
 use super::caller::OwnThread;
 use super::daemon::{ASLEEP_MAX, Daemon, POLL_INTERVAL};
-use super::inodes::Inode;
+use super::inodes::{Inode, Stamp};
 use super::jobs::Job;
 use super::last_page::patience;
 use super::own_calls::{self, touch};
@@ -157,8 +156,8 @@ impl Daemon {
     pub(super) fn revoke(self: &Arc<Self>, inode: &Arc<Inode>) {
         let mut steps = self.steps(inode);
         let state = &mut steps.state;
-        state.revoked_at = self.is_shared.then(Instant::now);
-        let is_directory = state.sent.iter().all(Dinode::is_directory);
+        state.revoked_at = self.is_shared.then(Stamp::now);
+        let is_directory = state.sent.may_be_directory();
         let has_attributes = take(&mut state.has_attributes);
         steps.step(Input::Revoked);
         steps.act();

@@ -20,7 +20,7 @@ pub(super) const UNREADABLE: &str = "an open file could not be read";
 
 impl Daemon {
     pub(super) fn check_handle(&self, number: u64, handle: u64) -> Result<(), Errno> {
-        let is_stale = |inode: Arc<Inode>| handle < inode.state().first_handle;
+        let is_stale = |inode: Arc<Inode>| !inode.state().has_pin_for(handle);
         match handle < self.first_handle && self.inodes.get(number).is_some_and(is_stale) {
             true => Err(EIO),
             false => Ok(()),
@@ -58,7 +58,7 @@ impl Daemon {
             let mut state = inode.state();
             // The journal's replayer frees the old node's unlinked files (`vfs/orphans/`).
             state.is_nameless = false;
-            if state.pins.is_empty() {
+            if state.pin().is_none() {
                 return Ok(());
             }
             drop(state);
@@ -66,11 +66,11 @@ impl Daemon {
             let pin = call.for_task(owner).new_pin();
             let mut state = inode.state();
             match pin {
-                Ok(pin) => state.pins.fill(pin),
+                Ok(pin) => state.busy().pins.fill(pin),
                 // The next inode in this block has another generation, so the kernel gives it pages of its own.
                 Err(ESTALE | ENOENT) => {
-                    state.first_handle = self.first_handle;
-                    state.pins.clear();
+                    state.busy().first_handle = self.first_handle;
+                    state.drop_all_pins();
                 }
                 Err(_) => return Err(io::Error::other(UNREADABLE)),
             }

@@ -129,8 +129,9 @@ impl Daemon {
             let target = inode.target();
             self.losses().fail(target);
         }
-        let mut state = inode.state();
-        state.write_back_error = was_answered.then_some(errno).or(state.write_back_error);
+        if was_answered {
+            inode.state().busy().write_back_error = Some(errno);
+        }
     }
 }
 
@@ -173,7 +174,7 @@ impl Call {
         // The device has flushed the data of all files.
         let covers_all = !filesystem.volume.log().has_pending();
         self.end_sync(handle, last, |_| covers_all)?;
-        let error = self.inode.state().write_back_error.take();
+        let error = self.inode.state().busy().write_back_error.take();
         error.map_or(Ok(()), Err)
     }
 

@@ -20,7 +20,7 @@ use fs_core::mounted_file::{CallEnd, Input, Request, Seen, Use};
 
 use super::caller::{Caller, is_running};
 use super::daemon::{ASLEEP_MAX, Call, Daemon, POLL_INTERVAL};
-use super::inodes::{Inode, InodeState, Reply};
+use super::inodes::{Inode, InodeState, Reply, Sent};
 use super::jobs::Job;
 use super::own_calls::{Purpose, ask_for_attributes, cached_size, touch};
 
@@ -39,8 +39,10 @@ impl InodeState {
             size: if is_regular { dinode.size } else { 0 },
             rights: [dinode.mode, dinode.uid, dinode.gid],
         };
-        let is_first = self.sent.is_none();
-        self.sent.get_or_insert_with(|| dinode.clone());
+        let is_first = matches!(self.sent, Sent::Nothing);
+        if is_first {
+            self.sent = Sent::of(dinode);
+        }
         Seen {
             attributes,
             is_first,
@@ -49,8 +51,10 @@ impl InodeState {
 
     /// Notes that an answer carries these attributes to the kernel.
     pub(super) fn note_sent(&mut self, dinode: &Dinode) {
-        self.sent = Some(dinode.clone());
-        self.attributes_sent += 1;
+        self.sent = Sent::of(dinode);
+        if let Some(busy) = self.if_busy() {
+            busy.attributes_sent += 1;
+        }
     }
 }
 

@@ -25,7 +25,7 @@ impl Daemon {
         (id, mut job): (u64, Job),
         patches: &[Patch],
     ) {
-        let file = inode.state().pins.last().cloned().ok_or(EIO);
+        let file = inode.state().pin().cloned().ok_or(EIO);
         if let Job::Write(write, _) = &mut job {
             (patches.iter()).for_each(|patch| patch.apply(write.offset, &mut write.data));
         }

@@ -31,6 +31,14 @@ pub(super) const fn iopen(number: u64) -> GlockName {
     }
 }
 
+/// Returns whether a read should set the access time: it is no later than the last change, or is a day old.
+pub(crate) fn needs_access_time(dinode: &Dinode) -> bool {
+    let is_stale = dinode.accessed <= dinode.modified
+        || dinode.accessed <= dinode.changed
+        || dinode.accessed.seconds + ACCESSED_SECONDS_MAX <= now().seconds;
+    is_stale && !dinode.flags.contains(DinodeFlags::NO_ATIME)
+}
+
 impl Filesystem {
     /// Opens the inode `number`. The caller must check under its glock that it exists.
     ///
@@ -84,25 +92,21 @@ impl Filesystem {
         ));
     }
 
-    /// Returns the trylock request for an access time update, if the access time is no later than the last change or is
-    /// a day old. The try fails if another node has the glock, because taking it would invalidate that node's cache.
-    pub(crate) fn try_for_access(&self, owner: Owner, dinode: &Dinode) -> Option<HolderRequest> {
-        let is_stale = dinode.accessed <= dinode.modified
-            || dinode.accessed <= dinode.changed
-            || dinode.accessed.seconds + ACCESSED_SECONDS_MAX <= now().seconds;
-        // A reader must not block on a frozen volume.
-        let is_freezing = || self.volume.barriers().removals.is_closed();
-        let is_due = is_stale && !is_freezing() && !dinode.flags.contains(DinodeFlags::NO_ATIME);
-        let name = GlockName::inode(dinode.inum.address);
-        is_due.then_some(glock_request(name, State::Ex, HolderFlags::TRY, owner))
+    /// Returns the trylock request for an access time update, unless the volume is frozen, on which a reader must not
+    /// block. The try fails if another node has the glock, because taking it would invalidate that node's cache.
+    pub(crate) fn try_for_access(&self, owner: Owner, number: u64) -> Option<HolderRequest> {
+        let request = glock_request(GlockName::inode(number), State::Ex, HolderFlags::TRY, owner);
+        (!self.volume.barriers().removals.is_closed()).then_some(request)
     }
 
-    /// Updates the access time after a read, if [`Self::try_for_access`] succeeds.
+    /// Updates the access time after a read, if that is due and [`Self::try_for_access`] succeeds.
     pub(crate) fn accessed(&self, owner: Owner, dinode: &Dinode) {
+        if !needs_access_time(dinode) {
+            return;
+        }
         let (now, number) = (now(), dinode.inum.address);
-        let holder = self
-            .try_for_access(owner, dinode)
-            .map(|request| self.glocks.lock(request));
+        let request = self.try_for_access(owner, number);
+        let holder = request.map(|request| self.glocks.lock(request));
         if let Some(Ok(_holder)) = holder {
             // A failure that withdraws the node is reported by the withdrawal.
             let _ = self.change(owner, number, |transaction| {

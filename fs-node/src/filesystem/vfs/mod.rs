@@ -42,6 +42,7 @@ pub use self::data::SetAttributes;
 pub(crate) use self::flags::check_writable;
 pub(crate) use self::groups::Groups;
 pub use self::growth::GrowthError;
+pub(crate) use self::inodes::needs_access_time;
 pub use self::objects::OnWithdraw;
 pub(crate) use self::objects::{Hooks, KernelCaches, Retirement};
 pub(crate) use self::orphans::Orphans;

@@ -111,7 +111,7 @@ bitflags! {
 }
 
 /// `gfs2_dinode`: the first 232 bytes of an inode's block. Pointers, or a stuffed inode's data, follow it.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Dinode {
     pub inum: Inum,
     /// Type and permissions.
