@@ -39,6 +39,15 @@ impl Daemon {
     }
 }
 
+/// A SETATTR request.
+pub(super) struct Change {
+    pub(super) set: SetAttributes,
+    /// Whether it sets a time other than the present.
+    pub(super) names_a_time: bool,
+    pub(super) drops_privileges: bool,
+    pub(super) handle: Option<u64>,
+}
+
 enum Progress {
     /// The attributes were read. The flag says whether the inode's names allow the kernel to cache them.
     Read(Holder, Dinode, bool),
@@ -157,24 +166,26 @@ impl Call {
         Ok(dinode)
     }
 
-    /// Serves SETATTR. `names_a_time` means that it sets a time other than the present.
-    pub(super) fn set_attributes(
-        &self,
-        set: &SetAttributes,
-        names_a_time: bool,
-        drops_privileges: bool,
-    ) -> Result<Dinode, Errno> {
+    /// Applies a SETATTR, and returns the changed inode.
+    pub(super) fn set_attributes(&self, change: &Change) -> Result<Dinode, Errno> {
         self.change(|filesystem, owner, number| {
             // The kernel does not know the inode's flags. An append-only file's times may only be set to the present.
             let flags = || filesystem.attributes(owner, number).map(|it| it.flags);
-            if names_a_time && flags()?.contains(DinodeFlags::APPEND_ONLY) {
+            if change.names_a_time && flags()?.contains(DinodeFlags::APPEND_ONLY) {
                 return Err(Error::NotPermitted.into());
             }
-            if drops_privileges {
+            if change.drops_privileges {
                 filesystem.drop_privileges(owner, number)?;
             }
-            filesystem.set_attributes(owner, number, set)
+            filesystem.set_attributes(owner, number, &change.set)
         })
+    }
+
+    /// Returns the answer to a SETATTR that has been applied. The kernel applies these attributes even after an
+    /// invalidation, so on a shared volume it must not cache them.
+    pub(super) fn answer_change(&self, change: &Change) -> Result<(Dinode, bool), Errno> {
+        change.handle.map_or(Ok(()), |it| self.sync_for(it))?;
+        Ok((self.attributes_after_change()?, !self.daemon.is_shared))
     }
 
     /// Clears the set-ID bits for a request whose answer has no attributes.

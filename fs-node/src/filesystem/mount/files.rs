@@ -1,10 +1,9 @@
-//! Serves the FUSE requests that create, open, sync, resize, seek in and close files.
+//! Serves the FUSE requests that create, open, seek in and close files.
 //!
 //! Each handle has a *pin*, which keeps all nodes from freeing its inode. An open waits until the kernel's cached
 //! file size is up to date (`sizes.rs`). An open for writing also waits for a *loan* in EX, which keeps the file's
 //! glock (cluster lock) on this node while the kernel may cache pages. A *job* is a request queued in `machine.rs`.
 
-use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -13,6 +12,7 @@ use fs_core::gfs2::disk::DinodeFlags;
 use fs_core::gfs2::namespace::{Content, New};
 use fs_core::mounted_file::{Access, Input, Request, Use};
 
+use super::attributes::Change;
 use super::daemon::{Call, Daemon};
 use super::inodes::{ENOENT, ESTALE, Errno, Reply, Sent};
 use super::jobs::Job;
@@ -202,20 +202,20 @@ impl Call {
                 }
             });
         });
-        match truncates {
-            true => file.resize(Self::truncate, open),
-            false => open(Ok(())),
+        if !truncates {
+            return open(Ok(()));
         }
-    }
-
-    /// Truncates the file for `O_TRUNC`, although the kernel has sent no SETATTR.
-    fn truncate(&self) -> Result<(), Errno> {
-        let set = SetAttributes {
-            size: Some(0),
-            ..SetAttributes::default()
+        // The kernel sends no SETATTR for a file that it takes for new.
+        let change = Change {
+            set: SetAttributes {
+                size: Some(0),
+                ..SetAttributes::default()
+            },
+            names_a_time: false,
+            drops_privileges: !self.caller.is_root(),
+            handle: None,
         };
-        self.set_attributes(&set, false, !self.caller.is_root())?;
-        self.attributes_after_change().map(drop)
+        file.truncate(change, Box::new(|result| open(result.map(drop))));
     }
 
     /// Keeps a directory from being freed while it is open. Otherwise its block could become another inode.
@@ -267,65 +267,6 @@ impl Call {
         match handle & SYNCS {
             0 => Ok(()),
             _ => self.sync_changes(),
-        }
-    }
-
-    /// Runs an operation that changes the file's size or blocks, in order with its reads and writes.
-    pub(super) fn resize<T: 'static>(
-        self,
-        operation: impl FnOnce(&Self) -> Result<T, Errno> + Send + 'static,
-        reply: Reply<T>,
-    ) {
-        let pin = self.inode.state().pin().cloned();
-        match pin {
-            Some(pin) => self.resize_pinned(pin, operation, reply),
-            // Pin before the job holds the loan, because pinning may wait for a node that is freeing the inode.
-            None => self.spawn(|call| match call.new_pin() {
-                Ok(pin) => call.resize_pinned(pin, operation, reply),
-                Err(errno) => reply(Err(errno)),
-            }),
-        }
-    }
-
-    fn resize_pinned<T: 'static>(
-        self,
-        pin: Arc<CachedInode>,
-        operation: impl FnOnce(&Self) -> Result<T, Errno> + Send + 'static,
-        reply: Reply<T>,
-    ) {
-        let (daemon, caller, number) = (Arc::clone(&self.daemon), self.caller, self.inode.number);
-        let job = Job::Resize(Box::new(move |owner| {
-            let result = owner.and_then(|owner| {
-                let call = self.for_task(owner);
-                let result = operation(&call);
-                call.note_resize(result.is_ok().then_some(0));
-                result
-            });
-            drop(pin);
-            reply(result);
-        }));
-        daemon.submit(caller, number, Request::Resize, job);
-    }
-
-    /// Reports that a resize is over, and that the kernel will raise its size to at least `end`. `None` means an error.
-    fn note_resize(&self, end: Option<u64>) {
-        (self.daemon).step(&self.inode, Input::Resized(self.caller.thread(), end));
-    }
-
-    pub(super) fn fallocate(&self, bytes: Range<u64>, mode: i32) -> Result<(), Errno> {
-        let keeps_size = mode & libc::FALLOC_FL_KEEP_SIZE != 0;
-        match mode & !libc::FALLOC_FL_KEEP_SIZE {
-            0 => {
-                let end = if keeps_size { 0 } else { bytes.end };
-                self.change(|fs, owner, number| fs.allocate(owner, number, bytes, keeps_size))?;
-                self.note_resize(Some(end));
-                Ok(())
-            }
-            libc::FALLOC_FL_PUNCH_HOLE => {
-                self.change(|fs, owner, number| fs.punch_hole(owner, number, bytes))
-            }
-            // gfs2 has no other modes.
-            _ => Err(Errno(libc::EOPNOTSUPP)),
         }
     }
 

@@ -9,9 +9,9 @@
 //! | pause | The time in which the node's *lease*, its time-limited right to its locks, is not renewed. Requests wait. |
 //!
 //! `fuse/` decodes the requests, and `daemon.rs` and `inodes.rs` have the shared state. `names.rs`, `attributes.rs`,
-//! `files.rs`, `transfer.rs`, `direct.rs` and `locks.rs` serve the requests. `machine.rs` runs each file's machine, and
-//! `pages.rs` and `sizes.rs` carry out its outputs. `directories.rs` and `moved.rs` run the machines for names.
-//! `saving.rs`, `pause.rs` and `rejoin.rs` deal with a lease that is not renewed.
+//! `files.rs`, `resizes.rs`, `transfer.rs`, `direct.rs` and `locks.rs` serve the requests. `machine.rs` runs each
+//! file's machine, and `pages.rs` and `sizes.rs` carry out its outputs. `directories.rs` and `moved.rs` run the
+//! machines for names. `saving.rs`, `pause.rs` and `rejoin.rs` deal with a lease that is not renewed.
 
 mod attributes;
 mod buffers;
@@ -37,6 +37,7 @@ mod pages;
 mod pause;
 mod processes;
 mod rejoin;
+mod resizes;
 mod saving;
 mod short_reads;
 mod sizes;

@@ -4,15 +4,15 @@
 
 use std::ops::Range;
 
-use fs_core::gfs2::Error;
 use fs_core::gfs2::attribute::SetMode;
 use fs_core::gfs2::directory::Batch;
-use fs_core::gfs2::disk::Dinode;
+use fs_core::gfs2::disk::{Dinode, DinodeFlags};
 use fs_core::gfs2::namespace::{Content, New, RenameMode};
+use fs_core::gfs2::{Error, Progress};
 
 use super::Task;
 use crate::filesystem::error::IoError;
-use crate::filesystem::vfs::SetAttributes;
+use crate::filesystem::vfs::{Allocation, SetAttributes};
 
 /// The maximum number of symbolic links followed in one path, as in Linux.
 const LINKS_MAX: usize = 40;
@@ -93,7 +93,14 @@ impl Task {
     /// # Errors
     /// [`Error::NotPermitted`], [`Error::TooLarge`], [`Error::IsDirectory`].
     pub fn set_attributes(&self, inode: u64, set: &SetAttributes) -> Result<Dinode, IoError> {
-        self.filesystem().set_attributes(self.owner(), inode, set)
+        let (filesystem, owner) = (self.filesystem(), self.owner());
+        let _open = filesystem.open_inode(inode)?;
+        let dinode = filesystem.set_attributes(owner, inode, set)?;
+        if set.size.is_none() || !dinode.flags.contains(DinodeFlags::TRUNCATING) {
+            return Ok(dinode);
+        }
+        while filesystem.resume_truncation(owner, inode)? == Progress::More {}
+        filesystem.attributes(owner, inode)
     }
 
     /// Sets a file's size.
@@ -202,8 +209,10 @@ impl Task {
     /// # Errors
     /// [`Error::NoSpace`], and as [`Self::set_attributes`].
     pub fn allocate(&self, inode: u64, range: Range<u64>, keep_size: bool) -> Result<(), IoError> {
-        self.filesystem()
-            .allocate(self.owner(), inode, range, keep_size)
+        let _open = self.filesystem().open_inode(inode)?;
+        let mut work = Allocation::new(range, keep_size);
+        while self.filesystem().allocate(self.owner(), inode, &mut work)? == Progress::More {}
+        Ok(())
     }
 
     /// Turns a byte range of a file into a hole.
@@ -211,7 +220,10 @@ impl Task {
     /// # Errors
     /// As [`Self::set_attributes`].
     pub fn punch_hole(&self, inode: u64, range: Range<u64>) -> Result<(), IoError> {
-        self.filesystem().punch_hole(self.owner(), inode, range)
+        let (filesystem, owner) = (self.filesystem(), self.owner());
+        let _open = filesystem.open_inode(inode)?;
+        while filesystem.punch_hole(owner, inode, range.clone())? == Progress::More {}
+        Ok(())
     }
 
     /// Lists the full names of an inode's extended attributes, such as `user.colour`.

@@ -73,6 +73,11 @@ impl FaultyStore {
         locked(&self.state).now()
     }
 
+    fn note_write(&self, offset: u64, len: usize) -> io::Result<()> {
+        let mut unflushed = self.unflushed.iter();
+        unflushed.try_for_each(|it| it.before_write(&*self.store, offset, len))
+    }
+
     /// Applies the active fault to one operation.
     fn apply_fault(&self) -> io::Result<()> {
         let mut state = locked(&self.state);
@@ -122,10 +127,7 @@ impl Store for FaultyStore {
 
     fn write(&self, offset: u64, bufs: &[RawBuf]) -> io::Result<usize> {
         self.apply_fault()?;
-        if let Some(unflushed) = &self.unflushed {
-            let len = bufs.iter().map(|buf| buf.len).sum();
-            unflushed.before_write(&*self.store, offset, len)?;
-        }
+        self.note_write(offset, bufs.iter().map(|buf| buf.len).sum())?;
         self.store.write(offset, bufs)
     }
 
@@ -142,6 +144,12 @@ impl Store for FaultyStore {
     fn discard(&self, offset: u64, len: u64) -> io::Result<()> {
         self.apply_fault()?;
         self.store.discard(offset, len)
+    }
+
+    fn zero(&self, offset: u64, len: u64) -> io::Result<()> {
+        self.apply_fault()?;
+        self.note_write(offset, len as usize)?;
+        self.store.zero(offset, len)
     }
 
     fn is_read_only(&self) -> bool {

@@ -27,6 +27,7 @@ const SECTOR_BYTES: usize = 512;
 
 /// From `linux/fs.h`.
 const BLKDISCARD: u32 = 0x1277;
+const BLKZEROOUT: u32 = 0x127f;
 
 /// An open file or block device.
 #[derive(Debug)]
@@ -57,7 +58,7 @@ impl DeviceFile {
         Ok(Self { bar, ..self })
     }
 
-    /// Makes all writes and discards fail that have not yet entered the kernel, or allows them again. Returns whether
+    /// Makes all changes of the device fail that have not yet entered the kernel, or allows them again. Returns whether
     /// it succeeded.
     pub(super) fn set_barred(&self, is_barred: bool) -> bool {
         self.bar.as_ref().is_some_and(|bar| {
@@ -161,6 +162,25 @@ impl DeviceFile {
         })
     }
 
+    /// Changes a range of a file by `fallocate` with this mode, or of a block device by this ioctl.
+    fn change_range(
+        &self,
+        offset: u64,
+        len: u64,
+        (mode, ioctl): (FallocateFlags, u32),
+    ) -> io::Result<()> {
+        if !self.file.metadata()?.file_type().is_block_device() {
+            let mode = mode | FallocateFlags::KEEP_SIZE;
+            return Ok(fallocate(self.writer(), mode, offset, len)?);
+        }
+        let range = [offset, len];
+        // SAFETY: the kernel only reads the two numbers.
+        match unsafe { libc::ioctl(self.writer().as_raw_fd(), ioctl as _, range.as_ptr()) } {
+            0 => Ok(()),
+            _ => Err(io::Error::last_os_error()),
+        }
+    }
+
     fn transfer(&self, offset: u64, bufs: &[RawBuf], call: Call) -> io::Result<usize> {
         let mut done = 0;
         let wanted: usize = bufs.iter().map(|buf| buf.len).sum();
@@ -255,16 +275,16 @@ impl Store for DeviceFile {
     }
 
     fn discard(&self, offset: u64, len: u64) -> io::Result<()> {
-        if !self.file.metadata()?.file_type().is_block_device() {
-            let punch = FallocateFlags::PUNCH_HOLE | FallocateFlags::KEEP_SIZE;
-            return Ok(fallocate(self.writer(), punch, offset, len)?);
-        }
-        let range = [offset, len];
-        // SAFETY: the kernel only reads the two numbers.
-        match unsafe { libc::ioctl(self.writer().as_raw_fd(), BLKDISCARD as _, range.as_ptr()) } {
-            0 => Ok(()),
-            _ => Err(io::Error::last_os_error()),
-        }
+        self.change_range(offset, len, (FallocateFlags::PUNCH_HOLE, BLKDISCARD))
+    }
+
+    fn zero(&self, offset: u64, len: u64) -> io::Result<()> {
+        let zeroed = self.change_range(offset, len, (FallocateFlags::ZERO_RANGE, BLKZEROOUT));
+        zeroed.map_err(|error| match error.raw_os_error() {
+            // Linux 6.1 gives EBUSY, and sends nothing, if another program has these bytes locked in the page cache.
+            Some(libc::EINVAL | libc::EBUSY) => io::Error::from_raw_os_error(libc::EOPNOTSUPP),
+            _ => error,
+        })
     }
 }
 

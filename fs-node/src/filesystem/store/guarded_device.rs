@@ -256,6 +256,10 @@ impl Store for GuardedDevice {
     fn discard(&self, offset: u64, len: u64) -> io::Result<()> {
         self.guard_write(offset, || self.device.discard(offset, len))
     }
+
+    fn zero(&self, offset: u64, len: u64) -> io::Result<()> {
+        self.guard_write(offset, || self.device.zero(offset, len))
+    }
 }
 
 impl fmt::Debug for GuardedDevice {

@@ -88,6 +88,14 @@ pub trait Store: Send + Sync + std::fmt::Debug {
         Err(io::Error::from_raw_os_error(libc::EOPNOTSUPP))
     }
 
+    /// Has the device write `len` zeros at `offset`, without sending them if it can. They are as durable as a write.
+    ///
+    /// # Errors
+    /// EOPNOTSUPP if the caller has to write the zeros.
+    fn zero(&self, _offset: u64, _len: u64) -> io::Result<()> {
+        Err(io::Error::from_raw_os_error(libc::EOPNOTSUPP))
+    }
+
     /// Returns whether every write fails, so that no change may begin.
     fn is_read_only(&self) -> bool {
         false

@@ -123,21 +123,24 @@ impl Filesystem {
         Change::new(self, owner, goal).run(data_of, operation, then)
     }
 
-    /// Finishes a truncation that a crash interrupted, if there is one. The caller holds the inode in EX.
-    pub(super) fn finish_truncation(&self, owner: Owner, number: u64) -> Result<(), IoError> {
-        let step = |transaction: &mut Transaction<'_>| {
+    /// Fails with `NoSpace` unless the volume has this many free blocks. It reserves none of them.
+    pub(super) fn check_room(&self, owner: Owner, goal: u64, blocks: u64) -> Result<(), IoError> {
+        Change::new(self, owner, goal).check_room(blocks)
+    }
+
+    /// Runs the next transaction of an unfinished truncation, if there is one. The caller holds the inode in EX.
+    pub(super) fn free_past_end(&self, owner: Owner, number: u64) -> Result<Progress, IoError> {
+        self.change(owner, number, |transaction| {
             let mut dinode = inode(transaction, number)?;
             if !dinode.flags.contains(DinodeFlags::TRUNCATING) {
                 return Ok(Progress::Done);
             }
             let (size, times) = (dinode.size, (dinode.modified, dinode.changed));
             let progress = file::truncate(transaction, &mut dinode, size)?.progress;
-            // The contents changed before the crash.
+            // The contents changed with the first transaction.
             (dinode.modified, dinode.changed) = times;
             transaction.put_inode(&dinode).map(|()| progress)
-        };
-        while self.change(owner, number, step)? == Progress::More {}
-        Ok(())
+        })
     }
 }
 
@@ -345,7 +348,8 @@ impl<'a> Change<'a> {
         self.held.clear();
         self.source = None;
         self.quotas.clear();
-        self.filesystem.finish_truncation(self.owner, number)
+        while self.filesystem.free_past_end(self.owner, number)? == Progress::More {}
+        Ok(())
     }
 
     /// Locks the inodes that the operation created, because they can be looked up as soon as it commits. The glock of a

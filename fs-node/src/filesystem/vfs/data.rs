@@ -1,4 +1,4 @@
-//! The filesystem operations `setattr` (with truncation), `fallocate`, `lseek` for holes and data, and `fsync`.
+//! The filesystem operations `setattr` (with truncation), punching holes, `lseek` for holes and data, and `fsync`.
 //! `number` is always an inode number, and `owner` is the task that takes the glocks (cluster locks).
 
 use std::ops::Range;
@@ -8,8 +8,7 @@ use fs_core::gfs2::disk::{Dinode, DinodeFlags, FileType, LogFlags, Time};
 use fs_core::gfs2::{Error, Progress, Transaction, file, inode};
 
 use super::flags::{check_changeable, check_writable};
-use super::pages::extend;
-use super::{Filesystem, acl};
+use super::{Filesystem, acl, for_one_step};
 use crate::filesystem::cache::ALL;
 use crate::filesystem::error::IoError;
 
@@ -29,7 +28,8 @@ pub struct SetAttributes {
 }
 
 impl Filesystem {
-    /// Changes an inode's attributes, starting with its size.
+    /// Changes an inode's attributes, starting with its size. After a large truncation, the inode still has the flag
+    /// `TRUNCATING`, and [`Self::resume_truncation`] frees the rest of its blocks.
     ///
     /// # Errors
     /// [`Error::NotPermitted`], [`Error::TooLarge`], [`Error::IsDirectory`], or a volume or lock error.
@@ -112,9 +112,16 @@ impl Filesystem {
             }
         };
         let step = || self.change_data(owner, dinode.goal_data, data_of, truncate, cut);
-        while step()? == Progress::More {}
+        // A file grows only after an earlier truncation has ended.
+        while for_one_step(step)? == Progress::More && size > dinode.size {}
         cached.clear_refusals();
         Ok(())
+    }
+
+    /// Takes one step of the truncation that an open inode is in, if any.
+    pub(crate) fn resume_truncation(&self, owner: Owner, number: u64) -> Result<Progress, IoError> {
+        let _holder = self.hold(owner, number, State::Ex)?;
+        for_one_step(|| self.free_past_end(owner, number))
     }
 
     /// Zeroes the rest of the block that contains `end`, which the kernel's gfs2 would expose if it grew the file.
@@ -140,58 +147,6 @@ impl Filesystem {
             .map(drop)
     }
 
-    /// Allocates zeroed blocks for a byte range of a file. Extends the file over them or, with `keep_size`, leaves them
-    /// past its end.
-    ///
-    /// # Errors
-    /// [`Error::NoSpace`], possibly after a partial allocation. Others as [`Self::set_attributes`].
-    pub(crate) fn allocate(
-        &self,
-        owner: Owner,
-        number: u64,
-        range: Range<u64>,
-        keep_size: bool,
-    ) -> Result<(), IoError> {
-        /// Bytes per step, which bounds how long a resource group stays locked.
-        const STEP: u64 = 4 << 20;
-        if range.is_empty() {
-            return Err(IoError::Filesystem(Error::Invalid));
-        }
-        let cached = self.open_inode(number)?;
-        let _holder = self.hold(owner, number, State::Ex)?;
-        let dinode = self.regular(number)?;
-        check_writable(&dinode, dinode.size)?;
-        if range.end > i64::MAX as u64 {
-            return Err(IoError::Filesystem(Error::TooLarge));
-        }
-        self.drop_capabilities(owner, &dinode)?;
-        let size = if keep_size { 0 } else { range.end };
-        if size > dinode.size {
-            // A store into a mapping of the last page may have left data beyond the end.
-            cached.cut(dinode.size as usize);
-            self.zero_tail(owner, &cached, &dinode, size)?;
-            cached.clear_refusals();
-        }
-        let glock = GlockName::inode(number);
-        let zero = |(dinode, placed): &(Dinode, file::Allocated)| {
-            match crate::filesystem::volume::is_plain(dinode) {
-                true => self.volume.queue_zeros(glock, &placed.new),
-                false => Ok(()),
-            }
-        };
-        let (mut at, mut goal) = (range.start, dinode.goal_data);
-        while at < range.end {
-            let end = range.end.min((at + 1).next_multiple_of(STEP));
-            let step =
-                |transaction: &mut Transaction<'_>| extend(transaction, number, at..end, size);
-            let (dinode, placed) = self.change_after(owner, goal, false, step, zero)?;
-            (at, goal) = (placed.end << self.block_shift(), dinode.goal_data);
-        }
-        self.volume
-            .drain(glock)
-            .map_err(|error| self.withdraw(&error))
-    }
-
     /// Finds the first byte of data, or of a hole, at or after `offset`. The end of the file counts as a hole.
     pub(crate) fn seek(
         &self,
@@ -209,7 +164,7 @@ impl Filesystem {
         seek(&*self.volume, &self.regular(number)?, offset).map_err(|error| self.log_damage(error))
     }
 
-    /// Turns a byte range into a hole. The file keeps its size.
+    /// Takes the next step in turning a byte range into a hole. The file keeps its size.
     ///
     /// # Errors
     /// As [`Self::set_attributes`].
@@ -218,7 +173,7 @@ impl Filesystem {
         owner: Owner,
         number: u64,
         range: Range<u64>,
-    ) -> Result<(), IoError> {
+    ) -> Result<Progress, IoError> {
         if range.is_empty() {
             return Err(IoError::Filesystem(Error::Invalid));
         }
@@ -240,25 +195,24 @@ impl Filesystem {
         }
         let range = start.min(dinode.size)..end.min(dinode.size);
         if dinode.is_stuffed() || first > last {
-            return self.overwrite_zeros(owner, number, range);
+            self.overwrite_zeros(owner, number, range)?;
+            return Ok(Progress::Done);
         }
         // Each partial block is zeroed by itself, because one may be a hole and the other not.
         self.overwrite_zeros(owner, number, range.start..first.min(range.end))?;
         self.overwrite_zeros(owner, number, last.min(range.end)..range.end)?;
         if first == last {
-            return Ok(());
+            return Ok(Progress::Done);
         }
         cached.write_back(ALL)?;
         cached.punch(range.start as usize..range.end as usize);
         let blocks = first >> shift..last >> shift;
-        let step = || {
+        for_one_step(|| {
             self.change(owner, dinode.goal_data, |transaction| {
                 let mut dinode = inode(transaction, number)?;
                 file::punch(transaction, &mut dinode, blocks.clone())
             })
-        };
-        while step()? == Progress::More {}
-        Ok(())
+        })
     }
 
     /// Zeroes existing bytes of a file, leaving holes alone. The caller holds EX.

@@ -9,6 +9,7 @@
 //! and `vital` *withdraws* the node (stops its use of the volume) if an essential thread panics.
 
 mod acl;
+mod allocation;
 mod attributes;
 mod change;
 mod damage;
@@ -32,12 +33,13 @@ mod write;
 
 use std::io;
 use std::sync::{Arc, OnceLock};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use dlm_locks::glocks::{GlockError, Glocks, Holder, HolderRequest};
 use dlm_locks::{GlockName, HolderFlags, Owner, Role, State};
-use fs_core::gfs2::{Corrupt, Error, Flaw};
+use fs_core::gfs2::{Corrupt, Error, Flaw, Progress};
 
+pub(crate) use self::allocation::Allocation;
 pub use self::data::SetAttributes;
 pub(crate) use self::flags::check_writable;
 pub(crate) use self::groups::Groups;
@@ -54,6 +56,22 @@ use crate::filesystem::cache::Cache;
 use crate::filesystem::error::IoError;
 use crate::filesystem::glock_request;
 use crate::filesystem::volume::Volume;
+
+/// How long one *step* of a long operation keeps its file's glock. Other tasks and nodes get it between the steps.
+const STEP_TIME: Duration = Duration::from_millis(100);
+
+/// Repeats a transaction until its operation is done, or has had the time of one step.
+fn for_one_step(
+    mut transaction: impl FnMut() -> Result<Progress, IoError>,
+) -> Result<Progress, IoError> {
+    let since = Instant::now();
+    loop {
+        let progress = transaction()?;
+        if progress == Progress::Done || since.elapsed() > STEP_TIME {
+            return Ok(progress);
+        }
+    }
+}
 
 /// A mounted filesystem: the volume, the page cache, and the glocks that keep both coherent.
 pub(crate) struct Filesystem {

@@ -15,6 +15,7 @@ use std::sync::mpsc::{Receiver, sync_channel};
 use std::sync::{Arc, Weak};
 
 use dlm_locks::{Owner, State};
+use fs_core::gfs2::Progress;
 use fs_core::gfs2::disk::{BlockState, Dinode, DinodeFlags, Inum};
 
 pub(super) use self::awaited::SpaceWait;
@@ -22,7 +23,7 @@ use self::queues::{BACKLOG_MAX, USERS_CHECK_EVERY, Work, next};
 pub(crate) use self::queues::{Orphans, Wanted};
 use self::sweeper::Sweeper;
 use super::inodes::iopen;
-use super::{Filesystem, Vital};
+use super::{Filesystem, Vital, for_one_step};
 use crate::filesystem::error::IoError;
 
 impl Orphans {
@@ -112,19 +113,20 @@ impl Filesystem {
         Ok(exists)
     }
 
-    /// Queues the rest of a truncation that a crash has interrupted. The volume keeps no list of such inodes, so as in
-    /// gfs2 the truncation waits until a node accesses the inode. The caller holds the inode's glock.
-    pub(super) fn notice_truncation(&self, dinode: &Dinode) {
+    /// Queues the rest of a truncation that a crash or a kill has interrupted. The volume keeps no list of such inodes,
+    /// so as in gfs2 the truncation waits until a node accesses the inode. The caller holds the inode's glock.
+    pub(crate) fn notice_truncation(&self, dinode: &Dinode) {
         if dinode.flags.contains(DinodeFlags::TRUNCATING) && self.volume.writable().is_ok() {
             self.orphans.enqueue(Work::Truncate(dinode.inum.address));
         }
     }
 
-    fn resume_truncation(&self, owner: Owner, number: u64) -> Result<(), IoError> {
+    /// Takes one step of that truncation, unless the inode has been removed since.
+    fn truncate_further(&self, owner: Owner, number: u64) -> Result<Progress, IoError> {
         let _holder = self.hold(owner, number, State::Ex)?;
         match self.block_state(owner, number)? {
-            BlockState::Dinode => self.finish_truncation(owner, number),
-            _ => Ok(()),
+            BlockState::Dinode => for_one_step(|| self.free_past_end(owner, number)),
+            _ => Ok(Progress::Done),
         }
     }
 

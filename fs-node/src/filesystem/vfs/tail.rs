@@ -14,7 +14,7 @@ use fs_core::limits::PAGE_BYTES;
 use super::Filesystem;
 use crate::filesystem::cache::CachedInode;
 use crate::filesystem::error::IoError;
-use crate::filesystem::volume::{Buffer, is_plain};
+use crate::filesystem::volume::{Buffer, ZEROED_BYTES_MIN, is_plain};
 
 impl Filesystem {
     /// Zeroes a file's blocks from its end up to the block that begins at or after byte `until`. The caller holds EX.
@@ -46,7 +46,13 @@ impl Filesystem {
                 continue;
             };
             let mut kept = dinode.size.saturating_sub(extent.blocks.start << shift) as usize;
-            let end = first + extent.length();
+            let mut end = first + extent.length();
+            if is_plain(dinode) && extent.length() << shift > ZEROED_BYTES_MIN {
+                let whole = first + u64::from(kept > 0)..end;
+                end = whole.start;
+                let zeroed = self.volume.zero(GlockName::inode(cached.number()), whole);
+                zeroed.map_err(|error| self.withdraw(&error))?;
+            }
             for from in (first..end).step_by(TRANSACTION_BLOCKS_MAX) {
                 let run = from..end.min(from + TRANSACTION_BLOCKS_MAX as u64);
                 self.zero_blocks(owner, dinode, run, std::mem::take(&mut kept))?;

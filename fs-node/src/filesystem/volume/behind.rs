@@ -345,6 +345,13 @@ impl Store for WriteBehind {
         self.device.discard(offset, len)
     }
 
+    fn zero(&self, offset: u64, len: u64) -> io::Result<()> {
+        self.drain(|run| run.overlaps(&(offset..offset + len)))?;
+        self.device.zero(offset, len)?;
+        self.note_write();
+        Ok(())
+    }
+
     fn is_read_only(&self) -> bool {
         self.device.is_read_only()
     }

@@ -81,17 +81,6 @@ impl Volume {
         self.store.put(under, at, data)
     }
 
-    /// Queues zeros for new blocks. The caller holds `under` in EX.
-    pub(crate) fn queue_zeros(&self, under: GlockName, extents: &[file::Extent]) -> io::Result<()> {
-        let shift = self.geometry().block_shift();
-        let _inside = self.barriers.changes.enter();
-        extents.iter().try_for_each(|extent| {
-            let at = extent.address.expect("the caller has allocated the blocks") << shift;
-            self.store
-                .put(under, at, &vec![0; (extent.length() << shift) as usize])
-        })
-    }
-
     /// Returns whether direct I/O can write the bytes `range` in place: their blocks are allocated and not journaled.
     ///
     /// # Errors

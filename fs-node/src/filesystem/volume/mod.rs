@@ -14,6 +14,7 @@ mod data;
 mod log;
 mod shape;
 mod uncached;
+mod zeros;
 
 use std::io;
 use std::sync::{Arc, OnceLock, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
@@ -32,6 +33,8 @@ pub(crate) use self::data::{is_plain, segments};
 pub(crate) use self::log::Log;
 use self::shape::Shape;
 pub(crate) use self::uncached::Uncached;
+use self::zeros::Piece;
+pub(crate) use self::zeros::ZEROED_BYTES_MIN;
 use crate::filesystem::store::reservations::Registration;
 use crate::filesystem::store::{
     FreezeBarriers, GuardedDevice, Store, VolumeError, read_block, write_blocks,
@@ -51,6 +54,7 @@ pub(crate) struct Volume {
     log: OnceLock<Log>,
     withdrawn: OnceLock<String>,
     barriers: FreezeBarriers,
+    piece: Piece,
 }
 
 impl Volume {
@@ -81,6 +85,7 @@ impl Volume {
             log: OnceLock::new(),
             withdrawn: OnceLock::new(),
             barriers: FreezeBarriers::default(),
+            piece: Piece::default(),
         })
     }
 

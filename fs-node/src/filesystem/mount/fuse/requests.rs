@@ -27,6 +27,7 @@ use super::answers::{Answer, volume_time};
 use super::dispatch::{Requests, number};
 use super::notify::Abilities;
 use super::waiters::Effect;
+use crate::filesystem::mount::attributes::Change;
 use crate::filesystem::mount::caller::Caller;
 use crate::filesystem::mount::daemon::Call;
 use crate::filesystem::mount::files::{Directory, asks_for_sync, bypasses_cache, must_sync};
@@ -165,22 +166,21 @@ impl fuser::Filesystem for Requests {
             accessed,
             modified,
         };
-        // The kernel applies these attributes even after an invalidation, so on a shared volume they are not cached.
-        let work = move |call: &Call| {
-            let _pin = call.pin()?;
-            call.set_attributes(&set, names_a_time, drops_privileges)?;
-            if size == Some(0) {
-                call.discard_loss(None);
-            }
-            handle.map_or(Ok(()), |handle| call.sync_for(handle.0))?;
-            Ok((call.attributes_after_change()?, !call.daemon.is_shared))
+        let change = Change {
+            set,
+            names_a_time,
+            drops_privileges,
+            handle: handle.map(|it| it.0),
         };
-        match size {
-            Some(_) => req
-                .with(Effect::Truncation)
-                .queue(reply, move |call, reply| call.resize(work, reply)),
-            None => req.serve(reply, work),
+        if size.is_some() {
+            let req = req.with(Effect::Truncation);
+            return req.queue(reply, |call, reply| call.truncate(change, reply));
         }
+        req.serve(reply, move |call| {
+            let _pin = call.pin()?;
+            call.set_attributes(&change)?;
+            call.answer_change(&change)
+        });
     }
 
     fn readlink(&self, request: &Request, node: INodeNo, reply: ReplyData) {
@@ -697,15 +697,10 @@ impl fuser::Filesystem for Requests {
         mode: i32,
         reply: ReplyEmpty,
     ) {
-        let work = move |call: &Call| {
-            if !call.caller.is_root() {
-                call.drop_privileges()?;
-            }
-            call.fallocate(offset..offset + len, mode)?;
-            call.sync_for(handle.0)
-        };
         let req = self.modify(request, "fallocate", node).on_handle(handle);
-        req.queue(reply, move |call, reply| call.resize(work, reply));
+        req.queue(reply, move |call, reply| {
+            call.fallocate(offset..offset + len, mode, handle.0, reply);
+        });
     }
 
     fn lseek(

@@ -1,6 +1,8 @@
 //! Finds and locks the gfs2 resource groups in which an operation allocates or frees blocks. The operation's *goal* is
 //! the block that it wants to allocate near.
 
+use std::collections::{BTreeSet, VecDeque};
+
 use dlm_locks::glocks::{GlockError, Holder};
 use dlm_locks::{HolderFlags, State};
 use fs_core::gfs2::disk::{Group, GroupFlags, GroupValue, LogFlags};
@@ -8,6 +10,9 @@ use fs_core::gfs2::{Blocks, Error};
 
 use super::Change;
 use crate::filesystem::error::IoError;
+
+/// How often [`Change::check_room`] waits for more space in vain. It covers the wait for other nodes' removed files.
+const MISSES_MAX: u32 = 64;
 
 impl Change<'_> {
     /// Waits for a group in lock order: releases all higher groups first, and retakes them afterwards.
@@ -62,6 +67,51 @@ impl Change<'_> {
             }
             return self.last_resort();
         }
+    }
+
+    /// Fails unless the groups have this many free blocks, or get them from removed files or from a growth. `statfs`
+    /// cannot tell, because it lacks other nodes' latest changes.
+    pub(super) fn check_room(&mut self, blocks: u64) -> Result<(), IoError> {
+        // Other programs may go on removing files for ever, so only a few searches may find no more than before.
+        let (mut most, mut misses) = (0, 0);
+        loop {
+            let free = self.count_free(blocks)?;
+            if free >= blocks {
+                return Ok(());
+            }
+            (most, misses) = (most.max(free), misses + u32::from(free <= most));
+            if misses > MISSES_MAX || !(self.finds_new_groups()? || self.await_freeing()?) {
+                return Err(Error::NoSpace.into());
+            }
+        }
+    }
+
+    /// Adds up the groups' free blocks until there are `enough`. Waits for other nodes' groups only as a last resort.
+    fn count_free(&mut self, enough: u64) -> Result<u64, IoError> {
+        let filesystem = self.filesystem;
+        let all = filesystem.groups.order(&filesystem.volume, self.goal);
+        let (mut free, mut seen) = (0, BTreeSet::new());
+        let mut tries = VecDeque::from_iter(all.map(|group| (group, false)));
+        while let Some((group, waits)) = tries.pop_front().filter(|_| free < enough) {
+            let holder = match waits {
+                true => Some(self.lock(group, HolderFlags::empty())?),
+                false => self.try_group(group, true)?,
+            };
+            let Some(holder) = holder else {
+                tries.push_back((group, true));
+                continue;
+            };
+            self.held.insert(group, holder);
+            let count = self.free(group);
+            self.held.clear();
+            match count {
+                // The list can have a group twice, if another task has found it full meanwhile.
+                Ok(count) if seen.insert(group) => free += u64::from(count),
+                Ok(_) | Err(IoError::Filesystem(Error::Corrupt(_))) => {}
+                Err(error) => return Err(error),
+            }
+        }
+        Ok(free)
     }
 
     /// Trylocks a group. If `is_polite`, asks no node to release the group, and does not ask the lock server again

@@ -8,6 +8,7 @@ use std::thread::sleep;
 use std::time::{Duration, Instant};
 
 use dlm_locks::Owner;
+use fs_core::gfs2::Progress;
 
 use super::free::Attempt;
 use super::inheritance::Inheritance;
@@ -103,8 +104,12 @@ impl Sweeper {
                 }
                 Work::Inherit => on_duty(&filesystem, || self.inherit(&filesystem)),
                 Work::Truncate(number) => on_duty(&filesystem, || {
-                    if let Err(error) = filesystem.resume_truncation(self.owner, number) {
-                        tracing::debug!(inode = number, %error, "cannot finish a truncation");
+                    match filesystem.truncate_further(self.owner, number) {
+                        Ok(Progress::Done) => {}
+                        Ok(Progress::More) => filesystem.orphans.enqueue(Work::Truncate(number)),
+                        Err(error) => {
+                            tracing::debug!(inode = number, %error, "cannot finish a truncation");
+                        }
                     }
                 }),
                 // The search runs only when the queue is empty, because unlinks wait for this thread.

@@ -1,0 +1,160 @@
+//! Preallocates a file's blocks, as `fallocate` does. That can take minutes, so it runs in *steps*, between which other
+//! tasks and nodes can have the file's glock (cluster lock). The first steps only find out whether the request fits.
+
+use std::ops::Range;
+use std::time::Instant;
+
+use dlm_locks::{GlockName, Owner, State};
+use fs_core::gfs2::disk::Dinode;
+use fs_core::gfs2::{Error, Progress, Transaction, file};
+
+use super::flags::check_writable;
+use super::pages::extend;
+use super::{Filesystem, STEP_TIME};
+use crate::filesystem::cache::CachedInode;
+use crate::filesystem::error::IoError;
+use crate::filesystem::volume::is_plain;
+
+/// A step does not end with fewer bytes left than this, so a small request is atomic.
+const REST_BYTES_MIN: u64 = 4 << 20;
+
+/// A request for zeroed blocks, and its progress.
+pub(crate) struct Allocation {
+    range: Range<u64>,
+    /// Whether blocks past the end of the file stay there. Otherwise the file grows over them.
+    keeps_size: bool,
+    /// Where the stage goes on.
+    at: u64,
+    stage: Stage,
+}
+
+#[derive(Clone, Copy)]
+enum Stage {
+    /// Has found this many missing blocks.
+    Counting(u64),
+    /// Has left the file with this size.
+    Allocating(u64),
+}
+
+impl Allocation {
+    pub(crate) const fn new(range: Range<u64>, keeps_size: bool) -> Self {
+        Self {
+            at: range.start,
+            range,
+            keeps_size,
+            stage: Stage::Counting(0),
+        }
+    }
+
+    fn must_pause(&self, since: Instant) -> bool {
+        self.range.end.saturating_sub(self.at) > REST_BYTES_MIN && since.elapsed() > STEP_TIME
+    }
+}
+
+impl Filesystem {
+    /// Takes an allocation's next step.
+    ///
+    /// # Errors
+    /// [`Error::NoSpace`], after a partial allocation only if others have taken the space meanwhile. Others as
+    /// [`Self::set_attributes`].
+    pub(crate) fn allocate(
+        &self,
+        owner: Owner,
+        number: u64,
+        work: &mut Allocation,
+    ) -> Result<Progress, IoError> {
+        if work.range.is_empty() {
+            return Err(Error::Invalid.into());
+        }
+        let cached = self.open_inode(number)?;
+        let _holder = self.hold(owner, number, State::Ex)?;
+        let (mut dinode, since) = (self.regular(number)?, Instant::now());
+        check_writable(&dinode, dinode.size)?;
+        if work.range.end > i64::MAX as u64 {
+            return Err(Error::TooLarge.into());
+        }
+        self.volume.writable()?;
+        match work.stage {
+            Stage::Counting(missing) => {
+                if self.count_missing(owner, &dinode, work, missing)? == Progress::More {
+                    return Ok(Progress::More);
+                }
+                work.at = work.range.start;
+            }
+            // A truncation has undone the earlier steps.
+            Stage::Allocating(size) if dinode.size < size => work.at = work.range.start,
+            Stage::Allocating(_) => {}
+        }
+        self.drop_capabilities(owner, &dinode)?;
+        let progress = loop {
+            dinode = self.allocate_piece(owner, &cached, &dinode, work)?;
+            if work.at >= work.range.end {
+                break Progress::Done;
+            } else if work.must_pause(since) {
+                break Progress::More;
+            }
+        };
+        work.stage = Stage::Allocating(dinode.size);
+        let drained = self.volume.drain(GlockName::inode(number));
+        drained.map_err(|error| self.withdraw(&error))?;
+        Ok(progress)
+    }
+
+    /// Goes on counting the blocks that the range lacks. At its end, fails unless the volume has them.
+    fn count_missing(
+        &self,
+        owner: Owner,
+        dinode: &Dinode,
+        work: &mut Allocation,
+        mut missing: u64,
+    ) -> Result<Progress, IoError> {
+        let (shift, since) = (self.block_shift(), Instant::now());
+        let blocks = work.at >> shift..work.range.end.div_ceil(1 << shift);
+        if dinode.is_stuffed() {
+            missing += blocks.end - blocks.start;
+        }
+        for extent in file::extents(&*self.volume, dinode, blocks) {
+            let extent = extent.map_err(|error| self.log_damage(error))?;
+            missing += extent.address.map_or_else(|| extent.length(), |_| 0);
+            (work.at, work.stage) = (extent.blocks.end << shift, Stage::Counting(missing));
+            if work.must_pause(since) {
+                return Ok(Progress::More);
+            }
+        }
+        let pointers = self.volume.superblock().geometry.indirect_pointers() as u64;
+        self.check_room(owner, dinode.goal_data, missing + missing / pointers)?;
+        Ok(Progress::Done)
+    }
+
+    /// Allocates as many blocks as one transaction takes and the device zeroes in a short time, which bounds how long
+    /// their resource group stays locked. Returns the changed inode.
+    fn allocate_piece(
+        &self,
+        owner: Owner,
+        cached: &CachedInode,
+        dinode: &Dinode,
+        work: &mut Allocation,
+    ) -> Result<Dinode, IoError> {
+        let (number, at) = (cached.number(), work.at);
+        let end = (work.range.end).min((at + 1).next_multiple_of(self.volume.piece_bytes()));
+        let size = if work.keeps_size { 0 } else { end };
+        if size > dinode.size {
+            // A store into a mapping of the last page may have left data beyond the end.
+            cached.cut(dinode.size as usize);
+            self.zero_tail(owner, cached, dinode, size)?;
+            cached.clear_refusals();
+        }
+        let place = |transaction: &mut Transaction<'_>| extend(transaction, number, at..end, size);
+        let zero = |(dinode, placed): &(Dinode, file::Allocated)| {
+            // The transaction zeroes journaled data.
+            let mut new = placed.new.iter().filter(|_| is_plain(dinode));
+            new.try_for_each(|extent| {
+                let first = extent.address.expect("a new extent has blocks");
+                (self.volume).zero(GlockName::inode(number), first..first + extent.length())
+            })
+        };
+        let (dinode, placed) = self.change_after(owner, dinode.goal_data, false, place, zero)?;
+        work.at = placed.end << self.block_shift();
+        Ok(dinode)
+    }
+}
