@@ -280,6 +280,12 @@ impl Daemon {
         let held = (self.filesystem).hold_with(owner, number, State::Sh, HolderFlags::ANY);
         held.map_err(|_| EIO)
     }
+
+    /// Works like [`Self::hold_attributes`] if that needs no wait.
+    pub(super) fn try_attributes(&self, owner: Owner, number: u64) -> Option<Holder> {
+        let flags = HolderFlags::ANY | HolderFlags::NOBLOCK;
+        (self.filesystem.hold_with(owner, number, State::Sh, flags)).ok()
+    }
 }
 
 type Work = Box<dyn FnOnce(&Arc<Daemon>, Owner) + Send>;
@@ -339,7 +345,11 @@ impl Call {
 
     /// Reads the inode under SH, and checks that no node has freed it.
     pub(super) fn read_dinode(&self) -> Result<(Holder, Dinode), Errno> {
-        let (holder, dinode) = self.read_any()?;
+        self.read_dinode_under(self.daemon.hold_attributes(self.owner, self.inode.number)?)
+    }
+
+    pub(super) fn read_dinode_under(&self, holder: Holder) -> Result<(Holder, Dinode), Errno> {
+        let (holder, dinode) = self.read_any_under(holder)?;
         let state = self.inode.state();
         let is_kept = dinode.links > 0 || state.is_nameless || state.pin().is_some();
         drop(state);
@@ -359,8 +369,11 @@ impl Call {
 
     /// Works like [`Self::read_dinode`], but also returns an inode without links, which may be free.
     pub(super) fn read_any(&self) -> Result<(Holder, Dinode), Errno> {
+        self.read_any_under(self.daemon.hold_attributes(self.owner, self.inode.number)?)
+    }
+
+    fn read_any_under(&self, holder: Holder) -> Result<(Holder, Dinode), Errno> {
         let number = self.inode.number;
-        let holder = self.daemon.hold_attributes(self.owner, number)?;
         let read = match self.filesystem().inode(number) {
             // Only the bitmap tells a freed inode from a damaged one.
             Err(IoError::Filesystem(Error::NotFound)) => {

@@ -7,6 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use dlm_locks::Owner;
+use dlm_locks::glocks::Holder;
 use fs_core::gfs2::directory::{self, Listed};
 use fs_core::gfs2::disk::{Dinode, Inum};
 use fs_core::gfs2::limits::NAME_BYTES_MAX;
@@ -35,36 +36,72 @@ pub(super) struct Entry {
     pub(super) pin: Option<Arc<CachedInode>>,
 }
 
+/// A lookup releases the directory while it waits for an inode's glock, so that a busy file blocks no other name. If it
+/// has lost the directory in this many such waits, it keeps it, because it might never get both otherwise.
+const WAITS_APART_MAX: u32 = 3;
+
+/// A lookup's hold on the inode that it has found, with a pin if other nodes are changing the directory.
+struct Child {
+    holder: Holder,
+    pin: Option<Arc<CachedInode>>,
+}
+
 impl Call {
-    /// Serves LOOKUP. Starts over after prefetching for a scan (`walks.rs`), or waiting for a moved inode (`moved.rs`).
+    /// Serves LOOKUP. Starts over after prefetching for a scan (`walks.rs`), after waiting for the inode's glock, and
+    /// after waiting for a moved inode (`moved.rs`).
     pub(super) fn look_up(&self, name: &[u8]) -> Result<Entry, Errno> {
         if name.len() > NAME_BYTES_MAX {
             (self.daemon.own_calls.of(self.caller)).inspect(|call| _ = call.arrive());
             return Err(Errno(libc::ENAMETOOLONG));
         }
         let (daemon, filesystem, mut waited) = (&self.daemon, self.filesystem(), Waited::default());
+        let (mut awaited, mut waits) = (None, 0);
         loop {
-            let (holder, parent) = self.read_dinode()?;
+            let (holder, parent) = self.read_after_child(&mut awaited)?;
             let found = directory::look_up(&*filesystem.volume, &parent, name);
             let Some(found) = found.map_err(|error| filesystem.log_damage(error))? else {
                 return Ok(daemon.entry(None));
             };
             let number = found.inum.address;
+            let held = (awaited.take()).filter(|it: &Child| it.holder.name().number == number);
             if name == b".." {
                 // Release this directory first, because parents must be locked before their children.
                 drop(holder);
                 return daemon.look_up_number(self.caller, self.owner, number);
             }
-            if self.note_walk_step(found, false) {
+            if held.is_none() && self.note_walk_step(found, false) {
                 drop(holder);
                 self.prefetch_from(name, found);
                 continue;
             }
             (daemon.users).note_name(self.owner, number, self.inode.number, name);
-            let is_contended = self.inode.state().is_contended();
-            let pin = is_contended.then(|| filesystem.open_inode(number));
-            let pin = pin.transpose()?;
-            let held = daemon.hold_attributes(self.owner, number)?;
+            let Child { holder: held, pin } = match held {
+                Some(child) => child,
+                None => {
+                    let is_contended = self.inode.state().is_contended();
+                    let pin = is_contended.then(|| filesystem.open_inode(number));
+                    let pin = pin.transpose()?;
+                    let wait = || daemon.hold_attributes(self.owner, number);
+                    match daemon.try_attributes(self.owner, number) {
+                        Some(holder) => Child { holder, pin },
+                        None if waits == WAITS_APART_MAX => Child {
+                            holder: wait()?,
+                            pin,
+                        },
+                        None => {
+                            drop(holder);
+                            (awaited, waits) = (
+                                Some(Child {
+                                    holder: wait()?,
+                                    pin,
+                                }),
+                                waits + 1,
+                            );
+                            continue;
+                        }
+                    }
+                }
+            };
             let dinode = daemon.with_times(filesystem.named_inode(parent.inum.address, found)?);
             match self.way_to(name, &dinode, &waited) {
                 Lookup::Inode => return Ok(self.entry_for(name, dinode, pin, &waited)),
@@ -75,6 +112,16 @@ impl Call {
                 }
             }
         }
+    }
+
+    /// Reads this directory. Its glock comes first in the lock order, so if that needs a wait, `child` is released.
+    fn read_after_child(&self, child: &mut Option<Child>) -> Result<(Holder, Dinode), Errno> {
+        let try_parent = |_| self.daemon.try_attributes(self.owner, self.inode.number);
+        if let Some(holder) = child.as_ref().and_then(try_parent) {
+            return self.read_dinode_under(holder);
+        }
+        *child = None;
+        self.read_dinode()
     }
 
     /// Makes the answer that gives the kernel an inode. The caller holds its glock and the directory's.
