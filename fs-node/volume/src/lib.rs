@@ -15,4 +15,6 @@ mod usage;
 
 pub use device::{Access, Device};
 pub use error::{ReportError, VolumeError};
+#[doc(hidden)]
+pub use usage::KeptOpen;
 pub use usage::{Usage, Use};

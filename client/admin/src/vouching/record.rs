@@ -233,7 +233,10 @@ impl Record {
         );
         let path = folder.join(name);
         let mut options = OpenOptions::new();
-        let mut file = open(options.append(true).create(true).mode(0o600), &path)?;
+        let mut file = open(
+            options.read(true).append(true).create(true).mode(0o600),
+            &path,
+        )?;
         // This does not block for long: a reader holds the lock only briefly.
         flock(&file, FlockOperation::LockExclusive)?;
         let meta = file.metadata()?;
@@ -248,6 +251,13 @@ impl Record {
             writer: content.writer,
             locked: Mutex::new(Some(file)),
         })
+    }
+
+    /// Calls `work` with the locked file, unless the session has ended.
+    #[doc(hidden)]
+    pub fn with_file<T>(&self, work: impl FnOnce(&File) -> T) -> Option<T> {
+        let file = self.locked.lock().unwrap_or_else(PoisonError::into_inner);
+        file.as_ref().map(work)
     }
 
     /// Notes that nothing writes under the session's locks, and nothing ever will. It may block on the disk.

@@ -11,6 +11,7 @@ use std::time::Duration;
 use dlm_admin::vouching::{self, Record, Writer};
 use dlm_locks::internal::Attest;
 use dlm_locks::{Client, ConnectOptions, Guard};
+use glockwork_volume::KeptOpen;
 use tokio::runtime::Runtime;
 use tokio::task::{AbortHandle, spawn_blocking};
 use tokio::time::sleep;
@@ -93,7 +94,18 @@ fn keep_record(
     unsettled: Option<&Unsettled>,
 ) -> Result<Record, String> {
     let Some(unsettled) = unsettled else {
-        return Record::keep(client, name, Writer::Process);
+        let record = Record::keep(client, name, Writer::Process)?;
+        // Without a count, a free lock is the only proof that the node's writes have ended.
+        match record.with_file(KeptOpen::new).transpose() {
+            Ok(kept) => std::mem::forget(kept),
+            Err(error) => {
+                record.remove();
+                return Err(format!(
+                    "cannot map the session's record ({error}), so a crash costs a fence; keep it on a local disk"
+                ));
+            }
+        }
+        return Ok(record);
     };
     let (record, counter) = Record::keep_counted(client, name)?;
     if let Err(error) = counter.and_then(|file| unsettled.keep_in(&file)) {

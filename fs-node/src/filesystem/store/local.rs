@@ -1,10 +1,11 @@
-//! Recognises a *local image*, the only storage on which no write outlasts its system call, even if the call fails or
-//! its process is killed. It is a file on tmpfs or on ext4 on a virtio or PCI NVMe disk, or a loop device over one.
+//! Recognises a *local image*, the only storage on which no write arrives after it has failed, or after its process
+//! has ended. It is a file on tmpfs or on ext4 on a virtio or PCI NVMe disk, or a loop device over one.
 //!
 //! In Linux 6.1:
 //!
 //! - A direct write to ext4 or to a block device waits for its requests, and no signal ends that wait
 //!   (`fs/iomap/direct-io.c`, `block/fops.c`). On NFS, SIGKILL ends it (`fs/nfs/direct.c`).
+//! - A write that was submitted with AIO outlasts its call, but not its process ([`glockwork_volume::KeptOpen`]).
 //! - The drivers of loop and virtio disks have no timeout. That of PCI NVMe disables the controller before it gives a
 //!   request up (`nvme_timeout`). NBD gives up a request that it has already sent (`nbd_xmit_timeout`).
 //!

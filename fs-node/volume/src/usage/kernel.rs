@@ -59,6 +59,34 @@ const fn range(kind: i32, start: i64, length: i64) -> libc::flock {
     }
 }
 
+/// A mapping that keeps a file open, with its locks, until a dying process's asynchronous writes have ended.
+///
+/// Linux waits for a process's AIO when it frees the address space, before it removes the mappings (`__mmput`,
+/// `exit_aio`). The descriptors can be closed earlier: the address space's last user may be a thread with descriptors
+/// of its own, or another process that reads `/proc`.
+#[derive(Debug)]
+pub struct KeptOpen(usize);
+
+impl KeptOpen {
+    /// # Errors
+    /// If the file was not opened for reading, or its filesystem has no mappings.
+    pub fn new(file: &File) -> io::Result<Self> {
+        let (null, fd) = (std::ptr::null_mut(), file.as_raw_fd());
+        // SAFETY: a new mapping, which allows no access.
+        match unsafe { libc::mmap(null, 1, libc::PROT_NONE, libc::MAP_PRIVATE, fd, 0) } {
+            libc::MAP_FAILED => Err(io::Error::last_os_error()),
+            address => Ok(Self(address as usize)),
+        }
+    }
+}
+
+impl Drop for KeptOpen {
+    fn drop(&mut self) {
+        // SAFETY: the mapping is ours, and nothing points into it.
+        unsafe { libc::munmap(self.0 as *mut _, 1) };
+    }
+}
+
 /// Waits until a file can be read, `pause` is over or a signal arrives. Returns which files can be read.
 pub(super) fn poll(files: [Option<BorrowedFd<'_>>; 2], pause: Option<Duration>) -> [bool; 2] {
     let mut files = files.map(|file| libc::pollfd {

@@ -26,6 +26,7 @@ use rustix::fs::{MemfdFlags, OFlags, memfd_create};
 
 use self::claim::Claim;
 pub(crate) use self::claim::busy;
+pub use self::kernel::KeptOpen;
 use self::kernel::Lock;
 use self::location::DeviceLocation;
 
@@ -78,6 +79,7 @@ const fn mark(code: u64, key: u64, is_part: bool) -> u64 {
 pub struct Usage {
     volume: File,
     marks: File,
+    _kept: KeptOpen,
     location: DeviceLocation,
     claim: Mutex<Option<Claim>>,
 }
@@ -169,9 +171,11 @@ impl Usage {
             // A named pipe would wait for a writer.
             .custom_flags(OFlags::NONBLOCK.bits().cast_signed())
             .open(path)?;
+        let marks = memfd_create(c"glockwork-usage", MemfdFlags::CLOEXEC)?.into();
         Ok(Self {
             location: DeviceLocation::of(&volume)?,
-            marks: memfd_create(c"glockwork-usage", MemfdFlags::CLOEXEC)?.into(),
+            _kept: KeptOpen::new(&marks)?,
+            marks,
             volume,
             claim: Mutex::default(),
         })
