@@ -72,6 +72,11 @@ impl Budget {
         self.share_of(1 << 15)
     }
 
+    /// Returns how many buffers of 1 MiB a node keeps for file data.
+    pub(super) fn buffers(self) -> usize {
+        ((self.bytes / 8) >> 20).min(48) as usize
+    }
+
     /// Returns how many changed blocks may wait in memory until they are written in place: an eighth of the budget.
     pub(super) const fn journaled_blocks(self) -> usize {
         (self.bytes / 8 / 4096) as usize

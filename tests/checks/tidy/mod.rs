@@ -30,6 +30,7 @@ const UNSAFE: &[&str] = &[
     "fs-node/src/filesystem/mount/growth.rs",
     "fs-node/src/filesystem/mount/own_calls.rs",
     "fs-node/src/commands/host/kernel.rs",
+    "fs-node/src/filesystem/store/aio.rs",
     "fs-node/src/filesystem/store/aligned.rs",
     "fs-node/src/filesystem/store/file.rs",
     "fs-node/src/filesystem/store/lease_timer.rs",

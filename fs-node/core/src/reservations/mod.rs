@@ -291,6 +291,12 @@ impl Watch {
     /// How long a check stays valid, from its start.
     pub const PERIOD_US: u64 = 500_000;
 
+    #[doc(hidden)]
+    #[must_use]
+    pub const fn is_due(&self, now_us: u64) -> bool {
+        now_us >= self.due_us
+    }
+
     /// Runs `check` if it is due, and fails if the node must never write again.
     ///
     /// If the disk does not answer, the write may proceed, and the next write checks again. All paths of a multipath
@@ -301,7 +307,7 @@ impl Watch {
         now_us: u64,
         check: impl FnOnce() -> Result<(), Failure<E>>,
     ) -> Result<(), Failure<E>> {
-        if now_us >= self.due_us {
+        if self.is_due(now_us) {
             match check() {
                 Ok(()) => self.due_us = now_us + Self::PERIOD_US,
                 Err(Failure::Disk(_)) => {}

@@ -108,6 +108,11 @@ fn encode_mount(to: &mut DescriptorEncoder<'_>, mount: Option<&Mount>) -> fmt::R
     by_kind(to, "mount_waits", "Waits in the mount", counts)?;
     let times = waits.map(|&(kind, _, time)| (kind, time.as_secs_f64()));
     by_kind(to, "mount_wait_seconds", "Time spent in those waits", times)?;
+    let help = "Direct reads and writes that needed no thread";
+    let submitted = to.encode_descriptor("mount_submitted", help, None, MetricType::Counter)?;
+    (counters.as_ref()).map_or(Ok(()), |all| {
+        ConstCounter::new(all.submitted).encode(submitted)
+    })?;
     let inodes = counters.map(|all| all.inodes.cast_signed());
     let failed = mount.map(|mount| i64::from(mount.failure().is_some()));
     for (name, help, value) in [

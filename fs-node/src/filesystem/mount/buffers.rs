@@ -26,6 +26,7 @@ use super::daemon::{ASLEEP_MAX, Call, Daemon, POLL_INTERVAL};
 use super::inodes::{Errno, Inode, Reply};
 use super::system_call::{SystemCall, hex, total_length};
 use crate::filesystem::locked;
+use crate::filesystem::volume::Buffer;
 
 /// The maximum number of threads in `Buffers::readers`. At this limit, the daemon clears that table.
 const READERS_MAX: usize = 4096;
@@ -50,7 +51,22 @@ pub(super) struct DirtyPages {
     readers: Vec<(Caller, Instant)>,
 }
 
+/// The data of a read, and the function that sends them.
+type Answer = (Buffer, Reply<Buffer>);
+
+/// Why a read's buffer may belong to no file: an invalidation is under way, or one has dropped dirty pages.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Danger {
+    Dropping,
+    Dropped,
+}
+
 impl DirtyPages {
+    fn danger(&self, before_pin: u64) -> Option<Danger> {
+        let dropped = (self.last_dropped > before_pin).then_some(Danger::Dropped);
+        dropped.or_else(|| (self.dropping > 0).then_some(Danger::Dropping))
+    }
+
     /// Returns whether no invalidation is running, and the next one need not wait.
     pub(super) const fn is_idle(&self) -> bool {
         self.dropping == 0 && self.readers.is_empty()
@@ -103,36 +119,56 @@ impl Call {
     pub(super) fn fill_buffer(
         &self,
         (bytes, before_pin): (Range<u64>, u64),
-        data: Vec<u8>,
-        reply: Reply<Vec<u8>>,
+        data: Buffer,
+        reply: Reply<Buffer>,
     ) {
-        // `mapped` is `None` until `/proc` was asked, and `Some(None)` if `/proc` could not tell the files.
-        let (daemon, since, mut mapped) = (&self.daemon, Instant::now(), None);
+        let Err(mut answer) = self.fill_buffer_at_once(before_pin, data, reply) else {
+            return;
+        };
+        let (since, mapped) = (Instant::now(), self.files_under_buffer(bytes));
         loop {
-            let copying = daemon.buffers.copying.read();
-            let copying = copying.unwrap_or_else(PoisonError::into_inner);
-            let mut files = Vec::from_iter(locked(&daemon.inodes.mappable).values().cloned());
-            if let Some(Some::<Vec<u64>>(mapped)) = &mapped {
-                files.retain(|file| mapped.contains(&file.number));
-            }
-            // Check `dropping` first: an invalidation that ends between the two checks then shows in `last_dropped`.
-            let is_dropping = files.iter().any(|it| it.state().busy().dirty.dropping > 0);
-            let is_lost = files
-                .iter()
-                .any(|it| it.state().busy().dirty.last_dropped > before_pin);
-            if data.is_empty() || !is_lost && !is_dropping {
-                files.iter().for_each(|it| self.note_reader(it, before_pin));
-                return reply(Ok(data));
-            }
-            drop(copying);
-            if mapped.is_none() {
-                mapped = Some(self.files_under_buffer(bytes.clone()));
-            } else if is_lost || since.elapsed() > ASLEEP_MAX {
-                return reply(Err(self.refusal()));
-            } else {
-                sleep(POLL_INTERVAL);
-            }
+            answer = match self.fill_if_safe(mapped.as_deref(), before_pin, answer) {
+                Ok(()) => return,
+                Err((Danger::Dropping, answer)) if since.elapsed() <= ASLEEP_MAX => answer,
+                Err((_, (_, reply))) => return reply(Err(self.refusal())),
+            };
+            sleep(POLL_INTERVAL);
         }
+    }
+
+    /// Answers with `data` if the buffer is safe wherever it lies, and otherwise returns the arguments.
+    pub(super) fn fill_buffer_at_once(
+        &self,
+        before_pin: u64,
+        data: Buffer,
+        reply: Reply<Buffer>,
+    ) -> Result<(), Answer> {
+        (self.fill_if_safe(None, before_pin, (data, reply))).map_err(|(_, answer)| answer)
+    }
+
+    /// Gives the answer unless one of the `mapped` files, by default any that can be mapped, endangers the buffer.
+    fn fill_if_safe(
+        &self,
+        mapped: Option<&[u64]>,
+        before_pin: u64,
+        (data, reply): Answer,
+    ) -> Result<(), (Danger, Answer)> {
+        let copying = self.daemon.buffers.copying.read();
+        let _copying = copying.unwrap_or_else(PoisonError::into_inner);
+        let mut files = Vec::from_iter(locked(&self.daemon.inodes.mappable).values().cloned());
+        files.retain(|file| mapped.is_none_or(|it| it.contains(&file.number)));
+        let danger_from = |file: &Arc<Inode>| file.state().busy().dirty.danger(before_pin);
+        if let Some(danger) = files
+            .iter()
+            .filter_map(danger_from)
+            .max()
+            .filter(|_| !data.is_empty())
+        {
+            return Err((danger, (data, reply)));
+        }
+        files.iter().for_each(|it| self.note_reader(it, before_pin));
+        reply(Ok(data));
+        Ok(())
     }
 
     /// Adds the caller to the file's `readers` if its buffer may have been written back, and removes outdated entries.

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::sync::Mutex;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use crate::filesystem::locked;
@@ -19,6 +20,8 @@ pub struct MountCounters {
     pub waits: Vec<(&'static str, u64, Duration)>,
     /// Inodes that the kernel knows now.
     pub inodes: u64,
+    /// Direct reads and writes that went to the device without a thread of their own.
+    pub submitted: u64,
 }
 
 #[derive(Default)]
@@ -26,6 +29,7 @@ pub(super) struct Counters {
     pub(super) requests: Tally,
     pub(super) invalidations: Tally,
     pub(super) waits: Tally,
+    pub(super) submitted: AtomicU64,
 }
 
 #[derive(Default)]
@@ -63,6 +67,7 @@ impl Counters {
             invalidations: counts(&self.invalidations),
             waits: self.waits.read().collect(),
             inodes: inodes as u64,
+            submitted: self.submitted.load(Ordering::Relaxed),
         }
     }
 }

@@ -19,7 +19,7 @@ use dlm_locks::{HolderFlags, Owner, State};
 use fs_core::gfs2::Error;
 use fs_core::gfs2::disk::{Dinode, DinodeFlags, Inum};
 use fs_core::kernel_cache::{Tick, Timing};
-use tokio::runtime::{Builder, Runtime};
+use tokio::runtime::{Builder, Handle, Runtime};
 
 use super::buffers::Buffers;
 use super::caller::Caller;
@@ -33,6 +33,7 @@ use super::losses::Losses;
 use super::options::MountOptions;
 use super::own_calls::OwnCalls;
 use super::pause::Pause;
+use super::submitted;
 use super::users::Users;
 use super::walks::Walks;
 use crate::filesystem::cache::CachedInode;
@@ -62,6 +63,13 @@ impl Pool {
         let mut builder = Builder::new_current_thread();
         builder.thread_name(name).max_blocking_threads(threads_max);
         Ok(Self(Some(builder.build()?)))
+    }
+
+    fn handle(&self) -> &Handle {
+        self.0
+            .as_ref()
+            .expect("the pool has not been dropped")
+            .handle()
     }
 }
 
@@ -100,6 +108,7 @@ pub(super) struct Daemon {
     pub(super) kernel: OnceLock<Arc<Kernel>>,
     pub(super) abilities: OnceLock<Abilities>,
     pub(super) buffers: Buffers,
+    pub(super) submitted: submitted::Queue,
     pub(super) own_calls: Arc<OwnCalls>,
     pub(super) counters: Arc<Counters>,
     pub(super) failure: OnceLock<String>,
@@ -162,6 +171,7 @@ impl Daemon {
             kernel: OnceLock::new(),
             abilities: OnceLock::new(),
             buffers: Buffers::default(),
+            submitted: submitted::Queue::default(),
             own_calls: Arc::default(),
             counters: Arc::default(),
             failure: OnceLock::new(),
@@ -235,23 +245,37 @@ impl Daemon {
         pool: &Pool,
         work: impl FnOnce(&Arc<Self>, Owner) + Send + 'static,
     ) {
-        self.spawn_boxed(pool, Box::new(work));
+        readers::run(self.job(Box::new(work)), pool.handle());
+    }
+
+    /// Runs `work` on a helper, and never on the thread that reads the requests.
+    pub(super) fn spawn_apart(
+        self: &Arc<Self>,
+        work: impl FnOnce(&Arc<Self>, Owner) + Send + 'static,
+    ) {
+        self.helpers
+            .handle()
+            .spawn_blocking(self.job(Box::new(work)));
     }
 
     // Not generic, so that tokio's task code is compiled once instead of once for each kind of request.
-    fn spawn_boxed(self: &Arc<Self>, pool: &Pool, work: Work) {
+    fn job(self: &Arc<Self>, work: Work) -> Box<dyn FnOnce() + Send> {
         let daemon = Arc::clone(self);
         self.busy.fetch_add(1, Ordering::SeqCst);
-        let job = Box::new(move || {
-            let idle = locked(&daemon.idle_owners).pop();
-            let owner = idle.unwrap_or_else(|| daemon.filesystem.glocks.task("mount"));
-            work(&daemon, owner);
-            daemon.users.end(owner);
-            locked(&daemon.idle_owners).push(owner);
+        Box::new(move || {
+            daemon.as_task(|owner| work(&daemon, owner));
             daemon.busy.fetch_sub(1, Ordering::SeqCst);
-        });
-        let threads = pool.0.as_ref().expect("the daemon owns the pool");
-        readers::run(job, threads.handle());
+        })
+    }
+
+    /// Runs `work` as a task of its own for the glocks.
+    pub(super) fn as_task<T>(&self, work: impl FnOnce(Owner) -> T) -> T {
+        let idle = locked(&self.idle_owners).pop();
+        let owner = idle.unwrap_or_else(|| self.filesystem.glocks.task("mount"));
+        let result = work(owner);
+        self.users.end(owner);
+        locked(&self.idle_owners).push(owner);
+        result
     }
 
     /// Begins a request about an inode, on the reading thread.

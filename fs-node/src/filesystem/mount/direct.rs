@@ -1,116 +1,268 @@
 //! Serves the FUSE reads and writes that bypass the kernel's page cache. By default, only reads on a handle with
 //! `O_APPEND` come here. With [`super::MountOptions::async_direct_io`], so does all direct I/O except appends.
 //!
-//! Any number of them may run at once. A cached page would keep the old bytes, so a write first waits for a *bypass*: a
-//! period in which none of its pages is cached ([`fs_core::kernel_cache::KernelCache::bypass`]).
+//! Any number of them may run at once. If all that a request needs is cached, the thread that has read it *submits* it
+//! to the device and reads on (`submitted.rs`). Any other request gets a thread, and so does one whose transfer fails.
+//!
+//! A cached page would keep the old bytes, so a write first waits in its file's state machine (`machine.rs`) until the
+//! kernel caches none of its pages.
 
 use std::ops::Range;
 use std::sync::Arc;
 use std::sync::mpsc::channel;
 
-use dlm_locks::Owner;
+use dlm_locks::GlockName;
 use fs_core::mounted_file::{Input, Request, Use};
 
-use super::daemon::{Call, Daemon};
+use super::daemon::Call;
 use super::files::bypasses_cache;
-use super::inodes::{EIO, Errno, Inode, Reply};
-use super::jobs::{Job, Write};
-use crate::filesystem::cache::CachedInode;
+use super::inodes::{EIO, Errno, Reply};
+use super::jobs::Job;
+use super::submitted::Submitted;
 use crate::filesystem::vfs::{WriteKind, WritePosition};
+use crate::filesystem::volume::Buffer;
 
-/// Ends the job of a direct write when it is dropped, so that no error leaves its pages blocked.
-struct Bypass<'a>(&'a Arc<Daemon>, &'a Arc<Inode>, u64);
+pub(super) struct DirectRead {
+    pub(super) call: Call,
+    bytes: Range<u64>,
+    /// The handle, and the flags that it has now.
+    handle: (u64, i32),
+    /// See [`Call::request_before_pin`].
+    before_pin: u64,
+    reply: Reply<Buffer>,
+}
 
-impl Drop for Bypass<'_> {
+pub(super) struct DirectWrite {
+    pub(super) call: Call,
+    pub(super) offset: u64,
+    pub(super) data: Buffer,
+    pub(super) kind: WriteKind,
+    pub(super) drops_privileges: bool,
+    pub(super) reply: Reply<u32>,
+}
+
+/// The job of a direct write in its file's machine. It ends when it is dropped, so that no error leaves the write's
+/// pages blocked.
+pub(super) struct WriteJob(pub(super) Call, pub(super) u64);
+
+impl Drop for WriteJob {
     fn drop(&mut self) {
-        self.0.step(self.1, Input::Served(self.2));
+        self.0.daemon.step(&self.0.inode, Input::Served(self.1));
     }
 }
 
-impl Call {
-    /// Starts an uncached read, through a handle that now has these flags.
-    pub(super) fn read_past_cache(
-        self,
-        bytes: Range<u64>,
-        (handle, flags): (u64, i32),
-        reply: Reply<Vec<u8>>,
-    ) {
-        let before_pin = self.request_before_pin();
-        self.spawn(move |call| {
-            let read = || call.read_direct(&bytes, bypasses_cache(handle));
-            match call.read_once((handle, flags), &bytes, read) {
-                Ok(data) => call.fill_buffer((bytes, before_pin), data, reply),
-                Err(errno) => reply(Err(errno)),
+impl DirectRead {
+    pub(super) fn begin(call: Call, bytes: Range<u64>, handle: (u64, i32), reply: Reply<Buffer>) {
+        let (daemon, inode) = (Arc::clone(&call.daemon), Arc::clone(&call.inode));
+        let (caller, before_pin) = (call.caller, call.request_before_pin());
+        let read = Self {
+            call,
+            bytes,
+            handle,
+            before_pin,
+            reply,
+        };
+        if !daemon.options.async_direct_io || !inode.state().file.is_current() {
+            return read.serve_on_thread();
+        }
+        if !read.must_drop_pages() {
+            return read.submit_with_size();
+        }
+        let request = Request::Drop(read.bytes.clone());
+        let job = Job::Wait(Box::new(move |dropped| match dropped {
+            Ok(()) => read.submit_with_size(),
+            Err(errno) => (read.reply)(Err(errno)),
+        }));
+        daemon.submit(caller, inode.number, request, job);
+    }
+
+    /// Returns whether the read would miss dirty mapped pages, as before Linux 6.6. Dropping them has them written back.
+    fn must_drop_pages(&self) -> bool {
+        bypasses_cache(self.handle.0) && !self.call.daemon.abilities().maps_any_handle
+    }
+
+    fn submit_with_size(self) {
+        let Call {
+            daemon,
+            inode,
+            caller,
+            ..
+        } = self.call.clone();
+        let submit = Box::new(move |sized| match sized {
+            Ok(()) => self.submit(),
+            Err(errno) => (self.reply)(Err(errno)),
+        });
+        daemon.with_size(&inode, (caller, Use::Read), None, submit);
+    }
+
+    fn submit(self) {
+        let daemon = Arc::clone(&self.call.daemon);
+        let Some(submitter) = daemon.submitter() else {
+            return self.serve_on_thread();
+        };
+        let file = self.call.inode.state().pin().cloned();
+        let buffer = Buffer::new((self.bytes.end - self.bytes.start) as usize);
+        match file.and_then(|it| daemon.filesystem.try_read(&it, self.bytes.start, &buffer)) {
+            Some(io) => submitter.submit(io, Submitted::Read(self, buffer)),
+            None => self.serve_on_thread(),
+        }
+    }
+
+    /// Answers after a transfer that has filled `data`, unless that has to wait.
+    pub(super) fn answer(self, data: Buffer) {
+        let Self {
+            call,
+            bytes,
+            before_pin,
+            reply,
+            ..
+        } = self;
+        if let Err((data, reply)) = call.fill_buffer_at_once(before_pin, data, reply) {
+            call.spawn(move |call| call.fill_buffer((bytes, before_pin), data, reply));
+        }
+    }
+
+    pub(super) fn serve_on_thread(mut self) {
+        self.call.clone().spawn(move |call| {
+            self.call = call;
+            match (self.call).read_once(self.handle, &self.bytes, || self.read()) {
+                Ok(data) => {
+                    (self.call).fill_buffer((self.bytes, self.before_pin), data, self.reply)
+                }
+                Err(errno) => (self.reply)(Err(errno)),
             }
         });
     }
 
-    /// Reads the bytes. `bypasses_cache` is true for a `FOPEN_DIRECT_IO` handle, false for mere `O_DIRECT`.
-    fn read_direct(&self, bytes: &Range<u64>, bypasses_cache: bool) -> Result<Vec<u8>, Errno> {
-        let (daemon, owner) = (&self.daemon, self.owner);
-        // Before Linux 6.6, such a read would miss dirty mapped pages. Dropping them gets them written back.
-        if bypasses_cache && !daemon.abilities().maps_any_handle {
-            daemon.wait_for(&Request::Drop(bytes.clone()), &[self.inode.number])?;
-        }
-        let (fresh, (done, sized)) = (daemon.read_if_outdated(owner, &self.inode), channel());
-        let reply = Box::new(move |result| _ = done.send(result));
-        daemon.with_size(&self.inode, (self.caller, Use::Read), fresh, reply);
-        sized.recv().unwrap_or(Err(EIO))?;
-        let (file, offset, len) = (self.pin()?, bytes.start, (bytes.end - bytes.start) as usize);
-        if !daemon.options.async_direct_io {
-            return daemon.read_to_vec(owner, &file, offset, len);
-        }
-        let mut copy = Vec::new();
-        let store = |bytes: &[u8]| copy = bytes.to_vec();
-        (daemon.filesystem).read_direct(owner, &file, offset, len, store)?;
-        Ok(copy)
-    }
-
-    pub(super) fn write_past_cache(self, write: Write, reply: Reply<u32>) {
-        let (daemon, number) = (Arc::clone(&self.daemon), self.inode.number);
-        let (caller, request) = (self.caller, Request::DirectWrite(write.bytes()));
-        daemon.submit(
+    fn read(&self) -> Result<Buffer, Errno> {
+        let Call {
+            daemon,
+            inode,
             caller,
-            number,
-            request,
-            Job::DirectWrite(self, write, reply),
+            owner,
+            ..
+        } = &self.call;
+        if self.must_drop_pages() {
+            daemon.wait_for(&Request::Drop(self.bytes.clone()), &[inode.number])?;
+        }
+        let (fresh, (done, sized)) = (daemon.read_if_outdated(*owner, inode), channel());
+        let reply = Box::new(move |result| _ = done.send(result));
+        daemon.with_size(inode, (*caller, Use::Read), fresh, reply);
+        sized.recv().unwrap_or(Err(EIO))?;
+        let (offset, len) = (
+            self.bytes.start,
+            (self.bytes.end - self.bytes.start) as usize,
         );
+        let (filesystem, file, mut data) = (&daemon.filesystem, self.call.pin()?, None);
+        let store = |bytes: &[u8]| data = Some(Buffer::copy_of(bytes));
+        match daemon.options.async_direct_io {
+            true => filesystem.read_direct(*owner, &file, offset, len, store)?,
+            false => filesystem.read_bytes(*owner, &file, offset, len, store)?,
+        }
+        data.ok_or(EIO)
+    }
+}
+
+impl DirectWrite {
+    pub(super) fn begin(self) {
+        let (daemon, number) = (Arc::clone(&self.call.daemon), self.call.inode.number);
+        let request = Request::DirectWrite(self.offset..self.offset + self.data.len() as u64);
+        daemon.submit(self.call.caller, number, request, Job::DirectWrite(self));
     }
 
-    /// Serves a direct write, as the job `id` of its file's state machine.
-    pub(super) fn write_direct(
-        &self,
-        (inode, id): (&Arc<Inode>, u64),
-        write: &Write,
-    ) -> Result<u32, Errno> {
-        let bypass = Bypass(&self.daemon, inode, id);
-        let (owner, file) = (self.owner, self.pin()?);
-        let written = self.apply(owner, &file, write);
-        drop(bypass);
+    /// Goes on once the machine serves the write as the job `id`.
+    pub(super) fn submit(self, id: u64) {
+        let (daemon, job) = (
+            Arc::clone(&self.call.daemon),
+            WriteJob(self.call.clone(), id),
+        );
+        let file = self.call.inode.state().pin().cloned();
+        let file = file.filter(|_| self.kind != WriteKind::Durable);
+        let Some((file, submitter)) = file.and_then(|it| Some((it, daemon.submitter()?))) else {
+            return self.serve_on_thread(job);
+        };
+        let (filesystem, offset) = (&daemon.filesystem, self.offset);
+        if let Some(io) = filesystem.try_overwrite(&file, offset, &self.data) {
+            return submitter.submit(io, Submitted::Overwrite(self, job));
+        }
+        let allocate = |owner| filesystem.try_allocating_write(owner, &file, offset, &self.data);
+        match daemon.as_task(allocate) {
+            Some(Some(io)) => submitter.submit(io, Submitted::Queued(self, job)),
+            Some(None) => self.drain_on_thread(job),
+            None => self.serve_on_thread(job),
+        }
+    }
+
+    /// Answers after a transfer that has written all data, unless that has to wait.
+    pub(super) fn answer(self, job: WriteJob) {
+        let count = self.data.len() as u32;
+        if !self.call.daemon.acknowledge_at_once(&self.call.inode) {
+            return self.end_on_thread(job, move |_| Ok(count));
+        }
+        drop(job);
         self.drop_outdated();
-        let written = written?;
-        if write.kind == WriteKind::Durable {
-            self.filesystem().sync_file(owner, file.number())?;
-        }
-        (self.daemon).acknowledge_write(owner, &self.inode, write.kind)?;
-        Ok((written.end - written.start) as u32)
+        (self.reply)(Ok(count));
     }
 
-    fn apply(&self, owner: Owner, file: &CachedInode, write: &Write) -> Result<Range<u64>, Errno> {
-        let (filesystem, at) = (self.filesystem(), WritePosition::At(write.offset));
-        if filesystem.overwrite(owner, file, write.offset, &write.data)? {
-            return Ok(write.bytes());
-        }
-        if write.drops_privileges {
-            filesystem.drop_privileges(owner, file.number())?;
-        }
-        Ok(filesystem.write_from_kernel(owner, file, at, &write.data, WriteKind::Direct)?)
+    /// Answers once the device has the data, which are in the write-behind queue.
+    pub(super) fn drain_on_thread(self, job: WriteJob) {
+        self.end_on_thread(job, |Self { call, data, .. }| {
+            let drained = (call.filesystem().volume).drain(GlockName::inode(call.inode.number));
+            drained.map_err(|error| call.filesystem().withdraw(&error))?;
+            Ok(data.len() as u32)
+        });
     }
 
-    /// Drops the attributes that the kernel cached before a direct write. The kernel drops them by itself only if the
-    /// system call waits for the write.
+    pub(super) fn serve_on_thread(self, job: WriteJob) {
+        self.end_on_thread(job, |write| {
+            let Self {
+                call, offset, data, ..
+            } = write;
+            let (filesystem, owner, file) = (call.filesystem(), call.owner, call.pin()?);
+            if filesystem.overwrite(owner, &file, *offset, data)? {
+                return Ok(data.len() as u32);
+            }
+            if write.drops_privileges {
+                filesystem.drop_privileges(owner, file.number())?;
+            }
+            let at = WritePosition::At(*offset);
+            let written =
+                filesystem.write_from_kernel(owner, &file, at, data, WriteKind::Direct)?;
+            Ok((written.end - written.start) as u32)
+        });
+    }
+
+    /// Runs `work`, which returns the count of written bytes, and answers once those may be acknowledged.
+    fn end_on_thread(
+        mut self,
+        job: WriteJob,
+        work: impl FnOnce(&Self) -> Result<u32, Errno> + Send + 'static,
+    ) {
+        self.call.clone().spawn(move |call| {
+            self.call = call;
+            let written = work(&self);
+            drop(job);
+            self.drop_outdated();
+            let Call {
+                daemon,
+                inode,
+                owner,
+                ..
+            } = &self.call;
+            (self.reply)(written.and_then(|count| {
+                if self.kind == WriteKind::Durable {
+                    daemon.filesystem.sync_file(*owner, inode.number)?;
+                }
+                daemon.acknowledge_write(*owner, inode, self.kind)?;
+                Ok(count)
+            }));
+        });
+    }
+
+    /// Drops the attributes that the kernel cached before the write. The kernel drops them by itself only if the system
+    /// call waits for the write.
     fn drop_outdated(&self) {
-        let (daemon, inode) = (&self.daemon, &self.inode);
+        let Call { daemon, inode, .. } = &self.call;
         let mut state = inode.state();
         let sent = Some(state.busy().attributes_sent);
         let has_attributes = state.busy().attributes_dropped != sent;

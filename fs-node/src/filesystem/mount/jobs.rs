@@ -10,6 +10,7 @@ use fs_core::mounted_file::{self as file, Refusal, Request, Route};
 
 use super::caller::Caller;
 use super::daemon::{Call, Daemon};
+use super::direct::DirectWrite;
 use super::inodes::{DataReply, EIO, ESTALE, Errno, Inode, Reply};
 use crate::filesystem::vfs::WriteKind;
 
@@ -25,7 +26,7 @@ pub(super) enum Job {
     Write(Write, Reply<u32>),
     /// A write that was applied, with its result.
     Written(Result<u32, Errno>, Reply<u32>),
-    DirectWrite(Call, Write, Reply<u32>),
+    DirectWrite(DirectWrite),
     /// The request by which the daemon corrects the kernel's size (`sizes.rs`), until it has read the attributes.
     Correction(Call, Reply<(Dinode, bool)>),
     /// Attributes that wait to be sent. They may be outdated by then, so the kernel must not cache them.
@@ -52,9 +53,8 @@ impl Job {
             Self::Wait(reply) => reply(Err(errno)),
             Self::Resize(reply) => reply(Err(errno)),
             Self::Read(_, reply) => reply(Err(errno)),
-            Self::Write(_, reply) | Self::Written(_, reply) | Self::DirectWrite(.., reply) => {
-                reply(Err(errno))
-            }
+            Self::Write(_, reply) | Self::Written(_, reply) => reply(Err(errno)),
+            Self::DirectWrite(write) => (write.reply)(Err(errno)),
             Self::Correction(_, reply) | Self::Attributes(_, reply) => reply(Err(errno)),
         }
     }

@@ -172,9 +172,7 @@ impl Daemon {
         let helpers = &self.helpers;
         match output {
             Output::Serve { id, patches } => match inode.take_job(id) {
-                Job::DirectWrite(call, write, reply) => {
-                    call.spawn(move |call| reply(call.write_direct((&inode, id), &write)));
-                }
+                Job::DirectWrite(write) => write.submit(id),
                 Job::Correction(call, reply) => {
                     call.spawn(move |call| call.read_correction((&inode, id), reply))
                 }

@@ -41,6 +41,7 @@ mod resizes;
 mod saving;
 mod short_reads;
 mod sizes;
+mod submitted;
 mod synchronous;
 mod system_call;
 mod transfer;
@@ -348,6 +349,7 @@ impl Mount {
                     return fail(daemon, withdrawn.unwrap_or(&lost.to_string()));
                 }
             };
+            daemon.replace_stuck_reaper();
             interval = daemon.follow_lease(lease).min(LEASE_POLL_INTERVAL);
             (daemon.is_closing).fetch_or(daemon.kernel().readers.has_ended(), Ordering::SeqCst);
             let is_stuck = daemon.is_closing.load(Ordering::SeqCst) && daemon.pause.is_on();

@@ -96,6 +96,11 @@ impl Daemon {
         }
     }
 
+    /// Returns whether a change that has been applied may be acknowledged without a wait.
+    pub(super) fn acknowledge_at_once(&self, inode: &Inode) -> bool {
+        !self.is_unrenewed() && self.lists_change(|| Some(inode.target()))
+    }
+
     /// Works like [`Self::acknowledge`] for a write.
     pub(super) fn acknowledge_write(
         &self,
@@ -113,11 +118,16 @@ impl Daemon {
     }
 
     pub(super) fn note_change(&self, target: impl FnOnce() -> Option<Target>) -> Result<(), Errno> {
-        let target = self.options.may_rejoin.then(target).flatten();
-        match target.is_none_or(|target| self.losses().change(target)) {
+        match self.lists_change(target) {
             true => Ok(()),
             false => self.save_changes(),
         }
+    }
+
+    /// Adds a change to the list of a mount that may rejoin. Returns false if it has to be saved instead.
+    fn lists_change(&self, target: impl FnOnce() -> Option<Target>) -> bool {
+        let target = self.options.may_rejoin.then(target).flatten();
+        target.is_none_or(|target| self.losses().change(target))
     }
 
     /// Notes a failed write-back. If the kernel `was_answered` with success already, keeps the error for `fsync`.

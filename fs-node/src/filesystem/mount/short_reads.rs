@@ -15,6 +15,7 @@ use super::caller::proc_file;
 use super::daemon::Call;
 use super::inodes::Errno;
 use super::system_call::SystemCall;
+use crate::filesystem::volume::Buffer;
 
 /// The maximum number of repetitions that the daemon expects for one file. It then forgets the oldest.
 const REPETITIONS_MAX: usize = 4096;
@@ -44,8 +45,8 @@ impl Call {
         &self,
         (handle, flags): (u64, i32),
         bytes: &Range<u64>,
-        read: impl FnOnce() -> Result<Vec<u8>, Errno>,
-    ) -> Result<Vec<u8>, Errno> {
+        read: impl FnOnce() -> Result<Buffer, Errno>,
+    ) -> Result<Buffer, Errno> {
         // Linux 6.1 does not poll first, and repeats only direct reads.
         let may_repeat = flags & (libc::O_NONBLOCK | libc::O_DIRECT) != 0
             || self.daemon.abilities().tries_reads_first && WAS_POLLED.load(Ordering::SeqCst);

@@ -129,19 +129,6 @@ impl Daemon {
             answer(Err(error.into()));
         }
     }
-
-    pub(super) fn read_to_vec(
-        &self,
-        owner: Owner,
-        file: &CachedInode,
-        offset: u64,
-        len: usize,
-    ) -> Result<Vec<u8>, Errno> {
-        let mut copy = Vec::new();
-        self.filesystem
-            .read_bytes(owner, file, offset, len, |bytes| copy = bytes.to_vec())?;
-        Ok(copy)
-    }
 }
 
 /// The stored file, as the target of one write.
@@ -176,7 +163,10 @@ impl Contents for Target<'_> {
 
     fn read(&mut self, bytes: Range<u64>) -> Result<Vec<u8>, Errno> {
         let len = (bytes.end - bytes.start) as usize;
-        (self.daemon).read_to_vec(self.owner, &self.file, bytes.start, len)
+        let (filesystem, mut copy) = (&self.daemon.filesystem, Vec::new());
+        let store = |bytes: &[u8]| copy = bytes.to_vec();
+        filesystem.read_bytes(self.owner, &self.file, bytes.start, len, store)?;
+        Ok(copy)
     }
 
     fn write(&mut self, offset: Option<u64>, data: &[u8]) -> Result<Range<u64>, Errno> {

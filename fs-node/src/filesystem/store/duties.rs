@@ -1,29 +1,29 @@
 //! Tracks what the node's background threads are doing, to detect a thread that hangs.
 
-use std::sync::Mutex;
+use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 use crate::filesystem::locked;
 
 type Begun = (Instant, &'static str);
 
-/// The jobs in progress: one entry for each busy thread.
-#[derive(Debug, Default)]
-pub(crate) struct Duties(Mutex<Vec<Begun>>);
+/// The jobs in progress: one entry for each busy thread or submitted transfer.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Duties(Arc<Mutex<Vec<Begun>>>);
 
 /// One job, which ends when this is dropped.
-pub(crate) struct Duty<'a> {
-    duties: &'a Duties,
+pub(crate) struct Duty {
+    duties: Duties,
     begun: Begun,
 }
 
 impl Duties {
     /// Notes the start of `what`, which completes the sentence "the node has been …".
-    pub(crate) fn begin(&self, what: &'static str) -> Duty<'_> {
+    pub(crate) fn begin(&self, what: &'static str) -> Duty {
         let begun = (Instant::now(), what);
         locked(&self.0).push(begun);
         Duty {
-            duties: self,
+            duties: self.clone(),
             begun,
         }
     }
@@ -35,7 +35,7 @@ impl Duties {
     }
 }
 
-impl Drop for Duty<'_> {
+impl Drop for Duty {
     fn drop(&mut self) {
         let mut all = locked(&self.duties.0);
         if let Some(at) = all.iter().position(|&begun| begun == self.begun) {

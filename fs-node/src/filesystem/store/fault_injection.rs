@@ -152,6 +152,12 @@ impl Store for FaultyStore {
         self.store.zero(offset, len)
     }
 
+    fn may_bypass(&self, offset: u64, len: usize, writes: bool) -> bool {
+        self.fault() == StoreFault::None
+            && self.store.may_bypass(offset, len, writes)
+            && (!writes || self.note_write(offset, len).is_ok())
+    }
+
     fn is_read_only(&self) -> bool {
         self.store.is_read_only()
     }

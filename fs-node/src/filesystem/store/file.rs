@@ -80,6 +80,14 @@ impl DeviceFile {
         meta.is_ok_and(|meta| meta.file_type().is_block_device())
     }
 
+    pub(super) fn descriptor(&self, writes: bool) -> BorrowedFd<'_> {
+        if writes {
+            self.writer()
+        } else {
+            self.file.as_fd()
+        }
+    }
+
     fn writer(&self) -> BorrowedFd<'_> {
         let bar = self.bar.as_ref();
         bar.map_or_else(|| self.file.as_fd(), |bar| bar.writer.as_fd())

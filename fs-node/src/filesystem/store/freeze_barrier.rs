@@ -1,7 +1,7 @@
 //! Barriers that block a node's threads while the volume is frozen, which means that no node may write to it.
 //! `node/freeze.rs` closes and opens them.
 
-use std::sync::{Condvar, Mutex, PoisonError};
+use std::sync::{Arc, Condvar, Mutex, PoisonError};
 use std::thread::{self, ThreadId};
 use std::time::Duration;
 
@@ -9,7 +9,10 @@ use crate::filesystem::locked;
 
 /// Guards a section of code. While the barrier is closed, only the thread that closed it can enter.
 #[derive(Debug, Default)]
-pub(crate) struct FreezeBarrier {
+pub(crate) struct FreezeBarrier(Arc<Shared>);
+
+#[derive(Debug, Default)]
+struct Shared {
     state: Mutex<State>,
     changed: Condvar,
 }
@@ -21,42 +24,52 @@ struct State {
 }
 
 /// The guard of a thread that has entered a barrier. The thread must not enter it again while it holds this.
-pub(crate) struct BarrierGuard<'a>(&'a FreezeBarrier);
+pub(crate) struct BarrierGuard(Arc<Shared>);
 
 impl FreezeBarrier {
     /// Waits until this thread may enter.
-    pub(crate) fn enter(&self) -> BarrierGuard<'_> {
+    pub(crate) fn enter(&self) -> BarrierGuard {
         let is_closed = |state: &mut State| {
             state
                 .closed_by
                 .is_some_and(|by| by != thread::current().id())
         };
-        let woken = self.changed.wait_while(locked(&self.state), is_closed);
+        let woken = self.0.changed.wait_while(locked(&self.0.state), is_closed);
         woken.unwrap_or_else(PoisonError::into_inner).inside += 1;
-        BarrierGuard(self)
+        BarrierGuard(Arc::clone(&self.0))
+    }
+
+    /// Enters unless the barrier is closed. Any thread may drop the guard.
+    pub(crate) fn try_enter(&self) -> Option<BarrierGuard> {
+        let mut state = locked(&self.0.state);
+        state.closed_by.is_none().then(|| {
+            state.inside += 1;
+            BarrierGuard(Arc::clone(&self.0))
+        })
     }
 
     /// Blocks further threads, and returns whether those inside have left within `patience`.
     pub(crate) fn close(&self, patience: Duration) -> bool {
-        let mut state = locked(&self.state);
+        let mut state = locked(&self.0.state);
         state.closed_by = Some(thread::current().id());
         let woken = self
+            .0
             .changed
             .wait_timeout_while(state, patience, |state| state.inside > 0);
         woken.unwrap_or_else(PoisonError::into_inner).0.inside == 0
     }
 
     pub(crate) fn open(&self) {
-        locked(&self.state).closed_by = None;
-        self.changed.notify_all();
+        locked(&self.0.state).closed_by = None;
+        self.0.changed.notify_all();
     }
 
     pub(crate) fn is_closed(&self) -> bool {
-        locked(&self.state).closed_by.is_some()
+        locked(&self.0.state).closed_by.is_some()
     }
 }
 
-impl Drop for BarrierGuard<'_> {
+impl Drop for BarrierGuard {
     fn drop(&mut self) {
         let mut state = locked(&self.0.state);
         state.inside -= 1;

@@ -3,6 +3,8 @@
 //! The *tenure* is a cluster's exclusive use of the volume. Nodes keep it by rewriting one sector periodically, and
 //! each such write is a *beat*. The *key* is the node's SCSI or NVMe persistent reservation key.
 
+mod pass;
+
 use std::cell::Cell;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
@@ -12,6 +14,7 @@ use dlm_locks::Client;
 use fs_core::gfs2::disk::SUPERBLOCK_OFFSET;
 use fs_core::tenure::BEAT_OFFSET;
 
+pub(crate) use self::pass::Pass;
 use super::freeze_barrier::FreezeBarrier;
 use super::lease_timer::{LeaseTimer, Permit};
 use super::reservations::Registration;
@@ -32,7 +35,7 @@ pub(crate) struct GuardedDevice {
     /// The reason why all further writes fail.
     closed: OnceLock<String>,
     requests: Requests,
-    /// `None` without a cluster, or if no write outlasts its system call on this storage.
+    /// `None` without a cluster, or on a local image (`local.rs`).
     pub(crate) unsettled: Option<Unsettled>,
     /// Closed while the volume is frozen. The tenure's sectors bypass it.
     pub(crate) barrier: FreezeBarrier,
@@ -255,6 +258,10 @@ impl Store for GuardedDevice {
 
     fn discard(&self, offset: u64, len: u64) -> io::Result<()> {
         self.guard_write(offset, || self.device.discard(offset, len))
+    }
+
+    fn may_bypass(&self, _offset: u64, _len: usize, _writes: bool) -> bool {
+        true
     }
 
     fn zero(&self, offset: u64, len: u64) -> io::Result<()> {

@@ -154,6 +154,11 @@ impl LeaseTimer {
         self.await_lease(runs, check)
     }
 
+    /// Works like [`Self::confirm`] if that needs no wait.
+    pub(super) fn is_valid(&self) -> bool {
+        self.client.lease().is_ok_and(runs)
+    }
+
     /// Returns whether so little is left of the lease that no write may begin.
     #[must_use]
     pub fn is_ending(&self) -> bool {
@@ -181,7 +186,8 @@ impl LeaseTimer {
         }
     }
 
-    fn try_permit(self: &Arc<Self>) -> io::Result<Option<Permit>> {
+    /// Works like [`Self::permit`] if that needs no wait.
+    pub(super) fn try_permit(self: &Arc<Self>) -> io::Result<Option<Permit>> {
         let mut state = self.state();
         let lease = self.client.lease().map_err(io::Error::other)?;
         if !has_time_for_a_write(lease) {
@@ -197,7 +203,7 @@ impl LeaseTimer {
         state.set(lease.ends);
         state.writes += 1;
         // The process may have been stopped before the timer was set. With the timer set, the bar can be lifted.
-        let is_in_time = self.client.lease().is_ok_and(runs);
+        let is_in_time = self.is_valid();
         state.is_barred = state.is_barred && !(is_in_time && self.set_barred(false));
         let (timer, bars) = (Arc::clone(self), state.bars);
         drop(state);

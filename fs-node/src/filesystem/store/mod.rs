@@ -7,8 +7,10 @@
 //! - `exclusion` keeps nodes from mounting during `mkfs`, and `lone_session` marks the journal of an `--alone` node.
 //! - `last_words` records on the disk that a leaving node has stopped writing, so that it needs no fence.
 //! - `unsettled` counts the writes that may still arrive, and `local` knows the storage that has none.
+//! - `aio` runs transfers for which no thread waits.
 //! - `duties` detects background threads that hang, and `temporary` retries temporary device errors.
 
+mod aio;
 mod aligned;
 mod duties;
 mod error;
@@ -29,6 +31,7 @@ mod temporary;
 pub(crate) mod tenure;
 mod unsettled;
 
+pub(crate) use aio::{Aio, Submission};
 pub use aligned::AlignedBuf;
 pub(crate) use aligned::{Sectors, read_block, write_blocks};
 pub(crate) use duties::Duties;
@@ -36,8 +39,8 @@ pub use error::VolumeError;
 pub use exclusion::writer_name;
 pub use fault_injection::{FaultyStore, StoreFault};
 pub use file::DeviceFile;
-pub(crate) use freeze_barrier::FreezeBarriers;
-pub(crate) use guarded_device::GuardedDevice;
+pub(crate) use freeze_barrier::{BarrierGuard, FreezeBarriers};
+pub(crate) use guarded_device::{GuardedDevice, Pass};
 pub use lease_timer::{LeaseTimer, Permit};
 pub(crate) use lease_timer::{has_time_for_a_write, time_for_writes};
 pub use lone_session::is_lone_session;
@@ -94,6 +97,12 @@ pub trait Store: Send + Sync + std::fmt::Debug {
     /// EOPNOTSUPP if the caller has to write the zeros.
     fn zero(&self, _offset: u64, _len: u64) -> io::Result<()> {
         Err(io::Error::from_raw_os_error(libc::EOPNOTSUPP))
+    }
+
+    /// Returns whether the node may make this transfer right now on the device that lies beneath all wrappers.
+    #[doc(hidden)]
+    fn may_bypass(&self, _offset: u64, _len: usize, _writes: bool) -> bool {
+        false
     }
 
     /// Returns whether every write fails, so that no change may begin.

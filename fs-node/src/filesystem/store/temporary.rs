@@ -80,7 +80,7 @@ pub(super) struct Requests {
 }
 
 impl Requests {
-    pub(super) fn begin(&self) -> Duty<'_> {
+    pub(super) fn begin(&self) -> Duty {
         self.waiting.begin("waiting for its disk")
     }
 

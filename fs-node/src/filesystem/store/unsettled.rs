@@ -64,11 +64,19 @@ impl Unsettled {
         self.count().load(Ordering::SeqCst) > 0
     }
 
-    pub(super) fn during<T>(&self, write: impl FnOnce() -> io::Result<T>) -> io::Result<T> {
+    pub(super) fn begin(&self) {
         self.count().fetch_add(1, Ordering::SeqCst);
+    }
+
+    pub(super) fn settle(&self) {
+        self.count().fetch_sub(1, Ordering::SeqCst);
+    }
+
+    pub(super) fn during<T>(&self, write: impl FnOnce() -> io::Result<T>) -> io::Result<T> {
+        self.begin();
         let result = write();
         if !result.as_ref().is_err_and(may_arrive) {
-            self.count().fetch_sub(1, Ordering::SeqCst);
+            self.settle();
         }
         result
     }

@@ -4,12 +4,20 @@ use dlm_locks::{Owner, State};
 use fs_core::gfs2::attribute::{self, SetMode, parse_name};
 use fs_core::gfs2::disk::AttributeClass::Security;
 use fs_core::gfs2::disk::{AttributeClass, Dinode, DinodeFlags};
-use fs_core::gfs2::{Error, inode};
+use fs_core::gfs2::{Blocks, Error, inode};
 
 use super::Filesystem;
 use crate::filesystem::error::IoError;
 
 const CAPABILITY: &[u8] = b"capability";
+
+pub(super) fn has_capabilities(blocks: &dyn Blocks, dinode: &Dinode) -> Result<bool, Error> {
+    match attribute::get(blocks, dinode, Security, CAPABILITY) {
+        Ok(_) => Ok(true),
+        Err(Error::NoAttribute) => Ok(false),
+        Err(error) => Err(error),
+    }
+}
 
 impl Filesystem {
     /// Clears a non-directory's setuid bit, its capabilities, and its setgid bit if the group may execute it. Returns
@@ -56,12 +64,8 @@ impl Filesystem {
     }
 
     /// Checks whether a file has capabilities. Reads no block if it has no extended attributes.
-    pub(super) fn is_capable(&self, dinode: &Dinode) -> Result<bool, IoError> {
-        match attribute::get(&*self.volume, dinode, Security, CAPABILITY) {
-            Ok(_) => Ok(true),
-            Err(Error::NoAttribute) => Ok(false),
-            Err(error) => Err(self.log_damage(error)),
-        }
+    fn is_capable(&self, dinode: &Dinode) -> Result<bool, IoError> {
+        has_capabilities(&*self.volume, dinode).map_err(|error| self.log_damage(error))
     }
 
     fn attribute_name<'a>(&self, name: &'a [u8]) -> Result<(AttributeClass, &'a [u8]), IoError> {

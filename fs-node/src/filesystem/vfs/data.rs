@@ -7,7 +7,7 @@ use dlm_locks::{GlockName, HolderFlags, Owner, State};
 use fs_core::gfs2::disk::{Dinode, DinodeFlags, FileType, LogFlags, Time};
 use fs_core::gfs2::{Error, Progress, Transaction, file, inode};
 
-use super::flags::{check_changeable, check_writable};
+use super::flags::check_changeable;
 use super::{Filesystem, acl, for_one_step};
 use crate::filesystem::cache::ALL;
 use crate::filesystem::error::IoError;

@@ -14,6 +14,7 @@ mod attributes;
 mod change;
 mod damage;
 mod data;
+mod direct;
 mod flags;
 mod groups;
 mod growth;
@@ -41,6 +42,7 @@ use fs_core::gfs2::{Corrupt, Error, Flaw, Progress};
 
 pub(crate) use self::allocation::Allocation;
 pub use self::data::SetAttributes;
+pub(crate) use self::direct::DirectIo;
 pub(crate) use self::flags::check_writable;
 pub(crate) use self::groups::Groups;
 pub use self::growth::GrowthError;

@@ -87,7 +87,7 @@ impl Filesystem {
             run.start << shift,
             ((run.end - run.start) << shift) as usize,
         );
-        let bytes = &mut Buffer::at_least(len)[..len];
+        let bytes = &mut *Buffer::new(len);
         // Read first: the bytes are already zero unless there was a crash, and a read does not wear the disk.
         self.volume.read_at(at, bytes)?;
         if is_zero(&bytes[kept..]) {

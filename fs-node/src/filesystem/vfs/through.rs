@@ -1,18 +1,16 @@
 //! File reads and writes that bypass the node's own page cache. They serve FUSE mounts, whose pages the kernel caches,
 //! and very large offsets, because the memory file behind the node's cache cannot be as long as a sparse file.
 
-use std::io;
 use std::ops::Range;
 
 use dlm_locks::{GlockName, HolderFlags, Owner, State};
-use fs_core::gfs2::disk::{Dinode, DinodeFlags, Time};
+use fs_core::gfs2::disk::Dinode;
 use fs_core::gfs2::{Transaction, file, inode};
 use fs_core::limits::PAGE_BYTES;
 
 use super::Filesystem;
 use crate::filesystem::cache::CachedInode;
 use crate::filesystem::error::IoError;
-use crate::filesystem::store::RawBuf;
 use crate::filesystem::volume::{Buffer, is_plain, now, segments};
 
 impl Filesystem {
@@ -43,52 +41,6 @@ impl Filesystem {
         self.read_held(cached, offset, len, with)
     }
 
-    /// Writes to the device under DF, the glock state for direct I/O, which any number of tasks and nodes can hold.
-    /// Returns false, and does nothing, if the write would have to change the inode.
-    ///
-    /// Setting the modification time needs EX. If the node has only DF, the write leaves the time alone, which is
-    /// allowed if that time is at most a second off.
-    pub(crate) fn overwrite(
-        &self,
-        owner: Owner,
-        cached: &CachedInode,
-        offset: u64,
-        data: &[u8],
-    ) -> Result<bool, IoError> {
-        let holder = self.hold(owner, cached.number(), State::Df)?;
-        let dinode = self.regular(cached.number())?;
-        self.volume.writable()?;
-        let (range, time) = (offset..offset + data.len() as u64, now());
-        let sets_time = holder.cached_state() == State::Ex && dinode.modified <= time;
-        let is_aligned =
-            (range.start | range.end).is_multiple_of(self.volume.store().alignment() as u64);
-        let flags = DinodeFlags::IMMUTABLE | DinodeFlags::APPEND_ONLY | DinodeFlags::SYNC;
-        let is_special = dinode.flags.intersects(flags)
-            || dinode.mode & (libc::S_ISUID | libc::S_ISGID) != 0
-            || self.is_capable(&dinode)?;
-        let is_timely = sets_time || are_within_a_second(dinode.modified, time);
-        if is_special || !is_timely || !is_aligned || !self.is_in_place(&dinode, range.clone())? {
-            return Ok(false);
-        }
-        cached.clear(pages(&range))?;
-        let mut buffer = Buffer::at_least(data.len());
-        buffer[..data.len()].copy_from_slice(data);
-        let (addr, len) = (buffer.as_ptr() as usize, data.len());
-        let _inside = self.volume.barriers().changes.enter();
-        match self
-            .volume
-            .write_data(&dinode, offset, &[RawBuf { addr, len }])
-        {
-            Ok(written) if written == len => {}
-            Ok(_) => return Err(self.withdraw(&io::ErrorKind::WriteZero.into())),
-            Err(error) => return Err(self.withdraw(&error)),
-        }
-        if sets_time {
-            cached.touch(now());
-        }
-        Ok(true)
-    }
-
     fn read_held(
         &self,
         cached: &CachedInode,
@@ -106,8 +58,8 @@ impl Filesystem {
         cached.write_back(pages(&range))?;
         let whole = self.whole_blocks(&range);
         let bytes = (whole.end - whole.start) as usize;
-        let mut buffer = Buffer::at_least(bytes);
-        self.read_blocks(&dinode, whole.start, &mut buffer[..bytes])?;
+        let mut buffer = Buffer::new(bytes);
+        self.read_blocks(&dinode, whole.start, &mut buffer)?;
         with(&buffer[(offset - whole.start) as usize..][..len as usize]);
         Ok(())
     }
@@ -203,7 +155,7 @@ impl Filesystem {
         let (whole, block) = (self.whole_blocks(range), 1 << self.block_shift());
         let skip = (range.start - whole.start) as usize;
         let last = (whole.end - whole.start) as usize - block;
-        let mut buffer = Buffer::at_least(last + block);
+        let mut buffer = Buffer::new(last + block);
         if skip > 0 && last > 0 {
             self.read_blocks(dinode, whole.start, &mut buffer[..block])?;
         }
@@ -219,13 +171,6 @@ impl Filesystem {
     }
 }
 
-fn are_within_a_second(one: Time, other: Time) -> bool {
-    const SECOND: u32 = 1_000_000_000;
-    let nanos =
-        |time: Time| i128::from(time.seconds) * i128::from(SECOND) + i128::from(time.nanoseconds);
-    nanos(one).abs_diff(nanos(other)) < SECOND.into()
-}
-
-const fn pages(bytes: &Range<u64>) -> Range<usize> {
+pub(super) const fn pages(bytes: &Range<u64>) -> Range<usize> {
     bytes.start as usize / PAGE_BYTES..(bytes.end as usize).div_ceil(PAGE_BYTES)
 }

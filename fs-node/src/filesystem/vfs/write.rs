@@ -134,7 +134,7 @@ impl Filesystem {
 
     /// Writes through the journal if the data need that. Otherwise writes into the page cache if `caches` is set, and
     /// else to the device. The caller holds EX. Returns the bytes written.
-    fn write_at(
+    pub(super) fn write_at(
         &self,
         owner: Owner,
         cached: &CachedInode,

@@ -17,10 +17,14 @@ use std::time::Duration;
 use dlm_locks::GlockName;
 
 use super::buffer::{BUFFER_BYTES, Buffer};
+use crate::filesystem::budget::BUDGET;
 use crate::filesystem::store::{RawBuf, Store};
 
-/// The queue's capacity, which bounds its memory and the wait of a flush. Further writes block.
-const RUNS_MAX: usize = 32;
+/// Returns the queue's capacity, which bounds its memory and the wait of a flush. Further writes block.
+fn runs_max() -> usize {
+    BUDGET.buffers() * 2 / 3
+}
+
 /// How many of the newest runs may stay queued because they are short: one for each file that grows at the same time.
 const STAYING_MAX: usize = 8;
 /// The maximum number of background threads, and so the depth of the device's queue.
@@ -63,7 +67,7 @@ struct Run {
     /// The glock (cluster lock) of the file.
     under: GlockName,
     bytes: Range<u64>,
-    /// `None` while a thread writes it.
+    /// `None` while it is being written.
     data: Option<Buffer>,
 }
 
@@ -106,7 +110,7 @@ impl Queue {
             ticket: self.tickets,
             under,
             bytes: at..at,
-            data: Some(Buffer::at_least(BUFFER_BYTES)),
+            data: Some(Buffer::new(BUFFER_BYTES)),
         });
         self.runs.len() - 1
     }
@@ -151,7 +155,7 @@ impl WriteBehind {
                 queue = self.advance(queue, is_in_the_way);
             } else if let Some(nth) = host {
                 break nth;
-            } else if queue.runs.len() < RUNS_MAX {
+            } else if queue.runs.len() < runs_max() {
                 break queue.begin_run(under, at);
             } else {
                 queue = self.advance(queue, |_| true);
@@ -218,6 +222,24 @@ impl WriteBehind {
         }
         self.written.notify_all();
         queue
+    }
+
+    /// Leaves the run that consists of these bytes to the caller, who writes it past all wrappers of the device.
+    pub(super) fn take_run(self: &Arc<Self>, at: u64, len: usize) -> Option<TakenRun> {
+        let mut queue = self.lock();
+        queue.alive().ok()?;
+        let bytes = at..at + len as u64;
+        let run = queue.runs.iter_mut().find(|run| run.bytes == bytes)?;
+        let (ticket, data) = (run.ticket, run.data.take()?);
+        drop(queue);
+        let taken = TakenRun {
+            queue: Arc::clone(self),
+            ticket,
+            buffer: RawBuf { len, ..data.raw() },
+            data: Some(data),
+            is_written: false,
+        };
+        self.device.may_bypass(at, len, true).then_some(taken)
     }
 
     /// Writes one of the `wanted` runs, or waits for a write to end if other threads are writing them all.
@@ -293,7 +315,7 @@ impl WriteBehind {
         self.writes.load(Ordering::SeqCst)
     }
 
-    fn note_write(&self) {
+    pub(super) fn note_write(&self) {
         let next = self.flushes.load(Ordering::SeqCst) + 1;
         self.covering.fetch_max(next, Ordering::SeqCst);
         self.writes.fetch_add(1, Ordering::SeqCst);
@@ -313,6 +335,28 @@ impl WriteBehind {
     pub(super) fn stop(&self, why: &str) {
         self.lock().failure.get_or_insert_with(|| why.into());
         self.written.notify_all();
+    }
+}
+
+/// A run that its taker is writing. Unless that succeeds, it goes back into the queue.
+pub(super) struct TakenRun {
+    queue: Arc<WriteBehind>,
+    ticket: u64,
+    data: Option<Buffer>,
+    pub(super) buffer: RawBuf,
+    pub(super) is_written: bool,
+}
+
+impl Drop for TakenRun {
+    fn drop(&mut self) {
+        let mut queue = self.queue.lock();
+        let nth = queue.runs.iter().position(|run| run.ticket == self.ticket);
+        let nth = nth.expect("only its writer removes a run");
+        match self.is_written {
+            true => drop(queue.runs.remove(nth)),
+            false => queue.runs[nth].data = self.data.take(),
+        }
+        self.queue.written.notify_all();
     }
 }
 
@@ -350,6 +394,12 @@ impl Store for WriteBehind {
         self.device.zero(offset, len)?;
         self.note_write();
         Ok(())
+    }
+
+    fn may_bypass(&self, offset: u64, len: usize, writes: bool) -> bool {
+        let bytes = offset..offset + len as u64;
+        let is_queued = self.lock().runs.iter().any(|run| run.overlaps(&bytes));
+        !is_queued && self.device.may_bypass(offset, len, writes)
     }
 
     fn is_read_only(&self) -> bool {

@@ -1,37 +1,76 @@
-//! A pool of aligned buffers for direct I/O. Faulting in a new buffer's pages would take longer than the transfer.
+//! Pools of aligned buffers for direct I/O. Faulting in a new buffer's pages would take longer than the transfer.
 
 use std::ops::{Deref, DerefMut};
 use std::sync::Mutex;
 
+use crate::filesystem::budget::BUDGET;
 use crate::filesystem::locked;
-use crate::filesystem::store::AlignedBuf;
+use crate::filesystem::store::{AlignedBuf, RawBuf};
 
-/// The size of a reused buffer, and of the kernel's largest request to a FUSE mount.
+/// The size of a large buffer, and of the kernel's largest request to a FUSE mount.
 pub(super) const BUFFER_BYTES: usize = 1 << 20;
 
-/// The maximum number of unused buffers in the pool: enough for a full write-behind queue and for concurrent readers.
-const SPARE_MAX: usize = 48;
+/// The unused buffers of one size.
+struct Pool {
+    bytes: usize,
+    /// How many this pool keeps for each that the budget allows of the large ones.
+    factor: usize,
+    spare: Mutex<Vec<AlignedBuf>>,
+}
 
-static SPARE: Mutex<Vec<AlignedBuf>> = Mutex::new(Vec::new());
+static POOLS: [Pool; 2] = [Pool::new(64 << 10, 4), Pool::new(BUFFER_BYTES, 1)];
 
-/// A buffer with old contents, which its user must overwrite.
+impl Pool {
+    const fn new(bytes: usize, factor: usize) -> Self {
+        Self {
+            bytes,
+            factor,
+            spare: Mutex::new(Vec::new()),
+        }
+    }
+
+    fn of(bytes: usize) -> Option<&'static Self> {
+        POOLS.iter().find(|pool| bytes <= pool.bytes)
+    }
+}
+
+/// Page-aligned memory with old contents, which its user must overwrite.
 #[derive(Debug)]
-pub(crate) struct Buffer(Option<AlignedBuf>);
+pub(crate) struct Buffer {
+    memory: Option<AlignedBuf>,
+    len: usize,
+}
 
 impl Buffer {
-    pub(crate) fn at_least(bytes: usize) -> Self {
-        let spare = (bytes <= BUFFER_BYTES)
-            .then(|| locked(&SPARE).pop())
-            .flatten();
-        Self(spare.or_else(|| Some(AlignedBuf::new(bytes.max(BUFFER_BYTES)))))
+    pub(crate) fn new(len: usize) -> Self {
+        let pool = Pool::of(len);
+        let spare = pool.and_then(|pool| locked(&pool.spare).pop());
+        let memory = spare.or_else(|| Some(AlignedBuf::new(pool.map_or(len, |it| it.bytes))));
+        Self { memory, len }
+    }
+
+    pub(crate) fn copy_of(bytes: &[u8]) -> Self {
+        let mut buffer = Self::new(bytes.len());
+        buffer.copy_from_slice(bytes);
+        buffer
+    }
+
+    /// Returns the memory's place, which stays the same if the buffer is moved.
+    pub(crate) fn raw(&self) -> RawBuf {
+        RawBuf {
+            addr: self.memory.as_ref().map_or(0, AlignedBuf::addr),
+            len: self.len,
+        }
     }
 }
 
 impl Drop for Buffer {
     fn drop(&mut self) {
-        let mut spare = locked(&SPARE);
-        if self.len() == BUFFER_BYTES && spare.len() < SPARE_MAX {
-            spare.extend(self.0.take());
+        if let Some(pool) = Pool::of(self.len) {
+            let mut spare = locked(&pool.spare);
+            if spare.len() < pool.factor * BUDGET.buffers() {
+                spare.extend(self.memory.take());
+            }
         }
     }
 }
@@ -40,12 +79,12 @@ impl Deref for Buffer {
     type Target = [u8];
 
     fn deref(&self) -> &[u8] {
-        self.0.as_deref().unwrap_or_default()
+        &self.memory.as_deref().unwrap_or_default()[..self.len]
     }
 }
 
 impl DerefMut for Buffer {
     fn deref_mut(&mut self) -> &mut [u8] {
-        self.0.as_deref_mut().unwrap_or_default()
+        &mut self.memory.as_deref_mut().unwrap_or_default()[..self.len]
     }
 }

@@ -13,6 +13,7 @@ mod cached_only;
 mod data;
 mod log;
 mod shape;
+mod transfer;
 mod uncached;
 mod zeros;
 
@@ -32,6 +33,7 @@ pub(crate) use self::cached_only::CachedOnly;
 pub(crate) use self::data::{is_plain, segments};
 pub(crate) use self::log::Log;
 use self::shape::Shape;
+pub(crate) use self::transfer::Transfer;
 pub(crate) use self::uncached::Uncached;
 use self::zeros::Piece;
 pub(crate) use self::zeros::ZEROED_BYTES_MIN;
@@ -176,7 +178,7 @@ impl Volume {
         let are_close = |&one: &u64, &next: &u64| {
             offset(next - one) <= GAP_BYTES_MAX && window(one) == window(next)
         };
-        let mut buffer = Buffer::at_least(BUFFER_BYTES);
+        let mut buffer = Buffer::new(BUFFER_BYTES);
         for run in numbers.chunk_by(are_close) {
             let place = |number: u64| offset(number - run[0]) as usize;
             let all = &mut buffer[..place(run[run.len() - 1]) + bytes];
@@ -337,7 +339,7 @@ impl Blocks for Volume {
             Some(block) => block,
             None => {
                 let bytes = self.geometry().block_bytes();
-                let buffer = &mut Buffer::at_least(bytes)[..bytes];
+                let buffer = &mut *Buffer::new(bytes);
                 let read = self.store.read_exact(number * bytes as u64, buffer);
                 read.map_err(|error| {
                     tracing::error!(block = number, %error, "a block cannot be read");

@@ -21,6 +21,7 @@ use crate::filesystem::mount::daemon::Daemon;
 use crate::filesystem::mount::files::{Directory, bypasses_cache, writes_at_once};
 use crate::filesystem::mount::inodes::Errno;
 use crate::filesystem::mount::names::{CACHED, Entry};
+use crate::filesystem::volume::Buffer;
 
 const SECTOR_SHIFT: u32 = 9;
 const NANOS: i128 = 1_000_000_000;
@@ -75,6 +76,7 @@ answers! {
     ReplyEmpty, (), |reply, (), _| reply.ok();
     ReplyData, &[u8], |reply, data, _| reply.data(data);
     ReplyData, Vec<u8>, |reply, data, _| reply.data(&data);
+    ReplyData, Buffer, |reply, data, _| reply.data(&data);
     ReplyWrite, u32, |reply, count, _| reply.written(count);
     ReplyLseek, i64, |reply, offset, _| reply.offset(offset);
     ReplyIoctl, Vec<u8>, |reply, data, _| reply.ioctl(0, &data);

@@ -114,7 +114,7 @@ impl Readers {
     }
 
     /// Makes the next request wake a spare thread, if `id` is the reader. Fails at the user's limit on epoll watches.
-    fn hand_over(&self, id: OwnThread) -> io::Result<()> {
+    pub(crate) fn hand_over(&self, id: OwnThread) -> io::Result<()> {
         let mut state = locked(&self.state);
         if state.reader == Some(id) {
             let flags = EventFlags::IN | EventFlags::ONESHOT;
@@ -154,6 +154,11 @@ pub(crate) fn run(job: Job, pool: &Handle) {
         }
         _ => drop(pool.spawn_blocking(job)),
     });
+}
+
+/// Returns this thread if it is the reader in a handler, and a spare thread could take over.
+pub(crate) fn replaceable_reader() -> Option<OwnThread> {
+    THREAD.with_borrow(|thread| thread.as_ref().filter(|it| it.may_serve).map(|it| it.id))
 }
 
 /// Makes this thread the reader again, if there is none. A job calls this just before it answers, so that the program's

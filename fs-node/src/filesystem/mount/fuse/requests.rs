@@ -30,6 +30,7 @@ use super::waiters::Effect;
 use crate::filesystem::mount::attributes::Change;
 use crate::filesystem::mount::caller::Caller;
 use crate::filesystem::mount::daemon::Call;
+use crate::filesystem::mount::direct::{DirectRead, DirectWrite};
 use crate::filesystem::mount::files::{Directory, asks_for_sync, bypasses_cache, must_sync};
 use crate::filesystem::mount::inodes::{ENOENT, Errno};
 use crate::filesystem::mount::jobs::{Job, Write};
@@ -39,6 +40,7 @@ use crate::filesystem::mount::own_calls::OWN_HANDLE;
 use crate::filesystem::mount::pause::Admission;
 use crate::filesystem::mount::short_reads::note_poll;
 use crate::filesystem::vfs::{SetAttributes, WriteKind};
+use crate::filesystem::volume::Buffer;
 
 /// Required features, all in Linux 6.1. `WRITEBACK_CACHE` is left out, as the kernel would ignore other nodes' sizes.
 /// `ASYNC_DIO` needs a mount option: `read` answers direct reads with no data, which the kernel would take for EOF.
@@ -362,7 +364,7 @@ impl fuser::Filesystem for Requests {
         }
         if direct.is_some() && (bypasses || req.daemon.options.async_direct_io) {
             return req.queue_accepted(req.accept_async(reply), move |call, reply| {
-                call.read_past_cache(bytes, (handle.0, flags), reply);
+                DirectRead::begin(call, bytes, (handle.0, flags), reply);
             });
         }
         if direct.is_some() {
@@ -413,6 +415,21 @@ impl fuser::Filesystem for Requests {
             (_, Ok(())) => (req.caller, req),
             (_, Err(errno)) => return reply.answer(Err(errno), 0),
         };
+        let drops_privileges = how.contains(WriteFlags::FUSE_WRITE_KILL_SUIDGID);
+        if is_async && kind != WriteKind::WriteBack {
+            let data = Buffer::copy_of(data);
+            return req.queue_accepted(req.accept_async(reply), move |call, reply| {
+                let write = DirectWrite {
+                    call,
+                    offset,
+                    data,
+                    kind,
+                    drops_privileges,
+                    reply,
+                };
+                write.begin();
+            });
+        }
         let write = Write {
             caller,
             offset,
@@ -420,15 +437,10 @@ impl fuser::Filesystem for Requests {
             kind,
             cached: uncached.is_none(),
             append: flags & libc::O_APPEND != 0,
-            drops_privileges: how.contains(WriteFlags::FUSE_WRITE_KILL_SUIDGID),
+            drops_privileges,
         };
         let reply = match kind {
             WriteKind::WriteBack => req.accept_async(reply),
-            _ if is_async => {
-                return req.queue_accepted(req.accept_async(reply), |call, reply| {
-                    call.write_past_cache(write, reply);
-                });
-            }
             _ => req.accept(reply),
         };
         let request = write.request(&req.daemon);

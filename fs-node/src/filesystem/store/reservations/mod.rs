@@ -14,7 +14,7 @@ use std::path::Path;
 use fs_core::reservations::{self, Failure};
 
 pub use self::paths::{Paths, SharedDisk};
-pub(crate) use self::registration::Registration;
+pub(crate) use self::registration::{KeyGuard, Registration};
 use self::setting::Setting;
 pub use self::setting::{is_set, repair, repair_in_passing, set};
 use super::Store;

@@ -7,7 +7,7 @@
 //! ([`nodes_lockspace`]). So a key whose lock is free belongs to no live node of the cluster, and never will again.
 
 use std::io;
-use std::sync::{Mutex, OnceLock, PoisonError, RwLock};
+use std::sync::{Arc, Mutex, OnceLock, PoisonError, RwLock};
 use std::time::{Duration, Instant};
 
 use dlm_admin::nodes::{NODE_KEY, nodes_lockspace};
@@ -50,12 +50,18 @@ pub(crate) struct Registration {
     /// Each write holds this lock shared. `mend`, which registers the key on a new path to the disk, holds it
     /// exclusively. The value is the state of an unfinished `mend`; no write begins while there is one.
     writing: RwLock<Option<Mending>>,
+    /// Each submitted write has a clone, and `mend` waits until none has.
+    submitted: KeyGuard,
     /// Schedules the periodic checks that the reservation still exists. It is set once the reservation protects the
     /// node, and `Watch` counts time from that `Instant`.
     watch: OnceLock<(Instant, Mutex<Watch>)>,
     /// Why no write may begin any more.
     lost: OnceLock<String>,
 }
+
+/// Keeps a node from registering its key on a new path, while a write is under way for which no thread waits.
+#[derive(Clone, Default)]
+pub(crate) struct KeyGuard(Arc<()>);
 
 impl Registration {
     /// Takes the key's lock. The node then has to [`Self::take`] the disk or [`Self::join`] the others.
@@ -69,6 +75,7 @@ impl Registration {
             nodes: nodes.clone(),
             _held: held.map_err(io::Error::other)?,
             writing: RwLock::default(),
+            submitted: KeyGuard::default(),
             watch: OnceLock::new(),
             lost: OnceLock::new(),
         })
@@ -245,9 +252,22 @@ impl Registration {
         Err(self.lost().map_or_else(refused, io::Error::other))
     }
 
+    /// Allows a write that the caller repeats with [`Self::write`] if it fails, unless that would have to wait.
+    pub(crate) fn try_write(&self) -> Option<KeyGuard> {
+        if let Some((origin, watch)) = self.watch.get() {
+            let now_us = origin.elapsed().as_micros() as u64;
+            (!watch.try_lock().ok()?.is_due(now_us)).then_some(())?;
+        }
+        let mending = self.writing.try_read().ok()?;
+        (mending.is_none() && self.lost().is_none()).then(|| self.submitted.clone())
+    }
+
     /// Registers the key on paths that lack it. Returns only temporary errors; any other error ends the right to write.
     fn mend(&self) -> io::Result<()> {
         let mut mending = self.writing.write().unwrap_or_else(PoisonError::into_inner);
+        while Arc::strong_count(&self.submitted.0) > 1 {
+            std::thread::sleep(Duration::from_millis(1));
+        }
         if self.lost().is_none() {
             let begun = mending.get_or_insert_default();
             let paths = self.disk.paths();

@@ -16,7 +16,7 @@ impl Volume {
     pub(crate) fn may_have_unlinked(&self, at: usize) -> bool {
         let (group, block_bytes) = (self.index().groups()[at], self.geometry().block_bytes());
         let read = |bytes: usize| {
-            let mut buffer = Buffer::at_least(bytes);
+            let mut buffer = Buffer::new(bytes);
             let offset = group.address * block_bytes as u64;
             let read = self.store.read_exact(offset, &mut buffer[..bytes]);
             read.ok().map(|()| buffer)
@@ -65,7 +65,7 @@ impl Volume {
             .take(bytes / block_bytes)
             .map(|number| self.blocks.get(glock, number).is_none() && !is_journaled(number))
             .collect();
-        let buffer = &mut Buffer::at_least(bytes)[..bytes];
+        let buffer = &mut Buffer::new(bytes)[..bytes];
         let offset = group.address * block_bytes as u64;
         if missing.contains(&true) && self.store.read_exact(offset, buffer).is_ok() {
             let blocks = (group.address..).zip(buffer.chunks_exact(block_bytes));

@@ -1,0 +1,175 @@
+//! Keeps the direct reads and writes (`direct.rs`) that are on the device, and for which no thread waits.
+//!
+//! The *reader*, the thread that reads the kernel's requests, submits them. One other thread, the *reaper*, answers all
+//! that have ended whenever it wakes up. Either can get stuck in the kernel, so each is watched:
+//!
+//! | thread | gets stuck if | then |
+//! |---|---|---|
+//! | reader | the device's queue is full, or an allocation waits | the reaper lets a spare thread read |
+//! | reaper | a read's buffer is a page of a file, and the kernel has that locked | the mount's watch starts another |
+
+use std::collections::VecDeque;
+use std::io;
+use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::sync::atomic::Ordering;
+use std::sync::{Arc, Mutex, OnceLock};
+use std::time::{Duration, Instant};
+
+use super::caller::OwnThread;
+use super::daemon::Daemon;
+use super::direct::{DirectRead, DirectWrite, WriteJob};
+use super::fuse::readers::replaceable_reader;
+use crate::filesystem::locked;
+use crate::filesystem::store::Aio;
+use crate::filesystem::vfs::DirectIo;
+use crate::filesystem::volume::Buffer;
+
+/// How long the reader may take for a submission, and how often the reaper checks that.
+const SUBMISSION_MAX: Duration = Duration::from_millis(5);
+
+/// How long the reaper stays without work, and how long it may take for its answers.
+const REAPER_PATIENCE: Duration = Duration::from_millis(100);
+
+/// A request whose transfer is under way, with the memory that the device uses.
+pub(super) enum Submitted {
+    Read(DirectRead, Buffer),
+    Overwrite(DirectWrite, WriteJob),
+    /// A write that has allocated blocks, and whose data are in the write-behind queue.
+    Queued(DirectWrite, WriteJob),
+}
+
+impl Submitted {
+    /// Answers the request, or gives it a thread if its transfer has failed, was short, or has outlasted the lease.
+    fn end(self, io: DirectIo, result: &io::Result<usize>) {
+        match (io.end(result), self) {
+            (true, Self::Read(read, data)) => read.answer(data),
+            (true, Self::Overwrite(write, job) | Self::Queued(write, job)) => write.answer(job),
+            (false, Self::Read(read, _)) => read.serve_on_thread(),
+            (false, Self::Overwrite(write, job)) => write.serve_on_thread(job),
+            (false, Self::Queued(write, job)) => write.drain_on_thread(job),
+        }
+    }
+}
+
+type Transfers = Aio<(DirectIo, Submitted)>;
+type Ended = ((DirectIo, Submitted), io::Result<usize>);
+
+#[derive(Default)]
+pub(super) struct Queue {
+    /// `None` if the kernel has refused AIO.
+    transfers: OnceLock<Option<Transfers>>,
+    /// The transfers that await their answers. A stuck reaper must not keep them, because it may wait for one of them.
+    ended: Mutex<VecDeque<Ended>>,
+    threads: Mutex<Threads>,
+}
+
+#[derive(Default)]
+struct Threads {
+    /// The threads that are in a submission, each with the time at which it began. Only the last can be the reader.
+    submitting: Vec<(OwnThread, Instant)>,
+    /// When the reaper last began to wait, or `None` if there is none.
+    reaped_at: Option<Instant>,
+    /// The number of the reaper. An earlier one ends as soon as it can.
+    reaper: u64,
+}
+
+/// The reader's right to prepare and submit a transfer. It may block while it has this.
+pub(super) struct Submitter<'a> {
+    daemon: &'a Daemon,
+    transfers: &'a Transfers,
+    thread: OwnThread,
+}
+
+impl Submitter<'_> {
+    pub(super) fn submit(self, io: DirectIo, request: Submitted) {
+        match self.transfers.submit(io.submission(), (io, request)) {
+            None => _ = (self.daemon.counters.submitted).fetch_add(1, Ordering::Relaxed),
+            // The kernel has refused it, so nothing was transferred.
+            Some((io, request)) => request.end(io, &Ok(0)),
+        }
+    }
+}
+
+impl Drop for Submitter<'_> {
+    fn drop(&mut self) {
+        let mut threads = locked(&self.daemon.submitted.threads);
+        threads.submitting.retain(|it| it.0 != self.thread);
+    }
+}
+
+impl Daemon {
+    /// Begins a submission, if this thread is the reader and a spare one could take over.
+    pub(super) fn submitter(self: &Arc<Self>) -> Option<Submitter<'_>> {
+        let thread = replaceable_reader()?;
+        let transfers = self.submitted.transfers.get_or_init(|| {
+            let warn = |error: &io::Error| {
+                tracing::warn!(%error, "each direct read and write needs a thread, which is slower; raise fs.aio-max-nr, and allow io_setup");
+            };
+            Aio::new().inspect_err(warn).ok()
+        });
+        let (transfers, mut threads) = (transfers.as_ref()?, locked(&self.submitted.threads));
+        threads.submitting.push((thread, Instant::now()));
+        if threads.reaped_at.is_none() {
+            self.start_reaper(&mut threads);
+        }
+        Some(Submitter {
+            daemon: self,
+            transfers,
+            thread,
+        })
+    }
+
+    pub(super) fn replace_stuck_reaper(self: &Arc<Self>) {
+        let mut threads = locked(&self.submitted.threads);
+        if (threads.reaped_at).is_some_and(|at| at.elapsed() > REAPER_PATIENCE) {
+            self.start_reaper(&mut threads);
+        }
+    }
+
+    fn start_reaper(self: &Arc<Self>, threads: &mut Threads) {
+        (threads.reaper, threads.reaped_at) = (threads.reaper + 1, Some(Instant::now()));
+        let number = threads.reaper;
+        self.spawn_apart(move |daemon, _| daemon.reap(number));
+    }
+
+    /// Runs the reaper. The daemon does not count as idle meanwhile, and so not while a transfer is under way.
+    fn reap(&self, number: u64) {
+        let Some(Some(transfers)) = self.submitted.transfers.get() else {
+            return;
+        };
+        let (mut batch, mut worked_at) = (Vec::new(), Instant::now());
+        let next = || locked(&self.submitted.ended).pop_front();
+        loop {
+            let mut has_worked = false;
+            while let Some(((io, request), result)) = next() {
+                // As in a pool, a panic only fails the request.
+                drop(catch_unwind(AssertUnwindSafe(|| request.end(io, &result))));
+                has_worked = true;
+            }
+            let (mut threads, now) = (locked(&self.submitted.threads), Instant::now());
+            if threads.reaper != number {
+                return;
+            }
+            if has_worked {
+                worked_at = now;
+            } else if now - worked_at > REAPER_PATIENCE
+                && threads.submitting.is_empty()
+                && transfers.is_empty()
+            {
+                return threads.reaped_at = None;
+            }
+            threads.reaped_at = Some(now);
+            // The mutex keeps the thread from going back to its read, so there are never two readers.
+            for &(thread, _) in threads
+                .submitting
+                .iter()
+                .filter(|it| now - it.1 > SUBMISSION_MAX)
+            {
+                let _ = self.kernel().readers.hand_over(thread);
+            }
+            drop(threads);
+            transfers.wait(SUBMISSION_MAX, &mut batch);
+            locked(&self.submitted.ended).extend(batch.drain(..));
+        }
+    }
+}

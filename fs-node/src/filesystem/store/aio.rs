@@ -1,0 +1,136 @@
+//! Linux's native asynchronous I/O (AIO), with which one thread keeps many transfers on the device.
+//!
+//! io_uring would not do. Its workers look a descriptor up and start a write long after the submission, and so after
+//! the lease was checked. And it ends a dead process's requests in the background (`io_ring_exit_work`). In contrast,
+//! `io_submit` does both in the calling thread, and `exit_aio` waits for all requests. This was read in Linux 6.1.
+
+use std::os::fd::RawFd;
+use std::sync::Mutex;
+use std::time::Duration;
+use std::{io, mem, ptr};
+
+use super::RawBuf;
+use crate::filesystem::locked;
+
+/// The maximum number of transfers under way. Each queue takes as many of the machine's `fs.aio-max-nr`.
+const DEPTH_MAX: usize = 256;
+
+/// From `linux/aio_abi.h`.
+const PREAD: u16 = 0;
+const PWRITE: u16 = 1;
+
+/// What the kernel is to do. Only a [`super::Pass`] makes one.
+#[derive(Clone, Copy)]
+pub(crate) struct Submission {
+    pub(super) descriptor: RawFd,
+    pub(super) writes: bool,
+    pub(super) offset: u64,
+    pub(super) buffer: RawBuf,
+}
+
+/// A queue of transfers. Each has a `T`, which owns the transfer's buffer and stays here until the transfer has ended.
+pub(crate) struct Aio<T> {
+    context: libc::c_ulong,
+    slots: Mutex<Slots<T>>,
+}
+
+struct Slots<T> {
+    owners: Vec<Option<T>>,
+    free: Vec<usize>,
+}
+
+/// `io_event`
+#[repr(C)]
+#[derive(Clone, Copy, Default)]
+struct Event {
+    slot: u64,
+    _request: u64,
+    result: i64,
+    _more: i64,
+}
+
+impl<T> Aio<T> {
+    pub(crate) fn new() -> io::Result<Self> {
+        let mut context: libc::c_ulong = 0;
+        // SAFETY: the kernel only writes the context.
+        if unsafe { libc::syscall(libc::SYS_io_setup, DEPTH_MAX, &raw mut context) } != 0 {
+            return Err(io::Error::last_os_error());
+        }
+        let slots = Mutex::new(Slots {
+            owners: (0..DEPTH_MAX).map(|_| None).collect(),
+            free: (0..DEPTH_MAX).collect(),
+        });
+        Ok(Self { context, slots })
+    }
+
+    pub(crate) fn is_empty(&self) -> bool {
+        locked(&self.slots).free.len() == DEPTH_MAX
+    }
+
+    /// Starts a transfer. Returns `owner` if the queue is full or the kernel refuses, and nothing was sent. The call
+    /// blocks if the device's own queue is full, or if the filesystem of an image has to wait.
+    pub(crate) fn submit(&self, submission: Submission, owner: T) -> Option<T> {
+        let mut slots = locked(&self.slots);
+        let Some(slot) = slots.free.pop() else {
+            return Some(owner);
+        };
+        slots.owners[slot] = Some(owner);
+        drop(slots);
+        // SAFETY: all zeros are a valid iocb.
+        let mut request: libc::iocb = unsafe { mem::zeroed() };
+        request.aio_data = slot as u64;
+        request.aio_lio_opcode = if submission.writes { PWRITE } else { PREAD };
+        request.aio_fildes = submission.descriptor.cast_unsigned();
+        request.aio_buf = submission.buffer.addr as u64;
+        request.aio_nbytes = submission.buffer.len as u64;
+        request.aio_offset = submission.offset.cast_signed();
+        let list = [&raw mut request];
+        // SAFETY: the kernel copies the request. The slot keeps the buffer until the request's event has been read.
+        match unsafe { libc::syscall(libc::SYS_io_submit, self.context, 1_usize, list.as_ptr()) } {
+            1 => None,
+            _ => Some(locked(&self.slots).take(slot)),
+        }
+    }
+
+    /// Waits up to `patience` for a transfer to end, and appends all that have ended, each with its byte count.
+    pub(crate) fn wait(&self, patience: Duration, ended: &mut Vec<(T, io::Result<usize>)>) {
+        let mut events = [Event::default(); 64];
+        let timeout = libc::timespec {
+            tv_sec: patience.as_secs().cast_signed(),
+            tv_nsec: patience.subsec_nanos().into(),
+        };
+        let (call, room, to) = (libc::SYS_io_getevents, events.len(), events.as_mut_ptr());
+        // SAFETY: there is room for that many events, and the timeout is valid for the call.
+        let count = unsafe {
+            libc::syscall(
+                call,
+                self.context,
+                1_usize,
+                room,
+                to,
+                ptr::from_ref(&timeout),
+            )
+        };
+        let mut slots = locked(&self.slots);
+        // The only error is EINTR.
+        for event in &events[..usize::try_from(count).unwrap_or(0)] {
+            let error = |_| io::Error::from_raw_os_error(-event.result as i32);
+            let result = usize::try_from(event.result).map_err(error);
+            ended.push((slots.take(event.slot as usize), result));
+        }
+    }
+}
+
+impl<T> Slots<T> {
+    fn take(&mut self, slot: usize) -> T {
+        self.free.push(slot);
+        self.owners[slot].take().expect("a transfer ends once")
+    }
+}
+
+impl<T> Drop for Aio<T> {
+    fn drop(&mut self) {
+        // SAFETY: the context is ours. The call waits for all transfers, so their buffers may be freed afterwards.
+        unsafe { libc::syscall(libc::SYS_io_destroy, self.context) };
+    }
+}

@@ -1,0 +1,116 @@
+//! The checks of a [`GuardedDevice`] for a transfer that no thread waits for. They are those of any read or write, but
+//! none of them waits or repeats: if one would have to, the caller uses the device's ordinary calls instead.
+
+use std::io;
+use std::os::fd::AsRawFd;
+use std::sync::Arc;
+
+use super::GuardedDevice;
+use crate::filesystem::store::RawBuf;
+use crate::filesystem::store::aio::Submission;
+use crate::filesystem::store::duties::Duty;
+use crate::filesystem::store::freeze_barrier::BarrierGuard;
+use crate::filesystem::store::lease_timer::Permit;
+use crate::filesystem::store::reservations::KeyGuard;
+use crate::filesystem::store::unsettled::may_arrive;
+
+/// The right to make one transfer behind the superblock. It must last until that has ended.
+pub(crate) struct Pass {
+    device: Arc<GuardedDevice>,
+    offset: u64,
+    buffer: RawBuf,
+    write: Option<Write>,
+    _request: Duty,
+}
+
+struct Write {
+    /// `None` without a cluster.
+    permit: Option<Permit>,
+    _inside: BarrierGuard,
+    _key: Option<KeyGuard>,
+    /// Whether the write has failed, and stays unsettled.
+    may_arrive: bool,
+}
+
+impl GuardedDevice {
+    /// Returns a pass for a transfer between `buffer` and byte `offset`, unless that would have to wait.
+    pub(crate) fn try_pass(
+        self: &Arc<Self>,
+        offset: u64,
+        buffer: RawBuf,
+        writes: bool,
+    ) -> Option<Pass> {
+        let write = if writes {
+            Some(self.try_write()?)
+        } else {
+            None
+        };
+        Some(Pass {
+            device: Arc::clone(self),
+            offset,
+            buffer,
+            write,
+            _request: self.requests.begin(),
+        })
+    }
+
+    fn try_write(&self) -> Option<Write> {
+        let _inside = self.barrier.try_enter()?;
+        let mut permit = None;
+        if self.is_shared {
+            permit = Some(self.lease.get()?.try_permit().ok()??);
+            self.has_recent_beat().then_some(())?;
+        }
+        self.check_open().ok()?;
+        let _key = match self.registration() {
+            Some(registration) => Some(registration.try_write()?),
+            None => None,
+        };
+        self.unsettled.iter().for_each(|it| it.begin());
+        Some(Write {
+            permit,
+            _inside,
+            _key,
+            may_arrive: false,
+        })
+    }
+}
+
+impl Pass {
+    pub(crate) fn submission(&self) -> Submission {
+        let writes = self.write.is_some();
+        Submission {
+            descriptor: self.device.device.descriptor(writes).as_raw_fd(),
+            writes,
+            offset: self.offset,
+            buffer: self.buffer,
+        }
+    }
+
+    /// Takes the transfer's result, and returns whether that counts. If not, the caller repeats the transfer with an
+    /// ordinary call, which waits for the lease, retries, or fails. It still holds the glock for this call.
+    pub(crate) fn end(mut self, result: &io::Result<usize>) -> bool {
+        let device = &self.device;
+        if let (Some(write), Err(error)) = (&mut self.write, result)
+            && device.unsettled.is_some()
+            && may_arrive(error)
+        {
+            write.may_arrive = true;
+            if !device.may_repeat(error) {
+                device.give_up(error);
+            }
+        }
+        let permit = self.write.as_ref().and_then(|it| it.permit.as_ref());
+        result.as_ref().is_ok_and(|&bytes| bytes == self.buffer.len)
+            && !permit.is_some_and(Permit::was_revoked)
+            && device.lease.get().is_none_or(|lease| lease.is_valid())
+    }
+}
+
+impl Drop for Pass {
+    fn drop(&mut self) {
+        if self.write.as_ref().is_some_and(|it| !it.may_arrive) {
+            self.device.unsettled.iter().for_each(|it| it.settle());
+        }
+    }
+}
