@@ -17,6 +17,7 @@ use std::time::Duration;
 use std::{io, mem, process, ptr, thread};
 
 use dlm_locks::{Client, Lease};
+use rustix::time::{ClockId, clock_gettime};
 
 use super::DeviceFile;
 
@@ -113,7 +114,8 @@ impl LeaseTimer {
                 continue;
             }
             // Since Linux 6.13, turning a timer off cancels the signal that a stopped thread has yet to handle.
-            let has_fired = lease.is_some_and(|lease| !runs(lease));
+            let has_fired = Duration::try_from(clock_gettime(ClockId::Boottime))
+                .is_ok_and(|now| now >= state.set_for);
             if usable.is_none() && !has_fired && this.set_barred(true) {
                 (state.is_barred, state.bars) = (true, state.bars + 1);
                 state.set(Duration::ZERO);
