@@ -20,9 +20,8 @@
 //! - The file position after an append may be wrong.
 //! - A rename may fail because of its target although its source is gone by then, since the kernel looks the two up one
 //!   after the other. Such a rename changes nothing.
-//!
-//! The checker allows no `ESTALE`, although the manual does for a call whose name changes while it runs. Faults of the
-//! daemon have looked the same, so trace such a violation before you put it down to that race.
+//! - A call may give `ESTALE` if the other mount has changed its name, and changes it again during the call, because
+//!   the kernel repeats a call only once. Such a call changes nothing. The run's output shows each case.
 //!
 //! | variable | effect |
 //! |---|---|

@@ -212,6 +212,7 @@ impl Player<'_> {
             libc::EISDIR,
             libc::ENOTDIR,
             libc::ENOTEMPTY,
+            libc::ESTALE,
         ];
         require(errno.is_none_or(|errno| expected.contains(&errno)), || text)?;
         if matches!(verb, Verb::Replace) && errno.is_some() {
@@ -280,7 +281,7 @@ impl Player<'_> {
     /// Keeps a file open until the next file is opened, and returns its metadata.
     fn keep_open(&mut self, file: io::Result<File>) -> io::Result<fs::Metadata> {
         let file = file?;
-        let found = file.metadata()?;
+        let found = file.metadata().expect("fstat of an open file");
         self.kept = found.is_file().then(|| (file, found.ino()));
         Ok(found)
     }
@@ -325,12 +326,14 @@ impl Player<'_> {
     }
 
     /// Works in a directory that others may move or remove at any moment, as a backup or a build does.
-    fn visit(&self, name: usize) -> Checked {
-        let (program, path) = (self.program, self.path(name));
+    fn visit(&mut self, name: usize) -> Checked {
+        const STALE: &str = "ESTALE";
+        let (program, path, began) = (self.program, self.path(name), self.program.board.tick());
         let leaf = format!("visitor{}", program.number);
         let visit = || {
             let dir = match openat(CWD, &path, OFlags::DIRECTORY, Mode::empty()) {
                 Err(Errno::NOENT | Errno::NOTDIR) => return Ok("no directory"),
+                Err(Errno::STALE) => return Ok(STALE),
                 dir => dir?,
             };
             // This iterator takes the `ENOENT` of a removed directory for its end.
@@ -349,6 +352,10 @@ impl Player<'_> {
         program.board.add(VISITS_BEGUN, 1);
         let visited = program.call(format_args!("Visit {:?}", relative(name)), visit);
         program.board.add(VISITS_DONE, 1);
-        visited.map(drop)
+        if visited? == STALE {
+            let text = format!("the open of a visit {:?} = {STALE}", relative(name));
+            self.record(began, Call::Find(name, Entry::Absent), libc::ESTALE, text);
+        }
+        Ok(())
     }
 }

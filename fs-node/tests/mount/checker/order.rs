@@ -5,7 +5,7 @@
 
 use std::collections::HashSet;
 
-use libc::{EEXIST, EISDIR, ENOENT, ENOTDIR};
+use libc::{EEXIST, EISDIR, ENOENT, ENOTDIR, ESTALE};
 use serde::{Deserialize, Serialize};
 
 use super::program::{Checked, Line};
@@ -96,19 +96,24 @@ impl Event {
         (self.call.apply(&mut names) == self.errno).then_some(names)
     }
 
-    /// Returns whether this is a rename that the kernel has refused for its target, while the other mount changed one of
-    /// its names. The kernel may have seen the source before that change, and the target after it.
+    /// Returns whether the manual allows this call to fail, without any effect, if it races with the other mount:
+    ///
+    /// - The kernel refuses a rename for its target, having seen the source before a change and the target after it.
+    /// - The kernel repeats a call once after `ESTALE`, and the name changes again during that second attempt.
     fn is_refused_in_a_race(&self, events: &[Self]) -> bool {
         let (own, names) = (&self.line, self.call.names());
-        let is_rival = |other: &Self| {
-            let its = &other.line;
-            let overlaps = its.began < own.ended && own.began < its.ended;
+        let is_rival = |other: &&Self| {
             let shares_a_name = other.call.names().iter().any(|name| names.contains(name));
-            let is_remote = own.program % 2 != its.program % 2;
-            !other.changes_nothing() && is_remote && overlaps && shares_a_name
+            let is_remote = own.program % 2 != other.line.program % 2;
+            !other.changes_nothing() && is_remote && shares_a_name && other.line.began < own.ended
         };
-        let is_refused = [EEXIST, EISDIR, ENOTDIR].contains(&self.errno);
-        names[0] != names[1] && is_refused && events.iter().any(is_rival)
+        let rivals = || events.iter().filter(is_rival);
+        let overlaps = || rivals().any(|other| own.began < other.line.ended);
+        match self.errno {
+            EEXIST | EISDIR | ENOTDIR => names[0] != names[1] && overlaps(),
+            ESTALE => overlaps() && rivals().count() >= 2,
+            _ => false,
+        }
     }
 
     fn changes_nothing(&self) -> bool {
@@ -121,6 +126,10 @@ type State = (Names, Vec<usize>);
 
 /// Checks that some order of the calls explains the history.
 pub(super) fn check(start: Names, events: &[Event]) -> Checked {
+    // Faults of the daemon have looked like the race, so a run shows each case.
+    for event in events.iter().filter(|event| event.errno == ESTALE) {
+        eprintln!("ESTALE after\n{}", neighbours(event, events));
+    }
     let moments = events.iter().enumerate();
     let moments = moments.filter(|(_, event)| !event.is_refused_in_a_race(events));
     let moments = moments.flat_map(|(index, Event { line, .. })| {
@@ -168,6 +177,16 @@ fn explain(event: &Event, states: &[State], events: &[Event]) -> String {
     let names = event.call.names();
     let possible: HashSet<_> =
         (states.iter().map(|state| names.map(|name| state.0[name]))).collect();
+    format!(
+        "no order explains\n{}\nwhose names could be {possible:?} after\n{}",
+        event.line,
+        neighbours(event, events)
+    )
+}
+
+/// Lists the last calls that used a name of `event` before its end.
+fn neighbours(event: &Event, events: &[Event]) -> String {
+    let names = event.call.names();
     let matters = |other: &&Event| {
         let shares_a_name = other.call.names().iter().any(|name| names.contains(name));
         shares_a_name && other.line.began < event.line.ended
@@ -178,11 +197,7 @@ fn explain(event: &Event, states: &[State], events: &[Event]) -> String {
     let mut shown: Vec<_> = looks.iter().take(5).chain(changes.iter().take(7)).collect();
     shown.sort_by_key(|other| other.line.began);
     let lines: Vec<String> = shown.iter().map(|other| other.line.to_string()).collect();
-    format!(
-        "no order explains\n{}\nwhose names could be {possible:?} after\n{}",
-        event.line,
-        lines.join("\n")
-    )
+    lines.join("\n")
 }
 
 #[test]
@@ -204,4 +219,32 @@ fn a_name_may_be_missed_only_until_its_creation_has_ended() {
     assert!(fits(find(1, Entry::Absent), find(3, Entry::Directory)));
     assert!(!fits(find(1, Entry::Directory), find(3, Entry::Absent)));
     assert!(!fits(find(1, Entry::Absent), find(6, Entry::Absent)));
+}
+
+#[test]
+fn a_call_may_give_estale_only_if_the_other_mount_changes_its_name_again_meanwhile() {
+    let event = |program, (began, ended), call, errno| Event {
+        call,
+        errno,
+        line: Line {
+            began,
+            ended,
+            program,
+            text: String::new(),
+        },
+    };
+    let fits = |changes: &[(usize, usize, (u64, u64))]| {
+        let replace =
+            |&(program, name, at)| event(program, at, Call::Replace(name, Entry::File(1)), 0);
+        let mut events: Vec<_> = changes.iter().map(replace).collect();
+        events.push(event(0, (10, 20), Call::Find(0, Entry::Absent), ESTALE));
+        check([Entry::Absent; NAMES], &events).is_ok()
+    };
+    let (before, meanwhile) = ((1, 0, (1, 2)), (1, 0, (11, 12)));
+    assert!(fits(&[before, meanwhile]));
+    assert!(!fits(&[meanwhile]), "the name has changed once");
+    assert!(!fits(&[before, (1, 0, (3, 4))]), "before the call");
+    assert!(!fits(&[before, (1, 0, (21, 22))]), "after the call");
+    assert!(!fits(&[before, (2, 0, (11, 12))]), "on the same mount");
+    assert!(!fits(&[before, (1, 1, (11, 12))]), "another name");
 }
