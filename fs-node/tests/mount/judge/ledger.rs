@@ -23,6 +23,8 @@ use rand::Rng;
 use rand::rngs::StdRng;
 use rustix::fs::{FallocateFlags, FlockOperation, fallocate, flock};
 
+use crate::deep::{Aligned, Way, at_once};
+
 pub(super) const SECTOR_BYTES: usize = 512;
 /// The sectors of the largest block.
 const BLOCK_SECTORS: usize = 8;
@@ -38,6 +40,8 @@ const ENDS: usize = 10;
 const LOGS: usize = 2;
 const DATABASES: usize = 3;
 const DATABASE_BLOCKS: usize = 8;
+/// Enough for the device to zero a preallocated file.
+const IMAGE_BLOCKS: usize = 48;
 
 /// The stamps of the files under a slot's two names.
 type State = [Option<Vec<u64>>; 2];
@@ -177,6 +181,30 @@ impl Slot {
             file.write_all_at(&bytes(stamps), (at * SECTOR_BYTES) as u64)?;
             sync(&file)?;
             if is_new { sync_parent(&path) } else { Ok(()) }
+        })
+    }
+
+    /// Overwrites whole blocks within a file, from sector `at` on, with a direct request for each and all at once.
+    fn write_deep(
+        &mut self,
+        root: &Path,
+        name: usize,
+        at: usize,
+        stamps: Range<u64>,
+    ) -> io::Result<()> {
+        let (path, mut state) = (root.join(&self.names[name]), self.acknowledged.clone());
+        let file = state[name].as_mut().expect("a file");
+        file.splice(at..at + stamps.clone().count(), stamps.clone());
+        let bytes = bytes(stamps);
+        let pages = bytes.as_chunks().0.iter().copied().map(Aligned).collect();
+        self.change(state, || {
+            let file = File::options()
+                .write(true)
+                .custom_flags(libc::O_DIRECT)
+                .open(path)?;
+            let written = at_once(&file, (Way::Write, at / BLOCK_SECTORS), pages, || ())?;
+            assert_eq!(written, bytes.len());
+            file.sync_data()
         })
     }
 
@@ -336,7 +364,7 @@ impl Ledger {
         // Sizes that fit within an inode, within a block or two, and across many.
         let most = [4, 4, 16, 16, 200][random.random_range(0..5)];
         let stamps = self.new_stamps(random.random_range(1..=most));
-        match (slot.sectors(name), random.random_range(0..9)) {
+        match (slot.sectors(name), random.random_range(0..11)) {
             (None, _) => slot.write(root, name, 0, stamps, how),
             (Some(_), 0) => slot.remove(root, name),
             (Some(_), 1 | 2) => slot.rename(root, name),
@@ -346,8 +374,27 @@ impl Ledger {
             }
             (Some(end), 5) => slot.resize(root, name, end, how, allocate_ahead),
             (Some(end), 6) => self.extend(root, slot, (name, end), how, random),
+            (Some(end), 7 | 8) => self.use_as_image(root, slot, (name, end), random),
             (Some(end), _) => slot.write(root, name, random.random_range(0..=end), stamps, how),
         }
+    }
+
+    /// Gives a small file the size of an image, thin or preallocated, and writes to it at depth 16.
+    fn use_as_image(
+        &self,
+        root: &Path,
+        slot: &mut Slot,
+        (name, end): (usize, usize),
+        random: &mut StdRng,
+    ) -> io::Result<()> {
+        const SECTORS: usize = IMAGE_BLOCKS * BLOCK_SECTORS;
+        match (end < SECTORS, random.random()) {
+            (true, true) => slot.resize(root, name, SECTORS, METHODS[0], allocate)?,
+            (true, false) => slot.resize(root, name, SECTORS, METHODS[0], File::set_len)?,
+            (false, _) => {}
+        }
+        let at = random.random_range(0..=IMAGE_BLOCKS - 16) * BLOCK_SECTORS;
+        slot.write_deep(root, name, at, self.new_stamps(16 * BLOCK_SECTORS as u64))
     }
 
     /// Extends a file. The sectors of the gap must then read as zeros.

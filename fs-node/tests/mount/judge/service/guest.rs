@@ -74,7 +74,7 @@ fn a_virtual_machine_sees_no_error_in_an_outage() {
     };
     // Unlike SCSI and NVMe, virtio-blk has no timeout in the guest.
     let image = cluster.hosts[0].dir.join("image");
-    let drive = "format=raw,if=virtio,cache=none,werror=report,rerror=report";
+    let drive = "format=raw,if=virtio,cache=none,aio=native,werror=report,rerror=report";
     emulator
         .drives
         .push(format!("file={},{drive}", image.display()));

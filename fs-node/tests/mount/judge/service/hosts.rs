@@ -305,7 +305,9 @@ impl<'a> Cluster<'a> {
         }
         let mut mount = self.network.command(host, program("fs-node"));
         mount.args("mount --foreground --wait forever --rejoin --allow-faults --name".split(' '));
-        mount.arg(name);
+        mount
+            .arg(name)
+            .args((host != 1).then_some("--async-direct-io"));
         mount.args((self.fence == Fence::Confirmation).then_some("--fenced"));
         mount.args([&self.hosts[host].device.path, &self.hosts[host].dir]);
         mount.env("GLOCKWORK_SESSIONS", self.file(host, "sessions"));
