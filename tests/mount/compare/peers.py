@@ -177,6 +177,11 @@ class BeforeFar(Before, GlockworkFar):
     port = 25140
 
 
+class BeforeDirect(Before, GlockworkDirect):
+    promise = "the same with --async-direct-io"
+    port = 25150
+
+
 class Gluster(Peer):
     promise = ("one brick; clients cache attributes and data for 1 s, and buffer writes, also O_DIRECT; "
                "fsync reaches the device")
@@ -234,6 +239,7 @@ class Moose(Peer):
 PEERS: dict[str, type[Peer]] = {
     "ext4": Native, "glockwork": Glockwork, "glusterfs": Gluster, "moosefs": Moose, "fuse2fs": Fuse2fs,
     "glockwork-far": GlockworkFar, "glockwork-direct": GlockworkDirect, "before": Before, "before-far": BeforeFar,
+    "before-direct": BeforeDirect,
 }
 
 

@@ -35,7 +35,7 @@ from works import Works
 
 
 def install(names: list[str]) -> None:
-    needed = {"fio": "fio", "ip": "iproute2", "fusermount3": "fuse3"}
+    needed = {"fio": "fio", "ip": "iproute2", "fusermount3": "fuse3", "qemu-img": "qemu-utils"}
     for name in names:
         needed.update(PEERS[name].packages)
     packages = sorted({package for program, package in needed.items() if not shutil.which(program)})
@@ -82,7 +82,7 @@ def parse(arguments: list[str] | None = None) -> Options:
         parser.add_argument(flag, type=positive(type(default)), default=default, help=f"{meaning} ({default})")
     parser.add_argument("--mount-options", default="rw", help="Glockwork's, as in fstab, such as noatime (%(default)s)")
     parser.add_argument("--before", type=lambda text: Path(text).resolve(), metavar="DIR",
-                        help="another build's programs, for the peers before and before-far")
+                        help="another build's programs, for the peers whose names begin with before")
     parser.add_argument("--dir", default="/var/tmp", help="a directory on the disk to measure (%(default)s)")
     parser.add_argument("--json", type=argparse.FileType("w"), metavar="FILE", help="also write all results there")
     parser.add_argument("--counts", action="store_true", help="print Glockwork's counters for each operation")

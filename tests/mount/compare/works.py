@@ -31,7 +31,7 @@ ROWS = {
     "untar": "untar on A, files/s",
     "ls-cold": "`ls -lR` on B, cold, files/s",
     "read-cold": "read all on B, cold, files/s",
-    "ls-warm": "`ls -lR` on B again, files/s",
+    "ls-warm": "`ls -lR` on B again after 3 s, files/s",
     "read-warm": "read all on B again, files/s",
     "rm": "`rm -r` on B, files/s",
     "create-4": "4 processes create in 4 directories on A, files/s",
@@ -45,6 +45,10 @@ ROWS = {
     "randwrite-16": "4 KiB direct writes, depth 16, per s",
     "halves": "A and B write direct to halves of a file, per s",
     "halves-ms": "... the longest write, ms",
+    "allocate": "preallocate an image, MiB/s",
+    "thin-4k": "4 KiB direct writes into a hole, depth 16, per s",
+    "thin-64k": "64 KiB direct writes into a hole, depth 16, per s",
+    "qcow2": "`qemu-img bench -w` on a new qcow2, writes/s",
     "append": "A appends while B tails, records/s",
     "append-ms": "... until B has a record, median ms",
     "fcntl": "A and B pass fcntl locks on, locks/s",
@@ -62,7 +66,7 @@ def is_cost(row: str) -> bool:
 class Works:
     """Each group of works is a method. It runs in a new directory, which the two mounts see as `a` and `b`."""
 
-    GROUPS = ["tree", "create", "maildir", "large", "tail", "fcntl", "sqlite", "stale"]
+    GROUPS = ["tree", "create", "maildir", "large", "image", "tail", "fcntl", "sqlite", "stale"]
     operations: int
 
     def __init__(self, peer: Peer, name: str) -> None:
@@ -122,6 +126,9 @@ class Works:
         for state in "cold", "warm":
             if state == "cold":
                 self.peer.evict(self.a.name)
+            else:
+                # Glockwork's kernel caches names for 2 s, and the peers' for 1 s.
+                time.sleep(3)
             listing = self.command(f"ls-{state}", self.b, "ls", "-lR", "tree")
             expect(listing.count(b"\n-") == options.files, "B does not list all files")
             data = self.command(f"read-{state}", self.b, "find", "tree", "-type", "f", "-exec", "cat", "{}", "+")
@@ -170,6 +177,28 @@ class Works:
         sides = self.fio("halves", f"{direct} --size={mib // 2}m --rw=randwrite", (a, ""), (b, f"--offset={mib // 2}m"))
         self.values["halves-ms"] = max(side["lat_ns"]["max"] for side in sides) / 1e6
         a.unlink()
+
+    def image(self) -> None:
+        """Does what a virtual machine's disk needs. Each file is emptied at once, so that the next has room."""
+        path, mib = self.a / "image", self.options.mib
+        with open(path, "w") as file, self.counted("allocate"):
+            start, self.operations = now(), mib
+            os.posix_fallocate(file.fileno(), 0, mib << 20)
+            os.fsync(file)
+            self.values["allocate"] = mib / (now() - start)
+        direct = f"--direct=1 --ioengine=libaio --iodepth=16 --runtime={int(self.options.seconds * 1000)}ms"
+        for size in "4k", "64k":
+            for length in 0, mib << 20:
+                os.truncate(path, length)
+            self.fio(f"thin-{size}", f"{direct} --size={mib}m --rw=randwrite --bs={size}", (path, ""))
+        os.truncate(path, 0)
+        run("qemu-img", "create", "-f", "qcow2", path, f"{mib}M")
+        with self.counted("qcow2"):
+            start, self.operations = now(), min(mib << 8, 20_000)
+            run("qemu-img", "bench", "-w", "-f", "qcow2", "-t", "none", "-i", "native", "-d", "16",
+                "-c", str(self.operations), path)
+            self.values["qcow2"] = self.operations / (now() - start)
+        path.unlink()
 
     def tail(self) -> None:
         size, end = 128, b"end".ljust(128)
