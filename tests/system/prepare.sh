@@ -42,6 +42,11 @@ if mount -t tmpfs -o size=1m small "$small" 2>/dev/null; then
     required=$required,mount
 fi
 rmdir "$small"
+# A daemon gets a cgroup with little memory.
+if [ -w /sys/fs/cgroup/memory/tasks ] ||
+    { [ -w /sys/fs/cgroup/cgroup.procs ] && grep -qsw memory /sys/fs/cgroup/cgroup.subtree_control; }; then
+    required=$required,cgroup
+fi
 # gfs2's own tools check the volumes that ours write.
 provide glocktop gfs2-utils
 # A browser tests the lock server's page.

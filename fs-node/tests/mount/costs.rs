@@ -189,10 +189,13 @@ fn a_first_read_on_the_other_node_leaves_the_writers_pages_cached() {
     });
 }
 
+pub(crate) fn can_prune() -> bool {
+    has_program("linux-6.18", r"printf '6.18\n%s\n' $(uname -r) | sort -VC")
+}
+
 #[test]
 fn a_node_evicts_unused_inodes_above_its_limit() {
-    let is_new = r"printf '6.18\n%s\n' $(uname -r) | sort -VC";
-    if !has_program("linux-6.18", is_new) {
+    if !can_prune() {
         return;
     }
     on_metered_mounts(&["--inodes-max", "100"], |site, meters| {

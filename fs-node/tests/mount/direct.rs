@@ -5,24 +5,23 @@
 use std::fs::{self, File};
 use std::io::{Read, Write};
 use std::ops::Range;
-use std::os::fd::AsRawFd;
 use std::os::unix::fs::{FileExt, MetadataExt, OpenOptionsExt};
 use std::sync::atomic::Ordering;
-use std::{mem, ptr};
+use std::thread;
 
-use glockwork_testing::needs::has_installed;
+use glockwork_testing::needs::{has_installed, has_strace};
 use glockwork_testing::wait::until;
 use rustix::process::Signal;
 
 use crate::appending::read_beside_mapping;
 use crate::costs::{Meters, READS, on_metered_mounts};
+use crate::deep::{Aligned, Way, at_once};
 use crate::page::{PAGE_BYTES, Page};
 use crate::programs::has_io_uring;
 use crate::site::{Site, together};
 use crate::stage::{Stage, appender, run};
 
-#[repr(align(4096))]
-struct Aligned([u8; PAGE_BYTES]);
+const SUBMITTED: &str = "mount_submitted_total";
 
 /// Creates `file`, with 2 MiB of zeros and no cached page, and then runs the workload.
 fn with_a_file(workload: impl FnOnce(&Site<'_>, &Meters)) {
@@ -49,36 +48,15 @@ fn write_page(file: &File, page: usize, byte: u8) {
 
 /// Submits reads of these pages with AIO, calls `meanwhile`, and returns how many bytes they have read together.
 fn read_at_once(file: &File, pages: Range<usize>, meanwhile: impl FnOnce()) -> usize {
-    let count = pages.len();
-    // A panic must not free what the kernel still writes to.
-    let buffers = Vec::from_iter(pages.clone().map(|_| Aligned([0; PAGE_BYTES]))).leak();
-    let (mut context, mut events) = (0_usize, vec![[0_i64; 4]; count]);
-    // SAFETY: zeros are a valid read request, and each pointer is to as much memory as its call is told.
-    unsafe {
-        let mut reads = Vec::from_iter(pages.zip(buffers).map(|(page, buffer)| {
-            let mut read: libc::iocb = mem::zeroed();
-            (read.aio_fildes, read.aio_buf) =
-                (file.as_raw_fd() as u32, buffer.0.as_mut_ptr() as u64);
-            (read.aio_offset, read.aio_nbytes) = ((page * PAGE_BYTES) as i64, PAGE_BYTES as u64);
-            read
-        }));
-        let list = Vec::from_iter(reads.iter_mut().map(ptr::from_mut));
-        assert_eq!(
-            libc::syscall(libc::SYS_io_setup, count, &raw mut context),
-            0
-        );
-        let submitted = libc::syscall(libc::SYS_io_submit, context, count, list.as_ptr());
-        assert_eq!(submitted, count as i64);
-        meanwhile();
-        let (to, forever) = (events.as_mut_ptr(), ptr::null::<libc::timespec>());
-        let ended = libc::syscall(libc::SYS_io_getevents, context, count, count, to, forever);
-        assert_eq!(ended, submitted);
-        libc::syscall(libc::SYS_io_destroy, context);
-    }
-    let bytes = events
-        .iter()
-        .map(|event| usize::try_from(event[2]).unwrap());
-    bytes.sum()
+    let buffers = vec![Aligned([0; PAGE_BYTES]); pages.len()];
+    at_once(file, (Way::Read, pages.start), buffers, meanwhile).unwrap()
+}
+
+/// Writes 16 pages with AIO, from the page `first` on.
+fn write_at_once(file: &File, first: usize, byte: u8) {
+    let pages = vec![Aligned([byte; PAGE_BYTES]); 16];
+    let written = at_once(file, (Way::Write, first), pages, || ());
+    assert_eq!(written.unwrap(), 16 * PAGE_BYTES);
 }
 
 /// Prepares fio for random direct writes of 1 MiB at depth 16, which it then reads back.
@@ -117,6 +95,101 @@ fn both_nodes_write_and_verify_at_depth_and_cache_nothing() {
         }
         assert_eq!([0, 1].map(|side| meters.read(side, READS)), [0; 2]);
     });
+}
+
+#[test]
+fn cached_reads_overwrites_and_thin_writes_need_no_thread() {
+    with_a_file(|site, meters| {
+        site.sh(0, "truncate -s 1G file");
+        let (file, mut hole) = (open_direct(site, 0), 512);
+        let works: [&mut dyn FnMut(); 3] = [
+            &mut || _ = read_at_once(&file, 0..16, || ()),
+            &mut || write_at_once(&file, 0, 1),
+            &mut || {
+                write_at_once(&file, hole, 2);
+                hole += 16;
+            },
+        ];
+        for work in works {
+            // The node's periodic work can have the glock for a moment.
+            until("all 16 are submitted", || {
+                let before = meters.read(0, SUBMITTED);
+                work();
+                meters.read(0, SUBMITTED) == before + 16
+            });
+        }
+        let mut found = vec![0; hole * PAGE_BYTES];
+        let mut other = File::open(site.path(1, "file")).unwrap();
+        other.read_exact(&mut found).unwrap();
+        let parts = [(1, 16), (0, 496), (2, hole - 512)];
+        assert!(
+            found
+                == parts
+                    .map(|(byte, pages)| vec![byte; pages * PAGE_BYTES])
+                    .concat()
+        );
+    });
+}
+
+/// Runs `test` on a file of 16 written pages and 16 of a hole, while strace treats the daemon's `call` as `how` says.
+/// `test` gets a function that waits for such a call, and one that ends strace.
+fn with_disturbed(call: &str, how: &str, test: fn(&Site<'_>, &File, &dyn Fn(), &mut dyn FnMut())) {
+    let Some(stage) = Stage::new().filter(|_| has_strace()) else {
+        return;
+    };
+    let mounts = stage.pair(&["--async-direct-io"]);
+    let site = Site::new(&stage, &mounts, "site");
+    site.sh(
+        0,
+        "head -c 64K /dev/zero >file; truncate -s 128K file; sync file",
+    );
+    let (file, mut strace) = (
+        open_direct(&site, 0),
+        Some(stage.inject(mounts[0].pid(), call, how)),
+    );
+    let trace = stage.path("trace");
+    let await_call = || {
+        until(call, || {
+            fs::read_to_string(&trace).is_ok_and(|it| it.contains(call))
+        })
+    };
+    test(&site, &file, &await_call, &mut || strace = None);
+    drop((file, strace));
+    stage.finish(mounts);
+}
+
+#[test]
+fn a_submission_that_blocks_stops_no_other_request_and_keeps_its_glock() {
+    with_disturbed(
+        "io_submit",
+        "delay_enter=200s",
+        |site, file, await_call, release| {
+            thread::scope(|scope| {
+                scope.spawn(|| write_at_once(file, 0, 1));
+                await_call();
+                site.sh(0, "timeout -sKILL 90 test ! -e absent");
+                let reader = scope.spawn(|| fs::read(site.path(1, "file")).unwrap());
+                site.sh(1, "sleep 1");
+                assert!(!reader.is_finished());
+                release();
+                assert!(reader.join().unwrap().contains(&1));
+            });
+        },
+    );
+}
+
+#[test]
+fn direct_io_goes_on_if_the_kernel_refuses_aio() {
+    for call in ["io_setup", "io_submit"] {
+        with_disturbed(call, "error=EAGAIN", |site, file, await_call, _| {
+            [0, 16]
+                .into_iter()
+                .for_each(|first| write_at_once(file, first, 1));
+            assert_eq!(read_at_once(file, 0..32, || ()), 32 * PAGE_BYTES);
+            await_call();
+            assert!(site.read("file") == [1; 32 * PAGE_BYTES]);
+        });
+    }
 }
 
 #[test]

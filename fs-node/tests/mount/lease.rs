@@ -39,7 +39,13 @@ impl Scene {
         command
             .args(is_init.then_some("-pf"))
             .arg(program("fs-node"));
-        command.args(["mount", "--foreground", "--name", "one"]);
+        command.args([
+            "mount",
+            "--foreground",
+            "--async-direct-io",
+            "--name",
+            "one",
+        ]);
         let one = stage.mount_by("one", command.arg(&device.path).arg(stage.path("one")));
         let pid = one.inner_pid();
         let other = stage.mount_from("other", &other_device.path, &[]);
@@ -155,6 +161,41 @@ fn a_daemon_that_is_stopped_in_a_write_back_writes_nothing_after_its_lease() {
 fn the_kernel_ends_a_daemon_that_is_held_between_its_check_and_its_write() {
     if let Some(status) = stop_in_write_back(false, "delay_enter=200s", 1) {
         assert_eq!(status, 128 + libc::SIGKILL);
+    }
+}
+
+#[test]
+fn the_kernel_ends_a_daemon_that_is_held_between_its_check_and_its_submission() {
+    for (is_init, how, block) in [
+        (false, "delay_enter=200s", 0),
+        (false, "delay_enter=200s", 9),
+        (true, "delay_exit=200s", 0),
+    ] {
+        let Some(scene) = Scene::new(is_init) else {
+            return;
+        };
+        let stage = &scene.stage;
+        stage.sh(&scene.one.dir, "truncate -s 1M in/0; sync in/0");
+        let strace = scene.delay("io_submit", how);
+        let script = format!(
+            "while dd if=/dev/zero of=one/in/0 bs=4k count=1 seek={block} oflag=direct conv=notrunc; do :; done"
+        );
+        let mut writer = stage.command("sh");
+        let _writer = Killed(
+            writer
+                .args(["-c", &script])
+                .stderr(Stdio::null())
+                .spawn()
+                .unwrap(),
+        );
+        until("the write is being submitted", || {
+            fs::read_to_string(stage.path("trace")).is_ok_and(|it| it.contains("io_submit("))
+        });
+        scene.signal(Signal::STOP);
+        let reader = scene.begin_write_back(0);
+        // That write has ended, so another thread may end its timer before the container's first process has exited.
+        let status = scene.finish(reader, strace);
+        assert!(status == 128 + libc::SIGKILL || is_init, "{status}");
     }
 }
 

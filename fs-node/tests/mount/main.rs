@@ -3,10 +3,12 @@
 //! Start with `stage.rs`, which sets a cluster up, and `site.rs`, which runs threads on two mounts. `checker.rs` tests
 //! coherence with random programs, and `judge.rs` durability under random faults.
 //!
-//! The less obvious names: `caller` and `page` are helpers for system calls and mapped pages. `alone` tests mounts
-//! without a lock server, `layers` nested mounts and overlays, `orders` who may send a node commands, `unseen` daemons
-//! that get no thread IDs for their callers, and `views` how status commands and metrics show a mount in trouble.
+//! The less obvious names: `caller`, `deep` and `page` are helpers for system calls, AIO and mapped pages. `alone`
+//! tests mounts without a lock server, `layers` nested mounts and overlays, `orders` who may send a node commands,
+//! `unseen` daemons that get no thread IDs for their callers, and `views` how status commands and metrics show a mount
+//! in trouble.
 
+mod allocation;
 mod alone;
 mod appending;
 mod caller;
@@ -16,6 +18,7 @@ mod command;
 mod contents;
 mod costs;
 mod damage;
+mod deep;
 mod devices;
 mod direct;
 mod durability;
@@ -33,6 +36,7 @@ mod layers;
 mod lease;
 mod locks;
 mod loss;
+mod memory;
 mod names;
 mod orders;
 mod page;

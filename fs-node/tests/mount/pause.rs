@@ -58,7 +58,7 @@ fn start_waiting(stage: &Stage, script: &str, input: impl Into<Stdio>) -> Child 
     child
 }
 
-fn waits_for_daemon(child: &Child) -> bool {
+pub(crate) fn waits_for_daemon(child: &Child) -> bool {
     let place = fs::read_to_string(format!("/proc/{}/wchan", child.id())).unwrap();
     ["request_wait_answer", "fuse_", "folio_wait"]
         .iter()
@@ -243,6 +243,31 @@ fn a_write_that_hangs_in_the_outage_neither_ends_the_node_nor_begins_without_a_l
     });
     assert!(writer.wait().unwrap().success());
     assert_eq!(fs::read(one.path("file")).unwrap(), [0; 9 * 512]);
+    stage.finish([one]);
+}
+
+#[test]
+fn a_submission_that_hangs_in_the_outage_writes_nothing_without_a_lease() {
+    let Some(stage) = stage().filter(|_| has_installed("strace", "strace")) else {
+        return;
+    };
+    let one = stage.mount("one", &["--async-direct-io"]);
+    stage.sh(&one.dir, "head -c 64k /dev/zero >file; sync file");
+    let strace = stage.inject(one.pid(), "io_submit", "delay_enter=200s");
+    let script = "yes | dd of=one/file bs=4k count=16 iflag=fullblock oflag=direct conv=notrunc";
+    let mut writer = stage.command("sh").args(["-c", script]).spawn().unwrap();
+    until("the write is being submitted", || {
+        fs::read_to_string(stage.path("trace")).is_ok_and(|it| it.contains("io_submit("))
+    });
+    stage.crash_server(0, || {
+        await_pause(&stage, &one);
+        let before = fs::read(&stage.volume).unwrap();
+        drop(strace);
+        thread::sleep(Duration::from_secs(1));
+        assert!(fs::read(&stage.volume).unwrap() == before);
+    });
+    assert!(writer.wait().unwrap().success());
+    assert!(fs::read(one.path("file")).unwrap() == b"y\n".repeat(32 << 10));
     stage.finish([one]);
 }
 

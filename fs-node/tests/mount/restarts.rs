@@ -328,7 +328,14 @@ impl Remote {
 
     /// Mounts the node `one`, and gives it a file.
     fn mount(&self) -> Mounted {
-        let (image, flags) = (self.storage.path("image"), ["--fenced", "--rejoin"]);
+        self.mount_with(&[])
+    }
+
+    fn mount_with(&self, flags: &[&str]) -> Mounted {
+        let (image, flags) = (
+            self.storage.path("image"),
+            [&["--fenced", "--rejoin"], flags].concat(),
+        );
         let one = self.stage.mount_from("one", &image, &flags);
         self.stage
             .sh(&one.dir, "head -c 64k /dev/zero >file; sync file");
@@ -448,6 +455,41 @@ fn a_node_whose_write_has_failed_or_timed_out_keeps_its_locks_until_its_fence() 
         one.wait();
         remote.needs_fence();
     }
+}
+
+#[test]
+fn a_node_that_is_killed_in_a_submitted_write_needs_its_fence() {
+    let Some(remote) = Remote::new() else { return };
+    let (stage, one) = (&remote.stage, remote.mount_with(&["--async-direct-io"]));
+    let strace = stage.inject(one.pid(), "io_getevents", "delay_enter=200s");
+    let mut writer = Killed(remote.overwrite().spawn().unwrap());
+    until("a write has reached the storage, and has no answer", || {
+        if writer.0.try_wait().unwrap().is_some() {
+            writer = Killed(remote.overwrite().spawn().unwrap());
+        }
+        let image = fs::read(remote.storage.path("image")).unwrap();
+        fs::read_to_string(stage.path("trace")).is_ok_and(|it| it.contains("io_getevents("))
+            && image.chunks(512).any(|it| it.starts_with(b"late\n"))
+    });
+    one.signal(Signal::KILL);
+    drop((strace, writer));
+    one.wait();
+    remote.needs_fence();
+}
+
+#[test]
+fn a_node_whose_submitted_write_has_failed_keeps_its_locks_until_its_fence() {
+    let Some(remote) = Remote::new() else { return };
+    let one = remote.mount_with(&["--async-direct-io"]);
+    // This replaces the kernel's event by one with EIO, for the slot that a lone transfer gets.
+    let event = [255, 0, -i64::from(libc::EIO)].map(|it| format!("{:016x}", it.swap_bytes()));
+    let how = format!("poke_exit=@arg4={}", event.concat());
+    let strace = remote.stage.inject(one.pid(), "io_getevents", &how);
+    until("a write fails", || !succeeds(&mut remote.overwrite()));
+    drop(strace);
+    one.signal(Signal::TERM);
+    one.wait();
+    remote.needs_fence();
 }
 
 #[test]

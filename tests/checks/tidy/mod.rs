@@ -39,7 +39,7 @@ const UNSAFE: &[&str] = &[
     "fs-node/src/filesystem/store/unsettled.rs",
     "fs-node/tests/mount/caller.rs",
     "fs-node/tests/mount/checker/calls.rs",
-    "fs-node/tests/mount/direct.rs",
+    "fs-node/tests/mount/deep.rs",
     "fs-node/tests/mount/durability.rs",
     "fs-node/tests/mount/ends/ways.rs",
     "fs-node/tests/mount/judge/service/programs.rs",

@@ -17,6 +17,7 @@ use super::series::{Series, first_seed, number, plan};
 use crate::direct::read_past_a_store;
 use crate::ends::{MODES, compare};
 use crate::last_page::{append_and_mark, every_append_during_a_write_back};
+use crate::memory::go_through;
 use crate::site::Site;
 use crate::stage::{Mounted, Plan, Stage};
 
@@ -43,6 +44,17 @@ fn the_ends_of_files_are_right_on_an_old_kernel() {
         compare(&mounts[1].dir, &mounts[0].dir, &MODES[..1]);
         append_and_mark(&Site::new(&stage, &mounts, "site"), 100);
         stage.finish(mounts);
+    });
+}
+
+/// This kernel cannot evict unused inodes on request, so the daemon keeps them all.
+#[test]
+fn many_files_fit_into_a_small_cgroup_on_an_old_kernel() {
+    in_guest("many_files", || {
+        let stage = stage(Duration::from_secs(900));
+        let script = "mount -t cgroup2 none /sys/fs/cgroup; echo +memory >/sys/fs/cgroup/cgroup.subtree_control";
+        stage.sh(&stage.path(""), script);
+        go_through(&stage, 30_000, 64);
     });
 }
 
@@ -87,20 +99,24 @@ fn in_guest(test: &str, inside: fn()) {
         grep -q fuse /proc/filesystems || insmod {fuse:?}
         {nfs}
         ln -sf {links} /applets
-        export GLOCKWORK_REQUIRE=fuse,gfs2-utils GLOCKWORK_PROGRAMS=/applets {INSIDE}=1 GLOCKWORK_THREADS=30
+        export GLOCKWORK_REQUIRE=fuse,gfs2-utils,cgroup GLOCKWORK_PROGRAMS=/applets {INSIDE}=1 GLOCKWORK_THREADS=30
         export GLOCKWORK_SEED={seed} GLOCKWORK_SECONDS={seconds} GLOCKWORK_GAME={game}
         {tests:?} --nocapture checker::guest::{test} | cat"
     );
     emulator.run(&files, &script, |_, _| ());
 }
 
-fn set_up(time: Duration) -> (Stage, [Mounted; 2]) {
+fn stage(time: Duration) -> Stage {
     let plan = Plan {
         // An emulated server often renews the default lease too late.
         server_flags: &["--server-lease-ms", "3000"],
         ..plan(time)
     };
-    let stage = Stage::with(plan).expect("FUSE");
+    Stage::with(plan).expect("FUSE")
+}
+
+fn set_up(time: Duration) -> (Stage, [Mounted; 2]) {
+    let stage = stage(time);
     let mounts = [
         stage.mount("one", &[]),
         stage.mount("other", &["--async-direct-io"]),

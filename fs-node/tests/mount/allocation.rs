@@ -1,0 +1,171 @@
+//! Tests preallocation and the other long operations on a file. strace slows the daemon down, so that they do not end
+//! before the test lets them. A *stage* is a test cluster.
+
+use std::fs::{self, File};
+use std::os::unix::fs::MetadataExt;
+use std::process::Child;
+
+use glockwork_testing::needs::has_strace;
+use glockwork_testing::wait::until;
+use rustix::fs::{FallocateFlags, fallocate};
+use rustix::io::Errno;
+
+use crate::pause::waits_for_daemon;
+use crate::stage::{Mounted, Stage};
+
+const MIB: u64 = 1 << 20;
+
+fn start(stage: &Stage, line: &str) -> Child {
+    let mut command = stage.command("sh");
+    command
+        .args(["-c", &format!("exec {line}")])
+        .spawn()
+        .unwrap()
+}
+
+fn has_traced(stage: &Stage, words: &str) -> bool {
+    fs::read_to_string(stage.path("trace")).is_ok_and(|it| it.contains(words))
+}
+
+fn allocated_bytes(mount: &Mounted) -> u64 {
+    fs::metadata(mount.path("image")).map_or(0, |it| it.blocks() * 512)
+}
+
+#[test]
+fn preallocated_blocks_show_no_old_byte_on_any_storage() {
+    for (storage, call) in [
+        ("file", "ZERO_RANGE"),
+        ("device", "BLKZEROOUT"),
+        ("tmpfs", "EOPNOTSUPP"),
+    ] {
+        let Some(mut stage) = Stage::small().filter(|_| has_strace()) else {
+            return;
+        };
+        let pool = (storage == "tmpfs").then(|| stage.move_to_tmpfs(80));
+        let device = (storage == "device").then(|| stage.device());
+        if matches!(pool, Some(None)) || matches!(device, Some(None)) {
+            continue;
+        }
+        let path = device.iter().flatten().map(|it| &it.path).next();
+        let one = stage.mount_from("one", path.unwrap_or(&stage.volume), &[]);
+        stage.sh(&one.dir, "! yes >old 2>/dev/null; sync old; rm old");
+        let strace = stage.inject(one.pid(), "fallocate,ioctl", "delay_exit=1");
+        let script = "printf x >image; fallocate -l 12M image; fallocate -n -l 24M image; truncate -s 20000001 image";
+        stage.sh(&one.dir, script);
+        until(call, || has_traced(&stage, call));
+        drop(strace);
+        let bytes = fs::read(one.path("image")).unwrap();
+        assert!(
+            bytes[0] == b'x' && bytes[1..] == vec![0; 20_000_000],
+            "{storage}"
+        );
+        stage.finish([one]);
+    }
+}
+
+#[test]
+fn a_preallocation_that_cannot_fit_takes_no_block() {
+    let Some(stage) = Stage::new() else { return };
+    let [one, other] = stage.pair(&[]);
+    let allocate = |file: &File, mib: u64| fallocate(file, FallocateFlags::empty(), 0, mib * MIB);
+    let [first, image] =
+        [other.path("first"), one.path("image")].map(|it| File::create(it).unwrap());
+    // The other node's `statfs` does not show this at once.
+    allocate(&first, 150).unwrap();
+    for mib in [100, 1 << 30] {
+        assert_eq!(allocate(&image, mib), Err(Errno::NOSPC));
+        assert!(allocated_bytes(&one) < MIB && image.metadata().unwrap().len() == 0);
+    }
+    // Only the missing blocks count.
+    allocate(&first, 160).unwrap();
+    drop(first);
+    fs::remove_file(other.path("first")).unwrap();
+    until("the removed file's space is free", || {
+        allocate(&image, 200).is_ok()
+    });
+    drop(image);
+    stage.finish([one, other]);
+}
+
+#[test]
+fn a_preallocation_lets_other_nodes_in_and_ends_with_its_program() {
+    let Some(stage) = Stage::new().filter(|_| has_strace()) else {
+        return;
+    };
+    let [one, other] = stage.pair(&[]);
+    let strace = stage.inject(one.pid(), "fallocate", "delay_exit=1s");
+    let mut program = start(&stage, "fallocate -l 200M one/image");
+    until("the other node sees a part", || {
+        allocated_bytes(&other) > 2 * MIB
+    });
+    program.kill().unwrap();
+    program.wait().unwrap();
+    let size = fs::metadata(other.path("image")).unwrap().len();
+    assert!(size < 100 * MIB, "{size}");
+    drop(strace);
+    assert_eq!(fs::metadata(one.path("image")).unwrap().len(), size);
+    stage.finish([one, other]);
+}
+
+#[test]
+fn a_preallocation_fills_what_another_node_has_truncated_meanwhile() {
+    let Some(stage) = Stage::new().filter(|_| has_strace()) else {
+        return;
+    };
+    let [one, other] = stage.pair(&[]);
+    let strace = stage.inject(one.pid(), "fallocate", "delay_exit=1s");
+    let mut program = start(&stage, "fallocate -l 200M one/image");
+    until("the other node sees a part", || {
+        allocated_bytes(&other) > 2 * MIB
+    });
+    stage.sh(&other.dir, ": >image");
+    drop(strace);
+    assert!(program.wait().unwrap().success());
+    for mount in [&one, &other] {
+        assert_eq!(fs::metadata(mount.path("image")).unwrap().len(), 200 * MIB);
+        assert!(allocated_bytes(mount) > 200 * MIB);
+    }
+    stage.finish([one, other]);
+}
+
+#[test]
+fn a_truncation_and_a_punch_let_other_nodes_in() {
+    let Some(stage) = Stage::new().filter(|_| has_strace()) else {
+        return;
+    };
+    let [one, other] = stage.pair(&[]);
+    for line in ["truncate -s 0 one/image", "fallocate -p -l 200M one/image"] {
+        stage.sh(&other.dir, "fallocate -l 200M image; sync image");
+        let strace = stage.inject(one.pid(), "preadv", "delay_exit=200ms");
+        let mut program = start(&stage, line);
+        until("the other node sees a part", || {
+            (MIB..199 * MIB).contains(&allocated_bytes(&other))
+        });
+        drop(strace);
+        assert!(program.wait().unwrap().success());
+        assert!(allocated_bytes(&one) < MIB && allocated_bytes(&other) < MIB);
+    }
+    stage.finish([one, other]);
+}
+
+#[test]
+fn a_lookup_that_waits_for_a_file_does_not_block_its_directory() {
+    let Some(stage) = Stage::new().filter(|_| has_strace()) else {
+        return;
+    };
+    let [one, other] = stage.pair(&[]);
+    stage.sh(&one.dir, "mkdir images");
+    let strace = stage.inject(one.pid(), "fallocate", "delay_exit=200s");
+    let mut program = start(&stage, "fallocate -l 8M one/images/image");
+    until("the file is busy", || has_traced(&stage, "fallocate("));
+    let mut looker = start(&stage, "test -e other/images/image");
+    until("the lookup waits", || waits_for_daemon(&looker));
+    for number in 0..10 {
+        let script = format!("timeout -sKILL 90 touch images/{number}; sleep 0.1");
+        stage.sh(&one.dir, &script);
+    }
+    assert!(looker.try_wait().unwrap().is_none());
+    drop(strace);
+    assert!(program.wait().unwrap().success() && looker.wait().unwrap().success());
+    stage.finish([one, other]);
+}
