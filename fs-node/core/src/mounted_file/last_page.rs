@@ -21,7 +21,7 @@ use crate::kernel_size::Thread;
 
 pub(super) const PAGE: u64 = crate::limits::PAGE_BYTES as u64;
 
-/// A kernel with the proposed fix keeps the page locked until the answer, so that each drop stalls its write. No
+/// A later kernel may avoid the fault by keeping the page locked until the answer. Each drop then stalls its write. No
 /// version tells that, so a file's page is no longer dropped after this many stalls in a row, unless zeroing is proven.
 const STALLS_MAX: u8 = 16;
 
@@ -87,7 +87,7 @@ impl LastPage {
         self.zeroed.is_some()
     }
 
-    /// Returns whether that may have happened during a write of this thread.
+    /// Returns whether the page may have been zeroed during a write of this thread. `None` is an unknown thread.
     pub(super) fn may_have_zeroed(&self, thread: Thread) -> bool {
         self.zeroed.iter().any(|it| it.syncer != Some(thread))
     }
@@ -154,6 +154,7 @@ impl LastPage {
         size: u64,
         may_be_dirty: bool,
     ) {
+        // A write-back can still zero behind the present size, and one may have zeroed behind an earlier size.
         let cached = Some(size).filter(|_| may_be_dirty && !self.is_absent(size));
         let sizes = cached
             .into_iter()
@@ -188,11 +189,13 @@ impl LastPage {
         let Pending { size, exposed, .. } = self.pending(job)?.clone();
         let exposed = exposed.filter(|_| self.stalls < STALLS_MAX || zeroing == Zeroing::Proven);
         let drops_last = exposed.iter().any(|it| it.start / PAGE == bytes.end / PAGE);
+        // The page at the write's end is dropped now, or lay behind the old size and so was never cached.
         if drops_last || bytes.end / PAGE * PAGE >= size {
             self.absent = Some(bytes.end);
         }
         let Range { start, end } = exposed?;
         let fresh = &data[(start - bytes.start) as usize..(end - bytes.start) as usize];
+        // No stale bytes means zeros: if a write-back has those here, the daemon stores `fresh` instead.
         Some(Patch::new(start, Vec::new(), fresh.to_vec()))
     }
 

@@ -1,5 +1,10 @@
 //! Decides when a mounted file's reads, writes and resizes may touch the volume, and which cached pages must go before
-//! a write is answered. Here the rules for pages meet those for the size. `mod.rs` defines the terms.
+//! a write is answered.
+//!
+//! The kernel works with the size that it has cached, which another node can have made wrong. The daemon *raises* a
+//! size that is too small, or has it *cut*: the kernel then drops the later pages, and zeroes the rest of the last one,
+//! even if a write has just copied bytes there. A *job* is a request. Its *loan* keeps the file on this node.
+//! A *patch* names bytes whose cached pages must be dropped, and the values that a write-back of them must store.
 //!
 //! | the kernel may have | so |
 //! |---|---|
@@ -21,7 +26,9 @@ use crate::kernel_cache::{self as pages, Patch};
 use crate::kernel_size::{self as size, Need, Thread};
 
 impl Turn<'_> {
-    /// Gives work to the thread that has taken up a job, unless the job has to wait or fail.
+    /// Gives work to the thread that has taken up a job, unless the job has to wait or fail. That thread has `seen`
+    /// the file's attributes on the volume. For a write it has `data`, and has compared them with the writer's memory.
+    /// [`Refusal::Retry`] reaches the program as `EINTR`.
     pub(super) fn ready(&mut self, id: u64, seen: Option<Seen>, data: &[u8], exposed: Exposed) {
         match self.file.job(id).request.clone() {
             Request::Read(_) => {
@@ -63,6 +70,7 @@ impl Turn<'_> {
                     action: Action::WriteBack { zeroed_to },
                 }));
             }
+            // The daemon has made this request itself, so that its answer can cut the kernel's size.
             Request::Correction(call) => {
                 self.offer_correction(id, call, seen.expect("a correction reads the attributes"));
             }
@@ -115,6 +123,7 @@ impl Turn<'_> {
         self.repair(id, Landing::Refused(refusal), patches);
     }
 
+    /// Lets a write go to the volume. Its plan says whether a cached page may miss its bytes, and so needs a patch.
     fn begin_write(&mut self, id: u64, write: &Write) {
         let (file, is_cached) = (&mut *self.file, write.route == Route::Cached);
         let Job {
@@ -172,6 +181,7 @@ impl Turn<'_> {
             self.file.end_append(id);
             self.repair(id, Landing::Plain, patches);
         } else {
+            // This append has landed at the file's real end, and not where the kernel has cached its bytes.
             self.repair(id, Landing::Misplaced(ends), patches);
         }
     }
@@ -181,6 +191,7 @@ impl Turn<'_> {
     /// If a write begins past the kernel's size, the kernel first zeroes the gap in its pages. While it waits for a
     /// page that a read has locked, the daemon may raise the size, so the kernel then zeroes real data. The patches
     /// cannot restore that data in a write-back, because the zeros look like a program's stores through a mapping.
+    /// That race is in docs/mount-semantics.md. The gap began between the `least` and the `most` size before the raise.
     fn zeroed_by(&mut self, write: &Write) -> Vec<Patch> {
         let old = self
             .file
@@ -242,7 +253,8 @@ impl Turn<'_> {
         }
     }
 
-    /// Returns whether a write-back seems to have zeroed a write's bytes for good.
+    /// Returns whether a write-back seems to have zeroed a write's bytes for good: they are all zeros, and the daemon
+    /// could not restore them from the writer's memory (`last_page.rs`).
     fn has_lost_bytes(&mut self, id: u64, exposed: Exposed) -> bool {
         let thread = self.file.job(id).thread;
         let page = &mut self.file.history.last_page;

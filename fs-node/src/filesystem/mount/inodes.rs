@@ -331,6 +331,7 @@ impl Inodes {
         }
     }
 
+    /// Drops the pins that lookups have left for an open that may follow.
     pub(super) fn end_lingering_now(&self) {
         let lingering = std::mem::take(&mut *locked(&self.lingering));
         for (.., inode) in lingering {

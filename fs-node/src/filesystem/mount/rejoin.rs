@@ -1,7 +1,7 @@
 //! After a mount's session has expired, moves the mount to a new `Node` with a new session.
 //!
 //! If nothing was lost, the kernel keeps its inodes and open files. Only the handles of a file that has been freed
-//! meanwhile become *stale*: their calls get `EIO`.
+//! meanwhile become *stale*: their calls get `EIO`. The new node *pins* the others, so that no node frees them.
 //!
 //! Otherwise programs must see a crash, and failing single handles cannot give them that. All handles of a file share
 //! its cached pages, a working directory has no handle, and a program's other files depend on the one that it has lost.
@@ -19,6 +19,7 @@ use super::inodes::{EIO, ENOENT, ESTALE, Errno, Inode};
 pub(super) const UNREADABLE: &str = "an open file could not be read";
 
 impl Daemon {
+    /// Fails for a stale handle. Only those below `first_handle` are from before the rejoin.
     pub(super) fn check_handle(&self, number: u64, handle: u64) -> Result<(), Errno> {
         let is_stale = |inode: Arc<Inode>| !inode.state().has_pin_for(handle);
         match handle < self.first_handle && self.inodes.get(number).is_some_and(is_stale) {
@@ -52,6 +53,7 @@ impl Daemon {
     /// files. Fails if an open file cannot be read.
     pub(super) fn adopt_inodes(self: &Arc<Self>) -> io::Result<()> {
         let owner = self.filesystem.glocks.task("rejoin");
+        // Only the pins of open files move to the new node.
         self.inodes.end_lingering_now();
         let adopted = self.inodes.all().into_iter().try_for_each(|inode| {
             self.step(&inode, Input::Rejoined);

@@ -61,7 +61,8 @@ impl Walk {
 
     fn note(&mut self, found: Found, removes: bool) {
         let is_directory = found.kind == FileType::Directory;
-        if std::mem::replace(&mut self.last, found.inum.address) != self.last {
+        if self.last != found.inum.address {
+            self.last = found.inum.address;
             let credit = &mut self.credits[usize::from(is_directory)];
             *credit = AHEAD_MAX.min(*credit + CREDIT_PER_NAME);
             if !is_directory && std::mem::replace(&mut self.is_last_kept, true) {

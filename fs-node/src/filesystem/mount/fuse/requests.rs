@@ -1,6 +1,14 @@
 //! Implements fuser's handlers. Each wraps its request with `receive`, or with `modify` if it modifies the volume,
-//! and passes it on with `serve`, `begin` or `queue` (`dispatch.rs`). An *own call* is the daemon's system call on its
-//! own mount. A *stand-in* is a single-use number for an inode (`../moved.rs`).
+//! and passes it on (`dispatch.rs`). It is *admitted* unless the node has no lease on its locks; then it waits.
+//!
+//! | passed on with | the work runs |
+//! |---|---|
+//! | `serve` | on a thread that may wait, and its result is the answer |
+//! | `begin` | likewise, but gets the function that answers, which `accept` has made |
+//! | `queue`, `submit` | on this thread, and must not wait |
+//!
+//! An *own call* is the daemon's system call on its own mount. A *stand-in* is a single-use number for an inode that
+//! another node has moved (`../moved.rs`).
 //!
 //! `statx` and `copy_file_range` get `ENOSYS`, so the kernel uses GETATTR, which has all that gfs2 stores, and its page
 //! cache. Without other nodes, OPENDIR gets `ENOSYS` too, so the kernel opens directories itself and caches listings.
@@ -43,7 +51,7 @@ use crate::filesystem::vfs::{SetAttributes, WriteKind};
 use crate::filesystem::volume::Buffer;
 
 /// Required features, all in Linux 6.1. `WRITEBACK_CACHE` is left out, as the kernel would ignore other nodes' sizes.
-/// `ASYNC_DIO` needs a mount option: `read` answers direct reads with no data, which the kernel would take for EOF.
+/// `ASYNC_DIO` needs a mount option. Without it, `read` gives direct reads no data, which would then mean EOF.
 const CAPABILITIES: InitFlags = InitFlags::FUSE_PARALLEL_DIROPS
     .union(InitFlags::FUSE_EXPLICIT_INVAL_DATA)
     .union(InitFlags::FUSE_HANDLE_KILLPRIV_V2)
@@ -357,6 +365,7 @@ impl fuser::Filesystem for Requests {
         direct: Option<LockOwner>,
         reply: ReplyData,
     ) {
+        // The kernel names a lock owner only if a read or write bypasses its cache.
         let req = self.receive(request, direct.map_or("read", |_| "direct_read"), node);
         let (bytes, bypasses) = (offset..offset + u64::from(len), bypasses_cache(handle.0));
         if let Err(errno) = req.check(handle) {
@@ -694,6 +703,7 @@ impl fuser::Filesystem for Requests {
         _: PollFlags,
         reply: ReplyPoll,
     ) {
+        // io_uring polls a file before it reads, so its reads are possible from now on.
         note_poll();
         // The kernel then takes all files for ready, and never asks again.
         reply.error(fuser::Errno::ENOSYS);
