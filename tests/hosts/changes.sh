@@ -5,9 +5,11 @@ healthy() { await "$1" "dlm status --check | sed -n 1p | grep -x 'HEALTHY: $2'";
 reboot() { shut_down "$@"; power_on "$@"; }
 at_each_boot() { on "$1" "echo '$2' >/etc/at-boot"; }
 
+# The directory /srv/a cannot be made immutable, so it needs a cover.
 add_two_volumes() {
-    on "$1" 'for disk in a b; do
-        fs-node add --create --fence manual -o nosuid /dev/mapper/$disk /srv/$disk; touch /srv/$disk/of-$disk; done'
+    on "$1" 'add="fs-node add --create --fence manual -o nosuid"
+        setpriv --bounding-set -linux_immutable $add /dev/mapper/a /srv/a; $add /dev/mapper/b /srv/b
+        touch /srv/a/of-a /srv/b/of-b'
 }
 
 # Edits the settings of /srv/a in ways that systemd misreads.
@@ -15,9 +17,13 @@ edit_by_hand() {
     on "$1" "sed -i '1s/.*/# managed/; s/ -o/\xc2\xa0-o/; s/\$/ # ours\r/' /etc/glockwork/mount-srv-a.conf"
 }
 
+# Reboots with exchanged names, and attaches the disk of /srv/a late.
 swap_disks() {
-    at_each_boot "$1" '(cd /dev/mapper; mv a c; mv b a; mv c b)'
+    at_each_boot "$1" '(cd /dev; mkdir late; mv mapper/a late/b; mv mapper/b mapper/a)'
     reboot "$1"
+    await "$1" 'journalctl --boot --unit glockwork-mount@srv-a | grep "waiting: no disk has the volume"'
+    refused "$1" Read-only 'touch /srv/a/beneath'
+    on "$1" 'mv /dev/late/b /dev/mapper'
     await "$1" '[ -e /srv/a/of-a -a -e /srv/b/of-b ] && findmnt -t fuse.glockwork /srv/a | grep "mapper/b.*nosuid"'
     at_each_boot "$1" :
 }
@@ -54,14 +60,14 @@ volumes() {
     echo ': >/etc/at-boot' >"$work/site/two.sh"
     power_on two
     healthy two '3 hosts, 3 volumes'
-    on two 'fs-node remove /srv/a; fs-node remove /srv/b; head -c 1M /dev/zero >/dev/mapper/local'
+    on two 'fs-node remove /srv/a; fs-node remove /srv/b; rmdir /srv/a /srv/b; head -c 1M /dev/zero >/dev/mapper/local'
     healthy one '3 hosts, 1 volume'
 }
 
 addresses() {
     local host line
     for host in one two three; do
-        at_each_boot $host "ip address flush dev eth0; ip address add $subnet.$((number[$host] + 10))/24 dev eth0"
+        at_each_boot $host "ip address flush dev eth0; ip address add $subnet.$((${number[$host]} + 10))/24 dev eth0"
     done
     reboot one two three
     await two '(dlm status || :) | grep -z "^DOWN.*dlm cluster address two=ADDRESS"'

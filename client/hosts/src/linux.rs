@@ -16,7 +16,7 @@ use dlm_admin::vouching::machine_ids;
 use dlm_locks::Client;
 use rustix::fs::{IFlags, Mode, OFlags, ioctl_getflags, ioctl_setflags};
 use rustix::io::Errno;
-use rustix::mount::{UnmountFlags, unmount};
+use rustix::mount::{MountFlags, UnmountFlags, mount, unmount};
 use tokio::signal::unix::{SignalKind, signal};
 
 use crate::keys::digest;
@@ -137,6 +137,13 @@ impl System for Linux {
         flags.set(IFlags::IMMUTABLE, is_immutable);
         ioctl_setflags(&directory, flags)?;
         directory.sync_all()
+    }
+
+    fn cover(&self, directory: &Path) -> io::Result<()> {
+        if output("findmnt", &["--mountpoint", &directory.to_string_lossy()]).is_empty() {
+            mount("cover", directory, "tmpfs", MountFlags::RDONLY, c"mode=755")?;
+        }
+        Ok(())
     }
 
     fn close_on_signal(&self, client: &Client) -> io::Result<()> {

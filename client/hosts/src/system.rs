@@ -31,6 +31,8 @@ pub trait System: Send + Sync {
     fn unmount(&self, directory: &Path) -> io::Result<()>;
     /// Keeps even root from writing into a directory, or undoes that.
     fn set_immutable(&self, directory: &Path, is_immutable: bool) -> io::Result<()>;
+    /// Mounts an empty, read-only filesystem on a directory, unless that has a mount.
+    fn cover(&self, directory: &Path) -> io::Result<()>;
 
     /// Closes the session if a signal ends the process. It would expire otherwise, and the servers would fence it.
     fn close_on_signal(&self, client: &Client) -> io::Result<()>;

@@ -300,6 +300,10 @@ impl System for Computer {
         Ok(())
     }
 
+    fn cover(&self, _: &Path) -> io::Result<()> {
+        unreachable!("all directories can be made immutable")
+    }
+
     fn close_on_signal(&self, client: &Client) -> io::Result<()> {
         SESSION.set(Some(client.clone()));
         Ok(())

@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use anyhow::{Result, ensure};
+use anyhow::{Result, anyhow, ensure};
 use dlm_admin::machine::Readers;
 
 use super::disks::{Disk, Disks, Storage};
@@ -25,6 +25,10 @@ pub fn prepare(
         store,
         instance: instance.into(),
     };
+    // This comes first, because the boot goes on while the mount waits or fails.
+    if unit.needs_cover() {
+        cover(&unit)?;
+    }
     // A drop-in may name another file.
     let mut settings = unit.settings()?.unwrap_or_default();
     if unit.is_added() {
@@ -72,6 +76,16 @@ pub fn prepare(
         Readers::Owner,
     )
     .map(Ok)
+}
+
+/// Covers the directory that the settings name, or the last one if they cannot be read.
+fn cover(unit: &Unit<'_>) -> Result<()> {
+    let named = unit
+        .settings()
+        .and_then(|all| unit.path_in(all.as_ref(), "DIRECTORY"));
+    let directory = named.or_else(|_| unit.directory())?;
+    let covered = unit.store.system.cover(&unit.store.place(&directory));
+    covered.map_err(|why| anyhow!("cannot cover {directory}: {why}; repeat fs-node add"))
 }
 
 /// Records the mounted volumes that 0.1.1 has set up, before a boot can exchange their devices.

@@ -97,7 +97,7 @@ pub(super) fn delete_unit(unit: &Unit<'_>, directory: &Path) -> Result<()> {
     {
         system.systemctl(&["disable", "--now", &unit.name()])?;
     }
-    if fs::read_to_string(&order).is_ok_and(|text| text.contains("mount -t tmpfs")) {
+    if unit.needs_cover() {
         // The covering tmpfs is missing if the unit has not started in this boot.
         let _ = rustix::mount::unmount(directory, UnmountFlags::DETACH);
     }

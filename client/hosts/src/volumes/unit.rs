@@ -25,12 +25,10 @@ Wants=remote-fs.target
 ";
 
 /// While the volume is not mounted, programs must not write into the bare mount point, so `add` makes that immutable.
-/// If it cannot, this addition to the drop-in covers the directory with an empty, read-only tmpfs. That is only a
-/// fallback, because the directory then looks as if the volume were mounted.
+/// If it cannot, this line in the drop-in has each start cover the directory with an empty, read-only tmpfs. That is
+/// only a fallback, because the directory then looks as if the volume were mounted. 0.1.1 has written the same line.
 pub(super) const TMPFS_COVER: &str = "\
-[Service]
 # The directory cannot be made immutable, so an empty filesystem keeps programs from writing beneath the mount.
-ExecStartPre=/bin/sh -c 'findmnt -M \"$$DIRECTORY\" >/dev/null || mount -t tmpfs -o ro,mode=755 cover \"$$DIRECTORY\"'
 ";
 
 /// What a host knows of a mount. It is not in the settings file, which a playbook may write anew.
@@ -124,6 +122,10 @@ impl<'a> Unit<'a> {
     pub(super) fn order_path(&self) -> PathBuf {
         self.store
             .place(&format!("/etc/systemd/system/{}.d/order.conf", self.name()))
+    }
+
+    pub(super) fn needs_cover(&self) -> bool {
+        fs::read_to_string(self.order_path()).is_ok_and(|text| text.contains(TMPFS_COVER))
     }
 
     /// Returns the file with the values for the unit's next start.
