@@ -84,9 +84,13 @@ resource_agent_meets_trouble() {
 }
 
 host_with_several_sessions_dies() {
+    local before
     on two 'fs-node mkfs -q -j 2 -J 8 -t test:second /root/second 128m; mkdir -p /mnt/second
         fs-node mount --fenced --lease 15 --name Two.example /root/second /mnt/second'
-    refused one 'dlm: ' 'dlm fence confirm two'
+    # If the host has rebooted in an earlier part, the command only says that it has vouched.
+    before=$(sessions)
+    on one 'if said=$(dlm fence confirm two); then grep "nothing is left to confirm" <<<"$said"; fi'
+    [ "$(sessions)" = "$before" ]
     power_cut two
     await one 'dlm sessions | grep -E " two +(dead|silent)"'
     on one 'dlm fence confirm two; ! dlm sessions | grep -iE " two\S* +(live|dead|silent)"'
