@@ -199,7 +199,8 @@ impl Site for Containers {
     fn state(&self, machine: usize) -> String {
         let line = "find /etc/glockwork /etc/systemd/system -xtype f ! -path '*/cluster/*.json*' | sort | xargs cksum
             head -c 1M /dev/mapper/local | cksum; grep /srv /proc/mounts || :; pgrep -f '^/usr/bin/fs-node mount' || :";
-        self.shell(machine, line).unwrap()
+        // A removed host may delete a file between the listing and its checksum.
+        eventually(|| self.shell(machine, line))
     }
 
     fn fence(&self) -> Fence {
