@@ -1,15 +1,18 @@
 //! Keeps the direct reads and writes (`direct.rs`) that are on the device, and for which no thread waits.
 //!
-//! The *reader*, the thread that reads the kernel's requests, submits them. One other thread, the *reaper*, answers all
-//! that have ended whenever it wakes up. Either can get stuck in the kernel, so each is watched:
+//! The *reader*, the thread that reads the kernel's requests, prepares their transfers. While more requests are waiting
+//! it collects them in a *batch*, because each submission to the device costs several threads a wake-up. One other
+//! thread, the *reaper*, answers all that have ended. Either can get stuck in the kernel, so each is watched:
 //!
 //! | thread | gets stuck if | then |
 //! |---|---|---|
 //! | reader | the device's queue is full, or an allocation waits | the reaper lets a spare thread read |
+//! | reader | the request that was waiting has gone | the reaper gives each request of the batch a thread |
 //! | reaper | a read's buffer is a page of a file, and the kernel has that locked | the mount's watch starts another |
 
 use std::collections::VecDeque;
 use std::io;
+use std::mem::take;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, Mutex, OnceLock};
@@ -18,7 +21,7 @@ use std::time::{Duration, Instant};
 use super::caller::OwnThread;
 use super::daemon::Daemon;
 use super::direct::{DirectRead, DirectWrite, WriteJob};
-use super::fuse::readers::replaceable_reader;
+use super::fuse::readers::{has_job, replaceable_reader, this_thread};
 use crate::filesystem::locked;
 use crate::filesystem::store::Aio;
 use crate::filesystem::vfs::DirectIo;
@@ -26,6 +29,10 @@ use crate::filesystem::volume::Buffer;
 
 /// How long the reader may take for a submission, and how often the reaper checks that.
 const SUBMISSION_MAX: Duration = Duration::from_millis(5);
+
+/// A batch is submitted once it has this many transfers or bytes, so that the device works while the next one fills.
+const BATCH_TRANSFERS: usize = 8;
+const BATCH_BYTES: usize = 256 << 10;
 
 /// How long the reaper stays without work, and how long it may take for its answers.
 const REAPER_PATIENCE: Duration = Duration::from_millis(100);
@@ -67,26 +74,39 @@ pub(super) struct Queue {
 struct Threads {
     /// The threads that are in a submission, each with the time at which it began. Only the last can be the reader.
     submitting: Vec<(OwnThread, Instant)>,
+    /// The transfers that are prepared, and the thread and time of the last. No other thread may submit them, because
+    /// in a container's first process, the lease's timer stops only the thread that has prepared a write.
+    batch: Vec<(DirectIo, Submitted)>,
+    batch_of: Option<(OwnThread, Instant)>,
     /// When the reaper last began to wait, or `None` if there is none.
     reaped_at: Option<Instant>,
     /// The number of the reaper. An earlier one ends as soon as it can.
     reaper: u64,
 }
 
-/// The reader's right to prepare and submit a transfer. It may block while it has this.
+/// The reader's right to prepare or submit transfers. It may block while it has this.
 pub(super) struct Submitter<'a> {
     daemon: &'a Daemon,
-    transfers: &'a Transfers,
     thread: OwnThread,
 }
 
 impl Submitter<'_> {
+    /// Adds a transfer to the batch, which [`Daemon::submit_batch`] looks at when the request's handler ends.
     pub(super) fn submit(self, io: DirectIo, request: Submitted) {
-        match self.transfers.submit(io.submission(), (io, request)) {
-            None => _ = (self.daemon.counters.submitted).fetch_add(1, Ordering::Relaxed),
-            // The kernel has refused it, so nothing was transferred.
-            Some((io, request)) => request.end(io, &Ok(0)),
+        let queue = &self.daemon.submitted;
+        let mut threads = locked(&queue.threads);
+        if threads.batch_of.is_some_and(|it| it.0 != self.thread) {
+            queue.give_up(take(&mut threads.batch));
         }
+        threads.batch.push((io, request));
+        threads.batch_of = Some((self.thread, Instant::now()));
+    }
+}
+
+impl Queue {
+    /// Lets the reaper end transfers that were never sent, so that their requests get threads.
+    fn give_up(&self, unsent: Vec<(DirectIo, Submitted)>) {
+        locked(&self.ended).extend(unsent.into_iter().map(|it| (it, Ok(0))));
     }
 }
 
@@ -107,16 +127,49 @@ impl Daemon {
             };
             Aio::new().inspect_err(warn).ok()
         });
-        let (transfers, mut threads) = (transfers.as_ref()?, locked(&self.submitted.threads));
+        transfers.as_ref()?;
+        Some(self.watch(thread, &mut locked(&self.submitted.threads)))
+    }
+
+    fn watch(self: &Arc<Self>, thread: OwnThread, threads: &mut Threads) -> Submitter<'_> {
         threads.submitting.push((thread, Instant::now()));
         if threads.reaped_at.is_none() {
-            self.start_reaper(&mut threads);
+            self.start_reaper(threads);
         }
-        Some(Submitter {
+        Submitter {
             daemon: self,
-            transfers,
             thread,
-        })
+        }
+    }
+
+    /// Submits this thread's batch, unless that has room and the thread is about to read another request.
+    pub(super) fn submit_batch(self: &Arc<Self>) {
+        let (Some(Some(transfers)), Some(thread)) = (self.submitted.transfers.get(), this_thread())
+        else {
+            return;
+        };
+        let mut threads = locked(&self.submitted.threads);
+        if threads.batch.is_empty() || threads.batch_of.is_none_or(|it| it.0 != thread) {
+            return;
+        }
+        let bytes: usize = threads
+            .batch
+            .iter()
+            .map(|it| it.0.submission().bytes())
+            .sum();
+        let has_room = threads.batch.len() < BATCH_TRANSFERS && bytes < BATCH_BYTES;
+        if has_room && !has_job() && self.kernel().readers.has_request_for(thread) {
+            return;
+        }
+        let (batch, watched) = (take(&mut threads.batch), self.watch(thread, &mut threads));
+        drop(threads);
+        let count = batch.len();
+        let refused = transfers.submit(batch, |it| it.0.submission());
+        (self.counters.submitted).fetch_add((count - refused.len()) as u64, Ordering::Relaxed);
+        drop(watched);
+        refused
+            .into_iter()
+            .for_each(|(io, request)| request.end(io, &Ok(0)));
     }
 
     pub(super) fn replace_stuck_reaper(self: &Arc<Self>) {
@@ -137,7 +190,7 @@ impl Daemon {
         let Some(Some(transfers)) = self.submitted.transfers.get() else {
             return;
         };
-        let (mut batch, mut worked_at) = (Vec::new(), Instant::now());
+        let (mut ended, mut worked_at) = (Vec::new(), Instant::now());
         let next = || locked(&self.submitted.ended).pop_front();
         loop {
             let mut has_worked = false;
@@ -154,7 +207,9 @@ impl Daemon {
                 worked_at = now;
             } else if now - worked_at > REAPER_PATIENCE
                 && threads.submitting.is_empty()
+                && threads.batch.is_empty()
                 && transfers.is_empty()
+                && locked(&self.submitted.ended).is_empty()
             {
                 return threads.reaped_at = None;
             }
@@ -167,9 +222,17 @@ impl Daemon {
             {
                 let _ = self.kernel().readers.hand_over(thread);
             }
+            if !threads.batch.is_empty()
+                && threads
+                    .batch_of
+                    .is_some_and(|it| now - it.1 > SUBMISSION_MAX)
+            {
+                self.submitted.give_up(take(&mut threads.batch));
+                continue;
+            }
             drop(threads);
-            transfers.wait(SUBMISSION_MAX, &mut batch);
-            locked(&self.submitted.ended).extend(batch.drain(..));
+            transfers.wait(SUBMISSION_MAX, &mut ended);
+            locked(&self.submitted.ended).extend(ended.drain(..));
         }
     }
 }

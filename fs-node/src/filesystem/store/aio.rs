@@ -28,6 +28,24 @@ pub(crate) struct Submission {
     pub(super) buffer: RawBuf,
 }
 
+impl Submission {
+    pub(crate) const fn bytes(&self) -> usize {
+        self.buffer.len
+    }
+
+    fn request(&self, slot: usize) -> libc::iocb {
+        // SAFETY: all zeros are a valid iocb.
+        let mut request: libc::iocb = unsafe { mem::zeroed() };
+        request.aio_data = slot as u64;
+        request.aio_lio_opcode = if self.writes { PWRITE } else { PREAD };
+        request.aio_fildes = self.descriptor.cast_unsigned();
+        request.aio_buf = self.buffer.addr as u64;
+        request.aio_nbytes = self.buffer.len as u64;
+        request.aio_offset = self.offset.cast_signed();
+        request
+    }
+}
+
 /// A queue of transfers. Each has a `T`, which owns the transfer's buffer and stays here until the transfer has ended.
 pub(crate) struct Aio<T> {
     context: libc::c_ulong,
@@ -67,29 +85,32 @@ impl<T> Aio<T> {
         locked(&self.slots).free.len() == DEPTH_MAX
     }
 
-    /// Starts a transfer. Returns `owner` if the queue is full or the kernel refuses, and nothing was sent. The call
-    /// blocks if the device's own queue is full, or if the filesystem of an image has to wait.
-    pub(crate) fn submit(&self, submission: Submission, owner: T) -> Option<T> {
+    /// Starts transfers with one call. Returns the owners of those for which nothing was sent, because the queue is
+    /// full or the kernel has refused. The call blocks if the device's own queue is full, or if the filesystem of an
+    /// image has to wait.
+    pub(crate) fn submit(&self, batch: Vec<T>, submission_of: fn(&T) -> Submission) -> Vec<T> {
+        let (mut requests, mut refused) = (Vec::with_capacity(batch.len()), Vec::new());
         let mut slots = locked(&self.slots);
-        let Some(slot) = slots.free.pop() else {
-            return Some(owner);
-        };
-        slots.owners[slot] = Some(owner);
-        drop(slots);
-        // SAFETY: all zeros are a valid iocb.
-        let mut request: libc::iocb = unsafe { mem::zeroed() };
-        request.aio_data = slot as u64;
-        request.aio_lio_opcode = if submission.writes { PWRITE } else { PREAD };
-        request.aio_fildes = submission.descriptor.cast_unsigned();
-        request.aio_buf = submission.buffer.addr as u64;
-        request.aio_nbytes = submission.buffer.len as u64;
-        request.aio_offset = submission.offset.cast_signed();
-        let list = [&raw mut request];
-        // SAFETY: the kernel copies the request. The slot keeps the buffer until the request's event has been read.
-        match unsafe { libc::syscall(libc::SYS_io_submit, self.context, 1_usize, list.as_ptr()) } {
-            1 => None,
-            _ => Some(locked(&self.slots).take(slot)),
+        for owner in batch {
+            let Some(slot) = slots.free.pop() else {
+                refused.push(owner);
+                continue;
+            };
+            requests.push(submission_of(&owner).request(slot));
+            slots.owners[slot] = Some(owner);
         }
+        drop(slots);
+        let list = Vec::from_iter(requests.iter_mut().map(ptr::from_mut));
+        // SAFETY: the kernel copies the requests. Each slot keeps its buffer until the request's event has been read.
+        let sent =
+            unsafe { libc::syscall(libc::SYS_io_submit, self.context, list.len(), list.as_ptr()) };
+        let unsent = &requests[usize::try_from(sent).unwrap_or(0)..];
+        refused.extend(
+            unsent
+                .iter()
+                .map(|it| locked(&self.slots).take(it.aio_data as usize)),
+        );
+        refused
     }
 
     /// Waits up to `patience` for a transfer to end, and appends all that have ended, each with its byte count.

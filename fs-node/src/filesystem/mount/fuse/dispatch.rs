@@ -33,7 +33,19 @@ pub(super) struct Arrival {
     effect: Effect,
     refusal: Option<Errno>,
     /// Its drop may put the thread to sleep until it is needed again. It is last, so that `daemon` is dropped first.
-    _handler: HandlerGuard,
+    _handler: Handler,
+}
+
+/// Lasts for a request's handler. Dropping it submits the direct I/O that is due, before the thread may wait.
+struct Handler {
+    daemon: Arc<Daemon>,
+    _guard: HandlerGuard,
+}
+
+impl Drop for Handler {
+    fn drop(&mut self) {
+        self.daemon.submit_batch();
+    }
 }
 
 impl Requests {
@@ -55,7 +67,10 @@ impl Requests {
         Arrival {
             caller,
             number: number(&daemon, node),
-            _handler: daemon.kernel().readers.begin_handler(),
+            _handler: Handler {
+                _guard: daemon.kernel().readers.begin_handler(),
+                daemon: Arc::clone(&daemon),
+            },
             daemon,
             kind,
             effect: Effect::None,

@@ -94,6 +94,12 @@ impl Readers {
         self.has_event(PollFlags::ERR)
     }
 
+    /// Returns whether `id` is the reader, and a request is waiting for it.
+    pub(crate) fn has_request_for(&self, id: OwnThread) -> bool {
+        let is_reader = locked(&self.state).reader == Some(id);
+        is_reader && self.has_event(PollFlags::IN)
+    }
+
     fn has_event(&self, event: PollFlags) -> bool {
         let mut device = [PollFd::new(&self.device, event)];
         poll(&mut device, Some(&Timespec::default())).is_ok() && device[0].revents().contains(event)
@@ -159,6 +165,16 @@ pub(crate) fn run(job: Job, pool: &Handle) {
 /// Returns this thread if it is the reader in a handler, and a spare thread could take over.
 pub(crate) fn replaceable_reader() -> Option<OwnThread> {
     THREAD.with_borrow(|thread| thread.as_ref().filter(|it| it.may_serve).map(|it| it.id))
+}
+
+/// Returns this thread if it is one of fuser's.
+pub(crate) fn this_thread() -> Option<OwnThread> {
+    THREAD.with_borrow(|thread| thread.as_ref().map(|it| it.id))
+}
+
+/// Returns whether this thread will serve a request at the end of its handler.
+pub(crate) fn has_job() -> bool {
+    THREAD.with_borrow(|thread| thread.iter().any(|it| it.job.is_some()))
 }
 
 /// Makes this thread the reader again, if there is none. A job calls this just before it answers, so that the program's
