@@ -193,6 +193,21 @@ fn direct_io_goes_on_if_the_kernel_refuses_aio() {
 }
 
 #[test]
+fn a_batch_is_not_forgotten_if_the_request_that_was_waiting_has_gone() {
+    // This is a `pollfd` that reports a request.
+    let how = "poke_exit=@arg1=0000000001000100";
+    with_disturbed("ppoll", how, |site, file, await_call, _| {
+        [0, 16]
+            .into_iter()
+            .for_each(|page| write_page(file, page, 1));
+        assert_eq!(read_at_once(file, 0..3, || ()), 3 * PAGE_BYTES);
+        await_call();
+        let found = site.read("file");
+        assert_eq!([0, 1, 16].map(|page| found[page * PAGE_BYTES]), [1, 0, 1]);
+    });
+}
+
+#[test]
 fn sixteen_reads_wait_for_the_other_node_at_once() {
     let Some(stage) = Stage::new() else { return };
     let (meters, mounts) = Meters::on_pair(&stage, &["--async-direct-io"]);
