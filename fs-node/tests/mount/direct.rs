@@ -131,9 +131,11 @@ fn cached_reads_overwrites_and_thin_writes_need_no_thread() {
     });
 }
 
+/// A test that gets a function that waits for a disturbed call, and one that ends the disturbance.
+type Disturbed = fn(&Site<'_>, &File, &dyn Fn(), &mut dyn FnMut());
+
 /// Runs `test` on a file of 16 written pages and 16 of a hole, while strace treats the daemon's `call` as `how` says.
-/// `test` gets a function that waits for such a call, and one that ends strace.
-fn with_disturbed(call: &str, how: &str, test: fn(&Site<'_>, &File, &dyn Fn(), &mut dyn FnMut())) {
+fn with_disturbed(call: &str, how: &str, test: Disturbed) {
     let Some(stage) = Stage::new().filter(|_| has_strace()) else {
         return;
     };
