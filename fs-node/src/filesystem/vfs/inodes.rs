@@ -35,7 +35,7 @@ pub(super) const fn iopen(number: u64) -> GlockName {
 pub(crate) fn needs_access_time(dinode: &Dinode) -> bool {
     let is_stale = dinode.accessed <= dinode.modified
         || dinode.accessed <= dinode.changed
-        || dinode.accessed.seconds + ACCESSED_SECONDS_MAX <= now().seconds;
+        || dinode.accessed.seconds <= now().seconds - ACCESSED_SECONDS_MAX;
     is_stale && !dinode.flags.contains(DinodeFlags::NO_ATIME)
 }
 
