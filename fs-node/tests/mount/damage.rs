@@ -293,7 +293,8 @@ fn no_block_is_allocated_from_a_damaged_group() {
         };
         disk.write(block, at, &bytes);
         let one = mount(&stage);
-        let script = "fstrim . 2>&1 || true; fallocate -l 60M new 2>&1 || true";
+        // A preallocation of this size would fail before it reaches any group.
+        let script = "fstrim . 2>&1 || true; dd if=/dev/zero of=new bs=1M count=60 2>&1 || true";
         let said = stage.sh(&one.dir, script);
         assert_eq!(said.matches("Input/output").count(), 2, "{way}: {said}");
         let named = if way == "noise" { block } else { group.address };
