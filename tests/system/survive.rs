@@ -76,7 +76,7 @@ impl Stage {
 
     fn spawn(&mut self, node: usize, arguments: &[&str]) -> Child {
         self.life += 1;
-        let mut run = Command::new(env!("CARGO_BIN_EXE_spool"));
+        let mut run = Command::new(glockwork_testing::programs::program("spool"));
         run.args(["--node", &node.to_string()])
             .args(["--endpoints", &self.servers.endpoint(1)])
             .args(["--life", &self.life.to_string()])

@@ -16,7 +16,6 @@ const UNSAFE: &[&str] = &[
     "client/libdlm/src/lockspace.rs",
     "client/libdlm/src/status_block.rs",
     "client/libdlm/src/thread.rs",
-    "dlm-server/core/benches/lock_table.rs",
     "dlm-server/src/runtime/batching.rs",
     "fs-node/preload/src/files.rs",
     "fs-node/preload/src/hooks.rs",
@@ -47,6 +46,7 @@ const UNSAFE: &[&str] = &[
     "fs-node/tests/mount/page.rs",
     "fs-node/volume/src/usage/kernel.rs",
     "proto/clock/src/processor.rs",
+    "tests/machines/benches/lock_table.rs",
 ];
 
 /// Uninformative file names.

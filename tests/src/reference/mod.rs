@@ -1,7 +1,7 @@
 //! Generates the pages in `docs/reference/` from the programs' `--help` and the `.proto` files.
 //!
-//! [`pages`] renders them, [`write()`] saves them, and [`difference`] finds a stale one. The program is `cargo run -p
-//! tests --bin reference`, and the test is `tests/checks/reference.rs`.
+//! [`pages`] renders them, [`write()`] saves them, and [`difference`] finds a stale one. The program is `cargo run
+//! --bin reference`, and the test is `tests/checks/reference.rs`.
 
 mod grpc;
 mod page;

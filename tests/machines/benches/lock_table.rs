@@ -1,6 +1,6 @@
 //! Benchmarks of the lock server's in-memory lock table: time per operation and bytes per held lock.
 //!
-//! `cargo bench -p dlm-core` runs all benchmarks and prints the bytes first.
+//! `cargo bench --bench lock_table` runs all benchmarks and prints the bytes first.
 
 #![allow(
     missing_docs,

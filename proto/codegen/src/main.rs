@@ -1,17 +1,19 @@
-//! Compiles the .proto files into `proto/generated/`. This program is in the test support package, because that package
-//! does not depend on the generated code, and so builds even if that code is stale or missing.
+//! Compiles the .proto files into `proto/generated/`. It does not depend on the generated code, and so builds even if
+//! that is stale or missing. With `--check`, it only compares.
 //!
 //! The result is in the repository, so that a program that takes locks does not have to build a protobuf compiler.
 
+use std::collections::BTreeMap;
 use std::error::Error;
-use std::fs;
+use std::ffi::OsString;
 use std::path::Path;
 use std::process::ExitCode;
+use std::{env, fs, io};
 
 use tonic_prost_build::manual::{Builder, Method, Service};
 
-const SOURCES: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../proto/proto");
-const GENERATED: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../proto/generated");
+const SOURCES: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../proto");
+const GENERATED: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../generated");
 
 const ONLY_WITH_GRPC: &str = r#"#[cfg(feature = "grpc")]"#;
 
@@ -35,11 +37,17 @@ const FENCE: [&str; 1] = ["fence.proto"];
 const AGENT: [&str; 1] = ["hold.proto"];
 
 fn main() -> ExitCode {
-    if std::env::args_os().len() > 1 {
-        eprintln!("codegen: run it without arguments to compile proto/proto into proto/generated");
-        return ExitCode::from(2);
-    }
-    match generate(Path::new(GENERATED)) {
+    let done = match &Vec::from_iter(env::args_os().skip(1))[..] {
+        [] => generate(Path::new(GENERATED)),
+        [flag] if flag == "--check" => check(),
+        _ => {
+            eprintln!(
+                "codegen: give no argument to write proto/generated, or --check to compare it"
+            );
+            return ExitCode::from(2);
+        }
+    };
+    match done {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
             // Only the debug form of protox's errors has the file and the line.
@@ -75,6 +83,27 @@ fn generate(out: &Path) -> Result<(), Box<dyn Error>> {
     Ok(())
 }
 
+/// Fails if a generated file differs from what its sources give.
+fn check() -> Result<(), Box<dyn Error>> {
+    let folder = tempfile::tempdir()?;
+    generate(folder.path())?;
+    let (fresh, kept) = (files(folder.path())?, files(Path::new(GENERATED))?);
+    let mut names = fresh.keys().chain(kept.keys());
+    match names.find(|&name| fresh.get(name) != kept.get(name)) {
+        Some(name) => Err(format!(
+            "proto/generated/{} is stale; run: cargo run --bin codegen",
+            name.display()
+        )
+        .into()),
+        None => Ok(()),
+    }
+}
+
+fn files(folder: &Path) -> io::Result<BTreeMap<OsString, Vec<u8>>> {
+    let read = |entry: fs::DirEntry| Ok((entry.file_name(), fs::read(entry.path())?));
+    fs::read_dir(folder)?.map(|entry| read(entry?)).collect()
+}
+
 /// Redefines the service for session streams, with frame types that bypass the generated messages.
 fn link() -> Service {
     let stream = Method::builder()
@@ -91,33 +120,4 @@ fn link() -> Service {
         .name("Link")
         .method(stream)
         .build()
-}
-
-#[cfg(test)]
-mod tests {
-    use std::collections::BTreeMap;
-    use std::ffi::OsString;
-
-    use super::*;
-
-    fn files(folder: &Path) -> BTreeMap<OsString, Vec<u8>> {
-        let entries = fs::read_dir(folder).unwrap().map(Result::unwrap);
-        entries
-            .map(|entry| (entry.file_name(), fs::read(entry.path()).unwrap()))
-            .collect()
-    }
-
-    #[test]
-    fn the_generated_files_match_their_sources() {
-        let fresh = tempfile::tempdir().unwrap();
-        generate(fresh.path()).unwrap();
-        let [fresh, kept] = [fresh.path(), Path::new(GENERATED)].map(files);
-        for name in fresh.keys().chain(kept.keys()) {
-            assert!(
-                fresh.get(name) == kept.get(name),
-                "proto/generated/{} is stale; run: cargo run --bin codegen",
-                name.display()
-            );
-        }
-    }
 }
