@@ -3578,6 +3578,7 @@ pub struct ClusterStatusReply {
     pub fence_command: bool,
 }
 /// A server's report on its own state.
+#[derive(Eq, Hash)]
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct ServerReport {
     #[prost(uint64, tag = "1")]

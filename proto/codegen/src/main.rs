@@ -76,6 +76,8 @@ fn generate(out: &Path) -> Result<(), Box<dyn Error>> {
         .out_dir(out)
         // Names are `Bytes`: a slice of the frame's own buffer, without an allocation for each.
         .bytes(".")
+        // prost derives these only for messages without repeated messages, and this one was released with them.
+        .type_attribute(".glockwork.v1.ServerReport", "#[derive(Eq, Hash)]")
         .client_mod_attribute(".", ONLY_WITH_GRPC)
         .server_mod_attribute(".", ONLY_WITH_GRPC)
         .compile_fds(all)?;

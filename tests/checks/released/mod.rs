@@ -5,6 +5,7 @@
 mod paths;
 mod stored;
 
+use std::collections::HashSet;
 use std::process::Command;
 use std::time::Duration;
 
@@ -16,6 +17,7 @@ use dlm_core::{
     SessionId, Status, Tick,
 };
 use dlm_server::embedded::Server;
+use glockwork_proto::wire::ServerReport;
 use glockwork_testing::programs::program;
 
 use tests::process::within;
@@ -86,6 +88,12 @@ fn a_released_program_steps_the_lock_table() {
         table.step(Tick(0), input, &mut outputs);
     }
     assert!(matches!(outputs[..], [Output::Done { status, .. }] if status == Status::Granted));
+}
+
+#[test]
+fn a_released_program_keeps_reports_in_a_set() {
+    let reports = [ServerReport::default(), ServerReport::default()];
+    assert_eq!(HashSet::from(reports).len(), 1);
 }
 
 /// `commands.txt` lists the commands of the released reference pages, each with its flags and variables.
