@@ -487,7 +487,7 @@ fn activity(
             }),
         ) => Activity::Failed,
         (None, _) => Activity::Unmounted,
-        (Some(session), _) if session.state != "live" => Activity::Dead,
+        (Some(session), _) if !session.is_live() => Activity::Dead,
         (Some(session), _) if session.is_silent() => Activity::Silent,
         (_, Some(FoundMount { stall: Some(_), .. })) => Activity::Stalled,
         (_, None) if seen.mounts.is_some() => Activity::Starting,

@@ -180,9 +180,9 @@ async fn await_sessions(
             let Some((_, host)) = roster.find(&one.name).filter(|(id, _)| *id == host) else {
                 continue;
             };
-            if one.state == "dead" || one.is_silent() {
+            if one.awaits_fence() || one.is_silent() {
                 unfenced.push(one.session);
-            } else if one.state == "live" && !may_stay(&one) {
+            } else if one.is_live() && !may_stay(&one) {
                 bail!(
                     "{} still has the session {}; end that program or power the host off, and run this again",
                     host.name,

@@ -147,7 +147,7 @@ pub(crate) async fn await_voter(
                 "server {number} is at {} already, so remove this host and invite it again",
                 other.peer_endpoint
             ),
-            Some(ours) if ours.role == "voter" && ours.report.is_some() => return Ok(cluster),
+            Some(ours) if ours.is_voter() && ours.report.is_some() => return Ok(cluster),
             Some(_) => {}
         }
         bail!("server {number} has not caught up with the cluster")
@@ -168,7 +168,7 @@ pub(crate) fn check_majority(cluster: &ClusterStatus, host: &Host) -> Result<()>
         .servers
         .iter()
         .filter(|one| Some(one.server) != leaving);
-    let voters = Vec::from_iter(others.filter(|one| one.role == "voter"));
+    let voters = Vec::from_iter(others.filter(|one| one.is_voter()));
     ensure!(
         !voters.is_empty(),
         "{} runs the only lock server; to end the cluster, run dlm cluster reset on each host",
@@ -196,7 +196,7 @@ pub(crate) async fn take_away(servers: &Servers, host: &Host) -> Result<ClusterS
     let Some(server) = server_of(&cluster, host) else {
         return Ok(cluster);
     };
-    if server.role != "leaving" {
+    if !server.is_leaving() {
         inspect::remove_server(servers, server.server).await?;
     }
     bail!(

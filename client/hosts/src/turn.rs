@@ -84,7 +84,7 @@ impl Turn<'_> {
                 cluster
                     .servers
                     .iter()
-                    .any(|one| one.server == number && one.role == "voter")
+                    .any(|one| one.server == number && one.is_voter())
             };
             let mut voters = all.roster.servers();
             voters.retain(|(number, _)| is_voter(*number));

@@ -117,7 +117,43 @@ pub struct ClusterSession {
     pub lockspaces: Vec<String>,
 }
 
+const LIVE: &str = "live";
+const DEAD: &str = "dead";
+const FENCED: &str = "fenced";
+const VOTER: &str = "voter";
+const LEAVING: &str = "leaving";
+
+impl ClusterServer {
+    #[must_use]
+    pub fn is_voter(&self) -> bool {
+        self.role == VOTER
+    }
+
+    #[must_use]
+    pub fn is_leaving(&self) -> bool {
+        self.role == LEAVING
+    }
+}
+
 impl ClusterSession {
+    /// Returns whether the cluster has not declared it dead. It may be [silent](Self::is_silent).
+    #[must_use]
+    pub fn is_live(&self) -> bool {
+        self.state == LIVE
+    }
+
+    /// Returns whether it is dead, and its machine may still write.
+    #[must_use]
+    pub fn awaits_fence(&self) -> bool {
+        self.state == DEAD
+    }
+
+    /// Returns whether it is dead, and can write no more.
+    #[must_use]
+    pub fn is_fenced(&self) -> bool {
+        self.state == FENCED
+    }
+
     /// Returns whether its lease is over, and it lives only because nobody has needed its locks.
     #[must_use]
     pub fn is_silent(&self) -> bool {
@@ -263,9 +299,9 @@ fn count(slot: &wire::SlotState, has_lease: bool, slots: &mut Slots) {
 
 fn server(wire: wire::ServerState) -> ClusterServer {
     let role = match wire.role() {
-        wire::ServerRole::Voter => "voter",
+        wire::ServerRole::Voter => VOTER,
         wire::ServerRole::Learner => "learner",
-        wire::ServerRole::Leaving => "leaving",
+        wire::ServerRole::Leaving => LEAVING,
         wire::ServerRole::Unspecified => "unknown",
     };
     ClusterServer {
@@ -307,9 +343,9 @@ fn report(wire: wire::ServerReport) -> Report {
 
 fn session(wire: wire::SessionState) -> ClusterSession {
     let state = match &wire.dead {
-        None => "live",
-        Some(dead) if dead.fenced() == wire::FencedBy::Unspecified => "dead",
-        Some(_) => "fenced",
+        None => LIVE,
+        Some(dead) if dead.fenced() == wire::FencedBy::Unspecified => DEAD,
+        Some(_) => FENCED,
     };
     ClusterSession {
         session: wire.session,

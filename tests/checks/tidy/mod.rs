@@ -102,6 +102,17 @@ fn the_node_uses_only_the_servers_embedded_module() {
     }
 }
 
+/// A misspelt word would compile, and some of these comparisons keep a second writer off a volume.
+#[test]
+fn no_state_or_role_is_compared_with_a_word() {
+    let comparisons = [".state == \"", ".state != \"", ".role == \"", ".role != \""];
+    for path in sources().iter().filter(|path| !path.contains("tests")) {
+        let text = read(path);
+        let found = comparisons.iter().find(|&it| text.contains(it));
+        assert_eq!(found, None, "{path}: use a method such as is_live");
+    }
+}
+
 #[test]
 fn unsafe_occurs_only_in_the_listed_files() {
     for path in sources() {

@@ -75,7 +75,7 @@ pub(super) fn find(status: &ClusterStatus, session: SessionId) -> Option<&Cluste
 
 /// Finds a session that is live or waits for its fence.
 pub(super) fn find_unfenced(status: &ClusterStatus, session: SessionId) -> Option<&ClusterSession> {
-    find(status, session).filter(|one| one.state != "fenced")
+    find(status, session).filter(|one| !one.is_fenced())
 }
 
 /// Waits for the fate of a session from before a reboot, whose client counted on `lease`. Returns `None` if no leader
@@ -93,7 +93,7 @@ pub(super) async fn await_fate(
             let session = find_unfenced(&status, former.session);
             heard = session.map_or(heard, |_| Instant::now());
             match session {
-                Some(live) if live.state == "live" => {
+                Some(live) if live.is_live() => {
                     if renewals.show_life(status.server, live) {
                         return Some(Fate::Renews);
                     }
@@ -178,7 +178,7 @@ pub(super) async fn is_renewing(servers: &Servers, session: SessionId, lease: Du
         let mut renewals = Renewals::default();
         loop {
             if let Some(status) = leaders_status(servers).await {
-                let Some(live) = find(&status, session).filter(|it| it.state == "live") else {
+                let Some(live) = find(&status, session).filter(|it| it.is_live()) else {
                     return false;
                 };
                 let left = live.lease_left_us.map(Duration::from_micros);

@@ -48,7 +48,7 @@ async fn evict_host(servers: &Servers, host: &str) -> Result<(), CommandError> {
             let now = inspect::cluster(servers).await?.sessions;
             if now
                 .iter()
-                .any(|it| it.session == one.session && it.state == "live")
+                .any(|it| it.session == one.session && it.is_live())
             {
                 output::write(None, &said)?;
                 return Err(error.into());

@@ -299,9 +299,7 @@ fn write_text(
     } else {
         let dead = status.sessions.iter().filter(|one| one.dead).count();
         let all = cluster.into_iter().flat_map(|cluster| &cluster.sessions);
-        let silent = all
-            .filter(|one| one.state == "live" && one.is_silent())
-            .count();
+        let silent = all.filter(|one| one.is_live() && one.is_silent()).count();
         let live = status.sessions.len().saturating_sub(dead + silent);
         let silent = if silent > 0 {
             format!("{silent} silent, ")

@@ -312,7 +312,7 @@ impl Session {
         match sessions
             .find(|one| one.session == mark.session && one.lockspaces.contains(&self.lockspace))
         {
-            Some(node) if node.state == "live" => anyhow!(
+            Some(node) if node.is_live() => anyhow!(
                 "{} does not freeze; if it runs an earlier version, upgrade or unmount it, and otherwise see its log",
                 node.name
             ),

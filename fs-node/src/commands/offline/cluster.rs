@@ -205,10 +205,10 @@ impl UserQuery {
 
     async fn is_user(&self, session: &ClusterSession) -> Result<bool, InspectError> {
         if session.name == self.writer {
-            return Ok(session.state == "live");
+            return Ok(session.is_live());
         }
         // A dead node may still write until it is fenced.
-        if session.state == "fenced" {
+        if session.is_fenced() {
             return Ok(false);
         }
         if session.lockspaces.contains(&self.lockspace) {

@@ -222,7 +222,7 @@ impl Failed<'_> {
             was_evicted(self.node.client()).await;
         }
         ensure!(
-            old.is_none_or(|old| old.state == "fenced"),
+            old.is_none_or(|old| old.is_fenced()),
             "the node is not fenced"
         );
         let client = reporter.insert(Client::connect(ConnectOptions { servers, name }).await?);

@@ -92,7 +92,7 @@ async fn find_obstacle(volume: &Lockspace, blocks: u64) -> anyhow::Result<Option
     }
     let mut obstacle = None;
     for node in cluster.sessions {
-        if node.state != "live" || !node.lockspaces.iter().any(|name| name == volume.name()) {
+        if !node.is_live() || !node.lockspaces.iter().any(|name| name == volume.name()) {
             continue;
         }
         match sizes.get(&node.session) {

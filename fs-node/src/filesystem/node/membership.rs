@@ -191,7 +191,7 @@ impl Newcomer<'_> {
     fn refuse_if_ignored(&self, silent: &mut Option<(u64, Instant)>) -> Result<(), NodeError> {
         let whole = self.client.lease()?.whole;
         let mut live = self.sessions()?;
-        live.retain(|one| one.state == "live");
+        live.retain(|one| one.is_live());
         let Some(node) = live.first() else {
             return Ok(());
         };

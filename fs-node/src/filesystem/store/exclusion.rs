@@ -70,10 +70,7 @@ pub(crate) async fn check_no_offline_writer(
         }
     };
     let name = writer_name(superblock);
-    if !sessions
-        .iter()
-        .any(|one| one.name == name && one.state == "live")
-    {
+    if !sessions.iter().any(|one| one.name == name && one.is_live()) {
         return Ok(());
     }
     let why = format!("mount --alone, {}", Use::Write.refusal());

@@ -119,7 +119,7 @@ impl Silence {
             "the lockspace {} at {}",
             challenge.lockspace, challenge.servers
         );
-        let Some(live) = nodes.iter().find(|one| one.state == "live") else {
+        let Some(live) = nodes.iter().find(|one| one.is_live()) else {
             let dead = &nodes.first().filter(|_| !self.is_vouched_for)?.name;
             return Some(format!(
                 "{dead} had it mounted in {place}, and may write until it is fenced; dlm status shows what the fence \
@@ -166,7 +166,7 @@ async fn nodes(servers: &Servers, lockspace: &str) -> Result<Vec<ClusterSession>
         let has_open = |name: &str| one.lockspaces.iter().any(|open| open == name);
         // A live session without the nodes' lockspace is not a node. For a dead session, a server may remember only the
         // volume's lockspace.
-        has_open(lockspace) && (one.state == "dead" || one.state == "live" && has_open(&beside))
+        has_open(lockspace) && (one.awaits_fence() || one.is_live() && has_open(&beside))
     });
     Ok(sessions)
 }

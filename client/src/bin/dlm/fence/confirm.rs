@@ -60,7 +60,7 @@ pub(super) async fn run(
 }
 
 fn is_lost(session: &ClusterSession) -> bool {
-    session.state == "dead" || session.is_silent()
+    session.awaits_fence() || session.is_silent()
 }
 
 fn fenced(session: &ClusterSession) -> String {
@@ -134,5 +134,5 @@ async fn confirm(servers: &Servers, session: u64) -> Result<(), CommandError> {
 
 fn find_unfenced(all: &[ClusterSession], session: u64) -> Option<&ClusterSession> {
     all.iter()
-        .find(|one| one.session == session && one.state != "fenced")
+        .find(|one| one.session == session && !one.is_fenced())
 }
