@@ -22,3 +22,9 @@ pub use fs_core::gfs2;
 pub fn userfaultfd_available() -> Result<(), cache::OpenError> {
     cache::Userfaultfd::open().map(drop)
 }
+
+/// What our own packages share beyond the released interface. It may change in any version.
+#[doc(hidden)]
+pub mod internal {
+    pub use crate::filesystem::node::start::FailedStart;
+}

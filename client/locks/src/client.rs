@@ -94,6 +94,13 @@ pub async fn connect(
     Client::begin(options, terms, Beginning::Join(attests), None).await
 }
 
+/// Returns whether the session is over because its lease has run out or the cluster has declared it dead, and not
+/// because its owner has ended it.
+#[must_use]
+pub fn is_expired(client: &Client) -> bool {
+    client.session.shared.is_expired()
+}
+
 /// Asks the leader whether an operator has evicted this session, which may have ended long ago. Waits for as long as no
 /// leader answers. Returns `None` if the cluster cannot tell: its leader is of an earlier version, or denies the call.
 pub async fn was_evicted(client: &Client) -> Option<bool> {

@@ -32,7 +32,7 @@ use crate::command::{Command, Listener, ReplyTo, Report};
 use crate::joining::Joining;
 use crate::limits::{LATE_ANSWER_MAX, STEPS_AT_ONCE_MAX, UNLOCKS_MAX};
 use crate::mailbox::{Batch, CallResult, Mailbox, StreamEvent, TaskSender};
-use crate::session::{AtomicCounters, Shared};
+use crate::session::{AtomicCounters, Ending, Shared};
 use crate::stream::Stream;
 use unlock_delay::UnlockDelay;
 
@@ -503,7 +503,7 @@ impl Driver {
         let is_settled = self.joining.is_none() && self.machine.unlocks() == 0;
         if self.close_by.is_some_and(|at| at <= now || is_settled) {
             // Holders must know before the cluster gives their locks away.
-            self.announce_end("it was closed by this client".to_owned());
+            self.announce_end("it was closed by this client".to_owned().into());
             self.fail_commands();
             self.now = clock::now();
             self.step(Incoming::Goodbye);
@@ -517,12 +517,12 @@ impl Driver {
                 _ => joining.given_up(),
             }
         }
-        self.fail(why.to_string());
+        self.fail(why);
     }
 
     /// Ends the session at once, without a goodbye. Answers that are not delivered yet fail too.
-    fn fail(&mut self, why: String) {
-        self.announce_end(why);
+    fn fail(&mut self, ending: impl Into<Ending>) {
+        self.announce_end(ending.into());
         self.fail_commands();
         self.machine.abort(&mut self.actions);
         for action in self.actions.drain(..) {
@@ -545,13 +545,13 @@ impl Driver {
     }
 
     /// Publishes the session's end. Only the first call counts.
-    fn announce_end(&mut self, why: String) {
+    fn announce_end(&mut self, ending: Ending) {
         if std::mem::replace(&mut self.end_announced, true) {
             return;
         }
-        tracing::debug!(target: "dlm_client::driver", servers = self.shared.servers, why, "session over");
+        tracing::debug!(target: "dlm_client::driver", servers = self.shared.servers, why = ending.why, "session over");
         self.close_by = None;
-        self.shared.lose(why);
+        self.shared.lose(ending);
     }
 }
 
@@ -583,7 +583,7 @@ impl Drop for Driver {
     fn drop(&mut self) {
         // The cause of a panic may strike again here, and that must not abort the user's program.
         let why = || "its driver has stopped".to_owned();
-        _ = catch_unwind(AssertUnwindSafe(|| self.announce_end(why())));
+        _ = catch_unwind(AssertUnwindSafe(|| self.announce_end(why().into())));
         _ = catch_unwind(AssertUnwindSafe(|| self.fail(why())));
         self.mailbox.close().into_iter().for_each(Command::lost);
         self.shared.end();

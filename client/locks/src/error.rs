@@ -133,6 +133,7 @@ pub struct SessionLost {
 /// that its owner has ended it.
 #[must_use]
 #[doc(hidden)]
+#[deprecated = "a shortened text misleads it; use `internal::is_expired`"]
 pub fn has_expired(why: &str) -> bool {
     [Loss::Lease, Loss::Dead]
         .iter()

@@ -91,11 +91,13 @@ pub mod internal {
 
     pub use crate::alone::LocalLock;
     pub use crate::client::{
-        Beginning, Terms, alone, attestation, connect, local_locks, name_only_task, was_evicted,
+        Beginning, Terms, alone, attestation, connect, is_expired, local_locks, name_only_task,
+        was_evicted,
     };
     pub use crate::cluster_id::{check_cluster, cluster_id};
     pub use crate::command::Report;
     pub use crate::endpoints::transport;
+    #[allow(deprecated)]
     pub use crate::error::has_expired;
     pub use crate::joining::{Drawn, draw};
     pub use crate::line::Line;

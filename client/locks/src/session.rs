@@ -64,6 +64,39 @@ impl Lease {
     }
 }
 
+/// Why a session ends.
+pub(crate) struct Ending {
+    pub(crate) why: String,
+    /// Whether its lease has run out or the cluster has declared it dead, so that a new session may do better.
+    is_expired: bool,
+}
+
+impl From<Loss> for Ending {
+    fn from(loss: Loss) -> Self {
+        let is_expired = match loss {
+            Loss::Lease | Loss::Dead => true,
+            Loss::Join(_) | Loss::Numbers => false,
+        };
+        let why = loss.to_string();
+        Self { why, is_expired }
+    }
+}
+
+/// A reason of this process, whatever its words.
+impl From<String> for Ending {
+    fn from(why: String) -> Self {
+        let is_expired = false;
+        Self { why, is_expired }
+    }
+}
+
+/// A session's end. [`SessionLost`] is released, and cannot get another field.
+#[derive(Debug)]
+struct Lost {
+    error: SessionLost,
+    is_expired: bool,
+}
+
 /// State shared by the driver, its streams and the session's handles.
 pub(crate) struct Shared {
     /// The endpoints that the client was given.
@@ -85,7 +118,7 @@ pub(crate) struct Shared {
     /// The usable length of a lease, in microseconds.
     lease_held: AtomicU64,
     pub(crate) has_unserved_slots: AtomicBool,
-    lost: OnceLock<SessionLost>,
+    lost: OnceLock<Lost>,
     ended: watch::Sender<bool>,
     glocks: Mutex<Vec<Weak<dyn GlockListener>>>,
     /// The queues of completion and blocking events (ASTs).
@@ -161,7 +194,7 @@ impl Session {
     /// Skips the clock, for a caller that is notified of the session's end anyway. This is safe because the driver
     /// checks the lease before it sends.
     pub(crate) fn check_room_without_clock(&self) -> Result<(), NoRoom> {
-        self.check_room_unless(self.shared.lost.get())
+        self.check_room_unless(self.shared.lost.get().map(|lost| &lost.error))
     }
 
     fn check_room_unless(&self, lost: Option<&SessionLost>) -> Result<(), NoRoom> {
@@ -269,18 +302,23 @@ impl Shared {
         if self.lost.get().is_none() && now.0 >= self.ends_at.load(Ordering::Acquire) {
             self.mark_lease_lost();
         }
-        self.lost.get()
+        self.lost.get().map(|lost| &lost.error)
+    }
+
+    pub(crate) fn is_expired(&self) -> bool {
+        self.lost().is_some() && self.lost.get().is_some_and(|lost| lost.is_expired)
     }
 
     #[cold]
     fn mark_lease_lost(&self) {
-        self.mark_lost(Loss::Lease.to_string());
+        self.mark_lost(Loss::Lease.into());
     }
 
-    fn mark_lost(&self, why: String) {
+    fn mark_lost(&self, Ending { why, is_expired }: Ending) {
         let servers = self.servers.clone();
+        let error = SessionLost { servers, why };
         // The first reason is the true one.
-        let _ = self.lost.set(SessionLost { servers, why });
+        let _ = self.lost.set(Lost { error, is_expired });
     }
 
     /// Returns the error for a request that will never be answered.
@@ -299,8 +337,8 @@ impl Shared {
     }
 
     /// Marks the session as lost, then notifies glock tables and event queues. Those that register later see the mark.
-    pub(crate) fn lose(&self, why: String) {
-        self.mark_lost(why);
+    pub(crate) fn lose(&self, ending: impl Into<Ending>) {
+        self.mark_lost(ending.into());
         for glocks in self.glocks() {
             glocks.session_lost();
         }
@@ -330,7 +368,7 @@ impl Shared {
             _ = ended.wait_for(|&ended| ended) => {}
             () = overdue => {
                 self.end();
-                self.lose(Loss::Lease.to_string());
+                self.lose(Loss::Lease);
             }
         }
     }
@@ -491,6 +529,26 @@ mod tests {
         // A late renewal does not revive the session.
         publish_lease(now.plus(1_000_000_000));
         assert!(session.check_room().is_err());
+    }
+
+    #[test]
+    fn the_first_cause_of_a_loss_says_whether_it_is_an_expiry_and_its_words_do_not() {
+        let like_an_expiry = Loss::Lease.to_string();
+        for (first, is_expired) in [
+            (Ending::from(Loss::Lease), true),
+            (Loss::Dead.into(), true),
+            (Loss::Numbers.into(), false),
+            (like_an_expiry.into(), false),
+        ] {
+            let (session, _commands) = Session::new("a:1".into());
+            let shared = &session.shared;
+            shared.publish_lease(clock::now(), 5_000_000, Tick(u64::MAX));
+            assert!(!shared.is_expired());
+            shared.lose(first);
+            shared.lose(Loss::Dead);
+            shared.lose("it was closed".to_owned());
+            assert_eq!(shared.is_expired(), is_expired);
+        }
     }
 
     #[test]

@@ -11,7 +11,7 @@ use std::time::{Duration, Instant};
 
 use dlm_admin::inspect::{self, Blocked, ClusterSession};
 use dlm_admin::terminal::Stderr;
-use dlm_locks::internal::has_expired;
+use dlm_locks::internal::is_expired;
 use dlm_locks::{ConnectError, Tls};
 use fs_node::node::{Cancel, Sharing};
 use fs_node::store::{VolumeError, is_temporary};
@@ -75,10 +75,9 @@ impl Member {
         };
         let mut joining = pin!(async {
             loop {
-                match join(config, address, &cancel, may_retry, report).await {
-                    // An outage has cost the node its session.
-                    Err(error) if may_retry() && has_expired(&error.to_string()) => {}
-                    joined => break joined,
+                let joined = join(config, address, &cancel, may_retry, report).await;
+                if let Some(joined) = joined.transpose() {
+                    break joined;
                 }
             }
         });
@@ -158,8 +157,8 @@ async fn explain_wait(config: &ServiceConfig) -> Infallible {
     pending().await
 }
 
-/// Starts the node. While `may_retry`, it tries again if no lock server answers, no journal is free, or the disk is
-/// failing over or still has the reservation key of this machine's former node.
+/// Starts the node. While `may_retry`, it tries again if no lock server answers, its session expires, no journal is
+/// free, or the disk is failing over or still has the reservation key of this machine's former node.
 async fn start(
     config: &ServiceConfig,
     cancel: &Cancel,
@@ -167,7 +166,7 @@ async fn start(
     report: impl Fn(String),
 ) -> anyhow::Result<Node> {
     let mount = config.mount.as_ref();
-    // A node that only serves a mount needs no userfaultfd. Any other runs workloads, so `start_unless` requires one.
+    // A node that only serves a mount needs no userfaultfd. Any other runs workloads, and requires one.
     let dedicated = mount.filter(|mount| mount.is_dedicated);
     let dedicated = dedicated.map(|mount| (mount.sharing, mount.terms));
     loop {
@@ -178,11 +177,12 @@ async fn start(
         }
         let (config, cancel) = (config.node.clone(), cancel.clone());
         // A node's calls block their thread.
-        let starting = spawn_blocking(move || match dedicated {
-            Some((sharing, terms)) => Node::start_on_terms(config, sharing, terms, &cancel),
-            None => Node::start_unless(config, &cancel),
-        });
-        match starting.await? {
+        let starting = spawn_blocking(move || Node::try_start(config, dedicated, &cancel));
+        let started = match starting.await? {
+            Err(failed) if failed.is_expired && may_retry() => continue,
+            started => started.map_err(|failed| failed.error),
+        };
+        match started {
             Err(NodeError::Connect(
                 error @ (ConnectError::Unreachable { .. } | ConnectError::Silent { .. }),
             )) if may_retry() => {
@@ -213,18 +213,19 @@ fn check_uuid(path: &Path, wanted: Uuid) -> anyhow::Result<()> {
     }
 }
 
-/// Starts the node, and announces it if it has an address. After an error it has left the cluster.
+/// Starts the node, and announces it if it has an address. After an error it has left the cluster. Returns
+/// `None` if an outage has cost the node its session, and it may retry.
 async fn join(
     config: &ServiceConfig,
     address: Option<&str>,
     cancel: &Cancel,
     may_retry: impl Fn() -> bool,
     report: impl Fn(String),
-) -> anyhow::Result<Member> {
+) -> anyhow::Result<Option<Member>> {
     let node = start(config, cancel, &may_retry, report).await?;
     let member = |node, presence| Member { node, presence };
     let Some(address) = address else {
-        return Ok(member(node, None));
+        return Ok(Some(member(node, None)));
     };
     let name = &config.node.name;
     let mut is_first = true;
@@ -248,7 +249,7 @@ async fn join(
             }
         };
         match announced {
-            Ok(presence) => return Ok(member(node, Some(presence))),
+            Ok(presence) => return Ok(Some(member(node, Some(presence)))),
             // The error advises another name. That is useless if the name's holder is dead and awaits its fence,
             // because its other locks block this node too. So keep waiting, or report the fence instead.
             Err(taken @ NodeError::Claimed(_)) => {
@@ -261,10 +262,13 @@ async fn join(
             Err(error) => break error.into(),
         }
     };
-    match member(node, None).leave().await {
-        // A dead session has nothing to leave.
-        Err(stuck) if !has_expired(&error.to_string()) => Err(stuck),
-        _ => Err(error),
+    let client = node.client().clone();
+    let left = member(node, None).leave().await;
+    // A dead session has nothing to leave.
+    match is_expired(&client) {
+        true if may_retry() => Ok(None),
+        true => Err(error),
+        false => left.and(Err(error)),
     }
 }
 

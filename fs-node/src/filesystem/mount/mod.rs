@@ -55,7 +55,7 @@ use std::sync::{Arc, Mutex, OnceLock, Weak};
 use std::time::{Duration, Instant};
 use std::{io, thread};
 
-use dlm_locks::internal::has_expired;
+use dlm_locks::internal::is_expired;
 use fs_core::kernel_names;
 use fs_core::mounted_file::Input;
 use tokio::time::timeout;
@@ -215,11 +215,10 @@ impl Mount {
     #[must_use]
     pub fn may_rejoin(&self) -> bool {
         let daemon = self.daemon();
-        let lease = daemon.node.lease();
         daemon.options.may_rejoin
             && !self.flags.must_not_rejoin.load(Ordering::SeqCst)
             && self.ended.get().is_none()
-            && lease.is_err_and(|lost| has_expired(&lost.why))
+            && is_expired(daemon.node.client())
     }
 
     /// Describes what a failed mount waits for before its node may be replaced, if anything.

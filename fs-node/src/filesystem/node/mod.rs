@@ -19,7 +19,7 @@ mod quotas;
 mod raw_page;
 mod recover;
 mod rescue;
-mod start;
+pub(crate) mod start;
 mod stop;
 mod task;
 mod vouching;

@@ -25,7 +25,7 @@ use super::{
     Cancel, Inner, Node, NodeConfig, NodeError, Sharing, Writers, mount, periodic, rescue,
 };
 use crate::filesystem::advisory::RangeLocks;
-use crate::filesystem::cache::{Cache, OpenError, Userfaultfd};
+use crate::filesystem::cache::{Cache, Userfaultfd};
 use crate::filesystem::io::{PageFaultHandler, ReadAhead};
 use crate::filesystem::store::{
     DeviceFile, Duties, FaultyStore, GuardedDevice, Store, exclusion, lone_session, reservations,
@@ -36,6 +36,21 @@ use crate::filesystem::volume::Volume;
 /// How long a cancelled start still waits for the servers' reply. Only the reply identifies the session to close, and
 /// the journals to replay first.
 const ANSWER_WAIT_MAX: Duration = Duration::from_millis(500);
+
+/// Why a start has failed.
+#[derive(Debug)]
+pub struct FailedStart {
+    pub error: NodeError,
+    /// Whether an outage has cost the node its session, so that another start may succeed.
+    pub is_expired: bool,
+}
+
+impl<E: Into<NodeError>> From<E> for FailedStart {
+    fn from(error: E) -> Self {
+        let (error, is_expired) = (error.into(), false);
+        Self { error, is_expired }
+    }
+}
 
 impl Node {
     /// Opens the volume, joins the cluster, mounts, and starts serving page faults.
@@ -52,8 +67,7 @@ impl Node {
     /// # Errors
     /// As [`Self::start`]; [`crate::IoError::Interrupted`] if a wait was cancelled.
     pub fn start_unless(config: NodeConfig, cancel: &Cancel) -> Result<Self, NodeError> {
-        let terms = Terms::default();
-        Self::start_with(config, Sharing::Cluster, terms, Userfaultfd::open, cancel)
+        Self::try_start(config, None, cancel).map_err(|failed| failed.error)
     }
 
     /// Starts a node whose files the kernel maps, so that it needs no userfaultfd. If it gets none, [`Self::map`]
@@ -82,25 +96,26 @@ impl Node {
         terms: Terms,
         cancel: &Cancel,
     ) -> Result<Self, NodeError> {
-        Self::start_with(
-            config,
-            sharing,
-            terms,
-            Userfaultfd::open_if_possible,
-            cancel,
-        )
+        Self::try_start(config, Some((sharing, terms)), cancel).map_err(|failed| failed.error)
     }
 
-    fn start_with(
+    /// Works like [`Self::start_on_terms`] if `for_mount` is given, and otherwise like [`Self::start_unless`].
+    ///
+    /// # Errors
+    /// As those, and whether the session has expired.
+    #[doc(hidden)]
+    pub fn try_start(
         config: NodeConfig,
-        sharing: Sharing,
-        terms: Terms,
-        open_uffd: fn() -> Result<Userfaultfd, OpenError>,
+        for_mount: Option<(Sharing, Terms)>,
         cancel: &Cancel,
-    ) -> Result<Self, NodeError> {
+    ) -> Result<Self, FailedStart> {
+        let (sharing, terms) = for_mount.unwrap_or_else(|| (Sharing::Cluster, Terms::default()));
         let (device, usage) = open_device(&config.volume, sharing, terms)?;
         let (volume, store) = open_volume(device, sharing, config.allow_faults)?;
-        let uffd = Arc::new(open_uffd()?);
+        let uffd = Arc::new(match for_mount {
+            Some(_) => Userfaultfd::open_if_possible()?,
+            None => Userfaultfd::open()?,
+        });
         let pages_max = config.cache_pages_max.max(1);
         let cache = Arc::new(Cache::new(Arc::clone(&volume), uffd, pages_max));
         let runtime = Builder::new_multi_thread()
@@ -118,10 +133,12 @@ impl Node {
         });
         let vouching = (sharing == Sharing::Cluster)
             .then(|| Vouching::begin(&config, &volume, &client, &runtime, cancel));
-        let say_goodbye = |_: &NodeError| {
+        let say_goodbye = |error: NodeError| {
             volume.stop_writes();
             let patience = client.lease().map_or(Duration::ZERO, |_| ANSWER_WAIT_MAX);
             vouching::end(vouching.as_ref(), &client, &runtime, patience);
+            let is_expired = internal::is_expired(&client);
+            FailedStart { error, is_expired }
         };
         let membership = (sharing == Sharing::Cluster).then(|| {
             let _entered = runtime.enter();
@@ -131,7 +148,7 @@ impl Node {
             let disk = exclusion::disk_with_reservations(&config.volume, volume.device(), &usage)?;
             Membership::enter(&config, &volume, disk, &retirement, cancel)
         });
-        let membership = membership.transpose().inspect_err(say_goodbye)?;
+        let membership = membership.transpose().map_err(say_goodbye)?;
         if sharing == Sharing::Cluster
             && let Err(error) = reservations::repair(&config.volume, volume.device())
         {
@@ -143,7 +160,7 @@ impl Node {
         }
         let mut inner = join(config, sharing, usage, cache, retirement, &runtime, cancel)
             .inspect_err(|_| membership.iter().for_each(|one| one.leave(&runtime)))
-            .inspect_err(say_goodbye)?;
+            .map_err(say_goodbye)?;
         (inner.membership, inner.vouching) = (membership, vouching);
         (inner.store, inner.runtime) = (store, Some(runtime));
         inner
