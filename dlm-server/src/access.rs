@@ -15,10 +15,11 @@ use std::net::IpAddr;
 use dlm_core::call::Call;
 use dlm_core::cluster::Text;
 use glockwork_net::ConnectInfo;
+use glockwork_proto::internal::denial::{self, CERTIFICATE};
 use thiserror::Error;
+use tonic::Status;
 use tonic::codegen::http::Extensions;
 use tonic::transport::server::{TcpConnectInfo, TlsConnectInfo};
-use tonic::{Code, Status};
 use x509_parser::prelude::{FromDer, GeneralName, X509Certificate};
 
 use crate::gate;
@@ -44,7 +45,7 @@ pub enum Access {
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
 pub enum AccessError {
     #[error(
-        "the certificate of {name:?} gives no access to lockspace {lockspace:?}; it needs a rule [[access]] with \
+        "{CERTIFICATE} {name:?} gives no access to lockspace {lockspace:?}; it needs a rule [[access]] with \
          lockspaces = [{lockspace:?}] in the servers' files"
     )]
     Lockspace {
@@ -54,7 +55,7 @@ pub enum AccessError {
     },
     /// The action needs operator rights.
     #[error(
-        "the certificate of {name:?} may not {what}; it needs a rule [[access]] with admin = true in the servers' \
+        "{CERTIFICATE} {name:?} may not {what}; it needs a rule [[access]] with admin = true in the servers' \
          files"
     )]
     Operator {
@@ -65,7 +66,7 @@ pub enum AccessError {
     },
     /// Only servers may make this call.
     #[error(
-        "the certificate of {name:?} is not that of a server of the cluster; its name must be among `servers` in the \
+        "{CERTIFICATE} {name:?} is not that of a server of the cluster; its name must be among `servers` in the \
          servers' files"
     )]
     Server {
@@ -81,7 +82,7 @@ pub enum AccessError {
 
 impl From<AccessError> for Status {
     fn from(error: AccessError) -> Self {
-        Self::new(Code::PermissionDenied, error.to_string())
+        denial::status(error.to_string())
     }
 }
 
@@ -385,7 +386,7 @@ mod tests {
         let error = access().authorized(&Extensions::new()).unwrap_err();
         assert_eq!(error, AccessError::NoCertificate);
         let status = Status::from(error);
-        assert_eq!(status.code(), Code::PermissionDenied);
+        assert_eq!(status.code(), tonic::Code::PermissionDenied);
     }
 
     #[test]

@@ -6,17 +6,11 @@ use std::fmt;
 use dlm_core::cluster::{CommandRefusal, TextRefusal};
 use dlm_core::{Mode, Refusal};
 use glock_core::session::{ENDPOINTS_MAX, Loss};
+use glockwork_proto::internal::denial::{has_released_words, is_denial};
 use thiserror::Error;
-use tonic::{Code, Status};
+use tonic::Status;
 
 use crate::limits::{CONNECT_MAX, OPERATIONS_IN_FLIGHT_MAX, OPERATIONS_QUEUED_MAX};
-
-/// The prefixes of the messages with which a server denies a right or a lease.
-const DENIALS: [&str; 3] = [
-    "the certificate of ",
-    "the lock servers cannot fence ",
-    "the lock servers allow ",
-];
 
 /// Why connecting failed.
 #[derive(Clone, Debug, Error)]
@@ -43,7 +37,7 @@ pub enum ConnectError {
     /// The certificates are unusable, or the servers' rules deny them a right or a lease.
     #[error(
         "{}{why}{}",
-        if is_denial(why) { "" } else { "TLS is not possible: " },
+        if has_released_words(why) { "" } else { "TLS is not possible: " },
         advice(why, "; give readable PEM files")
     )]
     Tls {
@@ -217,15 +211,9 @@ fn not_opened(why: &CommandRefusal) -> String {
      in `lockspaces` and, to be fenced there, the session's name in `sessions`".into()
 }
 
-/// Returns the server's message if it has denied a right. tonic also uses `PermissionDenied` for a firewall and for
-/// HTTP 403.
+/// Returns the server's message if it has denied a right.
 pub(crate) fn denial(status: &Status) -> Option<String> {
-    let is_denied = status.code() == Code::PermissionDenied && is_denial(status.message());
-    is_denied.then(|| status.message().into())
-}
-
-fn is_denial(message: &str) -> bool {
-    DENIALS.iter().any(|start| message.starts_with(start))
+    is_denial(status).then(|| status.message().into())
 }
 
 /// Returns an error's root cause, which usually comes from the operating system.

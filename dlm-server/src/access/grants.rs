@@ -1,6 +1,7 @@
 //! Checks the rights that the lock server's access rules give to a caller: to have sessions, to inspect ("look at") the
 //! cluster, to request a fence, and to give *orders*, which are administrative commands to a volume's filesystem nodes.
 
+use glockwork_proto::internal::denial::{self, CERTIFICATE};
 use tonic::Status;
 
 use super::{Caller, Certified, Pattern, SESSIONS_DEFAULT, any_matches, covers};
@@ -56,8 +57,8 @@ impl Caller {
     /// Builds the error that names `what` the caller may not do, and which part of a rule it `lacks`.
     pub(crate) fn denial(&self, what: &str, lacks: &str) -> Status {
         let name = self.name().unwrap_or_default();
-        Status::permission_denied(format!(
-            "the certificate of {name:?} may not {what}; it needs a rule [[access]] with {lacks} in the servers' files"
+        denial::status(format!(
+            "{CERTIFICATE} {name:?} may not {what}; it needs a rule [[access]] with {lacks} in the servers' files"
         ))
     }
 

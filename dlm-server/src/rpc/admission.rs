@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use dlm_core::call::{Call, CallAnswer};
 use dlm_core::cluster::{ClusterOptions, CommandRefusal};
+use glockwork_proto::internal::denial::{self, ALLOWED, CANNOT_FENCE};
 use glockwork_proto::wire;
 use glockwork_proto::wire::rights_client::RightsClient;
 use tokio::task::JoinSet;
@@ -48,7 +49,7 @@ fn refuse_fenced(asked: &Call) -> Option<CallAnswer> {
     Some(CallAnswer::Refused(CommandRefusal::Options(possible)))
 }
 
-/// Builds the error for a lease that is too long. Clients recognize this denial by its first words.
+/// Builds the error for a lease that is too long.
 fn too_long(lease_us_max: u64, keeps_leases: bool) -> Status {
     let remedy = match keeps_leases {
         true => format!("raise {SESSION_LEASE_MS_MAX} in their settings files"),
@@ -57,8 +58,8 @@ fn too_long(lease_us_max: u64, keeps_leases: bool) -> Status {
         }
     };
     let limit = Duration::from_micros(lease_us_max).as_secs_f64();
-    Status::permission_denied(format!(
-        "the lock servers allow a lease of at most {limit} s; ask for less, or {remedy}"
+    denial::status(format!(
+        "{ALLOWED} a lease of at most {limit} s; ask for less, or {remedy}"
     ))
 }
 
@@ -156,10 +157,9 @@ impl ServiceContext {
             .map(|fencer| fencer.machine_of(name.as_str()))
         {
             Some(Err(why)) => {
-                // Clients recognize this denial by its first words. Older clients keep retrying instead.
                 warn!("a session cannot be fenced: {why}");
-                Err(Status::permission_denied(format!(
-                    "the lock servers cannot fence this session: {why}"
+                Err(denial::status(format!(
+                    "{CANNOT_FENCE} this session: {why}"
                 )))
             }
             _ => Ok(()),

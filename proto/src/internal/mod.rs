@@ -1,5 +1,7 @@
 //! What our servers and clients share beyond the released interface. It may change in any version.
 
+#[cfg(feature = "grpc")]
+pub mod denial;
 pub mod pausable;
 #[cfg(feature = "grpc")]
 pub mod relay;
