@@ -6,6 +6,9 @@
 
 #[cfg(feature = "command")]
 pub use dlm_admin::{fault_injection as fault, *};
+// dlm-admin has a module of this name, too.
+#[doc(hidden)]
+pub use dlm_locks::internal;
 pub use dlm_locks::*;
 #[cfg(feature = "command")]
 pub use glockwork_workload as workload;

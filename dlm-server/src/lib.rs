@@ -31,3 +31,9 @@ pub use glockwork_proto::{DEFAULT_ENDPOINT, DEFAULT_PORT};
 
 #[doc(hidden)]
 pub use {history as journal, machine as node};
+
+/// What our own packages share beyond the released interface. It may change in any version.
+#[doc(hidden)]
+pub mod internal {
+    pub use crate::storage::retired::is_retired;
+}

@@ -9,9 +9,10 @@ use std::{env, panic, thread};
 use clap::{CommandFactory, Parser};
 use dlm_server::embedded;
 use dlm_server::fence::Fencer;
+use dlm_server::internal::is_retired;
 use dlm_server::runtime;
 use dlm_server::settings::{Environment, Loaded, LogFormat, Settings};
-use dlm_server::storage::{Forced, retired};
+use dlm_server::storage::Forced;
 use dlm_server::tls::Tls;
 use glockwork_manual::ManualArguments;
 use glockwork_views::terminal::Stderr;
@@ -131,7 +132,7 @@ fn serve(loaded: &Loaded) -> ExitCode {
         Ok(Err(error)) => {
             Stderr::line(format_args!("dlm-server: {error}"));
             // Like a wrong setting, such a directory stays wrong, and the units know not to restart after this code.
-            match settings.data.as_deref().is_some_and(retired::is_retired) {
+            match settings.data.as_deref().is_some_and(is_retired) {
                 true => ExitCode::from(USAGE),
                 false => ExitCode::FAILURE,
             }

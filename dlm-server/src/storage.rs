@@ -32,8 +32,7 @@ pub(crate) mod guarded;
 pub(crate) mod last_run;
 mod mark;
 pub(crate) mod note;
-#[doc(hidden)]
-pub mod retired;
+pub(crate) mod retired;
 
 pub use dlm_machine::storage::*;
 pub use draft::Draft;

@@ -15,11 +15,11 @@ pub mod fencing;
 pub mod health;
 pub mod inspect;
 #[doc(hidden)]
+pub mod internal;
+#[doc(hidden)]
 pub mod machine;
 pub mod nodes;
 pub mod rights;
-#[doc(hidden)]
-pub mod signals;
 #[doc(hidden)]
 pub mod vouching;
 

@@ -9,8 +9,8 @@ use std::sync::mpsc::{self, RecvTimeoutError};
 use std::thread;
 use std::time::Duration;
 
+use dlm_admin::internal::signals::IgnoredSignals;
 use dlm_admin::machine;
-use dlm_admin::signals::IgnoredSignals;
 use dlm_admin::terminal::Stderr;
 use dlm_admin::vouching::machine_ids;
 use dlm_locks::Client;

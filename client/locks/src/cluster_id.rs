@@ -1,7 +1,7 @@
 //! Keeps a client away from the servers of another cluster, if its file of authorities names its own. Such a server
 //! would grant locks that are held, and declare live sessions unknown.
 
-use glockwork_net::tls::TrustedCluster;
+use glockwork_net::internal::TrustedCluster;
 use glockwork_proto::wire::founding_client::FoundingClient;
 use glockwork_proto::{convert, render, wire};
 use tonic::transport::Channel;

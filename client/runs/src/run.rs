@@ -126,6 +126,7 @@ impl Run {
     }
 
     /// Returns each node's policy.
+    #[doc(hidden)]
     #[must_use]
     pub fn policies(&self) -> Vec<Policy> {
         let of = |node: &String| {

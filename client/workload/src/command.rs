@@ -6,9 +6,9 @@ use std::path::{Path, PathBuf};
 use std::pin::Pin;
 use std::process::ExitCode;
 
+use dlm_admin::internal::signals::IgnoredSignals;
 use dlm_admin::nodes::only_volume;
 use dlm_admin::rights::{self, Right};
-use dlm_admin::signals::IgnoredSignals;
 use dlm_locks::Servers;
 use glockwork_runs::{ExecRun, Run, Scenario, directory, report};
 use tokio::signal::unix::{Signal, SignalKind, signal};

@@ -40,7 +40,7 @@ mod envelope;
 mod last_round;
 mod log_view;
 mod propose;
-mod rollback;
+pub(crate) mod rollback;
 mod slow_disk;
 
 pub use action::{Action, Context, Dropped, MessageRefusal, Role};
@@ -48,8 +48,7 @@ pub use config::{Config, PROPOSAL_BYTES_MAX, ReplicaError};
 pub use envelope::MESSAGE_BYTES_MAX;
 pub use event::Event;
 pub use propose::SNAPSHOT_BYTES_MAX;
-#[doc(hidden)]
-pub use rollback::Rollback;
+use rollback::Rollback;
 
 use std::collections::{BTreeMap, VecDeque};
 

@@ -14,7 +14,7 @@ use dlm_core::deadlock::{
 use dlm_core::{Mode, Owner, SessionId, Tick};
 use glockwork_proto::limits::NAME_BYTES_MAX;
 use glockwork_proto::render::Names;
-use glockwork_views::graph::processes::{DLM, Fact, MAY_CONTINUE, OTHER};
+use glockwork_views::internal::processes::{DLM, Fact, MAY_CONTINUE, OTHER};
 
 use super::programs::Notes;
 use super::waits::{task_of, wait_of};

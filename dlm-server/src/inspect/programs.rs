@@ -8,7 +8,7 @@ use dlm_core::{Owner, ResourceName, SessionId};
 use glockwork_proto::holders::Note;
 use glockwork_proto::{convert, wire};
 use glockwork_views::graph::Object;
-use glockwork_views::graph::processes::Fact;
+use glockwork_views::internal::processes::Fact;
 
 /// The maximum number of paths in a reply, which then stays below the size limit of a graph.
 const PATHS_MAX: usize = 1 << 16;

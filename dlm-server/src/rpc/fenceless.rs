@@ -23,7 +23,8 @@ use tracing::{info, warn};
 
 use super::context::ServiceContext;
 use crate::fence::servers::Servers;
-use crate::machine::{FenceRule, ServerMachine};
+use crate::machine::ServerMachine;
+use crate::machine::internal::FenceRule;
 use crate::runtime::{Handle, Stopping};
 use crate::storage::StorageError;
 use crate::storage::note::{self, FENCING_SERVERS};

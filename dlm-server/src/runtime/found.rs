@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use dlm_core::ServerId;
 use dlm_core::cluster::Command;
-use glockwork_net::tls::TrustedCluster;
+use glockwork_net::internal::TrustedCluster;
 use glockwork_proto::render;
 use tokio::task::JoinSet;
 use tokio::time::timeout;

@@ -24,8 +24,9 @@ use super::server_loop::ServerLoop;
 use super::sessions::SessionOutbox;
 use crate::error::Stopping;
 use crate::limits::FRAMES_QUEUED_MAX;
+use crate::machine::internal::FenceRule;
 use crate::machine::internal::JoinTerms;
-use crate::machine::{FenceRule, Input, OrderId, Ordered, PeerMessage, ServerMachine, StreamId};
+use crate::machine::{Input, OrderId, Ordered, PeerMessage, ServerMachine, StreamId};
 use crate::storage::StorageError;
 
 pub(super) enum Command {

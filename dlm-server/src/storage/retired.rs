@@ -7,7 +7,7 @@ use std::path::Path;
 
 use super::StorageError;
 use super::note::{self, RETIRED};
-use crate::replica::Rollback;
+use crate::machine::internal::Rollback;
 
 /// Retires the storage, and returns the error with which the server stops.
 pub(crate) fn retire(dir: Option<&Path>, rollback: Rollback) -> StorageError {

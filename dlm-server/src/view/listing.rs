@@ -91,7 +91,9 @@ fn fits(pattern: Option<&str>, name: impl FnOnce() -> ResourceName) -> bool {
             name: name(),
         };
         if object.glock().is_none() {
-            object.lockspace.push_str(glockwork_views::ranges::SUFFIX);
+            object
+                .lockspace
+                .push_str(glockwork_views::internal::RANGES_SUFFIX);
         }
         fits_object(pattern, &object)
     })

@@ -13,9 +13,10 @@ use dlm_core::{Mode, ServerId, SessionId};
 use dlm_server::error::ServeError;
 use dlm_server::fence::FenceCommand;
 use dlm_server::founding::FoundingError;
+use dlm_server::internal::is_retired;
 use dlm_server::runtime::{Cluster, Server, force_single};
 use dlm_server::settings::Settings;
-use dlm_server::storage::{EngineStorage, retired};
+use dlm_server::storage::EngineStorage;
 use glockwork_proto::cluster::Answer;
 use glockwork_proto::wire::cluster_client::ClusterClient;
 use glockwork_proto::{render, wire};
@@ -207,7 +208,7 @@ async fn a_server_whose_data_has_gone_back_stops_and_does_not_start_again() {
     assert_eq!(output.status.code(), Some(2));
     assert!(String::from_utf8_lossy(&output.stderr).contains(&text));
     glockwork_testing::wait::until("the storage is closed", || force_single(&copy).is_ok());
-    assert!(!retired::is_retired(&copy));
+    assert!(!is_retired(&copy));
 }
 
 #[tokio::test]

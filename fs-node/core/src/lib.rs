@@ -22,8 +22,7 @@ pub mod kernel_names;
 pub mod kernel_places;
 pub mod kernel_size;
 pub mod limits;
-#[doc(hidden)]
-pub mod mounted_file;
+mod mounted_file;
 #[doc(hidden)]
 pub mod name_cache;
 pub mod order;
@@ -36,4 +35,12 @@ pub mod tenure;
 #[doc(hidden)]
 pub mod fault {
     pub use crate::direct_io::{InodeLock as Held, LockSet as Record, *};
+}
+
+/// What our own packages share beyond the released interface. It may change in any version.
+#[doc(hidden)]
+pub mod internal {
+    pub mod mounted_file {
+        pub use crate::mounted_file::*;
+    }
 }

@@ -15,6 +15,10 @@ mod usage;
 
 pub use device::{Access, Device};
 pub use error::{ReportError, VolumeError};
-#[doc(hidden)]
-pub use usage::KeptOpen;
 pub use usage::{Usage, Use};
+
+/// What our own packages share beyond the released interface. It may change in any version.
+#[doc(hidden)]
+pub mod internal {
+    pub use crate::usage::KeptOpen;
+}

@@ -29,3 +29,9 @@ pub use incoming::{Accepted, ConnectInfo, Incoming};
 pub use listener::{Arrival, Listener, Port};
 pub use socket::Io;
 pub use turns::{Paced, Turns};
+
+/// What our own packages share beyond the released interface. It may change in any version.
+#[doc(hidden)]
+pub mod internal {
+    pub use crate::tls::cluster::TrustedCluster;
+}

@@ -163,6 +163,7 @@ impl ClusterSession {
 
 impl ClusterStatus {
     /// Lists what the operator should attend to on each server, and each injected fault once.
+    #[doc(hidden)]
     #[must_use]
     pub fn warnings(reply: &wire::ClusterStatusReply) -> Vec<String> {
         let (mut lines, mut faults) = (Vec::new(), BTreeSet::new());

@@ -15,17 +15,18 @@
 pub mod duration;
 pub mod events;
 pub mod graph;
+#[doc(hidden)]
+pub mod internal;
 pub mod mounts;
 pub mod names;
 pub mod pattern;
 pub mod protection;
-#[doc(hidden)]
-pub mod ranges;
 pub mod terminal;
 
 mod blocked;
 mod cluster;
 mod coverage;
+mod ranges;
 
 pub use blocked::{Blocked, Named};
 pub use cluster::{ClusterServer, ClusterSession, ClusterStatus, Report, Slots};

@@ -112,6 +112,7 @@ pub async fn overview(servers: &Servers) -> Result<Overview, InspectError> {
 
 impl Overview {
     /// Adds the warnings of the servers that the cluster has not heard from, as far as this machine reaches them.
+    #[doc(hidden)]
     pub async fn ask_absent_servers(&mut self, servers: &Servers) {
         let absent = self
             .status

@@ -51,6 +51,7 @@ pub async fn announce_stall(
 ///
 /// # Errors
 /// [`LockError`].
+#[doc(hidden)]
 pub async fn announce_fault(
     client: &Client,
     lockspace: &str,
@@ -90,6 +91,7 @@ pub async fn find_mounts(
 ///
 /// # Errors
 /// [`InspectError`].
+#[doc(hidden)]
 pub async fn find_faults(servers: &Servers, lockspace: &str) -> Result<Vec<String>, InspectError> {
     let sessions = held(servers, lockspace).await?.into_iter();
     let lines = sessions.filter_map(|((_, name), mut held)| {

@@ -298,6 +298,7 @@ pub(crate) fn exec_with_lines(run: &ExecRun, lines_max: usize) -> String {
 }
 
 /// Formats a table of one program's runs under several policies, and the whole report of each that was not clean.
+#[doc(hidden)]
 #[must_use]
 pub fn exec_comparison(runs: &[ExecRun]) -> String {
     let mut table = Table::new(&[

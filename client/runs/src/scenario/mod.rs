@@ -95,6 +95,7 @@ pub struct Action {
 
 impl Scenario {
     /// Returns the link's other end, if the action with this index applies to only one link of its target.
+    #[doc(hidden)]
     #[must_use]
     pub fn peer(&self, action: usize) -> Option<&Target> {
         self.peers.get(&action)

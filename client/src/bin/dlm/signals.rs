@@ -5,7 +5,7 @@ use std::io;
 use std::process::ExitCode;
 use std::task::Poll;
 
-use dlm_admin::signals::IgnoredSignals;
+use dlm_admin::internal::signals::IgnoredSignals;
 use nix::sys::signal::SigSet;
 use nix::sys::signalfd::{SfdFlags, SignalFd};
 use rustix::process::Signal;

@@ -75,7 +75,7 @@ pub use backlog::STEP_WORK;
 pub use config::{
     ANSWERED_MAX, ASK_AGAIN_US, CALLS_MAX, EVENTS_KEPT_MAX, HELD_BACK_MAX, MachineConfig,
 };
-pub use fence_rule::FenceRule;
+use fence_rule::FenceRule;
 pub use message::{Input, Notice, Output, PeerMessage, Proposal, StreamId};
 pub use message::{OrderId, OrderRefusal, Ordered};
 pub use reply_cache::{HandedLedger, HandedSession};
@@ -86,8 +86,10 @@ pub use streams::StreamStatus;
 #[doc(hidden)]
 pub mod internal {
     pub use super::calls::JoinTerms;
+    pub use super::fence_rule::FenceRule;
     pub use super::silence::{GRACE_US, Inquiry, SILENCE_US_MAX_DEFAULT};
     pub use super::trouble::Trouble;
+    pub use crate::replica::rollback::Rollback;
 }
 
 use std::collections::{BTreeMap, VecDeque};
@@ -251,6 +253,7 @@ impl ServerMachine {
         self.lease_settings.are_inherited = true;
     }
 
+    #[doc(hidden)]
     pub const fn set_fence_rule(&mut self, rule: FenceRule) {
         self.fence_rule = rule;
     }

@@ -53,6 +53,7 @@ impl ServerMachine {
     }
 
     /// Lists the unfenced dead sessions, each with the fence that this server would demand as the leader.
+    #[doc(hidden)]
     pub fn fences_wanted(&self) -> impl Iterator<Item = (SessionId, FenceNeed)> {
         self.fence_rule.wanted(&self.state)
     }

@@ -92,6 +92,7 @@ impl<'a> Transaction<'a> {
     }
 
     /// Leaves this many generations of its resource group unused before each new inode.
+    #[doc(hidden)]
     pub const fn skip_generations(&mut self, count: u32) {
         self.skipped_generations = count;
     }

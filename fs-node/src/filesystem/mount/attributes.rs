@@ -8,8 +8,8 @@ use dlm_locks::glocks::Holder;
 use fs_core::gfs2::Error;
 use fs_core::gfs2::attribute::{self, SetMode};
 use fs_core::gfs2::disk::{Dinode, DinodeFlags};
+use fs_core::internal::mounted_file::{Input, Request, Use};
 use fs_core::kernel_names as names;
-use fs_core::mounted_file::{Input, Request, Use};
 use rustix::fs::IFlags;
 
 use super::daemon::{Call, Daemon};

@@ -12,7 +12,7 @@ use std::sync::Arc;
 use std::sync::mpsc::channel;
 
 use dlm_locks::GlockName;
-use fs_core::mounted_file::{Input, Request, Use};
+use fs_core::internal::mounted_file::{Input, Request, Use};
 
 use super::daemon::Call;
 use super::files::bypasses_cache;

@@ -10,7 +10,7 @@ use std::time::Duration;
 use dlm_locks::State;
 use fs_core::gfs2::disk::DinodeFlags;
 use fs_core::gfs2::namespace::{Content, New};
-use fs_core::mounted_file::{Access, Input, Request, Use};
+use fs_core::internal::mounted_file::{Access, Input, Request, Use};
 
 use super::attributes::Change;
 use super::daemon::{Call, Daemon};

@@ -11,8 +11,8 @@ use std::sync::{Arc, LazyLock, Mutex, MutexGuard};
 use std::time::{Duration, Instant};
 
 use fs_core::gfs2::disk::{Dinode, FileType, Inum};
+use fs_core::internal::mounted_file::MountedFile;
 use fs_core::kernel_places::Input::Forgotten;
-use fs_core::mounted_file::MountedFile;
 
 use super::buffers::DirtyPages;
 use super::caller::{Caller, OwnThread, is_running};

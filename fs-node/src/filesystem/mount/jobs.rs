@@ -6,7 +6,7 @@ use std::sync::Once;
 
 use dlm_locks::Owner;
 use fs_core::gfs2::disk::Dinode;
-use fs_core::mounted_file::{self as file, Refusal, Request, Route};
+use fs_core::internal::mounted_file::{self as file, Refusal, Request, Route};
 
 use super::caller::Caller;
 use super::daemon::{Call, Daemon};

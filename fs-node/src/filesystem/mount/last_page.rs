@@ -1,7 +1,7 @@
 //! Takes a write's bytes from the writer's memory, if the kernel may have zeroed them before it sent them.
 //!
 //! Since Linux 6.17, the write-back of a file's last page zeroes the bytes that a concurrent write has copied behind
-//! the end. The file's state machine knows which bytes are *exposed* to that ([`fs_core::mounted_file::LastPage`]).
+//! the end. The file's state machine knows which bytes are *exposed* to that ([`fs_core::internal::mounted_file::LastPage`]).
 
 use std::ops::Range;
 use std::sync::Once;
@@ -9,7 +9,7 @@ use std::sync::mpsc::channel;
 use std::thread;
 use std::time::{Duration, Instant};
 
-use fs_core::mounted_file::{Exposed, Zeroing};
+use fs_core::internal::mounted_file::{Exposed, Zeroing};
 
 use super::daemon::{ASLEEP_MAX, Daemon, poll_until};
 use super::inodes::Inode;

@@ -1,4 +1,4 @@
-//! Steps each file's state machine, [`fs_core::mounted_file`], and hands its outputs to the code that carries them out.
+//! Steps each file's state machine, [`fs_core::internal::mounted_file`], and hands its outputs to the code that carries them out.
 //!
 //! The machine decides all about the file's pages and size in the kernel, and its module defines the terms. It knows a
 //! request only by an id, so the daemon keeps the request's bytes and reply meanwhile, as a [`Job`].
@@ -10,9 +10,9 @@ use std::thread::sleep;
 use std::time::Duration;
 
 use dlm_locks::GlockName;
+use fs_core::internal::mounted_file::{Input, Moment, Output, Request, Zeroing};
 use fs_core::kernel_cache::Purpose;
 use fs_core::kernel_size::Timing;
-use fs_core::mounted_file::{Input, Moment, Output, Request, Zeroing};
 
 use super::caller::Caller;
 use super::daemon::Daemon;

@@ -56,8 +56,8 @@ use std::time::{Duration, Instant};
 use std::{io, thread};
 
 use dlm_locks::internal::is_expired;
+use fs_core::internal::mounted_file::Input;
 use fs_core::kernel_names;
-use fs_core::mounted_file::Input;
 use tokio::time::timeout;
 
 pub use self::counters::MountCounters;

@@ -12,7 +12,8 @@ use fs_core::gfs2::directory::{self, Listed};
 use fs_core::gfs2::disk::{Dinode, Inum};
 use fs_core::gfs2::limits::NAME_BYTES_MAX;
 use fs_core::gfs2::namespace::{New, RenameMode};
-use fs_core::{kernel_names, kernel_places, mounted_file};
+use fs_core::internal::mounted_file;
+use fs_core::{kernel_names, kernel_places};
 
 use super::caller::Caller;
 use super::daemon::{Call, Daemon};

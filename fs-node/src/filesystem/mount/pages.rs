@@ -13,9 +13,9 @@ use std::time::Instant;
 
 use dlm_locks::glocks::{Description, User};
 use dlm_locks::{GlockName, HolderFlags, Owner, State};
+use fs_core::internal::mounted_file::Input;
 use fs_core::kernel_cache::Purpose;
 use fs_core::kernel_names;
-use fs_core::mounted_file::Input;
 
 use super::caller::OwnThread;
 use super::daemon::{ASLEEP_MAX, Daemon, POLL_INTERVAL};

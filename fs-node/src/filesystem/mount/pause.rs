@@ -20,7 +20,7 @@ use std::thread::sleep;
 use std::time::{Duration, Instant};
 
 use dlm_locks::Lease;
-use fs_core::mounted_file::Input;
+use fs_core::internal::mounted_file::Input;
 
 use super::daemon::Daemon;
 use super::inodes::{EIO, Errno};

@@ -5,7 +5,7 @@ use std::collections::{HashMap, HashSet};
 use std::fs;
 use std::iter::successors;
 
-use dlm_admin::graph::processes::{DLM, Fact, OTHER, SINGLE};
+use dlm_admin::internal::processes::{DLM, Fact, OTHER, SINGLE};
 use dlm_locks::glocks::Description;
 
 use super::caller::{Status, proc_file, program_of};

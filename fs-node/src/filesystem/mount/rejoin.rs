@@ -10,7 +10,7 @@
 use std::io;
 use std::sync::Arc;
 
-use fs_core::mounted_file::Input;
+use fs_core::internal::mounted_file::Input;
 
 use super::caller::{Caller, program_of};
 use super::daemon::Daemon;

@@ -6,8 +6,8 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use dlm_locks::Owner;
+use fs_core::internal::mounted_file::{Contents, Exposed, Input, Output, Plan};
 use fs_core::kernel_cache::Patch;
-use fs_core::mounted_file::{Contents, Exposed, Input, Output, Plan};
 
 use super::daemon::Daemon;
 use super::fuse::readers::resume_reading;

@@ -7,7 +7,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use dlm_locks::State;
-use fs_core::mounted_file::Request;
+use fs_core::internal::mounted_file::Request;
 use rustix::fs::{fstatfs, syncfs};
 
 use super::daemon::{Daemon, poll_until};

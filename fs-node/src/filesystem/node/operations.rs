@@ -25,6 +25,7 @@ impl Task {
     }
 
     /// Returns the volume's block size, which is the unit of [`Dinode::blocks`].
+    #[doc(hidden)]
     #[must_use]
     pub fn block_bytes(&self) -> u64 {
         1 << self.filesystem().block_shift()

@@ -11,7 +11,7 @@ use std::time::Duration;
 use dlm_admin::vouching::{self, Record, Writer};
 use dlm_locks::internal::Attest;
 use dlm_locks::{Client, ConnectOptions, Guard};
-use glockwork_volume::KeptOpen;
+use glockwork_volume::internal::KeptOpen;
 use tokio::runtime::Runtime;
 use tokio::task::{AbortHandle, spawn_blocking};
 use tokio::time::sleep;

@@ -125,6 +125,7 @@ impl Material {
         &self.pem[file as usize]
     }
 
+    #[doc(hidden)]
     #[must_use]
     pub const fn cluster(&self) -> TrustedCluster {
         self.cluster

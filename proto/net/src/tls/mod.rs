@@ -6,7 +6,7 @@
 
 pub(crate) mod any_name;
 pub(crate) mod cause;
-mod cluster;
+pub(crate) mod cluster;
 mod error;
 mod expiry;
 mod material;
@@ -23,7 +23,7 @@ use tokio::sync::{Mutex, watch};
 use tokio::task::spawn_blocking;
 use tokio::time::timeout;
 
-pub use cluster::TrustedCluster;
+use cluster::TrustedCluster;
 pub use error::{TlsError, TlsFile, TlsWhy};
 pub use expiry::Expiry;
 pub use material::Material;
@@ -144,6 +144,7 @@ impl Credentials {
     }
 
     /// Checks the files for changes, and returns the current material.
+    #[doc(hidden)]
     pub async fn fresh(&self) -> Arc<Material> {
         // A read that takes longer still counts for later connections.
         let _ = timeout(READ_WAIT_MAX, self.renew(false)).await;

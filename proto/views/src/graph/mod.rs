@@ -16,8 +16,7 @@ pub mod filter;
 pub mod json;
 pub mod nesting;
 pub mod part;
-#[doc(hidden)]
-pub mod processes;
+pub(crate) mod processes;
 pub mod svg;
 pub mod text;
 
@@ -62,6 +61,7 @@ impl GraphSnapshot {
     }
 
     /// Returns the cycles that are only [suspected](Cycle::is_suspected).
+    #[doc(hidden)]
     pub fn suspected(&self) -> impl Iterator<Item = usize> {
         self.rings()
             .enumerate()
@@ -107,6 +107,7 @@ pub struct Cycle {
 
 impl Cycle {
     /// Returns whether a thread or a process outside the cycle may end it.
+    #[doc(hidden)]
     #[must_use]
     pub fn is_suspected(&self) -> bool {
         self.edges

@@ -5,7 +5,8 @@
 
 use std::sync::Arc;
 
-use fs_core::{kernel_names, kernel_size, mounted_file};
+use fs_core::internal::mounted_file;
+use fs_core::{kernel_names, kernel_size};
 use fuser::{FileHandle, INodeNo, LockOwner, ReplyAttr, ReplyEmpty, Request};
 
 use super::answers::Answer;

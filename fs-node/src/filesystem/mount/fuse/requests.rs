@@ -22,7 +22,7 @@ use std::time::SystemTime;
 use fs_core::gfs2::attribute::SetMode;
 use fs_core::gfs2::disk::StatfsChange;
 use fs_core::gfs2::namespace::{Content, New, RenameMode};
-use fs_core::mounted_file as file;
+use fs_core::internal::mounted_file as file;
 use fuser::{
     BsdFileFlags, FileHandle, FopenFlags, INodeNo, InitFlags, IoctlFlags, KernelConfig, LockOwner,
     OpenFlags, Owner, PollEvents, PollFlags, PollNotifier, RenameFlags, ReplyAttr, ReplyCreate,

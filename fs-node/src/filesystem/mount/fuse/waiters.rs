@@ -10,7 +10,7 @@ use std::marker::PhantomData;
 use std::sync::{Arc, Mutex};
 
 use dlm_locks::Lease;
-use fs_core::mounted_file::Input;
+use fs_core::internal::mounted_file::Input;
 use fuser::ReplyWrite;
 
 use super::answers::{Answer, Refuse};

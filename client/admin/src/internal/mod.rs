@@ -1,0 +1,5 @@
+//! What our own packages share beyond the released interface. It may change in any version.
+
+pub mod signals;
+
+pub use glockwork_views::internal::*;
