@@ -1,6 +1,7 @@
 //! The command line of `dlm bench`.
 
 use clap::Args;
+use dlm_admin::internal::whole::seconds;
 
 use crate::peers;
 use crate::scenario::Scenario;
@@ -39,7 +40,7 @@ pub struct BenchArguments {
     #[arg(long, value_name = "N", default_value_t = 64, value_parser = clap::value_parser!(u64).range(1..=CLIENTS_MAX))]
     pub(crate) clients: u64,
     /// How long each turn of a scenario takes
-    #[arg(long, value_name = "S", default_value_t = 2, value_parser = clap::value_parser!(u64).range(1..=3600))]
+    #[arg(long, value_name = "S", default_value_t = 2, value_parser = seconds(1..=3600_u64))]
     pub(crate) seconds: u64,
     /// Turns per scenario
     #[arg(long, value_name = "N", default_value_t = 5, value_parser = clap::value_parser!(u64).range(1..=1000))]

@@ -5,9 +5,11 @@ use std::path::PathBuf;
 
 use clap::builder::NonEmptyStringValueParser;
 use clap::{Args, Subcommand};
+use dlm_admin::internal::whole::seconds;
 use dlm_admin::nodes::{Group, Policy};
 use glockwork_net::size::bytes;
 use glockwork_runs::Settings;
+use glockwork_runs::limits::RUN_SECONDS_MAX;
 
 use crate::policies::Choice;
 
@@ -43,7 +45,7 @@ pub struct WorkloadArguments {
     group: Option<Group>,
 
     /// Duration of the run [default: 10]
-    #[arg(long, value_name = "S")]
+    #[arg(long, value_name = "S", value_parser = seconds(1..=RUN_SECONDS_MAX))]
     seconds: Option<u64>,
 
     /// Tasks on each node [default: 2]

@@ -130,17 +130,12 @@ impl Reader<'_> {
             self.found.servers = patterns(name, value)?;
             self.found.servers_at = Some(self.source(at));
         } else if name == SESSION_LEASE_MS_MAX {
-            let lease_ms = value::lease_ms(&strings(name, Kind::Number, value)?[0])?;
+            let lease_ms = value::lease_ms(&strings(name, Kind::Duration, value)?[0])?;
             self.found
                 .limits_ms
                 .insert(SESSION_LEASE_MS_MAX, (lease_ms, self.source(at)));
         } else if name == SESSION_SILENCE_MS_MAX {
-            let text = &strings(name, Kind::Number, value)?[0];
-            let ms = if text == "0" {
-                0
-            } else {
-                value::lease_ms(text)?
-            };
+            let ms = value::silence_ms(&strings(name, Kind::Duration, value)?[0])?;
             self.found
                 .limits_ms
                 .insert(SESSION_SILENCE_MS_MAX, (ms, self.source(at)));
@@ -315,7 +310,10 @@ fn rule_part(
 fn strings(name: &str, kind: Kind, value: &DeValue<'_>) -> Result<Vec<String>, String> {
     let strings = match (kind, value) {
         (Kind::Text, DeValue::String(text)) => Some(vec![text.to_string()]),
-        (Kind::Number, DeValue::Integer(number)) => Some(vec![number.to_string()]),
+        (Kind::Number | Kind::Duration, DeValue::Integer(number)) => Some(vec![number.to_string()]),
+        (Kind::Duration, DeValue::String(text)) if text.ends_with(char::is_alphabetic) => {
+            Some(vec![text.to_string()])
+        }
         (Kind::Switch, DeValue::Boolean(switch)) => Some(vec![switch.to_string()]),
         (Kind::List, DeValue::Array(items)) => {
             let items = items.iter().map(|item| item.get_ref().as_str());
@@ -326,6 +324,7 @@ fn strings(name: &str, kind: Kind, value: &DeValue<'_>) -> Result<Vec<String>, S
     let wanted = match kind {
         Kind::Text => "a quoted string",
         Kind::Number => "a number",
+        Kind::Duration => "a number, or a string with a unit such as \"5s\"",
         Kind::Switch => "true or false",
         Kind::List => "a list of strings, such as [\"a\", \"b\"]",
     };
@@ -493,6 +492,7 @@ mod tests {
                 .map(|it| it.0)
         };
         assert_eq!(limit("session-lease-ms-max = 9000"), Some(9000));
+        assert_eq!(limit("session-lease-ms-max = '9s'"), Some(9000));
         for bad in ["session-lease-ms-max = 0", "session-lease-ms-max = '9'"] {
             assert_eq!((limit(bad), parse("f", bad).mistakes.len()), (None, 1));
         }

@@ -98,11 +98,11 @@ settings! {
 
     /// How long a session lives without a keepalive [default: 5000].
     #[arg(value_name = "MS", help_heading = "Cluster")]
-    session_lease_ms: Option<String> => SessionLeaseMs = 8, "session-lease-ms", Number;
+    session_lease_ms: Option<String> => SessionLeaseMs = 8, "session-lease-ms", Duration;
 
     /// How long a server keeps serving without renewing its lease [default: 350].
     #[arg(value_name = "MS", help_heading = "Cluster")]
-    server_lease_ms: Option<String> => ServerLeaseMs = 9, "server-lease-ms", Number;
+    server_lease_ms: Option<String> => ServerLeaseMs = 9, "server-lease-ms", Duration;
 
     /// Run this command before a dead session's locks are granted to others. It must ensure that the session's node can
     /// no longer write.
@@ -111,7 +111,7 @@ settings! {
 
     /// Time out the fence command after this many seconds [default: 60].
     #[arg(value_name = "SECONDS", help_heading = "Dead sessions")]
-    fence_seconds: Option<String> => FenceSeconds = 7, "fence-seconds", Number;
+    fence_seconds: Option<String> => FenceSeconds = 7, "fence-seconds", Duration;
 
     /// Present this certificate, followed by any intermediate certificates (PEM).
     #[arg(value_name = "FILE", help_heading = "Security")]
@@ -155,6 +155,8 @@ settings! {
 pub(super) enum Kind {
     Text,
     Number,
+    /// A number in the unit that the name gives, or a string with its own unit.
+    Duration,
     Switch,
     /// Strings, which the environment separates with commas.
     List,

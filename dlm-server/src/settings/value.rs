@@ -9,6 +9,7 @@ use std::path::{Path, PathBuf};
 use dlm_core::ServerId;
 use dlm_core::cluster::Endpoint;
 use glockwork_net::address;
+use glockwork_views::internal::whole::{milliseconds, seconds};
 
 use super::durations::LEASE_MS_MAX;
 
@@ -105,16 +106,19 @@ pub(super) fn switch(text: &str) -> Result<bool, String> {
 }
 
 pub(super) fn fence_seconds(text: &str) -> Result<u64, String> {
-    count(text, "seconds", FENCE_SECONDS_MAX)
+    seconds(1..=FENCE_SECONDS_MAX)(text).map_err(|advice| invalid(text, &advice))
 }
 
 pub(super) fn lease_ms(text: &str) -> Result<u64, String> {
-    count(text, "milliseconds", LEASE_MS_MAX)
+    milliseconds(1..=LEASE_MS_MAX)(text).map_err(|advice| invalid(text, &advice))
 }
 
-fn count(text: &str, unit: &str, max: u64) -> Result<u64, String> {
-    let number = text.parse().ok().filter(|n| (1..=max).contains(n));
-    number.ok_or_else(|| format!("\"{text}\" is not a number of {unit} from 1 to {max}"))
+pub(super) fn silence_ms(text: &str) -> Result<u64, String> {
+    milliseconds(0..=LEASE_MS_MAX)(text).map_err(|advice| invalid(text, &advice))
+}
+
+fn invalid(text: &str, advice: &str) -> String {
+    format!("\"{text}\" is invalid; {advice}")
 }
 
 pub(super) fn log_format(text: &str) -> Result<LogFormat, String> {
@@ -286,11 +290,12 @@ mod tests {
 
     #[test]
     fn numbers_have_bounds() {
-        for bad in ["0", "-5", "1.5", "86401", "99999999999999999999", "5s", ""] {
+        for bad in ["0", "-5", "1.5", "86401", "99999999999999999999", "5ms", ""] {
             assert!(fence_seconds(bad).is_err(), "{bad}");
         }
         assert!(lease_ms("0").is_err() && lease_ms("3600001").is_err());
         assert_eq!(lease_ms("3600000"), Ok(3_600_000));
+        assert_eq!((lease_ms("5s"), fence_seconds("2m")), (Ok(5000), Ok(120)));
         assert!(switch("yes").is_err());
     }
 }

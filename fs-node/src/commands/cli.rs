@@ -5,11 +5,13 @@ use std::net::SocketAddr;
 use std::path::PathBuf;
 
 use clap::{Args, Parser, Subcommand, ValueEnum};
+use dlm_admin::internal::whole::{milliseconds, seconds};
 use dlm_locks::Servers;
 use fs_node::node::Sharing;
 use fs_node::{Policy, QuotaMode};
 use glockwork_manual::{CompletionsArguments, ManualArguments};
 use glockwork_volume::inspect::Inspect;
+use glockwork_volume::internal::mebibytes;
 use glockwork_volume::mkfs::Uuid;
 use glockwork_volume::mkfs::{Mkfs, Size};
 use glockwork_volume::quotacheck::Quotacheck;
@@ -108,7 +110,8 @@ fn seconds_or_forever(text: &str) -> Result<u32, &'static str> {
     match text {
         // That is 136 years.
         "forever" => Ok(u32::MAX),
-        _ => text.parse().map_err(|_| "give whole seconds, or forever"),
+        _ => seconds(0..=u32::MAX)(text)
+            .map_err(|_| "give whole seconds, written like 10, 10s or 2m, or forever"),
     }
 }
 
@@ -179,7 +182,7 @@ pub(crate) struct AddJournalsArgs {
     #[arg(short, long, default_value_t = 1, value_name = "N", value_parser = count::<1, 1023>)]
     pub(crate) journals: usize,
     /// Size of each new journal in MiB [default: that of an existing one]
-    #[arg(short = 'J', long, value_name = "MIB", value_parser = clap::value_parser!(u32).range(8..=1024))]
+    #[arg(short = 'J', long, value_name = "MIB", value_parser = journal_mebibytes)]
     pub(crate) journal_size: Option<u32>,
     #[command(flatten)]
     pub(crate) volume: GrowthArgs,
@@ -204,7 +207,7 @@ pub(crate) struct DemoArgs {
     #[arg(long, default_value_t = 3, value_name = "N", value_parser = count::<2, NODES_MAX>)]
     pub(crate) nodes: usize,
     /// Duration of each policy's main run, in seconds
-    #[arg(long, default_value_t = 3, value_name = "S", value_parser = clap::value_parser!(u64).range(1..=86_400))]
+    #[arg(long, default_value_t = 3, value_name = "S", value_parser = seconds(1..=86_400_u64))]
     pub(crate) seconds: u64,
     /// Run these policies: block, nofault, try-cycle, ordered [default: all]
     #[arg(long, value_name = "POLICY", value_delimiter = ',')]
@@ -232,7 +235,7 @@ pub(crate) struct DemoArgs {
     #[arg(long)]
     pub(crate) json: bool,
     /// Use a fixed minimum hold time for glocks [default: adaptive, starting at 2 ms]
-    #[arg(long, value_name = "MS", value_parser = clap::value_parser!(u64).range(0..=10_000))]
+    #[arg(long, value_name = "MS", value_parser = milliseconds(0..=10_000))]
     pub(crate) hold_ms: Option<u64>,
     #[command(flatten)]
     pub(crate) cluster: ClusterArgs,
@@ -268,7 +271,7 @@ pub(crate) struct ExecArgs {
     #[arg(long, env = "GLOCKWORK_QUOTA", value_name = "MODE", default_value_t = QuotaMode::Off)]
     pub(crate) quota: QuotaMode,
     /// Use a fixed minimum hold time for glocks [default: adaptive, starting at 2 ms]
-    #[arg(long, value_name = "MS", value_parser = clap::value_parser!(u64).range(0..=10_000))]
+    #[arg(long, value_name = "MS", value_parser = milliseconds(0..=10_000))]
     pub(crate) hold_ms: Option<u64>,
     #[command(flatten)]
     pub(crate) tls: TlsArgs,
@@ -356,7 +359,7 @@ pub(crate) struct MountArgs {
     pub(crate) pause_max: u32,
     /// Ask for a lease of this many seconds instead of the servers' shorter default. The node then outlasts a longer
     /// outage of its own, and the others wait longer if it dies
-    #[arg(long, value_name = "S", value_parser = clap::value_parser!(u32).range(1..), conflicts_with_all = ["alone", "read_only"])]
+    #[arg(long, value_name = "S", value_parser = seconds(1..=u32::MAX), conflicts_with_all = ["alone", "read_only"])]
     pub(crate) lease: Option<u32>,
     /// If the cluster declares the node dead, join again. If it has lost changes, a new mount replaces this one, and
     /// programs see a crash. A program that locks by creating a file may not notice that it has lost that lock
@@ -491,7 +494,7 @@ pub(crate) struct UmountArgs {
 #[derive(Debug, Args)]
 pub(crate) struct FreezeArgs {
     /// Thaw after this many seconds at the latest, including the time that the nodes take to freeze
-    #[arg(long, value_name = "S", default_value_t = 60, value_parser = clap::value_parser!(u32).range(1..=86_400))]
+    #[arg(long, value_name = "S", default_value_t = 60, value_parser = seconds(1..=86_400_u32))]
     pub(crate) timeout: u32,
     #[command(flatten)]
     pub(crate) frozen: FrozenArgs,
@@ -563,7 +566,7 @@ pub(crate) struct NodeArgs {
     pub(crate) quota: QuotaMode,
     /// Use a fixed minimum hold time for glocks [default: adaptive, starting at 2 ms; 10 ms for the pages of a mount,
     /// and for a directory that it keeps changing]
-    #[arg(long, value_name = "MS", value_parser = clap::value_parser!(u64).range(0..=10_000))]
+    #[arg(long, value_name = "MS", value_parser = milliseconds(0..=10_000))]
     pub(crate) hold_ms: Option<u64>,
     /// Export spans to this OTLP/gRPC collector, such as http://127.0.0.1:4317. A trace covers a page fault and its
     /// glock, and also the grant if the lock server exports spans too
@@ -656,6 +659,11 @@ fn volume_bytes(text: &str) -> Result<u64, &'static str> {
     }
 }
 
+fn journal_mebibytes(text: &str) -> Result<u32, &'static str> {
+    let size = Some(mebibytes(text)?).filter(|size| (8..=1024).contains(size));
+    size.ok_or("give 8m to 1g")
+}
+
 /// Parses the size of an I/O: whole pages, 4 KiB to 4 MiB.
 fn io_bytes(text: &str) -> Result<usize, String> {
     let bytes = glockwork_net::size::bytes(text)?;
@@ -694,6 +702,32 @@ mod tests {
             [("GLOCKWORK_QUOTAS", "GLOCKWORK_QUOTA".into())]
         );
         assert!(endpoint("node1").is_err() && endpoint("a:1,b:1").is_err());
+    }
+
+    #[test]
+    fn durations_and_sizes_take_units() {
+        let parsed = |line: &str| {
+            let words = ["fs-node"].into_iter().chain(line.split(' '));
+            format!("{:?}", Cli::try_parse_from(words).unwrap())
+        };
+        for (flag, with_unit, bare) in [
+            ("mount v d --lease", "10s", "10"),
+            ("mount v d --wait", "2m", "120"),
+            ("mount v d --pause-max", "1h", "3600"),
+            ("mount v d --hold-ms", "1s", "1000"),
+            ("freeze v --timeout", "30s", "30"),
+            ("vouch --wait", "5s", "5"),
+            ("demo --seconds", "1m", "60"),
+            ("bench --turn-ms", "0.5s", "500"),
+            ("add-journals v -J", "1g", "1024"),
+            ("mkfs v -J", "32m", "32"),
+            ("mkfs v -c", "2MiB", "2"),
+            ("mkfs v -r", "1G", "1024"),
+            ("mkfs v -b", "2k", "2048"),
+        ] {
+            let [with_unit, bare] = [with_unit, bare].map(|it| parsed(&format!("{flag} {it}")));
+            assert_eq!(with_unit, bare);
+        }
     }
 
     #[test]

@@ -20,5 +20,6 @@ pub use usage::{Usage, Use};
 /// What our own packages share beyond the released interface. It may change in any version.
 #[doc(hidden)]
 pub mod internal {
+    pub use crate::mkfs::arguments::mebibytes;
     pub use crate::usage::KeptOpen;
 }

@@ -1,6 +1,6 @@
 //! Parses sizes on command lines.
 
-/// Parses a number of bytes: digits, and `k`, `m` or `g` for powers of 1024.
+/// Parses a number of bytes: digits, and `k`, `m`, `g` or `t` for powers of 1024.
 ///
 /// # Errors
 /// One line that describes a valid size.
@@ -11,8 +11,11 @@ pub fn bytes(text: &str) -> Result<u64, String> {
         "k" | "kib" => 10,
         "m" | "mib" => 20,
         "g" | "gib" => 30,
+        "t" | "tib" => 40,
         _ => {
-            return Err("a size is a number with k, m or g for powers of 1024, such as 32k".into());
+            return Err(
+                "a size is a number with k, m, g or t for powers of 1024, such as 32k".into(),
+            );
         }
     };
     let number: u64 = digits
@@ -32,6 +35,7 @@ mod tests {
         assert_eq!(bytes("512"), Ok(512));
         assert_eq!(bytes("32k"), Ok(32 << 10));
         assert_eq!(bytes("1MiB"), Ok(1 << 20));
+        assert_eq!(bytes("2T"), Ok(2 << 40));
         assert!(bytes("k").is_err() && bytes("-1").is_err() && bytes("").is_err());
         assert!(bytes("99999999999g").is_err());
     }

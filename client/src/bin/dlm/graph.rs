@@ -109,11 +109,12 @@ fn incomplete(why: impl Display) -> String {
 const CLEAR: &str = "\u{1b}[H\u{1b}[2J\u{1b}[3J";
 
 fn seconds(text: &str) -> Result<Duration, String> {
-    let seconds: Option<f64> = text.parse().ok();
+    let with_unit = || Some(duration::parse(text).ok()?.as_secs_f64());
+    let seconds = text.parse().ok().or_else(with_unit);
     let in_range = seconds.filter(|seconds| (0.1..=86_400.0).contains(seconds));
     in_range
         .map(Duration::from_secs_f64)
-        .ok_or_else(|| "give seconds, 0.1 or more".into())
+        .ok_or_else(|| "give 100ms to 24h; a bare number counts seconds".into())
 }
 
 pub(crate) async fn run(

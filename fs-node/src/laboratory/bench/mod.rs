@@ -19,6 +19,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::{Args, ValueEnum};
+use dlm_admin::internal::whole::milliseconds;
 use tokio::sync::oneshot;
 
 use self::error::BenchError;
@@ -52,7 +53,7 @@ pub(crate) struct BenchArgs {
     #[arg(long, value_name = "N", default_value_t = 5, value_parser = clap::value_parser!(u64).range(1..=1000))]
     rounds: u64,
     /// Duration of each turn, in milliseconds
-    #[arg(long, value_name = "MS", default_value_t = 250, value_parser = clap::value_parser!(u64).range(1..=3_600_000))]
+    #[arg(long, value_name = "MS", default_value_t = 250, value_parser = milliseconds(1..=3_600_000))]
     turn_ms: u64,
     /// Print one JSON document
     #[arg(long)]

@@ -55,6 +55,20 @@ impl FromStr for Size {
     }
 }
 
+/// Parses a size in which a bare number counts MiB.
+///
+/// # Errors
+/// One line that describes a valid size.
+pub fn mebibytes(text: &str) -> Result<u32, &'static str> {
+    let number = match text.parse() {
+        Ok(Size::Blocks(bare)) => Some(bare),
+        Ok(Size::Bytes(bytes)) if bytes.is_multiple_of(1 << 20) => Some(bytes >> 20),
+        _ => None,
+    };
+    let number = number.and_then(|number| number.try_into().ok());
+    number.ok_or("give whole MiB, written like 64, 64m or 1g")
+}
+
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Uuid(pub [u8; 16]);
 

@@ -1,6 +1,6 @@
 //! `fs-node mkfs`: makes a volume, as `mkfs.gfs2` does.
 
-mod arguments;
+pub(crate) mod arguments;
 mod blkid;
 mod content;
 mod error;
@@ -20,7 +20,7 @@ pub use report::Report;
 
 use crate::inspect::write_json;
 use crate::replay::now;
-use arguments::{Alignment, apply_extended};
+use arguments::{Alignment, apply_extended, mebibytes};
 use target::Target;
 
 /// Create a gfs2 volume
@@ -39,13 +39,13 @@ pub struct Mkfs {
     #[arg(short, value_name = "N", default_value_t = 1)]
     pub journals: u32,
     /// Size of each journal in MiB, 8 to 1024 [default: depends on the volume's size]
-    #[arg(short = 'J', value_name = "MIB")]
+    #[arg(short = 'J', value_name = "MIB", value_parser = mebibytes)]
     pub journal_size: Option<u32>,
     /// Size of each node's quota change file in MiB, 1 to 64
-    #[arg(short = 'c', value_name = "MIB", default_value_t = 1)]
+    #[arg(short = 'c', value_name = "MIB", value_parser = mebibytes, default_value_t = 1)]
     pub quota_change_size: u32,
     /// Approximate size of a resource group in MiB, 32 to 2048
-    #[arg(short = 'r', value_name = "MIB", default_value_t = 256)]
+    #[arg(short = 'r', value_name = "MIB", value_parser = mebibytes, default_value_t = 256)]
     pub group_size: u32,
     /// Default locking protocol: lock_dlm, or lock_nolock for a single node
     #[arg(short = 'p', value_name = "PROTOCOL", default_value = "lock_dlm")]
@@ -78,7 +78,10 @@ pub struct Mkfs {
 }
 
 fn geometry(text: &str) -> Result<Geometry, String> {
-    let bytes = text.parse().ok();
+    let bytes = match text.parse() {
+        Ok(Size::Blocks(bytes) | Size::Bytes(bytes)) => bytes.try_into().ok(),
+        Err(_) => None,
+    };
     let geometry = bytes.and_then(Geometry::new);
     geometry.ok_or_else(|| "a block must have 512, 1024, 2048 or 4096 bytes".into())
 }

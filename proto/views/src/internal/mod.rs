@@ -1,5 +1,7 @@
 //! What our own packages share beyond the released interface. It may change in any version.
 
+pub mod whole;
+
 pub use crate::ranges::SUFFIX as RANGES_SUFFIX;
 
 pub mod processes {
