@@ -24,9 +24,13 @@ pub fn parse<T: Parser>() -> T {
 /// Parses `words` as [`parse`] parses the command line. The first word is the program's name.
 #[must_use]
 pub fn parse_from<T: Parser>(words: Vec<OsString>) -> T {
+    parse_as(T::command(), words)
+}
+
+pub(crate) fn parse_as<T: Parser>(command: Command, words: Vec<OsString>) -> T {
     let settings = machine::settings();
     let defaults = settings.as_ref().cloned().unwrap_or_default();
-    let mut command = with_defaults(T::command(), &defaults);
+    let mut command = with_defaults(command, &defaults);
     let matches = command.try_get_matches_from_mut(words);
     let mut matches = matches.unwrap_or_else(|error| error.exit());
     // `dlm cluster` must run despite a broken settings file, because it repairs that file.

@@ -5,6 +5,7 @@ use std::net::SocketAddr;
 use std::path::PathBuf;
 
 use clap::{Args, Parser, Subcommand, ValueEnum};
+use dlm_admin::internal::help::Group;
 use dlm_admin::internal::whole::{milliseconds, seconds};
 use dlm_locks::Servers;
 use fs_node::node::Sharing;
@@ -23,9 +24,34 @@ use crate::laboratory::workload::layout::{
     FILES_MAX, IO_PAGES_MAX, NODES_MAX, PAGE_BYTES, TASKS_MAX,
 };
 
-/// A cluster-filesystem node.
+pub(crate) const GROUPS: [Group; 3] = [
+    (
+        "Everyday commands",
+        &["add", "remove", "mount", "umount", "mkfs"],
+    ),
+    (
+        "Maintenance commands",
+        &[
+            "grow",
+            "add-journals",
+            "freeze",
+            "thaw",
+            "reservations",
+            "inspect",
+            "replay",
+            "quotacheck",
+            "vouch",
+        ],
+    ),
+    (
+        "Direct I/O commands",
+        &["demo", "exec", "run", "workload", "bench"],
+    ),
+];
+
+/// Share a gfs2 volume between machines, and try the policies for direct I/O on mapped files.
 #[derive(Debug, Parser)]
-#[command(name = "fs-node", version = glockwork_manual::VERSION, about, after_long_help = examples::NODE)]
+#[command(name = "fs-node", version = glockwork_manual::VERSION, after_long_help = examples::NODE)]
 pub(crate) struct Cli {
     /// What to do.
     #[command(subcommand)]

@@ -14,6 +14,7 @@ use std::io;
 use std::path::PathBuf;
 
 pub use self::page::{COMMAND, DIRECTORY, Page, ReferenceError};
+pub use self::programs::commands;
 
 /// Renders all pages in memory.
 pub fn pages() -> Result<Vec<Page>, ReferenceError> {

@@ -130,10 +130,16 @@ fn ask(path: &Path, command: &str, arguments: &[&str]) -> Result<String, Referen
 
 /// Returns the subcommands that a help text lists, except `help`. Names are indented by two columns, and their
 /// descriptions by more.
-fn commands(help: &str) -> Vec<String> {
-    let section = help.lines().skip_while(|line| *line != "Commands:").skip(1);
-    let section = section.take_while(|line| line.is_empty() || line.starts_with(' '));
-    section
+#[must_use]
+pub fn commands(help: &str) -> Vec<String> {
+    let mut is_listing = false;
+    let listed = help.lines().filter(|line| {
+        if !line.is_empty() && !line.starts_with(' ') {
+            is_listing = *line == "Commands:" || line.ends_with(" commands:");
+        }
+        is_listing
+    });
+    listed
         .filter_map(|line| line.strip_prefix("  "))
         .filter(|line| !line.starts_with(' '))
         .filter_map(|line| line.split_whitespace().next())
@@ -177,12 +183,14 @@ mod tests {
     use super::commands;
 
     #[test]
-    fn commands_are_found_in_both_forms_of_the_list() {
+    fn commands_are_found_in_all_forms_of_the_list() {
         let short = "It does.\n\nUsage: it <COMMAND>\n\nCommands:\n  lock    Run a thing\n          while locked\n  \
                      unlock  Stop\n  help    Print this\n\nOptions:\n  -h, --help  Print help";
         assert_eq!(commands(short), ["lock", "unlock"]);
         let long = "Commands:\n  lock\n          Run a thing\n\n  unlock\n          Stop\n\nOptions:\n  --all";
         assert_eq!(commands(long), ["lock", "unlock"]);
+        let groups = "Everyday commands:\n  lock  Run\n\nOther commands:\n  unlock  Stop\n\nOptions:\n  --all";
+        assert_eq!(commands(groups), ["lock", "unlock"]);
         assert!(commands("Usage: it\n\nOptions:\n  -h, --help").is_empty());
     }
 }

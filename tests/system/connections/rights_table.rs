@@ -293,13 +293,8 @@ async fn commands(site: &Site) -> BTreeSet<String> {
     while let Some(command) = open.pop() {
         let help = site.command(&format!("dlm {command} -h")).output().await;
         let help = String::from_utf8(help.unwrap().stdout).unwrap();
-        let listed = help.lines().skip_while(|line| *line != "Commands:").skip(1);
-        let names = listed.map_while(|line| line.strip_prefix("  ")?.split(' ').next());
-        open.extend(
-            names
-                .filter(|name| !["", "help"].contains(name))
-                .map(|name| format!("{command} {name}")),
-        );
+        let names = tests::reference::commands(&help);
+        open.extend(names.iter().map(|name| format!("{command} {name}")));
         if !help
             .lines()
             .any(|line| line.starts_with("Usage:") && line.ends_with("<COMMAND>"))

@@ -1,5 +1,7 @@
 //! What our own packages share beyond the released interface. It may change in any version.
 
+#[cfg(feature = "clap")]
+pub mod help;
 pub mod signals;
 
 pub use glockwork_views::internal::*;

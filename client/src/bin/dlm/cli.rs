@@ -4,6 +4,7 @@ use std::path::PathBuf;
 
 use clap::error::ErrorKind;
 use clap::{CommandFactory, Parser, Subcommand};
+use dlm_admin::internal::help::Group;
 use dlm_locks::{ConnectError, DEFAULT_ENDPOINT, Servers, Tls};
 use glockwork_bench::BenchArguments;
 use glockwork_manual::{CompletionsArguments, ManualArguments};
@@ -60,6 +61,31 @@ pub(crate) struct Cli {
     #[command(subcommand)]
     pub(crate) command: Command,
 }
+
+pub(crate) const GROUPS: [Group; 4] = [
+    (
+        "Everyday commands",
+        &["status", "lock", "graph", "top", "cluster"],
+    ),
+    (
+        "Inspection commands",
+        &[
+            "locks",
+            "watch",
+            "history",
+            "sessions",
+            "lockspaces",
+            "caches",
+            "dump",
+            "health",
+        ],
+    ),
+    (
+        "Administration commands",
+        &["node", "fence", "evict", "purge", "server", "agent"],
+    ),
+    ("Test commands", &["workload", "fault", "bench"]),
+];
 
 /// What to do.
 #[derive(Debug, Subcommand)]

@@ -7,7 +7,7 @@ use std::io;
 use std::process::ExitCode;
 
 use clap::CommandFactory;
-use dlm_admin::environment;
+use dlm_admin::internal::help;
 use dlm_locks::Servers;
 
 use crate::cli::{Cli, Command};
@@ -64,7 +64,7 @@ fn main() -> ExitCode {
     {
         return terminal::exec_in_foreground(arguments);
     }
-    let cli: Cli = environment::parse();
+    let cli: Cli = help::parse_from(env::args_os().collect(), &cli::GROUPS);
     match run(&cli, name == lock::KEEPER) {
         Ok(code) => code,
         // The reader, such as `head`, has closed the pipe.
