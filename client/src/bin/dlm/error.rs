@@ -46,6 +46,8 @@ pub(crate) enum CommandError {
     Fence(#[from] AskError),
     #[error(transparent)]
     Health(#[from] HealthError),
+    #[error("{error}; to check only this machine's server, run dlm health {local}")]
+    OtherUnhealthy { error: HealthError, local: String },
     #[error("cannot write to standard output: {0}")]
     Output(io::Error),
     #[error("cannot write to {}: {source}; name another file with --output", path.display())]

@@ -1,10 +1,13 @@
 //! `dlm health`: runs the gRPC health check against lock servers, a node or a container fencer (`dlm fence agent`).
 
+use std::net::{SocketAddr, UdpSocket};
 use std::time::Duration;
 
 use clap::Args;
 use dlm_admin::health;
-use dlm_locks::Servers;
+use dlm_locks::{DEFAULT_ENDPOINT, Servers};
+use tokio::net::lookup_host;
+use tokio::time::timeout;
 
 use crate::error::CommandError;
 use crate::{duration, output, warning};
@@ -34,16 +37,65 @@ pub(crate) async fn run(
     servers: &Servers,
     arguments: &HealthArguments,
 ) -> Result<(), CommandError> {
-    let mut failure = None;
+    let (mut failure, mut results) = (None, Vec::new());
     for endpoint in arguments.at.as_ref().unwrap_or(servers).endpoints() {
         let mut at = Servers::parse(endpoint.as_str())?;
         if let Some(tls) = servers.tls() {
             at = at.with_tls(tls.clone());
         }
-        match health::check(&at, &arguments.service, arguments.timeout).await {
+        let result = health::check(&at, &arguments.service, arguments.timeout).await;
+        results.push((endpoint.as_str(), result.is_ok()));
+        match result {
             Ok(()) => output::write(None, &format!("{at} serves.\n"))?,
             Err(error) => failure.replace(error).iter().for_each(warning::say),
         }
     }
-    failure.map_or(Ok(()), |error| Err(error.into()))
+    let Some(error) = failure else {
+        return Ok(());
+    };
+    let local = match arguments.at {
+        Some(_) => None,
+        None => local_unless_failed(&results, arguments.timeout).await,
+    };
+    Err(match local {
+        Some(local) => CommandError::OtherUnhealthy { error, local },
+        None => error.into(),
+    })
+}
+
+/// Returns the address at which to ask this machine's server, unless that is one of those that have failed.
+async fn local_unless_failed(results: &[(&str, bool)], patience: Duration) -> Option<String> {
+    let mut local = DEFAULT_ENDPOINT;
+    for &(endpoint, serves) in results {
+        let found = timeout(patience, lookup_host(endpoint)).await;
+        if found.into_iter().flatten().flatten().any(is_ours) {
+            local = serves.then_some(endpoint)?;
+        }
+    }
+    Some(local.into())
+}
+
+/// Returns whether this machine has the address. It sends nothing.
+fn is_ours(mut address: SocketAddr) -> bool {
+    address.set_port(0);
+    UdpSocket::bind(address).is_ok()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn the_local_server_is_named_only_if_it_has_not_failed() {
+        // RFC 5737 reserves the second address for examples.
+        let (here, there) = ("127.0.0.1:7000", "192.0.2.1:7170");
+        for (results, named) in [
+            (&[(there, false), (here, true)][..], Some(here)),
+            (&[(there, false)], Some(DEFAULT_ENDPOINT)),
+            (&[(there, false), (here, false)], None),
+        ] {
+            let local = local_unless_failed(results, Duration::from_secs(60)).await;
+            assert_eq!(local.as_deref(), named, "{results:?}");
+        }
+    }
 }
