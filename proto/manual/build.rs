@@ -1,4 +1,4 @@
-//! Adds the commit to the version that the programs print.
+//! Adds the commit to the version that the programs print, and marks a debug build.
 //!
 //! `GLOCKWORK_COMMIT` names the commit. Otherwise an optimized build asks git. A debug build does not, because then
 //! every commit would compile all programs again.
@@ -13,7 +13,10 @@ fn main() {
         .ok()
         .filter(|it| !it.is_empty());
     let suffix = given.or_else(checked_out).map(|it| format!(" ({it})"));
-    let suffix = suffix.unwrap_or_default();
+    let mut suffix = suffix.unwrap_or_default();
+    if env::var("PROFILE").is_ok_and(|profile| profile != "release") {
+        suffix += " (debug build)";
+    }
     println!("cargo::rustc-env=GLOCKWORK_VERSION_SUFFIX={suffix}");
 }
 

@@ -32,6 +32,8 @@ async fn bench(arguments: &[&str]) -> Output {
 pub(crate) fn document(ran: &Output) -> Value {
     let said = String::from_utf8_lossy(&ran.stderr);
     assert!(ran.status.success(), "{said}");
+    let warns = said.contains("from a debug build");
+    assert_eq!(warns, cfg!(debug_assertions), "{said}");
     serde_json::from_slice(&ran.stdout).expect("a document")
 }
 

@@ -176,6 +176,7 @@ async fn run_policies(
     }
     let compares = arguments.compares();
     print(&runs, compares, arguments.json)?;
+    dlm_admin::internal::warn_of_debug_build();
     if !arguments.no_save {
         let scenario = plan.scenario.as_ref();
         let path = if compares {

@@ -8,7 +8,7 @@ use clap_complete::Shell;
 use clap_mangen::Man;
 use clap_mangen::roff::{Roff, bold, roman};
 
-/// The text of `--version`: the release's number, and the commit if the build knew it.
+/// The text of `--version`: the release's number, the commit if the build knew it, and a mark for a debug build.
 pub const VERSION: &str = concat!(env!("CARGO_PKG_VERSION"), env!("GLOCKWORK_VERSION_SUFFIX"));
 
 #[derive(Debug, Args)]

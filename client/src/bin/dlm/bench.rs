@@ -23,6 +23,7 @@ pub(crate) async fn run(
     // A signal drops this future, which kills the servers that the benchmark has started.
     let ended = until_interrupted(async {
         let document = measure(servers, arguments, open).await?;
+        dlm_admin::internal::warn_of_debug_build();
         output::report(arguments.json, &document, || Tables(&document).to_string())
     })
     .await;

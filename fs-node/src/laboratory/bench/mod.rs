@@ -144,6 +144,7 @@ pub(crate) async fn run(args: BenchArgs) -> Result<BenchOutcome, BenchError> {
         return Ok(BenchOutcome::Interrupted);
     };
     let report = report?;
+    dlm_admin::internal::warn_of_debug_build();
     let said = match args.json {
         true => serde_json::to_string(&report).expect("a report is plain data") + "\n",
         false => report.to_string(),

@@ -3,7 +3,18 @@
 pub mod whole;
 
 pub use crate::ranges::SUFFIX as RANGES_SUFFIX;
+use crate::terminal::Stderr;
 
 pub mod processes {
     pub use crate::graph::processes::*;
+}
+
+/// Warns that a benchmark's figures mean little, unless this is the build that we ship.
+pub fn warn_of_debug_build() {
+    if cfg!(debug_assertions) {
+        Stderr::line(
+            "These figures come from a debug build, which is several times slower than the shipped one; build with \
+             --release, or with GLOCKWORK_PROFILE=release for containers.",
+        );
+    }
 }

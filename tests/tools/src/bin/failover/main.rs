@@ -92,6 +92,7 @@ async fn run(cli: Cli) -> bool {
             .inspect_err(|error| eprintln!("failover: {error}"))
             .is_ok();
     }
+    glockwork_views::internal::warn_of_debug_build();
     if let Some(Inner::Sessions(options)) = cli.inner {
         return sessions::run(options).await;
     }
