@@ -4,6 +4,7 @@
 # Variables:
 #   GLOCKWORK_CLUSTER   what the cluster is called: the project, its containers and its network [glockwork]
 #   GLOCKWORK_IMAGE     the image of all programs; if it is missing, Compose builds it [glockwork]
+#   GLOCKWORK_PROFILE   cargo's profile for that build; release takes three times as long, and runs faster [dev]
 #   GLOCKWORK_RUST_IMAGE, GLOCKWORK_BASE_IMAGE   other base images for that build than those in the Dockerfile
 #   GLOCKWORK_NET       the first three numbers of the network's addresses [10.71.70]
 #   GLOCKWORK_PUBLISH   the first three numbers of the addresses at which its ports are published here [127.71.70]
@@ -139,7 +140,7 @@ services:
     build:
       context: ..
       dockerfile: deploy/Dockerfile
-      args: [GLOCKWORK_RUST_IMAGE, GLOCKWORK_BASE_IMAGE]
+      args: [GLOCKWORK_RUST_IMAGE, GLOCKWORK_BASE_IMAGE, "GLOCKWORK_PROFILE=${GLOCKWORK_PROFILE:-dev}"]
     container_name: ${GLOCKWORK_CLUSTER:-glockwork}-mkfs
     user: "0:0"
     restart: "no"

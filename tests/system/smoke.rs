@@ -36,7 +36,7 @@ fn a_cluster_in_containers_starts_survives_faults_and_is_removed() {
 }
 
 /// Has Compose create two containers without their image, and starts neither. The base images are a stand-in, in which
-/// cargo copies `true` and the other build tools are `true`. The variables only keep the names apart from other
+/// cargo copies `true` and most other build tools are `true`. The variables only keep the names apart from other
 /// clusters.
 const BUILD: &str = r#"
 compose() { if docker compose version >/dev/null 2>&1; then docker compose "$@"; else docker-compose "$@"; fi; }
@@ -52,12 +52,19 @@ clean() {
 trap clean EXIT
 trap 'exit 1' TERM
 
-for tool in dlm-server dlm fs-node groupadd useradd install strip; do ln -s /bin/true "$tools/$tool"; done
+for tool in dlm-server dlm fs-node groupadd useradd strip; do ln -s /bin/true "$tools/$tool"; done
+# Only the build stage has a real install; the other one lacks the user.
+printf '#!/bin/sh\n[ "$1" = -d ] || exec real-install "$@"\n' >"$tools/install"
+cp "$(command -v install)" "$tools/real-install"
 # mkdir fails if the build was given the host's target directory.
-echo 'mkdir target target/release && cd /usr/bin && cp dlm-server dlm fs-node "$OLDPWD/target/release"' >"$tools/cargo"
-chmod +x "$tools/cargo"
-set --
-for tool in cargo groupadd useradd install strip; do set -- "$@" --with "$tools/$tool"; done
+cat >"$tools/cargo" <<'END'
+#!/bin/sh -e
+[ -s fs-node/src/lib.rs ] || exec mkdir target target/debug
+cd /usr/bin && cp dlm-server dlm fs-node "$OLDPWD/target/debug"
+END
+chmod +x "$tools/cargo" "$tools/install"
+set -- --with find
+for tool in cargo groupadd useradd install real-install strip; do set -- "$@" --with "$tools/$tool"; done
 deploy/image --from "$tools" "$@" "$name-tools"
 # Every image of the build inherits the label.
 printf 'FROM %s-tools\nLABEL %s=""\n' "$name" "$name" | docker build --tag "$name-base" -
@@ -68,6 +75,11 @@ image=$(docker image inspect --format '{{.Id}}' "$name")
 test "$(docker inspect --format '{{.Image}}' "$name-dlm1" "$name-fence" | uniq)" = "$image"
 # deploy/cluster finds the volumes under these names.
 docker volume inspect "${name}_dlm1"
+
+# The real cargo finds each of the programs' targets in the outline.
+docker build --target outline --build-arg GLOCKWORK_RUST_IMAGE --tag "$name-outline" --file deploy/Dockerfile .
+docker run --rm --pull never --volume "$tools:/out" "$name-outline" cp -r /outline /out
+cargo tree --locked --offline --manifest-path "$tools/outline/Cargo.toml" --depth 0
 "#;
 
 #[test]

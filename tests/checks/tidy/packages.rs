@@ -131,13 +131,18 @@ fn the_product_builds_without_its_laboratory() {
 
 /// With `--no-default-features`, cargo silently skips a program that requires a default feature.
 #[test]
-fn the_images_enable_the_features_that_their_programs_require() {
-    for recipe in ["deploy/Dockerfile", "deploy/image"] {
+fn the_images_and_packages_have_the_features_that_their_programs_require() {
+    for recipe in ["deploy/Dockerfile", "deploy/image", "deploy/packages"] {
+        let text = read(recipe);
+        assert!(
+            text.contains("--no-default-features"),
+            "{recipe} links the server into fs-node"
+        );
         for name in ["dlm-server", "dlm-client", "fs-node"] {
             let manifest = read(&format!("{}Cargo.toml", table()[name].folder));
             assert!(
                 !manifest.contains("required-features")
-                    || read(recipe).contains(&format!("{name}/default")),
+                    || text.contains(&format!("{name}/default")),
                 "{recipe} does not build the program of {name}"
             );
         }
