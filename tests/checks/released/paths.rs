@@ -1,4 +1,5 @@
-//! Imports every public path of the released libraries, so that breaking one fails to compile. Never remove a name.
+//! Imports released paths, so that breaking one fails to compile. Never remove a name. It covers the hidden earlier
+//! names and the re-exports between packages, which `tests/upgrade/interface` cannot see. That script checks the rest.
 
 macro_rules! exist {
     ($($($module:ident)::+ { $($name:ident)* })*) => {$(
