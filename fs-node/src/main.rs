@@ -43,7 +43,7 @@ const LOG_DEFAULT: &str = "error,fs_node=warn";
 
 fn main() -> ExitCode {
     let cli: Cli = match mount_arguments::rewrite(std::env::args_os().collect()) {
-        Ok(words) => dlm_admin::internal::help::parse_from(words, &commands::cli::GROUPS),
+        Ok(words) => dlm_admin::internal::help::parse_from(words, &cli::GROUPS),
         Err(error) => {
             Stderr::line(format_args!("fs-node: {error}"));
             return ExitCode::from(EXIT_USAGE);
