@@ -1,5 +1,5 @@
 //! Opens what each release has stored: a server's data, a volume and a run's document. `tests/upgrade/record` has made
-//! them in `tests/data/released`. The agent's own tests read its journals.
+//! them in `tests/data/released`. The agent's journals and the sessions' records have tests beside their code.
 
 use std::fs;
 use std::path::Path;
@@ -12,7 +12,7 @@ use tokio::process::Command;
 
 use tests::process::Servers;
 
-const RELEASES: [&str; 3] = ["71cda8e", "4ddf87b", "0208ed0c"];
+const RELEASES: [&str; 4] = ["71cda8e", "4ddf87b", "0208ed0c", "c9c9d6fb"];
 
 /// Copies a release's files to a temporary directory.
 fn unpack(release: &str) -> TempDir {

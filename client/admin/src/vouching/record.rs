@@ -456,6 +456,14 @@ mod tests {
     }
 
     #[test]
+    fn the_record_of_a_released_node_keeps_every_value() {
+        let text = include_str!("../../../../tests/data/released/c9c9d6fb/session");
+        let (content, is_over) = parse(text).unwrap();
+        assert_eq!((content.writer, is_over), (Writes::Uncounted, false));
+        assert_eq!(serde_json::to_string(&content).unwrap(), text.trim_end());
+    }
+
+    #[test]
     fn a_reboot_proves_nothing_on_a_machine_without_a_hardware_id() {
         let folder = tempfile::tempdir().unwrap();
         crash(&record(
