@@ -1,7 +1,7 @@
-//! Keeps the write-back of a file's last page from turning a concurrent write behind the end into zeros.
+//! Keeps the write-back of a file's last page from turning a concurrent write beyond the end into zeros.
 //!
 //! A cached write copies its bytes into the page, unlocks it, sends them from there, and raises the kernel's size only
-//! after the answer. Since Linux 6.17, each write-back zeroes its page behind that size (`iomap_writeback_handle_eof`).
+//! after the answer. Since Linux 6.17, each write-back zeroes its page beyond that size (`iomap_writeback_handle_eof`).
 //! So these bytes are *exposed* if a program has dirtied the page through a mapping. The daemon cannot prevent the
 //! write-back, because any program's `close`, `msync` or `sync` starts one too.
 //!
@@ -31,7 +31,8 @@ pub struct LastPage {
     write: Option<Box<Pending>>,
     /// What a write-back has done since the last cached write.
     zeroed: Option<Box<Zeroed>>,
-    /// An offset in a page that the kernel has not cached, or is dropping. A write keeps such a page locked.
+    /// An offset in a page that the kernel has not cached, or is dropping. A write keeps such a page locked, so no
+    /// write-back can zero it.
     absent: Option<u64>,
     /// The thread of the last extending write, which may not have raised the kernel's size yet.
     writer: Option<Thread>,
@@ -50,9 +51,9 @@ struct Pending {
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 struct Zeroed {
-    /// The size behind which the page was zeroed.
+    /// The size beyond which the page was zeroed.
     size: u64,
-    /// A thread that has called `fsync` since then, and so was not writing.
+    /// A thread that has called `fsync` since then, so its next write began after the zeroing.
     syncer: Option<Thread>,
 }
 

@@ -6,12 +6,22 @@
 //! even if a write has just copied bytes there. A *job* is a request. Its *loan* keeps the file on this node.
 //! A *patch* names bytes whose cached pages must be dropped, and the values that a write-back of them must store.
 //!
-//! | the kernel may have | so |
-//! |---|---|
-//! | zeroed a write's bytes in a cut | a write with zeros there is refused |
-//! | zeroed real data in the gap before a write | the pages around the gap are dropped |
-//! | filled pages for a write while its size is too large | those pages are dropped |
-//! | pages that lack a write's bytes behind its size | the size is not raised until they are dropped |
+//! A write passes through four functions here:
+//!
+//! 1. `ready` asks the machine for sizes whether it may go on, must wait for a correction, or must fail.
+//! 2. `begin_write` gives the daemon a plan, which that carries out on the volume.
+//! 3. `written` collects patches for the cached pages that now differ from the volume, and `repair` has them dropped.
+//! 4. `answer_write` replies once they are gone.
+//!
+//! Before it sends a write, the kernel has copied the bytes into its pages (the route `Cached`), has dropped those
+//! pages (`Direct`), or has left them as they were (`Uncached`). Four things can make the pages wrong:
+//!
+//! | example | so | in |
+//! |---|---|---|
+//! | a write copies bytes to 100..200, and a cut to 150 zeroes half of them before it is sent | it fails if it has a zero there | `need_of` |
+//! | a write at 900 zeroes the gap from the kernel's size of 100, where another node has appended | the pages at both ends of the gap are dropped | `zeroed_by` |
+//! | a write fills whole pages while the size is too large, so later reads send no request that would correct it | those pages are dropped | `filled_by` |
+//! | a write past the cache extends the file, and the cached last page lacks its bytes | the size is not raised until that page is dropped | `begin_write` |
 
 use alloc::vec::Vec;
 use core::ops::Range;
@@ -38,6 +48,7 @@ impl Turn<'_> {
                     self.out.push(Output::Proceed);
                 }
             }
+            // The program's thread holds the kernel's inode lock during a resize or a write, and `Locked` says so.
             Request::Resize => {
                 self.step_size(size::Input::Locked);
                 self.see(seen);
@@ -84,7 +95,8 @@ impl Turn<'_> {
         if write.route != Route::Cached {
             return cuts.map(|_| Need::Change);
         }
-        // Nothing tells the program's zeros from a cut's: another node may have had the file since the kernel's copy.
+        // `cuts` has the lowest and the highest size to which the kernel may have been cut while it had this write's
+        // bytes. A zero from there to the end of the page may be the program's or the cut's, and nothing tells which.
         let index = |at: u64| (at.clamp(start, end) - start) as usize;
         let cleared = cuts.map(|(first, last)| index(first)..index(last.next_multiple_of(PAGE)));
         let has_zeros = cleared.is_some_and(|part| data[part].contains(&0));
@@ -131,14 +143,18 @@ impl Turn<'_> {
             follows,
             ..
         } = *file.job(id);
+        // A cached page lacks the bytes if the kernel has not copied them there, or a write-back may zero them again.
+        // While `undropped_write` is set, the size stays as it is, so that no read finds the old contents.
         let may_lack = !is_cached || file.history.last_page.exposed_by(id).is_some();
         file.undropped_write = (file.history.had_pages && may_lack).then_some(id);
         self.out.push(Output::Apply(Plan {
             offset: write.bytes.start,
+            // `is_suspect` is the same doubt, from the machine for pages.
             may_be_missed: is_suspect
                 || file.size.cuts().is_some()
                 || write.route == Route::Uncached,
             action: match write.appends {
+                // If this is the second part of an append, `follows` is the size that the first has left.
                 true => Action::Append { is_cached, follows },
                 false => Action::Overwrite,
             },
@@ -176,6 +192,7 @@ impl Turn<'_> {
         });
         patches.extend(self.filled_by(&write));
         if self.may_continue(&write, ends) {
+            // The kernel may have split one append into two requests, and no other node may append between them.
             self.hold_for_next_part(id, ends, patches);
         } else if ends.kernel == ends.file {
             self.file.end_append(id);
@@ -201,6 +218,7 @@ impl Turn<'_> {
         let Some((least, most)) = old.filter(|&(least, _)| least < start) else {
             return Vec::new();
         };
+        // The kernel zeroes only parts of pages, and so only where the gap began or ended.
         let offsets = [least, most.min(start), start].into_iter();
         let partial = offsets.filter(|offset| !offset.is_multiple_of(PAGE));
         partial.map(|at| Patch::dropping(at..at + 1)).collect()
@@ -281,7 +299,8 @@ impl Turn<'_> {
         let is_read = |exposed: Range<u64>| bytes.contains(&(exposed.start / PAGE * PAGE));
         (self.file.undropped_write).take_if(|id| page.exposed_by(*id).is_some_and(is_read));
         if page.note_fill(bytes) {
-            // The last write then counts as another node's, so the read waits until the daemon has raised the size.
+            // No glock was revoked. But like another node's write, the last one may be missing from the kernel's size,
+            // and this input makes the read wait until the daemon has raised that.
             self.step_size(size::Input::Revoked);
         }
     }

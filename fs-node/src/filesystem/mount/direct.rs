@@ -1,5 +1,6 @@
 //! Serves the FUSE reads and writes that bypass the kernel's page cache. By default, only reads on a handle with
-//! `O_APPEND` come here. With [`super::MountOptions::async_direct_io`], so does all direct I/O except appends.
+//! `O_APPEND` come here: only a handle that bypasses the cache sends each append whole, and its reads must follow suit.
+//! With [`super::MountOptions::async_direct_io`], so does all direct I/O except appends.
 //!
 //! Any number of them may run at once. If all that a request needs is cached, the thread that has read it *submits* it
 //! to the device and reads on (`submitted.rs`). Any other request gets a thread, and so does one whose transfer fails.
@@ -27,7 +28,8 @@ pub(super) struct DirectRead {
     bytes: Range<u64>,
     /// The handle, and the flags that it has now.
     handle: (u64, i32),
-    /// See [`Call::request_before_pin`].
+    /// The id of a request that the kernel sent before it pinned this read's buffer. If the buffer is a mapped file
+    /// that the node has given up since then, the data would be lost (`buffers.rs`).
     before_pin: u64,
     reply: Reply<Buffer>,
 }
@@ -62,6 +64,7 @@ impl DirectRead {
             before_pin,
             reply,
         };
+        // Outdated attributes must be read from the volume, which can block.
         if !daemon.options.async_direct_io || !inode.state().file.is_current() {
             return read.serve_on_thread();
         }
@@ -125,6 +128,7 @@ impl DirectRead {
     pub(super) fn serve_on_thread(mut self) {
         self.call.clone().spawn(move |call| {
             self.call = call;
+            // io_uring can repeat a short read at the same offset, and would then get its bytes twice.
             match (self.call).read_once(self.handle, &self.bytes, || self.read()) {
                 Ok(data) => {
                     (self.call).fill_buffer((self.bytes, self.before_pin), data, self.reply)
@@ -182,10 +186,12 @@ impl DirectWrite {
             return self.serve_on_thread(job);
         };
         let (filesystem, offset) = (&daemon.filesystem, self.offset);
+        // Both shortcuts decline a file with a setuid or setgid bit, which only the thread takes away.
         if let Some(io) = filesystem.try_overwrite(&file, offset, &self.data) {
             return submitter.submit(io, Submitted::Overwrite(self, job));
         }
         let allocate = |owner| filesystem.try_allocating_write(owner, &file, offset, &self.data);
+        // The outer value says whether the data are queued, and the inner one whether a transfer can take them.
         match daemon.as_task(allocate) {
             Some(Some(io)) => submitter.submit(io, Submitted::Queued(self, job)),
             Some(None) => self.drain_on_thread(job),

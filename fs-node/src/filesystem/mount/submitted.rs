@@ -7,7 +7,7 @@
 //! | thread | gets stuck if | then |
 //! |---|---|---|
 //! | reader | the device's queue is full, or an allocation waits | the reaper lets a spare thread read |
-//! | reader | the request that was waiting has gone | the reaper gives each request of the batch a thread |
+//! | reader | the kernel withdraws the request that was waiting, as after a signal, so it sleeps with an unsent batch | the reaper gives each request of the batch a thread |
 //! | reaper | a read's buffer is a page of a file, and the kernel has that locked | the mount's watch starts another |
 
 use std::collections::VecDeque;
@@ -74,8 +74,9 @@ pub(super) struct Queue {
 struct Threads {
     /// The threads that are in a submission, each with the time at which it began. Only the last can be the reader.
     submitting: Vec<(OwnThread, Instant)>,
-    /// The transfers that are prepared, and the thread and time of the last. No other thread may submit them, because
-    /// in a container's first process, the lease's timer stops only the thread that has prepared a write.
+    /// The transfers that are prepared, and the thread and time of the last. No other thread may submit them. A timer
+    /// stops a write that would begin after the node has lost its locks (`store/lease_timer.rs`), but if the daemon is
+    /// a container's PID 1, that timer reaches only the thread that has prepared the write.
     batch: Vec<(DirectIo, Submitted)>,
     batch_of: Option<(OwnThread, Instant)>,
     /// When the reaper last began to wait, or `None` if there is none.
@@ -104,7 +105,8 @@ impl Submitter<'_> {
 }
 
 impl Queue {
-    /// Lets the reaper end transfers that were never sent, so that their requests get threads.
+    /// Lets the reaper end transfers that were never sent, so that their requests get threads, as after any transfer that
+    /// has moved too few bytes.
     fn give_up(&self, unsent: Vec<(DirectIo, Submitted)>) {
         locked(&self.ended).extend(unsent.into_iter().map(|it| (it, Ok(0))));
     }
@@ -158,6 +160,7 @@ impl Daemon {
             .map(|it| it.0.submission().bytes())
             .sum();
         let has_room = threads.batch.len() < BATCH_TRANSFERS && bytes < BATCH_BYTES;
+        // If this thread is about to serve a request itself, that may take long, and the batch must not wait for it.
         if has_room && !has_job() && self.kernel().readers.has_request_for(thread) {
             return;
         }

@@ -25,6 +25,7 @@ impl Daemon {
         (id, mut job): (u64, Job),
         patches: &[Patch],
     ) {
+        // The pin keeps all nodes from freeing the inode. An open file lacks it only after a failure.
         let file = inode.state().pin().cloned().ok_or(EIO);
         if let Job::Write(write, _) = &mut job {
             (patches.iter()).for_each(|patch| patch.apply(write.offset, &mut write.data));
@@ -49,6 +50,7 @@ impl Daemon {
                     .apply(plan, &mut patches)
                 });
                 let count = landed.clone().map(|it| (it.end - it.start) as u32);
+                // The rest cannot block, so this thread may read the kernel's next request.
                 resume_reading();
                 let (mut steps, data, landed) = (self.steps(inode), &write.data, landed.ok());
                 steps.keep(id, Job::Written(count, reply));
@@ -119,7 +121,9 @@ impl Daemon {
         let read = self
             .filesystem
             .read_bytes(owner, file, bytes.start, len, |data| {
+                // A short read in the middle of a file looks like `tail -f` at its end, so the writer may have it back.
                 has_caught_up = bytes.start > 0 && data.len() < len;
+                // No data may reach the kernel while the mount is paused for lack of a lease.
                 answer(self.await_resume().map(|()| data));
             });
         if has_caught_up {
@@ -154,6 +158,7 @@ impl Target<'_> {
 
 impl Contents for Target<'_> {
     type Error = Errno;
+    /// Another node has appended between two parts of one append, so the program has to repeat the rest.
     const TORN: Errno = Errno(libc::EINTR);
 
     fn size(&mut self) -> Result<u64, Errno> {

@@ -102,6 +102,7 @@ impl Arrival {
         Self { refusal, ..self }
     }
 
+    /// Fails if `handle` became stale when the mount rejoined the cluster.
     pub(super) fn check(&self, handle: FileHandle) -> Result<(), Errno> {
         self.daemon.check_handle(self.number, handle.0)
     }

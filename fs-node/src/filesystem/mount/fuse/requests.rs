@@ -362,23 +362,24 @@ impl fuser::Filesystem for Requests {
         offset: u64,
         len: u32,
         OpenFlags(flags): OpenFlags,
-        direct: Option<LockOwner>,
+        uncached: Option<LockOwner>,
         reply: ReplyData,
     ) {
         // The kernel names a lock owner only if a read or write bypasses its cache.
-        let req = self.receive(request, direct.map_or("read", |_| "direct_read"), node);
+        let req = self.receive(request, uncached.map_or("read", |_| "direct_read"), node);
         let (bytes, bypasses) = (offset..offset + u64::from(len), bypasses_cache(handle.0));
         if let Err(errno) = req.check(handle) {
             return reply.answer(Err::<&[u8], _>(errno), 0);
         }
-        if direct.is_some() && (bypasses || req.daemon.options.async_direct_io) {
+        if uncached.is_some() && (bypasses || req.daemon.options.async_direct_io) {
             return req.queue_accepted(req.accept_async(reply), move |call, reply| {
                 DirectRead::begin(call, bytes, (handle.0, flags), reply);
             });
         }
-        if direct.is_some() {
-            // The buffer may be pinned pages of another file. If that file is invalidated, the data in them is lost. An
-            // empty answer makes the kernel unpin them, and repeat the read through its cache, with page faults.
+        if uncached.is_some() {
+            // The buffer may be pinned pages of another file. If another node takes that file, the data in them is lost.
+            // An empty answer makes the kernel unpin them, and repeat the read through its cache, with page faults. The
+            // reads above cannot be repeated so, and check their buffer instead (`buffers.rs`).
             req.daemon.counters.requests.count("direct_read");
             return reply.data(&[]);
         }
@@ -407,6 +408,7 @@ impl fuser::Filesystem for Requests {
         let (name, kind) = if how.contains(WriteFlags::FUSE_WRITE_CACHE) {
             ("write_back", WriteKind::WriteBack)
         } else if must_sync(handle.0, flags) || is_async && asks_for_sync(flags) {
+            // After any other synchronous write, the kernel sends an FSYNC.
             ("write", WriteKind::Durable)
         } else if flags & libc::O_DIRECT != 0 {
             ("direct_write", WriteKind::Direct)

@@ -32,7 +32,8 @@ pub(super) enum OwnerId {
 
 impl OwnerId {
     /// Returns the owner's number for the lock manager, which is the same in all files and above the numbers of the
-    /// node's tasks. It has 53 bits, so that no JSON parser rounds it. Mutual exclusion does not depend on it.
+    /// node's tasks. It has 53 bits, so that no JSON parser rounds it. It names the owner in the lock graph and in
+    /// the search for deadlocks; mutual exclusion does not depend on it.
     pub(super) const fn owner(self) -> Owner {
         const FIRST: u64 = 1 << 52;
         let (Self::Fcntl(number) | Self::Flock(number)) = self;
@@ -74,6 +75,7 @@ impl Held {
         Ok(())
     }
 
+    /// Counts the locks that the owner has at the lock manager.
     pub(super) fn locks(&self) -> usize {
         self.ranges.blocks() + usize::from(self.whole.is_held())
     }
@@ -120,7 +122,8 @@ struct Entry {
 #[derive(Default)]
 struct File {
     entries: BTreeMap<OwnerId, Entry>,
-    /// Each unlock after a close(2) holds a receiver of this channel. New locks wait until no receiver is left.
+    /// Each unlock after a close(2) holds a receiver of this channel. New locks wait until no receiver is left,
+    /// because close(2) returns before its unlock, and a try right after it must not fail.
     releases: watch::Sender<()>,
 }
 
