@@ -1,5 +1,5 @@
-//! Runs the commands of docs/tutorial.md in order in one shell, and compares their output with the output that the
-//! tutorial shows.
+//! Runs the commands of docs/tutorial.md, and the README's things to try, in order in one shell. Compares their output
+//! with the output that the page shows.
 //!
 //! Numbers and column widths may differ, and `…` stands for omitted lines. Everything else must match, in order.
 
@@ -11,7 +11,7 @@ use std::sync::mpsc::{Receiver, channel};
 use std::thread;
 use std::time::Duration;
 
-use glockwork_testing::needs::has_docker;
+use glockwork_testing::needs::{has_docker, has_installed};
 use glockwork_testing::programs::program;
 use glockwork_testing::repository;
 use tests::cluster::has_userfaultfd;
@@ -23,13 +23,26 @@ const END: &str = "=== end of the command ===";
 
 #[test]
 fn the_tutorial_is_true() {
+    follow(&fs::read_to_string(repository("docs/tutorial.md")).expect("the tutorial"));
+}
+
+#[test]
+fn the_tutorial_in_the_readme_is_true() {
+    let text = fs::read_to_string(repository("README.md")).expect("the README");
+    let section = text.split("\n## ").find(|it| it.starts_with("Four things"));
+    follow(section.expect("the things to try"));
+}
+
+fn follow(text: &str) {
     if !has_docker() || !has_userfaultfd() {
         return;
     }
-    let text = fs::read_to_string(repository("docs/tutorial.md")).expect("the tutorial");
     let mut shell = Shell::start();
-    for step in steps(&text) {
-        let said = shell.run(&step.command);
+    for step in steps(text) {
+        if step.command.starts_with("grpcurl") && !has_installed("grpcurl", "grpcurl") {
+            continue;
+        }
+        let said = shell.run(&step.command.replace("127.71.70", "$GLOCKWORK_PUBLISH"));
         if let Err(missing) = contains(&said, &step.says) {
             panic!(
                 "$ {}\ndoes not say:\n{missing}\nit says:\n{}",

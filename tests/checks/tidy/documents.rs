@@ -71,6 +71,20 @@ fn the_readme_links_to_every_page() {
 }
 
 #[test]
+fn only_the_changelogs_table_names_commits() {
+    let changelog = read("CHANGELOG.md");
+    let (_, versions) = changelog.split_once("\n## Versions\n").expect("the table");
+    let rows = versions.lines().filter(|line| line.starts_with("| 0."));
+    let commits = Vec::from_iter(rows.filter_map(|row| row.split(" | ").nth(1)));
+    assert!(commits.len() >= 4, "{commits:?}");
+    for document in documents() {
+        let text = read(&document).replace(versions, "");
+        let found = commits.iter().find(|&commit| text.contains(commit));
+        assert_eq!(found, None, "{document}: name the version instead");
+    }
+}
+
+#[test]
 fn messages_and_comments_name_pages_that_exist() {
     for path in [sources(), files("proto", ".proto"), files("deploy", "ml")].concat() {
         for word in read(&path).split(|c: char| !c.is_alphanumeric() && !"/.-".contains(c)) {
