@@ -122,6 +122,26 @@ async fn the_demo_deadlocks_only_without_a_policy() {
     }
 }
 
+#[test]
+fn an_interrupted_mkfs_can_be_repeated() {
+    let directory = tempfile::tempdir().expect("a directory");
+    let volume = directory.path().join("volume");
+    let made = File::create(&volume).and_then(|file| file.set_len(64 << 20));
+    made.expect("a file");
+    let mkfs = |before: &str| {
+        let mut shell = std::process::Command::new("sh");
+        let script = format!(r#"{before}; exec "$0" mkfs -q -J 8 "$1""#);
+        shell.arg("-c").arg(script).arg(program("fs-node"));
+        shell.arg(&volume).status().expect("a shell").success()
+    };
+    // The kernel ends the first run at its first write beyond 4 MiB.
+    assert!(!mkfs("ulimit -c 0; ulimit -f 8192"));
+    let written = fs::read(&volume).expect("the file");
+    assert!(written[1 << 17..1 << 20].iter().any(|&byte| byte != 0));
+    assert!(mkfs(":"));
+    assert!(!mkfs(":"), "a finished volume is overwritten");
+}
+
 /// A node that serves a mount. Dropping it removes the mount, even after a failure.
 struct Mounted {
     node: Process,

@@ -5,6 +5,9 @@ use fs_core::gfs2::disk::{SUPERBLOCK_OFFSET, Superblock};
 /// The number of bytes to examine. All of [`SIGNATURES`] lie within them.
 pub(super) const PROBE_BYTES: usize = 1 << 20;
 
+/// Stands in the superblock's place while mkfs writes, so that an interrupted mkfs can be repeated without `-O`.
+pub(super) const UNFINISHED: &[u8] = b"glockwork: fs-node mkfs has not finished\n";
+
 /// A signature at a fixed offset, and the name of the format that it identifies.
 struct Signature {
     at: usize,
@@ -51,7 +54,7 @@ const SIGNATURES: [Signature; 20] = [
 /// The existing content of a device.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Content {
-    /// The examined bytes are all zero.
+    /// The examined bytes are all zero, or are those of an interrupted mkfs.
     Nothing,
     Gfs2(Box<Superblock>),
     /// Other data, with a description for messages.
@@ -69,9 +72,12 @@ impl Content {
             let place = bytes.get(mark.at..mark.at + mark.bytes.len());
             place == Some(mark.bytes)
         };
+        // Whatever has used the device since then has most likely written before the mark, too.
+        let own = superblock.filter(|rest| rest.starts_with(UNFINISHED));
+        let foreign = &bytes[..bytes.len() - own.map_or(0, <[u8]>::len)];
         match SIGNATURES.iter().find(is_present) {
             Some(mark) => Self::Other(mark.name),
-            None if bytes.iter().all(|&byte| byte == 0) => Self::Nothing,
+            None if foreign.iter().all(|&byte| byte == 0) => Self::Nothing,
             None => Self::Other("something unknown"),
         }
     }
@@ -97,6 +103,16 @@ impl Content {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn an_interrupted_mkfs_counts_as_nothing_until_something_else_has_written() {
+        let mut bytes = vec![0; PROBE_BYTES];
+        bytes[SUPERBLOCK_OFFSET as usize..][..UNFINISHED.len()].copy_from_slice(UNFINISHED);
+        bytes[700_000] = 1;
+        assert_eq!(Content::of_bytes(&bytes), Content::Nothing);
+        bytes[100] = 1;
+        assert_eq!(Content::of_bytes(&bytes).name(), Some("something unknown"));
+    }
 
     #[test]
     fn existing_content_is_identified_by_its_signature() {

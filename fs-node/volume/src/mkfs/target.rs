@@ -9,7 +9,7 @@ use fs_core::gfs2::disk::{Geometry, SUPERBLOCK_OFFSET};
 use fs_core::gfs2::format::{Layout, Stripe};
 use rustix::fs::{Advice, FallocateFlags, OFlags, fadvise};
 
-use super::content::{Content, PROBE_BYTES};
+use super::content::{Content, PROBE_BYTES, UNFINISHED};
 use super::topology::Topology;
 use super::{MkfsError, Size, blkid};
 use crate::direct::DirectFile;
@@ -156,8 +156,8 @@ impl Target {
         notes
     }
 
-    /// Writes the volume. Erases the old superblock first and writes the new one last, so that a reader never finds a
-    /// half-written volume.
+    /// Writes the volume. Replaces the old superblock by a mark first and writes the new one last, so that a reader
+    /// never finds a half-written volume.
     pub(super) fn write(&mut self, layout: &Layout, discard: bool) -> Result<(), MkfsError> {
         let written = self.try_write(layout, discard);
         written.map_err(|source| self.error(source))
@@ -188,7 +188,8 @@ impl Target {
             // A failed discard does no harm.
             let _ = rustix::fs::fallocate(file.file(), flags, 0, length);
         }
-        let block = vec![0; self.geometry.block_bytes()];
+        let mut block = UNFINISHED.to_vec();
+        block.resize(self.geometry.block_bytes(), 0);
         file.write(SUPERBLOCK_OFFSET, &block)?;
         file.file().sync_data()?;
         let mut run = Run::new(&file, self.geometry);
