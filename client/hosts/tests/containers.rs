@@ -173,7 +173,9 @@ impl Site for Containers {
             crate::site::until("the lock is held", || held.exists() || holder.is_finished());
             during();
             let _ = fs::remove_file(&held);
-            holder.join().unwrap().is_ok()
+            let held = holder.join().unwrap();
+            held.inspect_err(|why| println!("  {} has not held the lock: {why}", NAMES[machine]))
+                .is_ok()
         })
     }
 
