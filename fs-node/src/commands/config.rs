@@ -234,7 +234,7 @@ mod tests {
             (&["--io-size", "32q"], "such as 32k"),
             (&["--files", "2"], "--files 3 or more"),
             (&["--tasks", "0"], "1..=32"),
-            (&["--seconds", "0"], "1..="),
+            (&["--seconds", "0"], "from 1 to 86400"),
             (
                 &["--io-size", "4m", "--tasks", "32", "--files", "64"],
                 "smaller --io-size",
