@@ -112,9 +112,18 @@ impl<'a> Walk<'a> {
 
     fn check_safety(&self, holder: usize) {
         let (tries, mut outcomes) = (MACHINES.map(|one| (one, Command::TryLock)), Vec::new());
+        // Until a dead host's fence is confirmed, nobody gets a lock of its server.
+        let awaits_fence = || {
+            let status = self.site.run(holder, &Command::Status);
+            status.is_ok_and(|status| status.contains("dlm fence confirm"))
+        };
         until("a healthy host holds a lock", || {
-            self.site
-                .holding(holder, &mut || outcomes = self.site.at_once(&tries))
+            let has_held =
+                (self.site).holding(holder, &mut || outcomes = self.site.at_once(&tries));
+            if !has_held {
+                outcomes.clear();
+            }
+            has_held || awaits_fence()
         });
         assert!(
             outcomes.iter().all(Result::is_err),
@@ -380,7 +389,20 @@ impl<'a> Walk<'a> {
         self.check_safety(healthy);
         self.site.must(host, &Command::Reset);
         self.carry_out(&[(healthy, self.removal(host, true))]);
+        let volumes = self.machines[host].volumes.clone();
         self.forget(host);
+        // Only a host that mounts a volume can replay the dead one's journal, and `dlm status` asks for that.
+        for volume in volumes {
+            if self
+                .machines
+                .iter()
+                .all(|one| !one.volumes.contains(&volume))
+            {
+                self.machines[healthy].volumes.insert(volume);
+                let add = Command::Add(self.wanted(healthy, volume));
+                self.site.must(healthy, &add);
+            }
+        }
     }
 
     fn cut_power(&mut self) -> Option<()> {
