@@ -2,9 +2,10 @@
 //! a write is answered.
 //!
 //! The kernel works with the size that it has cached, which another node can have made wrong. The daemon *raises* a
-//! size that is too small, or has it *cut*: the kernel then drops the later pages, and zeroes the rest of the last one,
-//! even if a write has just copied bytes there. A *job* is a request. Its *loan* keeps the file on this node.
-//! A *patch* names bytes whose cached pages must be dropped, and the values that a write-back of them must store.
+//! size that is too small, and has one that is too large *cut*: the kernel then drops the later pages, and zeroes the
+//! rest of the last one, even if a write has just copied bytes there. A *job* is a request. Its *loan* keeps the file
+//! on this node. A *patch* names bytes whose cached pages must be dropped, and the values that a write-back of them
+//! must store.
 //!
 //! A write passes through four functions here:
 //!
@@ -22,6 +23,9 @@
 //! | a write at 900 zeroes the gap from the kernel's size of 100, where another node has appended | the pages at both ends of the gap are dropped | `zeroed_by` |
 //! | a write fills whole pages while the size is too large, so later reads send no request that would correct it | those pages are dropped | `filled_by` |
 //! | a write past the cache extends the file, and the cached last page lacks its bytes | the size is not raised until that page is dropped | `begin_write` |
+//!
+//! The last functions here feed `last_page.rs`. A newer kernel's write-back zeroes the file's last page beyond the
+//! size, so the bytes that an extending write has copied there are *exposed* until the size has grown.
 
 use alloc::vec::Vec;
 use core::ops::Range;
@@ -71,6 +75,7 @@ impl Turn<'_> {
                 }
             }
             Request::WriteBack { bytes, .. } => {
+                // The kernel may have zeroed the rest of this page, if it still caches it. The plan then restores that.
                 let zeroed_to = match self.file.history.last_page.is_absent(bytes.end) {
                     true => bytes.end,
                     false => bytes.end.next_multiple_of(PAGE),
@@ -149,7 +154,7 @@ impl Turn<'_> {
         file.undropped_write = (file.history.had_pages && may_lack).then_some(id);
         self.out.push(Output::Apply(Plan {
             offset: write.bytes.start,
-            // `is_suspect` is the same doubt, from the machine for pages.
+            // `is_suspect` means that the machine for pages knows of cached pages that may lack these bytes.
             may_be_missed: is_suspect
                 || file.size.cuts().is_some()
                 || write.route == Route::Uncached,
@@ -295,7 +300,7 @@ impl Turn<'_> {
     /// Notes that a read is about to fill pages.
     pub(super) fn note_fill(&mut self, bytes: &Range<u64>) {
         let page = &mut self.file.history.last_page;
-        // The read shows that the old page is gone, so a larger size cannot expose its zeros.
+        // The kernel reads only what it lacks, so the page in which it may have zeroed a write's bytes is gone.
         let is_read = |exposed: Range<u64>| bytes.contains(&(exposed.start / PAGE * PAGE));
         (self.file.undropped_write).take_if(|id| page.exposed_by(*id).is_some_and(is_read));
         if page.note_fill(bytes) {

@@ -45,7 +45,8 @@ impl<'a> Turn<'a> {
                 Inner::Size(output) => self.follow_size(output),
             }
         }
-        // A running correction hears of this with its next input, for which it has a timer. An idle one has no outputs.
+        // The machine for sizes must not raise the size while a cached page lacks bytes beyond it. If it is busy, it
+        // hears of such pages with its next input, for which it has a timer. An idle one has no outputs.
         if self.file.size.is_idle() {
             self.report_hidden_pages();
         }
@@ -88,6 +89,7 @@ impl<'a> Turn<'a> {
         file.size.step(self.now.time, input, &mut outputs);
         let raises = |it: &size::Output| matches!(*it, size::Output::Raise(to) if to != bounds.1);
         let is_read = |job: &Job| matches!(job.request, Request::Read(_));
+        // Only after a read can the kernel have real data that a waiting write zeroes (`zeroed_by` in `transfers.rs`).
         if outputs.iter().any(raises) && (file.history.has_read || file.jobs.iter().any(is_read)) {
             file.raised_from = Some(bounds);
         }
