@@ -51,10 +51,11 @@ fn the_ends_of_files_are_right_on_an_old_kernel() {
 #[test]
 fn many_files_fit_into_a_small_cgroup_on_an_old_kernel() {
     in_guest("many_files", || {
-        let stage = stage(Duration::from_secs(900));
+        let stage = stage(Duration::from_secs(1500));
         let script = "mount -t cgroup2 none /sys/fs/cgroup; echo +memory >/sys/fs/cgroup/cgroup.subtree_control";
         stage.sh(&stage.path(""), script);
-        go_through(&stage, 30_000, 64);
+        // That is twice what fills the caches. An emulated machine makes only some dozen files a second.
+        go_through(&stage, 10_000, 64);
     });
 }
 
