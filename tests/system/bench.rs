@@ -32,9 +32,14 @@ async fn bench(arguments: &[&str]) -> Output {
 pub(crate) fn document(ran: &Output) -> Value {
     let said = String::from_utf8_lossy(&ran.stderr);
     assert!(ran.status.success(), "{said}");
+    serde_json::from_slice(&ran.stdout).expect("a document")
+}
+
+/// Asserts that a benchmark has warned of its build if, and only if, that is a debug build.
+pub(crate) fn assert_names_its_build(ran: &Output) {
+    let said = String::from_utf8_lossy(&ran.stderr);
     let warns = said.contains("from a debug build");
     assert_eq!(warns, cfg!(debug_assertions), "{said}");
-    serde_json::from_slice(&ran.stdout).expect("a document")
 }
 
 /// Returns the scenarios that were measured for `service`.
@@ -49,6 +54,7 @@ fn measured<'a>(document: &'a Value, service: &str) -> Vec<&'a str> {
 async fn all_scenarios_are_measured() {
     let ran = bench(&[&["--start=3"], &SHORT[..]].concat()).await;
     let document = document(&ran);
+    assert_names_its_build(&ran);
     let wanted = [
         "seq",
         "conc",

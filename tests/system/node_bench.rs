@@ -45,6 +45,7 @@ async fn every_scenario_has_rows_and_no_files_are_left() {
     let temporary = TempDir::new().expect("a directory");
     let ran = output(&temporary, &["--rounds=1", "--turn-ms=20", "--json"]).await;
     let document = document(&ran);
+    crate::bench::assert_names_its_build(&ran);
     let rows = document["rows"].as_array().expect("rows");
     let (costs, rows): (Vec<_>, Vec<_>) = rows.iter().partition(|row| row["scenario"] == "cost");
     assert_eq!(costs.len(), 3 * 4);
