@@ -128,7 +128,7 @@ fn an_unmounted_volume_grows_and_bad_requests_change_nothing() {
         (&["grow", "--size", "32m", "volume"], 1, "cannot shrink"),
         (&["grow", "--size", "1g", "volume"], 1, "has only 400 MiB"),
         (&["add-journals", "-j", "0", "volume"], 2, "1..=1023"),
-        (&["add-journals", "-J", "4", "volume"], 2, "8..=1024"),
+        (&["add-journals", "-J", "4", "volume"], 2, "8m to 1g"),
         (&["add-journals", "-J", "64", "volume"], 1, "are free"),
     ] {
         fails(&mut stage.fs_node(words), code, why);
