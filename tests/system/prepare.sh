@@ -6,13 +6,21 @@ target=$(realpath -m "${CARGO_TARGET_DIR:-target}")
 
 step() { printf '\n== %s (at %d s)\n' "$*" "$SECONDS"; }
 
-# Installs the packages from $2 on, unless the program $1 is there.
-provide() {
-    if ! command -v "$1" >/dev/null && command -v apt-get >/dev/null; then
-        step "$2"
-        apt-get update -qq && DEBIAN_FRONTEND=noninteractive apt-get install -y -qq --no-install-recommends "${@:2}" ||
-            echo "$2 cannot be installed: the tests that need it will say so" >&2
+# Notes the packages from $2 on for `install_wanted`, unless the program $1 is there.
+wanted=()
+want() { command -v "$1" >/dev/null || wanted+=("${@:2}"); }
+
+# Installs those packages in one run of apt, which saves minutes. If one of them cannot be had, it installs the others.
+install_wanted() {
+    local package install=(env DEBIAN_FRONTEND=noninteractive apt-get install -y -qq --no-install-recommends)
+    if ((${#wanted[@]})) && command -v apt-get >/dev/null; then
+        step "${wanted[*]}"
+        apt-get update -qq || true
+        "${install[@]}" "${wanted[@]}" || for package in "${wanted[@]}"; do
+            "${install[@]}" "$package" || echo "$package cannot be installed: the tests that need it will say so" >&2
+        done
     fi
+    wanted=()
 }
 
 # Unpacks Debian 12's Linux 6.1 into the file $1, and some of its modules beside it. Installing it would change how
@@ -34,7 +42,55 @@ fetch_old_kernel() (
 
 command -v cargo-nextest >/dev/null || cargo install --locked cargo-nextest
 
-required=uffd,gfs2-utils,strace
+# gfs2's own tools check the volumes that ours write.
+want glocktop gfs2-utils
+# A browser tests the lock server's page.
+want chromium chromium
+# Makes system calls fail and hang.
+want strace strace
+# Knows the groups of system calls that the units name.
+want systemd-analyze systemd
+# Makes the key in the manual's example.
+want openssl openssl
+want pgrep procps
+# The benchmark has a client for it.
+want redis-server redis-server
+# One of these agents fences a node.
+want fence_dummy fence-agents
+# Builds the packages.
+want dh debhelper
+# A real Prometheus checks that alerts fire.
+want prometheus prometheus
+want curl curl
+# Third-party programs run on mounts.
+want fusermount3 fuse3
+want fio fio
+want sqlite3 sqlite3
+want git git
+compgen -G '/usr/lib/postgresql/*/bin/postgres' >/dev/null || wanted+=(postgresql)
+want setfacl acl
+want setfattr attr
+/usr/bin/python3 -c 'import lmdb' 2>/dev/null || wanted+=(python3-lmdb)
+want pjdfstest libacl1-dev
+# Link-local addresses are tried in a network namespace.
+want ip iproute2
+# Nodes run on the oldest kernel that we promise, in an emulated machine.
+if [ "$(uname -m)" = x86_64 ]; then
+    want qemu-system-x86_64 qemu-system-x86
+    want busybox busybox
+    want mkfs.ext4 e2fsprogs
+fi
+# C programs and lvmlockd run on our libdlm; Python and Go programs use the agent's stream.
+[ -f /usr/include/libdlm.h ] || wanted+=(libdlm-dev)
+want lvmlockd lvm2 lvm2-lockd
+want protoc-gen-go-grpc golang-go protobuf-compiler protoc-gen-go protoc-gen-go-grpc golang-google-grpc-dev \
+    golang-github-golang-protobuf-1-5-dev golang-google-protobuf-dev golang-golang-x-sys-dev
+python3 -c 'import ensurepip' 2>/dev/null || wanted+=(python3-venv)
+install_wanted
+command -v pjdfstest >/dev/null || cargo install --locked --debug pjdfstest@0.2.2
+
+required=uffd,gfs2-utils,strace,systemd,openssl,redis-server,fence-agents,debhelper
+required=$required,fuse,fio,sqlite3,postgresql,git,acl,pjdfstest,python3,lmdb,libdlm-dev,python,go
 # Tests simulate a full disk by mounting a small one. If mounting is not allowed, they report that they are skipped.
 small=$(mktemp -d)
 if mount -t tmpfs -o size=1m small "$small" 2>/dev/null; then
@@ -47,49 +103,12 @@ if [ -w /sys/fs/cgroup/memory/tasks ] ||
     { [ -w /sys/fs/cgroup/cgroup.procs ] && grep -qsw memory /sys/fs/cgroup/cgroup.subtree_control; }; then
     required=$required,cgroup
 fi
-# gfs2's own tools check the volumes that ours write.
-provide glocktop gfs2-utils
-# A browser tests the lock server's page.
-provide chromium chromium
 if command -v chromium >/dev/null; then
     required=$required,chromium
 fi
-# Makes system calls fail and hang.
-provide strace strace
-# Knows the groups of system calls that the units name.
-provide systemd-analyze systemd
-# Makes the key in the manual's example.
-provide openssl openssl
-provide pgrep procps
-# The benchmark has a client for it.
-provide redis-server redis-server
-required=$required,systemd,openssl,redis-server
-# One of these agents fences a node.
-provide fence_dummy fence-agents
-required=$required,fence-agents
-# Builds the packages.
-provide dh debhelper
-required=$required,debhelper
-# A real Prometheus checks that alerts fire.
-provide prometheus prometheus
-provide curl curl
 if command -v prometheus >/dev/null && command -v promtool >/dev/null; then
     required=$required,prometheus
 fi
-# Third-party programs run on mounts.
-provide fusermount3 fuse3
-provide fio fio
-provide sqlite3 sqlite3
-provide git git
-compgen -G '/usr/lib/postgresql/*/bin/postgres' >/dev/null || provide postgres postgresql
-provide setfacl acl
-provide setfattr attr
-/usr/bin/python3 -c 'import lmdb' 2>/dev/null || provide python3-lmdb python3-lmdb
-if ! command -v pjdfstest >/dev/null; then
-    provide pjdfstest libacl1-dev
-    cargo install --locked --debug pjdfstest@0.2.2
-fi
-required=$required,fuse,fio,sqlite3,postgresql,git,acl,pjdfstest,python3,lmdb
 if grep -qw overlay /proc/filesystems; then
     required=$required,overlay
 fi
@@ -99,8 +118,6 @@ fi
 if fio --name=probe --ioengine=io_uring --filename=/dev/zero --size=4k >/dev/null 2>&1; then
     required=$required,io_uring
 fi
-# Link-local addresses are tried in a network namespace.
-provide ip iproute2
 if unshare -n true 2>/dev/null; then
     required=$required,netns
 fi
@@ -108,24 +125,12 @@ fi
 if [ -w "$(losetup --find 2>/dev/null)" ]; then
     required=$required,loop
 fi
-# Nodes run on the oldest kernel that we promise, in an emulated machine.
 if [ "$(uname -m)" = x86_64 ]; then
-    provide qemu-system-x86_64 qemu-system-x86
-    provide busybox busybox
-    provide mkfs.ext4 e2fsprogs
     export GLOCKWORK_OLD_KERNEL="${GLOCKWORK_OLD_KERNEL:-$target/vmlinuz-6.1}"
     [[ -f $GLOCKWORK_OLD_KERNEL && -f $GLOCKWORK_OLD_KERNEL.modules/nfsd.ko ]] || fetch_old_kernel "$GLOCKWORK_OLD_KERNEL" ||
         echo "Linux 6.1 cannot be downloaded: set GLOCKWORK_OLD_KERNEL to its vmlinuz" >&2
     required=$required,old-kernel,old-modules
 fi
-# C programs and lvmlockd run on our libdlm; Python and Go programs use the agent's stream.
-if [ ! -f /usr/include/libdlm.h ]; then
-    provide libdlm.h libdlm-dev
-fi
-provide lvmlockd lvm2 lvm2-lockd
-provide protoc-gen-go-grpc golang-go protobuf-compiler protoc-gen-go protoc-gen-go-grpc golang-google-grpc-dev \
-    golang-github-golang-protobuf-1-5-dev golang-google-protobuf-dev golang-golang-x-sys-dev
-python3 -c 'import ensurepip' 2>/dev/null || provide ensurepip python3-venv
 step "the Python package"
 python=$target/python
 rm -rf "$python"
@@ -134,7 +139,6 @@ cp -rL client/python "$python/package"
 "$python/bin/pip" wheel --quiet --no-deps --wheel-dir "$python" "$python/package"
 "$python/bin/pip" install --quiet "$python"/glockwork-*.whl pytest gevent eventlet
 export GLOCKWORK_PYTHON=$python/bin/python
-required=$required,libdlm-dev,python,go
 if [[ $required = *,loop* && $required = *,mount* ]]; then
     required=$required,lvmlockd,root
 fi
