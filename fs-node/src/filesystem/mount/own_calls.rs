@@ -361,10 +361,14 @@ pub(super) fn await_write_backs(root: BorrowedFd<'_>, inum: Inum, bytes: u64) ->
         let (fd, len) = (file.as_raw_fd(), PROBE_BYTES.min(bytes - offset) as usize);
         // SAFETY: nothing is mapped at address 0, so the read fails before it stores a byte.
         let read = || unsafe { libc::pread(fd, ptr::null_mut(), len, offset.cast_signed()) };
-        // The error of an earlier write-back comes first, and only once.
-        while checked(read() as libc::c_long)
-            .is_err_and(|error| matches!(error.raw_os_error(), Some(libc::ENOSPC | libc::EDQUOT)))
-        {
+        // The error of an earlier write-back comes first, and only once. A failed mount keeps answering `EIO`.
+        let mut has_seen_eio = false;
+        while let Err(error) = checked(read() as libc::c_long) {
+            match error.raw_os_error() {
+                Some(libc::ENOSPC | libc::EDQUOT) => {}
+                Some(libc::EIO) if !has_seen_eio => has_seen_eio = true,
+                _ => break,
+            }
         }
     }
     Ok(())
