@@ -662,7 +662,11 @@ pub(crate) fn misspelt_variables(set: &[String]) -> Vec<(&str, String)> {
         .map(String::as_str)
         .filter(|name| !known.contains(name));
     let pairs = unknown.filter_map(|name| {
-        let is_near = |known: &&&str| strsim::osa_distance(&name.to_uppercase(), known) <= 1;
+        // Each start does this for the whole environment, and the lengths rule most pairs out.
+        let is_near = |known: &&&str| {
+            name.len().abs_diff(known.len()) <= 1
+                && strsim::osa_distance(&name.to_uppercase(), known) <= 1
+        };
         let meant = (*known.iter().find(is_near)?).to_owned();
         (!set.contains(&meant)).then_some((name, meant))
     });
