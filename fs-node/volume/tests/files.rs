@@ -20,8 +20,9 @@ impl Volume {
         let block_bytes = superblock.geometry.block_bytes();
         let length = (bytes.len() / block_bytes) as u64;
         let mut image = Image::new(superblock.geometry, length);
+        let zeros = vec![0; block_bytes];
         for (number, block) in (0..).zip(bytes.chunks(block_bytes)) {
-            if block.iter().any(|&byte| byte != 0) {
+            if *block != zeros[..block.len()] {
                 image.write(number, block.into());
             }
         }
