@@ -10,6 +10,8 @@ use core::ops::Range;
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Patch {
     offset: u64,
+    end: u64,
+    /// This and `fresh` are empty if the patch only has pages dropped.
     stale: Vec<u8>,
     fresh: Vec<u8>,
 }
@@ -23,6 +25,7 @@ impl Patch {
         fresh.resize(len, 0);
         Self {
             offset,
+            end: offset + len as u64,
             stale,
             fresh,
         }
@@ -31,8 +34,10 @@ impl Patch {
     /// Makes a patch that changes no byte, and only has the pages of `bytes` invalidated.
     #[must_use]
     pub fn dropping(bytes: Range<u64>) -> Self {
-        let same = alloc::vec![0; (bytes.end - bytes.start) as usize];
-        Self::new(bytes.start, same.clone(), same)
+        Self {
+            end: bytes.end,
+            ..Self::new(bytes.start, Vec::new(), Vec::new())
+        }
     }
 
     /// Replaces the stale bytes in `data`, which begins at `offset`. Any other byte is a later store, and stays.
@@ -46,7 +51,7 @@ impl Patch {
     }
 
     pub(super) fn bytes(&self) -> Range<u64> {
-        self.offset..self.offset + self.stale.len() as u64
+        self.offset..self.end
     }
 
     /// Stops patching `bytes`, of which the kernel now has a newer copy.
@@ -56,7 +61,7 @@ impl Patch {
     }
 
     fn within(&self, bytes: &Range<u64>) -> Range<usize> {
-        let own = self.bytes();
+        let own = self.offset..self.offset + self.stale.len() as u64;
         let index = |byte: u64| (byte.clamp(own.start, own.end) - own.start) as usize;
         index(bytes.start)..index(bytes.end)
     }

@@ -122,7 +122,7 @@ pub(super) struct Active {
     pub(super) append: Append,
     /// The write whose cached pages may lack its bytes, and are not yet dropped. The kernel sends one at a time.
     pub(super) undropped_write: Option<u64>,
-    /// The bounds of the kernel's size before the daemon raised it, if a read had begun by then.
+    /// The bounds of the kernel's size before all raises since the last cached write, if a read had begun by then.
     pub(super) raised_from: Option<(u64, u64)>,
     /// How many passes of the present recall have taken time.
     pub(super) passes: u32,

@@ -137,3 +137,42 @@ fn a_write_back_without_the_glock_needs_a_write_that_has_filled_its_page() {
     );
     assert_eq!(out, [Output::Answer(4, Err(Refusal::Late))]);
 }
+
+/// Lets a read of `bytes` find that another node has extended the file to `size`.
+fn read_after_growth(file: &mut MountedFile, id: u64, bytes: Range<u64>, size: u64) {
+    let seen = Seen {
+        attributes: Attributes {
+            size,
+            rights: [0; 3],
+        },
+        is_first: false,
+    };
+    let read = arrived(id, Request::Read(bytes));
+    let out = feed(file, &[Input::Revoked, read, Input::ready(id, Some(seen))]);
+    assert!(out.contains(&Output::Raise(size)), "{out:?}");
+    let out = feed(file, &[Input::Raised(size), Input::ready(id, None)]);
+    assert!(out.contains(&Output::Proceed), "{out:?}");
+    feed(file, &[Input::Served(id)]);
+}
+
+#[test]
+fn a_write_past_the_end_drops_the_last_page_of_each_size_that_its_writer_may_have_seen() {
+    let sizes = [4100, 9000, 13_000, 1 << 40 | 1, 1 << 41];
+    for raises in 1..sizes.len() {
+        let mut file = opened(sizes[0]);
+        for (id, growth) in (2..).zip(sizes[..=raises].windows(2)) {
+            read_after_growth(&mut file, id, growth[0] - 4096..growth[0], growth[1]);
+        }
+        let bytes = 1 << 42..(1 << 42) + 1;
+        feed(&mut file, &[write(9, bytes.clone()), Input::ready(9, None)]);
+        let out = feed(&mut file, &[written(9, bytes)]);
+        let is_dropped = |byte: &u64| {
+            out.iter().any(|output| match output {
+                Output::Invalidate(_, runs) => runs.iter().any(|run| run.contains(&(byte / 4096))),
+                _ => false,
+            })
+        };
+        assert!(sizes[..raises].iter().all(is_dropped), "{raises}: {out:?}");
+        assert!(!is_dropped(&0), "{raises}: {out:?}");
+    }
+}

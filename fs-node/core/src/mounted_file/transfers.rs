@@ -213,7 +213,7 @@ impl Turn<'_> {
     /// If a write begins past the kernel's size, the kernel first zeroes the gap in its pages. While it waits for a
     /// page that a read has locked, the daemon may raise the size, so the kernel then zeroes real data. The patches
     /// cannot restore that data in a write-back, because the zeros look like a program's stores through a mapping.
-    /// That race is in docs/mount-semantics.md. The gap began between the `least` and the `most` size before the raise.
+    /// That race is in docs/mount-semantics.md. The gap began between the `least` and the `most` size before a raise.
     fn zeroed_by(&mut self, write: &Write) -> Vec<Patch> {
         let old = self
             .file
@@ -224,9 +224,10 @@ impl Turn<'_> {
             return Vec::new();
         };
         // The kernel zeroes only parts of pages, and so only where the gap began or ended.
-        let offsets = [least, most.min(start), start].into_iter();
-        let partial = offsets.filter(|offset| !offset.is_multiple_of(PAGE));
-        partial.map(|at| Patch::dropping(at..at + 1)).collect()
+        let ends = [(least, most.min(start)), (start, start)].into_iter();
+        let pages = ends.map(|(first, last)| first / PAGE * PAGE..last.next_multiple_of(PAGE));
+        let partial = pages.filter(|pages| !pages.is_empty());
+        partial.map(Patch::dropping).collect()
     }
 
     /// Returns a patch that makes the kernel drop the pages that this write has filled, if its size may be too large.

@@ -91,7 +91,9 @@ impl<'a> Turn<'a> {
         let is_read = |job: &Job| matches!(job.request, Request::Read(_));
         // Only after a read can the kernel have real data that a waiting write zeroes (`zeroed_by` in `transfers.rs`).
         if outputs.iter().any(raises) && (file.history.has_read || file.jobs.iter().any(is_read)) {
-            file.raised_from = Some(bounds);
+            // A slow writer may have taken the size before an earlier raise.
+            let (least, most) = file.raised_from.unwrap_or(bounds);
+            file.raised_from = Some((least.min(bounds.0), most.max(bounds.1)));
         }
         self.pending.extend(outputs.into_iter().map(Inner::Size));
     }
