@@ -9,7 +9,7 @@ use glockwork_proto::node::nodes_lockspace;
 
 use crate::calls::{self, Request};
 use crate::roster::{Digest, Host, Roster};
-use crate::servers::{self, check_majority, server_count_advice};
+use crate::servers::{self, await_majority, server_count_advice};
 use crate::store::Store;
 use crate::turn::{self, Turn, retry};
 use crate::{keys, units, volumes};
@@ -22,7 +22,7 @@ pub async fn remove(store: &Store, name: &str, is_off: bool) -> Result<String> {
         store.member()?;
     }
     let (id, host) = find(&all.roster, name)?;
-    check_majority(&inspect::cluster(&store.servers()?).await?, host)?;
+    await_majority(store, &store.servers()?, host).await?;
     let mut others = all.roster.clone();
     others.remove(id);
     // A server that has left no longer knows the leader.
@@ -63,7 +63,7 @@ async fn remove_in_turn(turn: &Turn<'_>, name: &str) -> Result<String> {
         "this host has just been removed; run this on another one"
     );
     let (id, host) = find(&all.roster, name)?;
-    check_majority(&inspect::cluster(servers).await?, host)?;
+    await_majority(store, servers, host).await?;
     if !silent.contains(&host.name) {
         await_sessions(store, servers, id, |one| {
             takes_turns(one) || is_added_mount(one, host)

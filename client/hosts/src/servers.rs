@@ -157,23 +157,39 @@ pub(crate) async fn await_voter(
     })
 }
 
-/// Fails if the cluster cannot do without the host's server.
-pub(crate) fn check_majority(cluster: &ClusterStatus, host: &Host) -> Result<()> {
+/// Waits until the cluster can do without the host's server. If that has just died as the leader, the others first
+/// need an election.
+pub(crate) async fn await_majority(store: &Store, servers: &Servers, host: &Host) -> Result<()> {
+    let cluster = inspect::cluster(servers).await?;
+    ensure!(
+        cluster.leader.is_none() || !other_voters(&cluster, host).is_empty(),
+        "{} runs the only lock server; to end the cluster, run dlm cluster reset on each host",
+        host.name
+    );
+    if check_majority(&cluster, host).is_ok() {
+        return Ok(());
+    }
+    store
+        .system
+        .say("waiting for a leader, and for most of the other lock servers");
+    retry(store, async || {
+        check_majority(&inspect::cluster(servers).await?, host)
+    })
+    .await
+}
+
+fn other_voters<'a>(cluster: &'a ClusterStatus, host: &Host) -> Vec<&'a ClusterServer> {
+    let leaving = server_of(cluster, host).map(|one| one.server);
+    let stays = |one: &&ClusterServer| one.is_voter() && Some(one.server) != leaving;
+    cluster.servers.iter().filter(stays).collect()
+}
+
+fn check_majority(cluster: &ClusterStatus, host: &Host) -> Result<()> {
     ensure!(
         cluster.leader.is_some(),
         "the cluster has no leader; start more of its servers, or see docs/recovery.md if most are lost"
     );
-    let leaving = server_of(cluster, host).map(|one| one.server);
-    let others = cluster
-        .servers
-        .iter()
-        .filter(|one| Some(one.server) != leaving);
-    let voters = Vec::from_iter(others.filter(|one| one.is_voter()));
-    ensure!(
-        !voters.is_empty(),
-        "{} runs the only lock server; to end the cluster, run dlm cluster reset on each host",
-        host.name
-    );
+    let voters = other_voters(cluster, host);
     let running = voters
         .iter()
         .filter(|one| one.incarnation.is_some())

@@ -1,7 +1,7 @@
 //! One test for each thing that happens to a cluster of hosts after its first day.
 
 use std::collections::BTreeSet;
-use std::fs;
+use std::{fs, thread};
 
 use glockwork_hosts::volumes::{self, Fence, Wanted};
 use glockwork_hosts::{System, health};
@@ -283,6 +283,30 @@ fn other_hosts_get_the_servers_of_removed_ones() {
     site.must(3, &removal(1));
     site.must(3, &removal(2));
     assert_eq!(servers(&site.settles(3, 4, 0)), [4, 5, 6, 7].into());
+}
+
+#[test]
+fn a_removal_waits_for_an_election() {
+    let site = Threads::new(3);
+    (0..3).for_each(|machine| site.cut_power(machine));
+    site.power_on(2);
+    until("one server runs alone", || {
+        let status = site.run(2, &Command::Status);
+        status.is_ok_and(|status| status.contains("nobody leads"))
+    });
+    let (host, is_off) = (NAMES[0].into(), true);
+    thread::scope(|scope| {
+        let removal = scope.spawn(|| site.must(2, &Command::Remove { host, is_off }));
+        let waits = || {
+            site.computers[2]
+                .state()
+                .said
+                .contains("waiting for a leader")
+        };
+        until("the removal waits", || waits() || removal.is_finished());
+        site.power_on(1);
+    });
+    site.settles(2, 2, 0);
 }
 
 #[test]

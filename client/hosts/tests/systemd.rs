@@ -60,6 +60,8 @@ pub(crate) struct State {
     pub(crate) busy: BTreeSet<PathBuf>,
     /// Each mount's unit and device, and a number that tells it from a later mount.
     pub(crate) mounts: BTreeMap<PathBuf, (String, PathBuf, u64)>,
+    /// What its commands and units have printed.
+    pub(crate) said: String,
     is_on: bool,
     units: BTreeMap<String, (oneshot::Sender<bool>, JoinHandle<()>)>,
 }
@@ -315,6 +317,7 @@ impl System for Computer {
 
     fn say(&self, line: &str) {
         println!("  {}: {line}", self.machine().hostname);
+        self.state().said += line;
     }
 }
 
