@@ -34,7 +34,7 @@ pub async fn remove(store: &Store, name: &str, is_off: bool) -> Result<String> {
         );
         // This comes before the turn, because the host may have died in its own.
         for session in await_sessions(store, &servers, id, |_| false).await? {
-            inspect::confirm_fence(&servers, session).await?;
+            inspect::confirm_unless_fenced(&servers, session).await?;
         }
     }
     turn::take(store, &servers, async |turn| {

@@ -1,5 +1,5 @@
 //! Tests of two client features that filesystem mounts need: joining with a longer lease (`Terms`), and asking the lock
-//! servers whether a session was evicted.
+//! servers whether a session was evicted or fenced.
 
 use std::time::Duration;
 
@@ -60,6 +60,27 @@ async fn a_purged_session_learns_of_its_eviction_from_any_leader() {
         assert_eq!(within(was_evicted(&closed)).await, Some(false));
         cluster.start_server(server).await.unwrap();
     }
+}
+
+#[tokio::test]
+async fn confirming_a_fence_fails_for_a_live_session_but_not_for_a_purged_one() {
+    let dir = tempfile::tempdir().unwrap();
+    let cluster = Cluster::start(1, dir.path()).await.unwrap();
+    cluster.ready().await;
+    let servers = Servers::parse(&cluster.endpoints()).unwrap();
+    let client = join(&servers, 60).await.unwrap();
+    let confirm = || inspect::confirm_unless_fenced(&servers, client.id().0);
+    confirm().await.unwrap_err();
+    inspect::evict(&servers, client.id().0).await.unwrap();
+    confirm().await.unwrap();
+    assert!(
+        inspect::cluster(&servers)
+            .await
+            .unwrap()
+            .sessions
+            .is_empty()
+    );
+    confirm().await.unwrap();
 }
 
 #[tokio::test]

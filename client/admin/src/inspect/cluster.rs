@@ -18,7 +18,7 @@ use tokio::time::{Instant, sleep, timeout, timeout_at};
 use tonic::transport::Channel;
 use tonic::{Response, Status};
 
-use super::{ANSWER_WAIT_MAX, InspectError, answer, channel, unreadable};
+use super::{ANSWER_WAIT_MAX, ClusterSession, InspectError, answer, channel, unreadable};
 
 /// The pause before a retry if the contacted server knows of no leader.
 const ASK_AGAIN: Duration = Duration::from_millis(100);
@@ -159,6 +159,22 @@ pub async fn confirm_fence(servers: &Servers, session: u64) -> Result<(), Inspec
         client.confirm_fence(request).await
     })
     .await
+}
+
+/// Works like [`confirm_fence`], but succeeds also if the session's own fence has been faster.
+///
+/// # Errors
+/// [`InspectError`].
+#[doc(hidden)]
+pub async fn confirm_unless_fenced(servers: &Servers, session: u64) -> Result<(), InspectError> {
+    let Err(error) = confirm_fence(servers, session).await else {
+        return Ok(());
+    };
+    let is_unfenced = |one: &ClusterSession| one.session == session && !one.is_fenced();
+    match cluster(servers).await {
+        Ok(now) if now.leader.is_some() && !now.sessions.iter().any(is_unfenced) => Ok(()),
+        _ => Err(error),
+    }
 }
 
 /// Adds the server at `peer_endpoint`, which must have been started with `--join`. Returns once the change is

@@ -91,7 +91,7 @@ async fn follow(
     let began = Instant::now();
     loop {
         for one in open.extract_if(.., |one| is_lost(one)) {
-            confirm(servers, one.session).await?;
+            inspect::confirm_unless_fenced(servers, one.session).await?;
             *said += &fenced(&one);
         }
         let Some(first) = open.first() else {
@@ -116,19 +116,6 @@ async fn follow(
                 open.push(now.clone());
             }
         }
-    }
-}
-
-/// Succeeds also if the session's own fence has been faster.
-async fn confirm(servers: &Servers, session: u64) -> Result<(), CommandError> {
-    let Err(error) = inspect::confirm_fence(servers, session).await else {
-        return Ok(());
-    };
-    match inspect::cluster(servers).await {
-        Ok(now) if now.leader.is_some() && find_unfenced(&now.sessions, session).is_none() => {
-            Ok(())
-        }
-        _ => Err(error.into()),
     }
 }
 
