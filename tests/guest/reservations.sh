@@ -279,6 +279,8 @@ test_failover() {
 
     echo '-- a survivor repeats its fence while the array is "transitioning"'
     echo 15 >$state
+    # Nobody needs its locks, so it would only be silent.
+    dlm evict a
     await grep -q 'tries again' /run/b.log /run/c.log
     echo 0 >$state
     for node in b c; do [ "$(head -c 4 /mnt/$node/file)" = 'old ' ]; done
