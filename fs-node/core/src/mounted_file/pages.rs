@@ -123,6 +123,7 @@ impl Turn<'_> {
         }
         if access != Access::Read {
             self.step_pages(Input::Closed);
+            self.file.raises.take_if(|_| !self.file.pages.has_writers());
         }
     }
 

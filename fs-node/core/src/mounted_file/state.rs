@@ -89,6 +89,17 @@ pub(super) enum Append {
     Overdue(u64, Ends),
 }
 
+/// The raises of the kernel's size that a writer may have missed after it took that size (`zeroed_by` in
+/// `transfers.rs`).
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub(super) struct Raises {
+    /// The bounds of the sizes before them.
+    pub(super) least: u64,
+    pub(super) most: u64,
+    /// Whether a read has begun, before or after them. Only then can the kernel have real data for the writer to zero.
+    pub(super) has_read: bool,
+}
+
 /// Facts about the past, which outlast the file's handles and jobs.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub(super) struct History {
@@ -122,8 +133,8 @@ pub(super) struct Active {
     pub(super) append: Append,
     /// The write whose cached pages may lack its bytes, and are not yet dropped. The kernel sends one at a time.
     pub(super) undropped_write: Option<u64>,
-    /// The bounds of the kernel's size before all raises since the last cached write, if a read had begun by then.
-    pub(super) raised_from: Option<(u64, u64)>,
+    /// The raises since the last cached write, while a handle can write.
+    pub(super) raises: Option<Raises>,
     /// How many passes of the present recall have taken time.
     pub(super) passes: u32,
 }
@@ -139,7 +150,7 @@ impl Resting {
             mappers: 0,
             append: Append::None,
             undropped_write: None,
-            raised_from: None,
+            raises: None,
             passes: 0,
         }
     }
@@ -186,6 +197,26 @@ impl Active {
     pub(super) const fn hides_pages(&self) -> bool {
         matches!(self.append, Append::Writing(_) | Append::Between(..))
             || self.undropped_write.is_some()
+    }
+
+    /// Notes a raise of the kernel's size, which lay within `bounds`.
+    pub(super) fn note_raise(&mut self, (least, most): (u64, u64)) {
+        if self.pages.has_writers() {
+            let raises = self.raises.get_or_insert(Raises {
+                least,
+                most,
+                has_read: false,
+            });
+            (raises.least, raises.most) = (raises.least.min(least), raises.most.max(most));
+            raises.has_read |= self.history.has_read;
+        }
+    }
+
+    pub(super) const fn note_read(&mut self) {
+        self.history.has_read = true;
+        if let Some(raises) = &mut self.raises {
+            raises.has_read = true;
+        }
     }
 
     /// Notes that the kernel has no page that lacks the bytes of this job.

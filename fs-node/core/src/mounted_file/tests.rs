@@ -138,41 +138,98 @@ fn a_write_back_without_the_glock_needs_a_write_that_has_filled_its_page() {
     assert_eq!(out, [Output::Answer(4, Err(Refusal::Late))]);
 }
 
-/// Lets a read of `bytes` find that another node has extended the file to `size`.
-fn read_after_growth(file: &mut MountedFile, id: u64, bytes: Range<u64>, size: u64) {
-    let seen = Seen {
+/// What finds that another node has extended the file.
+#[derive(Clone, Copy, Debug)]
+enum Finder {
+    Read,
+    Stat,
+}
+
+fn find_growth(file: &mut MountedFile, id: u64, finder: Finder, size: u64) {
+    let seen = Some(Seen {
         attributes: Attributes {
             size,
             rights: [0; 3],
         },
         is_first: false,
+    });
+    feed(file, &[Input::Revoked]);
+    let out = match finder {
+        Finder::Read => feed(file, &[read(id), Input::ready(id, seen)]),
+        Finder::Stat => feed(
+            file,
+            &[Input::Arrived {
+                id,
+                thread: Some(8),
+                request: Request::Size(Use::Attributes),
+                seen,
+            }],
+        ),
     };
-    let read = arrived(id, Request::Read(bytes));
-    let out = feed(file, &[Input::Revoked, read, Input::ready(id, Some(seen))]);
     assert!(out.contains(&Output::Raise(size)), "{out:?}");
-    let out = feed(file, &[Input::Raised(size), Input::ready(id, None)]);
+    feed(file, &[Input::Raised(size)]);
+    if matches!(finder, Finder::Read) {
+        serve_read(file, id);
+    }
+}
+
+const fn read(id: u64) -> Input<'static> {
+    arrived(id, Request::Read(4096..8192))
+}
+
+fn serve_read(file: &mut MountedFile, id: u64) {
+    let out = feed(file, &[Input::ready(id, None)]);
     assert!(out.contains(&Output::Proceed), "{out:?}");
     feed(file, &[Input::Served(id)]);
 }
 
+/// Writes far behind the end, and returns which of `bytes` the kernel has to drop for that.
+fn dropped_by_write(file: &mut MountedFile, bytes: &[u64]) -> Vec<u64> {
+    let far = 1 << 42..(1 << 42) + 1;
+    feed(file, &[write(99, far.clone()), Input::ready(99, None)]);
+    let out = feed(file, &[written(99, far)]);
+    let is_dropped = |byte: &u64| {
+        out.iter().any(|output| match output {
+            Output::Invalidate(_, runs) => runs.iter().any(|run| run.contains(&(byte / 4096))),
+            _ => false,
+        })
+    };
+    bytes.iter().copied().filter(is_dropped).collect()
+}
+
 #[test]
 fn a_write_past_the_end_drops_the_last_page_of_each_size_that_its_writer_may_have_seen() {
-    let sizes = [4100, 9000, 13_000, 1 << 40 | 1, 1 << 41];
-    for raises in 1..sizes.len() {
-        let mut file = opened(sizes[0]);
-        for (id, growth) in (2..).zip(sizes[..=raises].windows(2)) {
-            read_after_growth(&mut file, id, growth[0] - 4096..growth[0], growth[1]);
+    let sizes = [0, 4100, 9000, 13_000, 1 << 40 | 1, 1 << 41];
+    for raises in 1..sizes.len() - 1 {
+        // Each bit chooses the finder of one raise.
+        for choice in 0..1 << raises {
+            let mut file = opened(sizes[1]);
+            for raise in 0..raises {
+                let finder = [Finder::Read, Finder::Stat][choice >> raise & 1];
+                find_growth(&mut file, 2 + raise as u64, finder, sizes[raise + 2]);
+            }
+            feed(&mut file, &[read(50)]);
+            serve_read(&mut file, 50);
+            let dropped = dropped_by_write(&mut file, &sizes[..=raises]);
+            assert_eq!(dropped, sizes[1..=raises], "finders {choice:b}");
         }
-        let bytes = 1 << 42..(1 << 42) + 1;
-        feed(&mut file, &[write(9, bytes.clone()), Input::ready(9, None)]);
-        let out = feed(&mut file, &[written(9, bytes)]);
-        let is_dropped = |byte: &u64| {
-            out.iter().any(|output| match output {
-                Output::Invalidate(_, runs) => runs.iter().any(|run| run.contains(&(byte / 4096))),
-                _ => false,
-            })
-        };
-        assert!(sizes[..raises].iter().all(is_dropped), "{raises}: {out:?}");
-        assert!(!is_dropped(&0), "{raises}: {out:?}");
     }
+}
+
+#[test]
+fn a_write_past_the_end_drops_no_page_if_nothing_was_read() {
+    let mut file = opened(4100);
+    find_growth(&mut file, 2, Finder::Stat, 9000);
+    assert_eq!(dropped_by_write(&mut file, &[4100, 1 << 42]), []);
+}
+
+#[test]
+fn a_file_that_has_grown_while_it_was_open_is_small_once_it_is_closed() {
+    let mut file = opened(4100);
+    find_growth(&mut file, 2, Finder::Stat, 9000);
+    feed(
+        &mut file,
+        &[Input::Timer(Timer::Size), Input::Closed(Access::Map)],
+    );
+    assert!(file.active().is_none(), "{file:?}");
 }

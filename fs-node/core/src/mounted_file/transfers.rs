@@ -34,7 +34,7 @@ use super::event::{Exposed, Output, Refusal, Request, Route, Seen, Write, Zeroin
 use super::last_page::PAGE;
 use super::plan::{Action, Plan};
 use super::sizes::result_of;
-use super::state::{Ends, Job, Landing, Stage};
+use super::state::{Ends, Job, Landing, Raises, Stage};
 use super::turn::Turn;
 use crate::kernel_cache::{self as pages, Patch};
 use crate::kernel_size::{self as size, Need, Thread};
@@ -46,7 +46,7 @@ impl Turn<'_> {
     pub(super) fn ready(&mut self, id: u64, seen: Option<Seen>, data: &[u8], exposed: Exposed) {
         match self.file.job(id).request.clone() {
             Request::Read(_) => {
-                self.file.history.has_read = true;
+                self.file.note_read();
                 self.see(seen);
                 if self.admit(id, Need::Pages) {
                     self.out.push(Output::Proceed);
@@ -211,16 +211,14 @@ impl Turn<'_> {
     /// Returns patches that make the kernel drop the pages that it may have zeroed for this write.
     ///
     /// If a write begins past the kernel's size, the kernel first zeroes the gap in its pages. While it waits for a
-    /// page that a read has locked, the daemon may raise the size, so the kernel then zeroes real data. The patches
-    /// cannot restore that data in a write-back, because the zeros look like a program's stores through a mapping.
-    /// That race is in docs/mount-semantics.md. The gap began between the `least` and the `most` size before a raise.
+    /// page that a read has locked, or is starved, the daemon may raise the size, so the kernel then zeroes real data.
+    /// The patches cannot restore that data in a write-back, because the zeros look like a program's stores through a
+    /// mapping. That race is in docs/mount-semantics.md. The gap began between the `least` and the `most` old size.
     fn zeroed_by(&mut self, write: &Write) -> Vec<Patch> {
-        let old = self
-            .file
-            .raised_from
-            .take_if(|_| write.route == Route::Cached);
+        let raises = self.file.raises.take_if(|_| write.route == Route::Cached);
         let start = write.bytes.start;
-        let Some((least, most)) = old.filter(|&(least, _)| least < start) else {
+        let Some(Raises { least, most, .. }) = raises.filter(|it| it.has_read && it.least < start)
+        else {
             return Vec::new();
         };
         // The kernel zeroes only parts of pages, and so only where the gap began or ended.

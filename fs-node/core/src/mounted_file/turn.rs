@@ -6,8 +6,8 @@
 use alloc::collections::VecDeque;
 use alloc::vec::Vec;
 
-use super::event::{Moment, Output, Refusal, Request};
-use super::state::{Active, Job};
+use super::event::{Moment, Output, Refusal};
+use super::state::Active;
 use crate::{kernel_cache as pages, kernel_size as size};
 
 pub(super) struct Turn<'a> {
@@ -88,12 +88,8 @@ impl<'a> Turn<'a> {
         let (bounds, mut outputs) = (file.size.bounds(), Vec::new());
         file.size.step(self.now.time, input, &mut outputs);
         let raises = |it: &size::Output| matches!(*it, size::Output::Raise(to) if to != bounds.1);
-        let is_read = |job: &Job| matches!(job.request, Request::Read(_));
-        // Only after a read can the kernel have real data that a waiting write zeroes (`zeroed_by` in `transfers.rs`).
-        if outputs.iter().any(raises) && (file.history.has_read || file.jobs.iter().any(is_read)) {
-            // A slow writer may have taken the size before an earlier raise.
-            let (least, most) = file.raised_from.unwrap_or(bounds);
-            file.raised_from = Some((least.min(bounds.0), most.max(bounds.1)));
+        if outputs.iter().any(raises) {
+            file.note_raise(bounds);
         }
         self.pending.extend(outputs.into_iter().map(Inner::Size));
     }
