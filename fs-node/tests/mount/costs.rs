@@ -11,7 +11,7 @@ use glockwork_testing::net::{free_address, get};
 use glockwork_testing::wait::until;
 
 use crate::site::{Site, together};
-use crate::stage::{Mounted, Stage, run};
+use crate::stage::{Mounted, Stage, is_linux_before, run};
 
 const FILES: u64 = 600;
 
@@ -71,13 +71,19 @@ fn fill(site: &Site<'_>, side: usize, prefix: &str) {
     }
 }
 
+/// Returns how often the kernel asks for a directory's attributes because of the changes to its files' names. Linux 6.18
+/// forgets the permissions at each such change, and 7.3 keeps them (`fuse_dir_changed`).
+fn searches() -> u64 {
+    if is_linux_before(7, 3) { FILES } else { 0 }
+}
+
 #[test]
 fn a_new_file_costs_no_round_trip_and_no_commit() {
     on_metered_mounts(&[], |site, meters| {
         let bounds = [
             (ROUND_TRIPS, FILES / 3),
             (COMMITS, FILES / 10),
-            (REQUESTS, 15 * FILES / 2),
+            (REQUESTS, 15 * FILES / 2 + searches()),
         ];
         meters.bound(0, &bounds, || fill(site, 0, "file"));
     });
@@ -154,7 +160,10 @@ fn removals_on_the_other_node_batch_their_lock_requests() {
         // The node frees the files in the background, which takes up to two round trips for each if it keeps up.
         meters.bound(
             1,
-            &[(ROUND_TRIPS, 5 * FILES / 2), (REQUESTS, 3 * FILES)],
+            &[
+                (ROUND_TRIPS, 5 * FILES / 2),
+                (REQUESTS, 3 * FILES + searches()),
+            ],
             || {
                 site.sh(1, "rm -r tree");
             },

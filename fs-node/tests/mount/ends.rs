@@ -12,7 +12,7 @@ use rustix::fs::{Mode, OFlags, fcntl_setfl, open};
 
 use self::ways::{Tools, Way};
 use crate::sizes::letters;
-use crate::stage::Stage;
+use crate::stage::{Stage, is_linux_before};
 
 /// More than fits into one request of the kernel.
 const SIZE: u64 = (1 << 20) + 5000;
@@ -130,7 +130,10 @@ fn compare_handle(mut subjects: [Subject; 2], flags: OFlags) -> Vec<String> {
             if way == Way::RingAtPosition && flags.intersects(OFlags::APPEND | OFlags::DIRECT) {
                 found.position = wanted.position;
             }
-            if way == Way::Mapping && found.result == Err(Some(libc::ENODEV)) && is_before_6_6() {
+            if way == Way::Mapping
+                && found.result == Err(Some(libc::ENODEV))
+                && is_linux_before(6, 6)
+            {
                 subjects[1]
                     .plain
                     .write_all_at(&right[..usize::from(writes) * right.len()], at - 200)
@@ -148,11 +151,6 @@ fn compare_handle(mut subjects: [Subject; 2], flags: OFlags) -> Vec<String> {
         }
     }
     differences
-}
-
-fn is_before_6_6() -> bool {
-    let release = fs::read_to_string("/proc/sys/kernel/osrelease").unwrap();
-    (1..6).any(|minor| release.starts_with(&format!("6.{minor}.")))
 }
 
 fn compare_with(flags: &[&str]) {

@@ -18,7 +18,7 @@ use crate::caller::Caller;
 use crate::checker::calls::{Mapping, sync_file_range};
 use crate::page::PAGE_BYTES;
 use crate::site::{Site, on_two_mounts, together};
-use crate::stage::{Mounted, Stage};
+use crate::stage::{Mounted, Stage, is_linux_before};
 
 const HEAD: [u8; 64] = [b'h'; 64];
 
@@ -116,8 +116,7 @@ fn a_mount_warns_once_if_its_kernel_can_zero_appends() {
     let Some(stage) = Stage::new() else { return };
     let one = stage.mount("one", &[]);
     // The daemon goes by the version of FUSE, which is the same in 6.16 and 6.17.
-    let count = r"printf '6.16\n%s\n' $(uname -r) | sort -VC && echo 1 || echo 0";
-    let wanted: usize = stage.sh(&one.dir, count).trim().parse().unwrap();
+    let wanted = usize::from(!is_linux_before(6, 16));
     one.unmount();
     let log = std::fs::read_to_string(stage.path("one.log")).unwrap();
     let warnings = log.matches("mount-semantics.md#extending-a-mapped-file");

@@ -355,6 +355,8 @@ fn a_silent_mount_outlasts_another_ones_housekeeping_and_dies_once_it_is_needed(
     until("the counts are published", || {
         free() == stage.sh(&other.dir, "stat -f -c %f .")
     });
+    // If it has published its own between those two calls, it has given them up again.
+    free();
     let is_silent = || run(&mut stage.dlm(&["status"])).contains(") is silent");
     run(&mut stage.dlm(&["fault", "partition", "1,one"]));
     until("the status names the silent node", is_silent);

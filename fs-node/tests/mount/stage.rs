@@ -495,6 +495,14 @@ pub(crate) fn has_root(why: &str) -> bool {
     has("root", is_root.then_some(()).ok_or(why))
 }
 
+pub(crate) fn is_linux_before(major: u32, minor: u32) -> bool {
+    let system = rustix::system::uname();
+    let release = system.release().to_string_lossy();
+    let mut numbers = release.split(|it: char| !it.is_ascii_digit());
+    let mut next = || numbers.next().and_then(|it| it.parse().ok());
+    next().zip(next()).expect("a version") < (major, minor)
+}
+
 pub(crate) fn is_mounted(dir: &Path) -> bool {
     let mounts = fs::read_to_string("/proc/mounts").expect("the mount table");
     mounts.contains(&format!(" {} ", dir.display()))

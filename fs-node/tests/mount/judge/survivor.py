@@ -137,7 +137,9 @@ class Survivor:
     def go_on(self, has_rejoined: bool) -> str:
         """Uses all that it has kept, and returns the findings."""
         findings = {"a file handle reaches another file": sum(map(self.is_foreign, self.handles))}
-        self.uses = [works(partial(os.listdir, ".")), works(partial(os.fstat, self.root))]
+        self.uses = [works(partial(os.listdir, ".")), works(partial(os.listdir, self.root))]
+        # Nobody can take the cached attributes of a killed daemon's mount away.
+        self.uses.append(has_rejoined and works(partial(os.fstat, self.root)))
         self.uses += [works(partial(os.pwrite, file, MINE, 0)) for file in self.files]
         for directory in self.directories:
             self.uses.append(works(partial(os.stat, ".", dir_fd=directory)))
