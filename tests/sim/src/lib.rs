@@ -32,8 +32,6 @@ pub mod process;
 pub mod random;
 pub mod report;
 mod streams;
-#[cfg(test)]
-mod tests;
 mod world;
 
 pub use clock::Clock;

@@ -14,17 +14,17 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use glockwork_testing::effort::{is_long, pick};
 
 use super::reaches_everything;
-use crate::cluster::{CoveragePoint, Covered, Outcome, PlanKind, Scenario, Workload, run};
-use crate::faults::Coverage;
-use crate::report::{assert_passes, attempt, report, seeds};
+use glockwork_sim::cluster::{CoveragePoint, Covered, Outcome, PlanKind, Scenario, Workload, run};
+use glockwork_sim::faults::Coverage;
+use glockwork_sim::report::{assert_passes, attempt, report, seeds};
 
 /// The full names of the tests, for the command that a failure prints to repeat a seed.
-const CALM_TEST: &str = "tests::cluster::no_session_or_server_is_lost_without_faults";
-const LOSS_TEST: &str = "tests::cluster::nothing_is_lost";
+const CALM_TEST: &str = "cluster::no_session_or_server_is_lost_without_faults";
+const LOSS_TEST: &str = "cluster::nothing_is_lost";
 const JOURNALS_TEST: &str =
-    "tests::cluster::no_lock_is_given_away_before_its_dead_holders_journal_is_replayed";
-const SAME_SEED_TEST: &str = "tests::cluster::the_same_seed_makes_the_same_run";
-const REGRESSIONS_TEST: &str = "tests::cluster::regression_seeds_pass";
+    "cluster::no_lock_is_given_away_before_its_dead_holders_journal_is_replayed";
+const SAME_SEED_TEST: &str = "cluster::the_same_seed_makes_the_same_run";
+const REGRESSIONS_TEST: &str = "cluster::regression_seeds_pass";
 
 /// The number of seeds in a thorough run, and in a long one.
 const SEEDS: u64 = 250;

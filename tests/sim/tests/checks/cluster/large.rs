@@ -4,10 +4,10 @@
 use glockwork_testing::effort::pick;
 
 use super::{run_seeds, seeds};
-use crate::cluster::{CoveragePoint, PlanKind, Sabotage, Scenario, run};
+use glockwork_sim::cluster::{CoveragePoint, PlanKind, Sabotage, Scenario, run};
 
 /// The test's full name, for the command that a failure prints to repeat a seed.
-const LEASE_TEST: &str = "tests::cluster::large::no_lease_is_lost";
+const LEASE_TEST: &str = "cluster::large::no_lease_is_lost";
 
 fn scenario(sabotage: Option<Sabotage>) -> Scenario {
     Scenario {

@@ -2,10 +2,12 @@
 //! operations (`Workload`). To *claim* is to report one's locks to a new master. A *paused* client has outlived its
 //! lease.
 
-use crate::cluster::PlanKind::{Breaks, ClientAway, LateMessages, Masters, Restarts, Split};
-use crate::cluster::Workload::{Any, Converts, Glocks};
-use crate::cluster::{PlanKind, Sabotage, Scenario, Workload, run};
-use crate::report::seeds;
+use glockwork_sim::cluster::PlanKind::{
+    Breaks, ClientAway, LateMessages, Masters, Restarts, Split,
+};
+use glockwork_sim::cluster::Workload::{Any, Converts, Glocks};
+use glockwork_sim::cluster::{PlanKind, Sabotage, Scenario, Workload, run};
+use glockwork_sim::report::seeds;
 
 /// Each bug must be found within this many seeds.
 const SEEDS_MAX: u64 = 1000;

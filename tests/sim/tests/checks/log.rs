@@ -2,15 +2,15 @@
 
 use glockwork_testing::effort::pick;
 
-use crate::faults::Coverage;
-use crate::log::{Outcome, run};
-use crate::report::{assert_passes, seeds};
+use glockwork_sim::faults::Coverage;
+use glockwork_sim::log::{Outcome, run};
+use glockwork_sim::report::{assert_passes, seeds};
 
 /// The number of seeds in a thorough run. A seed takes about 50 ms in a debug build.
 const SEEDS: u64 = 200;
 
 /// The test's full name, for the command that a failure prints to repeat a seed.
-const TEST: &str = "tests::log::replicas_agree_and_clients_are_answered";
+const TEST: &str = "log::replicas_agree_and_clients_are_answered";
 
 fn passing(seed: u64) -> Outcome {
     assert_passes(seed, TEST, || run(seed))

@@ -4,11 +4,11 @@ use dlm_server::machine::ServerMachine;
 use glockwork_testing::effort::pick;
 
 use super::{SEEDS_LONG, reaches_everything, run_seeds, seeds};
-use crate::cluster::{AnyProcess, Counters, CoveragePoint, PlanKind, Scenario, world};
-use crate::{Fault, Kind, ProcessId, World};
+use glockwork_sim::cluster::{AnyProcess, Counters, CoveragePoint, PlanKind, Scenario, world};
+use glockwork_sim::{Fault, Kind, ProcessId, World};
 
 /// The first test's full name, for the command that a failure prints to repeat a seed.
-const LOSS_TEST: &str = "tests::cluster::machines::nothing_is_lost";
+const LOSS_TEST: &str = "cluster::machines::nothing_is_lost";
 
 const SECOND_US: u64 = 1_000_000;
 const SERVERS: [ProcessId; 3] = [ProcessId(0), ProcessId(1), ProcessId(2)];

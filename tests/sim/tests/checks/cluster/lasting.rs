@@ -2,9 +2,9 @@
 
 use glockwork_testing::effort::pick;
 
-use crate::checkers::Fact;
-use crate::cluster::{LastingFaults, LinkFault, pairs};
-use crate::report::{SEED, attempt, report, seeds};
+use glockwork_sim::checkers::Fact;
+use glockwork_sim::cluster::{LastingFaults, LinkFault, pairs};
+use glockwork_sim::report::{SEED, attempt, report, seeds};
 
 /// Runs the faults of each seed, and reports all failures.
 fn check(
@@ -38,7 +38,7 @@ fn of_three(leader: u64, fault: LinkFault, strikes: impl Fn(u32, u32) -> bool) -
 
 #[test]
 fn two_hosts_that_lose_each_other_are_both_served() {
-    let test = "tests::cluster::lasting::two_hosts_that_lose_each_other_are_both_served";
+    let test = "cluster::lasting::two_hosts_that_lose_each_other_are_both_served";
     check(test, seeds(3), |seed| {
         of_three(seed, LinkFault::Cut, |from, to| from != 0 && to != 0)
     });
@@ -46,7 +46,7 @@ fn two_hosts_that_lose_each_other_are_both_served() {
 
 #[test]
 fn a_late_follower_or_leader_holds_nobody_up() {
-    let test = "tests::cluster::lasting::a_late_follower_or_leader_holds_nobody_up";
+    let test = "cluster::lasting::a_late_follower_or_leader_holds_nobody_up";
     check(test, seeds(pick(4, 24, 240)), |seed| {
         let us = [200_000, 100_000, 60_000, 130_000, 160_000, 1_000_000][(seed / 2 % 6) as usize];
         of_three(seed % 2, LinkFault::Delay { us }, |from, to| {
@@ -58,7 +58,8 @@ fn a_late_follower_or_leader_holds_nobody_up() {
 /// The lowest six bits of a seed say which links are cut, and the rest who leads.
 #[test]
 fn every_state_of_the_links_between_three_hosts_serves_the_healthy_ones() {
-    let test = "tests::cluster::lasting::every_state_of_the_links_between_three_hosts_serves_the_healthy_ones";
+    let test =
+        "cluster::lasting::every_state_of_the_links_between_three_hosts_serves_the_healthy_ones";
     let step = std::env::var_os(SEED).map_or_else(|| pick(11, 1, 1), |_| 1);
     check(test, seeds(3 * 64).step_by(step), |seed| {
         let cut = pairs(3).enumerate().filter(|(bit, _)| seed >> bit & 1 == 1);
@@ -71,7 +72,7 @@ fn every_state_of_the_links_between_three_hosts_serves_the_healthy_ones() {
 
 #[test]
 fn random_faults_outside_a_majority_hold_nobody_up() {
-    let test = "tests::cluster::lasting::random_faults_outside_a_majority_hold_nobody_up";
+    let test = "cluster::lasting::random_faults_outside_a_majority_hold_nobody_up";
     check(test, seeds(pick(8, 200, 3000)), LastingFaults::draw);
 }
 

@@ -3,8 +3,8 @@
 
 use dlm_core::Tick;
 
-use crate::process::{Birth, InputOf, NoDisk, OutputOf};
-use crate::{Gate, Input, Output, Process, ProcessId, State, StreamKey, World};
+use glockwork_sim::process::{Birth, InputOf, NoDisk, OutputOf};
+use glockwork_sim::{Gate, Input, Output, Process, ProcessId, State, StreamKey, World};
 
 /// An order from the test to a process.
 #[derive(Clone, Debug)]

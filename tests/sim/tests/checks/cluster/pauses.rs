@@ -4,18 +4,18 @@
 use glockwork_testing::effort::pick;
 
 use super::{SEEDS_LONG, run_seeds, seeds};
-use crate::checkers::{Entry, Fact};
-use crate::cluster::{
+use glockwork_sim::checkers::{Entry, Fact};
+use glockwork_sim::cluster::{
     Counters, CoveragePoint, Covered, PlanKind, Scenario, TIMING, Workload, world,
 };
-use crate::report::SEED;
-use crate::{Fault, Gate, Kind, ProcessId};
+use glockwork_sim::report::SEED;
+use glockwork_sim::{Fault, Gate, Kind, ProcessId};
 
 /// The full names of the tests, for the command that a failure prints to repeat a seed.
-const OUTAGE_TEST: &str = "tests::cluster::pauses::every_session_outlasts_a_general_outage";
+const OUTAGE_TEST: &str = "cluster::pauses::every_session_outlasts_a_general_outage";
 const CUT_OFF_TEST: &str =
-    "tests::cluster::pauses::a_cut_off_client_resumes_or_learns_that_it_was_declared_dead";
-const LOSS_TEST: &str = "tests::cluster::pauses::nothing_is_lost";
+    "cluster::pauses::a_cut_off_client_resumes_or_learns_that_it_was_declared_dead";
+const LOSS_TEST: &str = "cluster::pauses::nothing_is_lost";
 
 /// Runs `count` seeds with each mix of operations, and checks that each situation in `points` occurs.
 fn assert_covers(

@@ -8,5 +8,6 @@ mod log;
 
 /// Returns whether a run has enough seeds to meet every kind of fault.
 fn reaches_everything() -> bool {
-    glockwork_testing::effort::is_thorough() && std::env::var_os(crate::report::SEED).is_none()
+    glockwork_testing::effort::is_thorough()
+        && std::env::var_os(glockwork_sim::report::SEED).is_none()
 }
