@@ -21,7 +21,8 @@
 //!    from the disk only at startup.
 //! 6. `replica/election.rs`: election timeouts, Raft's only randomness, from our own seeded generator.
 //! 7. `replica/slow_disk.rs`: a server whose disk hangs gives up its work.
-//! 8. `replica/last_round.rs`: what a new leader knows about the leases of earlier ones.
+//! 8. `replica/last_round.rs`: what a new leader knows about the leases of earlier ones, and
+//!    `replica/witness.rs`: whether the cluster has had one.
 //! 9. `replica/rollback.rs`: a storage that has gone back to an older copy.
 //!
 //! This file and `slow_disk.rs` import each other: that file holds one field of [`Replica`] together with the
@@ -42,6 +43,7 @@ mod log_view;
 mod propose;
 pub(crate) mod rollback;
 mod slow_disk;
+mod witness;
 
 pub use action::{Action, Context, Dropped, MessageRefusal, Role};
 pub use config::{Config, PROPOSAL_BYTES_MAX, ReplicaError};
@@ -65,6 +67,7 @@ use last_round::LastRound;
 use log_view::LogView;
 use rollback::RollbackCheck;
 use slow_disk::DiskLag;
+use witness::Witness;
 
 /// One server's replica of the log.
 pub struct Replica {
@@ -96,6 +99,7 @@ pub struct Replica {
     /// Whether this server reaches no majority in good time, and so gives the lead to a follower that asks.
     is_late: bool,
     last_round: LastRound,
+    witness: Witness,
     rollback: RollbackCheck,
     /// This server's proposals that are not applied yet, by log index: the term of each, and the caller's id for it.
     proposals: BTreeMap<u64, (u64, Context)>,
@@ -169,6 +173,7 @@ impl Replica {
             is_late: false,
             // The previous process may have taken part in a quorum round until now.
             last_round: LastRound(now),
+            witness: Witness::default(),
             rollback: RollbackCheck::new(term_on_disk),
             proposals: BTreeMap::new(),
             reads: BTreeMap::new(),
@@ -302,6 +307,16 @@ impl Replica {
         self.last_round.0
     }
 
+    /// Lets this server's votes say that there has been no general outage, if the election ends before `until`.
+    pub(crate) const fn witness_until(&mut self, until: Tick) {
+        self.witness.own = until;
+    }
+
+    /// Returns whether a voter has said that of this server's election.
+    pub(crate) fn has_witness(&self, now: Tick) -> bool {
+        now < self.witness.voters
+    }
+
     pub(crate) const fn set_late(&mut self, is_late: bool) {
         self.is_late = is_late;
     }
@@ -397,6 +412,7 @@ impl Replica {
             return Ok(());
         }
         self.last_round.received(now, &message);
+        self.witness.received(&message);
         if message.get_msg_type() == MessageType::MsgTransferLeader {
             if self.is_late && message.term == self.raw.raft.term {
                 self.transfer(from);

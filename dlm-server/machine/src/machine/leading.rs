@@ -83,13 +83,18 @@ impl ServerMachine {
     }
 
     /// Gives the sessions their grace if this server leads after a *general outage*: it has known no leader for so
-    /// long that sessions pause, or since its start. A server that alone was away finds a leader, and does not lead.
+    /// long that sessions pause, or since its start. A server that alone was away finds a leader, or hears of that
+    /// one from a voter (`replica/witness.rs`).
     pub(super) fn note_outage(&mut self) {
         let (now, timing) = (self.now, &self.config.timing);
-        let is_long_ago = |at| now.since(at) > timing.session_lease_us * 3 / 5;
-        if self.leader.is_some() && self.led_at.replace(now).is_none_or(is_long_ago) {
+        let outage_at = |led_at: Tick| led_at.plus(timing.session_lease_us * 3 / 5);
+        if self.leader.is_some() && Some(now) > self.led_at.replace(now).map(outage_at) {
             self.outage_ended = Some(now);
         }
+        // A candidate that was away has also missed any graces that are still running.
+        let is_witness = self.outage_ended.is_none() && self.needs.graces(now).next().is_none();
+        let until = self.led_at.filter(|_| is_witness).map(outage_at);
+        self.replica.witness_until(until.unwrap_or_default());
         let Some(coordinator) = &mut self.coordinator else {
             // After all servers were stopped, the leader that this one remembers may be gone.
             self.outage_ended
@@ -100,6 +105,7 @@ impl ServerMachine {
             .outage_ended
             .take_if(|_| self.replica.knows_all())
             .is_some()
+            && !self.replica.has_witness(now)
         {
             let end = coordinator.counted_time(now).plus(GRACE_US);
             for &session in self.state.pausable() {

@@ -158,6 +158,7 @@ impl Replica {
         let mut sent = Vec::with_capacity(messages.len());
         for mut message in messages {
             self.last_round.sending(now, &mut message);
+            self.witness.sending(now, &mut message);
             self.rollback.sending(&message);
             if message.get_msg_type() == MessageType::MsgSnapshot {
                 self.snapshots_out.insert(message.to, now);

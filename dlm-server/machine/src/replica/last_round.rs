@@ -9,7 +9,7 @@
 //! that time**. The new leader can therefore count a dead leader's lease from then, and not from the end of the
 //! election.
 //!
-//! The age is in the `context` field of the vote message, which Raft itself leaves empty. A vote without it counts as
+//! The age begins the `context` field of the vote message, which Raft itself leaves empty. A vote without it counts as
 //! age zero, which is the safe assumption.
 
 use dlm_core::Tick;
@@ -25,7 +25,8 @@ impl LastRound {
         let age_us = match message.get_msg_type() {
             MessageType::MsgHeartbeat => 0,
             MessageType::MsgRequestVoteResponse if !message.reject => {
-                message.context[..].try_into().map_or(0, u64::from_le_bytes)
+                let age = message.context.first_chunk();
+                age.map_or(0, |age| u64::from_le_bytes(*age))
             }
             _ => return,
         };

@@ -1,6 +1,8 @@
 //! Tests when a session dies that can pause and has fallen silent. They run lock servers in a simulated cluster
 //! (`World`), in which client 0 holds the lock "a" and falls silent, and client 1 goes on.
 
+use std::cell::Cell;
+
 use dlm_core::call::Call;
 use dlm_core::cluster::{ClusterOptions, Timing};
 use dlm_core::{Mode, Owner, RequestFlags, Status};
@@ -157,6 +159,58 @@ fn the_grace_after_a_general_outage_outlasts_its_leader_and_ends() {
         }
         all_live_for(&mut world, GRACE_US - 3 * LEASE_US);
         world.until_by(2 * LEASE_US, "it dies", any_died);
+    });
+}
+
+/// Keeps a server away for two leases, and kills the leader `after_us` after its return. Returns whether it then leads.
+fn return_before_a_failover(world: &mut World, away: usize, restarts: bool, after_us: u64) -> bool {
+    world.cut(away);
+    all_live_for(world, 2 * LEASE_US);
+    let leader = world.leader().expect("a leader");
+    if restarts {
+        world.kill(away);
+        world.start(away);
+    }
+    world.heal();
+    world.run(after_us);
+    world.kill(leader);
+    world.until("another server leads", |world| world.leader().is_some());
+    world.leader() == Some(away)
+}
+
+/// Runs a script for several returns, of which some must end with the returned server's election.
+fn for_returns(script: impl Fn(u64, bool, u64) -> bool) {
+    let has_led = Cell::new(false);
+    seeds(|seed| {
+        for (restarts, after_us) in [(false, 100_000), (false, 200_000), (true, 200_000)] {
+            has_led.set(script(seed, restarts, after_us) | has_led.get());
+        }
+    });
+    assert!(has_led.get() || glockwork_testing::seeds::given().is_some());
+}
+
+#[test]
+fn a_server_that_leads_just_after_its_own_absence_gives_no_grace() {
+    for_returns(|seed, restarts, after_us| {
+        let mut world = holding(seed, LIMIT_US);
+        world.clients[1].lock(1, "a", Mode::Ex);
+        world.until_callbacks(1);
+        let away = (seed % 3) as usize;
+        let leads = return_before_a_failover(&mut world, away, restarts, after_us);
+        leave(&mut world, 0);
+        world.until_by(2 * LEASE_US, "it dies", any_died);
+        leads
+    });
+}
+
+#[test]
+fn a_server_that_leads_just_after_its_own_absence_ends_no_grace() {
+    for_returns(|seed, restarts, after_us| {
+        let mut world = after_an_outage(seed);
+        let away = (seed % 3) as usize;
+        let leads = return_before_a_failover(&mut world, away, restarts, after_us);
+        all_live_for(&mut world, GRACE_US - 5 * LEASE_US);
+        leads
     });
 }
 

@@ -1,0 +1,78 @@
+//! Lets a newly elected Raft leader tell its own absence from an outage of the whole cluster.
+//!
+//! A server that has known no leader for long cannot tell whether the others have had one. If it wins an election just
+//! after its return, only its voters know. So a voter that has followed a leader until shortly before is a *witness*:
+//! its vote says for how much longer it would not take the lack of a leader for an outage.
+//!
+//! That time follows the vote's age (`last_round.rs`) in the `context` field. A vote without it witnesses nothing,
+//! which is the safe assumption.
+
+use dlm_core::Tick;
+use raft::eraftpb::{Message, MessageType};
+
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct Witness {
+    /// Until when this server is a witness.
+    pub(super) own: Tick,
+    /// Until when one of its voters is, at least.
+    pub(super) voters: Tick,
+    /// The term for which this server last asked for votes, and when.
+    asked: (u64, Tick),
+}
+
+impl Witness {
+    /// Notes a message from another server. A vote may have been under way for long, so it counts from its request.
+    pub(super) fn received(&mut self, message: &Message) {
+        let (term, asked_at) = self.asked;
+        if message.get_msg_type() == MessageType::MsgRequestVoteResponse
+            && message.term == term
+            && let Some(rest_us) = message.context.get(8..).and_then(<[u8]>::first_chunk)
+        {
+            self.voters = self.voters.max(asked_at.plus(u64::from_le_bytes(*rest_us)));
+        }
+    }
+
+    /// Notes a request for votes, or adds to a vote that has its age already.
+    pub(super) fn sending(&mut self, now: Tick, message: &mut Message) {
+        match message.get_msg_type() {
+            MessageType::MsgRequestVote => self.asked = (message.term, now),
+            MessageType::MsgRequestVoteResponse => {
+                let rest_us = self.own.since(now).to_le_bytes();
+                message.context = [&message.context[..], &rest_us].concat().into();
+            }
+            _ => {}
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::last_round::LastRound;
+    use super::*;
+
+    fn message(kind: MessageType, term: u64) -> Message {
+        let mut message = Message::default();
+        message.set_msg_type(kind);
+        message.term = term;
+        message
+    }
+
+    #[test]
+    fn a_vote_witnesses_from_its_request_on_and_only_for_that_term() {
+        let mut vote = message(MessageType::MsgRequestVoteResponse, 7);
+        LastRound(Tick(100)).sending(Tick(500), &mut vote);
+        let without_witness = vote.clone();
+        let mut voter = Witness {
+            own: Tick(800),
+            ..Witness::default()
+        };
+        voter.sending(Tick(500), &mut vote);
+        for (term, vote, until) in [(7, &vote, 5_300), (8, &vote, 0), (7, &without_witness, 0)] {
+            let (mut candidate, mut round) = (Witness::default(), LastRound(Tick(0)));
+            candidate.sending(Tick(5_000), &mut message(MessageType::MsgRequestVote, term));
+            candidate.received(vote);
+            round.received(Tick(9_000), vote);
+            assert_eq!((candidate.voters, round.0), (Tick(until), Tick(8_600)));
+        }
+    }
+}
