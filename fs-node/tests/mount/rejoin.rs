@@ -7,7 +7,7 @@ use std::fs::{self, File};
 use std::io::{self, Write};
 use std::os::unix::fs::FileExt;
 use std::process::Stdio;
-use std::thread::sleep;
+use std::thread::{self, sleep};
 use std::time::Duration;
 
 use glockwork_testing::needs::has_strace;
@@ -157,6 +157,37 @@ fn lose_lock(stage: &Stage, one: &Mounted, meanwhile: impl FnOnce()) -> Python {
     meanwhile();
     assert_eq!(holder.ask("fcntl.flock(file, fcntl.LOCK_UN)"), "EIO");
     holder
+}
+
+#[test]
+fn a_lock_whose_release_waits_in_the_pause_is_lost_too() {
+    let Some(stage) = stage() else { return };
+    let [one, other] = stage.pair(&["--rejoin"]);
+    let ways = [
+        ("flock", "fcntl.flock(file, fcntl.LOCK_UN)"),
+        ("lockf", "fcntl.lockf(file, fcntl.LOCK_UN)"),
+        ("flock", "file.close()"),
+        ("lockf", "file.close()"),
+    ];
+    for (count, (take, release)) in (1..).zip(ways) {
+        let mut holder = Python::start(&stage).expect("Python");
+        let open = format!("open({:?}, 'w')", one.path("lock"));
+        holder.run(&format!("file, kept = {open}, {open}; os.fsync(kept)"));
+        holder.run(&format!("fcntl.{take}(file, fcntl.LOCK_EX)"));
+        thread::scope(|threads| {
+            lose(&stage, || {
+                await_log(&one, "paused: ", count);
+                threads.spawn(|| holder.ask(release));
+            });
+        });
+        await_log(&one, "joined again as", count);
+        assert_eq!(
+            holder.ask("os.fsync(kept)"),
+            "ENOTCONN",
+            "{take}, {release}"
+        );
+    }
+    stage.finish([one, other]);
 }
 
 /// Replaces a mount twice. If `is_old`, the kernel refuses to mount beneath another mount, as it does before 6.5.

@@ -25,7 +25,7 @@ use fs_core::internal::mounted_file::Input;
 use super::daemon::Daemon;
 use super::inodes::{EIO, Errno};
 use crate::filesystem::locked;
-use crate::filesystem::store::time_for_writes;
+use crate::filesystem::store::{has_time_for_a_write, time_for_writes};
 
 /// How often a paused mount checks its lease and the waiting programs.
 const PAUSE_POLL_INTERVAL: Duration = Duration::from_millis(100);
@@ -100,11 +100,17 @@ impl Pause {
 }
 
 impl Daemon {
+    /// Returns whether requests may run. If the session has ended, they wait until the mount has failed. Otherwise an
+    /// unlock could run first, and hide that its lock was lost (`locks/believed.rs`).
+    fn has_lease(&self) -> bool {
+        self.node.lease().is_ok_and(has_time_for_a_write)
+    }
+
     /// Begins a pause if the lease is about to end. The reading thread calls this for each request, because that thread
     /// may be the first to run after the process was stopped.
     pub(super) fn check_lease(&self) {
         let pause = &self.pause;
-        if pause.is_on() || !self.node.is_paused() {
+        if pause.is_on() || self.has_lease() {
             return;
         }
         let mut state = locked(&pause.state);
@@ -204,7 +210,7 @@ impl Daemon {
     /// Resumes the machines if the lease runs again, and no other cluster or command has taken the volume meanwhile.
     fn resume_after_beat(self: &Arc<Self>) {
         let mut state = locked(&self.pause.state);
-        if self.node.is_paused() {
+        if !self.has_lease() {
             return;
         }
         if self.filesystem.volume.device().has_recent_beat() {
