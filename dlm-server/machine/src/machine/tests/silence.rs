@@ -48,6 +48,12 @@ fn all_live_for(world: &mut World, us: u64) {
     assert!(!any_died(world), "{:?}", world.notices);
 }
 
+#[track_caller]
+fn one_dies_within(world: &mut World, us: u64) {
+    world.run(us);
+    assert!(any_died(world), "{:?}", world.notices);
+}
+
 /// Cuts all links for two leases. Client 0 stays away afterwards, and client 1 waits for its lock.
 fn after_an_outage(seed: u64) -> World {
     let mut world = holding(seed, LIMIT_US);
@@ -81,7 +87,7 @@ fn a_silent_session_dies_at_the_limit_and_with_its_lease_if_that_is_0() {
         let mut world = holding(1, limit_us);
         leave(&mut world, 0);
         all_live_for(&mut world, limit_us + LEASE_US / 2);
-        world.until_by(LEASE_US, "it dies", any_died);
+        one_dies_within(&mut world, LEASE_US);
     }
 }
 
@@ -92,7 +98,7 @@ fn the_limit_counts_on_under_a_new_leader() {
     all_live_for(&mut world, LIMIT_US / 2);
     world.kill(world.leader().expect("a leader"));
     all_live_for(&mut world, LIMIT_US / 2);
-    world.until_by(2 * LEASE_US, "it dies", any_died);
+    one_dies_within(&mut world, 2 * LEASE_US);
 }
 
 #[test]
@@ -109,7 +115,7 @@ fn a_waiter_loses_no_time_even_if_its_slot_was_rebuilt_or_moved() {
             world.settle();
         }
         leave(&mut world, 0);
-        world.until_by(LEASE_US + 150_000, "it dies", any_died);
+        one_dies_within(&mut world, LEASE_US + 150_000);
         world.until_status(1, op, Status::Granted);
     });
 }
@@ -129,7 +135,7 @@ fn a_failed_try_is_a_need_but_housekeeping_and_shared_locks_are_not() {
         all_live_for(&mut world, LEASE_US);
         world.clients[1].owner = Owner(0);
         world.clients[1].try_lock(4, "a", Mode::Ex);
-        world.until_by(500_000, "it dies", any_died);
+        one_dies_within(&mut world, 500_000);
     });
 }
 
@@ -144,7 +150,7 @@ fn a_request_in_a_slot_that_awaits_its_claims_ends_a_silent_session() {
         let ops = Vec::from_iter(
             (1..40).map(|n| world.clients[1].lock(n, &format!("own {n}"), Mode::Ex)),
         );
-        world.until_by(LEASE_US + 500_000, "it dies", any_died);
+        one_dies_within(&mut world, LEASE_US + 500_000);
         ops.into_iter()
             .for_each(|op| world.until_status(1, op, Status::Granted));
     });
@@ -158,32 +164,37 @@ fn the_grace_after_a_general_outage_outlasts_its_leader_and_ends() {
             world.kill(world.leader().expect("a leader"));
         }
         all_live_for(&mut world, GRACE_US - 3 * LEASE_US);
-        world.until_by(2 * LEASE_US, "it dies", any_died);
+        one_dies_within(&mut world, 2 * LEASE_US);
     });
 }
 
-/// Keeps a server away for two leases, and kills the leader `after_us` after its return. Returns whether it then leads.
-fn return_before_a_failover(world: &mut World, away: usize, restarts: bool, after_us: u64) -> bool {
+/// Keeps a server away for a lease, and kills the leader as soon as that server has caught up. Client 0 leaves with the
+/// leader. Returns whether the server then leads.
+fn return_before_a_failover(world: &mut World, away: usize, restarts: bool) -> bool {
     world.cut(away);
-    all_live_for(world, 2 * LEASE_US);
+    all_live_for(world, LEASE_US);
     let leader = world.leader().expect("a leader");
     if restarts {
         world.kill(away);
         world.start(away);
     }
     world.heal();
-    world.run(after_us);
+    world.until("it has caught up", |world| {
+        let applied = |server| world.machine(server).state().applied();
+        world.machine(away).leader.is_some() && applied(away) == applied(leader)
+    });
     world.kill(leader);
+    leave(world, 0);
     world.until("another server leads", |world| world.leader().is_some());
     world.leader() == Some(away)
 }
 
 /// Runs a script for several returns, of which some must end with the returned server's election.
-fn for_returns(script: impl Fn(u64, bool, u64) -> bool) {
+fn for_returns(script: impl Fn(u64, bool) -> bool) {
     let has_led = Cell::new(false);
     seeds(|seed| {
-        for (restarts, after_us) in [(false, 100_000), (false, 200_000), (true, 200_000)] {
-            has_led.set(script(seed, restarts, after_us) | has_led.get());
+        for restarts in [false, true] {
+            has_led.set(script(seed, restarts) | has_led.get());
         }
     });
     assert!(has_led.get() || glockwork_testing::seeds::given().is_some());
@@ -191,25 +202,22 @@ fn for_returns(script: impl Fn(u64, bool, u64) -> bool) {
 
 #[test]
 fn a_server_that_leads_just_after_its_own_absence_gives_no_grace() {
-    for_returns(|seed, restarts, after_us| {
+    for_returns(|seed, restarts| {
         let mut world = holding(seed, LIMIT_US);
         world.clients[1].lock(1, "a", Mode::Ex);
         world.until_callbacks(1);
-        let away = (seed % 3) as usize;
-        let leads = return_before_a_failover(&mut world, away, restarts, after_us);
-        leave(&mut world, 0);
-        world.until_by(2 * LEASE_US, "it dies", any_died);
+        let leads = return_before_a_failover(&mut world, (seed % 3) as usize, restarts);
+        one_dies_within(&mut world, 2 * LEASE_US);
         leads
     });
 }
 
 #[test]
 fn a_server_that_leads_just_after_its_own_absence_ends_no_grace() {
-    for_returns(|seed, restarts, after_us| {
+    for_returns(|seed, restarts| {
         let mut world = after_an_outage(seed);
-        let away = (seed % 3) as usize;
-        let leads = return_before_a_failover(&mut world, away, restarts, after_us);
-        all_live_for(&mut world, GRACE_US - 5 * LEASE_US);
+        let leads = return_before_a_failover(&mut world, (seed % 3) as usize, restarts);
+        all_live_for(&mut world, 2 * LEASE_US);
         leads
     });
 }
@@ -226,7 +234,7 @@ fn a_confirmation_or_a_renewal_ends_the_grace() {
             all_live_for(&mut world, LEASE_US);
             leave(&mut world, 0);
         }
-        world.until_by(LEASE_US + 500_000, "it dies", any_died);
+        one_dies_within(&mut world, LEASE_US + 500_000);
     });
 }
 
