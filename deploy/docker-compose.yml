@@ -56,9 +56,8 @@ x-server: &server
 
 x-node: &node
   <<: *member
-  # The device belongs to root; nothing else of root's is left.
+  # The volume and the devices belong to root; nothing else of root's is left.
   user: "0:0"
-  devices: ["/dev/userfaultfd:/dev/userfaultfd:rw"]
   volumes: ["volume:/volume"]
   environment:
     GLOCKWORK_ENDPOINTS: "${GLOCKWORK_NET:-10.71.70}.11:7170,${GLOCKWORK_NET:-10.71.70}.12:7170,${GLOCKWORK_NET:-10.71.70}.13:7170"

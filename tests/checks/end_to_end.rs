@@ -11,7 +11,6 @@ use std::time::Duration;
 use glockwork_testing::needs::{has, has_program};
 use glockwork_testing::programs::program;
 use serde_json::Value;
-use tests::cluster::has_userfaultfd;
 use tests::process::{Process, Servers, within};
 use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader};
 use tokio::process::{Child, Command};
@@ -101,9 +100,6 @@ async fn a_lock_outlives_the_death_of_any_server() {
 /// The demo runs crosswise direct I/O under each of four locking policies. Only `block` does nothing against deadlocks.
 #[tokio::test]
 async fn the_demo_deadlocks_only_without_a_policy() {
-    if !has_userfaultfd() {
-        return;
-    }
     let directory = tempfile::tempdir().expect("a directory");
     let mut demo = Command::new(program("fs-node"));
     demo.args(["demo", "--json", "--seconds", "2", "--seed", "5"]);

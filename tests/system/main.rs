@@ -4,6 +4,7 @@ mod agent;
 mod bad_input;
 mod bench;
 mod connections;
+mod default_container;
 mod demo;
 mod direct_io;
 mod exec;

@@ -255,7 +255,7 @@ pub(crate) struct DemoArgs {
     #[arg(long, value_name = "PATH")]
     pub(crate) volume: Option<PathBuf>,
     /// Write the deadlock's lock graph to this file, and the timeline of one I/O to glockwork-story.svg beside it
-    #[arg(long, default_value = "glockwork-deadlock.svg", value_name = "FILE")]
+    #[arg(long, default_value = crate::laboratory::demo::SVG_DEFAULT, value_name = "FILE")]
     pub(crate) svg: PathBuf,
     /// Print one JSON document instead of the table
     #[arg(long)]
@@ -263,6 +263,9 @@ pub(crate) struct DemoArgs {
     /// Use a fixed minimum hold time for glocks [default: adaptive, starting at 2 ms]
     #[arg(long, value_name = "MS", value_parser = milliseconds(0..=10_000))]
     pub(crate) hold_ms: Option<u64>,
+    /// Lose dirty pages at each demotion, to see the checks fail
+    #[arg(long, hide = true, conflicts_with = "volume")]
+    pub(crate) skip_write_backs: bool,
     #[command(flatten)]
     pub(crate) cluster: ClusterArgs,
 }

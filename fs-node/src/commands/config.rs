@@ -78,6 +78,7 @@ pub(crate) fn demo(args: DemoArgs) -> Result<DemoConfig, ConfigError> {
         svg: args.svg,
         json: args.json,
         hold_ms: args.hold_ms,
+        skips_write_backs: args.skip_write_backs,
     })
 }
 

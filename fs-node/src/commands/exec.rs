@@ -51,6 +51,8 @@ pub(crate) async fn exec(args: &ExecArgs, log: &str) -> anyhow::Result<ExitCode>
         "{directory} exists, so some calls would reach its files; give a --directory that does not"
     );
     Device::open(&args.volume, Access::Read)?;
+    // Page protection cannot stand in, because the program's system calls would not fault.
+    fs_node::userfaultfd_available()?;
     let socket = format!("glockwork-exec-{:016x}", dlm_locks::internal::draw()?.seed);
     let listener = UnixListener::bind(format!("\0{socket}"))?;
     let interrupted = interruption()?;

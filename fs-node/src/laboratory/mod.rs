@@ -14,4 +14,5 @@
 pub(crate) mod bench;
 mod columns;
 pub(crate) mod demo;
+pub(crate) mod nodes;
 pub(crate) mod workload;

@@ -166,7 +166,7 @@ async fn start(
     report: impl Fn(String),
 ) -> anyhow::Result<Node> {
     let mount = config.mount.as_ref();
-    // A node that only serves a mount needs no userfaultfd. Any other runs workloads, and requires one.
+    // Any other node runs workloads, which map files.
     let dedicated = mount.filter(|mount| mount.is_dedicated);
     let dedicated = dedicated.map(|mount| (mount.sharing, mount.terms));
     loop {

@@ -25,6 +25,7 @@ use super::mounted::Mounted;
 use super::orders::{OrderHandler, withdraw};
 use super::runs::Runs;
 use super::{failed, watch};
+use crate::laboratory::nodes::page_faults;
 
 /// How long shutdown waits for a workload's tasks.
 const TASKS_END_MAX: Duration = Duration::from_secs(5);
@@ -61,6 +62,14 @@ pub(crate) fn serve(mut config: ServiceConfig) -> anyhow::Result<ExitCode> {
     ended
 }
 
+fn advertised(config: &ServiceConfig, bound: SocketAddr) -> String {
+    let Some(given) = &config.advertise else {
+        return glockwork_net::address::text(bound);
+    };
+    let host = given.strip_suffix(":0");
+    host.map_or_else(|| given.clone(), |host| format!("{host}:{}", bound.port()))
+}
+
 async fn until_end(config: &mut ServiceConfig) -> anyhow::Result<ExitCode> {
     let mut stop_signal = pin!(stop_signal()?);
     glockwork_net::log::redirect(|line| Stderr::line(line));
@@ -75,16 +84,7 @@ async fn until_end(config: &mut ServiceConfig) -> anyhow::Result<ExitCode> {
         Some(addr) => Some(Http::bind(addr).await?),
         None => None,
     };
-    let address = listener.as_ref().map(|listener| {
-        let Some(given) = &config.advertise else {
-            return glockwork_net::address::text(listener.addr());
-        };
-        let host = given.strip_suffix(":0");
-        host.map_or_else(
-            || given.clone(),
-            |host| format!("{host}:{}", listener.addr().port()),
-        )
-    });
+    let address = listener.as_ref().map(|it| advertised(config, it.addr()));
     let patience = config
         .mount
         .as_ref()
@@ -115,6 +115,9 @@ async fn until_end(config: &mut ServiceConfig) -> anyhow::Result<ExitCode> {
         ));
         let mount = mounted.as_ref().map(|mounted| mounted.mount.clone());
         tokio::spawn(http.serve(current_node.subscribe(), mount, config.tls.clone()));
+    }
+    if !config.mount.as_ref().is_some_and(|it| it.is_dedicated) {
+        Stderr::line(format_args!("page faults come through {}", page_faults()));
     }
     if let (Some(mounted), Some(mount)) = (&mounted, &mut config.mount)
         && let Err(error) = mount.report_ready(&mounted.mount)

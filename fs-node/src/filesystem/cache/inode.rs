@@ -248,7 +248,10 @@ impl CachedInode {
         addr: usize,
         protected: bool,
     ) -> io::Result<()> {
-        let result = if protected && access == Access::Write {
+        let result = if vma.has_pager() {
+            let stores = access == Access::Write || !vma.needs_protection();
+            vma.memory().open_page(addr, stores)
+        } else if protected && access == Access::Write {
             self.uffd.protect(addr, PAGE_BYTES, false)
         } else if access == Access::Read && vma.needs_protection() {
             vma.map_protected(&self.uffd, addr)
@@ -415,7 +418,7 @@ impl CachedInode {
 
     pub(super) fn drop_pages(&self, inner: &mut Inner, range: Range<usize>) {
         let dropped = inner.pages.drop_range(range.clone());
-        self.dropped(dropped, range);
+        self.dropped(inner, dropped, range);
     }
 
     /// Truncates the cache to `size` bytes: drops later pages, also from every mapping, and zeroes the rest of the last
@@ -427,7 +430,7 @@ impl CachedInode {
             inner = self.wait(inner);
         }
         let dropped = inner.pages.cut_off(gone.clone());
-        self.dropped(dropped, gone.start..self.memory.len() / PAGE_BYTES);
+        self.dropped(&inner, dropped, gone.start..self.memory.len() / PAGE_BYTES);
         let last = size / PAGE_BYTES;
         if !size.is_multiple_of(PAGE_BYTES) && inner.pages.is_resident(last) {
             self.memory.zero(size..(last + 1) * PAGE_BYTES);
@@ -444,7 +447,7 @@ impl CachedInode {
                 inner = self.wait(inner);
             }
             let dropped = inner.pages.cut_off(whole.clone());
-            self.dropped(dropped, whole);
+            self.dropped(&inner, dropped, whole);
         }
         for edge in [range.start, range.end] {
             let page = edge / PAGE_BYTES * PAGE_BYTES..(edge / PAGE_BYTES + 1) * PAGE_BYTES;
@@ -456,15 +459,16 @@ impl CachedInode {
         }
     }
 
-    pub(super) fn dropped(&self, count: usize, range: Range<usize>) {
+    fn dropped(&self, inner: &Inner, count: usize, range: Range<usize>) {
         if count == 0 {
             return;
         }
         self.resident.fetch_sub(count, Ordering::Relaxed);
         // This removes the pages from all mappings at once; only a private mapping's own copies stay. A failure is
         // fatal, because stale pages would remain readable without a lock.
-        self.memory
-            .punch(range)
+        let mut vmas = inner.vmas.iter();
+        vmas.try_for_each(|vma| vma.before_drop(range.clone()))
+            .and_then(|()| self.memory.punch(range))
             .expect("dropping pages of a memory file");
     }
 
@@ -483,10 +487,10 @@ impl CachedInode {
         if inner.pages.unclean(ALL) {
             let resident = inner.pages.resident();
             inner.pages.abandon();
-            self.dropped(resident, there);
+            self.dropped(&inner, resident, there);
         } else {
             let dropped = inner.pages.drop_range(ALL);
-            self.dropped(dropped, there);
+            self.dropped(&inner, dropped, there);
         }
         drop(inner);
         self.clear_refusals();

@@ -1,14 +1,24 @@
 //! The library's mmap(2): mappings of a volume's files into this process. The node serves their page faults from its
 //! own page cache, through userfaultfd.
+//!
+//! Without a userfaultfd, page protection can stand in. A page is then *closed* unless the cache has it for that access.
+//! An access through [`Mapping`] survives the signal, has the [`Pager`] serve its fault, and is repeated. An access
+//! through a raw address would crash, so only the laboratory's nodes work this way.
 
 use std::io;
 use std::ops::Range;
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 
 use fs_core::limits::PAGE_BYTES;
 
 use super::memfd::UserMemory;
-use super::{BusError, Cache, CachedInode, Protection, Share, Userfaultfd, access};
+use super::{BusError, Cache, CachedInode, Protection, Share, Userfaultfd, access, by_page};
+
+/// Serves faults on the faulting thread.
+pub(crate) trait Pager: Send + Sync {
+    /// Takes the glock, and opens the page at `addr`.
+    fn fault(&self, vma: &Vma, addr: usize, write: bool) -> Result<(), BusError>;
+}
 
 /// The node's record of one mapping of an inode.
 #[derive(Debug)]
@@ -20,6 +30,8 @@ pub(crate) struct Vma {
     first_page: usize,
     share: Share,
     protection: Protection,
+    /// Set if page protection stands in for userfaultfd.
+    pager: Option<Weak<dyn Pager>>,
 }
 
 /// How accesses to the page at an address were made to fail.
@@ -65,16 +77,68 @@ impl Vma {
         self.first_page * PAGE_BYTES + (addr - self.memory.addr())
     }
 
-    /// Write-protects this mapping's part of `pages`. A private mapping needs no protection, since only its own copies
-    /// are writable.
-    pub(crate) fn protect(&self, uffd: &Userfaultfd, pages: Range<usize>) -> io::Result<()> {
+    pub(super) const fn has_pager(&self) -> bool {
+        self.pager.is_some()
+    }
+
+    /// Makes an access within the page at `offset`, and serves its faults unless userfaultfd does.
+    fn touch<T>(
+        &self,
+        offset: usize,
+        write: bool,
+        mut access: impl FnMut() -> Result<T, BusError>,
+    ) -> Result<T, BusError> {
+        loop {
+            let result = access();
+            let (Err(BusError), Some(pager)) = (&result, &self.pager) else {
+                return result;
+            };
+            let page = self.addr() + offset / PAGE_BYTES * PAGE_BYTES;
+            pager.upgrade().ok_or(BusError)?.fault(self, page, write)?;
+        }
+    }
+
+    /// Copies out of the mapping by plain loads.
+    pub(crate) fn copy_to(&self, offset: usize, to: &mut [u8]) -> Result<(), BusError> {
+        by_page(offset, to.len()).try_for_each(|(at, len)| {
+            self.touch(at, false, || {
+                self.memory.copy_to(at, &mut to[at - offset..][..len])
+            })
+        })
+    }
+
+    /// Copies into the mapping by plain stores. The caller has checked that it is writable.
+    pub(crate) fn copy_from(&self, offset: usize, from: &[u8]) -> Result<(), BusError> {
+        by_page(offset, from.len()).try_for_each(|(at, len)| {
+            self.touch(at, true, || {
+                self.memory.copy_from(at, &from[at - offset..][..len])
+            })
+        })
+    }
+
+    /// Returns the address and the length of this mapping's part of a file's `pages`.
+    fn part(&self, pages: Range<usize>) -> Option<(usize, usize)> {
         let last = self.first_page + self.memory.len() / PAGE_BYTES;
         let shown = pages.start.max(self.first_page)..pages.end.min(last);
-        if self.share == Share::Private || shown.is_empty() {
+        let addr = || self.addr() + (shown.start - self.first_page) * PAGE_BYTES;
+        (!shown.is_empty()).then(|| (addr(), shown.len() * PAGE_BYTES))
+    }
+
+    /// Prepares for the cache to drop `pages`. Without userfaultfd, the kernel would map zeros in their place.
+    pub(super) fn before_drop(&self, pages: Range<usize>) -> io::Result<()> {
+        let part = self.part(pages).filter(|_| self.has_pager());
+        part.map_or(Ok(()), |(addr, len)| self.memory.close_pages(addr, len))
+    }
+
+    /// Makes the next store to this mapping's part of `pages` fault. A private mapping needs no protection, since only
+    /// its own copies are writable.
+    pub(crate) fn protect(&self, uffd: &Userfaultfd, pages: Range<usize>) -> io::Result<()> {
+        let Some((addr, len)) = self.part(pages).filter(|_| self.share == Share::Shared) else {
             return Ok(());
+        };
+        if self.has_pager() {
+            return self.memory.close_pages(addr, len);
         }
-        let addr = self.memory.addr() + (shown.start - self.first_page) * PAGE_BYTES;
-        let len = shown.len() * PAGE_BYTES;
         match uffd.protect(addr, len, true) {
             // A barred page splits the kernel's VMA, and an old kernel cannot write-protect across VMAs.
             Err(error) if error.raw_os_error() == Some(libc::ENOENT) => (addr..addr + len)
@@ -157,7 +221,11 @@ impl Mapping {
     ) -> io::Result<Self> {
         access::install();
         let memory = inode.memory().map_user(offset, len, share, protection)?;
-        cache.uffd.register(memory.addr(), memory.len())?;
+        let pager = cache.pager.get().cloned();
+        match pager {
+            Some(_) => memory.close_pages(memory.addr(), memory.len())?,
+            None => cache.uffd.register(memory.addr(), memory.len())?,
+        }
         let first_page = offset / PAGE_BYTES;
         let vma = Arc::new(Vma {
             memory,
@@ -165,6 +233,7 @@ impl Mapping {
             first_page,
             share,
             protection,
+            pager,
         });
         inode.add_vma(vma.clone());
         cache.insert_vma(vma.clone());
@@ -192,7 +261,8 @@ impl Mapping {
     /// # Errors
     /// [`BusError`] if the page is unavailable: a program would get SIGBUS.
     pub fn try_load_u64(&self, offset: usize) -> Result<u64, BusError> {
-        self.vma.memory.load(offset)
+        self.vma
+            .touch(offset, false, || self.vma.memory.load(offset))
     }
 
     /// Stores a word at `offset`, a multiple of 8.
@@ -204,7 +274,8 @@ impl Mapping {
     /// If the mapping is read-only: a program would get SIGSEGV.
     pub fn try_store_u64(&self, offset: usize, value: u64) -> Result<(), BusError> {
         assert!(self.vma.writable(), "a store into a read-only mapping");
-        self.vma.memory.store(offset, value)
+        self.vma
+            .touch(offset, true, || self.vma.memory.store(offset, value))
     }
 
     /// Loads a word like [`Self::try_load_u64`].

@@ -316,6 +316,36 @@ impl UserMemory {
         unsafe { libc::mprotect(addr as *mut _, PAGE_BYTES, wanted) == 0 }
     }
 
+    /// Allows loads from the page at `addr` and, if `stores`, all that the mapping allows.
+    pub(crate) fn open_page(&self, addr: usize, stores: bool) -> io::Result<()> {
+        let access = locked(&self.access);
+        if *access == libc::PROT_NONE {
+            return Err(io::Error::other("the node has revoked the mapping"));
+        }
+        let wanted = if stores { *access } else { libc::PROT_READ };
+        self.protect(addr, PAGE_BYTES, wanted)
+    }
+
+    /// Makes accesses to a range raise `SIGSEGV` until [`Self::open_page`].
+    pub(crate) fn close_pages(&self, addr: usize, len: usize) -> io::Result<()> {
+        self.protect(addr, len, libc::PROT_NONE)
+    }
+
+    /// Sets the `PROT_` flags of a range. Each run of equal pages counts against `vm.max_map_count`. If that is reached,
+    /// this closes all other pages, which joins them again.
+    fn protect(&self, addr: usize, len: usize, access: i32) -> io::Result<()> {
+        assert!(self.addr <= addr && addr + len <= self.addr + self.len);
+        // SAFETY: in the mapping, of which no Rust reference exists.
+        let set =
+            |addr: usize, len, access| unsafe { libc::mprotect(addr as *mut _, len, access) == 0 };
+        match set(addr, len, access)
+            || set(self.addr, self.len, libc::PROT_NONE) && set(addr, len, access)
+        {
+            true => Ok(()),
+            false => Err(io::Error::last_os_error()),
+        }
+    }
+
     /// Moves the mapping `page`, with its entry in the page table, to `addr` in one step. Does nothing if this mapping
     /// is inaccessible.
     pub(crate) fn replace_page(&self, addr: usize, page: Self) -> io::Result<()> {

@@ -15,15 +15,15 @@ mod write_back;
 
 use std::collections::BTreeMap;
 use std::io;
-use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, RwLock};
+use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, RwLock, Weak};
 
 use fs_core::limits::PAGE_BYTES;
 
 pub use bare::{BareFaults, BareMapping};
 pub(crate) use inode::{AHEAD, ALL, CachedInode};
 pub use mapping::Mapping;
-pub(crate) use mapping::Vma;
+pub(crate) use mapping::{Pager, Vma};
 pub(crate) use memfd::{Memory, return_free_memory, zero_user};
 pub use memfd::{Protection, Share};
 pub use userfaultfd::OpenError;
@@ -56,6 +56,10 @@ pub(crate) struct CacheCounters {
 pub(crate) struct Cache {
     pub(crate) volume: Arc<Volume>,
     pub(crate) uffd: Arc<Userfaultfd>,
+    /// Set if page protection stands in for userfaultfd.
+    pub(crate) pager: OnceLock<Weak<dyn Pager>>,
+    /// See [`crate::internal::skip_write_backs`].
+    pub(crate) skips_write_backs: AtomicBool,
     pub(crate) counters: Arc<CacheCounters>,
     inodes: Mutex<BTreeMap<u64, Arc<CachedInode>>>,
     vmas: RwLock<BTreeMap<usize, Arc<Vma>>>,
@@ -75,6 +79,8 @@ impl Cache {
         Self {
             volume,
             uffd,
+            pager: OnceLock::new(),
+            skips_write_backs: AtomicBool::new(false),
             counters: Arc::default(),
             inodes: Mutex::default(),
             vmas: RwLock::default(),
@@ -270,4 +276,27 @@ impl Cache {
 /// Returns the index of the page that contains byte `offset`.
 pub(crate) const fn page_of(offset: usize) -> usize {
     offset / PAGE_BYTES
+}
+
+/// Splits `offset..offset + len` at page boundaries into offsets and lengths.
+pub(crate) fn by_page(offset: usize, len: usize) -> impl Iterator<Item = (usize, usize)> {
+    let end = offset + len;
+    let mut from = offset;
+    std::iter::from_fn(move || {
+        let here = from;
+        from = end.min((here / PAGE_BYTES + 1) * PAGE_BYTES);
+        (here < end).then(|| (here, from - here))
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_range_is_cut_at_pages() {
+        let parts: Vec<_> = by_page(4000, 4300).collect();
+        assert_eq!(parts, [(4000, 96), (4096, 4096), (8192, 108)]);
+        assert_eq!(by_page(5, 0).count(), 0);
+    }
 }

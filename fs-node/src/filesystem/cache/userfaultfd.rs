@@ -28,9 +28,9 @@ pub(crate) struct Fault {
 pub enum OpenError {
     /// Both the device and the system call failed.
     #[error(
-        "userfaultfd is not available: /dev/userfaultfd: {device}; system call: {call}. Remedy: make \
-         /dev/userfaultfd readable and writable for this user (in a container, pass it as a device), or \
-         run as root, or use a kernel of 6.1 or later with CONFIG_USERFAULTFD"
+        "userfaultfd is not available: /dev/userfaultfd: {device}; system call: {call}. Give Docker \
+         --device /dev/userfaultfd, and let this user read and write that device, which needs Linux 6.1 with \
+         CONFIG_USERFAULTFD"
     )]
     Denied {
         /// The error from opening the device.
@@ -211,6 +211,10 @@ impl Userfaultfd {
             poison: false,
             maps_protected: false,
         }))
+    }
+
+    pub(crate) const fn is_open(&self) -> bool {
+        self.fd.is_ok()
     }
 
     /// Maps and protects a page, as a fault will.

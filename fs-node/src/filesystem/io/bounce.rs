@@ -71,7 +71,7 @@ impl Bounce {
                 return Ok(fetched.unwrap_or(0));
             }
             MemoryKind::Mapped(vma) if vma.share() == Share::Private => {
-                vma.memory().copy_to(piece.addr - vma.addr(), &mut block)?;
+                vma.copy_to(piece.addr - vma.addr(), &mut block)?;
             }
             MemoryKind::Mapped(vma) => {
                 let inode = hold(task, vma, piece, Access::Read)?;
@@ -103,7 +103,7 @@ impl Bounce {
                 let inode = hold(task, vma, piece, Access::Write)?;
                 inode.inode.copy_in(inode.offset, &block)?;
             }
-            MemoryKind::Mapped(vma) => vma.memory().copy_from(piece.addr - vma.addr(), &block)?,
+            MemoryKind::Mapped(vma) => vma.copy_from(piece.addr - vma.addr(), &block)?,
             MemoryKind::Plain => unreachable!("handled above"),
         }
         Ok(piece.len)

@@ -13,7 +13,7 @@ use fs_core::limits::PAGE_BYTES;
 use super::bounce::{Bounce, CHUNK_BYTES};
 use super::pieces::{self, Piece};
 use super::{IoContext, IoError, Outcome, UserBuf};
-use crate::filesystem::cache::{CACHED_BYTES_MAX, CachedInode};
+use crate::filesystem::cache::{CACHED_BYTES_MAX, CachedInode, by_page};
 use crate::filesystem::vfs::WritePosition;
 
 pub(crate) fn buffered_read(
@@ -222,27 +222,4 @@ fn to_cache(
     bounce.memory.copy_to(0, &mut data);
     let place = WritePosition::At(offset as u64);
     task.filesystem.write_bytes(task.owner, inode, place, &data)
-}
-
-/// Splits `offset..offset + len` at page boundaries into offsets and lengths.
-fn by_page(offset: usize, len: usize) -> impl Iterator<Item = (usize, usize)> {
-    let end = offset + len;
-    let mut from = offset;
-    std::iter::from_fn(move || {
-        let here = from;
-        from = end.min((here / PAGE_BYTES + 1) * PAGE_BYTES);
-        (here < end).then(|| (here, from - here))
-    })
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_range_is_cut_at_pages() {
-        let parts: Vec<_> = by_page(4000, 4300).collect();
-        assert_eq!(parts, [(4000, 96), (4096, 4096), (8192, 108)]);
-        assert_eq!(by_page(5, 0).count(), 0);
-    }
 }

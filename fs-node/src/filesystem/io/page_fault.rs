@@ -19,8 +19,8 @@ use dlm_locks::{GlockName, HolderFlags, Owner, State};
 use fs_core::direct_io::Access;
 use fs_core::limits::PAGE_BYTES;
 
-use crate::filesystem::cache::{AbortOnPanic, Fault, Share, Vma, page_of};
-use crate::filesystem::error::IoError;
+use crate::filesystem::cache::{AbortOnPanic, Fault, Pager, Share, Vma, page_of, thread_number};
+use crate::filesystem::error::{BusError, IoError};
 use crate::filesystem::vfs::Filesystem;
 use crate::filesystem::volume::{CachedOnly, now};
 
@@ -70,6 +70,16 @@ impl PageFaultHandler {
             shared,
             reader: Mutex::new(Some((thread, stop))),
         })
+    }
+
+    /// Lets page protection stand in, if the node has no userfaultfd.
+    pub(crate) fn allow_page_protection(&self) {
+        let cache = &self.shared.filesystem.cache;
+        if !cache.uffd.is_open() {
+            cache
+                .pager
+                .get_or_init(|| Arc::<Shared>::downgrade(&self.shared));
+        }
     }
 
     /// Attributes the future faults of `thread` to the task `owner`.
@@ -210,27 +220,28 @@ impl Shared {
             let _ = self.filesystem.cache.uffd.wake(fault.addr, PAGE_BYTES);
             return;
         };
-        let access = access(&vma, fault);
-        let writes = access == Access::Write;
-        let page = page_of(vma.offset_at(fault.addr));
-        let _span =
-            tracing::debug_span!(target: LOG_TARGET, "fault", inode = vma.inode(), page, writes)
-                .entered();
-        let result = self.map(&vma, fault, access);
-        if let Err(error) = result {
-            // An access beyond the end of the file is the program's mistake, and not worth a log line.
-            if !matches!(error, IoError::NoPage { .. }) {
-                let (inode, addr) = (vma.inode(), fault.addr);
-                tracing::error!(target: LOG_TARGET, inode, addr, %error, "cannot resolve a page fault");
-            }
-            if !vma.cached().refuse_page(&vma, fault.addr) {
-                // The thread gets SIGSEGV instead of SIGBUS; never a page of zeros.
-                vma.make_inaccessible();
-            }
+        if self.resolve(&vma, fault).is_err() && !vma.cached().refuse_page(&vma, fault.addr) {
+            // The thread gets SIGSEGV instead of SIGBUS; never a page of zeros.
+            vma.make_inaccessible();
         }
         // Wake the thread only now that `map` has released the glock, or its next request could conflict with it.
         let _ = self.filesystem.cache.uffd.wake(fault.addr, PAGE_BYTES);
         self.filesystem.cache.reclaim(vma.inode());
+    }
+
+    /// Maps the page, or logs why it cannot.
+    fn resolve(&self, vma: &Vma, fault: Fault) -> Result<(), BusError> {
+        let (inode, addr, access) = (vma.inode(), fault.addr, access(vma, fault));
+        let (page, writes) = (page_of(vma.offset_at(addr)), access == Access::Write);
+        let _span =
+            tracing::debug_span!(target: LOG_TARGET, "fault", inode, page, writes).entered();
+        self.map(vma, fault, access).map_err(|error| {
+            // An access beyond the end of the file is the program's mistake, and not worth a log line.
+            if !matches!(error, IoError::NoPage { .. }) {
+                tracing::error!(target: LOG_TARGET, inode, addr, %error, "cannot resolve a page fault");
+            }
+            BusError
+        })
     }
 
     fn map(&self, vma: &Vma, fault: Fault, access: Access) -> Result<(), IoError> {
@@ -257,6 +268,25 @@ impl Shared {
         *threads
             .entry(thread)
             .or_insert_with(|| self.filesystem.glocks.task(&format!("thread {thread}")))
+    }
+}
+
+impl Pager for Shared {
+    fn fault(&self, vma: &Vma, addr: usize, write: bool) -> Result<(), BusError> {
+        let cache = &self.filesystem.cache;
+        cache.counters.faults.fetch_add(1, Ordering::Relaxed);
+        // Afterwards, this could take the very page that the thread is about to use.
+        cache.reclaim(vma.inode());
+        let (protected, thread) = (false, thread_number());
+        self.resolve(
+            vma,
+            Fault {
+                addr,
+                write,
+                protected,
+                thread,
+            },
+        )
     }
 }
 

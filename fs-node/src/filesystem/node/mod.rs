@@ -10,6 +10,7 @@ mod error;
 #[doc(hidden)]
 pub mod freeze;
 mod growth;
+pub(crate) mod laboratory;
 mod lost_superblock;
 mod membership;
 mod mount;

@@ -67,6 +67,7 @@ impl Node {
     /// # Errors
     /// As [`Self::start`]; [`crate::IoError::Interrupted`] if a wait was cancelled.
     pub fn start_unless(config: NodeConfig, cancel: &Cancel) -> Result<Self, NodeError> {
+        Userfaultfd::open()?;
         Self::try_start(config, None, cancel).map_err(|failed| failed.error)
     }
 
@@ -99,7 +100,8 @@ impl Node {
         Self::try_start(config, Some((sharing, terms)), cancel).map_err(|failed| failed.error)
     }
 
-    /// Works like [`Self::start_on_terms`] if `for_mount` is given, and otherwise like [`Self::start_unless`].
+    /// Works like [`Self::start_on_terms`] if `for_mount` is given, and otherwise like [`Self::start_unless`]. But without a
+    /// userfaultfd, the latter then has mappings that must not be used through their raw addresses.
     ///
     /// # Errors
     /// As those, and whether the session has expired.
@@ -112,10 +114,7 @@ impl Node {
         let (sharing, terms) = for_mount.unwrap_or_else(|| (Sharing::Cluster, Terms::default()));
         let (device, usage) = open_device(&config.volume, sharing, terms)?;
         let (volume, store) = open_volume(device, sharing, config.allow_faults)?;
-        let uffd = Arc::new(match for_mount {
-            Some(_) => Userfaultfd::open_if_possible()?,
-            None => Userfaultfd::open()?,
-        });
+        let uffd = Arc::new(Userfaultfd::open_if_possible()?);
         let pages_max = config.cache_pages_max.max(1);
         let cache = Arc::new(Cache::new(Arc::clone(&volume), uffd, pages_max));
         let runtime = Builder::new_multi_thread()
@@ -161,6 +160,9 @@ impl Node {
         let mut inner = join(config, sharing, usage, cache, retirement, &runtime, cancel)
             .inspect_err(|_| membership.iter().for_each(|one| one.leave(&runtime)))
             .map_err(say_goodbye)?;
+        if for_mount.is_none() {
+            inner.faults.allow_page_protection();
+        }
         (inner.membership, inner.vouching) = (membership, vouching);
         (inner.store, inner.runtime) = (store, Some(runtime));
         inner

@@ -73,7 +73,9 @@ impl Objects for Hooks {
         let _duty = self.retirement.duties.begin("writing back under a glock");
         let inode = inode_of(name).and_then(|number| self.cache.cached(number));
         let data = inode.map_or(Ok(()), |inode| {
-            inode.write_back(ALL)?;
+            if !self.cache.skips_write_backs.load(Ordering::Relaxed) {
+                inode.write_back(ALL)?;
+            }
             inode.flush_time()
         });
         if let Err(error) = data.and_then(|()| self.volume.sync_for_release(name)) {

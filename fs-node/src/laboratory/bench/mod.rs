@@ -64,7 +64,7 @@ pub(crate) struct BenchArgs {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub(super) enum Scenario {
     /// Page faults from loads and stores on cached pages, compared with faults that are answered immediately; all on
-    /// one processor
+    /// one processor, and only with userfaultfd
     Fault,
     /// Reads through the node's page cache, compared with the kernel's
     Read,
@@ -107,7 +107,10 @@ pub(crate) enum BenchOutcome {
 pub(crate) async fn run(args: BenchArgs) -> Result<BenchOutcome, BenchError> {
     let interrupted = interruption().map_err(BenchError::system("listening for signals"))?;
     // Run each scenario once, even if it was named several times.
-    let is_wanted = |one: &Scenario| args.scenarios.is_empty() || args.scenarios.contains(one);
+    let is_wanted = |one: &Scenario| match args.scenarios.is_empty() {
+        true => *one != Scenario::Fault || fs_node::userfaultfd_available().is_ok(),
+        false => args.scenarios.contains(one),
+    };
     let scenarios = Scenario::value_variants().iter().copied();
     let scenarios: Vec<Scenario> = scenarios.filter(is_wanted).collect();
     let nodes = scenarios.iter().map(|one| one.nodes()).max().unwrap_or(1);

@@ -17,6 +17,7 @@ use fs_node::{Node, NodeConfig, NodeError};
 use rustix::process::{Signal, set_parent_process_death_signal};
 
 use super::protocol::{Event, Order};
+use crate::laboratory::nodes;
 use crate::laboratory::workload::crew::{Crew, CrewError, CrewResult};
 use crate::laboratory::workload::expected::ExpectedContents;
 use crate::laboratory::workload::progress::{Progress, break_up};
@@ -53,7 +54,7 @@ struct Running {
 pub(crate) fn serve_orders(config: NodeConfig) -> Result<(), ChildError> {
     die_with_parent();
     die_with_any_thread();
-    let node = Node::start(config)?;
+    let node = nodes::start(config)?;
     emit(&Event::Ready)?;
     let mut staged: Option<Crew> = None;
     let mut running: Option<Running> = None;
@@ -70,6 +71,7 @@ pub(crate) fn serve_orders(config: NodeConfig) -> Result<(), ChildError> {
                 let crew = staged.take().ok_or(ChildError::Unprepared)?;
                 running = Some(Running::start(crew));
             }
+            Order::SkipWriteBacks => fs_node::internal::skip_write_backs(&node),
             Order::Finish => {
                 if let Some(running) = &running {
                     running.progress.stop();

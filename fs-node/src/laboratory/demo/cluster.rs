@@ -78,6 +78,9 @@ impl Cluster {
         }
         self.wait_for_all(START_WAIT, |event| matches!(event, Event::Ready))
             .await?;
+        if config.skips_write_backs {
+            self.order(|_| Order::SkipWriteBacks).await?;
+        }
         Ok(())
     }
 

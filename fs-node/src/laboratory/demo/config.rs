@@ -8,6 +8,8 @@ use fs_node::Policy;
 
 use crate::laboratory::workload::layout::{Layout, PAGE_BYTES};
 
+pub(crate) const SVG_DEFAULT: &str = "glockwork-deadlock.svg";
+
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct DemoConfig {
     /// The numbers of nodes, tasks and files, and the size of an I/O.
@@ -26,6 +28,8 @@ pub(crate) struct DemoConfig {
     pub(crate) json: bool,
     /// The minimum time for which a node keeps a lock that another node wants, or `None` for the nodes' default.
     pub(crate) hold_ms: Option<u64>,
+    /// Whether the nodes lose data on purpose.
+    pub(crate) skips_write_backs: bool,
 }
 
 impl DemoConfig {

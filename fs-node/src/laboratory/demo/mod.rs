@@ -33,7 +33,7 @@ use std::time::Duration;
 use fs_node::Policy;
 
 use self::cluster::Cluster;
-pub(crate) use self::config::DemoConfig;
+pub(crate) use self::config::{DemoConfig, SVG_DEFAULT};
 use self::deadlock::Deadlock;
 pub(crate) use self::error::DemoError;
 use self::phase::PhasePlan;
@@ -92,9 +92,15 @@ async fn run_policies(
     let mut document = Document {
         seed: config.seed,
         nodes: config.layout.nodes,
+        page_faults: super::nodes::page_faults(),
+        hold_rule: config.hold_rule.name(),
         ..Document::default()
     };
     display.print_line(&config.describe());
+    display.print_line(&format!(
+        "Page faults come through {}.",
+        document.page_faults
+    ));
     let mut drawn = false;
     for &policy in &config.policies {
         let [cross, same] =
@@ -198,9 +204,15 @@ fn show_deadlock(
     ));
     display.print_line(&deadlock.text);
     if !*drawn {
-        let failed = |source| DemoError::Svg(config.svg.clone(), source);
-        fs::write(&config.svg, &deadlock.svg).map_err(failed)?;
-        display.print_line(&format!("The graph is drawn in {}.", config.svg.display()));
+        let path = config.svg.display();
+        display.print_line(&match fs::write(&config.svg, &deadlock.svg) {
+            Ok(()) => format!("The graph is drawn in {path}."),
+            // The user has not asked for it, and may be in a directory of root's.
+            Err(error) if config.svg.as_os_str() == SVG_DEFAULT => {
+                format!("The graph cannot be drawn in {path}: {error}")
+            }
+            Err(error) => return Err(DemoError::Svg(config.svg.clone(), error)),
+        });
         *drawn = true;
     }
     Ok(())

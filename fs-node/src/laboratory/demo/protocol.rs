@@ -24,6 +24,8 @@ pub(crate) enum Order {
     Finish,
     /// Stop the tasks, and interrupt all waits for locks.
     Interrupt,
+    /// Lose dirty pages at each demotion from now on.
+    SkipWriteBacks,
 }
 
 /// From a node to the demo.

@@ -22,6 +22,9 @@ pub(crate) struct Document {
     pub(crate) same_file: Vec<Record>,
     /// One I/O under `ordered`, if that has run.
     pub(crate) story: Option<Story>,
+    /// How the nodes learn of page faults.
+    pub(crate) page_faults: &'static str,
+    pub(crate) hold_rule: &'static str,
 }
 
 /// One policy on one group.

@@ -82,7 +82,7 @@ pub(crate) fn start_node(
     endpoint: &str,
     lockspace: Option<&str>,
 ) -> Result<Node, NodeError> {
-    Node::start(NodeConfig {
+    crate::laboratory::nodes::start(NodeConfig {
         name: name.into(),
         volume: volume.into(),
         servers: Servers::parse(endpoint).expect("the address of a server"),

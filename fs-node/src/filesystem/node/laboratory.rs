@@ -1,0 +1,11 @@
+//! What the demo, the benchmarks and `fs-node exec` need of a node beyond its released interface.
+
+use std::sync::atomic::Ordering;
+
+use super::Node;
+
+/// Makes demotions skip their write-back, which loses data. It proves that a workload's checks find that.
+pub fn skip_write_backs(node: &Node) {
+    let cache = &node.inner.filesystem.cache;
+    cache.skips_write_backs.store(true, Ordering::Relaxed);
+}
