@@ -206,11 +206,12 @@ fn demo(args: DemoArgs) -> anyhow::Result<ExitCode> {
 
 fn node(args: &RunArgs) -> anyhow::Result<ExitCode> {
     if args.orders {
-        demo::child::serve_orders(config::node(args))?;
+        demo::child::serve_orders(config::node(args), args.rule.hold_rule)?;
         return Ok(ExitCode::SUCCESS);
     }
     offline::refuse_during_demo(&args.volume)?;
     let mut config = service_config(config::node(args), &args.node)?;
+    config.hold_rule = args.rule.hold_rule;
     if let Some(directory) = &args.mount {
         let options = config::mount_options(&args.node, &[]);
         config.mount = Some(MountConfig::new(&args.volume, directory, options)?);

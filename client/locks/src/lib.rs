@@ -88,6 +88,7 @@ pub use tls::Tls;
 #[doc(hidden)]
 pub mod internal {
     pub use dlm_core::cluster::Attest;
+    pub use glock_core::glock::HoldRule;
 
     pub use crate::alone::LocalLock;
     pub use crate::client::{

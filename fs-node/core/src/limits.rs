@@ -17,7 +17,7 @@ pub const TRY_CYCLE_ROUNDS_MAX: u32 = 32;
 pub const NOFAULT_READ_ROUNDS_MAX: u32 = 16;
 
 /// The size in bytes of the first window that `nofault` faults in. gfs2 uses what the dirty throttle still allows,
-/// between eight pages and 1 MiB. This code has no dirty throttle, so it uses the minimum.
-pub const NOFAULT_WINDOW_BYTES: usize = 8 * PAGE_BYTES;
+/// between eight pages and 1 MiB. Linux allows a new task 32 pages (`nr_dirtied_pause`), and direct I/O uses none up.
+pub const NOFAULT_WINDOW_BYTES: usize = 32 * PAGE_BYTES;
 
 const _: () = assert!(NOFAULT_WINDOW_BYTES <= 1 << 20);

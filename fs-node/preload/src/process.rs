@@ -18,7 +18,8 @@ use std::sync::atomic::{AtomicBool, AtomicI32, Ordering};
 use std::sync::{Mutex, MutexGuard, Once, OnceLock, PoisonError, RwLock};
 use std::{env, fs, mem, process, ptr, thread};
 
-use dlm_locks::{HoldTime, Servers, Tls};
+use dlm_locks::internal::HoldRule;
+use dlm_locks::{Servers, Tls};
 use fs_node::{CACHE_PAGES_DEFAULT, IoError, Node, NodeConfig, OnWithdraw, Outcome, Task};
 use tracing_subscriber::EnvFilter;
 
@@ -171,6 +172,7 @@ fn start() -> Result<(Node, UnixStream), Box<dyn Error>> {
         )?);
     }
     let hold_us = text("HOLD_US").map(str::parse).transpose()?;
+    let rule: HoldRule = needed("HOLD_RULE")?.parse()?;
     let node = Node::start(NodeConfig {
         name: needed("NAME")?.into(),
         volume: setting("VOLUME").ok_or("no volume is set")?.into(),
@@ -178,12 +180,13 @@ fn start() -> Result<(Node, UnixStream), Box<dyn Error>> {
         lockspace: text("LOCKSPACE").map(Into::into),
         fenced: needed("FENCED")?.parse()?,
         policy: needed("POLICY")?.parse()?,
-        hold: hold_us.map_or_else(HoldTime::default, HoldTime::fixed),
+        hold: rule.time(hold_us),
         cache_pages_max: CACHE_PAGES_DEFAULT,
         quotas: needed("QUOTA")?.parse()?,
         allow_faults: false,
         on_withdraw: OnWithdraw::new(|why| fail(why)),
     })?;
+    fs_node::internal::set_hold_rule(&node, rule);
     // If the supervisor is gone, the watcher finds that out.
     let _ = writeln!(&supervisor, "joined");
     thread::Builder::new()

@@ -20,6 +20,7 @@ use glockwork_volume::replay::Replay;
 
 use super::examples;
 use crate::laboratory::bench::BenchArgs;
+use crate::laboratory::nodes::RuleArgs;
 use crate::laboratory::workload::layout::{
     FILES_MAX, IO_PAGES_MAX, NODES_MAX, PAGE_BYTES, TASKS_MAX,
 };
@@ -263,6 +264,8 @@ pub(crate) struct DemoArgs {
     /// Use a fixed minimum hold time for glocks [default: adaptive, starting at 2 ms]
     #[arg(long, value_name = "MS", value_parser = milliseconds(0..=10_000))]
     pub(crate) hold_ms: Option<u64>,
+    #[command(flatten)]
+    pub(crate) rule: RuleArgs,
     /// Lose dirty pages at each demotion, to see the checks fail
     #[arg(long, hide = true, conflicts_with = "volume")]
     pub(crate) skip_write_backs: bool,
@@ -303,6 +306,8 @@ pub(crate) struct ExecArgs {
     #[arg(long, value_name = "MS", value_parser = milliseconds(0..=10_000))]
     pub(crate) hold_ms: Option<u64>,
     #[command(flatten)]
+    pub(crate) rule: RuleArgs,
+    #[command(flatten)]
     pub(crate) tls: TlsArgs,
 }
 
@@ -326,6 +331,8 @@ pub(crate) struct RunArgs {
     pub(crate) policy: Policy,
     #[command(flatten)]
     pub(crate) node: NodeArgs,
+    #[command(flatten)]
+    pub(crate) rule: RuleArgs,
     /// Read the demo's commands from standard input
     #[arg(long, hide = true)]
     pub(crate) orders: bool,

@@ -4,6 +4,7 @@ use std::net::SocketAddr;
 use std::path::Path;
 use std::time::Duration;
 
+use dlm_locks::internal::HoldRule;
 use dlm_locks::{ConnectError, DEFAULT_ENDPOINT, HoldTime, Servers, Tls};
 use fs_node::mount::MountOptions;
 use fs_node::{CACHE_PAGES_DEFAULT, NodeConfig, OnWithdraw, Policy, QuotaMode};
@@ -78,6 +79,7 @@ pub(crate) fn demo(args: DemoArgs) -> Result<DemoConfig, ConfigError> {
         svg: args.svg,
         json: args.json,
         hold_ms: args.hold_ms,
+        hold_rule: args.rule.hold_rule,
         skips_write_backs: args.skip_write_backs,
     })
 }
@@ -87,6 +89,10 @@ pub(crate) fn node(args: &RunArgs) -> NodeConfig {
     let (name, servers) = (args.name.clone(), args.endpoints.clone());
     NodeConfig {
         policy: args.policy,
+        hold: args
+            .rule
+            .hold_rule
+            .time(args.node.hold_ms.map(|ms| ms * 1000)),
         ..common_node(name, &args.volume, servers, &args.node)
     }
 }
@@ -179,6 +185,7 @@ pub(crate) fn service(mut node: NodeConfig, args: &NodeArgs) -> Result<ServiceCo
         http_listen: args.http_listen,
         tls,
         mount: None,
+        hold_rule: HoldRule::Turns,
     })
 }
 

@@ -198,6 +198,7 @@ fn start(args: &ExecArgs, socket: &str, log: &str) -> anyhow::Result<Child> {
         ("FENCED", Some(args.fenced.to_string())),
         ("QUOTA", Some(args.quota.to_string())),
         ("LOCKSPACE", args.lockspace.clone()),
+        ("HOLD_RULE", Some(args.rule.hold_rule.name().into())),
         ("HOLD_US", args.hold_ms.map(|ms| (ms * 1000).to_string())),
     ] {
         set(name, text.map(Into::into));

@@ -1,10 +1,26 @@
 //! Starts the laboratory's nodes. Their workloads load and store only through `Mapping`, and so need no userfaultfd.
 
+use clap::Args;
+use dlm_locks::internal::HoldRule;
 use fs_node::node::Cancel;
 use fs_node::{Node, NodeConfig, NodeError};
 
-pub(crate) fn start(config: NodeConfig) -> Result<Node, NodeError> {
-    Node::try_start(config, None, &Cancel::default()).map_err(|failed| failed.error)
+#[derive(Clone, Copy, Debug, Args)]
+pub(crate) struct RuleArgs {
+    /// Hold glocks by this rule: turns, or gfs2 for the kernel's rule and its hold time of 200 ms
+    #[arg(
+        long,
+        env = "GLOCKWORK_HOLD_RULE",
+        value_name = "RULE",
+        default_value = "turns"
+    )]
+    pub(crate) hold_rule: HoldRule,
+}
+
+pub(crate) fn start(config: NodeConfig, rule: HoldRule) -> Result<Node, NodeError> {
+    let node = Node::try_start(config, None, &Cancel::default()).map_err(|failed| failed.error)?;
+    fs_node::internal::set_hold_rule(&node, rule);
+    Ok(node)
 }
 
 /// Names the way in which such a node learns of page faults on this machine.

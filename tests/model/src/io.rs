@@ -322,7 +322,7 @@ impl Successor<'_> {
         for page in (first..first + pages as u8).rev() {
             let (lock, access) = buffer[usize::from(page)];
             if !bounced.is_bounced(page) {
-                task.then(&locked_access(lock, access, HolderFlags::FAULT));
+                task.then(&locked_access(lock, access, HolderFlags::BUFFER));
             }
         }
     }

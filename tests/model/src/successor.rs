@@ -90,7 +90,7 @@ impl<'a> Successor<'a> {
             Step::Begin => self.task(task).in_transaction = true,
             Step::Do(Action::Lock(held)) => {
                 self.task(task).then(&[Step::Notify(Event::Granted)]);
-                self.ask(task, lock_of(held.key), held.state, HolderFlags::empty());
+                self.ask(task, lock_of(held.key), held.state, held.flags());
             }
             Step::Do(Action::Try(held, trial)) => {
                 let flags = match trial {
@@ -98,7 +98,7 @@ impl<'a> Successor<'a> {
                     Trial::Local => HolderFlags::NOBLOCK,
                 };
                 self.task(task).then(&[Step::HolderResult]);
-                self.ask(task, lock_of(held.key), held.state, flags);
+                self.ask(task, lock_of(held.key), held.state, flags | held.flags());
             }
             Step::Do(Action::Unlock { key, cycle }) => {
                 let release = if cycle {

@@ -10,7 +10,7 @@
 use dlm_core::{Mode, Tick};
 
 use super::event::Output;
-use super::flags::HolderFlags;
+use super::hold_time::HoldRule;
 use super::state::State;
 use super::transition::{GlockPhase, Why};
 use super::{Glock, Outputs};
@@ -32,7 +32,7 @@ pub struct Demand {
 }
 
 /// When a demand must run. The time is fixed on arrival, so a stream of local holders cannot starve other nodes. Only
-/// `Glock::keep` and [`Glock::linger`] can postpone it, each within a bound.
+/// `Glock::keep` and [`Glock::linger`] can postpone it, each within a bound. [`HoldRule::Gfs2`] has no such bound.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Due {
     /// From this moment on.
@@ -58,7 +58,12 @@ impl Demand {
 impl Glock {
     /// Turns a blocking callback into a demand.
     pub(super) fn callback(&mut self, now: Tick, wanted: Mode) {
-        let due = if let Some(until) = self.kept {
+        let due = if self.rule == HoldRule::Gfs2 {
+            match self.queue.holders.is_empty() {
+                true => Due::At(now),
+                false => Due::At(self.changed_at.plus(self.hold.now)),
+            }
+        } else if let Some(until) = self.kept {
             Due::At(until.max(now))
         } else if !self.serves_fault() {
             Due::At(now)
@@ -81,10 +86,7 @@ impl Glock {
         self.fault_served
             || self.was_kept
                 && matches!(self.phase, GlockPhase::Asking(it) if it.change.why == Why::Promote)
-            || self
-                .queue
-                .waiters()
-                .any(|waiter| waiter.flags.contains(HolderFlags::FAULT))
+            || self.queue.waiters().any(|waiter| waiter.flags.needs_page())
     }
 
     /// Returns the time until which an operation on several glocks can count on this one: the demand's deadline if the
@@ -250,6 +252,13 @@ impl Glock {
     /// Sets the deadline of a demand that was waiting for the reply. A kept glock has its deadline already: a store
     /// between two I/Os converts it to EX, and that must not end the node's turn.
     pub(super) fn fix_due_after_reply(&mut self, now: Tick) {
+        if self.rule == HoldRule::Gfs2 {
+            self.changed_at = now;
+            if let Some(demand) = self.demand.as_mut().filter(|it| !it.is_due(now)) {
+                demand.due = Due::At(now.plus(self.hold.now));
+            }
+            return;
+        }
         let at = now.plus(self.hold.now).max(self.kept.unwrap_or(now));
         if let Some(demand) = &mut self.demand {
             demand.due = demand.due.min(Due::At(at));

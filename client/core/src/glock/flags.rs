@@ -28,5 +28,15 @@ bitflags! {
         /// is needed because the faulting thread may resume early, woken by a signal or by another thread's fault on
         /// the same page.
         const FAULT = 0x1000_0000;
+        /// Not in gfs2. A direct I/O needs a page of this file for its buffer. The glock gets the minimum hold time, as
+        /// for a fault, but the holder is otherwise an ordinary one: its wait can be interrupted.
+        const BUFFER = 0x2000_0000;
+    }
+}
+
+impl HolderFlags {
+    /// Returns whether the holder earns its glock the minimum hold time.
+    pub(crate) const fn needs_page(self) -> bool {
+        self.intersects(Self::FAULT.union(Self::BUFFER))
     }
 }

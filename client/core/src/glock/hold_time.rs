@@ -1,6 +1,53 @@
 //! The minimum hold time of a glock (a cluster lock that a node caches): how long a page that was faulted in may be
 //! used before the node gives the lock to another.
 
+use core::str::FromStr;
+
+/// Decides which demotions are delayed.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
+#[non_exhaustive]
+pub enum HoldRule {
+    /// Those after a page fault, and those of glocks that an operation needs together.
+    #[default]
+    Turns,
+    /// For comparison, as in `fs/gfs2/glock.c` of Linux 6.1 and 6.12: a demotion is delayed if its callback finds a
+    /// holder or a waiter. The hold time counts from the lock manager's last reply, so each further reply postpones it.
+    /// No release shortens or extends it, and nothing is kept together.
+    Gfs2,
+}
+
+impl HoldRule {
+    pub const ALL: &[Self] = &[Self::Turns, Self::Gfs2];
+
+    #[must_use]
+    pub const fn name(self) -> &'static str {
+        match self {
+            Self::Turns => "turns",
+            Self::Gfs2 => "gfs2",
+        }
+    }
+
+    /// Returns the hold time that goes with the rule, unless the user has fixed one.
+    #[must_use]
+    pub const fn time(self, fixed_us: Option<u64>) -> HoldTime {
+        match (fixed_us, self) {
+            (Some(us), _) => HoldTime::fixed(us),
+            (None, Self::Turns) => HoldTime::GLOCKWORK,
+            (None, Self::Gfs2) => HoldTime::GFS2,
+        }
+    }
+}
+
+impl FromStr for HoldRule {
+    type Err = &'static str;
+
+    fn from_str(text: &str) -> Result<Self, Self::Err> {
+        let mut all = Self::ALL.iter().copied();
+        all.find(|it| it.name().eq_ignore_ascii_case(text))
+            .ok_or("give turns or gfs2")
+    }
+}
+
 /// Minimum hold time of a glock and how it adapts; everything in microseconds.
 ///
 /// It has the same purpose as the minimum hold time that gfs2 added in 2007. Without it, nodes that store to one shared

@@ -54,7 +54,7 @@ use dlm_core::{Tick, Token};
 
 pub use demote::{Demand, Due};
 pub use event::{Failure, HolderId, Input, Message, Output, Release};
-pub use hold_time::HoldTime;
+pub use hold_time::{HoldRule, HoldTime};
 pub use holder::Holder;
 use holder::Queue;
 use loan::Loan;
@@ -89,6 +89,7 @@ pub struct Glock {
     pub(crate) token: Token,
     pub(crate) value: CachedValue,
     pub(crate) hold: HoldTime,
+    pub(crate) rule: HoldRule,
     /// When the cached state last changed.
     pub(crate) changed_at: Tick,
     /// Whether the minimum hold time applies since `changed_at`: a page fault was served, or an operation on several
@@ -124,6 +125,7 @@ impl Glock {
             token: Token(0),
             value: CachedValue::default(),
             hold,
+            rule: HoldRule::Turns,
             changed_at: Tick(0),
             fault_served: false,
             kept: None,
@@ -134,6 +136,11 @@ impl Glock {
             newcomer: Newcomer::No,
             loan: None,
         }
+    }
+
+    #[must_use]
+    pub fn with_rule(self, rule: HoldRule) -> Self {
+        Self { rule, ..self }
     }
 
     /// Handles one input and appends the resulting actions to `out`.

@@ -5,6 +5,7 @@ use dlm_core::{Owner, Tick};
 
 use super::event::{Failure, HolderId, Output, Release};
 use super::flags::HolderFlags;
+use super::hold_time::HoldRule;
 use super::holder::Holder;
 use super::state::State;
 use super::transition::{GlockPhase, Why};
@@ -97,7 +98,7 @@ impl Glock {
             let Some(waiter) = self.queue.grant_first(now) else {
                 break;
             };
-            if waiter.flags.contains(HolderFlags::FAULT) {
+            if waiter.flags.needs_page() {
                 self.fault_served = true;
             }
             if now.since(waiter.since) > WAIT_LONG_US {
@@ -162,13 +163,13 @@ impl Glock {
             self.waiter_removed(now, out);
             return;
         }
-        if holder.flags.contains(HolderFlags::FAULT) {
+        if holder.flags.contains(HolderFlags::FAULT) && self.rule == HoldRule::Turns {
             self.extend_after_slow_fault(now);
         }
         if holder.flags.contains(HolderFlags::NOCACHE) {
             self.demand_now(now);
         }
-        if release == Release::Yield {
+        if release == Release::Yield && self.rule == HoldRule::Turns {
             self.end_delays(now);
         }
         self.run(now, out);

@@ -52,7 +52,7 @@ impl Glock {
             return None;
         }
         self.wants_unlock = false;
-        self.fault_served |= fault;
+        self.fault_served |= flags.needs_page();
         self.queue.holders.push_back(holder);
         self.queue.granted += 1;
         Some(self.token)

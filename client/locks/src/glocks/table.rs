@@ -242,7 +242,7 @@ impl GlockTable {
         shard.counters.requests += 1;
         let entry = shard.glocks.entry(name).or_insert_with(|| {
             Box::new(Entry {
-                glock: Glock::new(name, self.config.hold_of(name)),
+                glock: Glock::new(name, self.config.hold_of(name)).with_rule(self.kept.rule()),
                 lock: LockId(0),
                 slots: Vec::with_capacity(1),
                 last_holder: id,

@@ -13,9 +13,10 @@
 //! This file and `table.rs` import each other, since the table owns the state.
 
 use std::collections::BTreeMap;
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::{Mutex, MutexGuard, OnceLock, PoisonError};
 
 use dlm_core::Tick;
+use glock_core::glock::HoldRule;
 use glock_core::{Glock, GlockName, Input, State};
 
 use super::{Glocks, Holder};
@@ -28,7 +29,10 @@ const KEPT_MAX: usize = 256;
 const TURN_PERIODS: u64 = 5;
 
 #[derive(Default)]
-pub(super) struct KeptGlocks(Mutex<Names>);
+pub(super) struct KeptGlocks {
+    names: Mutex<Names>,
+    rule: OnceLock<HoldRule>,
+}
 
 #[derive(Default)]
 struct Names {
@@ -57,17 +61,31 @@ impl Names {
 }
 
 impl KeptGlocks {
+    pub(super) fn rule(&self) -> HoldRule {
+        self.rule.get().copied().unwrap_or_default()
+    }
+
     fn lock(&self) -> MutexGuard<'_, Names> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.names.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
 impl Glocks {
+    /// Chooses the rule for all glocks that the table does not have yet. Only the first call counts.
+    #[doc(hidden)]
+    pub fn set_hold_rule(&self, rule: HoldRule) {
+        self.inner.kept.rule.get_or_init(|| rule);
+    }
+
     /// Keeps the glocks of one operation together: for the minimum hold time, until the first must be demoted, or until
-    /// a task blocks on a lower glock. Call it when the operation holds them all. Nodes then pass the whole set to each
-    /// other, and each completes several operations before losing it.
+    /// a task blocks on a lower glock. Call it when the operation holds them all, and also if it has let go of the
+    /// others to wait for one. Nodes then pass the whole set to each other, and each completes several operations
+    /// before losing it.
     pub fn keep_together<'a>(&self, holders: impl Iterator<Item = &'a Holder> + Clone) {
         let table = &self.inner;
+        if table.kept.rule() != HoldRule::Turns {
+            return;
+        }
         let ends = holders.clone().filter_map(|it| table.useful_until(it.name));
         let Some(until) = ends.min() else { return };
         let until = table

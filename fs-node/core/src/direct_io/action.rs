@@ -4,7 +4,7 @@
 //! walks its buffer page by page; a page that is mapped from another file needs that file's glock too. A *cycle* drops
 //! locks and retakes them in lock order, to avoid deadlock. The *driver* is the caller that carries out the actions.
 
-use glock_core::State;
+use glock_core::{HolderFlags, State};
 
 use crate::order::Key;
 
@@ -62,6 +62,17 @@ pub enum Trial {
 pub struct InodeLock {
     pub key: Key,
     pub state: State,
+}
+
+impl InodeLock {
+    /// Returns the flags for its holder. Only the target is taken in DF, and every other glock for the buffer.
+    #[must_use]
+    pub const fn flags(self) -> HolderFlags {
+        match self.state {
+            State::Df => HolderFlags::empty(),
+            _ => HolderFlags::BUFFER,
+        }
+    }
 }
 
 /// Why the I/O leaves the direct path for another.

@@ -11,8 +11,10 @@ use std::time::{Duration, Instant};
 
 use dlm_admin::inspect::{self, Blocked, ClusterSession};
 use dlm_admin::terminal::Stderr;
+use dlm_locks::internal::HoldRule;
 use dlm_locks::internal::is_expired;
 use dlm_locks::{ConnectError, Tls};
+use fs_node::internal::set_hold_rule;
 use fs_node::node::{Cancel, Sharing};
 use fs_node::store::{VolumeError, is_temporary};
 use fs_node::{Node, NodeConfig, NodeError, Presence};
@@ -47,6 +49,7 @@ pub(crate) struct ServiceConfig {
     /// `None` means plain text.
     pub(crate) tls: Option<Tls>,
     pub(crate) mount: Option<MountConfig>,
+    pub(crate) hold_rule: HoldRule,
 }
 
 /// A node in its cluster.
@@ -166,6 +169,7 @@ async fn start(
     report: impl Fn(String),
 ) -> anyhow::Result<Node> {
     let mount = config.mount.as_ref();
+    let hold_rule = config.hold_rule;
     // Any other node runs workloads, which map files.
     let dedicated = mount.filter(|mount| mount.is_dedicated);
     let dedicated = dedicated.map(|mount| (mount.sharing, mount.terms));
@@ -197,7 +201,7 @@ async fn start(
             }
             // The node has already waited for a minute and logged that, so retry at once.
             Err(NodeError::Volume(VolumeError::Journals { .. })) if may_retry() => {}
-            started => return Ok(started?),
+            started => return Ok(started.inspect(|node| set_hold_rule(node, hold_rule))?),
         }
     }
 }

@@ -2,10 +2,17 @@
 
 use std::sync::atomic::Ordering;
 
+use dlm_locks::internal::HoldRule;
+
 use super::Node;
 
 /// Makes demotions skip their write-back, which loses data. It proves that a workload's checks find that.
 pub fn skip_write_backs(node: &Node) {
     let cache = &node.inner.filesystem.cache;
     cache.skips_write_backs.store(true, Ordering::Relaxed);
+}
+
+/// Chooses how a node that has just started holds its glocks.
+pub fn set_hold_rule(node: &Node, rule: HoldRule) {
+    node.inner.filesystem.glocks.set_hold_rule(rule);
 }

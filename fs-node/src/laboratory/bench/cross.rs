@@ -3,7 +3,7 @@
 //! orders. There is one case for each policy that avoids this deadlock, which excludes `block`. A *turn* is one timed
 //! measurement. Its baseline (`floor`) is one node that writes alone.
 
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};
 use std::time::Duration;
 
 use fs_node::{Node, Policy, Protection, Share};
@@ -42,6 +42,7 @@ fn turn(
         node.set_policy(policy);
     }
     let fallbacks = &AtomicU64::new(0);
+    let cycles_max = &AtomicU32::new(0);
     let writer = |node_index: usize| {
         let (own, other) = (files[node_index], files[1 - node_index]);
         let (share, protection) = (Share::Shared, Protection::ReadWrite);
@@ -53,6 +54,7 @@ fn turn(
             let done = task.direct_write(own, offset as u64, &from)?;
             assert_eq!(done.bytes, WRITE_BYTES, "a short write");
             fallbacks.fetch_add(u64::from(done.fallback), Ordering::Relaxed);
+            cycles_max.fetch_max(done.lock_cycles, Ordering::Relaxed);
             Ok(())
         })
     };
@@ -63,6 +65,7 @@ fn turn(
         nodes: both,
         floor: alone.into_iter().next(),
         fallbacks: Some(fallbacks.load(Ordering::Relaxed)),
+        lock_cycles_max: Some(cycles_max.load(Ordering::Relaxed)),
         ..Turn::default()
     })
 }

@@ -2,6 +2,7 @@
 
 use std::path::{Path, PathBuf};
 
+use dlm_locks::internal::HoldRule;
 use fs_node::Node;
 
 use super::BenchError;
@@ -15,8 +16,13 @@ pub(super) struct Fixture {
 
 impl Fixture {
     /// Starts `count` nodes.
-    pub(super) fn start(volume: PathBuf, endpoint: &str, count: usize) -> Result<Self, BenchError> {
-        let node = |number| start_node(&format!("node{number}"), &volume, endpoint, None);
+    pub(super) fn start(
+        volume: PathBuf,
+        endpoint: &str,
+        count: usize,
+        rule: HoldRule,
+    ) -> Result<Self, BenchError> {
+        let node = |number| start_node(&format!("node{number}"), &volume, endpoint, None, rule);
         let nodes = (1..=count).map(node).collect::<Result<_, _>>()?;
         Ok(Self { volume, nodes })
     }

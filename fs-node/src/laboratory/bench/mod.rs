@@ -20,6 +20,7 @@ use std::time::Duration;
 
 use clap::{Args, ValueEnum};
 use dlm_admin::internal::whole::milliseconds;
+use dlm_locks::internal::HoldRule;
 use tokio::sync::oneshot;
 
 use self::error::BenchError;
@@ -29,6 +30,7 @@ use crate::laboratory::demo::cluster::Cluster;
 use crate::laboratory::demo::process::interruption;
 use crate::laboratory::demo::progress::Display;
 use crate::laboratory::demo::volume::Volume;
+use crate::laboratory::nodes::RuleArgs;
 
 pub(crate) const HELP: &str = "\
 Examples:
@@ -55,6 +57,8 @@ pub(crate) struct BenchArgs {
     /// Duration of each turn, in milliseconds
     #[arg(long, value_name = "MS", default_value_t = 250, value_parser = milliseconds(1..=3_600_000))]
     turn_ms: u64,
+    #[command(flatten)]
+    rule: RuleArgs,
     /// Print one JSON document
     #[arg(long)]
     json: bool,
@@ -120,6 +124,7 @@ pub(crate) async fn run(args: BenchArgs) -> Result<BenchOutcome, BenchError> {
         scenarios,
         nodes,
         rounds: args.rounds,
+        rule: args.rule.hold_rule,
         duration: Duration::from_millis(args.turn_ms),
         volume: volume.path().into(),
         endpoint: cluster.endpoint().into(),
@@ -162,6 +167,7 @@ struct Job {
     scenarios: Vec<Scenario>,
     nodes: usize,
     rounds: u64,
+    rule: HoldRule,
     duration: Duration,
     volume: PathBuf,
     endpoint: String,
@@ -171,7 +177,7 @@ impl Job {
     fn run(self) -> Result<Report, BenchError> {
         let mut display = Display::new(true);
         display.show_progress("starting the nodes");
-        let fixture = Fixture::start(self.volume, &self.endpoint, self.nodes)?;
+        let fixture = Fixture::start(self.volume, &self.endpoint, self.nodes, self.rule)?;
         let mut cases = Vec::new();
         for &scenario in &self.scenarios {
             let own_cases = match scenario {

@@ -56,6 +56,15 @@ struct Summary<'a> {
     /// The median of that fraction over the turns.
     #[serde(skip_serializing_if = "Option::is_none")]
     median_share: Option<f64>,
+    /// That fraction in the best turn.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    largest_share: Option<f64>,
+    /// The most lock cycles in one operation.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    lock_cycles_max: Option<u32>,
+    /// The operations of all turns that fell back.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    fallbacks: Option<u64>,
     /// The percentage of operations that fell back from direct I/O to avoid a deadlock: the median over the turns.
     #[serde(skip_serializing_if = "Option::is_none")]
     fallbacks_percent: Option<f64>,
@@ -117,6 +126,9 @@ impl Row {
             times_floor: min_median_max(turns().filter_map(Turn::times_floor)),
             smallest_share: turns().filter_map(Turn::share).reduce(f64::min),
             median_share: median_of(turns().filter_map(Turn::share)),
+            largest_share: turns().filter_map(Turn::share).reduce(f64::max),
+            lock_cycles_max: turns().filter_map(|it| it.lock_cycles_max).max(),
+            fallbacks: turns().map(|it| it.fallbacks).sum(),
             fallbacks_percent: median_of(turns().filter_map(Turn::fallbacks_percent)),
             lock_messages_per_op: median_of(
                 turns().filter_map(|it| it.per_operation(it.lock_messages)),

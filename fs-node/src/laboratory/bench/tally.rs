@@ -84,6 +84,8 @@ pub(super) struct Turn {
     pub(super) fallbacks: Option<u64>,
     /// Lock requests and callbacks of all nodes, if the case counts them.
     pub(super) lock_messages: Option<u64>,
+    /// The most lock cycles in one operation, if the case counts them.
+    pub(super) lock_cycles_max: Option<u32>,
     pub(super) deadlocked: bool,
 }
 

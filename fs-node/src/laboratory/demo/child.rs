@@ -11,6 +11,7 @@ use std::sync::Arc;
 use std::thread::{self, JoinHandle};
 use std::time::Duration;
 
+use dlm_locks::internal::HoldRule;
 #[cfg(feature = "demo")]
 use dlm_server::embedded::run_alone;
 use fs_node::{Node, NodeConfig, NodeError};
@@ -51,10 +52,10 @@ struct Running {
 }
 
 /// Runs a node that takes orders from standard input. An error leaves the node as if it had crashed.
-pub(crate) fn serve_orders(config: NodeConfig) -> Result<(), ChildError> {
+pub(crate) fn serve_orders(config: NodeConfig, rule: HoldRule) -> Result<(), ChildError> {
     die_with_parent();
     die_with_any_thread();
-    let node = nodes::start(config)?;
+    let node = nodes::start(config, rule)?;
     emit(&Event::Ready)?;
     let mut staged: Option<Crew> = None;
     let mut running: Option<Running> = None;

@@ -66,6 +66,7 @@ impl Cluster {
             let name = format!("node{number}");
             let mut arguments: Vec<OsString> = ["run", "--orders", "--name", &name]
                 .into_iter()
+                .chain(["--hold-rule", config.hold_rule.name()])
                 .chain(["--endpoint", &self.endpoint, "--volume"])
                 .map(OsString::from)
                 .collect();

@@ -4,6 +4,7 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
+use dlm_locks::internal::HoldRule;
 use fs_node::Policy;
 
 use crate::laboratory::workload::layout::{Layout, PAGE_BYTES};
@@ -28,6 +29,7 @@ pub(crate) struct DemoConfig {
     pub(crate) json: bool,
     /// The minimum time for which a node keeps a lock that another node wants, or `None` for the nodes' default.
     pub(crate) hold_ms: Option<u64>,
+    pub(crate) hold_rule: HoldRule,
     /// Whether the nodes lose data on purpose.
     pub(crate) skips_write_backs: bool,
 }

@@ -13,6 +13,7 @@ use std::time::{SystemTime, UNIX_EPOCH};
 use anyhow::Context as _;
 use dlm_admin::events::EventDocument;
 use dlm_admin::inspect;
+use dlm_locks::internal::HoldRule;
 use dlm_locks::{GlockName, Servers};
 use fs_node::{Mapping, Node, Protection, Share, Task};
 use serde::Serialize;
@@ -62,7 +63,7 @@ pub(super) async fn record(endpoint: &str) -> anyhow::Result<Story> {
 }
 
 fn play(volume: &Path, endpoint: &str) -> anyhow::Result<Story> {
-    let start = |name: &str| start_node(name, volume, endpoint, Some(LOCKSPACE));
+    let start = |name: &str| start_node(name, volume, endpoint, Some(LOCKSPACE), HoldRule::Turns);
     let nodes = [start(NODES[0])?, start(NODES[1])?];
     let mut story = write_crosswise(&nodes)?;
     let runtime = tokio::runtime::Builder::new_current_thread()

@@ -6,7 +6,8 @@ use std::io::{self, Write};
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 
-use dlm_locks::{HoldTime, Servers};
+use dlm_locks::Servers;
+use dlm_locks::internal::HoldRule;
 use fs_node::gfs2::disk::{Geometry, Time};
 use fs_node::gfs2::format::{Options, lay_out};
 use fs_node::{CACHE_PAGES_DEFAULT, Node, NodeConfig, NodeError, OnWithdraw, Policy, QuotaMode};
@@ -81,20 +82,22 @@ pub(crate) fn start_node(
     volume: &Path,
     endpoint: &str,
     lockspace: Option<&str>,
+    rule: HoldRule,
 ) -> Result<Node, NodeError> {
-    crate::laboratory::nodes::start(NodeConfig {
+    let config = NodeConfig {
         name: name.into(),
         volume: volume.into(),
         servers: Servers::parse(endpoint).expect("the address of a server"),
         lockspace: lockspace.map(Into::into),
         fenced: false,
         policy: Policy::Ordered,
-        hold: HoldTime::default(),
+        hold: rule.time(None),
         cache_pages_max: CACHE_PAGES_DEFAULT,
         quotas: QuotaMode::Off,
         allow_faults: false,
         on_withdraw: OnWithdraw::default(),
-    })
+    };
+    crate::laboratory::nodes::start(config, rule)
 }
 
 /// Creates a volume, and writes the whole backing file, so that later I/O never takes the host inode's lock. A node

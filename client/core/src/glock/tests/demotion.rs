@@ -423,3 +423,42 @@ fn a_lingering_glock_is_demoted_if_no_operation_follows_in_time() {
     assert_eq!(node.after(9).timer(), []);
     assert_eq!(node.after(1).timer(), [Output::Sync]);
 }
+
+#[test]
+fn a_glock_that_was_taken_for_a_buffer_is_still_there_at_the_retry() {
+    let mut node = TestNode::with_hold(HoldTime::fixed(100));
+    node.enqueue(1, State::Sh, HolderFlags::BUFFER | HolderFlags::SKIP);
+    node.granted(Mode::Pr);
+    node.release(1);
+    let at = node.now.plus(100);
+    assert_eq!(node.callback(Mode::Cw), [Output::ArmTimer { at }]);
+    let retry = HolderFlags::TRY_1CB | HolderFlags::SKIP;
+    assert_eq!(node.after(99).enqueue(2, State::Sh, retry), [granted(2)]);
+    node.release(2);
+    assert_eq!(node.after(1).timer(), [invalidate(State::Df)]);
+}
+
+#[test]
+fn gfs2s_rule_delays_only_a_glock_in_use_and_counts_from_the_last_reply() {
+    let held = |flags| {
+        let mut node = TestNode::with_hold(HoldTime::fixed(100));
+        node.glock.rule = HoldRule::Gfs2;
+        node.enqueue(1, State::Sh, flags | HolderFlags::SKIP);
+        node.granted(Mode::Pr);
+        node
+    };
+    let mut idle = held(FAULT);
+    idle.release(1);
+    assert_eq!(idle.callback(Mode::Ex), [invalidate(State::Un)]);
+
+    let mut busy = held(HolderFlags::default());
+    let at = busy.now.plus(100);
+    assert_eq!(busy.after(30).callback(Mode::Ex), [Output::ArmTimer { at }]);
+    assert_eq!(busy.release_yielding(1), []);
+    busy.enqueue(2, State::Ex, HolderFlags::SKIP);
+    let at = at.plus(30);
+    assert_eq!(
+        busy.granted(Mode::Ex),
+        [granted(2), Output::ArmTimer { at }]
+    );
+}

@@ -457,19 +457,29 @@ impl<'a> Pass<'a> {
         Ok(fits)
     }
 
-    fn lock(&mut self, held: InodeLock, flags: HolderFlags) -> Result<(), GlockError> {
-        let role = if held.key == self.target() {
-            Role::Operation
-        } else {
-            Role::Fault
+    /// Takes a glock. The rules for holding a buffer's glock are here, so that they are the same for all policies: it
+    /// gets the minimum hold time, and if the task has let go of everything to wait for it, the node's turn begins.
+    fn take(&self, lock: InodeLock, flags: HolderFlags) -> Result<Holder, GlockError> {
+        let role = match lock.state {
+            State::Df => Role::Operation,
+            _ => Role::Fault,
         };
-        let holder = self.task.filesystem.glocks.lock(HolderRequest {
-            name: GlockName::inode(held.key.inode),
-            state: held.state,
-            flags,
+        let glocks = &self.task.filesystem.glocks;
+        let holder = glocks.lock(HolderRequest {
+            name: GlockName::inode(lock.key.inode),
+            state: lock.state,
+            flags: flags | lock.flags(),
             owner: self.task.owner,
             role,
         })?;
+        if self.held.is_empty() && lock.key != self.target() {
+            glocks.keep_together(std::iter::once(&holder));
+        }
+        Ok(holder)
+    }
+
+    fn lock(&mut self, held: InodeLock, flags: HolderFlags) -> Result<(), GlockError> {
+        let holder = self.take(held, flags)?;
         note("took", held.key.inode, held.state);
         self.held.insert(held.key, holder);
         Ok(())
@@ -593,9 +603,9 @@ impl<'a> Pass<'a> {
     ) -> Result<(), IoError> {
         let filesystem = self.task.filesystem;
         let (owner, number) = (self.task.owner, inode.number());
-        let _holder =
-            filesystem.hold_for_fault(owner, number, access.state(), HolderFlags::FAULT)?;
-        note("faulted in", number, access.state());
+        let (key, state) = (Key::new(VOLUME, number), access.state());
+        let _holder = self.take(InodeLock { key, state }, HolderFlags::empty())?;
+        note("faulted in", number, state);
         let pages = filesystem.prepare_page(owner, inode, index, access)?;
         Ok(inode.fault_in(index, access, ahead.min(pages - index - 1))?)
     }
