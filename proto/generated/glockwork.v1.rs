@@ -8235,6 +8235,896 @@ pub mod silence_server {
         const NAME: &'static str = SERVICE_NAME;
     }
 }
+#[non_exhaustive]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct WaitsRequest {
+    /// Limits the search to this lockspace, which hides cycles that span several. Empty for all.
+    #[prost(string, tag = "1")]
+    pub lockspace: ::prost::alloc::string::String,
+    /// A pattern with * and ? for the resource, as in `dlm graph --resource`, or an inode number.
+    #[prost(string, tag = "2")]
+    pub resource: ::prost::alloc::string::String,
+    /// A pattern for the file's path on any node that is using it.
+    #[prost(string, tag = "3")]
+    pub path: ::prost::alloc::string::String,
+    /// The name or the number of the waiter's or the blocker's session.
+    #[prost(string, tag = "4")]
+    pub session: ::prost::alloc::string::String,
+    /// Leaves out shorter waits.
+    #[prost(uint64, tag = "5")]
+    pub waited_us_min: u64,
+    /// Leaves out the waits that are in no cycle.
+    #[prost(bool, tag = "6")]
+    pub cycles_only: bool,
+}
+#[non_exhaustive]
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct WaitsReply {
+    /// Each was seen twice with the same waits.
+    #[prost(message, repeated, tag = "1")]
+    pub cycles: ::prost::alloc::vec::Vec<WaitCycle>,
+    /// The waits in none of those cycles, longest first.
+    #[prost(message, repeated, tag = "2")]
+    pub waits: ::prost::alloc::vec::Vec<Wait>,
+    /// How many cycles the filters have hidden.
+    #[prost(uint32, tag = "3")]
+    pub other_cycles: u32,
+    /// Set if some waits are left out for their number.
+    #[prost(bool, tag = "4")]
+    pub truncated: bool,
+    /// Set if a cycle may be missing: a server or a session did not answer, slots recover, or too many locks wait.
+    #[prost(bool, tag = "5")]
+    pub incomplete: bool,
+}
+#[non_exhaustive]
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct WaitCycle {
+    #[prost(enumeration = "CycleKind", tag = "1")]
+    pub kind: i32,
+    /// Each blocker is the next waiter, and the last one is the first.
+    #[prost(message, repeated, tag = "2")]
+    pub waits: ::prost::alloc::vec::Vec<Wait>,
+}
+/// A waiter with several blockers has a `Wait` for each.
+#[non_exhaustive]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Wait {
+    #[prost(string, tag = "1")]
+    pub lockspace: ::prost::alloc::string::String,
+    /// As `dlm` shows it, such as `nightly` or `inode 0x102ab`.
+    #[prost(string, tag = "2")]
+    pub resource: ::prost::alloc::string::String,
+    #[prost(uint64, tag = "3")]
+    pub waited_us: u64,
+    #[prost(message, optional, tag = "4")]
+    pub waiter: ::core::option::Option<WaitParty>,
+    /// Absent for `OBSTACLE_NONE`.
+    #[prost(message, optional, tag = "5")]
+    pub blocker: ::core::option::Option<WaitParty>,
+    #[prost(enumeration = "Obstacle", tag = "6")]
+    pub obstacle: i32,
+}
+/// A task, or a whole session. Fields that its session does not report are empty.
+#[non_exhaustive]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct WaitParty {
+    #[prost(uint64, tag = "1")]
+    pub session: u64,
+    #[prost(string, tag = "2")]
+    pub session_name: ::prost::alloc::string::String,
+    /// As a filesystem node reports it, or from a session's name of the form HOST:PID.
+    #[prost(string, tag = "3")]
+    pub host: ::prost::alloc::string::String,
+    /// The name of the program or of the task.
+    #[prost(string, tag = "4")]
+    pub task: ::prost::alloc::string::String,
+    /// The process id on that host. Under `fs-node exec`, it is the thread's.
+    #[prost(uint32, tag = "5")]
+    pub process: u32,
+    /// The file's path on that host.
+    #[prost(string, tag = "6")]
+    pub path: ::prost::alloc::string::String,
+    /// The mode that it wants or holds.
+    #[prost(enumeration = "Mode", tag = "7")]
+    pub mode: i32,
+    /// Set on the waiters that make a cycle only suspected.
+    #[prost(bool, tag = "8")]
+    pub may_continue: bool,
+}
+#[non_exhaustive]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
+#[repr(i32)]
+pub enum CycleKind {
+    Unspecified = 0,
+    /// None of its tasks can go on.
+    Deadlock = 1,
+    /// A thread or a process outside the cycle may release one of its locks.
+    Suspected = 2,
+    /// One of its sessions did not report its tasks, and may only have cached its lock.
+    Unconfirmed = 3,
+}
+impl CycleKind {
+    /// String value of the enum field names used in the ProtoBuf definition.
+    ///
+    /// The values are not transformed in any way and thus are considered stable
+    /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+    pub fn as_str_name(&self) -> &'static str {
+        match self {
+            Self::Unspecified => "CYCLE_KIND_UNSPECIFIED",
+            Self::Deadlock => "CYCLE_KIND_DEADLOCK",
+            Self::Suspected => "CYCLE_KIND_SUSPECTED",
+            Self::Unconfirmed => "CYCLE_KIND_UNCONFIRMED",
+        }
+    }
+    /// Creates an enum from field names used in the ProtoBuf definition.
+    pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+        match value {
+            "CYCLE_KIND_UNSPECIFIED" => Some(Self::Unspecified),
+            "CYCLE_KIND_DEADLOCK" => Some(Self::Deadlock),
+            "CYCLE_KIND_SUSPECTED" => Some(Self::Suspected),
+            "CYCLE_KIND_UNCONFIRMED" => Some(Self::Unconfirmed),
+            _ => None,
+        }
+    }
+}
+#[non_exhaustive]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
+#[repr(i32)]
+pub enum Obstacle {
+    Unspecified = 0,
+    /// The blocker holds the lock.
+    Held = 1,
+    /// The blocker is ahead in the queue.
+    Queued = 2,
+    /// The blocker is a command that the waiter has started, and waits for the resource.
+    Command = 3,
+    /// The waiter's own node is busy with the lock, or the lock is being recovered.
+    None = 4,
+}
+impl Obstacle {
+    /// String value of the enum field names used in the ProtoBuf definition.
+    ///
+    /// The values are not transformed in any way and thus are considered stable
+    /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+    pub fn as_str_name(&self) -> &'static str {
+        match self {
+            Self::Unspecified => "OBSTACLE_UNSPECIFIED",
+            Self::Held => "OBSTACLE_HELD",
+            Self::Queued => "OBSTACLE_QUEUED",
+            Self::Command => "OBSTACLE_COMMAND",
+            Self::None => "OBSTACLE_NONE",
+        }
+    }
+    /// Creates an enum from field names used in the ProtoBuf definition.
+    pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+        match value {
+            "OBSTACLE_UNSPECIFIED" => Some(Self::Unspecified),
+            "OBSTACLE_HELD" => Some(Self::Held),
+            "OBSTACLE_QUEUED" => Some(Self::Queued),
+            "OBSTACLE_COMMAND" => Some(Self::Command),
+            "OBSTACLE_NONE" => Some(Self::None),
+            _ => None,
+        }
+    }
+}
+/// Generated client implementations.
+#[cfg(feature = "grpc")]
+pub mod waits_client {
+    #![allow(
+        unused_variables,
+        dead_code,
+        missing_docs,
+        clippy::wildcard_imports,
+        clippy::let_unit_value,
+    )]
+    use tonic::codegen::*;
+    use tonic::codegen::http::Uri;
+    #[derive(Debug, Clone)]
+    pub struct WaitsClient<T> {
+        inner: tonic::client::Grpc<T>,
+    }
+    impl<T> WaitsClient<T>
+    where
+        T: tonic::client::GrpcService<tonic::body::Body>,
+        T::Error: Into<StdError>,
+        T::ResponseBody: Body<Data = Bytes> + std::marker::Send + 'static,
+        <T::ResponseBody as Body>::Error: Into<StdError> + std::marker::Send,
+    {
+        pub fn new(inner: T) -> Self {
+            let inner = tonic::client::Grpc::new(inner);
+            Self { inner }
+        }
+        pub fn with_origin(inner: T, origin: Uri) -> Self {
+            let inner = tonic::client::Grpc::with_origin(inner, origin);
+            Self { inner }
+        }
+        pub fn with_interceptor<F>(
+            inner: T,
+            interceptor: F,
+        ) -> WaitsClient<InterceptedService<T, F>>
+        where
+            F: tonic::service::Interceptor,
+            T::ResponseBody: Default,
+            T: tonic::codegen::Service<
+                http::Request<tonic::body::Body>,
+                Response = http::Response<
+                    <T as tonic::client::GrpcService<tonic::body::Body>>::ResponseBody,
+                >,
+            >,
+            <T as tonic::codegen::Service<
+                http::Request<tonic::body::Body>,
+            >>::Error: Into<StdError> + std::marker::Send + std::marker::Sync,
+        {
+            WaitsClient::new(InterceptedService::new(inner, interceptor))
+        }
+        /// Compress requests with the given encoding.
+        ///
+        /// This requires the server to support it otherwise it might respond with an
+        /// error.
+        #[must_use]
+        pub fn send_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.inner = self.inner.send_compressed(encoding);
+            self
+        }
+        /// Enable decompressing responses.
+        #[must_use]
+        pub fn accept_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.inner = self.inner.accept_compressed(encoding);
+            self
+        }
+        /// Limits the maximum size of a decoded message.
+        ///
+        /// Default: `4MB`
+        #[must_use]
+        pub fn max_decoding_message_size(mut self, limit: usize) -> Self {
+            self.inner = self.inner.max_decoding_message_size(limit);
+            self
+        }
+        /// Limits the maximum size of an encoded message.
+        ///
+        /// Default: `usize::MAX`
+        #[must_use]
+        pub fn max_encoding_message_size(mut self, limit: usize) -> Self {
+            self.inner = self.inner.max_encoding_message_size(limit);
+            self
+        }
+        /// Lists the waits of the whole cluster. A wait must match all filters, and a cycle comes whole if one of its waits
+        /// does. Fails with NOT_FOUND if no node reports a file with the given `path`.
+        pub async fn list(
+            &mut self,
+            request: impl tonic::IntoRequest<super::WaitsRequest>,
+        ) -> std::result::Result<tonic::Response<super::WaitsReply>, tonic::Status> {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static("/glockwork.v1.Waits/List");
+            let mut req = request.into_request();
+            req.extensions_mut().insert(GrpcMethod::new("glockwork.v1.Waits", "List"));
+            self.inner.unary(req, path, codec).await
+        }
+    }
+}
+/// Generated server implementations.
+#[cfg(feature = "grpc")]
+pub mod waits_server {
+    #![allow(
+        unused_variables,
+        dead_code,
+        missing_docs,
+        clippy::wildcard_imports,
+        clippy::let_unit_value,
+    )]
+    use tonic::codegen::*;
+    /// Generated trait containing gRPC methods that should be implemented for use with WaitsServer.
+    #[async_trait]
+    pub trait Waits: std::marker::Send + std::marker::Sync + 'static {
+        /// Lists the waits of the whole cluster. A wait must match all filters, and a cycle comes whole if one of its waits
+        /// does. Fails with NOT_FOUND if no node reports a file with the given `path`.
+        async fn list(
+            &self,
+            request: tonic::Request<super::WaitsRequest>,
+        ) -> std::result::Result<tonic::Response<super::WaitsReply>, tonic::Status>;
+    }
+    #[derive(Debug)]
+    pub struct WaitsServer<T> {
+        inner: Arc<T>,
+        accept_compression_encodings: EnabledCompressionEncodings,
+        send_compression_encodings: EnabledCompressionEncodings,
+        max_decoding_message_size: Option<usize>,
+        max_encoding_message_size: Option<usize>,
+    }
+    impl<T> WaitsServer<T> {
+        pub fn new(inner: T) -> Self {
+            Self::from_arc(Arc::new(inner))
+        }
+        pub fn from_arc(inner: Arc<T>) -> Self {
+            Self {
+                inner,
+                accept_compression_encodings: Default::default(),
+                send_compression_encodings: Default::default(),
+                max_decoding_message_size: None,
+                max_encoding_message_size: None,
+            }
+        }
+        pub fn with_interceptor<F>(
+            inner: T,
+            interceptor: F,
+        ) -> InterceptedService<Self, F>
+        where
+            F: tonic::service::Interceptor,
+        {
+            InterceptedService::new(Self::new(inner), interceptor)
+        }
+        /// Enable decompressing requests with the given encoding.
+        #[must_use]
+        pub fn accept_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.accept_compression_encodings.enable(encoding);
+            self
+        }
+        /// Compress responses with the given encoding, if the client supports it.
+        #[must_use]
+        pub fn send_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.send_compression_encodings.enable(encoding);
+            self
+        }
+        /// Limits the maximum size of a decoded message.
+        ///
+        /// Default: `4MB`
+        #[must_use]
+        pub fn max_decoding_message_size(mut self, limit: usize) -> Self {
+            self.max_decoding_message_size = Some(limit);
+            self
+        }
+        /// Limits the maximum size of an encoded message.
+        ///
+        /// Default: `usize::MAX`
+        #[must_use]
+        pub fn max_encoding_message_size(mut self, limit: usize) -> Self {
+            self.max_encoding_message_size = Some(limit);
+            self
+        }
+    }
+    impl<T, B> tonic::codegen::Service<http::Request<B>> for WaitsServer<T>
+    where
+        T: Waits,
+        B: Body + std::marker::Send + 'static,
+        B::Error: Into<StdError> + std::marker::Send + 'static,
+    {
+        type Response = http::Response<tonic::body::Body>;
+        type Error = std::convert::Infallible;
+        type Future = BoxFuture<Self::Response, Self::Error>;
+        fn poll_ready(
+            &mut self,
+            _cx: &mut Context<'_>,
+        ) -> Poll<std::result::Result<(), Self::Error>> {
+            Poll::Ready(Ok(()))
+        }
+        fn call(&mut self, req: http::Request<B>) -> Self::Future {
+            match req.uri().path() {
+                "/glockwork.v1.Waits/List" => {
+                    #[allow(non_camel_case_types)]
+                    struct ListSvc<T: Waits>(pub Arc<T>);
+                    impl<T: Waits> tonic::server::UnaryService<super::WaitsRequest>
+                    for ListSvc<T> {
+                        type Response = super::WaitsReply;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::WaitsRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Waits>::list(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = ListSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                _ => {
+                    Box::pin(async move {
+                        let mut response = http::Response::new(
+                            tonic::body::Body::default(),
+                        );
+                        let headers = response.headers_mut();
+                        headers
+                            .insert(
+                                tonic::Status::GRPC_STATUS,
+                                (tonic::Code::Unimplemented as i32).into(),
+                            );
+                        headers
+                            .insert(
+                                http::header::CONTENT_TYPE,
+                                tonic::metadata::GRPC_CONTENT_TYPE,
+                            );
+                        Ok(response)
+                    })
+                }
+            }
+        }
+    }
+    impl<T> Clone for WaitsServer<T> {
+        fn clone(&self) -> Self {
+            let inner = self.inner.clone();
+            Self {
+                inner,
+                accept_compression_encodings: self.accept_compression_encodings,
+                send_compression_encodings: self.send_compression_encodings,
+                max_decoding_message_size: self.max_decoding_message_size,
+                max_encoding_message_size: self.max_encoding_message_size,
+            }
+        }
+    }
+    /// Generated gRPC service name
+    pub const SERVICE_NAME: &str = "glockwork.v1.Waits";
+    impl<T> tonic::server::NamedService for WaitsServer<T> {
+        const NAME: &'static str = SERVICE_NAME;
+    }
+}
+#[non_exhaustive]
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ListVolumesRequest {}
+/// A reply lacks the records of lockspaces that the caller may not look at.
+#[non_exhaustive]
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct VolumeTable {
+    /// Rises with each change.
+    #[prost(uint64, tag = "1")]
+    pub revision: u64,
+    #[prost(message, repeated, tag = "2")]
+    pub records: ::prost::alloc::vec::Vec<VolumeRecord>,
+}
+#[non_exhaustive]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct VolumeRecord {
+    /// A random number, which the volume's disk stores beside the generation.
+    #[prost(fixed64, tag = "1")]
+    pub id: u64,
+    #[prost(string, tag = "2")]
+    pub uuid: ::prost::alloc::string::String,
+    /// A copy has its original's UUID, and becomes another volume by a lockspace of its own.
+    #[prost(string, tag = "3")]
+    pub lockspace: ::prost::alloc::string::String,
+    /// The mount points. Each belongs to one volume.
+    #[prost(string, repeated, tag = "4")]
+    pub directories: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// Whether its mounts have `--fenced`.
+    #[prost(bool, tag = "5")]
+    pub fenced: bool,
+    /// A disk with a lower generation is an old copy.
+    #[prost(uint64, tag = "6")]
+    pub generation: u64,
+    /// The id of the disk that an operator has last named, such as its WWID. It only helps hosts to find that disk.
+    #[prost(string, tag = "7")]
+    pub disk: ::prost::alloc::string::String,
+}
+#[non_exhaustive]
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct ChangeVolumesRequest {
+    /// The revision on which the change is based.
+    #[prost(uint64, tag = "1")]
+    pub revision: u64,
+    /// These replace the records with their ids, or are added.
+    #[prost(message, repeated, tag = "2")]
+    pub put: ::prost::alloc::vec::Vec<VolumeRecord>,
+    /// The ids of the records to delete.
+    #[prost(fixed64, repeated, tag = "3")]
+    pub remove: ::prost::alloc::vec::Vec<u64>,
+    /// Set by a server that passes the request to its leader.
+    #[prost(bool, tag = "4")]
+    pub forwarded: bool,
+}
+#[non_exhaustive]
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct ChangeVolumesReply {
+    #[prost(message, optional, tag = "1")]
+    pub table: ::core::option::Option<VolumeTable>,
+    /// False if another change came first.
+    #[prost(bool, tag = "2")]
+    pub changed: bool,
+    /// Set if the leader or most servers are older than 0.1.3. Nothing can be changed then, and the table may be outdated.
+    #[prost(bool, tag = "3")]
+    pub unsupported: bool,
+}
+/// Follows a `LogEntry` or a `ClusterSnapshot` in the same bytes. Older servers skip its field as an unknown one.
+#[non_exhaustive]
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct StoredVolumes {
+    #[prost(message, optional, tag = "102")]
+    pub table: ::core::option::Option<VolumeTable>,
+}
+/// Generated client implementations.
+#[cfg(feature = "grpc")]
+pub mod volumes_client {
+    #![allow(
+        unused_variables,
+        dead_code,
+        missing_docs,
+        clippy::wildcard_imports,
+        clippy::let_unit_value,
+    )]
+    use tonic::codegen::*;
+    use tonic::codegen::http::Uri;
+    #[derive(Debug, Clone)]
+    pub struct VolumesClient<T> {
+        inner: tonic::client::Grpc<T>,
+    }
+    impl<T> VolumesClient<T>
+    where
+        T: tonic::client::GrpcService<tonic::body::Body>,
+        T::Error: Into<StdError>,
+        T::ResponseBody: Body<Data = Bytes> + std::marker::Send + 'static,
+        <T::ResponseBody as Body>::Error: Into<StdError> + std::marker::Send,
+    {
+        pub fn new(inner: T) -> Self {
+            let inner = tonic::client::Grpc::new(inner);
+            Self { inner }
+        }
+        pub fn with_origin(inner: T, origin: Uri) -> Self {
+            let inner = tonic::client::Grpc::with_origin(inner, origin);
+            Self { inner }
+        }
+        pub fn with_interceptor<F>(
+            inner: T,
+            interceptor: F,
+        ) -> VolumesClient<InterceptedService<T, F>>
+        where
+            F: tonic::service::Interceptor,
+            T::ResponseBody: Default,
+            T: tonic::codegen::Service<
+                http::Request<tonic::body::Body>,
+                Response = http::Response<
+                    <T as tonic::client::GrpcService<tonic::body::Body>>::ResponseBody,
+                >,
+            >,
+            <T as tonic::codegen::Service<
+                http::Request<tonic::body::Body>,
+            >>::Error: Into<StdError> + std::marker::Send + std::marker::Sync,
+        {
+            VolumesClient::new(InterceptedService::new(inner, interceptor))
+        }
+        /// Compress requests with the given encoding.
+        ///
+        /// This requires the server to support it otherwise it might respond with an
+        /// error.
+        #[must_use]
+        pub fn send_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.inner = self.inner.send_compressed(encoding);
+            self
+        }
+        /// Enable decompressing responses.
+        #[must_use]
+        pub fn accept_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.inner = self.inner.accept_compressed(encoding);
+            self
+        }
+        /// Limits the maximum size of a decoded message.
+        ///
+        /// Default: `4MB`
+        #[must_use]
+        pub fn max_decoding_message_size(mut self, limit: usize) -> Self {
+            self.inner = self.inner.max_decoding_message_size(limit);
+            self
+        }
+        /// Limits the maximum size of an encoded message.
+        ///
+        /// Default: `usize::MAX`
+        #[must_use]
+        pub fn max_encoding_message_size(mut self, limit: usize) -> Self {
+            self.inner = self.inner.max_encoding_message_size(limit);
+            self
+        }
+        /// Returns this server's copy, which may be outdated. It needs no leader.
+        pub async fn list(
+            &mut self,
+            request: impl tonic::IntoRequest<super::ListVolumesRequest>,
+        ) -> std::result::Result<tonic::Response<super::VolumeTable>, tonic::Status> {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/glockwork.v1.Volumes/List",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut().insert(GrpcMethod::new("glockwork.v1.Volumes", "List"));
+            self.inner.unary(req, path, codec).await
+        }
+        /// Changes the records through the leader, and returns them. A request without a change only reads them.
+        pub async fn change(
+            &mut self,
+            request: impl tonic::IntoRequest<super::ChangeVolumesRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::ChangeVolumesReply>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/glockwork.v1.Volumes/Change",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("glockwork.v1.Volumes", "Change"));
+            self.inner.unary(req, path, codec).await
+        }
+    }
+}
+/// Generated server implementations.
+#[cfg(feature = "grpc")]
+pub mod volumes_server {
+    #![allow(
+        unused_variables,
+        dead_code,
+        missing_docs,
+        clippy::wildcard_imports,
+        clippy::let_unit_value,
+    )]
+    use tonic::codegen::*;
+    /// Generated trait containing gRPC methods that should be implemented for use with VolumesServer.
+    #[async_trait]
+    pub trait Volumes: std::marker::Send + std::marker::Sync + 'static {
+        /// Returns this server's copy, which may be outdated. It needs no leader.
+        async fn list(
+            &self,
+            request: tonic::Request<super::ListVolumesRequest>,
+        ) -> std::result::Result<tonic::Response<super::VolumeTable>, tonic::Status>;
+        /// Changes the records through the leader, and returns them. A request without a change only reads them.
+        async fn change(
+            &self,
+            request: tonic::Request<super::ChangeVolumesRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::ChangeVolumesReply>,
+            tonic::Status,
+        >;
+    }
+    #[derive(Debug)]
+    pub struct VolumesServer<T> {
+        inner: Arc<T>,
+        accept_compression_encodings: EnabledCompressionEncodings,
+        send_compression_encodings: EnabledCompressionEncodings,
+        max_decoding_message_size: Option<usize>,
+        max_encoding_message_size: Option<usize>,
+    }
+    impl<T> VolumesServer<T> {
+        pub fn new(inner: T) -> Self {
+            Self::from_arc(Arc::new(inner))
+        }
+        pub fn from_arc(inner: Arc<T>) -> Self {
+            Self {
+                inner,
+                accept_compression_encodings: Default::default(),
+                send_compression_encodings: Default::default(),
+                max_decoding_message_size: None,
+                max_encoding_message_size: None,
+            }
+        }
+        pub fn with_interceptor<F>(
+            inner: T,
+            interceptor: F,
+        ) -> InterceptedService<Self, F>
+        where
+            F: tonic::service::Interceptor,
+        {
+            InterceptedService::new(Self::new(inner), interceptor)
+        }
+        /// Enable decompressing requests with the given encoding.
+        #[must_use]
+        pub fn accept_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.accept_compression_encodings.enable(encoding);
+            self
+        }
+        /// Compress responses with the given encoding, if the client supports it.
+        #[must_use]
+        pub fn send_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.send_compression_encodings.enable(encoding);
+            self
+        }
+        /// Limits the maximum size of a decoded message.
+        ///
+        /// Default: `4MB`
+        #[must_use]
+        pub fn max_decoding_message_size(mut self, limit: usize) -> Self {
+            self.max_decoding_message_size = Some(limit);
+            self
+        }
+        /// Limits the maximum size of an encoded message.
+        ///
+        /// Default: `usize::MAX`
+        #[must_use]
+        pub fn max_encoding_message_size(mut self, limit: usize) -> Self {
+            self.max_encoding_message_size = Some(limit);
+            self
+        }
+    }
+    impl<T, B> tonic::codegen::Service<http::Request<B>> for VolumesServer<T>
+    where
+        T: Volumes,
+        B: Body + std::marker::Send + 'static,
+        B::Error: Into<StdError> + std::marker::Send + 'static,
+    {
+        type Response = http::Response<tonic::body::Body>;
+        type Error = std::convert::Infallible;
+        type Future = BoxFuture<Self::Response, Self::Error>;
+        fn poll_ready(
+            &mut self,
+            _cx: &mut Context<'_>,
+        ) -> Poll<std::result::Result<(), Self::Error>> {
+            Poll::Ready(Ok(()))
+        }
+        fn call(&mut self, req: http::Request<B>) -> Self::Future {
+            match req.uri().path() {
+                "/glockwork.v1.Volumes/List" => {
+                    #[allow(non_camel_case_types)]
+                    struct ListSvc<T: Volumes>(pub Arc<T>);
+                    impl<
+                        T: Volumes,
+                    > tonic::server::UnaryService<super::ListVolumesRequest>
+                    for ListSvc<T> {
+                        type Response = super::VolumeTable;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::ListVolumesRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Volumes>::list(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = ListSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/glockwork.v1.Volumes/Change" => {
+                    #[allow(non_camel_case_types)]
+                    struct ChangeSvc<T: Volumes>(pub Arc<T>);
+                    impl<
+                        T: Volumes,
+                    > tonic::server::UnaryService<super::ChangeVolumesRequest>
+                    for ChangeSvc<T> {
+                        type Response = super::ChangeVolumesReply;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::ChangeVolumesRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Volumes>::change(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = ChangeSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                _ => {
+                    Box::pin(async move {
+                        let mut response = http::Response::new(
+                            tonic::body::Body::default(),
+                        );
+                        let headers = response.headers_mut();
+                        headers
+                            .insert(
+                                tonic::Status::GRPC_STATUS,
+                                (tonic::Code::Unimplemented as i32).into(),
+                            );
+                        headers
+                            .insert(
+                                http::header::CONTENT_TYPE,
+                                tonic::metadata::GRPC_CONTENT_TYPE,
+                            );
+                        Ok(response)
+                    })
+                }
+            }
+        }
+    }
+    impl<T> Clone for VolumesServer<T> {
+        fn clone(&self) -> Self {
+            let inner = self.inner.clone();
+            Self {
+                inner,
+                accept_compression_encodings: self.accept_compression_encodings,
+                send_compression_encodings: self.send_compression_encodings,
+                max_decoding_message_size: self.max_decoding_message_size,
+                max_encoding_message_size: self.max_encoding_message_size,
+            }
+        }
+    }
+    /// Generated gRPC service name
+    pub const SERVICE_NAME: &str = "glockwork.v1.Volumes";
+    impl<T> tonic::server::NamedService for VolumesServer<T> {
+        const NAME: &'static str = SERVICE_NAME;
+    }
+}
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct NodeStatusRequest {}
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]

@@ -20,6 +20,8 @@ pub use cluster::{
 pub use cluster_state::{snapshot, status};
 pub use fault_injection::{active_faults, faults_missed, heal_faults, inject_fault};
 pub use fence::{fence_answer, fence_order};
+#[doc(hidden)]
+pub use fields::mode as wire_mode;
 pub use fields::options as cluster_options;
 pub use from_server::from_server_frame;
 pub use graph::{GraphParts, Names, coverage, cycles, graph_reply, graph_resources};

@@ -277,6 +277,16 @@ fn node_report((session, report): (SessionId, HoldersReport)) -> Option<NodeRepo
 /// Returns the graph with only the cycles that two snapshots show. Servers and nodes answer at different moments, so a
 /// single snapshot could show a cycle that never existed.
 pub(super) async fn confirmed<L: Look>(look: &L, scope: &Scope) -> Result<Snapshot, Status> {
+    let (mut last, doubted) = confirmed_with_doubts(look, scope).await?;
+    compute(|| processes::name_tasks(&mut last.reports, &last.graph, &doubted));
+    Ok(last)
+}
+
+/// Works like [`confirmed`], but returns the tasks that may go on although they wait, instead of marking their names.
+pub(super) async fn confirmed_with_doubts<L: Look>(
+    look: &L,
+    scope: &Scope,
+) -> Result<(Snapshot, BTreeSet<Task>), Status> {
     let take = || async {
         let mut taken = take_snapshot(look, scope).await?;
         let doubted = compute(|| taken.add_programs());
@@ -300,9 +310,8 @@ pub(super) async fn confirmed<L: Look>(look: &L, scope: &Scope) -> Result<Snapsh
         ) {
             last.left_out = last.left_out.max(LeftOut::Waits);
         }
-        processes::name_tasks(&mut last.reports, &last.graph, &doubted);
     });
-    Ok(last)
+    Ok((last, doubted))
 }
 
 /// Asks the mounts of a volume for the paths of the files that they are using.

@@ -5,7 +5,7 @@
 //!
 //! | file | what |
 //! |---|---|
-//! | `service.rs` | `glockwork.v1.Inspect` |
+//! | `service.rs` | `glockwork.v1.Inspect` and `Waits` |
 //! | `limiter.rs` | limits on concurrent requests |
 //! | `ask.rs` | queries to all other servers, or all sessions |
 //! | `pieces.rs` | reading this server's state in bounded pieces |
@@ -15,6 +15,7 @@
 //! | `programs.rs` | the programs and paths in a graph |
 //! | `processes.rs` | the waits of programs for file locks, and for their commands |
 //! | `waits.rs` | the waits that no task blocks |
+//! | `wait_list.rs` | the graph as a typed list of waits |
 //! | `nesting.rs` | the waits of nested `dlm lock` commands |
 //! | `resource.rs` | the locks and past events of one resource |
 //! | `summary.rs` | trimming a large graph |
@@ -43,6 +44,7 @@ mod service;
 mod summary;
 #[cfg(test)]
 mod tests;
+mod wait_list;
 mod waits;
 mod watch;
 

@@ -34,6 +34,12 @@ impl<'a> Notes<'a> {
         self.get(task.session.0, Note::Program(task.owner))
     }
 
+    /// Returns the name that a session has given to a task of any kind.
+    pub(super) fn name(&self, task: Task) -> Option<&'a str> {
+        self.program(task)
+            .or_else(|| self.0.get(&(task.session.0, task.owner)).copied())
+    }
+
     pub(super) fn fact(&self, session: SessionId, fact: Fact) -> Option<&'a str> {
         self.get(session.0, Note::Program(fact.owner()))
     }
@@ -132,7 +138,7 @@ impl<'a> Notes<'a> {
         self.path_of(session, inode)
     }
 
-    fn path_of(&self, session: u64, inode: u64) -> Option<String> {
+    pub(super) fn path_of(&self, session: u64, inode: u64) -> Option<String> {
         let pieces =
             (0..Note::PIECES_MAX).map_while(|piece| self.get(session, Note::Path { inode, piece }));
         Some(String::from_iter(pieces)).filter(|path| !path.is_empty())

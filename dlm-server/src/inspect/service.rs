@@ -21,7 +21,7 @@ use super::ask::{others, programs};
 use super::cycles::Cycles;
 use super::graph::Scope;
 use super::limiter::{Limiters, PageSender};
-use super::{Look, caches, glocks, graph, locks, pieces, resource, watch};
+use super::{Look, caches, glocks, graph, locks, pieces, resource, wait_list, watch};
 use crate::access::{Access, Caller};
 use crate::error::LookError;
 use crate::limits::{GRAPH_BYTES_MAX, PATTERN_BYTES_MAX};
@@ -96,6 +96,24 @@ fn pattern(bytes: Option<&[u8]>) -> Result<String, Status> {
         None => Err(Status::invalid_argument(format!(
             "give a pattern of at most {PATTERN_BYTES_MAX} bytes in UTF-8"
         ))),
+    }
+}
+
+#[tonic::async_trait]
+impl<L: Look> wire::waits_server::Waits for InspectService<L> {
+    async fn list(
+        &self,
+        request: Request<wire::WaitsRequest>,
+    ) -> Result<Response<wire::WaitsReply>, Status> {
+        let (caller, request) = (self.caller(&request)?, request.into_inner());
+        caller.check_look_at(&request.lockspace)?;
+        for text in [&request.resource, &request.path] {
+            pattern(Some(text.as_bytes()))?;
+        }
+        let _permit = self.limiters(&caller, false).graphs.acquire().await?;
+        wait_list::answer(&self.look, caller, &request)
+            .await
+            .map(Response::new)
     }
 }
 

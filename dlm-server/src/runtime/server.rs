@@ -20,6 +20,7 @@ use glockwork_proto::wire::lock_server::LockServer;
 use glockwork_proto::wire::peer_server::PeerServer;
 use glockwork_proto::wire::rights_server::RightsServer;
 use glockwork_proto::wire::silence_server::SilenceServer;
+use glockwork_proto::wire::waits_server::WaitsServer;
 use glockwork_proto::{FRAME_BYTES_MAX, PEER_MESSAGE_BYTES_MAX, SERVER_DESCRIPTORS, VersionRange};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::{mpsc, oneshot, watch};
@@ -325,7 +326,7 @@ async fn router(
             .prepare(),
     };
     let lock = LockServer::new(LockService(Arc::clone(context)));
-    let inspect = InspectServer::new(InspectService::new(Arc::clone(context)));
+    let inspect = Arc::new(InspectService::new(Arc::clone(context)));
     let fault = FaultServer::new(FaultService(Arc::clone(context)));
     let founding = FoundingServer::new(FoundingService(Arc::clone(context)));
     let (health, health_service) = tonic_health::server::health_reporter();
@@ -340,7 +341,8 @@ async fn router(
         .add_service(SilenceServer::new(SilenceService(Arc::clone(context))))
         .add_service(eviction)
         .add_service(lock)
-        .add_service(Aside::all(inspect))
+        .add_service(Aside::all(WaitsServer::from_arc(Arc::clone(&inspect))))
+        .add_service(Aside::all(InspectServer::from_arc(inspect)))
         .add_service(fault)
         .add_service(peer)
         .add_service(founding)

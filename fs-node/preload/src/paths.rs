@@ -99,6 +99,9 @@ pub(crate) fn open(task: &Task, path: &Path, flags: c_int, mode: u32) -> Result<
     require(!has(libc::O_DIRECTORY), libc::ENOTDIR)?;
     let (parent, name) = split(task, path, EISDIR)?;
     let open = task.open(parent, name)?;
+    if let Some(top) = process::setting("DIRECTORY") {
+        fs_node::internal::set_path(&open, top.join(path).display().to_string());
+    }
     if has(libc::O_TRUNC) {
         task.truncate(open.inode(), 0)?;
     }

@@ -18,7 +18,7 @@ const GENERATED: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../generated");
 const ONLY_WITH_GRPC: &str = r#"#[cfg(feature = "grpc")]"#;
 
 /// The services of a lock server.
-const SERVER: [&str; 9] = [
+const SERVER: [&str; 10] = [
     "lock.proto",
     "link.proto",
     "inspect.proto",
@@ -28,6 +28,7 @@ const SERVER: [&str; 9] = [
     "fault.proto",
     "rights.proto",
     "silence.proto",
+    "waits.proto",
 ];
 /// The services of a filesystem node.
 const NODE: [&str; 1] = ["node.proto"];
@@ -35,6 +36,17 @@ const NODE: [&str; 1] = ["node.proto"];
 const FENCE: [&str; 1] = ["fence.proto"];
 /// The services of a machine's agent.
 const AGENT: [&str; 1] = ["hold.proto"];
+
+/// The types that may grow after their release.
+const GROWING: [&str; 7] = [
+    "WaitsRequest",
+    "WaitsReply",
+    "WaitCycle",
+    "CycleKind",
+    "Wait",
+    "Obstacle",
+    "WaitParty",
+];
 
 fn main() -> ExitCode {
     let done = match &Vec::from_iter(env::args_os().skip(1))[..] {
@@ -72,7 +84,12 @@ fn generate(out: &Path) -> Result<(), Box<dyn Error>> {
         fs::write(out.join(name), prost::Message::encode_to_vec(&described))?;
     }
 
-    tonic_prost_build::configure()
+    let builder = GROWING
+        .iter()
+        .fold(tonic_prost_build::configure(), |builder, name| {
+            builder.type_attribute(format!(".glockwork.v1.{name}"), "#[non_exhaustive]")
+        });
+    builder
         .out_dir(out)
         // Names are `Bytes`: a slice of the frame's own buffer, without an allocation for each.
         .bytes(".")

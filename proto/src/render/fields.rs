@@ -62,7 +62,8 @@ pub(super) fn slot_map(map: SlotMap) -> wire::SlotMap {
     }
 }
 
-pub(crate) const fn mode(mode: Mode) -> wire::Mode {
+#[must_use]
+pub const fn mode(mode: Mode) -> wire::Mode {
     match mode {
         Mode::Nl => wire::Mode::Nl,
         Mode::Cr => wire::Mode::Cr,

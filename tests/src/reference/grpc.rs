@@ -21,7 +21,7 @@ struct ServiceInfo {
 const LOCK_SERVER: &str = "lock server";
 
 /// All services, in the order of the page.
-const SERVICES: [ServiceInfo; 14] = [
+const SERVICES: [ServiceInfo; 15] = [
     public(
         "Cluster",
         LOCK_SERVER,
@@ -35,6 +35,11 @@ const SERVICES: [ServiceInfo; 14] = [
         "Inspect",
         LOCK_SERVER,
         "tools that inspect locks, such as `dlm` and the web page",
+    ),
+    public(
+        "Waits",
+        LOCK_SERVER,
+        "people and programs that ask who waits for whom",
     ),
     public(
         "Rights",

@@ -55,6 +55,8 @@ pub(crate) struct CachedInode {
     pending_time: Mutex<Option<Time>>,
     /// Where the last buffered or mapped read ended. A read that starts there is sequential.
     read_until: AtomicUsize,
+    /// The path that the lock graph shows, if a program has given one.
+    pub(crate) path: Mutex<Option<String>>,
     pub(crate) volume: Arc<Volume>,
     pub(super) uffd: Arc<Userfaultfd>,
     pub(super) counters: Arc<CacheCounters>,
@@ -76,6 +78,7 @@ impl CachedInode {
             iopen: Mutex::default(),
             pending_time: Mutex::default(),
             read_until: AtomicUsize::new(0),
+            path: Mutex::default(),
             volume: cache.volume.clone(),
             uffd: cache.uffd.clone(),
             counters: cache.counters.clone(),

@@ -98,10 +98,6 @@ fn describe_machine(to: &mut Description) {
             Fact::Machine.owner(),
             &format!("{} {}", boot.trim(), namespace.display()),
         );
-        to.program(
-            Fact::Host.owner(),
-            &rustix::system::uname().nodename().to_string_lossy(),
-        );
     }
 }
 

@@ -4,7 +4,8 @@ use std::sync::atomic::Ordering;
 
 use dlm_locks::internal::HoldRule;
 
-use super::Node;
+use super::{Node, Open};
+use crate::filesystem::locked;
 
 /// Makes demotions skip their write-back, which loses data. It proves that a workload's checks find that.
 pub fn skip_write_backs(node: &Node) {
@@ -15,4 +16,9 @@ pub fn skip_write_backs(node: &Node) {
 /// Chooses how a node that has just started holds its glocks.
 pub fn set_hold_rule(node: &Node, rule: HoldRule) {
     node.inner.filesystem.glocks.set_hold_rule(rule);
+}
+
+/// Gives an open file a path in the lock graph.
+pub fn set_path(file: &Open, path: String) {
+    *locked(&file.inode.path) = Some(path);
 }

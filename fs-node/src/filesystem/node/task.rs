@@ -129,7 +129,7 @@ impl Task {
 /// stopping the node.
 #[derive(Debug)]
 pub struct Open {
-    inode: Arc<CachedInode>,
+    pub(super) inode: Arc<CachedInode>,
 }
 
 impl Open {

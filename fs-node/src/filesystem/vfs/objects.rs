@@ -5,13 +5,18 @@ use std::fmt;
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, OnceLock, Weak};
 
+use dlm_admin::internal::processes::Fact;
 use dlm_locks::glocks::{Description, Objects, User};
 use dlm_locks::{Client, GlockName, GlockType, State};
 
 use super::orphans::Wanted;
 use crate::filesystem::cache::{ALL, Cache};
+use crate::filesystem::locked;
 use crate::filesystem::store::Duties;
 use crate::filesystem::volume::Volume;
+
+/// The maximum number of paths that a node without a mount adds to the lock graph.
+const PATHS_MAX: usize = 1024;
 
 /// The callbacks that the glock table runs for this node's inodes and resource groups.
 pub(crate) struct Hooks {
@@ -121,8 +126,23 @@ impl Objects for Hooks {
     }
 
     fn describe(&self, users: &[User], description: &mut Description) {
+        let host = rustix::system::uname();
+        description.program(Fact::Host.owner(), &host.nodename().to_string_lossy());
         if let Some(kernel) = self.retirement.kernel() {
-            kernel.describe(users, description);
+            return kernel.describe(users, description);
+        }
+        let files = users
+            .iter()
+            .filter(|it| matches!(it.name.kind, GlockType::Inode | GlockType::Iopen));
+        let mut files = Vec::from_iter(files);
+        // Every open file has a holder of its iopen glock, but no wait.
+        files.sort_by_key(|it| it.name.kind != GlockType::Inode);
+        for number in files.iter().take(PATHS_MAX).map(|it| it.name.number) {
+            if let Some(inode) = self.cache.cached(number)
+                && let Some(path) = &*locked(&inode.path)
+            {
+                description.path(number, path);
+            }
         }
     }
 

@@ -152,7 +152,9 @@ impl fmt::Display for Edge {
 impl Edge {
     /// Returns whether the edge leads from a process to a command that it has started: between two `dlm lock`, or from
     /// or to a program with a file lock.
-    fn is_nested(&self) -> bool {
+    #[doc(hidden)]
+    #[must_use]
+    pub fn is_nested(&self) -> bool {
         let has_program = self.waiter.owner.max(self.holder.owner) >= processes::FIRST_OWNER;
         nesting::outer(&self.holder.name) == Some(self.waiter.session)
             || has_program && self.holds == Mode::Nl && !self.is_unopposed()
