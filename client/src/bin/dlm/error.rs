@@ -56,10 +56,6 @@ pub(crate) enum CommandError {
     Tree { path: PathBuf, source: io::Error },
     #[error("no lockspace \"{name}\" is open; dlm lockspaces lists the open ones")]
     NoLockspace { name: String },
-    #[error(
-        "no mount is using {path:?}, and this machine does not find it; give the file's number from ls -i"
-    )]
-    NoFile { path: String },
     #[error("no lockspace is open, so there is nothing to write")]
     NoLockspaces,
     #[error(

@@ -21,6 +21,7 @@ use tokio::process::Command;
 use tokio::time::timeout;
 
 use crate::error::CommandError;
+use crate::warning;
 
 /// The `argv[0]` of the process that looks paths up.
 pub(crate) const LOOKUP: &str = "dlm-lookup";
@@ -104,7 +105,7 @@ impl Selection {
                     .extend(inodes.map(|inode| (volume.into(), inode)));
             }
             let is_within = !below.is_empty() || here.iter().any(|(_, top)| path.starts_with(top));
-            found.is_path |= is_within && text.contains('/');
+            found.is_path |= is_within && text.contains('/') || text.starts_with('/');
         }
         Ok(found)
     }
@@ -125,14 +126,20 @@ impl Selection {
         }
     }
 
-    /// Fails if a path has led to no file, so that an empty listing would prove nothing.
-    pub(crate) fn check_found(&self) -> Result<(), CommandError> {
-        match &self.pattern {
-            Some(path) if self.is_path && self.files.is_empty() => {
-                Err(CommandError::NoFile { path: path.clone() })
-            }
-            _ => Ok(()),
-        }
+    /// Warns if a path has led to no file, so that an empty listing proves nothing. That is no error, because the path
+    /// may be the name of a lock that is free.
+    pub(crate) fn warn_if_unknown(&self) {
+        self.doubt().iter().for_each(warning::say);
+    }
+
+    pub(crate) fn doubt(&self) -> Option<String> {
+        let path = self
+            .pattern
+            .as_ref()
+            .filter(|_| self.is_path && self.files.is_empty())?;
+        Some(format!(
+            "no node is using a file {path:?}, and this machine does not find it; if you mean a file, give its number from ls -i"
+        ))
     }
 }
 

@@ -1,5 +1,6 @@
 //! `dlm graph`: fetches the cluster's wait-for graph, filters it, and prints it as text, JSON, Graphviz or SVG.
 
+use std::collections::BTreeSet;
 use std::fmt::Display;
 use std::io::{self, IsTerminal};
 use std::path::PathBuf;
@@ -90,14 +91,37 @@ struct PartialGraph {
     graph: GraphSnapshot,
     left_out: LeftOut,
     stalls: Vec<String>,
+    /// How many cycles the filters have hidden.
+    other_cycles: usize,
+    /// Set if the user has named a path that nothing is known of.
+    doubt: Option<String>,
 }
 
 impl PartialGraph {
+    /// Renders the text, with an all-clear only if that holds for what the user may have meant.
+    fn text(&self) -> String {
+        let text = text::render_part(&self.graph, self.left_out);
+        let Some(locks) = text.strip_suffix("no deadlock\n") else {
+            return text;
+        };
+        let unknown = "nothing is known of this path\n";
+        let locks = if self.doubt.is_some() { unknown } else { locks };
+        match self.other_cycles {
+            0 if self.doubt.is_some() => unknown.into(),
+            0 => text,
+            count => format!(
+                "{locks}cycles that the filters hide: {count}; dlm graph --cycles-only shows them\n"
+            ),
+        }
+    }
+
     fn warnings(&self) -> Vec<String> {
         let mut lines = self.graph.coverage.complaints();
         lines.extend(self.left_out.complaint().map(str::to_owned));
         let lines = lines.into_iter().map(incomplete);
-        lines.chain(self.stalls.iter().cloned()).collect()
+        lines
+            .chain(self.stalls.iter().chain(&self.doubt).cloned())
+            .collect()
     }
 }
 
@@ -146,13 +170,13 @@ impl GraphArguments {
     async fn fetch_unfiltered(
         &self,
         servers: &Servers,
-        pattern: Option<String>,
+        selection: &Selection,
     ) -> Result<(GraphSnapshot, LeftOut), InspectError> {
         let mut query = GraphQuery::default();
         query.lockspace.clone_from(&self.lockspace);
         let mut whole = graph_part(servers, &query).await;
         let is_refused = matches!(whole, Err(InspectError::Refused { .. }));
-        query.resource = pattern;
+        query.resource = selection.pattern_for_servers();
         query.summary = self.cycles_only;
         if is_refused && (query.summary || query.resource.is_some()) {
             return graph_part(servers, &query).await;
@@ -161,9 +185,14 @@ impl GraphArguments {
             if self.cycles_only {
                 *left_out = LeftOut::Nothing;
             } else if query.resource.is_some() {
-                let narrow;
-                (narrow, *left_out) = graph_part(servers, &query).await?;
-                graph.resources.extend(narrow.resources);
+                *left_out = LeftOut::Nothing;
+                // A lock may have the very name of a file.
+                for pattern in BTreeSet::from([query.resource.take(), selection.pattern.clone()]) {
+                    query.resource = pattern;
+                    let (narrow, omitted) = graph_part(servers, &query).await?;
+                    *left_out = omitted.max(*left_out);
+                    graph.resources.extend(narrow.resources);
+                }
                 graph.resources.sort_by(|a, b| a.object.cmp(&b.object));
                 graph.resources.dedup_by(|a, b| a.object == b.object);
             }
@@ -173,12 +202,9 @@ impl GraphArguments {
 
     async fn fetch(&self, servers: &Servers) -> Result<PartialGraph, CommandError> {
         let selection = Selection::find(servers, self.resource.as_deref()).await?;
-        let (graph, left_out) = self
-            .fetch_unfiltered(servers, selection.pattern_for_servers())
-            .await?;
-        if !graph.resources.iter().any(|it| selection.has(&it.object)) {
-            selection.check_found()?;
-        }
+        let (graph, left_out) = self.fetch_unfiltered(servers, &selection).await?;
+        let is_known = graph.resources.iter().any(|it| selection.has(&it.object));
+        let doubt = selection.doubt().filter(|_| !is_known);
         let filter = GraphFilter {
             lockspace: None,
             resource: None,
@@ -187,22 +213,23 @@ impl GraphArguments {
             waits_longer_than_us: self.waits_longer_than.map(duration::micros),
         };
         let stalls = dlm_admin::nodes::stalls(&graph);
+        let cycles = graph.cycles.len();
         let graph = filter.apply_among(graph, |object| selection.has(object));
         Ok(PartialGraph {
+            other_cycles: cycles - graph.cycles.len(),
+            doubt,
             graph,
             left_out,
             stalls,
         })
     }
 
-    fn render(
-        &self,
-        PartialGraph {
+    fn render(&self, part: &PartialGraph) -> String {
+        let PartialGraph {
             graph, left_out, ..
-        }: &PartialGraph,
-    ) -> String {
+        } = part;
         match self.format() {
-            Format::Text => text::render_part(graph, *left_out),
+            Format::Text => part.text(),
             Format::Json => json::render_part(graph, *left_out),
             Format::Dot => dot::render(graph),
             Format::Svg => svg::render(graph),

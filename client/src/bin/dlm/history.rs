@@ -115,7 +115,7 @@ async fn find(
     if found.iter().any(has_locks) {
         found.retain(has_locks);
     } else {
-        selection.check_found()?;
+        selection.warn_if_unknown();
         found.truncate(1);
     }
     match found.is_empty() {

@@ -103,7 +103,7 @@ pub(crate) async fn run(servers: &Servers, arguments: &LocksArguments) -> Result
         text.clear();
     }
     if !is_known {
-        selection.check_found()?;
+        selection.warn_if_unknown();
     }
     let on_nodes = waits_on_nodes(&graph, &selection);
     if arguments.json {

@@ -17,7 +17,6 @@ use crate::error::CommandError;
 use crate::files::Selection;
 use crate::output::Output;
 use crate::signals::until_interrupted;
-use crate::warning;
 
 #[derive(Debug, Args)]
 pub(crate) struct WatchArguments {
@@ -76,8 +75,7 @@ pub(crate) async fn run(
 
 async fn follow(servers: &Servers, arguments: &WatchArguments) -> Result<(), CommandError> {
     let selection = Selection::find(servers, arguments.resource.as_deref()).await?;
-    // The path may also be the name of a lock that is yet to be taken.
-    selection.check_found().unwrap_or_else(warning::say);
+    selection.warn_if_unknown();
     let filter = WatchFilter {
         lockspace: arguments.lockspace.clone(),
         resource: arguments
