@@ -137,6 +137,10 @@ pub struct Event {
 }
 
 impl Event {
+    /// The text of the note that no other node could verify a node's writes.
+    #[doc(hidden)]
+    pub const READ_OWN_WRITES: &str = "it has read back its own writes";
+
     /// Notes a node's policy in a run whose nodes differ. [`crate::Run::policies`] reads it back.
     #[doc(hidden)]
     #[must_use]

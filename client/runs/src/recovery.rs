@@ -22,7 +22,7 @@ pub struct Recovery {
     pub pause_us: u64,
     /// The time from the fault to the first operation after the pause, or `None` if the node never resumed.
     pub back_us: Option<u64>,
-    /// The time from undoing the fault to that operation, if the fault was undone first.
+    /// The time from undoing the fault to the node's next operation, if it was pausing then.
     pub back_after_undone_us: Option<u64>,
 }
 
@@ -54,10 +54,26 @@ pub(crate) fn recoveries(
             let end_us = end_us(node, elapsed_us);
             let from_us = events[event].at_us;
             let pause = pause(node_gaps, from_us, until_us.max(from_us + 1));
-            found.push(recovery(event, from_us, node, pause, end_us, troubles));
+            let back_after = |undone_us: u64| {
+                // The interval of the undoing may have operations from before it.
+                let is_then =
+                    |it: &&Gap| it.from_us <= undone_us + interval_us && undone_us < it.to_us;
+                let to_us = node_gaps.iter().find(is_then)?.to_us;
+                (to_us < end_us).then(|| to_us - undone_us)
+            };
+            found.push(Recovery {
+                back_after_undone_us: undone_us(troubles, event).and_then(back_after),
+                ..recovery(event, from_us, node, pause, end_us, troubles)
+            });
         }
     }
     found
+}
+
+/// Returns when the fault of this event was undone on its last target.
+pub(crate) fn undone_us(troubles: &[Trouble], event: usize) -> Option<u64> {
+    let own = troubles.iter().filter(|one| one.event == event);
+    own.filter_map(|one| one.to_us).max()
 }
 
 /// Returns until when to look for pauses. A node that was lost counts as paused until the end of the run.
@@ -91,11 +107,6 @@ fn recovery(
 ) -> Recovery {
     let member = Member::Node(node.name.clone());
     let own = |one: &&Trouble| one.event == event && one.member == member;
-    let undone_us = troubles
-        .iter()
-        .filter(|one| one.event == event)
-        .filter_map(|one| one.to_us)
-        .max();
     let to_us = pause.map_or(at_us, |pause| pause.to_us);
     let came_back = pause.is_none() || to_us < end_us;
     Recovery {
@@ -104,9 +115,7 @@ fn recovery(
         touched: troubles.iter().any(|one| own(&one)),
         pause_us: pause.map_or(0, |pause| pause.to_us - pause.from_us),
         back_us: came_back.then(|| to_us - at_us),
-        back_after_undone_us: undone_us
-            .filter(|&undone_us| came_back && undone_us < to_us)
-            .map(|undone_us| to_us - undone_us),
+        back_after_undone_us: None,
     }
 }
 
@@ -180,6 +189,28 @@ mod tests {
                 ("c".into(), false, 0, Some(0)),
             ]
         );
+    }
+
+    #[test]
+    fn a_later_pause_is_not_the_time_to_recover() {
+        let events = [
+            Event::of_node(100, EventKind::Slow, "a", ""),
+            Event::of_node(250, EventKind::Heal, "a", ""),
+        ];
+        for (ops, expected) in [
+            ("1111111101", None),
+            ("1101100001", Some(50)),
+            ("1110011111", Some(250)),
+        ] {
+            let found = recoveries(
+                &events,
+                &troubles(&events),
+                &[node("a", ops, false)],
+                100,
+                1000,
+            );
+            assert_eq!(found[0].back_after_undone_us, expected, "{ops}");
+        }
     }
 
     #[test]

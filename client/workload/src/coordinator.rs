@@ -6,10 +6,10 @@ use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
 use dlm_admin::inspect;
-use dlm_admin::nodes::{Errors, FoundNode, NodeCallError, NodeHandle, Phase, Policy, find};
+use dlm_admin::nodes::{FoundNode, NodeCallError, NodeHandle, Phase, Policy, find};
 use dlm_locks::Servers;
 use dlm_locks::internal;
-use glockwork_runs::{Config, Finding, FindingKind, Run, Scenario, Settings};
+use glockwork_runs::{Config, Event, EventKind, Finding, FindingKind, Run, Scenario, Settings};
 use tokio::task::JoinSet;
 use tokio::time::{MissedTickBehavior, interval, sleep, timeout};
 
@@ -74,8 +74,9 @@ impl Plan {
         let picture = shared.state().picture.take();
         // Ctrl-C is the usual end of a deadlock that was kept.
         let interrupted = ended? && !(self.keeps_deadlock && picture.is_some());
-        if !interrupted {
-            verify(&shared).await;
+        if interrupted || !verify(&shared).await {
+            // The errors that nodes have found stand, but the lack of any proves nothing.
+            shared.state().checked.take_if(|found| found.count == 0);
         }
         let mut run = Run::of(shared.observations());
         // A deadlock ends a run early by design, and the report says so.
@@ -235,6 +236,7 @@ impl Plan {
             }
         }
         if failed.is_none() {
+            shared.start_clock();
             for (handle, _) in &handles {
                 failed = failed.or(handle.start(shared.run, None).await.err());
             }
@@ -309,13 +311,14 @@ async fn wait_until_idle(shared: &Shared) {
     let _ = timeout(END_MAX, wait_for_tasks(&mut ending)).await;
 }
 
-/// Has each node read what another one wrote.
-async fn verify(shared: &Arc<Shared>) {
+/// Has each node read what another one wrote. Returns whether there were reported writes, and all were read.
+async fn verify(shared: &Arc<Shared>) -> bool {
     shared.display.set_progress("verifying the written data");
     let (handles, ledgers) = {
         let mut state = shared.state();
         (state.handles.clone(), std::mem::take(&mut state.ledgers))
     };
+    let mut is_whole = !ledgers.is_empty();
     let mut reading = JoinSet::new();
     for (writer, written) in ledgers {
         let handles = handles.clone();
@@ -326,19 +329,21 @@ async fn verify(shared: &Arc<Shared>) {
             for step in 1..=handles.len() {
                 let (reader, _) = &handles[(writer + step) % handles.len()];
                 match reader.verify(run, written.clone()).await {
-                    Ok(found) => return Ok(found),
+                    Ok(found) => {
+                        return Ok((found, (step > 1 && step == handles.len()).then_some(writer)));
+                    }
                     Err(error) => failed = failed.or(Some(error)),
                 }
             }
-            Err::<Errors, Option<NodeCallError>>(failed)
+            Err::<_, Option<NodeCallError>>(failed)
         });
     }
-    let mut all = Some(shared.state().checked.take().unwrap_or_default());
     while let Some(read) = reading.join_next().await {
         match read.expect("the task does not panic") {
-            Ok(found) => {
-                if let Some(all) = &mut all {
-                    all.merge(&found);
+            Ok((found, own)) => {
+                shared.state().checked.get_or_insert_default().merge(&found);
+                if let Some(writer) = own {
+                    shared.node_event(writer, EventKind::Note, Event::READ_OWN_WRITES);
                 }
             }
             Err(error) => {
@@ -349,12 +354,12 @@ async fn verify(shared: &Arc<Shared>) {
                 shared
                     .display
                     .print(&format!("cannot read back the written data: {why}"));
-                all = None;
+                is_whole = false;
             }
         }
     }
     shared.display.clear();
-    shared.state().checked = all;
+    is_whole
 }
 
 /// Refreshes the progress line until the future is dropped.

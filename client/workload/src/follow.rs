@@ -95,12 +95,14 @@ impl Follower {
         let until = self
             .shared
             .at(Duration::from_micros(self.shared.config.length_us()) + GRACE);
-        let mut reported_gone = false;
+        let (mut reported_gone, mut is_over) = (false, false);
         let name = &self.shared.config.nodes[self.index];
         loop {
-            let found = self.shared.live_node(name).await;
+            let listed = self.shared.live_nodes().await;
             let (handle, session) = self.handle();
-            match found {
+            let mut nodes = listed.iter().flatten();
+            is_over |= listed.is_some() && nodes.clone().all(|it| it.session != session);
+            match nodes.find(|it| it.name == *name) {
                 Some(node) if node.session == session && handle.status().await.is_ok() => {
                     if reported_gone {
                         self.shared
@@ -108,20 +110,23 @@ impl Follower {
                     }
                     return true;
                 }
-                Some(node) => {
+                Some(node) if node.session != session => {
                     self.record_loss(silent_since_us, why);
-                    if self.start_again(&node).await {
+                    if self.start_again(node).await {
                         return true;
                     }
                 }
-                None => {}
+                _ => {}
             }
             if !reported_gone {
                 reported_gone = true;
                 self.shared.node_event(self.index, EventKind::Gone, why);
             }
             if tokio::time::Instant::now() >= until {
-                self.record_loss(silent_since_us, why);
+                match is_over {
+                    true => self.record_loss(silent_since_us, why),
+                    false => self.with_life(|life| life.lost(silent_since_us, why)),
+                }
                 return false;
             }
             sleep(POLL_EVERY).await;

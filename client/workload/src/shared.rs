@@ -2,7 +2,7 @@
 //! deadlocks.
 
 use std::collections::BTreeMap;
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::{Mutex, MutexGuard, OnceLock, PoisonError};
 use std::time::{Duration, Instant};
 
 use dlm_admin::nodes::{Errors, FoundNode, Ledger, NodeHandle, Policy, Workload, find};
@@ -26,7 +26,7 @@ pub(crate) struct Shared {
     /// The ID by which the nodes know this run.
     pub(crate) run: u64,
     pub(crate) display: Display,
-    start: Instant,
+    start: OnceLock<Instant>,
     state: Mutex<State>,
 }
 
@@ -85,7 +85,7 @@ impl Shared {
             policies,
             run,
             display,
-            start: now,
+            start: OnceLock::new(),
             state: Mutex::new(state),
         }
     }
@@ -106,8 +106,13 @@ impl Shared {
         Vec::from_iter(used.map(Policy::name)).join("+")
     }
 
+    /// Begins the run's time, once all nodes are ready. Their preparation would otherwise count as a pause.
+    pub(crate) fn start_clock(&self) {
+        self.state().last_progress = *self.start.get_or_init(Instant::now);
+    }
+
     pub(crate) fn elapsed(&self) -> Duration {
-        self.start.elapsed()
+        self.start.get().map_or(Duration::ZERO, Instant::elapsed)
     }
 
     /// Returns the time since the start, as events record it.
@@ -117,7 +122,7 @@ impl Shared {
 
     /// Converts a time since the start to an instant.
     pub(crate) fn at(&self, after: Duration) -> tokio::time::Instant {
-        (self.start + after).into()
+        (*self.start.get().expect("the clock runs") + after).into()
     }
 
     /// Returns the run's remaining time.

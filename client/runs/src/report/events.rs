@@ -53,8 +53,8 @@ fn recoveries(run: &Run) -> String {
         ["", "after"],
         ["", "node"],
         ["longest", "pause, ms"],
-        ["from event", "to op, ms"],
-        ["from its end", "to op, ms"],
+        ["from event to", "its end, ms"],
+        ["from undoing", "to op, ms"],
     ];
     let mut table = Table::new(&HEADS);
     let mut rows = 0;

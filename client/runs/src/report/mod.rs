@@ -7,6 +7,8 @@ mod table;
 #[cfg(test)]
 mod tests;
 
+use std::collections::BTreeMap;
+
 use table::{Table, shorten_name};
 use time::OffsetDateTime;
 
@@ -347,10 +349,18 @@ fn exec_cells(run: &ExecRun) -> Option<[String; 6]> {
             .filter_map(move |it| Some(it.counts()?[at]))
     };
     let [ios, retries, cycles, fallbacks] = [0, 1, 2, 4].map(|at| short(column(at).sum()));
-    let share = column(0).min()? as f64 / column(0).max()?.max(1) as f64;
+    let mut by_node = BTreeMap::<_, u64>::new();
+    for attempt in &run.attempts {
+        *by_node.entry(&attempt.node).or_default() += attempt.counts().map_or(0, |it| it[0]);
+    }
+    let (least, most) = (*by_node.values().min()?, *by_node.values().max()?);
+    let share = match column(0).count() == run.attempts.len() && by_node.len() > 1 && most > 0 {
+        true => format!("{:.2}", least as f64 / most as f64),
+        false => "-".into(),
+    };
     Some([
         ios,
-        format!("{share:.2}"),
+        share,
         retries,
         cycles,
         short(column(3).max()?),

@@ -4,6 +4,7 @@
 use glockwork_proto::node::Policy;
 
 use super::events::names;
+use crate::event::Event;
 use crate::humanize::{counted, span};
 use crate::run::Run;
 
@@ -20,7 +21,7 @@ pub(super) fn of(run: &Run) -> Vec<String> {
     }
     sentences.extend(excused(run));
     sentences.extend(run.verdict.faults.iter().map(|fault| fault.text.clone()));
-    sentences.push(verdict(run));
+    sentences.extend(verdict(run).lines().map(Into::into));
     sentences
 }
 
@@ -64,13 +65,13 @@ fn excused(run: &Run) -> Vec<String> {
     let mut sentences = Vec::new();
     if verdict.sessions_excused > 0 {
         sentences.push(format!(
-            "{} ended by an injected fault.",
+            "{} ended, which an injected fault explains.",
             counted(verdict.sessions_excused, "session")
         ));
     }
     if verdict.io_errors_excused > 0 {
         sentences.push(format!(
-            "{} on nodes with an injected fault: they get EIO by design.",
+            "{} on nodes that an injected fault affected, which excuses them.",
             counted(verdict.io_errors_excused, "I/O error")
         ));
     }
@@ -83,10 +84,36 @@ fn verdict(run: &Run) -> String {
             Some(_) => "The run ended in a deadlock, which this policy does not prevent.",
             None => "The run was clean.",
         };
-        return format!(
-            "Every word that was read was right, and so is what others read afterwards. {end}"
-        );
+        return format!("{}{end}", data(run));
     }
     let faults = counted(run.verdict.faults.len() as u64, "reason");
     format!("The run was not clean, for {faults}; see above.")
+}
+
+/// Says how far the data of a clean run were checked, and ends with a space or a line break.
+fn data(run: &Run) -> String {
+    let by_writer = run.nodes.len() < 2
+        || run
+            .events
+            .iter()
+            .any(|it| it.text == Event::READ_OWN_WRITES);
+    let afterwards = if by_writer {
+        "was read back"
+    } else {
+        "others read"
+    };
+    if run
+        .nodes
+        .iter()
+        .flat_map(|it| &it.lives)
+        .all(|it| it.lost.is_none())
+    {
+        return format!(
+            "Every word that was read was right, and so is what {afterwards} afterwards. "
+        );
+    }
+    let lost = names(run, |node| node.lives.iter().any(|it| it.lost.is_some()));
+    format!(
+        "No node reported a wrong word, nor was there one in what {afterwards} afterwards; the checks of {lost} before the loss are unknown.\n"
+    )
 }

@@ -22,6 +22,7 @@ use crate::config::Expect;
 use crate::event::EventKind;
 use crate::humanize::{at, counted, span};
 use crate::node::NodeRun;
+use crate::recovery::undone_us;
 use crate::run::{Finding, FindingKind, Run, Verdict};
 use excuse::Excuses;
 
@@ -164,8 +165,7 @@ impl Judge<'_> {
                     continue;
                 }
                 let text = format!(
-                    "{name} lost its session, and its locks, at {}, though it had no injected fault and most servers \
-                     were there.",
+                    "{name} lost its session, and its locks, at {}; no injected fault explains that.",
                     at(event.at_us)
                 );
                 verdict.add(FindingKind::LocksLost, Some(name), text);
@@ -177,14 +177,23 @@ impl Judge<'_> {
         let Some(most) = self.run.config.bounds.recovery_us_max else {
             return;
         };
+        let troubles = self.run.troubles();
         for one in self.run.recoveries.iter().filter(|one| one.touched) {
-            let late = one.back_after_undone_us.filter(|&us| us > most);
-            let Some(us) = late else { continue };
             let event = &self.run.events[one.event];
+            // A node may work for a moment, and only then pay for the fault.
+            let ended_us = one.back_us.map(|us| event.at_us + us);
+            let times = ended_us.zip(undone_us(&troubles, one.event));
+            let paused_us = times.map_or(0, |(ended, undone)| {
+                one.pause_us.min(ended.saturating_sub(undone))
+            });
+            let what = match one.back_after_undone_us {
+                Some(us) if us > most => format!("its first operation came {}", span(us)),
+                _ if paused_us > most => format!("it paused for {}", span(paused_us)),
+                _ => continue,
+            };
             let text = format!(
-                "{}: its first operation came {} after the {} of {} had been undone; the bound is {}.",
+                "{}: {what} after the {} of {} had been undone; the bound is {}.",
                 one.node,
-                span(us),
                 event.kind,
                 at(event.at_us),
                 span(most)
