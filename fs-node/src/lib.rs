@@ -7,7 +7,7 @@ mod filesystem;
 
 pub use filesystem::advisory::{END, FlockGuard, IfHeld, LockKind, RangeLock};
 pub use filesystem::cache::{AlignedBuf, BusError, Mapping, Protection, Share};
-pub use filesystem::io::{IoError, Outcome, UserBuf};
+pub use filesystem::io::{IoError, Outcome, Route, UserBuf};
 pub use filesystem::node::{
     CACHE_PAGES_DEFAULT, Claim, Node, NodeConfig, NodeCounters, NodeError, OnWithdraw, Open,
     Presence, Quota, QuotaPage, RawPage, Space, Task,

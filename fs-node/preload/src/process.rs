@@ -20,7 +20,7 @@ use std::{env, fs, mem, process, ptr, thread};
 
 use dlm_locks::internal::HoldRule;
 use dlm_locks::{Servers, Tls};
-use fs_node::{CACHE_PAGES_DEFAULT, IoError, Node, NodeConfig, OnWithdraw, Outcome, Task};
+use fs_node::{CACHE_PAGES_DEFAULT, IoError, Node, NodeConfig, OnWithdraw, Outcome, Route, Task};
 use tracing_subscriber::EnvFilter;
 
 /// The node opens the volume above this many descriptors, because programs pick low numbers for `dup2`.
@@ -34,8 +34,8 @@ static CALLS: RwLock<()> = RwLock::new(());
 static IS_LEAVING: AtomicBool = AtomicBool::new(false);
 static STOPPED: Once = Once::new();
 static SIGNAL: AtomicI32 = AtomicI32::new(libc::SIGTERM);
-/// Direct I/Os, retries, lock cycles, the most cycles in one I/O, and fallbacks.
-static COUNTS: Mutex<[u64; 5]> = Mutex::new([0; 5]);
+/// I/Os under the policy, retries, lock cycles, the most cycles in one I/O, fallbacks, bounced and buffered I/Os.
+static COUNTS: Mutex<[u64; 7]> = Mutex::new([0; 7]);
 
 thread_local! {
     /// Whether the thread runs the node's code, whose own calls go straight to libc.
@@ -144,12 +144,26 @@ fn new_task(node: &Node) -> Task {
 }
 
 pub(crate) fn count(outcome: &Outcome) {
-    let [ios, retries, cycles, cycles_max, fallbacks] = &mut *locked(&COUNTS);
-    *ios += 1;
+    let [
+        ios,
+        retries,
+        cycles,
+        cycles_max,
+        fallbacks,
+        bounced,
+        buffered,
+    ] = &mut *locked(&COUNTS);
+    let route = outcome.route();
+    *ios += u64::from(route != Route::Buffered);
     *retries += u64::from(outcome.retries);
     *cycles += u64::from(outcome.lock_cycles);
     *cycles_max = u64::from(outcome.lock_cycles).max(*cycles_max);
-    *fallbacks += u64::from(outcome.fallback);
+    match route {
+        Route::Bounced => *bounced += 1,
+        Route::Fallback => *fallbacks += 1,
+        Route::Buffered => *buffered += 1,
+        _ => {}
+    }
 }
 
 fn start() -> Result<(Node, UnixStream), Box<dyn Error>> {

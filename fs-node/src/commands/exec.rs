@@ -38,8 +38,9 @@ enum Ending {
     /// It has printed the reason.
     NotJoined,
     Crashed,
-    /// With its direct I/Os, retries, lock cycles, the most cycles in one I/O, and fallbacks.
-    Left([u64; 5]),
+    /// With its I/Os under the policy, retries, lock cycles, the most cycles in one I/O, fallbacks, bounced I/Os and
+    /// buffered ones. An older library lacks the last two.
+    Left(Vec<u64>),
 }
 
 /// Runs the program, and returns its exit status. `log` is the nodes' log filter.
@@ -125,16 +126,28 @@ async fn follow(mut node: UnixStream, mut leaving: watch::Receiver<()>) -> Endin
     ending.unwrap_or(Ending::NotJoined)
 }
 
-/// Prints the nodes' counts, in a line that `dlm workload` reads. Fails if a node has crashed and `code` hides that.
+/// Prints the nodes' counts, in lines that `dlm workload` reads. Fails if a node has crashed and `code` hides that.
 fn report(args: &ExecArgs, endings: &[Ending], code: u8) -> anyhow::Result<()> {
     let column = |at: usize| {
         endings.iter().filter_map(move |ending| match ending {
-            Ending::Left(counts) => Some(counts[at]),
+            Ending::Left(counts) => counts.get(at).copied(),
             Ending::NotJoined | Ending::Crashed => None,
         })
     };
     if let Some(most) = column(3).max() {
         let [ios, retries, cycles, fallbacks]: [u64; 4] = [0, 1, 2, 4].map(|at| column(at).sum());
+        let [bounced, buffered]: [u64; 2] = [5, 6].map(|at| column(at).sum());
+        if buffered > 0 {
+            Stderr::line(format_args!(
+                "fs-node: a direct write into a hole or past the end is buffered, and runs no policy; preallocate the file with fallocate"
+            ));
+        }
+        if ios + buffered > 0 && column(6).next().is_some() {
+            let direct = ios.saturating_sub(bounced + fallbacks);
+            Stderr::line(format_args!(
+                "fs-node: routes: {direct} direct, {bounced} bounced, {fallbacks} fallback, {buffered} buffered"
+            ));
+        }
         Stderr::line(format_args!(
             "fs-node: {}: {ios} direct I/Os, {retries} retries, {cycles} lock cycles (at most {most} in one), \
              {fallbacks} fallbacks",

@@ -58,10 +58,19 @@ pub struct Attempt {
 impl Attempt {
     /// Reads the summary of `fs-node exec`: direct I/Os, retries, lock cycles, the most in one I/O, and fallbacks.
     pub(crate) fn counts(&self) -> Option<[u64; 5]> {
+        self.numbers(" direct I/Os, ")
+    }
+
+    /// Reads how many I/Os were direct, bounced, fallbacks and buffered.
+    pub(crate) fn routes(&self) -> Option<[u64; 4]> {
+        self.numbers("fs-node: routes: ")
+    }
+
+    fn numbers<const N: usize>(&self, mark: &str) -> Option<[u64; N]> {
         let (_, line) = self
             .output
             .lines()
-            .rfind(|line| line.contains(" direct I/Os, "))?
+            .rfind(|line| line.contains(mark))?
             .rsplit_once(':')?;
         Vec::from_iter(line.split(' ').filter_map(|word| word.parse().ok()))
             .try_into()

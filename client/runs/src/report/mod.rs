@@ -308,11 +308,13 @@ pub fn exec_comparison(runs: &[ExecRun]) -> String {
         ["", "result"],
         ["", "ran"],
         ["direct", "I/Os"],
-        ["slowest to", "fastest node"],
+        ["slowest to", "fastest"],
         ["", "retries"],
         ["lock", "cycles"],
         ["most", "in one"],
         ["fall-", "backs"],
+        ["", "bounced"],
+        ["", "buffered"],
     ]);
     let mut text = String::new();
     for run in runs {
@@ -328,6 +330,7 @@ pub fn exec_comparison(runs: &[ExecRun]) -> String {
             at(ran_us),
         ];
         row.extend(exec_cells(run).unwrap_or_else(|| ["-"; 6].map(String::from)));
+        row.extend([1, 3].map(|route| routed(run, route).map_or_else(|| "-".into(), short)));
         table.row(row);
         text.extend((!run.clean).then(|| exec(run) + "\n"));
     }
@@ -339,7 +342,19 @@ pub fn exec_comparison(runs: &[ExecRun]) -> String {
     {
         text += "The counts leave out the attempts that a fault ended.\n";
     }
+    if runs.iter().any(|run| routed(run, 3) > Some(0)) {
+        text += "Buffered I/Os ran no policy; preallocate the files with fallocate.\n";
+    }
     text
+}
+
+/// Sums one of the counts of routes, if any attempt has reported them.
+fn routed(run: &ExecRun, route: usize) -> Option<u64> {
+    let counts = run
+        .attempts
+        .iter()
+        .filter_map(|it| Some(it.routes()?[route]));
+    counts.reduce(u64::saturating_add)
 }
 
 fn exec_cells(run: &ExecRun) -> Option<[String; 6]> {

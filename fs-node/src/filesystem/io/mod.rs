@@ -46,3 +46,30 @@ pub struct Outcome {
     /// the file's data are stuffed or journaled.
     pub buffered: bool,
 }
+
+/// The way that the data of a direct I/O took. If its parts took several, the last in this list counts.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Route {
+    /// Straight between the buffer and the volume.
+    Direct,
+    /// Through bounce memory, because the buffer is a private mapping, or one of the same file.
+    Bounced,
+    /// Through bounce memory or the page cache, because the policy gave up.
+    Fallback,
+    /// Through the page cache, as under any policy: see [`Outcome::buffered`].
+    Buffered,
+}
+
+impl Outcome {
+    /// Returns the route, if this is the outcome of a direct I/O.
+    #[must_use]
+    pub const fn route(&self) -> Route {
+        match self {
+            Self { buffered: true, .. } => Route::Buffered,
+            Self { fallback: true, .. } => Route::Fallback,
+            Self { bounced: true, .. } => Route::Bounced,
+            _ => Route::Direct,
+        }
+    }
+}

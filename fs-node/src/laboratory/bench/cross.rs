@@ -6,7 +6,7 @@
 use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};
 use std::time::Duration;
 
-use fs_node::{Node, Policy, Protection, Share};
+use fs_node::{Node, Policy, Protection, Route, Share};
 
 use super::BenchError;
 use super::fixture::Fixture;
@@ -53,7 +53,10 @@ fn turn(
             let from = [buffer.buf(offset, WRITE_BYTES)];
             let done = task.direct_write(own, offset as u64, &from)?;
             assert_eq!(done.bytes, WRITE_BYTES, "a short write");
-            fallbacks.fetch_add(u64::from(done.fallback), Ordering::Relaxed);
+            fallbacks.fetch_add(
+                u64::from(done.route() == Route::Fallback),
+                Ordering::Relaxed,
+            );
             cycles_max.fetch_max(done.lock_cycles, Ordering::Relaxed);
             Ok(())
         })

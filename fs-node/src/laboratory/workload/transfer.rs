@@ -4,7 +4,7 @@
 
 use std::time::{Duration, Instant};
 
-use fs_node::{BusError, IoError, Outcome, UserBuf};
+use fs_node::{BusError, IoError, Outcome, Route, UserBuf};
 
 use super::layout::Span;
 use super::worker::Worker;
@@ -56,8 +56,12 @@ impl Worker {
         tally.trylock_failed += u64::from(outcome.trylock_failed);
         tally.lock_cycles += u64::from(outcome.lock_cycles);
         tally.lock_cycles_max = tally.lock_cycles_max.max(outcome.lock_cycles);
-        tally.bounced += u64::from(outcome.bounced);
-        tally.fallbacks += u64::from(outcome.fallback);
+        match outcome.route() {
+Route::Bounced => tally.bounced += 1,
+Route::Fallback => tally.fallbacks += 1,
+// The workload has allocated its files, so its figures must have none of these.
+Route::Buffered => tally.io_errors.note(|| format!("{call:?} of file {file} was buffered, and ran no policy; it needs preallocated files without jdata")),
+_ => {} }
         if self.plan.bounded && outcome.lock_cycles as usize > mappings {
             let writer = self.me;
             tally.io_errors.note(|| {
