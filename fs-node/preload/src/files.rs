@@ -7,22 +7,27 @@ use std::collections::BTreeMap;
 use std::ffi::{CString, c_int};
 use std::os::fd::AsRawFd;
 use std::os::unix::net::UnixDatagram;
+use std::sync::atomic::{AtomicI32, Ordering};
 use std::sync::{Arc, Mutex};
 use std::{fs, io, mem};
 
 use fs_node::{Open, Task, UserBuf};
 use libc::{EBADF, EINVAL, ENOTSUP, O_APPEND, O_DIRECT, O_RDONLY, O_WRONLY};
 
+use crate::ending;
 use crate::process::{self, Errno, in_node, locked, require};
 
 /// Also bounds the files whose last descriptor went without `close`, as by `dup2`.
 const FILES_MAX: usize = 4096;
 
+/// From `linux/magic.h`.
+const SOCKFS_MAGIC: i64 = 0x534f_434b;
+
 static FILES: Mutex<BTreeMap<u64, Arc<File>>> = Mutex::new(BTreeMap::new());
 
 pub(crate) struct File {
     pub(crate) inode: u64,
-    pub(crate) flags: c_int,
+    flags: AtomicI32,
     position: Mutex<u64>,
     _open: Option<Open>,
 }
@@ -47,7 +52,7 @@ pub(crate) fn add(inode: u64, open: Option<Open>, flags: c_int) -> Result<c_int,
     }
     let file = File {
         inode,
-        flags,
+        flags: AtomicI32::new(flags),
         position: Mutex::new(0),
         _open: open,
     };
@@ -57,14 +62,17 @@ pub(crate) fn add(inode: u64, open: Option<Open>, flags: c_int) -> Result<c_int,
 
 /// Returns the inode of a placeholder. Takes no lock, so signal handlers can use other descriptors.
 pub(crate) fn placeholder(fd: c_int) -> Option<u64> {
-    // SAFETY: zeros are a valid `stat`, and the kernel writes only into that.
+    // SAFETY: zeros are valid in both structures, and the kernel writes only into those.
     unsafe {
         let mut stat: libc::stat = mem::zeroed();
         let is_path = fd >= 0
             && libc::syscall(libc::SYS_fcntl, fd, libc::F_GETFL).max(0) as c_int & libc::O_PATH
                 != 0;
         let is_open = is_path && libc::syscall(libc::SYS_fstat, fd, &raw mut stat) == 0;
-        (is_open && stat.st_mode & libc::S_IFMT == libc::S_IFSOCK).then_some(stat.st_ino)
+        // A socket's name in a directory has the same type, but another filesystem.
+        let mut filesystem: libc::statfs = mem::zeroed();
+        let is_known = is_open && libc::syscall(libc::SYS_fstatfs, fd, &raw mut filesystem) == 0;
+        (is_known && filesystem.f_type == SOCKFS_MAGIC).then_some(stat.st_ino)
     }
 }
 
@@ -72,7 +80,7 @@ pub(crate) fn get(placeholder: u64) -> Result<Arc<File>, Errno> {
     locked(&FILES)
         .get(&placeholder)
         .cloned()
-        .ok_or(Errno(EBADF))
+        .ok_or(Errno(ENOTSUP))
 }
 
 /// Forgets a file if its last descriptor has been closed.
@@ -95,8 +103,23 @@ pub(crate) fn unsigned(number: i64) -> Result<u64, Errno> {
 }
 
 impl File {
+    pub(crate) fn flags(&self) -> c_int {
+        self.flags.load(Ordering::Relaxed)
+    }
+
+    /// Serves `F_SETFL`.
+    pub(crate) fn set_flags(&self, flags: c_int) -> Result<c_int, Errno> {
+        const SETTABLE: c_int = O_APPEND | O_DIRECT | libc::O_NONBLOCK;
+        require(flags & O_APPEND == 0 || flags & O_DIRECT == 0, ENOTSUP)?;
+        self.flags.store(
+            self.flags() & !SETTABLE | flags & SETTABLE,
+            Ordering::Relaxed,
+        );
+        Ok(0)
+    }
+
     pub(crate) fn allows(&self, way: Way) -> bool {
-        self.flags & libc::O_ACCMODE != if way == Way::Read { O_WRONLY } else { O_RDONLY }
+        self.flags() & libc::O_ACCMODE != if way == Way::Read { O_WRONLY } else { O_RDONLY }
     }
 
     /// Reads or writes at `offset`, or else at the file's position.
@@ -110,8 +133,8 @@ impl File {
         require(self.allows(way), EBADF)?;
         let mut position = offset.is_none().then(|| locked(&self.position));
         let at = unsigned(offset.unwrap_or(0))? + position.as_deref().unwrap_or(&0);
-        let is_direct = self.flags & O_DIRECT != 0;
-        let appends = way == Way::Write && self.flags & O_APPEND != 0;
+        let is_direct = self.flags() & O_DIRECT != 0;
+        let appends = way == Way::Write && self.flags() & O_APPEND != 0;
         let outcome = match (way, is_direct) {
             _ if appends => task.append(self.inode, bufs),
             (Way::Read, true) => task.direct_read(self.inode, at, bufs),
@@ -120,9 +143,9 @@ impl File {
             (Way::Write, false) => task.write(self.inode, at, bufs),
         }?;
         if is_direct {
-            process::count(&outcome);
+            ending::count(&outcome);
         }
-        if way == Way::Write && self.flags & libc::O_DSYNC != 0 {
+        if way == Way::Write && self.flags() & libc::O_DSYNC != 0 {
             task.sync(self.inode)?;
         }
         if let Some(position) = &mut position {

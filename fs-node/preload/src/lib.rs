@@ -8,14 +8,22 @@
 //!
 //! | module | job |
 //! |---|---|
-//! | `hooks.rs` | the functions that replace libc's |
+//! | `hooks/` | the functions that replace libc's |
 //! | `memory.rs` | mappings |
 //! | `paths.rs` | calls on paths |
 //! | `files.rs` | open files and their descriptors |
-//! | `process.rs` | starts and stops the node, and tells its calls from the program's |
+//! | `node.rs` | starts the node, and runs calls on it |
+//! | `ending.rs` | stops the node before the process ends |
+//! | `pins.rs` | keeps the kernel's direct reads away from mappings |
+//! | `process.rs` | settings; tells the node's calls from the program's |
+//! | `signals.rs` | defers the program's signal handlers |
 
+mod ending;
 mod files;
 mod hooks;
 mod memory;
+mod node;
 mod paths;
+mod pins;
 mod process;
+mod signals;

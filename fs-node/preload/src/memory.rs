@@ -8,6 +8,7 @@ use fs_node::{Mapping, Node, NodeError, Protection, Share, Task};
 use libc::{EINVAL, ENOTSUP};
 
 use crate::files::{File, Way, unsigned};
+use crate::pins;
 use crate::process::{self, Errno, in_node, locked, require};
 
 const PAGE_BYTES: usize = 4096;
@@ -56,6 +57,9 @@ pub(crate) fn map(
     let len = len
         .checked_next_multiple_of(PAGE_BYTES)
         .ok_or(Errno(libc::ENOMEM))?;
+    if writes {
+        pins::before_mapping()?;
+    }
     let mapped = node.map(file.inode, unsigned(offset)?, len, share, protection);
     let mapping = mapped.map_err(|error| match error {
         NodeError::Io(error) => error.into(),

@@ -2,7 +2,7 @@
 
 use std::ffi::{CStr, OsStr, c_int};
 use std::os::unix::ffi::OsStrExt;
-use std::path::{Component, Path, PathBuf};
+use std::path::{Path, PathBuf};
 use std::{fs, mem};
 
 use fs_node::Task;
@@ -15,7 +15,7 @@ use crate::process::{self, Errno, require};
 /// The size that `stat` recommends for I/O.
 const IO_BYTES: u16 = 4096;
 
-/// Returns the part of `path` below the volume's directory, if it leads there without `..`.
+/// Returns the part of `path` below the volume's directory, if it begins with that.
 pub(crate) fn on_volume(base: c_int, path: &CStr) -> Option<PathBuf> {
     let directory = process::setting("DIRECTORY")?;
     let path = Path::new(OsStr::from_bytes(path.to_bytes()));
@@ -24,10 +24,17 @@ pub(crate) fn on_volume(base: c_int, path: &CStr) -> Option<PathBuf> {
         .find(|&name| Some(name) == directory.file_name())?;
     (path.is_absolute() || base == libc::AT_FDCWD).then_some(())?;
     let whole = std::path::absolute(path).ok()?;
-    let rest = whole.strip_prefix(directory).ok()?;
-    rest.components()
-        .all(|name| name != Component::ParentDir)
-        .then(|| rest.into())
+    whole.strip_prefix(directory).ok().map(Into::into)
+}
+
+/// Returns whether `path` is relative to an open file of the volume.
+pub(crate) fn is_below_placeholder(base: c_int, path: &CStr) -> bool {
+    !path.to_bytes().starts_with(b"/") && files::placeholder(base).is_some()
+}
+
+/// Fails as for any file that is no link. [`stat`] refuses a link.
+pub(crate) fn read_link(task: &Task, path: &Path) -> Result<isize, Errno> {
+    stat(task, find(task, path)?).and(Err(Errno(libc::EINVAL)))
 }
 
 pub(crate) fn find(task: &Task, path: &Path) -> Result<u64, Errno> {

@@ -1,0 +1,255 @@
+//! Has the node leave the cluster before the process ends or is replaced.
+//!
+//! A thread, the *watcher*, reads the connection to the supervisor. If that closes, the node leaves and ends the process.
+//! A node that has left sends its counts, so the supervisor also knows of one that has crashed.
+
+use std::cell::Cell;
+use std::ffi::c_int;
+use std::io::{self, ErrorKind, Read, Write};
+use std::net::Shutdown;
+use std::os::unix::fs::FileExt;
+use std::sync::atomic::{AtomicBool, AtomicI32, Ordering};
+use std::sync::{Mutex, Once, RwLock};
+use std::time::Duration;
+use std::{fs, ptr, thread};
+
+use fs_node::{Outcome, Route};
+
+use crate::process::{
+    Errno, IN_NODE, STARTED, exit, fail, in_node, is_forked, locked, may_have_files, say,
+};
+use crate::{pins, signals};
+
+const WATCH_EVERY: Duration = Duration::from_millis(100);
+/// After this many looks at a deferred signal, the calls are interrupted, since they may be in a deadlock.
+const DEFERRED_LOOKS_MAX: u32 = 10;
+
+/// Completes when the supervisor says that the program may use the volume.
+pub(crate) static MAY_START: Once = Once::new();
+/// Counts the node's threads, from just after their start until just before their end.
+pub(crate) static NODE_THREADS: Mutex<usize> = Mutex::new(0);
+/// Each of the program's calls holds this for reading.
+static CALLS: RwLock<()> = RwLock::new(());
+/// Is held while the node's waits are interrupted.
+static INTERRUPTING: Mutex<()> = Mutex::new(());
+static IS_LEAVING: AtomicBool = AtomicBool::new(false);
+/// Whether the process goes on although its node has left.
+static GOES_ON: AtomicBool = AtomicBool::new(false);
+static STOPPED: Once = Once::new();
+static SIGNAL: AtomicI32 = AtomicI32::new(libc::SIGTERM);
+/// I/Os under the policy, retries, lock cycles, the most cycles in one I/O, fallbacks, bounced and buffered I/Os.
+static COUNTS: Mutex<[u64; 7]> = Mutex::new([0; 7]);
+
+thread_local! {
+    /// Whether this is the thread that ends the process.
+    static IS_ENDING: Cell<bool> = const { Cell::new(false) };
+}
+
+pub(crate) fn count(outcome: &Outcome) {
+    let [
+        ios,
+        retries,
+        cycles,
+        cycles_max,
+        fallbacks,
+        bounced,
+        buffered,
+    ] = &mut *locked(&COUNTS);
+    let route = outcome.route();
+    *ios += u64::from(route != Route::Buffered);
+    *retries += u64::from(outcome.retries);
+    *cycles += u64::from(outcome.lock_cycles);
+    *cycles_max = u64::from(outcome.lock_cycles).max(*cycles_max);
+    match route {
+        Route::Bounced => *bounced += 1,
+        Route::Fallback => *fallbacks += 1,
+        Route::Buffered => *buffered += 1,
+        _ => {}
+    }
+}
+
+/// Runs a call. If the node leaves, holds the thread until the process ends.
+pub(crate) fn unless_leaving<T>(call: impl FnOnce() -> Result<T, Errno>) -> Result<T, Errno> {
+    let stays = || !IS_LEAVING.load(Ordering::SeqCst);
+    let running = CALLS.read();
+    let result = stays().then(call);
+    drop(running);
+    result.filter(|_| stays()).unwrap_or_else(|| {
+        static SAID: Once = Once::new();
+        await_exit();
+        SAID.call_once(|| say("the program cannot use the volume after it has begun to exit, exec or close all files"));
+        Err(Errno(libc::EIO))
+    })
+}
+
+pub(crate) fn start_watcher() -> io::Result<()> {
+    // Opened later, it could take a number that the program has just freed for its own file.
+    let status = fs::File::open("/proc/self/status")?;
+    let watcher = thread::Builder::new().name("supervisor".into());
+    watcher.spawn(move || watch(&status))?;
+    for signal in signals::ENDING {
+        if signals::handler(signal) == libc::SIG_DFL {
+            // SAFETY: the handler makes only calls that are safe in one.
+            unsafe { libc::signal(signal, own_handler()) };
+        }
+    }
+    Ok(())
+}
+
+fn own_handler() -> libc::sighandler_t {
+    on_signal as *const () as _
+}
+
+/// Returns whether the process ends if it sends itself this signal.
+pub(crate) fn is_fatal(signal: c_int) -> bool {
+    // The default action is back only if the program has restored it. Otherwise, a blocked signal is for `sigwait`.
+    signals::ENDING.contains(&signal)
+        && match signals::handler(signal) {
+            libc::SIG_DFL => true,
+            handler => handler == own_handler() && !signals::is_blocked(signal),
+        }
+}
+
+/// Wakes the watcher, so that the node leaves before the signal ends the process.
+extern "C" fn on_signal(signal: c_int) {
+    if signal == libc::SIGPIPE && IN_NODE.get() {
+        return;
+    }
+    let Some((_, supervisor)) = STARTED
+        .get()
+        .filter(|_| !is_forked() && !STOPPED.is_completed())
+    else {
+        return die_of(signal);
+    };
+    SIGNAL.store(signal, Ordering::SeqCst);
+    let _ = supervisor.shutdown(Shutdown::Read);
+    // The program expects no EPIPE. Another signal may have struck in `malloc`, which the node needs.
+    if signal == libc::SIGPIPE {
+        await_exit();
+    }
+}
+
+/// Sends a signal with its default action, so that the parent learns what has ended the process.
+fn die_of(signal: c_int) {
+    // SAFETY: zeros are an empty set, and the other arguments are numbers.
+    unsafe {
+        let mut only = std::mem::zeroed();
+        libc::sigaddset(&raw mut only, signal);
+        libc::signal(signal, libc::SIG_DFL);
+        libc::pthread_sigmask(libc::SIG_UNBLOCK, &raw const only, ptr::null_mut());
+        libc::syscall(libc::SYS_tgkill, libc::getpid(), libc::gettid(), signal);
+    }
+    exit(128 + signal)
+}
+
+fn watch(status: &fs::File) {
+    let (node, supervisor) = STARTED.wait();
+    let _ = supervisor.set_read_timeout(Some(WATCH_EVERY));
+    let mut deferred_looks = 0;
+    while !IS_LEAVING.load(Ordering::SeqCst) {
+        match (&*supervisor).read(&mut [0]) {
+            Ok(1) => MAY_START.call_once(|| {}),
+            Err(error)
+                if matches!(error.kind(), ErrorKind::WouldBlock | ErrorKind::Interrupted) => {}
+            // A program that is already ending keeps its own exit status.
+            _ if IS_LEAVING.load(Ordering::SeqCst) => return,
+            _ => {
+                stop();
+                die_of(SIGNAL.load(Ordering::SeqCst));
+            }
+        }
+        deferred_looks = if signals::is_any_deferred() {
+            deferred_looks + 1
+        } else {
+            0
+        };
+        if deferred_looks == DEFERRED_LOOKS_MAX {
+            let _only = locked(&INTERRUPTING);
+            if !IS_LEAVING.load(Ordering::SeqCst) {
+                node.interrupt(true);
+                node.interrupt(false);
+            }
+            deferred_looks = 0;
+        }
+        check_status(status);
+    }
+}
+
+/// Reads the process's status. If only the node's threads are left, exits as the last thread would have.
+fn check_status(status: &fs::File) {
+    static EXITED: Once = Once::new();
+    let (mut bytes, ours) = ([0; 8192], locked(&NODE_THREADS));
+    let len = status.read_at(&mut bytes, 0).unwrap_or(0);
+    let text = String::from_utf8_lossy(&bytes[..len]);
+    let field = |name: &str| {
+        text.lines()
+            .find_map(|it| it.strip_prefix(name)?.split_whitespace().next())
+    };
+    if field("VmPin:").is_some_and(|kib| kib != "0") {
+        pins::warn_of_lasting_pins();
+    }
+    // The first thread stays as a zombie, and is counted.
+    if field("State:") == Some("Z") && field("Threads:") == Some(&(*ours + 1).to_string()) {
+        EXITED.call_once(|| {
+            thread::spawn(|| {
+                IN_NODE.set(false);
+                std::process::exit(0)
+            });
+        });
+    }
+}
+
+/// Leaves the cluster before the program ends.
+pub(crate) extern "C" fn leave() {
+    if may_have_files() && !is_forked() {
+        IS_ENDING.set(true);
+        // The node needs thread-local variables, which an exiting thread has lost.
+        let _ = in_node(|| thread::spawn(stop).join());
+    }
+}
+
+/// Leaves the cluster before a call that the node would not survive. If that returns, the process goes on without one.
+pub(crate) fn leave_before<T>(call: impl FnOnce() -> T) -> T {
+    leave();
+    let result = call();
+    if IS_ENDING.get() {
+        GOES_ON.store(true, Ordering::SeqCst);
+    }
+    result
+}
+
+pub(crate) fn goes_on() -> bool {
+    GOES_ON.load(Ordering::SeqCst)
+}
+
+fn stop() {
+    STOPPED.call_once(|| {
+        let (node, supervisor) = STARTED.wait();
+        let _only = locked(&INTERRUPTING);
+        IS_LEAVING.store(true, Ordering::SeqCst);
+        node.interrupt(true);
+        drop(CALLS.write());
+        node.interrupt(false);
+        // Other threads may still use the mappings that the node now revokes.
+        for signal in [libc::SIGSEGV, libc::SIGBUS] {
+            // SAFETY: the handler makes only calls that are safe in one.
+            unsafe { libc::signal(signal, on_fault as *const () as libc::sighandler_t) };
+        }
+        if let Err(error) = node.clone().stop() {
+            fail(error);
+        }
+        let _ = writeln!(&*supervisor, "{:?}", *locked(&COUNTS));
+    });
+}
+
+extern "C" fn on_fault(signal: c_int) {
+    await_exit();
+    die_of(signal);
+}
+
+/// Holds a thread of the program while another ends the process. Returns if none does.
+fn await_exit() {
+    while !IS_ENDING.get() && !goes_on() {
+        thread::sleep(WATCH_EVERY);
+    }
+}

@@ -1,0 +1,121 @@
+//! The functions that replace libc's. Each either answers its call, or passes it on to the function of its own name.
+//!
+//! Their pointers are valid as far as libc's own manual demands. On x86-64 and arm64, an optional argument arrives like
+//! a declared one, and a pointer like an integer.
+
+use std::ffi::{CStr, c_char, c_void};
+use std::ptr;
+use std::sync::atomic::{AtomicBool, AtomicPtr, Ordering};
+
+use crate::process::{self, Errno, IN_NODE, say};
+
+/// The result of a call, or `None` if it is libc's.
+type Served<T> = Option<Result<T, Errno>>;
+type Name = *const c_char;
+
+/// Defines functions from lines such as `[open, open64] (arguments) -> type = served;`. The head names the result for an
+/// error, and a closure with which `served` can call libc's function.
+macro_rules! hooks {
+    (error = $error:expr, original = $original:ident; $([$($name:ident),+] $arguments:tt -> $result:ty = $served:expr;)+) => {
+        $($(hooks!(@one $error, $original, $name $arguments -> $result = $served);)+)+
+    };
+    (@one $error:expr, $original:ident, $name:ident ($($argument:ident: $kind:ty),*) -> $result:ty = $served:expr) => {
+        // A thread that is cancelled in libc's function unwinds through this one.
+        #[unsafe(no_mangle)]
+        unsafe extern "C-unwind" fn $name($($argument: $kind),*) -> $result {
+            static HOOK: super::Hook = super::Hook::new(concat!(stringify!($name), "\0"));
+            type Original = unsafe extern "C-unwind" fn($($kind),*) -> $result;
+            // SAFETY: the caller keeps the contract of libc's function, whose type this one has.
+            unsafe {
+                let errno = *libc::__errno_location();
+                let $original = || {
+                    let found = std::mem::transmute::<*mut libc::c_void, Option<Original>>(HOOK.original());
+                    *libc::__errno_location() = found.map_or(libc::ENOSYS, |_| errno);
+                    found.map_or($error, |call| call($($argument),*))
+                };
+                let served: super::Served<$result> = if super::IN_NODE.get() { None } else { $served };
+                match served {
+                    Some(Ok(value)) => value,
+                    Some(Err(error)) => {
+                        *libc::__errno_location() = HOOK.explained(error);
+                        $error
+                    }
+                    None => $original(),
+                }
+            }
+        }
+    };
+}
+
+mod lifetime;
+mod refused;
+mod served;
+
+struct Hook {
+    /// Ends with a NUL.
+    name: &'static str,
+    original: AtomicPtr<c_void>,
+    is_explained: AtomicBool,
+}
+
+impl Hook {
+    const fn new(name: &'static str) -> Self {
+        Self {
+            name,
+            original: AtomicPtr::new(ptr::null_mut()),
+            is_explained: AtomicBool::new(false),
+        }
+    }
+
+    /// Finds the function that the hook replaces. Returns null if there is none.
+    fn original(&self) -> *mut c_void {
+        /// A function that glibc keeps only for old programs has no default version, but one of these.
+        const VERSIONS: [&CStr; 3] = [c"GLIBC_2.2.5", c"GLIBC_2.4", c"GLIBC_2.17"];
+        if self.original.load(Ordering::Relaxed).is_null() {
+            let name = self.name.as_ptr().cast();
+            // SAFETY: the name and the versions are C strings.
+            let found = unsafe {
+                let old = VERSIONS
+                    .iter()
+                    .map(|it| libc::dlvsym(libc::RTLD_NEXT, name, it.as_ptr()));
+                [libc::dlsym(libc::RTLD_NEXT, name)]
+                    .into_iter()
+                    .chain(old)
+                    .find(|it| !it.is_null())
+            };
+            self.original
+                .store(found.unwrap_or_default(), Ordering::Relaxed);
+        }
+        self.original.load(Ordering::Relaxed)
+    }
+
+    /// Names the call at its first refusal, and returns the error's number.
+    fn explained(&self, Errno(errno): Errno) -> i32 {
+        if errno == libc::ENOTSUP && !self.is_explained.swap(true, Ordering::Relaxed) {
+            let name = self.name.trim_end_matches('\0');
+            match process::is_forked() {
+                true => say(format_args!(
+                    "{name}: a forked child cannot use the volume; use threads, such as fio's --thread"
+                )),
+                false => say(format_args!(
+                    "{name}: this call is not supported on the volume; see docs/own-program.md, or use fs-node mount"
+                )),
+            }
+        }
+        errno
+    }
+}
+
+fn refuse_if<T>(condition: bool) -> Served<T> {
+    condition.then_some(Err(Errno(libc::ENOTSUP)))
+}
+
+/// Reads a path of the program's. A null pointer counts as an empty one.
+unsafe fn text<'a>(path: Name) -> &'a CStr {
+    if path.is_null() {
+        c""
+    } else {
+        // SAFETY: the program passes a C string.
+        unsafe { CStr::from_ptr(path) }
+    }
+}
