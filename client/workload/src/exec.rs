@@ -5,26 +5,24 @@
 //! The node itself executes nothing. If the user names a policy, `fs-node exec` makes the program a second node there,
 //! under the same name, so that the node's faults and its fence reach it too.
 
-use std::collections::VecDeque;
-use std::process::Stdio;
+use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
 use dlm_admin::inspect;
 use dlm_admin::nodes::NodeHandle;
-use glockwork_runs::limits::{ATTEMPTS_MAX, OUTPUT_BYTES_MAX};
+use glockwork_runs::limits::ATTEMPTS_MAX;
 use glockwork_runs::{Attempt, EventKind, ExecRun, Expect};
-use tokio::io::{AsyncBufReadExt, AsyncReadExt, BufReader, Lines, Take};
-use tokio::process::{Child, ChildStderr};
 use tokio::sync::watch;
 use tokio::task::JoinSet;
-use tokio::time::{Instant, sleep, sleep_until, timeout};
+use tokio::time::{Instant, sleep, sleep_until, timeout, timeout_at};
 
 use crate::actor::Actor;
 use crate::coordinator::{Ended, Plan};
 use crate::deadlock;
 use crate::error::WorkloadError;
-use crate::injector::{CONTROL_MAX, Control};
+use crate::injector::Control;
+use crate::program::Program;
 use crate::shared::{ANSWER_MAX, Shared};
 
 /// How long programs may go on after the run's end. Covers a lease, a fence and a process start.
@@ -32,6 +30,8 @@ const GRACE: Duration = Duration::from_secs(30);
 /// How long a node must keep its session after its program has failed, before the failure is blamed on the program. A
 /// dying node answers EIO shortly before it exits.
 const SETTLE: Duration = Duration::from_secs(3);
+/// How long the start waits for all programs to join. One of them may never use the volume.
+const JOIN_MAX: Duration = Duration::from_secs(120);
 /// The polling interval for a node whose program has failed.
 const POLL_EVERY: Duration = Duration::from_millis(300);
 
@@ -51,22 +51,16 @@ pub(crate) async fn run(
         .for_each(|name| plan.display.print(&format!("under {name}:")));
     let shared = Arc::new(shared);
     let (stop, stopping) = watch::channel(false);
-    let mut starting = JoinSet::new();
-    for index in 0..shared.config.nodes.len() {
-        let runner = Runner {
-            shared: Arc::clone(&shared),
-            index,
-            control: control.clone(),
-            command: command.to_owned(),
-            stopping: stopping.clone(),
+    let mut programs = start_all(&shared, control, command, stopping).await?;
+    let mut interrupt = pin!(interrupt);
+    let is_cancelled = has_policy
+        && tokio::select! {
+            () = await_joins(&mut programs) => false,
+            () = &mut interrupt => true,
         };
-        starting.spawn(async move { (runner.start(1).await, runner) });
-    }
-    drop(stopping);
+    shared.start_clock();
     let mut running = JoinSet::new();
-    for (started, runner) in starting.join_all().await {
-        let what = format!("--exec on {}", runner.name());
-        let program = started.map_err(|why| WorkloadError::Action { what, why })?;
+    for (program, runner) in programs {
         running.spawn(async move { (runner.index, runner.follow(program).await) });
     }
     let mut actor = Actor::new(Arc::clone(&shared), injector);
@@ -78,9 +72,10 @@ pub(crate) async fn run(
         stop.closed().await;
     };
     let interrupted = tokio::select! {
-        () = whole => false,
-        () = deadlock::find(&shared, plan.keeps_deadlock), if has_policy => false,
-        () = interrupt => !(plan.keeps_deadlock && shared.state().deadlock.is_some()),
+        () = whole, if !is_cancelled => false,
+        () = deadlock::find(&shared, plan.keeps_deadlock), if has_policy && !is_cancelled => false,
+        () = interrupt, if !is_cancelled => !(plan.keeps_deadlock && shared.state().deadlock.is_some()),
+        else => true,
     };
     stop.send_replace(true);
     actor.restore().await;
@@ -103,6 +98,46 @@ pub(crate) async fn run(
         interrupted,
         picture,
     })
+}
+
+async fn start_all(
+    shared: &Arc<Shared>,
+    control: &Control,
+    command: &str,
+    stopping: watch::Receiver<bool>,
+) -> Result<Vec<(Program, Runner)>, WorkloadError> {
+    let mut starting = JoinSet::new();
+    for index in 0..shared.config.nodes.len() {
+        let runner = Runner {
+            shared: Arc::clone(shared),
+            index,
+            control: control.clone(),
+            command: command.to_owned(),
+            stopping: stopping.clone(),
+        };
+        starting.spawn(async move { (runner.start(1).await, runner) });
+    }
+    let mut programs = Vec::new();
+    for (started, runner) in starting.join_all().await {
+        let what = format!("--exec on {}", runner.name());
+        programs.push((
+            started.map_err(|why| WorkloadError::Action { what, why })?,
+            runner,
+        ));
+    }
+    Ok(programs)
+}
+
+async fn await_joins(programs: &mut [(Program, Runner)]) {
+    let deadline = Instant::now() + JOIN_MAX;
+    for (program, runner) in programs {
+        if timeout_at(deadline, program.joined()).await.is_err() {
+            runner.record(
+                EventKind::Note,
+                "the run starts before the program has joined",
+            );
+        }
+    }
 }
 
 fn check(plan: &Plan, has_policy: bool) -> Result<(), &'static str> {
@@ -265,94 +300,5 @@ impl Runner {
 
     fn record(&self, kind: EventKind, text: impl Into<String>) {
         self.shared.node_event(self.index, kind, text);
-    }
-}
-
-/// The shell script around the program. A container engine passes on no signals, so the script kills its process
-/// group when its input closes, and after the program. It reports the start and the exit status itself, because the
-/// control command's status does not tell a failed program from a failed engine.
-/// Under a policy, the program first gets time to leave the cluster, or its machine would be fenced.
-const SUPERVISOR: &str = r#"exec 3<&0 </dev/null
-(trap '' TERM; read -r _ <&3; [ -z "$GLOCKWORK_POLICY" ] || { kill 0; sleep 20; }; kill -s KILL 0) >/dev/null 2>&1 &
-echo glockwork-started >&2
-set -- sh -c "$1"
-[ -z "$GLOCKWORK_POLICY" ] ||
-    set -- fs-node exec --policy "$GLOCKWORK_POLICY" --name "$GLOCKWORK_NODE" "$GLOCKWORK_VOLUME" -- "$@"
-"$@" 2>&1 3<&-
-echo "glockwork-status $?" >&2
-kill -s KILL $!; wait; kill -s KILL 0"#;
-
-/// The maximum number of bytes read from the control command's standard error.
-const MESSAGES_BYTES_MAX: u64 = 64 << 10;
-
-/// A running program. Dropping it kills the program.
-pub(crate) struct Program {
-    child: Child,
-    messages: Lines<BufReader<Take<ChildStderr>>>,
-}
-
-impl Program {
-    /// Starts a shell command with `variables`, each as `NAME=value`. Fails with the control command's last message.
-    pub(crate) async fn start(
-        control: &Control,
-        node: &str,
-        variables: &[String],
-        text: &str,
-    ) -> Result<Self, String> {
-        let mut command = control.command("exec", node);
-        command
-            .arg("env")
-            .args(variables)
-            .args(["sh", "-c", SUPERVISOR, "sh", text]);
-        command
-            .stdin(Stdio::piped())
-            .stdout(Stdio::piped())
-            .stderr(Stdio::piped());
-        // If the node is on this machine, the script must not kill the coordinator's group.
-        let spawned = command.process_group(0).spawn();
-        let mut child =
-            spawned.map_err(|error| format!("the control command cannot be run: {error}"))?;
-        let messages = child.stderr.take().expect("stderr is piped");
-        let mut messages = BufReader::new(messages.take(MESSAGES_BYTES_MAX)).lines();
-        let mut last =
-            "the control command did not start it; see docs/workloads.md for its verb exec"
-                .to_owned();
-        while let Ok(Ok(Some(line))) = timeout(CONTROL_MAX, messages.next_line()).await {
-            if line == "glockwork-started" {
-                return Ok(Self { child, messages });
-            }
-            last = line;
-        }
-        Err(last)
-    }
-
-    /// Collects the output and the exit status. Kills the program if `stop` completes first.
-    pub(crate) async fn finish(mut self, stop: impl Future<Output = ()>) -> Attempt {
-        let mut attempt = Attempt::default();
-        let mut output = self.child.stdout.take().expect("stdout is piped");
-        let mut tail = VecDeque::new();
-        let read = async {
-            let mut piece = [0; 4096];
-            while let Ok(bytes @ 1..) = output.read(&mut piece).await {
-                tail.extend(&piece[..bytes]);
-                let excess = tail.len().saturating_sub(OUTPUT_BYTES_MAX);
-                tail.drain(..excess);
-                attempt.output_dropped_bytes += excess as u64;
-            }
-        };
-        let wait = async {
-            while let Ok(Some(line)) = self.messages.next_line().await {
-                if let Some(status) = line.strip_prefix("glockwork-status ") {
-                    attempt.status = status.parse().ok();
-                }
-            }
-        };
-        let stopped = tokio::select! {
-            _ = async { tokio::join!(read, wait) } => false,
-            () = stop => true,
-        };
-        attempt.stopped = stopped && attempt.status.is_none();
-        attempt.output = String::from_utf8_lossy(tail.make_contiguous()).into_owned();
-        attempt
     }
 }

@@ -10,6 +10,7 @@
 //! | `arguments.rs`, `command.rs` | the command, shared by `dlm` and `fs-node` |
 //! | `coordinator.rs` | one run, from finding the nodes to the verdict |
 //! | `exec.rs` | a run of the user's own program |
+//! | `program.rs` | one start of it on a node |
 //! | `policies.rs` | each node's direct I/O policy |
 //! | `shared.rs` | the state that a run's tasks share |
 //! | `follow.rs` | following one node, across restarts |
@@ -29,6 +30,7 @@ mod exec;
 mod follow;
 mod injector;
 mod policies;
+mod program;
 mod shared;
 
 pub use arguments::WorkloadArguments;

@@ -307,6 +307,9 @@ pub(crate) struct ExecArgs {
     pub(crate) hold_ms: Option<u64>,
     #[command(flatten)]
     pub(crate) rule: RuleArgs,
+    /// Hold the program's first use of the volume until this process gets SIGCONT
+    #[arg(long, hide = true)]
+    pub(crate) await_start: bool,
     #[command(flatten)]
     pub(crate) tls: TlsArgs,
 }

@@ -2,6 +2,7 @@
 //!
 //! The settings travel in variables. Each process that becomes a node connects to this one, sends a line when it has
 //! joined, and another with its counts when it has left. Closing the connection tells it to leave, even in a deadlock.
+//! With `--await-start`, a node that has joined serves its program only after it has got a byte.
 
 use std::ffi::{OsStr, OsString};
 use std::os::unix::fs::FileExt;
@@ -18,6 +19,7 @@ use rustix::process::{Pid, Signal, geteuid, kill_process};
 use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
 use tokio::net::{UnixListener, UnixStream};
 use tokio::process::{Child, Command};
+use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio::time::timeout;
@@ -31,6 +33,8 @@ const LIBRARY: &str = "libglockwork_preload.so";
 const GRACE: Duration = Duration::from_secs(2);
 /// How long a node may take to leave. Without its servers, it takes a lease and 10 s.
 const LEAVE_MAX: Duration = Duration::from_secs(30);
+/// The line for which `dlm workload` waits.
+const JOINED: &str = "fs-node: ready to start";
 const REPORT_BYTES_MAX: u64 = 256;
 
 /// How a process that has used the volume ended.
@@ -57,12 +61,13 @@ pub(crate) async fn exec(args: &ExecArgs, log: &str) -> anyhow::Result<ExitCode>
     let socket = format!("glockwork-exec-{:016x}", dlm_locks::internal::draw()?.seed);
     let listener = UnixListener::bind(format!("\0{socket}"))?;
     let interrupted = interruption()?;
+    let gate = args.await_start.then(start_signal).transpose()?;
     let mut child = start(args, &socket, log)?;
     let (leave, leaving) = watch::channel(());
     let mut nodes = JoinSet::new();
     let accept = async {
         while let Ok((node, _)) = listener.accept().await {
-            nodes.spawn(follow(node, leaving.clone()));
+            nodes.spawn(follow(node, gate.clone(), leaving.clone()));
         }
     };
     let code = tokio::select! {
@@ -84,6 +89,14 @@ pub(crate) async fn exec(args: &ExecArgs, log: &str) -> anyhow::Result<ExitCode>
     Ok(code.into())
 }
 
+/// Returns a flag that SIGCONT sets. That signal can go to a whole process group without harm.
+fn start_signal() -> std::io::Result<watch::Receiver<bool>> {
+    let mut signals = signal(SignalKind::from_raw(libc::SIGCONT))?;
+    let (set, flag) = watch::channel(false);
+    tokio::spawn(async move { set.send(signals.recv().await.is_some()) });
+    Ok(flag)
+}
+
 async fn wait(child: &mut Child, interrupted: impl Future<Output = ()>) -> anyhow::Result<u8> {
     tokio::select! {
         biased;
@@ -100,7 +113,11 @@ async fn wait(child: &mut Child, interrupted: impl Future<Output = ()>) -> anyho
     Ok(EXIT_INTERRUPTED)
 }
 
-async fn follow(mut node: UnixStream, mut leaving: watch::Receiver<()>) -> Ending {
+async fn follow(
+    mut node: UnixStream,
+    gate: Option<watch::Receiver<bool>>,
+    mut leaving: watch::Receiver<()>,
+) -> Ending {
     if !node
         .peer_cred()
         .is_ok_and(|peer| peer.uid() == geteuid().as_raw())
@@ -111,11 +128,25 @@ async fn follow(mut node: UnixStream, mut leaving: watch::Receiver<()>) -> Endin
     let mut lines = BufReader::new(from.take(REPORT_BYTES_MAX)).lines();
     let read = async {
         lines.next_line().await.ok()??;
+        if gate.as_ref().is_some_and(|it| !*it.borrow()) {
+            Stderr::line(format_args!("{JOINED}"));
+        }
         let counts = lines.next_line().await.ok().flatten().unwrap_or_default();
         Some(serde_json::from_str(&counts).map_or(Ending::Crashed, Ending::Left))
     };
     let dismiss = async {
-        let _ = leaving.changed().await;
+        let admit = async {
+            if let Some(mut gate) = gate.clone()
+                && gate.wait_for(|&it| it).await.is_ok()
+            {
+                let _ = to.write_all(b"\n").await;
+            }
+            std::future::pending::<()>().await;
+        };
+        tokio::select! {
+            () = admit => {}
+            _ = leaving.changed() => {}
+        }
         let _ = to.shutdown().await;
         std::future::pending().await
     };
@@ -211,6 +242,7 @@ fn start(args: &ExecArgs, socket: &str, log: &str) -> anyhow::Result<Child> {
         ("FENCED", Some(args.fenced.to_string())),
         ("QUOTA", Some(args.quota.to_string())),
         ("LOCKSPACE", args.lockspace.clone()),
+        ("AWAIT_START", args.await_start.then(String::new)),
         ("HOLD_RULE", Some(args.rule.hold_rule.name().into())),
         ("HOLD_US", args.hold_ms.map(|ms| (ms * 1000).to_string())),
     ] {
