@@ -274,3 +274,20 @@ fn a_demo_that_is_killed_leaves_no_process() {
     let _ = fs::remove_dir_all(scratch(&dir));
     assert_nothing_left(&dir);
 }
+
+#[test]
+fn all_policies_also_run_under_gfs2s_rule_for_holding() {
+    let mut demo = Command::new(program("fs-node"));
+    let output = demo
+        .args("demo --json --svg /dev/null --hold-rule gfs2".split(' '))
+        .output()
+        .unwrap();
+    assert!(output.status.success(), "{output:?}");
+    let report: Value = serde_json::from_slice(&output.stdout).unwrap();
+    assert_eq!(report["hold_rule"], "gfs2");
+    let runs = report["policies"].as_array().unwrap();
+    assert!(
+        runs.len() == 4 && runs[1..].iter().all(|it| it["ops"] != 0),
+        "{report}"
+    );
+}

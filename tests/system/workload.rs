@@ -396,6 +396,7 @@ async fn interrupt(signal: Signal) {
         process.signal(signal);
         let ended = process.wait().await;
         assert_eq!(ended.code(), Some(130), "{}", process.log_tail());
+        assert!(process.log().contains("were not verified afterwards"), "{}", process.log());
         // No fault remains, and the nodes accept the next workload.
         let mut list = Command::new(program("dlm"));
         list.args(["--endpoints", &servers.endpoints(), "fault", "list", "--json"]);

@@ -5,13 +5,14 @@ use std::fs::{self, File};
 use std::os::unix::fs::MetadataExt;
 use std::process::Stdio;
 
+use glockwork_testing::needs::has_installed;
 use glockwork_testing::net::{free_address, get};
 use glockwork_testing::wait::until;
 use rustix::fs::{FlockOperation, fcntl_lock, flock};
 use rustix::process::Signal;
 
 use crate::python::Python;
-use crate::stage::{Plan, Stage, fails, run};
+use crate::stage::{Plan, Stage, run};
 
 /// A file name with characters that a terminal, Graphviz or a browser would interpret.
 const ODD: &str = "<b>\"\\\u{1b}[2J\n\u{202e}";
@@ -171,6 +172,25 @@ while not os.path.exists('$GO'): time.sleep(0.05)
 $3(two, LOCK_EX)"; }
 "#;
 
+/// Checks that `Waits.List` has in its fields what the views say in a cycle's `title`.
+fn check_typed_cycle(stage: &Stage, title: &str) {
+    if has_installed("grpcurl", "grpcurl") {
+        let call = ["-plaintext", &stage.endpoints(), "glockwork.v1.Waits/List"];
+        let is_certain = title.starts_with("DEADLOCK");
+        let kind = if is_certain {
+            "KIND_DEADLOCK"
+        } else {
+            "KIND_SUSPECTED"
+        };
+        until("the reply has the cycle", || {
+            let said = run(stage.command("grpcurl").args(call));
+            said.contains(kind)
+                && said.contains("mayContinue") != is_certain
+                && said.contains("OBSTACLE_COMMAND") != title.ends_with('2')
+        });
+    }
+}
+
 #[test]
 fn cycles_of_programs_are_shown_and_not_broken() {
     let Some(stage) = Stage::small().filter(|it| Python::start(it).is_some()) else {
@@ -179,6 +199,7 @@ fn cycles_of_programs_are_shown_and_not_broken() {
     let mounts = stage.pair(&[]);
     let (plain, suspected) = ("python flock b flock a", "Suspected deadlock of 2");
     let thread = "python flock a flock b 'threading.Thread(target=time.sleep, args=[999], daemon=True).start()'";
+    let orphan = "python flock a flock b 'os.fork() and os._exit(0)' | cat";
     let cases = [
         (["python flock a flock b", plain], "DEADLOCK of 2"),
         (
@@ -186,13 +207,7 @@ fn cycles_of_programs_are_shown_and_not_broken() {
             "DEADLOCK of 2",
         ),
         ([thread, plain], suspected),
-        (
-            [
-                "python flock a flock b 'os.fork() and os._exit(0)' | cat",
-                plain,
-            ],
-            suspected,
-        ),
+        ([orphan, plain], suspected),
         (
             [r#"flock a sh -c "$then" - flock b true"#, plain],
             "DEADLOCK of 3",
@@ -237,6 +252,7 @@ fn cycles_of_programs_are_shown_and_not_broken() {
         ] {
             prints(&stage, view, &[title]);
         }
+        check_typed_cycle(&stage, title);
         stage.sh(&stage.path(""), &format!("kill $(cat go{case}.0)"));
         let [_, other] = jobs.map(|job| job.unwrap().wait().unwrap());
         assert!(other.success(), "{scripts:?}");
@@ -307,11 +323,16 @@ fn files_are_found_by_path_and_number_and_shown_with_their_bytes() {
         cached.contains(&format!("inode {idle:#x}")) && !cached.contains(&format!("{job:#x}")),
         "{cached}"
     );
-    fails(
-        &mut stage.dlm(&["graph", "--resource", &path("none")]),
-        1,
-        "ls -i",
-    );
+    // The path may be the name of a free lock.
+    for (view, says) in [
+        (&["graph", "--resource"][..], "nothing is known"),
+        (&["locks", "--json", "--name"], r#"{"locks": []}"#),
+    ] {
+        let output = stage.dlm(view).arg(path("none")).output().unwrap();
+        assert!(output.status.success(), "{output:?}");
+        assert!(output.stdout.starts_with(says.as_bytes()), "{output:?}");
+        assert!(String::from_utf8_lossy(&output.stderr).contains("ls -i"));
+    }
 
     let script = "until [ -e stop ]; do echo >>one/idle; echo >>other/idle; sleep 0.1; done";
     let mut bouncing = stage.command("sh").args(["-c", script]).spawn().unwrap();

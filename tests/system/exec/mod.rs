@@ -1,5 +1,7 @@
 //! Tests `fs-node exec`, which makes other people's programs nodes, so that their direct I/O follows a policy.
 
+mod programs;
+
 use std::process::{Output, Stdio};
 use std::{env, fs};
 
@@ -142,8 +144,8 @@ async fn asynchronous_io_forks_and_static_programs_fail() {
         )
         .await;
         for (options, says) in [
-            ("--thread --ioengine=libaio", "Bad file descriptor"),
-            ("--thread --ioengine=posixaio", "Bad file descriptor"),
+            ("--thread --ioengine=libaio", "fs-node: io_submit: "),
+            ("--thread --ioengine=posixaio", "fs-node: aio_write64: "),
             ("--ioengine=psync", "a forked child"),
         ] {
             let line = format!("fio --name=a --filename=/glockwork/x --rw=write {options}");
@@ -213,7 +215,11 @@ async fn a_workload_runs_a_program_on_all_nodes_under_each_policy() {
             "--control",
             r#"sh -c 'shift; exec "$@"'"#,
             "--exec",
-            &cross_fio(),
+            // One node joins only after the length of the run.
+            &format!(
+                "[ $GLOCKWORK_NODE = node1 ] || sleep 7; exec {}",
+                cross_fio()
+            ),
         ]);
         dlm.args(["--compare=block,ordered", "--seconds", "6", "--json"])
             .current_dir(servers.dir());
@@ -246,7 +252,7 @@ async fn a_workload_runs_a_program_on_all_nodes_under_each_policy() {
             [["block", "deadlocked"], ["ordered", "finished"]]
         );
         assert!(
-            rows[1].ends_with(&["1", "0"]),
+            rows[1].ends_with(&["1", "0", "0", "0"]),
             "one cycle at most, and no fallback: {table}"
         );
     })

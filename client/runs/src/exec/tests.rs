@@ -69,3 +69,20 @@ fn a_saved_run_has_the_output_that_the_report_leaves_out() {
     assert_eq!(directory::load_exec(&path).unwrap(), Some(run));
     assert_eq!(directory::load_exec(parent.path()).unwrap(), None);
 }
+
+#[test]
+fn nodes_have_a_share_only_if_all_have_reported_their_counts() {
+    let mut run = judged("c", &[(0, 30, Some(0), false); 2]);
+    run.attempts[1].node = "b".into();
+    for (at, share) in [(0, "-"), (1, "0.50")] {
+        let ios = 10 << at;
+        run.attempts[at].output = format!(
+            "fs-node: routes: {ios} direct, 0 bounced, 0 fallback, 7 buffered\n\
+             fs-node: ordered: {ios} direct I/Os, 0 retries, 0 lock cycles (at most 0 in one), 0 fallbacks"
+        );
+        let table = report::exec_comparison(std::slice::from_ref(&run));
+        let row = table.lines().nth(3).unwrap();
+        assert_eq!(row.split_whitespace().nth(4), Some(share), "{table}");
+        assert!(table.contains("preallocate"), "{table}");
+    }
+}

@@ -21,7 +21,8 @@ fn a_report_has_tables_events_and_a_summary() {
         "began 2026-12-01 05:30:00 UTC, ran 30.0 of 30 s, 3 servers, version 0.1.0",
         "5.0 s  cut            node2     cut off from all servers",
         "node2 *",
-        "1 session ended by an injected fault.",
+        "1 session ended, which an injected fault explains.",
+        "No node reported a wrong word",
         "The run was clean.",
     ] {
         assert!(text.contains(wanted), "{wanted}\nis not in\n{text}");
@@ -112,4 +113,17 @@ fn report_lists_the_findings() {
     ] {
         assert!(text.contains(wanted), "{wanted}\nis not in\n{text}");
     }
+}
+
+#[test]
+fn a_node_that_has_read_its_own_writes_does_not_count_as_another() {
+    let mut clean = sample::policies().pop().unwrap();
+    assert!(run(&clean).contains("what others read afterwards"));
+    clean.events.push(Event::of_node(
+        SECOND,
+        EventKind::Note,
+        "node1",
+        Event::READ_OWN_WRITES,
+    ));
+    assert!(run(&clean).contains("what was read back afterwards"));
 }
