@@ -20,6 +20,7 @@ mod peer;
 mod relay;
 mod rights;
 mod silence;
+mod volumes;
 
 pub(crate) use cluster::{ClusterService, LeaseService, LockService};
 pub(crate) use context::{Running, ServiceContext};
@@ -30,3 +31,4 @@ pub(crate) use peer::{FoundingService, PeerService};
 pub(crate) use relay::RelayService;
 pub(crate) use rights::RightsService;
 pub(crate) use silence::SilenceService;
+pub(crate) use volumes::VolumesService;

@@ -18,6 +18,7 @@ use glockwork_proto::holders::HoldersReport;
 use glockwork_proto::link::ToServerFrame;
 use glockwork_proto::loop_cell::{LoopCell, Queues};
 use glockwork_proto::peer::PeerHello;
+use glockwork_proto::wire::VolumeTable;
 use tokio::sync::{Mutex, oneshot};
 
 use super::server_loop::ServerLoop;
@@ -33,6 +34,10 @@ pub(super) enum Command {
     Call {
         asked: Call,
         terms: JoinTerms,
+        answer: oneshot::Sender<CallAnswer>,
+    },
+    Volumes {
+        table: Box<VolumeTable>,
         answer: oneshot::Sender<CallAnswer>,
     },
     Opened {
@@ -212,6 +217,13 @@ impl Handle {
             answer,
         };
         self.send(call).await?;
+        answered.await.map_err(|_| Stopping)
+    }
+
+    /// See [`ServerMachine::propose_volumes`].
+    pub(crate) async fn propose_volumes(&self, table: VolumeTable) -> Result<CallAnswer, Stopping> {
+        let ((answer, answered), table) = (oneshot::channel(), Box::new(table));
+        self.send(Command::Volumes { table, answer }).await?;
         answered.await.map_err(|_| Stopping)
     }
 

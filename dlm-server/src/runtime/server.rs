@@ -20,6 +20,7 @@ use glockwork_proto::wire::lock_server::LockServer;
 use glockwork_proto::wire::peer_server::PeerServer;
 use glockwork_proto::wire::rights_server::RightsServer;
 use glockwork_proto::wire::silence_server::SilenceServer;
+use glockwork_proto::wire::volumes_server::VolumesServer;
 use glockwork_proto::wire::waits_server::WaitsServer;
 use glockwork_proto::{FRAME_BYTES_MAX, PEER_MESSAGE_BYTES_MAX, SERVER_DESCRIPTORS, VersionRange};
 use tokio::net::{TcpListener, TcpStream};
@@ -51,7 +52,7 @@ use crate::replica::{Config, Replica};
 use crate::rpc::{
     ClusterService, FaultService, FoundingService, LeaseService, LinkService, LockService,
     PeerService, RelayService, RightsService, Running, ServiceContext, SilenceService,
-    VOLUMES_NEED_A_FENCE,
+    VOLUMES_NEED_A_FENCE, VolumesService,
 };
 use crate::settings::Settings;
 use crate::settings::durations::SessionLimits;
@@ -343,6 +344,7 @@ async fn router(
         .add_service(lock)
         .add_service(Aside::all(WaitsServer::from_arc(Arc::clone(&inspect))))
         .add_service(Aside::all(InspectServer::from_arc(inspect)))
+        .add_service(VolumesServer::new(VolumesService(Arc::clone(context))))
         .add_service(fault)
         .add_service(peer)
         .add_service(founding)

@@ -330,14 +330,9 @@ impl ServerLoop {
                 terms,
                 answer,
             } => {
-                if self.calls.len() >= CALLS_MAX {
-                    // The client tries another server.
-                    let _ = answer.send(CallAnswer::NotLeader(None));
+                let Some(call) = self.admit(answer) else {
                     return;
-                }
-                self.last_call += 1;
-                let call = CallId(self.last_call);
-                self.calls.insert(call, answer);
+                };
                 let (now, call) = (clock::now(), Input::Call { call, asked });
                 self.machine.step_on_terms(now, call, terms, &mut self.out);
                 self.after_step(now);
@@ -365,6 +360,12 @@ impl ServerLoop {
                 self.machine.hand_over(now, to, &mut self.out);
                 self.after_step(now);
             }
+            Command::Volumes { table, answer } => {
+                if let Some(call) = self.admit(answer) {
+                    self.machine
+                        .propose_volumes(clock::now(), call, *table, &mut self.out);
+                }
+            }
             Command::Look(look) => look(&mut self.machine, clock::now()),
             Command::Order { order, answer } => {
                 self.last_order += 1;
@@ -374,6 +375,17 @@ impl ServerLoop {
             }
             Command::Stop => {}
         }
+    }
+
+    /// Numbers a call, or sends its client to another server if too many wait.
+    fn admit(&mut self, answer: oneshot::Sender<CallAnswer>) -> Option<CallId> {
+        if self.calls.len() >= CALLS_MAX {
+            let _ = answer.send(CallAnswer::NotLeader(None));
+            return None;
+        }
+        self.last_call += 1;
+        self.calls.insert(CallId(self.last_call), answer);
+        Some(CallId(self.last_call))
     }
 
     fn opened(&mut self, stream: StreamId, hello: Hello, outbox: Arc<SessionOutbox>) {

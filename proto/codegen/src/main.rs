@@ -18,7 +18,7 @@ const GENERATED: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../generated");
 const ONLY_WITH_GRPC: &str = r#"#[cfg(feature = "grpc")]"#;
 
 /// The services of a lock server.
-const SERVER: [&str; 10] = [
+const SERVER: [&str; 11] = [
     "lock.proto",
     "link.proto",
     "inspect.proto",
@@ -29,6 +29,7 @@ const SERVER: [&str; 10] = [
     "rights.proto",
     "silence.proto",
     "waits.proto",
+    "volumes.proto",
 ];
 /// The services of a filesystem node.
 const NODE: [&str; 1] = ["node.proto"];
@@ -38,7 +39,7 @@ const FENCE: [&str; 1] = ["fence.proto"];
 const AGENT: [&str; 1] = ["hold.proto"];
 
 /// The types that may grow after their release.
-const GROWING: [&str; 7] = [
+const GROWING: &[&str] = &[
     "WaitsRequest",
     "WaitsReply",
     "WaitCycle",
@@ -46,6 +47,12 @@ const GROWING: [&str; 7] = [
     "Wait",
     "Obstacle",
     "WaitParty",
+    "ListVolumesRequest",
+    "VolumeTable",
+    "VolumeRecord",
+    "ChangeVolumesRequest",
+    "ChangeVolumesReply",
+    "StoredVolumes",
 ];
 
 fn main() -> ExitCode {

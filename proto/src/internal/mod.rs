@@ -5,6 +5,7 @@ pub mod denial;
 pub mod pausable;
 #[cfg(feature = "grpc")]
 pub mod relay;
+pub mod volumes;
 
 /// The name in the gRPC health service that a server reports as not serving while it lacks its lease, or cannot reach
 /// a running server. Its view of the cluster is then stale or partial.

@@ -21,7 +21,7 @@ struct ServiceInfo {
 const LOCK_SERVER: &str = "lock server";
 
 /// All services, in the order of the page.
-const SERVICES: [ServiceInfo; 15] = [
+const SERVICES: [ServiceInfo; 16] = [
     public(
         "Cluster",
         LOCK_SERVER,
@@ -41,6 +41,7 @@ const SERVICES: [ServiceInfo; 15] = [
         LOCK_SERVER,
         "people and programs that ask who waits for whom",
     ),
+    public("Volumes", LOCK_SERVER, "`fs-node add` and its mounts"),
     public(
         "Rights",
         LOCK_SERVER,

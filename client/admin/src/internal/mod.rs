@@ -3,5 +3,6 @@
 #[cfg(feature = "clap")]
 pub mod help;
 pub mod signals;
+pub mod volumes;
 
 pub use glockwork_views::internal::*;

@@ -5,7 +5,7 @@
 use dlm_core::LogIndex;
 use dlm_core::call::CallAnswer;
 use dlm_core::cluster::{ClusterState, Reply};
-use glockwork_proto::internal::pausable;
+use glockwork_proto::internal::{pausable, volumes};
 
 use super::ServerMachine;
 use super::message::{Notice, Output, PeerMessage};
@@ -43,7 +43,8 @@ impl ServerMachine {
                     members, context, ..
                 } => self.members_changed(&members, context, out),
                 Action::SnapshotWanted { index } => {
-                    let bytes = glockwork_proto::render::snapshot(&self.state);
+                    let mut bytes = glockwork_proto::render::snapshot(&self.state);
+                    volumes::save(self.volumes.clone(), &mut bytes);
                     self.events.push_back(Event::SnapshotMade { index, bytes });
                 }
                 Action::MessageRefused { from, why } => {
@@ -67,6 +68,7 @@ impl ServerMachine {
         let reply = self
             .state
             .apply_entry(index, command, lease_us, &mut effects);
+        let reply = self.apply_volumes(bytes).unwrap_or(reply);
         if let Reply::Joined {
             session, joined, ..
         } = reply
@@ -96,6 +98,7 @@ impl ServerMachine {
             glockwork_proto::convert::snapshot(bytes)
                 .unwrap_or_else(|why| panic!("the snapshot of entry {}: {why}", index.0))
         };
+        self.volumes = volumes::load(bytes).unwrap_or_default();
         if was_behind {
             out.push(Output::Log(Notice::Restored { index }));
         }

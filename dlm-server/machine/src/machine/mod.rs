@@ -34,6 +34,7 @@
 //! | `proposals.rs` | this server's proposals to the leader |
 //! | `coordinator.rs`, `leading.rs`, `ages.rs`, `fence_rule.rs` | the leader's duties: leases, fences, moves |
 //! | `membership.rs` | adding and removing servers |
+//! | `volumes.rs` | the records of the hosts' volumes |
 //! | `operator.rs` | ending a deadlocked wait, purging orphans |
 //! | `pace.rs` | when the next tick is due |
 //! | `status.rs`, `trouble.rs` | read-only access |
@@ -68,6 +69,7 @@ mod streams;
 #[cfg(test)]
 mod tests;
 mod trouble;
+mod volumes;
 mod waiting;
 
 pub use ages::SessionAge;
@@ -99,6 +101,7 @@ use dlm_core::call::CallId;
 use dlm_core::cluster::{ClusterState, LeaseSettings, ReplayOrder};
 use dlm_core::recovery::{MasterOutputs, SlotMaster};
 use dlm_core::{Incarnation, LogIndex, ServerId, SessionId, Tick};
+use glockwork_proto::wire::VolumeTable;
 
 use crate::history::LockHistory;
 use crate::replica::{Action, Context, Event, Replica};
@@ -131,6 +134,7 @@ pub struct ServerMachine {
     lease_settings: LeaseSettings,
     /// What the `Join` of the current step asks for.
     terms: JoinTerms,
+    volumes: VolumeTable,
     silence_us_max: u64,
     reach: Reach,
     needs: Needs,
@@ -202,6 +206,7 @@ impl ServerMachine {
             nonce: config.nonce,
             lease_settings: LeaseSettings::of(&config.timing),
             terms: JoinTerms::default(),
+            volumes: VolumeTable::default(),
             silence_us_max: SILENCE_US_MAX_DEFAULT,
             reach: Reach::default(),
             needs: Needs::default(),
