@@ -114,9 +114,29 @@ stop_writer() {
     on "$1" 'systemctl stop logger'
 }
 
-rolling() {
+rolling() { rolling_from c9c9d6fb 0.1.1; }
+
+copies() {
+    local host
+    # The tilde sorts it before any build of today.
+    rolling_from 471ada41 0.1.2~released
+    step "the disk goes back to a copy from before the upgrade"
+    for host in one two three; do on $host "systemctl stop $mount_unit"; done
+    cp --sparse=always "$work/spare" "$work/disk"
+    reboot two
+    await two "journalctl --boot --unit $mount_unit | grep 'is an old copy'"
+    refused one 'add --replace' 'fs-node add /dev/mapper/shared /srv/data'
+    on one 'fs-node add --replace /dev/mapper/shared /srv/data; [ ! -e /srv/data/log-one ]'
+    on three "systemctl start $mount_unit"
+    share one two three
+}
+
+rolling_from() {
     local host line
-    install_old_packages
+    on one 'rm -f /srv/data/log-*'
+    for host in one two three; do on $host 'rm -f /root/synced'; done
+    install_old_packages "$@"
+    cp --sparse=always "$work/disk" "$work/spare"
     on one 'dlm cluster init; fs-node add --fence manual /dev/mapper/shared /srv/data'
     for host in two three; do join_through one $host; on $host 'fs-node add /dev/mapper/shared /srv/data'; done
     add_two_volumes two

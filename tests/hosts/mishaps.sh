@@ -334,15 +334,16 @@ install='apt install -o Dpkg::Options::=--force-confold --allow-downgrades'
 # Ends the cluster, and gives all hosts the packages of the last release.
 install_old_packages() {
     local host old
-    old=$("$top/tests/upgrade/build" c9c9d6fb)
-    DPKG_DEB_COMPRESSOR_TYPE=none "$old/deploy/packages" --from "$old/bin" --version 0.1.1 "$work/packages/old"
+    old=$("$top/tests/upgrade/build" "$1")
+    rm -rf "$work/packages/old"
+    DPKG_DEB_COMPRESSOR_TYPE=none "$old/deploy/packages" --from "$old/bin" --version "$2" "$work/packages/old"
     end_cluster
     for host in one two three; do on $host "$install ./old/glockwork-*.deb" >/dev/null 2>&1; done
 }
 
 upgrade() {
     local host
-    install_old_packages
+    install_old_packages c9c9d6fb 0.1.1
     fenced_cluster
     on one "systemctl stop $mount_unit"
     hold_lock

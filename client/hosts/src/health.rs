@@ -1,7 +1,7 @@
 //! Judges a cluster of hosts for `dlm status`: compares what the roster expects with what the lock servers see, and
 //! gives each problem its next step.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 use anyhow::Result;
 use dlm_admin::inspect::{Blocked, ClusterServer, ClusterSession, ClusterStatus, Guard, Overview};
@@ -189,7 +189,7 @@ pub fn judge(store: &Store, servers: &Servers, seen: Option<Seen<'_>>) -> Option
             }
         }
     }
-    health.judge_records(&roster);
+    health.judge_names(&roster);
     Some(health)
 }
 
@@ -348,33 +348,8 @@ impl Health {
         }
     }
 
-    /// Finds what the commands refuse, but an earlier version, a snapshot or an editor can leave.
-    fn judge_records(&mut self, roster: &Roster) {
-        let mut volumes_on = BTreeMap::<_, BTreeSet<_>>::new();
-        let mut fences_of = BTreeMap::<_, BTreeSet<_>>::new();
-        for (_, directory, Mount { volume, .. }) in roster.mounts() {
-            volumes_on.entry(directory).or_default().insert(volume.id());
-            fences_of
-                .entry(volume.id())
-                .or_default()
-                .insert(volume.is_fenced);
-        }
-        let again = "run fs-node remove and fs-node add on the hosts that are wrong";
-        for (directory, _) in volumes_on
-            .into_iter()
-            .filter(|(_, volumes)| volumes.len() > 1)
-        {
-            self.add(
-                format!("the hosts have different volumes on {directory}"),
-                again,
-            );
-        }
-        for ((uuid, _), _) in fences_of.into_iter().filter(|(_, fences)| fences.len() > 1) {
-            self.add(
-                format!("the hosts have different fences for the volume {uuid}"),
-                again,
-            );
-        }
+    /// Finds hosts that have taken the name of another.
+    fn judge_names(&mut self, roster: &Roster) {
         for host in roster.hosts.values() {
             let hostname = host
                 .machine

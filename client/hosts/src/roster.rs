@@ -74,7 +74,7 @@ pub(crate) struct Admission {
     pub(crate) seal: Vec<u8>,
 }
 
-/// What all hosts of a volume agree on.
+/// A volume as one host has last seen it.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub(crate) struct Volume {
     pub(crate) uuid: String,
@@ -101,7 +101,7 @@ pub(crate) struct Mount {
     pub(crate) disk: Option<String>,
     /// The name of its session, if its options give one.
     pub(crate) node_name: Option<String>,
-    /// False until `fs-node add` has told the other hosts, and has written the settings.
+    /// Always true. Hosts of 0.1.2 need the field.
     pub(crate) is_set_up: bool,
 }
 
@@ -197,7 +197,7 @@ impl Roster {
         joined.or_else(|| renamed.next().filter(|_| renamed.next().is_none()))
     }
 
-    /// Lists the mounts of all hosts, each with its directory. The cluster knows a volume while a host has it.
+    /// Lists the mounts of all hosts, each with its directory.
     pub(crate) fn mounts(&self) -> impl Iterator<Item = (&Host, &str, &Mount)> {
         let hosts = self.hosts.values();
         hosts.flat_map(|host| {
@@ -205,17 +205,6 @@ impl Roster {
                 .iter()
                 .map(move |(at, mount)| (host, &**at, mount))
         })
-    }
-
-    /// Lists the mounts on a directory. That of an interrupted command counts only if there is no other.
-    pub(crate) fn mounts_on(&self, directory: &str) -> Vec<(&Host, &Mount)> {
-        let hosts = self.hosts.values();
-        let mut all =
-            Vec::from_iter(hosts.filter_map(|host| Some((host, host.mounts.get(directory)?))));
-        if all.iter().any(|(_, mount)| mount.is_set_up) {
-            all.retain(|(_, mount)| mount.is_set_up);
-        }
-        all
     }
 
     /// Returns the directory on which most hosts have the volume.

@@ -8,10 +8,12 @@ use std::{env, process};
 
 use glockwork_hosts::volumes::{Fence, Wanted};
 
-use crate::site::{Command, NAMES, Outcome, Site, Surgery, eventually};
+use crate::site::{Command, NAMES, Outcome, Site, Surgery, eventually, unit_of};
 
 /// What the product keeps on a system disk.
 const STATE: &str = "etc/glockwork etc/systemd/system var/lib/glockwork var/lib/glockwork-sessions";
+
+const HIDE_IDS: &str = "for disk in /dev/mapper/*; do mount -t tmpfs none /sys/dev/block/$(stat -c %Hr:%Lr $disk)/loop; done";
 
 pub(crate) struct Containers {
     start: String,
@@ -30,6 +32,9 @@ fn docker(arguments: &[&str]) -> Outcome {
     }
 }
 
+/// How many containers `tests/hosts/run` makes.
+const MACHINES: usize = 4;
+
 impl Containers {
     pub(crate) fn given() -> Option<Self> {
         let site = Self {
@@ -41,6 +46,13 @@ impl Containers {
             &format!("tar -C / --ignore-failed-read -cf /site/new.tar {STATE}"),
         )
         .unwrap();
+        for machine in (0..MACHINES).filter(|&it| !site.has_ids(it)) {
+            site.shell(
+                machine,
+                &format!("echo '{HIDE_IDS}' >>/etc/at-boot; {HIDE_IDS}"),
+            )
+            .unwrap();
+        }
         Some(site)
     }
 
@@ -84,11 +96,13 @@ impl Site for Containers {
                 device,
                 directory,
                 fence,
+                replaces,
                 ..
             }) => {
                 format!(
-                    "fs-node add --create -j 4 --fence {:?} {device} {directory}",
-                    fence.unwrap()
+                    "fs-node add --create -j 4 --fence {:?} {} {device} {directory}",
+                    fence.unwrap(),
+                    if *replaces { "--replace" } else { "" }
                 )
             }
             Command::RemoveVolume(directory) => format!("fs-node remove {directory}"),
@@ -134,8 +148,11 @@ impl Site for Containers {
             Surgery::WipeServer => "rm -rf var/lib/glockwork".into(),
             // The engine makes the hostname and /dev anew at each boot.
             Surgery::Rename(name) => format!("echo 'echo {name} >/etc/hostname' >>/etc/at-boot"),
-            Surgery::SwapDisks => {
-                "echo '(cd /dev/mapper; mv a c; mv b a; mv c b)' >>/etc/at-boot".into()
+            Surgery::SwapDisks(one, other) => format!(
+                "echo '(cd /dev/mapper; mv {one} c; mv {other} {one}; mv c {other})' >>/etc/at-boot"
+            ),
+            Surgery::Detach(name) => {
+                format!("echo 'mkdir /dev/late; mv /dev/mapper/{name} /dev/late' >>/etc/at-boot")
             }
         };
         let path = self.folder.join(format!("{}.sh", NAMES[machine]));
@@ -182,16 +199,59 @@ impl Site for Containers {
     fn disk_on(&self, machine: usize, directory: &str) -> Option<String> {
         let line = format!(
             "device=$(grep ' {directory} fuse.glockwork' /proc/mounts | tail -n 1 | cut -d' ' -f1)
-            cat /sys/dev/block/$(stat -Lc %Hr:%Lr $device)/loop/backing_file"
+            stat -Lc %Hr:%Lr $device"
         );
-        Some(
-            self.shell(machine, &line)
-                .ok()?
-                .trim()
-                .rsplit('/')
-                .next()?
-                .into(),
+        let number = self.shell(machine, &line).ok()?;
+        let file = fs::read_to_string(format!(
+            "/sys/dev/block/{}/loop/backing_file",
+            number.trim()
+        ));
+        Some(file.unwrap().trim().rsplit('/').next()?.into())
+    }
+
+    fn has_ids(&self, machine: usize) -> bool {
+        machine.is_multiple_of(2)
+    }
+
+    fn attach(&self, machine: usize, name: &str) {
+        self.shell(
+            machine,
+            &format!("sed -i /late/d /etc/at-boot; mv /dev/late/{name} /dev/mapper"),
         )
+        .unwrap();
+    }
+
+    fn copy_disk(&self, from: &str, to: &str) {
+        let mut copy = process::Command::new("cp");
+        copy.args(["--sparse=always", from, to])
+            .current_dir(self.folder.join(".."));
+        assert!(copy.status().unwrap().success());
+    }
+
+    fn set_mounted(&self, machine: usize, directory: &str, is_mounted: bool) {
+        let verb = if is_mounted {
+            "start --no-block"
+        } else {
+            "stop"
+        };
+        self.shell(machine, &format!("systemctl {verb} {}", unit_of(directory)))
+            .unwrap();
+    }
+
+    fn write_word(&self, machine: usize, directory: &str, word: &str) {
+        self.shell(
+            machine,
+            &format!("cd {directory}; printf {word} >word; sync word ."),
+        )
+        .unwrap();
+    }
+
+    fn word(&self, machine: usize, directory: &str) -> String {
+        self.shell(
+            machine,
+            &format!("cd {directory}; [ ! -e word ] || cat word"),
+        )
+        .unwrap()
     }
 
     fn read(&self, machine: usize, path: &str) -> Option<String> {

@@ -34,6 +34,30 @@ fn has_its_volume(site: &Threads, machine: usize, disk: &str) {
     assert_eq!(found().unwrap(), disk);
 }
 
+/// Checks that the mount of /srv/a does not start, for this reason.
+fn waits(site: &Threads, machine: usize, why: &str) {
+    until(why, || site.computers[machine].state().said.contains(why));
+    assert_eq!(site.disk_on(machine, "/srv/a"), None);
+}
+
+fn replacement(site: &Threads, disk: &str) -> Command {
+    Command::Add(Wanted {
+        replaces: true,
+        ..site.wanted(disk, "/srv/a")
+    })
+}
+
+/// Makes three hosts, of which the first two have the volume. The second is off, and the first has stopped its mount.
+fn with_an_absent_host() -> Threads {
+    let site = Threads::new(3);
+    for machine in [0, 1] {
+        add(&site, machine, "a");
+        site.set_mounted(machine, "/srv/a", false);
+    }
+    site.cut_power(1);
+    site
+}
+
 fn servers(status: &serde_json::Value) -> BTreeSet<u64> {
     status["hosts"]
         .as_array()
@@ -52,7 +76,7 @@ fn volumes_keep_their_directories_if_devices_exchange_names_also_after_an_upgrad
     // 0.1.1 has left no record, and the package's upgrade makes it.
     fs::remove_file(computer.place("etc/glockwork/volumes/srv-a.json")).unwrap();
     volumes::record_mounted(&computer.store(), &Files).unwrap();
-    site.reboot_with(0, &Surgery::SwapDisks);
+    site.reboot_with(0, &Surgery::SwapDisks("a", "b"));
     has_its_volume(&site, 0, "a");
     has_its_volume(&site, 0, "b");
     site.refuses(
@@ -68,25 +92,15 @@ fn volumes_keep_their_directories_if_devices_exchange_names_also_after_an_upgrad
         &[0],
     );
 
-    let waits_for = || {
-        volumes::prepare(&computer.store(), &Files, "srv-a")
-            .unwrap()
-            .unwrap_err()
-            .0
-    };
-    fs::copy(
-        computer.place("dev/mapper/b"),
-        computer.place("dev/mapper/local"),
-    )
-    .unwrap();
-    assert!(waits_for().contains("detach the copy"));
     fs::copy(
         computer.place("dev/mapper/a"),
         computer.place("dev/mapper/local"),
     )
     .unwrap();
     site.edit(0, MOUNT, |text| text.replace("mapper/a", "mapper/local"));
-    assert!(waits_for().contains("correct VOLUME"));
+    site.set_mounted(0, "/srv/a", false);
+    site.set_mounted(0, "/srv/a", true);
+    waits(&site, 0, "correct VOLUME");
 }
 
 #[test]
@@ -336,4 +350,74 @@ fn a_host_takes_no_more_volumes_than_its_limit() {
         "256 volumes",
         &[0],
     );
+}
+
+#[test]
+fn a_host_that_was_off_during_a_move_refuses_the_old_disk_and_finds_the_new_one() {
+    let site = with_an_absent_host();
+    site.copy_disk("a", "spare");
+    site.must(0, &Command::Add(site.wanted("spare", "/srv/a")));
+    site.set_mounted(0, "/srv/a", false);
+    site.operate(1, &Surgery::Detach("spare"));
+    site.power_on(1);
+    waits(&site, 1, "is an old copy");
+    site.attach(1, "spare");
+    until("the host follows", || {
+        site.disk_on(1, "/srv/a").is_some_and(|it| it == "spare")
+    });
+}
+
+#[test]
+fn an_old_copy_with_the_disks_own_name_and_id_is_taken_only_on_command() {
+    let site = with_an_absent_host();
+    site.copy_disk("a", "spare");
+    add(&site, 0, "a");
+    site.refuses(
+        2,
+        &replacement(&site, "spare"),
+        "is mounted on one",
+        &[0, 2],
+    );
+    site.set_mounted(0, "/srv/a", false);
+    site.copy_disk("spare", "a");
+    site.power_on(1);
+    waits(&site, 1, "fs-node add --replace");
+    site.must(0, &replacement(&site, "a"));
+    has_its_volume(&site, 1, "a");
+}
+
+#[test]
+fn add_does_not_claim_another_disk_than_the_mounted_one() {
+    let site = Threads::new(1);
+    add(&site, 0, "a");
+    site.copy_disk("a", "spare");
+    for command in [
+        Command::Add(site.wanted("spare", "/srv/a")),
+        replacement(&site, "spare"),
+    ] {
+        site.refuses(0, &command, "is mounted from /dev/mapper/a", &[0]);
+    }
+    assert!(!site.must(0, &Command::Status).contains("spare"));
+}
+
+#[test]
+fn a_volume_is_made_anew_while_a_host_is_off() {
+    let site = with_an_absent_host();
+    site.must(0, &Command::RemoveVolume("/srv/a".into()));
+    fs::write(site.computers[0].place("dev/mapper/a"), "another").unwrap();
+    site.refuses(
+        0,
+        &Command::Add(site.wanted("a", "/srv/a")),
+        "--replace",
+        &[0],
+    );
+    site.must(0, &replacement(&site, "a"));
+    site.power_on(1);
+    site.settles(1, 3, 2);
+
+    // A directory that no host uses is free.
+    for machine in [0, 1] {
+        site.must(machine, &Command::RemoveVolume("/srv/a".into()));
+    }
+    site.must(2, &Command::Add(site.wanted("b", "/srv/a")));
 }

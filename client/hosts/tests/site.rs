@@ -38,11 +38,20 @@ pub(crate) enum Surgery {
     Wipe,
     WipeServer,
     Rename(String),
-    /// Exchanges the names of the two shared disks.
-    SwapDisks,
+    /// Exchanges two names of shared disks.
+    SwapDisks(&'static str, &'static str),
+    /// Takes the disk with this name away, until [`Site::attach`].
+    Detach(&'static str),
 }
 
 pub(crate) type Outcome = Result<String, String>;
+
+pub(crate) fn unit_of(directory: &str) -> String {
+    format!(
+        "glockwork-mount@{}.service",
+        directory[1..].replace('/', "-")
+    )
+}
 
 pub(crate) trait Site: Sync {
     /// Runs a command, and interrupts it at a point that the number chooses.
@@ -55,6 +64,16 @@ pub(crate) trait Site: Sync {
     fn holding(&self, machine: usize, during: &mut dyn FnMut()) -> bool;
     /// Names the disk whose files the directory shows.
     fn disk_on(&self, machine: usize, directory: &str) -> Option<String>;
+    /// Returns whether the machine sees the disks' ids.
+    fn has_ids(&self, machine: usize) -> bool;
+    fn attach(&self, machine: usize, name: &str);
+    /// Copies a shared disk that is not mounted.
+    fn copy_disk(&self, from: &str, to: &str);
+    /// Stops the mount of a directory, or begins to start it.
+    fn set_mounted(&self, machine: usize, directory: &str, is_mounted: bool);
+    /// Replaces the one word on a mounted volume, and syncs it.
+    fn write_word(&self, machine: usize, directory: &str, word: &str);
+    fn word(&self, machine: usize, directory: &str) -> String;
     fn read(&self, machine: usize, path: &str) -> Option<String>;
     /// Describes the machine's settings, units, mounts and local disk.
     fn state(&self, machine: usize) -> String;
@@ -108,6 +127,7 @@ pub(crate) trait Site: Sync {
             create: Some(4),
             fence: Some(self.fence()),
             options: Vec::new(),
+            replaces: false,
         }
     }
 

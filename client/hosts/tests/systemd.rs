@@ -1,5 +1,5 @@
 //! A machine within the test's process. Its units are threads with the real host's service and the real lock server. A
-//! disk is a file with a UUID, and a mount is only its session.
+//! disk is a file with a UUID, a generation and a word. A mount is its session, and the real check of its disk.
 
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
@@ -14,7 +14,7 @@ use dlm_admin::nodes::announce_mount;
 use dlm_locks::{Client, ConnectOptions, DEFAULT_PORT};
 use dlm_server::embedded::Server;
 use dlm_server::settings::{Environment, Flags, Settings};
-use glockwork_hosts::volumes::{self, Label, Storage};
+use glockwork_hosts::volumes::{self, Candidate, Generations, Label, Storage};
 use glockwork_hosts::{Machine, PORT, Store, System, service};
 use tokio::sync::oneshot;
 use tokio::time::{sleep, timeout};
@@ -198,7 +198,8 @@ impl Computer {
     }
 
     async fn mount(&self, unit: &str, instance: &str) -> Result<()> {
-        let prepared = volumes::prepare(&self.store(), &Files, instance)?;
+        let servers = self.store().servers()?;
+        let prepared = volumes::prepare(&self.store(), Some(&servers), &Files, instance).await?;
         ensure!(prepared.is_ok(), "{prepared:?}");
         let text =
             fs::read_to_string(self.place(&format!("run/glockwork-mounts/{instance}.conf")))?;
@@ -209,18 +210,31 @@ impl Computer {
         };
         let (device, directory) = (self.place(value("VOLUME=")?), value("DIRECTORY=")?);
         let options = ConnectOptions {
-            servers: self.store().servers()?,
+            servers: servers.clone(),
             name: value("--name=")?.into(),
         };
-        let (client, lockspace) = (
-            Client::connect(options).await?,
-            Files.label(&device)?.lockspace,
-        );
+        let (Label { uuid, lockspace }, disk) =
+            (Files.label(&device)?, Arc::new(Disk(device.clone())));
+        let mut candidate = Candidate {
+            uuid,
+            lockspace: lockspace.clone(),
+            device: value("VOLUME=")?.into(),
+            directory: directory.into(),
+            is_fenced: text.contains("--fenced"),
+            claim: value("--recorded=")?.parse().ok(),
+        };
+        let reader = Arc::clone(&disk);
+        candidate.check(&servers, move |id| reader.read(id)).await?;
+        let client = Client::connect(options).await?;
         SESSION.set(Some(client.clone()));
         let _held = (
             client.lockspace(&lockspace).await?,
             announce_mount(&client, &lockspace, directory, None).await?,
         );
+        if let Err(error) = candidate.raise(&servers, disk).await {
+            client.close().await;
+            return Err(error.into());
+        }
         self.state()
             .mounts
             .entry(self.place(directory))
@@ -321,16 +335,58 @@ impl System for Computer {
     }
 }
 
+pub(crate) struct Disk(pub(crate) PathBuf);
+
+impl Disk {
+    /// Reads or changes the UUID, the record's id, the generation and the word.
+    pub(crate) fn with<T>(&self, work: impl FnOnce(&mut [String; 4]) -> T) -> io::Result<T> {
+        static ATOMIC: Mutex<()> = Mutex::new(());
+        let (_only, text) = (ATOMIC.lock(), fs::read_to_string(&self.0)?);
+        let before = std::array::from_fn(|at| text.lines().nth(at).unwrap_or_default().to_owned());
+        let mut lines = before.clone();
+        let result = work(&mut lines);
+        if lines != before {
+            fs::write(&self.0, lines.join("\n"))?;
+        }
+        Ok(result)
+    }
+}
+
+fn generation_in([_, own, generation, _]: &[String; 4], id: u64) -> u64 {
+    if *own == id.to_string() {
+        generation.parse().unwrap()
+    } else {
+        0
+    }
+}
+
+impl Generations for Disk {
+    fn read(&self, id: u64) -> io::Result<u64> {
+        self.with(|lines| generation_in(lines, id))
+    }
+
+    fn write(&self, id: u64, generation: u64) -> io::Result<()> {
+        self.with(|lines| {
+            [lines[1], lines[2]] =
+                [id, generation.max(generation_in(lines, id))].map(|it| it.to_string())
+        })
+    }
+}
+
 pub(crate) struct Files;
 
 impl Storage for Files {
     fn label(&self, device: &Path) -> Result<Label> {
-        let uuid = fs::read_to_string(device)?;
+        let uuid = Disk(device.into()).with(|[uuid, ..]| uuid.clone())?;
         ensure!(!uuid.is_empty(), "no volume");
         Ok(Label {
             lockspace: uuid.clone(),
             uuid,
         })
+    }
+
+    fn generation(&self, device: &Path, id: u64) -> Result<u64> {
+        Ok(Disk(device.into()).read(id)?)
     }
 
     fn create(&self, device: &Path, _: usize, _: &Client) -> Result<()> {

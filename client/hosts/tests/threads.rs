@@ -18,15 +18,15 @@ use glockwork_testing::net::free_address;
 use tempfile::TempDir;
 use tokio::time::{sleep, timeout};
 
-use crate::site::{Command, NAMES, Outcome, Site, Surgery};
-use crate::systemd::{CALLS_LEFT, Computer, Files, run_program};
+use crate::site::{Command, NAMES, Outcome, Site, Surgery, unit_of};
+use crate::systemd::{CALLS_LEFT, Computer, Disk, Files, run_program};
 
 type Tree = BTreeMap<PathBuf, Vec<u8>>;
 
 pub(crate) struct Threads {
     pub(crate) computers: Vec<Arc<Computer>>,
     snapshots: Mutex<BTreeMap<usize, Tree>>,
-    _directory: TempDir,
+    directory: TempDir,
 }
 
 pub(crate) fn new_address() -> String {
@@ -43,6 +43,7 @@ impl Threads {
             for (disk, folder) in [
                 ("a", directory.path()),
                 ("b", directory.path()),
+                ("spare", directory.path()),
                 ("local", &computer.root),
             ] {
                 fs::write(folder.join(disk), "").unwrap();
@@ -58,7 +59,7 @@ impl Threads {
         let site = Self {
             computers: computers.into(),
             snapshots: Mutex::default(),
-            _directory: directory,
+            directory,
         };
         for (machine, name) in NAMES[..hosts].iter().enumerate() {
             site.must(
@@ -71,6 +72,11 @@ impl Threads {
             );
         }
         site
+    }
+
+    fn mounted(&self, machine: usize, directory: &str) -> Disk {
+        let computer = &self.computers[machine];
+        Disk(computer.mounted_on(&computer.place(directory)).unwrap())
     }
 
     pub(crate) fn edit(&self, machine: usize, path: &str, change: impl FnOnce(String) -> String) {
@@ -216,9 +222,14 @@ impl Site for Threads {
                     .unwrap();
                 }
             }
-            Surgery::SwapDisks => {
+            Surgery::Detach(name) => fs::rename(
+                computer.place("dev/mapper").join(name),
+                computer.place("late"),
+            )
+            .unwrap(),
+            Surgery::SwapDisks(one, other) => {
                 let folder = computer.place("dev/mapper");
-                for (old, new) in [("a", "c"), ("b", "a"), ("c", "b")] {
+                for (old, new) in [(*one, "c"), (other, one), ("c", other)] {
                     fs::rename(folder.join(old), folder.join(new)).unwrap();
                 }
             }
@@ -248,6 +259,46 @@ impl Site for Threads {
             .canonicalize()
             .unwrap();
         Some(disk.file_name()?.to_str()?.into())
+    }
+
+    fn has_ids(&self, _: usize) -> bool {
+        true
+    }
+
+    fn attach(&self, machine: usize, name: &str) {
+        let computer = &self.computers[machine];
+        fs::rename(
+            computer.place("late"),
+            computer.place("dev/mapper").join(name),
+        )
+        .unwrap();
+    }
+
+    fn copy_disk(&self, from: &str, to: &str) {
+        fs::copy(
+            self.directory.path().join(from),
+            self.directory.path().join(to),
+        )
+        .unwrap();
+    }
+
+    fn set_mounted(&self, machine: usize, directory: &str, is_mounted: bool) {
+        let verb = if is_mounted { "start" } else { "stop" };
+        self.computers[machine]
+            .systemctl(&[verb, &unit_of(directory)])
+            .unwrap();
+    }
+
+    fn write_word(&self, machine: usize, directory: &str, word: &str) {
+        self.mounted(machine, directory)
+            .with(|lines| lines[3] = word.into())
+            .unwrap();
+    }
+
+    fn word(&self, machine: usize, directory: &str) -> String {
+        self.mounted(machine, directory)
+            .with(|lines| lines[3].clone())
+            .unwrap()
     }
 
     fn read(&self, machine: usize, path: &str) -> Option<String> {

@@ -1,6 +1,7 @@
 //! An operator's random walk over four machines. The operator cures each mishap as the manual says. Both before and
 //! after the cure, no lock has two holders and each directory has its own volume or none. After each step, all hosts
-//! are in one healthy cluster. The seed chooses the steps, but not their timing.
+//! are in one healthy cluster, and each mounted directory has the last synced write, or that of a restored backup. The
+//! seed chooses the steps, but not their timing.
 
 use std::collections::BTreeSet;
 use std::env;
@@ -12,11 +13,14 @@ use rand::seq::{IndexedRandom, IteratorRandom, SliceRandom};
 use rand::{Rng, SeedableRng};
 
 use crate::containers::Containers;
-use crate::site::{Command, NAMES, Site, Surgery, until};
+use crate::site::{Command, NAMES, Site, Surgery, eventually, until};
 use crate::threads::Threads;
 
 const MACHINES: [usize; 4] = [0, 1, 2, 3];
-const VOLUMES: [(&str, &str); 2] = [("a", "/srv/a"), ("b", "/srv/b")];
+const VOLUMES: [&str; 2] = ["/srv/a", "/srv/b"];
+const DISKS: [&str; 3] = ["a", "b", "spare"];
+/// The place in [`Walk::disks`] of the one that has no volume, or a copy.
+const SPARE: usize = 2;
 const AUTHORITIES: &str = "/etc/glockwork/cluster/authorities.pem";
 
 /// What the operator believes of a machine.
@@ -26,7 +30,8 @@ struct Machine {
     /// For a host, its name in the cluster and the command with which it has joined.
     joined: Option<(String, Command)>,
     volumes: BTreeSet<usize>,
-    has_swapped_disks: bool,
+    /// Its names for [`DISKS`].
+    names: [&'static str; 3],
     has_snapshot: bool,
 }
 
@@ -34,13 +39,17 @@ struct Walk<'a> {
     site: &'a dyn Site,
     random: StdRng,
     machines: [Machine; 4],
+    /// Each volume's disk.
+    disks: [usize; 3],
+    /// What each volume must hold.
+    words: [String; 2],
 }
 
 /// A step returns `None` if it is not possible now.
 type Step<'a> = fn(&mut Walk<'a>) -> Option<()>;
 
 impl<'a> Walk<'a> {
-    const STEPS: [(&'static str, Step<'a>); 14] = [
+    const STEPS: [(&'static str, Step<'a>); 17] = [
         ("join", Self::join),
         ("join", Self::join),
         ("join", Self::join),
@@ -55,17 +64,23 @@ impl<'a> Walk<'a> {
         ("wipe", Self::wipe),
         ("restore", Self::restore),
         ("cut the power", Self::cut_power),
+        ("move a volume", Self::move_volume),
+        ("restore a volume", Self::restore_volume),
+        ("delay a disk", Self::delay_disk),
     ];
 
     fn run(site: &'a dyn Site, seed: u64, steps: usize) {
         let machines = MACHINES.map(|one| Machine {
             hostname: NAMES[one].into(),
+            names: DISKS,
             ..Machine::default()
         });
         let mut walk = Self {
             site,
             random: StdRng::seed_from_u64(seed),
             machines,
+            disks: [0, 1, 2],
+            words: Default::default(),
         };
         walk.carry_out(&[(0, Command::Init)]);
         walk.machines[0].joined = Some((NAMES[0].into(), Command::Init));
@@ -90,14 +105,27 @@ impl<'a> Walk<'a> {
             for &host in &hosts {
                 site.settles(host, hosts.len(), mounts);
                 assert_eq!(walk.cluster_of(host), cluster);
-                for &volume in &walk.machines[host].volumes {
-                    until("the volume is mounted", || {
-                        site.disk_on(host, VOLUMES[volume].1).is_some()
-                    });
+                for volume in walk.machines[host].volumes.clone() {
+                    walk.check_and_write(host, volume);
                 }
             }
             walk.check_safety(hosts[0]);
         }
+    }
+
+    fn check_and_write(&mut self, host: usize, volume: usize) {
+        let (site, directory) = (self.site, VOLUMES[volume]);
+        until("the volume is mounted", || {
+            site.disk_on(host, directory).is_some()
+        });
+        assert_eq!(
+            site.word(host, directory),
+            self.words[volume],
+            "{directory} on {}",
+            NAMES[host]
+        );
+        self.words[volume] = self.random.random::<u32>().to_string();
+        site.write_word(host, directory, &self.words[volume]);
     }
 
     fn cluster_of(&self, host: usize) -> String {
@@ -130,7 +158,7 @@ impl<'a> Walk<'a> {
             "a lock has two holders: {outcomes:?}"
         );
         for machine in MACHINES {
-            for (disk, directory) in VOLUMES {
+            for (disk, directory) in self.disks.map(|it| DISKS[it]).into_iter().zip(VOLUMES) {
                 let found = self.site.disk_on(machine, directory);
                 assert!(
                     found.as_ref().is_none_or(|found| found == disk),
@@ -210,7 +238,7 @@ impl<'a> Walk<'a> {
         });
         assert_eq!(self.site.read(host, AUTHORITIES), None);
         assert_eq!(
-            VOLUMES.map(|(_, directory)| self.site.disk_on(host, directory)),
+            VOLUMES.map(|directory| self.site.disk_on(host, directory)),
             [None, None]
         );
         let machine = &mut self.machines[host];
@@ -236,8 +264,8 @@ impl<'a> Walk<'a> {
     }
 
     fn wanted(&self, host: usize, volume: usize) -> Wanted {
-        let disk = VOLUMES[volume ^ usize::from(self.machines[host].has_swapped_disks)].0;
-        self.site.wanted(disk, VOLUMES[volume].1)
+        let disk = self.machines[host].names[self.disks[volume]];
+        self.site.wanted(disk, VOLUMES[volume])
     }
 
     fn add(&mut self) -> Option<()> {
@@ -273,7 +301,7 @@ impl<'a> Walk<'a> {
     fn remove_volume(&mut self) -> Option<()> {
         let (host, volume) = self.mount()?;
         self.machines[host].volumes.remove(&volume);
-        self.carry_out(&[(host, Command::RemoveVolume(VOLUMES[volume].1.into()))]);
+        self.carry_out(&[(host, Command::RemoveVolume(VOLUMES[volume].into()))]);
         Some(())
     }
 
@@ -290,7 +318,7 @@ impl<'a> Walk<'a> {
     fn make_mistakes(&mut self) -> Option<()> {
         let (host, volume) = self.mount()?;
         let other = self.hosts().into_iter().find(|&one| one != host)?;
-        let (site, directory, both) = (self.site, VOLUMES[volume].1, [host, other]);
+        let (site, directory, both) = (self.site, VOLUMES[volume], [host, other]);
         let fence = Some(if site.fence() == Fence::Lease {
             Fence::Manual
         } else {
@@ -409,13 +437,144 @@ impl<'a> Walk<'a> {
         let mut hosts = self.hosts();
         hosts.truncate(self.random.random_range(1..=4));
         hosts.iter().for_each(|&host| self.site.cut_power(host));
+        let mut swapped = Vec::new();
         for host in hosts {
             if self.random.random() {
-                self.machines[host].has_swapped_disks ^= true;
-                self.site.operate(host, &Surgery::SwapDisks);
+                let one = self.random.random_range(0..DISKS.len());
+                self.swap_disks(host, one, (one + 1) % DISKS.len());
+                swapped.push(host);
             }
             self.site.power_on(host);
         }
+        swapped.into_iter().for_each(|host| self.name_disks(host));
+        Some(())
+    }
+
+    fn swap_disks(&mut self, host: usize, one: usize, other: usize) {
+        let names = &mut self.machines[host].names;
+        names.swap(one, other);
+        self.site
+            .operate(host, &Surgery::SwapDisks(names[one], names[other]));
+    }
+
+    /// Tells a host without ids under which names its disks are now.
+    fn name_disks(&self, host: usize) {
+        for &volume in self.machines[host]
+            .volumes
+            .iter()
+            .filter(|_| !self.site.has_ids(host))
+        {
+            eventually(|| {
+                self.site
+                    .run(host, &Command::Add(self.wanted(host, volume)))
+            });
+        }
+    }
+
+    fn users(&self, volume: usize) -> Vec<usize> {
+        MACHINES
+            .into_iter()
+            .filter(|&it| self.machines[it].volumes.contains(&volume))
+            .collect()
+    }
+
+    fn set_mounted(&self, volume: usize, is_mounted: bool) {
+        for host in self.users(volume) {
+            self.site.set_mounted(host, VOLUMES[volume], is_mounted);
+        }
+    }
+
+    /// Unmounts a volume everywhere, and copies it to the spare disk.
+    fn copy(&self, volume: usize) {
+        self.set_mounted(volume, false);
+        self.site
+            .copy_disk(DISKS[self.disks[volume]], DISKS[self.disks[SPARE]]);
+    }
+
+    /// Leaves an old copy on the spare disk, and returns its word.
+    fn back_up(&mut self, volume: usize) -> String {
+        let word = self.words[volume].clone();
+        self.copy(volume);
+        self.set_mounted(volume, true);
+        self.users(volume)
+            .into_iter()
+            .for_each(|host| self.check_and_write(host, volume));
+        word
+    }
+
+    /// Has `host` put an unmounted volume on the spare disk, if possible while another of its hosts is off.
+    fn take_spare(&mut self, host: usize, volume: usize, is_old: bool) {
+        let may_miss_one = self.hosts().len() > 2;
+        let absent = self
+            .users(volume)
+            .into_iter()
+            .find(|&it| it != host && may_miss_one);
+        if let Some(absent) = absent {
+            self.machines[absent]
+                .volumes
+                .iter()
+                .for_each(|&it| self.site.set_mounted(absent, VOLUMES[it], false));
+            self.site.cut_power(absent);
+        }
+        self.disks.swap(volume, SPARE);
+        let mut wanted = self.wanted(host, volume);
+        if is_old {
+            self.site.refuses(
+                host,
+                &Command::Add(wanted.clone()),
+                "fs-node add --replace",
+                &[host],
+            );
+        }
+        wanted.replaces = is_old || self.random.random();
+        self.carry_out(&[(host, Command::Add(wanted))]);
+        self.check_and_write(host, volume);
+        // The others come first, so that no running mount keeps them from the old disk.
+        self.site.set_mounted(host, VOLUMES[volume], false);
+        absent.into_iter().for_each(|it| self.site.power_on(it));
+        for other in self.users(volume).into_iter().filter(|&it| it != host) {
+            self.site.set_mounted(other, VOLUMES[volume], true);
+            self.check_safety(host);
+            if !(self.site.has_ids(host) && self.site.has_ids(other)) {
+                self.site
+                    .must(other, &Command::Add(self.wanted(other, volume)));
+            }
+            self.check_and_write(other, volume);
+        }
+        self.site.set_mounted(host, VOLUMES[volume], true);
+    }
+
+    fn move_volume(&mut self) -> Option<()> {
+        let (host, volume) = self.mount()?;
+        self.copy(volume);
+        self.take_spare(host, volume, false);
+        Some(())
+    }
+
+    fn restore_volume(&mut self) -> Option<()> {
+        let (host, volume) = self.mount()?;
+        self.words[volume] = self.back_up(volume);
+        self.set_mounted(volume, false);
+        self.take_spare(host, volume, true);
+        Some(())
+    }
+
+    /// Boots a host without its disk. A backup is there, perhaps under that disk's name.
+    fn delay_disk(&mut self) -> Option<()> {
+        let (host, volume) = self.mount()?;
+        self.back_up(volume);
+        self.set_mounted(volume, false);
+        self.site.cut_power(host);
+        if self.random.random() {
+            self.swap_disks(host, self.disks[volume], self.disks[SPARE]);
+        }
+        let name = self.machines[host].names[self.disks[volume]];
+        self.site.operate(host, &Surgery::Detach(name));
+        self.site.power_on(host);
+        self.check_safety(host);
+        self.site.attach(host, name);
+        self.name_disks(host);
+        self.set_mounted(volume, true);
         Some(())
     }
 }
@@ -428,7 +587,7 @@ fn an_operators_walk_keeps_one_cluster_and_each_volume_on_its_directory() {
     let (count, steps) = if env::var_os("GLOCKWORK_LONG").is_some() {
         (10, 60)
     } else {
-        (1, 14)
+        (1, 17)
     };
     seeds::run_each(count, "--test system an_operators_walk", |seed| {
         Walk::run(&Threads::new(0), seed, steps)

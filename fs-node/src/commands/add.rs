@@ -5,7 +5,6 @@ use std::io::{self, Write};
 use std::path::{self, Path, PathBuf};
 use std::process::ExitCode;
 use std::sync::Arc;
-use std::thread;
 use std::time::Duration;
 
 use anyhow::{Context, Result, anyhow, ensure};
@@ -20,9 +19,11 @@ use glockwork_hosts::{Linux, Store, health};
 use glockwork_volume::mkfs::Uuid;
 use glockwork_volume::{Access, Device};
 use tokio::task::block_in_place;
+use tokio::time::sleep;
 
 use crate::commands::cli::{self, AddArgs, Cli, ClusterArgs, FenceChoice, RemoveArgs, TlsArgs};
 use crate::commands::host::directory;
+use crate::commands::service::recorded::generation_on;
 use crate::commands::{config, mount_arguments, offline};
 
 /// How often a unit looks for a disk that is missing.
@@ -46,6 +47,7 @@ pub(crate) fn add(args: &AddArgs) -> Result<ExitCode> {
             FenceChoice::Lease => Fence::Lease,
         }),
         options: args.options.clone(),
+        replaces: args.replace,
     };
     run(volumes::add(&store, &servers, &Gfs2, &wanted))
 }
@@ -80,14 +82,21 @@ pub(crate) fn prepare(instance: Option<&str>) -> Result<ExitCode> {
     let Some(instance) = instance else {
         return volumes::record_mounted(&store, &Gfs2).map(|()| ExitCode::SUCCESS);
     };
-    while let Err(NotReady(why)) = volumes::prepare(&store, &Gfs2, instance)? {
-        if why != said {
-            offline::warn(format!("waiting: {why}"));
-            said = why;
+    run(async {
+        loop {
+            let servers = find_cluster().ok().map(|(_, servers)| servers);
+            let Err(NotReady(why)) =
+                volumes::prepare(&store, servers.as_ref(), &Gfs2, instance).await?
+            else {
+                return Ok(String::new());
+            };
+            if why != said {
+                offline::warn(format!("waiting: {why}"));
+                said = why;
+            }
+            sleep(LOOK_EVERY).await;
         }
-        thread::sleep(LOOK_EVERY);
-    }
-    Ok(ExitCode::SUCCESS)
+    })
 }
 
 struct Gfs2;
@@ -105,6 +114,10 @@ impl Storage for Gfs2 {
             uuid: Uuid(device.superblock().uuid).to_string(),
             lockspace: config::lone_node(path, QuotaMode::Off).lockspace_of(device.superblock()),
         })
+    }
+
+    fn generation(&self, path: &Path, id: u64) -> Result<u64> {
+        Ok(generation_on(path, id)?)
     }
 
     fn create(&self, path: &Path, journals: usize, client: &Client) -> Result<()> {

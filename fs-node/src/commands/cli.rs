@@ -361,6 +361,9 @@ pub(crate) struct MountArgs {
     /// Refuse a volume that has another UUID, also when the mount joins again
     #[arg(long)]
     pub(crate) uuid: Option<Uuid>,
+    /// Keep to the cluster's record of the volume, with the claim of fs-node add --replace or 0
+    #[arg(long, hide = true, value_name = "CLAIM")]
+    pub(crate) recorded: Option<u64>,
     /// Apply -o to the existing mount on DIR. Only ro, sync, nosuid, nodev and noexec change
     #[arg(long)]
     pub(crate) remount: bool,
@@ -471,6 +474,10 @@ pub(crate) struct AddArgs {
     /// Make the volume, unless the disk has one. Other data is never overwritten
     #[arg(long)]
     pub(crate) create: bool,
+    /// Make this disk the directory's on all hosts, although it is an old copy or has another volume. What only the
+    /// former disk has is then no longer served
+    #[arg(long)]
+    pub(crate) replace: bool,
     /// With --create: make journals for this many hosts; fs-node add-journals makes more
     #[arg(short, long, default_value_t = 5, value_name = "N", requires = "create", value_parser = count::<1, 1023>)]
     pub(crate) journals: usize,
@@ -721,75 +728,4 @@ fn io_bytes(text: &str) -> Result<usize, String> {
 }
 
 #[cfg(test)]
-mod tests {
-    use super::*;
-    use clap::CommandFactory;
-    use clap::error::ErrorKind;
-
-    #[test]
-    fn clap_declaration_is_valid() {
-        Cli::command().debug_assert();
-    }
-
-    #[test]
-    fn misspelt_variables_are_detected() {
-        let set = [
-            "GLOCKWORK_QUOTAS",
-            "GLOCKWORK_LOCK",
-            "GLOCKWORK_FENCED",
-            "GLOCKWORK_FENCE",
-        ]
-        .map(String::from);
-        assert_eq!(
-            misspelt_variables(&set),
-            [("GLOCKWORK_QUOTAS", "GLOCKWORK_QUOTA".into())]
-        );
-        assert!(endpoint("node1").is_err() && endpoint("a:1,b:1").is_err());
-    }
-
-    #[test]
-    fn durations_and_sizes_take_units() {
-        let parsed = |line: &str| {
-            let words = ["fs-node"].into_iter().chain(line.split(' '));
-            format!("{:?}", Cli::try_parse_from(words).unwrap())
-        };
-        for (flag, with_unit, bare) in [
-            ("mount v d --lease", "10s", "10"),
-            ("mount v d --wait", "2m", "120"),
-            ("mount v d --pause-max", "1h", "3600"),
-            ("mount v d --hold-ms", "1s", "1000"),
-            ("freeze v --timeout", "30s", "30"),
-            ("vouch --wait", "5s", "5"),
-            ("demo --seconds", "1m", "60"),
-            ("bench --turn-ms", "0.5s", "500"),
-            ("add-journals v -J", "1g", "1024"),
-            ("mkfs v -J", "32m", "32"),
-            ("mkfs v -c", "2MiB", "2"),
-            ("mkfs v -r", "1G", "1024"),
-            ("mkfs v -b", "2k", "2048"),
-        ] {
-            let [with_unit, bare] = [with_unit, bare].map(|it| parsed(&format!("{flag} {it}")));
-            assert_eq!(with_unit, bare);
-        }
-    }
-
-    #[test]
-    fn missing_or_unknown_arguments_are_usage_errors() {
-        for (line, kind) in [
-            (&["fs-node", "mkfs"][..], ErrorKind::MissingRequiredArgument),
-            (&["fs-node", "run"], ErrorKind::MissingRequiredArgument),
-            (&["fs-node", "demo", "--colour"], ErrorKind::UnknownArgument),
-            (&["fs-node", "explode"], ErrorKind::InvalidSubcommand),
-            (
-                &["fs-node", "run", "--volume", "v", "--listen", "x"],
-                ErrorKind::ValueValidation,
-            ),
-        ] {
-            assert_eq!(
-                Cli::try_parse_from(line).unwrap_err().kind(),
-                kind,
-                "{line:?}"
-            );
-        }
-    }
-}
+mod tests;

@@ -47,6 +47,9 @@ pub(crate) fn mount(
             lease: args.lease.map(seconds),
         },
         uuid: args.uuid,
+        recorded: args
+            .recorded
+            .map(|claim| (args.directory.components().collect(), claim)),
         is_dedicated: true,
         patience: seconds(args.wait),
         caller,

@@ -16,6 +16,7 @@ mod capabilities;
 mod checker;
 mod command;
 mod contents;
+mod copies;
 mod costs;
 mod damage;
 mod deep;

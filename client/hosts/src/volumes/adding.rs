@@ -1,25 +1,29 @@
 //! `fs-node add`, which has a volume mounted now and at every boot.
 //!
-//! In its *turn*, the command compares the disk with the other hosts' records, tells most hosts its own, and only then
-//! writes the settings. If it fails, it puts back what it has found.
+//! In its *turn*, the command checks the disk against the cluster's records, tells most hosts that it uses the volume,
+//! changes the records, and only then writes the settings. If it fails, it puts back what it has found.
 
 use std::fs;
 use std::io::ErrorKind;
 use std::os::unix::fs::MetadataExt;
 
-use anyhow::{Context, Result, anyhow, bail, ensure};
+use anyhow::{Context, Error, Result, anyhow, bail, ensure};
 use dlm_admin::inspect::{self, Overview};
 use dlm_admin::machine::{self, Readers};
 use dlm_locks::Servers;
+use glockwork_proto::wire::VolumeRecord;
 
+use super::binding::{bind, check_unmounted, with_older_hosts};
 use super::disks::{Disk, Disks, Storage};
 use super::fence::{self, Fence};
 use super::preparing::{describe, record_mounted, scan, uuid_on};
+use super::records::Records;
 use super::removing::delete_unit;
+use super::rules::{Candidate, claim_for, of_volume, on_directory};
 use super::settings::Settings;
 use super::unit::{HEADER, ORDER_DROP_IN, Record, TMPFS_COVER, Unit, announce, recorded, write};
 use crate::calls::exchange_with_all;
-use crate::roster::{MOUNTS_MAX, Roster};
+use crate::roster::{MOUNTS_MAX, Roster, Volume};
 use crate::store::Store;
 use crate::turn::{self, Turn};
 
@@ -31,6 +35,8 @@ pub struct Wanted {
     /// If the disk has no volume, make one with this many journals.
     pub create: Option<usize>,
     pub fence: Option<Fence>,
+    /// Whether the disk takes the place of the directory's, even if it is an old copy or has another volume.
+    pub replaces: bool,
     /// Lists of options to add.
     pub options: Vec<String>,
 }
@@ -42,6 +48,14 @@ struct Before {
     has_directory: bool,
 }
 
+/// The cluster as the command has found it.
+struct Cluster {
+    overview: Overview,
+    records: Vec<VolumeRecord>,
+    /// The other hosts, whose mounts show whether a record is still in use.
+    others: Roster,
+}
+
 struct Addition<'a> {
     unit: Unit<'a>,
     storage: &'a dyn Storage,
@@ -50,6 +64,8 @@ struct Addition<'a> {
     is_host: bool,
     /// `None` until the command changes a file.
     before: Option<Before>,
+    /// The record that had the directory, once the command may have changed that.
+    former: Option<VolumeRecord>,
     report: String,
 }
 
@@ -71,6 +87,7 @@ pub async fn add(
         wanted,
         is_host,
         before: None,
+        former: None,
         report: String::new(),
     };
     // The start comes after the turn, because it may wait for a host whose removal needs a turn.
@@ -80,11 +97,28 @@ pub async fn add(
         started.map_err(|why| anyhow!("the mount has not started: {why}"))
     });
     if started.is_err()
-        && let Err(why) = addition.undo().await
+        && let Err(why) = addition.undo(servers).await
     {
         store.system.say(&format!("{why:#}"));
     }
     started.map(|()| addition.report)
+}
+
+impl Cluster {
+    fn host_on(&self, directory: &str) -> Option<&str> {
+        let mut mounts = self.others.mounts();
+        mounts.find_map(|(host, at, _)| (at == directory).then_some(&*host.name))
+    }
+
+    /// Returns the record of a volume that another host uses. Any other may get a new fence.
+    fn shared(&self, volume: &Volume) -> Option<&VolumeRecord> {
+        of_volume(&self.records, volume.id()).filter(|record| {
+            record
+                .directories
+                .iter()
+                .any(|it| self.host_on(it).is_some())
+        })
+    }
 }
 
 impl Addition<'_> {
@@ -96,22 +130,28 @@ impl Addition<'_> {
             others = store.membership()?.roster;
             others.remove(&store.authority()?.id());
         }
-        let overview = inspect::overview(turn.servers).await?;
+        let records = turn::retry(store, async || Ok(Records::read(turn.servers).await?)).await?;
+        ensure!(
+            records.are_kept || !self.wanted.replaces,
+            "--replace needs lock servers of 0.1.3; upgrade all hosts first"
+        );
+        let cluster = Cluster {
+            overview: inspect::overview(turn.servers).await?,
+            records: with_older_hosts(records.all, &others)?,
+            others,
+        };
         let is_mounted = store.system.mounted_on(&store.place(directory)).is_some();
         let before = self.look(is_mounted)?;
-        let (settings, mut record) = self.decide(turn, &before, &overview, &others)?;
-        let (is_new, has_changed) = (
-            before.settings.is_none(),
-            before.settings.as_ref() != Some(&settings),
-        );
+        let (settings, record) = self.decide(turn, &before, &cluster)?;
+        let has_changed = before.settings.as_ref() != Some(&settings);
 
         self.before = Some(before);
-        record.mount.is_set_up = !is_new;
         self.unit.save(&record)?;
         if self.is_host {
             announce(store)?;
             turn.share().await?;
         }
+        self.enter(turn, &record, &cluster).await?;
         self.write_unit(has_changed.then_some(&settings), is_mounted)?;
 
         let (unit, name) = (&self.unit, self.unit.name());
@@ -121,9 +161,13 @@ impl Addition<'_> {
             unit.order_path().display(),
             record.mount.device,
         );
-        if let Some(usual) = others
-            .usual_directory(&record.mount.volume)
-            .filter(|usual| usual != directory)
+        if let Some(usual) = of_volume(&cluster.records, record.mount.volume.id())
+            .and_then(|it| {
+                it.directories
+                    .iter()
+                    .find(|it| cluster.host_on(it).is_some())
+            })
+            .filter(|usual| *usual != directory)
         {
             store.system.say(&format!(
                 "other hosts have this volume on {usual}, so its files have other paths here"
@@ -132,10 +176,35 @@ impl Addition<'_> {
         if is_mounted && has_changed {
             self.report += &format!("The new options apply after: systemctl restart {name}\n");
         }
-        if overview.status.servers.len() == 2 {
+        if cluster.overview.status.servers.len() == 2 {
             self.report += machine::TWO_SERVERS;
         }
         Ok(())
+    }
+
+    /// Puts the volume into the cluster's records.
+    async fn enter(&mut self, turn: &Turn<'_>, record: &Record, cluster: &Cluster) -> Result<()> {
+        let mut candidate = record.candidate();
+        let known = of_volume(&cluster.records, candidate.id());
+        // An edited file must not weaken the fence.
+        let was_set_up = self.before.as_ref().is_some_and(|it| it.settings.is_some());
+        candidate.is_fenced |=
+            was_set_up && self.wanted.fence.is_none() && known.is_some_and(|it| it.fenced);
+        let former = on_directory(&cluster.records, &record.directory);
+        let changes = |it: &&VolumeRecord| {
+            Some(*it) != known
+                || it.fenced != candidate.is_fenced
+                || record.mount.disk.as_ref().is_some_and(|id| *id != it.disk)
+        };
+        self.former = former.filter(changes).cloned();
+        let roster = turn.store.find()?.map(|all| all.roster);
+        bind(
+            turn,
+            &candidate,
+            record.mount.disk.as_deref(),
+            roster.as_ref(),
+        )
+        .await
     }
 
     /// Checks that the mount point is free, or that the command is repeated.
@@ -183,14 +252,14 @@ impl Addition<'_> {
         &mut self,
         turn: &Turn<'_>,
         before: &Before,
-        overview: &Overview,
-        others: &Roster,
+        cluster: &Cluster,
     ) -> Result<(Settings, Record)> {
-        let (wanted, storage) = (self.wanted, self.storage);
+        let (wanted, storage, overview) = (self.wanted, self.storage, &cluster.overview);
         let disks = scan(turn.store, &wanted.device);
         let disk = disks.usable(&wanted.device)?;
         let (uuid, device) = (uuid_on(storage)(&disk.path), turn.store.name_of(&disk.path));
-        self.check_volume(uuid.as_deref(), before, others)?;
+        self.check_volume(uuid.as_deref(), before, cluster)?;
+        self.check_mounted(disk, before)?;
         if let Some(journals) = wanted.create.filter(|_| uuid.is_none()) {
             let needs_disk = wanted.fence.is_none() && !overview.has_fence_command;
             if let Some(why) = storage
@@ -226,14 +295,22 @@ impl Addition<'_> {
             settings.replace_options(&[&words], &words)?;
         }
         let mut record = describe(&self.unit, &settings, storage, disk)?;
-        self.check_disk(&disks, disk, &record, others)?;
-        if before.settings.is_none() || wanted.fence.is_some() {
+        self.check_disk(&disks, disk, &record)?;
+        record.claim = self.check_generation(disk, &record, cluster)?;
+        let is_other = before
+            .record
+            .as_ref()
+            .is_some_and(|it| Some(&it.mount.volume.uuid) != uuid.as_ref());
+        // A new volume lacks the reservations of the one that it replaces.
+        let needs_fence = is_other && !settings.is_fenced();
+        if before.settings.is_none() || wanted.fence.is_some() || needs_fence {
             let volume = &mut record.mount.volume;
+            let recorded = cluster.shared(volume).map(|it| it.fenced);
             fence::choose(
                 volume,
                 wanted.fence,
                 (storage, &disk.path),
-                (overview, others),
+                (overview, recorded),
             )?;
             if before.settings.is_none() || volume.is_fenced != settings.is_fenced() {
                 self.report += &fence::apply(&mut settings, volume, overview)?;
@@ -243,59 +320,103 @@ impl Addition<'_> {
     }
 
     /// Fails unless the disk has the volume that belongs on the directory, if one does.
-    fn check_volume(&self, uuid: Option<&str>, before: &Before, others: &Roster) -> Result<()> {
+    fn check_volume(&self, uuid: Option<&str>, before: &Before, cluster: &Cluster) -> Result<()> {
         let Wanted {
             device, directory, ..
         } = self.wanted;
-        let has = uuid.map_or("none", |_| "another");
-        if let (Some(_), Some(Record { mount, .. })) = (&before.settings, &before.record) {
-            ensure!(
-                Some(&*mount.volume.uuid) == uuid,
-                "{directory} is for the volume on {}, and {device} has {has}; choose another directory, or run \
-                 fs-node remove first",
-                mount.device
-            );
+        let own = before
+            .settings
+            .as_ref()
+            .and(before.record.as_ref())
+            .map(|it| &it.mount);
+        let record = on_directory(&cluster.records, directory);
+        let belongs = record
+            .map(|it| &*it.uuid)
+            .or_else(|| Some(&own?.volume.uuid));
+        let Some(belongs) = belongs.filter(|&it| Some(it) != uuid) else {
             return Ok(());
+        };
+        let has = uuid.map_or("none", |_| "another");
+        let ways = "choose another directory, or add --replace to give all hosts this disk instead";
+        match (own, cluster.host_on(directory)) {
+            _ if self.wanted.replaces => record.map_or(Ok(()), |it| {
+                check_unmounted(it, &cluster.overview, &self.unit.name())
+            }),
+            (Some(own), _) if own.volume.uuid == belongs => bail!(
+                "{directory} is for the volume on {}, and {device} has {has}; {ways}",
+                own.device
+            ),
+            (_, Some(host)) => bail!(
+                "the host {host} has the volume {belongs} on {directory}, and {device} has {has}; name the shared \
+                 disk, which lsblk -f shows by that UUID, or {ways}"
+            ),
+            // A machine without a roster does not know who else uses the directory.
+            (own, None) if own.is_some() || !self.is_host => {
+                bail!("{directory} is for the volume {belongs}, and {device} has {has}; {ways}")
+            }
+            _ => Ok(()),
         }
-        let theirs = others.mounts_on(directory);
+    }
+
+    /// Fails if this host's mount has another disk open.
+    fn check_mounted(&self, disk: &Disk, before: &Before) -> Result<()> {
+        let (store, directory) = (self.unit.store, &self.wanted.directory);
+        let Some(source) = store.system.mounted_on(&store.place(directory)) else {
+            return Ok(());
+        };
+        let source = store.name_of(&source);
+        // The name may have gone to another disk since the start, which has noted the id.
+        let noted = before.record.as_ref().and_then(|it| it.mount.disk.as_ref());
+        let is_open = match noted {
+            Some(id) => disk.has_id(id),
+            None => scan(store, &source)
+                .named
+                .is_some_and(|open| disk.is_same(&open)),
+        };
         ensure!(
-            theirs.is_empty()
-                || theirs
-                    .iter()
-                    .any(|(_, mount)| Some(&*mount.volume.uuid) == uuid),
-            "the host {} has the volume {} on {directory}, and {device} has {has}; name the shared disk, which \
-             lsblk -f shows by that UUID, or choose another directory",
-            theirs[0].0.name,
-            theirs[0].1.volume.uuid
+            is_open,
+            "{directory} is mounted from {source}, which is another disk; to move the volume, first run systemctl stop \
+             {} on all its hosts",
+            self.unit.name()
         );
         Ok(())
     }
 
-    /// Fails if the disk has only a copy of the volume, if the mount could not tell, or if it is mounted elsewhere.
-    fn check_disk(
+    /// Fails if the disk has an old copy of the volume. Returns the claim with which the mount may take it anyway.
+    fn check_generation(
         &self,
-        disks: &Disks,
         disk: &Disk,
-        record: &Record,
-        others: &Roster,
-    ) -> Result<()> {
-        let (volume, device) = (&record.mount.volume, &record.mount.device);
-        disks.find(&volume.uuid, disk.id.as_ref(), uuid_on(self.storage))?;
-        let theirs = others
-            .mounts()
-            .filter(|(.., one)| one.volume.id() == volume.id());
-        for (host, id) in theirs.filter_map(|(host, _, one)| Some((&host.name, one.disk.as_ref()?)))
-        {
-            if !disk.has_id(Some(id))
-                && let Ok(original) = disks.find(&volume.uuid, Some(id), uuid_on(self.storage))
-            {
-                bail!(
-                    "{device} has a copy of the volume that the host {host} uses; name {}, or detach that if the \
-                     volume has moved",
-                    original.path.display()
-                );
-            }
+        own: &Record,
+        cluster: &Cluster,
+    ) -> Result<Option<u64>> {
+        let (candidate, replaces) = (own.candidate(), self.wanted.replaces);
+        let unmounted = |record| check_unmounted(record, &cluster.overview, &self.unit.name());
+        // The UUID fits, but another lockspace makes it another volume.
+        if let (Err(why), Some(_)) = (
+            candidate.record(&cluster.records),
+            cluster.host_on(&own.directory),
+        ) {
+            ensure!(replaces, why);
+            on_directory(&cluster.records, &own.directory).map_or(Ok(()), unmounted)?;
         }
+        let Some(record) = of_volume(&cluster.records, candidate.id()) else {
+            return Ok(None);
+        };
+        let on_disk = self.storage.generation(&disk.path, record.id)?;
+        match (
+            candidate.next_generation(record, on_disk),
+            unmounted(record),
+        ) {
+            (_, Ok(())) if replaces => Ok(Some(claim_for(record))),
+            (Err(_), Err(mounted)) if replaces => Err(mounted),
+            (next, _) => next.map(|_| None).map_err(Error::msg),
+        }
+    }
+
+    /// Fails if the mount could not find the disk again, or if the volume is mounted on another directory.
+    fn check_disk(&self, disks: &Disks, disk: &Disk, record: &Record) -> Result<()> {
+        let volume = &record.mount.volume;
+        disks.find(&volume.uuid, disk.id.as_ref(), uuid_on(self.storage))?;
         // A second mount would wait for the first one's name.
         for (directory, other) in recorded(self.unit.store) {
             let is_same =
@@ -350,7 +471,7 @@ impl Addition<'_> {
         .with_context(|| format!("cannot write {}", path.display()))
     }
 
-    async fn undo(&self) -> Result<()> {
+    async fn undo(&self, servers: &Servers) -> Result<()> {
         let (unit, Some(before)) = (&self.unit, &self.before) else {
             return Ok(());
         };
@@ -372,6 +493,19 @@ impl Addition<'_> {
             announce(unit.store)?;
             exchange_with_all(unit.store).await?;
         }
-        Ok(())
+        let Some(former) = &self.former else {
+            return Ok(());
+        };
+        let volume = Candidate {
+            uuid: former.uuid.clone(),
+            lockspace: former.lockspace.clone(),
+            directory: self.wanted.directory.clone(),
+            is_fenced: former.fenced,
+            ..Candidate::default()
+        };
+        turn::take(unit.store, servers, async |turn| {
+            bind(turn, &volume, Some(&former.disk), None).await
+        })
+        .await
     }
 }

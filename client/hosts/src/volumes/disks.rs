@@ -3,6 +3,7 @@
 //! A device's name can change at any boot, and a copy or a multipath map's path has the volume's UUID too. So the
 //! search goes by the UUID and by the disk's own *id*, such as its WWID. It reads only disks with that id, because
 //! another disk may hang, and a guest can write any UUID to its own.
+//! A disk without an id is taken only under the name that the operator gave.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -35,6 +36,8 @@ pub struct Label {
 /// The work on a disk's contents, which is the filesystem's.
 pub trait Storage {
     fn label(&self, device: &Path) -> Result<Label>;
+    /// See [`Generations::read`](super::Generations::read).
+    fn generation(&self, device: &Path, id: u64) -> Result<u64>;
     /// Makes a volume unless the disk has other data, and only while the session has its lease.
     fn create(&self, device: &Path, journals: usize, client: &Client) -> Result<()>;
     fn has_reservations(&self, device: &Path) -> Result<bool>;
@@ -61,6 +64,10 @@ impl Disk {
         let file = path.metadata().ok()?;
         if !file.file_type().is_block_device() {
             return file.is_file().then(|| Self {
+                id: path
+                    .canonicalize()
+                    .ok()
+                    .map(|real| format!("image {}", real.display())),
                 path,
                 number: (file.dev(), file.ino()),
                 ..Self::default()
@@ -113,8 +120,12 @@ impl Disk {
         }
     }
 
-    pub(super) fn has_id(&self, id: Option<&String>) -> bool {
-        self.id.as_ref() == id || id.is_some_and(|id| self.path_ids.contains(id))
+    pub(super) fn has_id(&self, id: &String) -> bool {
+        self.id.as_ref() == Some(id) || self.path_ids.contains(id)
+    }
+
+    pub(super) fn is_same(&self, other: &Self) -> bool {
+        self.number == other.number
     }
 }
 
@@ -184,22 +195,17 @@ impl Disks {
         uuid_on: impl Fn(&Path) -> Option<String>,
     ) -> Result<&Disk> {
         let is_named = |disk: &Disk| self.named.as_ref() == Some(disk);
-        // A disk without an id may have got one.
-        let possible = self
-            .all
-            .iter()
-            .filter(|disk| !disk.is_held && (disk.has_id(id) || id.is_none() && is_named(disk)));
+        let possible = self.all.iter().filter(|disk| {
+            !disk.is_held && id.map_or_else(|| is_named(disk), |id| disk.has_id(id))
+        });
         let mut found = Vec::from_iter(
             possible.filter(|disk| uuid_on(&disk.path).is_some_and(|its| its == uuid)),
         );
         if found.iter().any(|disk| !disk.path_ids.is_empty()) {
             found.retain(|disk| !disk.path_ids.is_empty());
         }
-        // Devices with one WWID are one disk, and a file keeps its name.
-        let is_certain = |disk: &Disk| {
-            id.is_some_and(|id| id.starts_with("wwid ") || id.starts_with("file "))
-                || disk.path.is_file() && !disk.path.is_symlink()
-        };
+        // Devices with one WWID or one backing file are one disk.
+        let is_certain = id.is_some_and(|id| id.starts_with("wwid ") || id.starts_with("file "));
         let named = self.named.as_ref().and_then(|disk| {
             Some((
                 disk.path.display(),
@@ -208,7 +214,7 @@ impl Disks {
         });
         match (&found[..], named) {
             ([one], _) => Ok(one),
-            ([first, ..], _) if is_named(first) && is_certain(first) => Ok(first),
+            ([first, ..], _) if is_named(first) && is_certain => Ok(first),
             ([one, other, ..], _) => bail!(
                 "both {} and {} have the volume {uuid}; detach the copy, or set up multipath if they are one disk",
                 one.path.display(),
@@ -219,8 +225,8 @@ impl Disks {
                  fs-node add if the volume has moved"
             ),
             ([], Some((name, _))) => bail!(
-                "no disk has the volume {uuid}; attach it, or run fs-node remove and fs-node add for the other volume \
-                 on {name}"
+                "no disk has the volume {uuid}; attach it, or name its disk in fs-node add. To take the other volume \
+                 on {name}, use fs-node add --replace"
             ),
             ([], None) => bail!(
                 "no disk has the volume {uuid}; attach it, or repeat fs-node add if it has moved"
@@ -304,8 +310,8 @@ mod tests {
             ("sda sdb", Some("wwid naa.1"), Ok("sda")),
             ("copy sda", Some("wwid naa.1"), Ok("sda")),
             ("copy", Some("wwid naa.1"), Err("may be a copy")),
-            ("other vda", None, Ok("vda")),
-            ("vda vdb", None, Err("both vda and vdb")),
+            ("other vda", None, Err("the other volume")),
+            ("vda vdb", None, Ok("vda")),
             ("other", None, Err("the other volume")),
         ] {
             match (

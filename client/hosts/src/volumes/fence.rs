@@ -7,7 +7,7 @@ use dlm_admin::inspect::{Guard, Overview};
 
 use super::disks::Storage;
 use super::settings::Settings;
-use crate::roster::{Roster, Volume};
+use crate::roster::Volume;
 
 /// The mount's lease. It is longer than a network switch's failover, and leaves time for a replay before virtual
 /// machines time out on their disks after 30 s.
@@ -47,23 +47,18 @@ pub(super) fn none_found(device: &Path, why: &str) -> anyhow::Error {
     )
 }
 
-/// Gives the volume the fence of its running mounts, or that of the `others`, or else the best one.
+/// Gives the volume the fence of its running mounts, or the `recorded` one, or else the best one.
 pub(super) fn choose(
     volume: &mut Volume,
     wanted: Option<Fence>,
     (storage, device): (&dyn Storage, &Path),
-    (overview, others): (&Overview, &Roster),
+    (overview, recorded): (&Overview, Option<bool>),
 ) -> Result<()> {
     let running = overview
         .protection
         .iter()
         .find(|one| one.lockspace == volume.lockspace);
-    let recorded = others
-        .mounts()
-        .find(|(.., one)| one.volume.id() == volume.id());
-    let agreed = running
-        .map(|one| one.is_fenced)
-        .or_else(|| Some(recorded?.2.volume.is_fenced));
+    let agreed = running.map(|one| one.is_fenced).or(recorded);
     let wanted = wanted.map(|fence| fence == Fence::Manual);
     if agreed.or(wanted).is_none() && !volume.has_reservations {
         match storage.try_reservations(device)? {

@@ -1,11 +1,15 @@
 //! A host's volumes. Each has an instance of the systemd unit `glockwork-mount@`, a settings file that people edit, and
-//! a *record* of its UUID, fence and disk. The host's entry in the roster shows its records to all other hosts.
+//! a note of its disk, which the roster shows to the other hosts. Those are hints. The lock servers keep the *record* of
+//! each volume, which decides what is mounted.
 
 mod adding;
+mod binding;
 mod disks;
 mod fence;
 mod preparing;
+mod records;
 mod removing;
+mod rules;
 mod settings;
 mod unit;
 
@@ -14,6 +18,8 @@ pub use disks::{Label, Storage};
 pub use fence::Fence;
 pub(crate) use fence::guard_of;
 pub use preparing::{NotReady, prepare, record_mounted};
+pub use records::{Generations, RecordError};
 pub use removing::remove;
 pub(crate) use removing::remove_here;
+pub use rules::Candidate;
 pub(crate) use unit::{recorded, restart_waiting, unit_name};

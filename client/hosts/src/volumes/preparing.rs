@@ -1,23 +1,33 @@
 //! Prepares each start of `glockwork-mount@`: reads its settings, finds its volume, and hands both to systemd.
 
 use std::path::Path;
+use std::time::Duration;
 
-use anyhow::{Result, anyhow, ensure};
+use anyhow::{Error, Result, anyhow, ensure};
+use dlm_admin::internal::volumes::list;
 use dlm_admin::machine::Readers;
+use dlm_locks::Servers;
+use glockwork_proto::wire::VolumeRecord;
+use tokio::time::timeout;
 
+use super::binding::with_older_hosts;
 use super::disks::{Disk, Disks, Storage};
+use super::rules::on_directory;
 use super::settings::Settings;
 use super::unit::{Record, Unit, write};
-use crate::roster::{Mount, Roster, Volume};
+use crate::roster::{Mount, Volume};
 use crate::store::Store;
+
+const LIST_WAIT_MAX: Duration = Duration::from_secs(3);
 
 /// The reason why a mount has to wait, such as a disk that comes late.
 #[derive(Debug, PartialEq, Eq)]
 pub struct NotReady(pub String);
 
-/// Writes the values for the next start of a unit's instance.
-pub fn prepare(
+/// Writes the values for the next start of a unit's instance. It needs no server, because the mount checks its disk.
+pub async fn prepare(
     store: &Store,
+    servers: Option<&Servers>,
     storage: &dyn Storage,
     instance: &str,
 ) -> Result<Result<(), NotReady>> {
@@ -43,16 +53,15 @@ pub fn prepare(
         let (roster, name) = all
             .map(|all| (all.roster, all.own.node_name))
             .unwrap_or_default();
-        let (named, _) = (
-            unit.path_in(Some(&settings), "VOLUME")?,
-            unit.path_in(Some(&settings), "DIRECTORY")?,
-        );
-        let disks = scan(store, &named);
-        let found = match unit.record()? {
-            Some(record) => find_recorded(&disks, storage, &record, &named),
-            None => find_unrecorded(&disks, storage, &roster, (&named, &unit.directory()?)),
-        };
-        let record = match found.and_then(|disk| describe(&unit, &settings, storage, disk)) {
+        unit.path_in(Some(&settings), "VOLUME")?;
+        unit.path_in(Some(&settings), "DIRECTORY")?;
+        let listing = async { timeout(LIST_WAIT_MAX, list(servers?)).await.ok()?.ok() };
+        let (mut records, noted) = (listing.await.unwrap_or_default().records, unit.record()?);
+        // 0.1.1 has left no note.
+        if noted.is_none() {
+            records = with_older_hosts(records, &roster)?;
+        }
+        let record = match find(&unit, &settings, storage, noted.as_ref(), &records) {
             Ok(record) => record,
             Err(why) => return Ok(Err(NotReady(format!("{why:#}")))),
         };
@@ -63,8 +72,9 @@ pub fn prepare(
             .map(|name| format!("--name={name} "))
             .unwrap_or_default();
         let options = format!(
-            "--uuid={} {name}{}",
+            "--uuid={} --recorded={} {name}{}",
             record.mount.volume.uuid,
+            record.claim.unwrap_or(0),
             settings.get("OPTIONS")
         );
         settings.set("OPTIONS", options.trim())?;
@@ -88,21 +98,33 @@ fn cover(unit: &Unit<'_>) -> Result<()> {
     covered.map_err(|why| anyhow!("cannot cover {directory}: {why}; repeat fs-node add"))
 }
 
-/// Records the mounted volumes that 0.1.1 has set up, before a boot can exchange their devices.
+/// Notes the disks that are mounted, before a boot can take others. 0.1.1 has noted none, and 0.1.2 could note a copy.
 pub fn record_mounted(store: &Store, storage: &dyn Storage) -> Result<()> {
     let record = |unit: &Unit<'_>| {
         let source = store.system.mounted_on(&store.place(&unit.directory()?));
-        let (None, Some(settings), Some(source)) = (unit.record()?, unit.settings()?, source)
+        let (noted, Some(settings), Some(source)) = (unit.record()?, unit.settings()?, source)
         else {
             return Ok(());
         };
         let source = store.name_of(&source);
-        unit.save(&describe(
+        if noted.as_ref().is_some_and(|it| it.mount.device == source) {
+            return Ok(());
+        }
+        let found = describe(
             unit,
             &settings,
             storage,
             scan(store, &source).usable(&source)?,
-        )?)
+        )?;
+        match noted {
+            None => unit.save(&found),
+            // The name has gone to another disk.
+            Some(noted) if noted.mount.volume.uuid != found.mount.volume.uuid => Ok(()),
+            Some(noted) => unit.save(&Record {
+                named: noted.named,
+                ..found
+            }),
+        }
     };
     // One unit's failure must not leave the others out.
     Vec::from_iter(Unit::all(store).iter().map(record))
@@ -125,42 +147,58 @@ pub(super) fn uuid_on(storage: &dyn Storage) -> impl Fn(&Path) -> Option<String>
     |device| Some(storage.label(device).ok()?.uuid)
 }
 
-fn find_recorded<'a>(
-    disks: &'a Disks,
+/// Finds the disk that the host has had, unless the cluster has gone on to another.
+fn find(
+    unit: &Unit<'_>,
+    settings: &Settings,
     storage: &dyn Storage,
-    record: &Record,
-    named: &str,
-) -> Result<&'a Disk> {
-    let uuid = &record.mount.volume.uuid;
-    if named == record.named {
-        return disks.find(uuid, record.mount.disk.as_ref(), uuid_on(storage));
-    }
-    // The operator has named another disk.
-    let disk = disks.usable(named)?;
-    ensure!(
-        storage.label(&disk.path)?.uuid == *uuid,
-        "{named} has another volume than {} had; correct VOLUME, or run fs-node remove and fs-node add",
-        record.directory
-    );
-    Ok(disk)
-}
-
-/// Finds the volume of a unit from 0.1.1 that was not mounted during the upgrade. Only other hosts can know better than
-/// the device's name.
-fn find_unrecorded<'a>(
-    disks: &'a Disks,
-    storage: &dyn Storage,
-    roster: &Roster,
-    (named, directory): (&str, &str),
-) -> Result<&'a Disk> {
-    let disk = disks.usable(named)?;
-    let (uuid, theirs) = (storage.label(&disk.path)?.uuid, roster.mounts_on(directory));
-    ensure!(
-        theirs.is_empty() || theirs.iter().any(|(_, mount)| mount.volume.uuid == uuid),
-        "{named} has another volume than {} has on {directory}; run fs-node add with the right device",
-        theirs[0].0.name
-    );
-    Ok(disk)
+    noted: Option<&Record>,
+    records: &[VolumeRecord],
+) -> Result<Record> {
+    let named = unit.path_in(Some(settings), "VOLUME")?;
+    let wanted = on_directory(records, &unit.path_in(Some(settings), "DIRECTORY")?);
+    let uuid = wanted
+        .map(|it| &it.uuid)
+        .or_else(|| Some(&noted?.mount.volume.uuid));
+    let disks = scan(unit.store, &named);
+    let accept = |disk: &Disk, claim| {
+        let found = Record {
+            claim,
+            ..describe(unit, settings, storage, disk)?
+        };
+        let candidate = found.candidate();
+        ensure!(
+            uuid.is_none_or(|uuid| *uuid == candidate.uuid),
+            "{named} has another volume than {} had; correct VOLUME, or run fs-node add --replace",
+            found.directory
+        );
+        if let Some(record) = candidate.record(records).map_err(Error::msg)? {
+            let on_disk = storage.generation(&disk.path, record.id)?;
+            candidate
+                .next_generation(record, on_disk)
+                .map_err(Error::msg)?;
+        }
+        Ok(found)
+    };
+    let by_id = |uuid, id| disks.find(uuid, id, uuid_on(storage));
+    let own = match noted.filter(|it| it.named == named).zip(uuid) {
+        Some((noted, uuid)) => {
+            by_id(uuid, noted.mount.disk.as_ref()).and_then(|disk| accept(disk, noted.claim))
+        }
+        // The operator has named another disk.
+        None => return accept(disks.usable(&named)?, None),
+    };
+    // Another host may know this disk by one of its paths, which is no substitute for a multipath map that is late.
+    let has_had_map = noted
+        .and_then(|it| it.mount.disk.as_ref())
+        .is_some_and(|id| id.contains("mpath-"));
+    let moved =
+        wanted.filter(|it| !it.disk.is_empty() && (!has_had_map || it.disk.contains("mpath-")));
+    own.or_else(|why| {
+        moved
+            .and_then(|it| accept(by_id(&it.uuid, Some(&it.disk)).ok()?, None).ok())
+            .ok_or(why)
+    })
 }
 
 /// Makes the record of a unit with these settings, whose volume is on `disk`.
@@ -181,6 +219,7 @@ pub(super) fn describe(
     Ok(Record {
         directory: unit.path_in(Some(settings), "DIRECTORY")?,
         named: unit.path_in(Some(settings), "VOLUME")?,
+        claim: None,
         mount: Mount {
             volume,
             device: unit.store.name_of(&disk.path),

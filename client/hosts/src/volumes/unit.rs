@@ -8,6 +8,7 @@ use anyhow::{Context, Result, anyhow, ensure};
 use dlm_admin::machine::{Readers, put};
 use serde::{Deserialize, Serialize};
 
+use super::rules::Candidate;
 use super::settings::Settings;
 use crate::roster::Mount;
 use crate::store::{Store, read};
@@ -37,8 +38,31 @@ pub(super) struct Record {
     pub(super) directory: String,
     /// `VOLUME` in the settings file. If that differs, somebody has edited it.
     pub(super) named: String,
+    /// See [`Candidate::claim`].
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) claim: Option<u64>,
     #[serde(flatten)]
     pub(super) mount: Mount,
+}
+
+impl Record {
+    pub(super) fn candidate(&self) -> Candidate {
+        Candidate {
+            claim: self.claim,
+            ..candidate(&self.directory, &self.mount)
+        }
+    }
+}
+
+pub(super) fn candidate(directory: &str, mount: &Mount) -> Candidate {
+    Candidate {
+        uuid: mount.volume.uuid.clone(),
+        lockspace: mount.volume.lockspace.clone(),
+        device: mount.device.clone(),
+        directory: directory.into(),
+        is_fenced: mount.volume.is_fenced,
+        claim: None,
+    }
 }
 
 pub(super) struct Unit<'a> {

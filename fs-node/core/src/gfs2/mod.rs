@@ -17,6 +17,8 @@ pub mod disk;
 mod error;
 pub mod file;
 pub mod format;
+#[doc(hidden)]
+pub mod generation;
 mod image;
 pub mod journal;
 pub mod limits;

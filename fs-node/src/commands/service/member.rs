@@ -7,6 +7,7 @@ use std::future::pending;
 use std::net::SocketAddr;
 use std::path::Path;
 use std::pin::pin;
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use dlm_admin::inspect::{self, Blocked, ClusterSession};
@@ -18,12 +19,14 @@ use fs_node::internal::set_hold_rule;
 use fs_node::node::{Cancel, Sharing};
 use fs_node::store::{VolumeError, is_temporary};
 use fs_node::{Node, NodeConfig, NodeError, Presence};
+use glockwork_hosts::volumes::{Candidate, RecordError};
 use glockwork_volume::mkfs::Uuid;
 use glockwork_volume::{Access, Device};
 use tokio::task::spawn_blocking;
 use tokio::time::{sleep, timeout};
 
 use super::mounted::{MountConfig, report_state};
+use super::recorded::{self, Raiser, Recorded};
 
 /// How often a node that has yet to join checks why it is waiting.
 const EXPLAIN_EVERY: Duration = Duration::from_secs(2);
@@ -56,6 +59,7 @@ pub(crate) struct ServiceConfig {
 pub(super) struct Member {
     pub(super) node: Node,
     presence: Option<Presence>,
+    raiser: Option<Raiser>,
 }
 
 impl Member {
@@ -100,6 +104,9 @@ impl Member {
     }
 
     pub(super) async fn leave(self) -> anyhow::Result<()> {
+        if let Some(raiser) = self.raiser {
+            raiser.finish().await;
+        }
         drop(self.presence);
         Ok(spawn_blocking(move || self.node.stop()).await??)
     }
@@ -167,7 +174,7 @@ async fn start(
     cancel: &Cancel,
     may_retry: &impl Fn() -> bool,
     report: impl Fn(String),
-) -> anyhow::Result<Node> {
+) -> anyhow::Result<(Node, Option<Candidate>)> {
     let mount = config.mount.as_ref();
     let hold_rule = config.hold_rule;
     // Any other node runs workloads, which map files.
@@ -179,7 +186,25 @@ async fn start(
             let device = config.node.volume.clone();
             spawn_blocking(move || check_uuid(&device, uuid)).await??;
         }
-        let (config, cancel) = (config.node.clone(), cancel.clone());
+        let (mut config, cancel, mut candidate) = (config.node.clone(), cancel.clone(), None);
+        if let Some((directory, claim)) = mount.and_then(|mount| mount.recorded.as_ref()) {
+            match cancel
+                .or(recorded::check(&mut config, directory, *claim))
+                .await?
+            {
+                Err(error @ (RecordError::Servers(_) | RecordError::Disk(_))) if may_retry() => {
+                    let what = if matches!(error, RecordError::Disk(_)) {
+                        "disk"
+                    } else {
+                        "lock servers"
+                    };
+                    report(format!("waiting for the {what}: {error}"));
+                    sleep(RETRY).await;
+                    continue;
+                }
+                checked => candidate = Some(checked?),
+            }
+        }
         // A node's calls block their thread.
         let starting = spawn_blocking(move || Node::try_start(config, dedicated, &cancel));
         let started = match starting.await? {
@@ -201,7 +226,12 @@ async fn start(
             }
             // The node has already waited for a minute and logged that, so retry at once.
             Err(NodeError::Volume(VolumeError::Journals { .. })) if may_retry() => {}
-            started => return Ok(started.inspect(|node| set_hold_rule(node, hold_rule))?),
+            started => {
+                return Ok((
+                    started.inspect(|node| set_hold_rule(node, hold_rule))?,
+                    candidate,
+                ));
+            }
         }
     }
 }
@@ -226,11 +256,53 @@ async fn join(
     may_retry: impl Fn() -> bool,
     report: impl Fn(String),
 ) -> anyhow::Result<Option<Member>> {
-    let node = start(config, cancel, &may_retry, report).await?;
-    let member = |node, presence| Member { node, presence };
-    let Some(address) = address else {
-        return Ok(Some(member(node, None)));
+    let (node, candidate) = start(config, cancel, &may_retry, report).await?;
+    let mut member = Member {
+        node,
+        presence: None,
+        raiser: None,
     };
+    let settling = async {
+        if let Some(address) = address {
+            member.presence =
+                Some(announce(config, &member.node, address, cancel, &may_retry).await?);
+        }
+        if let Some(candidate) = candidate.filter(|_| member.node.sharing() == Sharing::Cluster) {
+            let (node, servers) = (member.node.clone(), config.node.servers.clone());
+            let recorded = Arc::new(Recorded {
+                node,
+                servers,
+                candidate,
+            });
+            member.raiser = loop {
+                match cancel.or(Raiser::start(&recorded)).await? {
+                    Err(RecordError::Servers(_)) if may_retry() => sleep(RETRY).await,
+                    started => break Some(started?),
+                }
+            };
+        }
+        anyhow::Ok(())
+    };
+    let Err(error) = settling.await else {
+        return Ok(Some(member));
+    };
+    let client = member.node.client().clone();
+    let left = member.leave().await;
+    // A dead session has nothing to leave.
+    match is_expired(&client) {
+        true if may_retry() => Ok(None),
+        true => Err(error),
+        false => left.and(Err(error)),
+    }
+}
+
+async fn announce(
+    config: &ServiceConfig,
+    node: &Node,
+    address: &str,
+    cancel: &Cancel,
+    may_retry: &impl Fn() -> bool,
+) -> anyhow::Result<Presence> {
     let name = &config.node.name;
     let mut is_first = true;
     let error = loop {
@@ -253,7 +325,7 @@ async fn join(
             }
         };
         match announced {
-            Ok(presence) => return Ok(Some(member(node, Some(presence)))),
+            Ok(presence) => return Ok(presence),
             // The error advises another name. That is useless if the name's holder is dead and awaits its fence,
             // because its other locks block this node too. So keep waiting, or report the fence instead.
             Err(taken @ NodeError::Claimed(_)) => {
@@ -266,14 +338,7 @@ async fn join(
             Err(error) => break error.into(),
         }
     };
-    let client = node.client().clone();
-    let left = member(node, None).leave().await;
-    // A dead session has nothing to leave.
-    match is_expired(&client) {
-        true if may_retry() => Ok(None),
-        true => Err(error),
-        false => left.and(Err(error)),
-    }
+    Err(error)
 }
 
 /// Waits until a start that was cancelled has left the cluster.

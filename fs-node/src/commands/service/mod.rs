@@ -19,6 +19,7 @@ mod member;
 mod metrics;
 mod mounted;
 mod orders;
+pub(crate) mod recorded;
 mod runs;
 mod serve;
 mod space;

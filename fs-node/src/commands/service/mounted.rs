@@ -32,6 +32,8 @@ pub(crate) struct MountConfig {
     pub(crate) sharing: Sharing,
     /// The only volume to accept on the device.
     pub(crate) uuid: Option<Uuid>,
+    /// Set if the cluster's record decides on the disk: the directory as `fs-node add` got it, and its claim or 0.
+    pub(crate) recorded: Option<(PathBuf, u64)>,
     /// The lease to ask for, and how long programs wait after it has run out. Applies only if `is_dedicated`.
     pub(crate) terms: Terms,
     /// Whether the node exists only for the mount. It then runs no workloads, and its process outlives a failure.
@@ -63,6 +65,7 @@ impl MountConfig {
             options,
             sharing: Sharing::Cluster,
             uuid: None,
+            recorded: None,
             terms: Terms::default(),
             is_dedicated: false,
             patience: Duration::ZERO,

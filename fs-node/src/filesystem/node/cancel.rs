@@ -18,7 +18,8 @@ impl Cancel {
     }
 
     /// Runs `work`, and drops it on a cancel.
-    pub(super) async fn or<T>(&self, work: impl Future<Output = T>) -> Result<T, IoError> {
+    #[doc(hidden)]
+    pub async fn or<T>(&self, work: impl Future<Output = T>) -> Result<T, IoError> {
         self.or_within(Duration::ZERO, work).await
     }
 

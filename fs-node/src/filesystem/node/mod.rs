@@ -9,6 +9,8 @@ mod device_size;
 mod error;
 #[doc(hidden)]
 pub mod freeze;
+#[doc(hidden)]
+pub mod generation;
 mod growth;
 pub(crate) mod laboratory;
 mod lost_superblock;
@@ -26,8 +28,8 @@ mod task;
 mod vouching;
 
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
 use std::sync::atomic::{AtomicU8, AtomicU64, Ordering};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use dlm_locks::glocks::GlockCounters;
@@ -109,6 +111,8 @@ pub(crate) struct Inner {
     usage: Usage,
     faults: PageFaultHandler,
     mounted: Mounted,
+    /// Is locked while the journal's mark of the generation is written.
+    has_journal: Mutex<bool>,
     /// `None` without a cluster.
     membership: Option<Membership>,
     /// `None` without a cluster.

@@ -316,6 +316,7 @@ fn join(
         usage,
         faults,
         mounted,
+        has_journal: true.into(),
         membership: None,
         freezing,
         vouching: None,

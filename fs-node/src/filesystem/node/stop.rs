@@ -15,6 +15,7 @@ use dlm_locks::{Lease, Owner, internal};
 use super::freeze::Freezing;
 use super::{Inner, Node, NodeError, Sharing, vouching};
 use crate::filesystem::error::IoError;
+use crate::filesystem::locked;
 use crate::filesystem::store::{has_time_for_a_write, last_words};
 
 const CHECK_EVERY: Duration = Duration::from_millis(20);
@@ -118,6 +119,7 @@ impl Inner {
         }
         self.read_ahead.stop();
         self.recovery.await_replay(self.runtime());
+        *locked(&self.has_journal) = false;
         let left = self.mounted.leave(filesystem);
         self.faults.stop();
         // Recovery stops last, because the steps above may wait for a dead node's lock.

@@ -21,6 +21,7 @@ struct Shared {
 struct State {
     inside: usize,
     closed_by: Option<ThreadId>,
+    openings: u64,
 }
 
 /// The guard of a thread that has entered a barrier. The thread must not enter it again while it holds this.
@@ -60,8 +61,13 @@ impl FreezeBarrier {
     }
 
     pub(crate) fn open(&self) {
-        locked(&self.0.state).closed_by = None;
+        let mut state = locked(&self.0.state);
+        state.openings += u64::from(state.closed_by.take().is_some());
         self.0.changed.notify_all();
+    }
+
+    pub(crate) fn openings(&self) -> u64 {
+        locked(&self.0.state).openings
     }
 
     pub(crate) fn is_closed(&self) -> bool {

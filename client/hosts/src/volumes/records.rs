@@ -1,0 +1,149 @@
+//! Reads and changes the cluster's records of volumes, by the rules of `rules.rs`.
+
+use std::io;
+use std::sync::Arc;
+
+use dlm_admin::inspect::InspectError;
+use dlm_admin::internal::volumes::change;
+use dlm_locks::{Servers, internal};
+use glockwork_proto::wire::{ChangeVolumesReply, ChangeVolumesRequest, VolumeRecord};
+use thiserror::Error;
+use tokio::task::spawn_blocking;
+
+use super::rules::Candidate;
+
+/// A disk's generation under a record's id. It is 0 until one is written.
+pub trait Generations: Send + Sync {
+    fn read(&self, id: u64) -> io::Result<u64>;
+    /// Makes a higher generation durable.
+    fn write(&self, id: u64, generation: u64) -> io::Result<()>;
+}
+
+#[derive(Debug, Error)]
+pub enum RecordError {
+    #[error("{0}")]
+    Refused(String),
+    /// Another attempt may succeed.
+    #[error(transparent)]
+    Servers(#[from] InspectError),
+    #[error("cannot use the volume's generation: {0}")]
+    Disk(#[from] io::Error),
+}
+
+/// The records, as the leader has had them.
+#[derive(Default)]
+pub(super) struct Records {
+    pub(super) all: Vec<VolumeRecord>,
+    revision: u64,
+    /// False while the servers are too old to change them.
+    pub(super) are_kept: bool,
+}
+
+impl Records {
+    pub(super) async fn read(servers: &Servers) -> Result<Self, InspectError> {
+        change(servers, &ChangeVolumesRequest::default())
+            .await
+            .map(Self::of)
+    }
+
+    fn of(reply: ChangeVolumesReply) -> Self {
+        let table = reply.table.unwrap_or_default();
+        Self {
+            all: table.records,
+            revision: table.revision,
+            are_kept: !reply.unsupported,
+        }
+    }
+
+    /// Makes a change unless another came first, and returns whether it has. Either way, this is then up to date.
+    pub(super) async fn change(
+        &mut self,
+        servers: &Servers,
+        put: Vec<VolumeRecord>,
+        remove: Vec<u64>,
+    ) -> Result<bool, InspectError> {
+        let mut request = ChangeVolumesRequest::default();
+        (request.revision, request.put, request.remove) = (self.revision, put, remove);
+        let reply = change(servers, &request).await?;
+        let has_changed = reply.changed;
+        *self = Self::of(reply);
+        Ok(has_changed)
+    }
+}
+
+pub(super) fn new_id() -> io::Result<u64> {
+    Ok(internal::draw()?.seed.max(1))
+}
+
+impl Candidate {
+    /// Checks the disk before a mount's first write, and adopts the volume's fence. `read` is [`Generations::read`].
+    pub async fn check(
+        &mut self,
+        servers: &Servers,
+        read: impl FnOnce(u64) -> io::Result<u64> + Send + 'static,
+    ) -> Result<(), RecordError> {
+        let records = Records::read(servers).await?;
+        if let Some(record) = self.record(&records.all).map_err(RecordError::Refused)? {
+            let id = record.id;
+            let on_disk = blocking(move || read(id)).await?;
+            self.next_generation(record, on_disk)
+                .map_err(RecordError::Refused)?;
+            self.is_fenced |= record.fenced;
+        }
+        Ok(())
+    }
+
+    /// Checks the disk again, and leaves all its copies behind. The volume gets a record if it has none. Returns false
+    /// if the servers are too old for that.
+    pub async fn raise(
+        &self,
+        servers: &Servers,
+        disk: Arc<dyn Generations>,
+    ) -> Result<bool, RecordError> {
+        let (mut records, mut written) = (Records::read(servers).await?, None);
+        // A round is lost only to another host's change.
+        while records.are_kept {
+            let is_known = self
+                .record(&records.all)
+                .map_err(RecordError::Refused)?
+                .is_some();
+            let mut put = self.bound(&records.all, new_id()?);
+            // The disk gets no id before the cluster has agreed on one.
+            if is_known {
+                let (own, reader, writer) = (&mut put[0], Arc::clone(&disk), Arc::clone(&disk));
+                let id = own.id;
+                // Changes to other volumes must not starve a slow disk.
+                let generation = match written {
+                    Some((under, generation)) if under == id && generation > own.generation => {
+                        generation
+                    }
+                    _ => {
+                        let on_disk = blocking(move || reader.read(id)).await?;
+                        let next = self
+                            .next_generation(own, on_disk)
+                            .map_err(RecordError::Refused)?;
+                        // Another mount of this disk has done the work.
+                        if written.is_some_and(|(under, _)| under == id)
+                            && records.all.contains(own)
+                        {
+                            return Ok(true);
+                        }
+                        blocking(move || writer.write(id, next)).await?;
+                        next
+                    }
+                };
+                (own.generation, written) = (generation, Some((id, generation)));
+            }
+            if records.change(servers, put, Vec::new()).await? && is_known {
+                return Ok(true);
+            }
+        }
+        Ok(false)
+    }
+}
+
+async fn blocking<T: Send + 'static>(
+    work: impl FnOnce() -> io::Result<T> + Send + 'static,
+) -> io::Result<T> {
+    spawn_blocking(work).await?
+}

@@ -1,0 +1,163 @@
+//! Decides by the cluster's records which disk may be mounted on a directory. This file does no I/O.
+//!
+//! A record and its disk share a number, the *generation*, which mounts keep raising: first on the disk, and then in
+//! the record. So the right disk is never behind its record, wherever a crash strikes, and even if the record goes back
+//! with `force-single`. A copy is behind after the next raise. Programs that know nothing of this leave both alone.
+
+use glockwork_proto::wire::VolumeRecord;
+
+/// How far a disk that replaces another jumps ahead. The other may have raises that no record has.
+const REPLACEMENT_STEP: u64 = 1 << 32;
+
+/// What a host wants to mount, and where.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Candidate {
+    pub uuid: String,
+    pub lockspace: String,
+    pub device: String,
+    pub directory: String,
+    pub is_fenced: bool,
+    /// The operator's leave to take a disk that is behind. It lapses with the next raise by any host.
+    pub claim: Option<u64>,
+}
+
+pub(super) fn on_directory<'r>(
+    records: &'r [VolumeRecord],
+    directory: &str,
+) -> Option<&'r VolumeRecord> {
+    records
+        .iter()
+        .find(|it| it.directories.iter().any(|own| own == directory))
+}
+
+pub(super) fn of_volume<'r>(
+    records: &'r [VolumeRecord],
+    id: (&str, &str),
+) -> Option<&'r VolumeRecord> {
+    records.iter().find(|it| (&*it.uuid, &*it.lockspace) == id)
+}
+
+pub(super) const fn claim_for(record: &VolumeRecord) -> u64 {
+    record.id.wrapping_add(record.generation)
+}
+
+impl Candidate {
+    pub(super) fn id(&self) -> (&str, &str) {
+        (&self.uuid, &self.lockspace)
+    }
+
+    /// Returns the volume's record, if it has one. Fails if the directory is another volume's.
+    pub(super) fn record<'r>(
+        &self,
+        records: &'r [VolumeRecord],
+    ) -> Result<Option<&'r VolumeRecord>, String> {
+        let own = of_volume(records, self.id());
+        match on_directory(records, &self.directory) {
+            Some(other) if Some(other) != own => Err(self.refusal(&format!(
+                "is not the volume that the cluster has on {} ({}, lockspace {})",
+                self.directory, other.uuid, other.lockspace
+            ))),
+            _ => Ok(own),
+        }
+    }
+
+    /// Returns the next generation of a disk that has `on_disk`, which was read after the record. Fails for an old copy.
+    pub(super) fn next_generation(
+        &self,
+        record: &VolumeRecord,
+        on_disk: u64,
+    ) -> Result<u64, String> {
+        if self.claim == Some(claim_for(record)) {
+            Ok(on_disk
+                .max(record.generation)
+                .saturating_add(REPLACEMENT_STEP))
+        } else if on_disk >= record.generation {
+            Ok(on_disk.saturating_add(1))
+        } else {
+            Err(self.refusal("is an old copy of the volume"))
+        }
+    }
+
+    /// Returns the records that change if the directory becomes this volume's. Its own is the first.
+    pub(super) fn bound(&self, records: &[VolumeRecord], new_id: u64) -> Vec<VolumeRecord> {
+        let mut own = of_volume(records, self.id()).cloned().unwrap_or_else(|| {
+            let mut new = VolumeRecord::default();
+            (new.id, new.uuid, new.lockspace) = (new_id, self.uuid.clone(), self.lockspace.clone());
+            new
+        });
+        own.fenced |= self.is_fenced;
+        if own.directories.contains(&self.directory) {
+            return vec![own];
+        }
+        own.directories.push(self.directory.clone());
+        let mut former = on_directory(records, &self.directory).cloned();
+        if let Some(former) = &mut former {
+            former.directories.retain(|it| *it != self.directory);
+        }
+        [own].into_iter().chain(former).collect()
+    }
+
+    fn refusal(&self, why: &str) -> String {
+        let Self {
+            device, directory, ..
+        } = self;
+        format!(
+            "{device} {why}; attach the right disk, and name it in fs-node add if it is new. To make all hosts use \
+             this one instead, run fs-node add --replace '{device}' '{directory}'"
+        )
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Plays every sequence of six steps on the right disk, a copy of it, and the record.
+    #[test]
+    fn no_crash_locks_the_right_disk_out_and_no_raise_leaves_a_copy_in() {
+        for steps in 0..6_u32.pow(6) {
+            let (mut record, mut candidate) = (VolumeRecord::default(), Candidate::default());
+            let (mut right, mut copy, mut earlier) = (0, 0, 0);
+            for step in (0..6).map(|at| steps / 6_u32.pow(at) % 6) {
+                if step == 0 {
+                    (right, copy, candidate.claim) = (copy, right, Some(claim_for(&record)));
+                }
+                let next = candidate.next_generation(&record, right).unwrap();
+                match step {
+                    // A replacement, or a whole raise.
+                    0 | 1 => {
+                        (earlier, right, record.generation) = (record.generation, next, next);
+                        candidate.claim = None;
+                        assert!(candidate.next_generation(&record, copy).is_err(), "{steps}");
+                    }
+                    // A crash between the two writes.
+                    2 => right = next,
+                    3 => copy = right,
+                    // `force-single` on a server that lacks the last raise.
+                    4 if record.generation - earlier < REPLACEMENT_STEP => {
+                        record.generation = earlier
+                    }
+                    _ => {}
+                }
+            }
+        }
+    }
+
+    #[test]
+    fn a_claim_lapses_once_any_host_has_mounted() {
+        let mut record = VolumeRecord::default();
+        record.generation = 7;
+        let candidate = Candidate {
+            claim: Some(claim_for(&record)),
+            ..Candidate::default()
+        };
+        assert!(candidate.next_generation(&record, 3).is_ok());
+        record.generation = 8;
+        assert!(
+            candidate
+                .next_generation(&record, 3)
+                .unwrap_err()
+                .contains("--replace")
+        );
+    }
+}

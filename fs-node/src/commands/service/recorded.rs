@@ -1,0 +1,136 @@
+//! Keeps a mount of `fs-node add` to the cluster's record of its volume: checks the disk before the node starts, and
+//! raises its generation when the node has joined, while it writes, and when it leaves.
+
+use std::io;
+use std::path::Path;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use dlm_locks::Servers;
+use fs_node::gfs2::generation::Marks;
+use fs_node::node::generation;
+use fs_node::{Node, NodeConfig};
+use glockwork_hosts::volumes::{Candidate, Generations, RecordError};
+use glockwork_volume::mkfs::Uuid;
+use glockwork_volume::{Access, Device};
+use tokio::task::{JoinSet, spawn_blocking};
+use tokio::time::{sleep, timeout};
+
+/// The shortest time between two raises for writes. Each costs two entries in the servers' log, and a flush.
+const RAISE_EVERY: Duration = Duration::from_secs(10);
+const LOOK_EVERY: Duration = Duration::from_millis(250);
+/// A node must also leave without its servers.
+const LAST_RAISE_MAX: Duration = Duration::from_secs(2);
+
+pub(crate) fn generation_on(path: &Path, id: u64) -> io::Result<u64> {
+    let device = Device::find(path, Access::Read).map_err(io::Error::other)?;
+    let marks = Marks::find(&device, device.superblock().master.address);
+    marks
+        .and_then(|it| it.generation(id))
+        .map_err(io::Error::other)
+}
+
+/// Checks a node's disk, and gives the node the volume's fence.
+pub(super) async fn check(
+    config: &mut NodeConfig,
+    directory: &Path,
+    claim: u64,
+) -> Result<Candidate, RecordError> {
+    let (path, again) = (config.volume.clone(), config.volume.clone());
+    let reading =
+        spawn_blocking(move || Device::find(&path, Access::Read).map(|it| it.superblock().clone()));
+    let superblock = reading
+        .await
+        .map_err(io::Error::other)?
+        .map_err(io::Error::other)?;
+    let mut candidate = Candidate {
+        uuid: Uuid(superblock.uuid).to_string(),
+        lockspace: config.lockspace_of(&superblock),
+        device: config.volume.display().to_string(),
+        directory: directory.display().to_string(),
+        is_fenced: config.fenced,
+        claim: (claim != 0).then_some(claim),
+    };
+    candidate
+        .check(&config.servers, move |id| generation_on(&again, id))
+        .await?;
+    config.fenced = candidate.is_fenced;
+    Ok(candidate)
+}
+
+/// A node with the volume for which it was checked.
+pub(super) struct Recorded {
+    pub(super) node: Node,
+    pub(super) servers: Servers,
+    pub(super) candidate: Candidate,
+}
+
+impl Generations for Recorded {
+    fn read(&self, id: u64) -> io::Result<u64> {
+        generation::read(&self.node, id)
+    }
+
+    fn write(&self, id: u64, generation: u64) -> io::Result<()> {
+        generation::write(&self.node, id, generation)
+    }
+}
+
+impl Recorded {
+    async fn raise(self: &Arc<Self>) -> Result<bool, RecordError> {
+        self.candidate
+            .raise(&self.servers, Arc::<Self>::clone(self))
+            .await
+    }
+
+    /// Raises after changes, and at once after a freeze, which is when copies are made.
+    async fn follow(self: Arc<Self>, mut is_raised: bool) {
+        let counts = || {
+            (
+                generation::changes(&self.node),
+                generation::thaws(&self.node),
+            )
+        };
+        let (mut seen, mut since) = (counts(), Instant::now());
+        while self.node.lease().is_ok() {
+            sleep(LOOK_EVERY).await;
+            let now = counts();
+            if now.1 != seen.1 || (now != seen || !is_raised) && since.elapsed() >= RAISE_EVERY {
+                let raised = self.raise().await;
+                if let (Err(error), true) = (&raised, is_raised) {
+                    tracing::warn!(%error, "cannot raise the volume's generation; the mount tries again");
+                }
+                (seen, since, is_raised) = (now, Instant::now(), matches!(raised, Ok(true)));
+            }
+        }
+    }
+}
+
+/// Raises a volume's generation until it is dropped.
+pub(super) struct Raiser {
+    recorded: Arc<Recorded>,
+    task: JoinSet<()>,
+}
+
+impl Raiser {
+    /// Makes the first raise. It must come before the mount serves a program, because another disk may have been
+    /// mounted since the check.
+    pub(super) async fn start(recorded: &Arc<Recorded>) -> Result<Self, RecordError> {
+        let is_raised = recorded.raise().await?;
+        if !is_raised {
+            tracing::warn!(
+                "the cluster cannot tell this disk from its copies until its lock servers are upgraded"
+            );
+        }
+        let (recorded, mut task) = (Arc::clone(recorded), JoinSet::new());
+        task.spawn(Arc::clone(&recorded).follow(is_raised));
+        Ok(Self { recorded, task })
+    }
+
+    pub(super) async fn finish(mut self) {
+        self.task.shutdown().await;
+        let node = &self.recorded.node;
+        if node.lease().is_ok() && !node.is_paused() {
+            let _ = timeout(LAST_RAISE_MAX, self.recorded.raise()).await;
+        }
+    }
+}
