@@ -43,6 +43,7 @@ mod order;
 mod program;
 mod round;
 mod series;
+mod shortage;
 mod starver;
 mod turns;
 mod versions;
@@ -53,10 +54,11 @@ use std::fs;
 use std::time::{Duration, Instant};
 
 use glockwork_testing::effort::is_long;
+use glockwork_testing::wait::until;
 
 use self::round::Game;
 use self::series::{Series, number, plan};
-use crate::stage::{Mounted, Stage, run, umount};
+use crate::stage::{Mounted, Plan, Stage, has_root, run, succeeds, umount};
 
 /// The seed of a round picks its game from these.
 const GAMES: [Game; 10] = [
@@ -113,6 +115,47 @@ fn two_mounts_with_async_direct_io_pass() {
     check_mounts(time(12, 600), false, |stage| {
         stage.pair(&["--async-direct-io"])
     });
+}
+
+#[test]
+fn two_mounts_of_a_volume_that_keeps_running_full_pass() {
+    check_shortage(|stage| stage.pair(&[]));
+}
+
+#[test]
+fn two_mounts_that_see_no_caller_pass_under_a_quota() {
+    check_shortage(|stage| {
+        let mounts = stage.unseeing_pair(&["--quota", "on"]);
+        let mut limit = stage.dlm(&["node", "set-quota", "one", "--limit", "2m", "--user"]);
+        limit.arg(shortage::OWNER.to_string());
+        until("the node takes orders", || succeeds(&mut limit));
+        mounts
+    });
+}
+
+/// Plays until the time is over and enough writes have found no room.
+fn check_shortage(mount: fn(&Stage) -> [Mounted; 2]) {
+    let time = time(6, 120);
+    let small = || {
+        Stage::with(Plan {
+            size: "48m",
+            ..plan(time)
+        })
+    };
+    let Some(stage) = has_root("only root may give files away")
+        .then(small)
+        .flatten()
+    else {
+        return;
+    };
+    let mounts = mount(&stage);
+    let (mut series, start, mut refused) = (Series::on(&stage, &mounts), Instant::now(), 0);
+    while refused < 20 || start.elapsed() < time {
+        series.play(Game::Shortage, Duration::from_secs(6), false);
+        series.finish();
+        refused += shortage::refused_writes(&stage.path("board"));
+    }
+    stage.finish(mounts);
 }
 
 fn time(short_seconds: u64, long_seconds: u64) -> Duration {

@@ -49,6 +49,7 @@ mod python;
 mod rejoin;
 mod reservations;
 mod restarts;
+mod rollbacks;
 mod shared;
 mod site;
 mod sizes;

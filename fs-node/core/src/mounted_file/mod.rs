@@ -123,6 +123,15 @@ impl MountedFile {
         }
     }
 
+    /// Returns whether the kernel's size may be `size`.
+    #[must_use]
+    pub fn may_have_size(&self, size: u64) -> bool {
+        match &self.0 {
+            Form::Resting(file) => file.size.file.size == size,
+            Form::Active(file) => (file.size.bounds().0..=file.size.bounds().1).contains(&size),
+        }
+    }
+
     /// Returns the upper bound of the kernel's size.
     #[must_use]
     pub fn size_max(&self) -> u64 {

@@ -22,13 +22,14 @@ use crate::filesystem::locked;
 use crate::filesystem::vfs::SetAttributes;
 
 /// The low bits of a handle say how it was opened. In order: for writing, bypassing the kernel's cache, with `O_SYNC`
-/// or `O_DSYNC`, allowing a writable shared mapping, and for parallel direct writes.
+/// or `O_DSYNC`, allowing a writable shared mapping, for parallel direct writes, and with `O_DIRECT`.
 const WRITES: u64 = 1;
 const BYPASSES_CACHE: u64 = 2;
 const SYNCS: u64 = 4;
 const MAPS: u64 = 8;
 const WRITES_AT_ONCE: u64 = 16;
-const HANDLE_BITS: u32 = 5;
+const DIRECT: u64 = 32;
+const HANDLE_BITS: u32 = 6;
 
 pub(super) struct Directory(pub(super) u64);
 
@@ -89,6 +90,7 @@ impl Call {
             handle |= BYPASSES_CACHE | WRITES_AT_ONCE;
         }
         handle |= u64::from(asks_for_sync(flags)) * SYNCS;
+        handle |= u64::from(flags & libc::O_DIRECT != 0) * DIRECT;
         handle |= u64::from(flags & libc::O_ACCMODE == libc::O_RDWR) * MAPS;
         let (daemon, inode) = (Arc::clone(&self.daemon), Arc::clone(&self.inode));
         let opener = self.caller.pid;
@@ -324,6 +326,10 @@ impl Daemon {
         }
         steps.act();
     }
+}
+
+pub(super) const fn is_direct(handle: u64) -> bool {
+    handle & DIRECT != 0
 }
 
 const fn access_of(handle: u64) -> Access {

@@ -153,6 +153,8 @@ pub(super) struct Busy {
     pub(super) attributes_dropped: Option<u64>,
     /// The error of a write-back that was answered early, while the node had no lease. The next `fsync` reports it.
     pub(super) write_back_error: Option<Errno>,
+    /// Whether a direct write has failed since the last truncation (`rollbacks.rs`).
+    pub(super) has_failed_write: bool,
     pub(super) dirty: DirtyPages,
     pub(super) repetitions: VecDeque<Repetition>,
 }

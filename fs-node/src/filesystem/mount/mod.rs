@@ -38,6 +38,7 @@ mod pause;
 mod processes;
 mod rejoin;
 mod resizes;
+mod rollbacks;
 mod saving;
 mod short_reads;
 mod sizes;

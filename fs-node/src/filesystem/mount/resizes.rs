@@ -16,6 +16,7 @@ use super::caller::Caller;
 use super::daemon::Call;
 use super::inodes::{Errno, Reply};
 use super::jobs::Job;
+use super::rollbacks::Origin;
 use crate::filesystem::cache::CachedInode;
 use crate::filesystem::vfs::Allocation;
 
@@ -23,19 +24,32 @@ use crate::filesystem::vfs::Allocation;
 type Step<T> = Box<dyn FnMut(&Call) -> Result<Option<T>, Errno> + Send>;
 
 impl Call {
-    /// Serves a SETATTR with a size. Its first step changes the file, and the others only free blocks.
+    /// Serves a SETATTR with a size.
     pub(super) fn truncate(self, change: Change, reply: Reply<(Dinode, bool)>) {
+        match change.handle.zip(change.set.size) {
+            Some((handle, size)) if self.daemon.is_shared => self.spawn(move |call| {
+                let origin = call.origin(handle, size);
+                call.truncate_for(origin, change, reply);
+            }),
+            _ => self.truncate_for(Origin::Program, change, reply),
+        }
+    }
+
+    /// Queues a truncation. Its first step changes the file, and the others only free blocks.
+    fn truncate_for(self, origin: Origin, change: Change, reply: Reply<(Dinode, bool)>) {
         let mut has_begun = false;
         let step = move |call: &Self| {
             let is_unfinished = if std::mem::replace(&mut has_begun, true) {
                 call.change(|fs, owner, number| fs.resume_truncation(owner, number))?
                     == Progress::More
-            } else {
+            } else if call.may_truncate(origin, change.set.size)? {
                 let dinode = call.set_attributes(&change)?;
                 if change.set.size == Some(0) {
                     call.discard_loss(None);
                 }
                 dinode.flags.contains(DinodeFlags::TRUNCATING)
+            } else {
+                false
             };
             if is_unfinished && !call.caller.is_killed() {
                 return Ok(None);

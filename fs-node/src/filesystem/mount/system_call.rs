@@ -17,6 +17,8 @@ const FALLING_ASLEEP_MAX: Duration = Duration::from_secs(1);
 const READS_32: [libc::c_long; 3] = [3, 145, 180];
 const WRITE_32: libc::c_long = 4;
 const PWRITE_32: libc::c_long = 181;
+/// `ftruncate` and `ftruncate64` of 32-bit x86 and Arm. The native calls with these numbers truncate no file.
+const FTRUNCATES_32: [libc::c_long; 2] = [93, 194];
 
 pub(super) struct SystemCall {
     thread: u32,
@@ -73,6 +75,20 @@ impl SystemCall {
             PWRITE_32 if cfg!(target_arch = "x86_64") => Some(high << 32 | offset),
             _ => None,
         }
+    }
+
+    pub(super) fn is_ftruncate(&self) -> bool {
+        self.is_one_of(&[libc::SYS_ftruncate]) || self.is_one_of(&FTRUNCATES_32)
+    }
+
+    pub(super) fn is_write(&self) -> bool {
+        use libc::{SYS_io_submit, SYS_pwrite64, SYS_pwritev, SYS_pwritev2, SYS_write, SYS_writev};
+        self.is_one_of(&[SYS_write, SYS_pwrite64, SYS_io_submit])
+            || self.is_one_of(&[SYS_writev, SYS_pwritev, SYS_pwritev2])
+    }
+
+    fn is_one_of(&self, numbers: &[libc::c_long]) -> bool {
+        !self.is_kernels && numbers.contains(&self.number)
     }
 
     pub(super) const fn has_append_flag(&self) -> bool {

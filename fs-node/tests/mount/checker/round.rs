@@ -14,7 +14,7 @@ use serde::{Deserialize, Serialize};
 
 use super::program::{Board, Checked, Diary, Line, PROGRAMS, Program, require};
 use super::starver::starve;
-use super::{appends, crowd, names, turns, words};
+use super::{appends, crowd, names, shortage, turns, words};
 use crate::stage::Stage;
 
 /// Makes a copy of this test binary act as a program. It holds the round and the program's number, in JSON.
@@ -35,6 +35,7 @@ pub(super) enum Game {
     Words,
     Names,
     Crowd,
+    Shortage,
 }
 
 #[derive(Serialize, Deserialize)]
@@ -63,6 +64,7 @@ pub(super) fn play_if_asked() {
         Game::Words => words::play(&program, false),
         Game::Names => names::play(&program),
         Game::Crowd => crowd::play(&program),
+        Game::Shortage => shortage::play(&program),
     };
     let mut diary = program.diary.take();
     let waited = diary.wait_max;
@@ -141,6 +143,7 @@ impl Round {
             Game::Stores | Game::Words => words::prepare(dir),
             Game::Names => names::prepare(board, dir),
             Game::Crowd => crowd::prepare(dir),
+            Game::Shortage => shortage::prepare(dir),
         }
     }
 
@@ -150,6 +153,7 @@ impl Round {
             Game::Appends => appends::judge,
             Game::Stores | Game::Words => words::judge,
             Game::Names => return names::judge(board, &self.dirs),
+            Game::Shortage => shortage::judge,
             Game::Crowd => return Ok(()),
         };
         let wrong = |dir: &PathBuf| Some(format!("in {dir:?}, {}", judge(board, dir).err()?));

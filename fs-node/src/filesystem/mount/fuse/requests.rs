@@ -147,7 +147,7 @@ impl fuser::Filesystem for Requests {
         size: Option<u64>,
         accessed: Option<TimeOrNow>,
         modified: Option<TimeOrNow>,
-        _: Option<SystemTime>,
+        changed: Option<SystemTime>,
         handle: Option<FileHandle>,
         _: Option<SystemTime>,
         _: Option<SystemTime>,
@@ -163,6 +163,8 @@ impl fuser::Filesystem for Requests {
         if let Some(handle) = handle {
             req = req.on_handle(handle);
         }
+        // Only the kernel's write-back of its cached times has a change time. Ours are newer.
+        let modified = modified.filter(|_| changed.is_none());
         let names_a_time = [accessed, modified]
             .iter()
             .any(|time| matches!(time, Some(TimeOrNow::SpecificTime(_))));
@@ -429,7 +431,8 @@ impl fuser::Filesystem for Requests {
         let drops_privileges = how.contains(WriteFlags::FUSE_WRITE_KILL_SUIDGID);
         if is_async && kind != WriteKind::WriteBack {
             let data = Buffer::copy_of(data);
-            return req.queue_accepted(req.accept_async(reply), move |call, reply| {
+            let reply = req.daemon.noting_failure(node.0, req.accept_async(reply));
+            return req.queue_accepted(reply, move |call, reply| {
                 let write = DirectWrite {
                     call,
                     offset,
@@ -452,6 +455,9 @@ impl fuser::Filesystem for Requests {
         };
         let reply = match kind {
             WriteKind::WriteBack => req.accept_async(reply),
+            _ if flags & libc::O_DIRECT != 0 => {
+                req.daemon.noting_failure(node.0, req.accept(reply))
+            }
             _ => req.accept(reply),
         };
         let request = write.request(&req.daemon);
