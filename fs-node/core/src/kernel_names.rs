@@ -44,7 +44,7 @@
 //! | If a stale name is neither swept nor expired after two lifetimes, the search fails. | Otherwise it would hang, or use the name. |
 //! | After this node has removed or renamed a cached name, a search waits until the kernel has applied that answer. | Otherwise another node could see the change while programs here still see the old name. |
 //! | A renamed name stays cached. But a lookup that finds an inode under a name from which this node has renamed it is not cached. | The kernel moves the dentry with its lifetime. If it applies an answer for the old name late, it gives that lifetime to the moved dentry. |
-//! | A lookup returns no inode that is in doubt under another name. | A rename would return 0 without having moved anything. |
+//! | A lookup that may belong to a rename, or is cached, returns no inode that is in doubt under another name. | A rename would return 0 without having moved anything. |
 //!
 //! `tests/model/src/mount/names.rs` runs this machine against a model of the kernel.
 

@@ -37,6 +37,7 @@ mod layers;
 mod lease;
 mod locks;
 mod loss;
+mod mail;
 mod memory;
 mod names;
 mod orders;

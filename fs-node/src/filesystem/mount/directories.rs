@@ -143,14 +143,14 @@ impl Daemon {
 
 impl Call {
     /// Records a found name, and returns its cache lifetime. The caller holds the directory's glock, and answers next.
-    pub(super) fn note_found(&self, name: &[u8], inum: Inum) -> Duration {
+    pub(super) fn note_found(&self, name: &[u8], inum: Inum, is_in_doubt: bool) -> Duration {
         let (daemon, state) = (&self.daemon, self.inode.state());
         let is_busy = state.changed_at.is_some_and(|at| at.elapsed() < BUSY);
         let is_stable = daemon.options.name_cache && !is_busy && !state.is_contended();
         drop(state);
         let (place, mut names, mut outputs) =
             ((self.inode.number, name), daemon.names(), Vec::new());
-        let may_cache = is_stable && names.may_cache(place, inum.address);
+        let may_cache = is_stable && !is_in_doubt && names.may_cache(place, inum.address);
         let asker = self.caller.asker().filter(|_| may_cache);
         names.step(daemon.now(), Input::Found(place, inum, asker), &mut outputs);
         drop(names);

@@ -15,6 +15,9 @@
 //!
 //! If the assumption is wrong, the first use of the stand-in gets `ESTALE`, and the kernel repeats the call once. The
 //! daemon delays that error until the second lookup needs no stand-in. Only `link` is served through a stand-in.
+//!
+//! In busy directories, a new doubt can arise before the second lookup. So a lookup that provably belongs to no rename
+//! gets a doubted file itself. The kernel may not cache that name, so a rename has to make its own lookup.
 
 use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
 use std::os::fd::BorrowedFd;
@@ -33,6 +36,7 @@ use super::daemon::{Call, Daemon, POLL_INTERVAL, poll_until};
 use super::inodes::{ENOENT, ESTALE, Errno, Inode, InodeState};
 use super::names::Entry;
 use super::own_calls::{OwnCall, Purpose, look_up, pass_lock};
+use super::system_call::SystemCall;
 
 /// How long the daemon delays a system call's second attempt, until a fetch or a sweep has got the kernel's locks. A
 /// limit is needed, because that call may hold those locks itself.
@@ -59,6 +63,8 @@ pub(super) enum Lookup {
 pub(super) enum Obstacle {
     /// The inode is in doubt in this directory.
     Doubt(u64),
+    /// The doubt lasts, and the lookup may or may not belong to a rename.
+    UnknownCall,
     /// The kernel may have the directory under another parent.
     OldParent,
 }
@@ -68,6 +74,8 @@ pub(super) enum Obstacle {
 pub(super) struct Waited {
     swept: Vec<u64>,
     probe: Probe,
+    /// Whether the lookup provably belongs to no rename. `None` unless a doubt has outlasted its sweep.
+    pub(super) is_outside_rename: Option<bool>,
 }
 
 impl Daemon {
@@ -162,7 +170,12 @@ impl Call {
         let doubt = daemon.names().doubt((self.inode.number, name), number);
         if let Some(directory) = doubt {
             return match waited.swept.contains(&directory) {
-                true => Lookup::StandIn,
+                true if dinode.is_directory() => Lookup::StandIn,
+                true => match waited.is_outside_rename {
+                    None => Lookup::Blocked(Obstacle::UnknownCall),
+                    Some(true) => Lookup::Inode,
+                    Some(false) => Lookup::StandIn,
+                },
                 false => Lookup::Blocked(Obstacle::Doubt(directory)),
             };
         }
@@ -184,6 +197,13 @@ impl Call {
             Obstacle::Doubt(directory) => {
                 self.daemon.sweep_doubts(directory);
                 waited.swept.push(directory);
+            }
+            Obstacle::UnknownCall => {
+                let call = self.caller.thread().and_then(SystemCall::of);
+                // A rename would have this directory locked.
+                let is_unlocked = || self.daemon.probe(self.inode.number) == Probe::Free;
+                waited.is_outside_rename =
+                    Some(call.is_some_and(|it| it.is_open()) || is_unlocked());
             }
             Obstacle::OldParent => {
                 waited.probe = match self.daemon.probe(self.inode.number) {

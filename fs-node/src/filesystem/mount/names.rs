@@ -142,7 +142,7 @@ impl Call {
         let mut entry = daemon.entry(Some(dinode.clone()));
         if daemon.is_shared {
             self.note_lookup(name, &dinode, waited);
-            entry.name_lifetime = self.note_found(name, inum);
+            entry.name_lifetime = self.note_found(name, inum, waited.is_outside_rename.is_some());
         }
         entry
     }

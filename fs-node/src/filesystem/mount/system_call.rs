@@ -19,6 +19,8 @@ const WRITE_32: libc::c_long = 4;
 const PWRITE_32: libc::c_long = 181;
 /// `ftruncate` and `ftruncate64` of 32-bit x86 and Arm. The native calls with these numbers truncate no file.
 const FTRUNCATES_32: [libc::c_long; 2] = [93, 194];
+/// The calls that open a file by its name. 2 is x86's `open`. No 32-bit call with these numbers renames.
+const OPENS: [libc::c_long; 4] = [2, libc::SYS_openat, libc::SYS_openat2, libc::SYS_execve];
 
 pub(super) struct SystemCall {
     thread: u32,
@@ -85,6 +87,10 @@ impl SystemCall {
         use libc::{SYS_io_submit, SYS_pwrite64, SYS_pwritev, SYS_pwritev2, SYS_write, SYS_writev};
         self.is_one_of(&[SYS_write, SYS_pwrite64, SYS_io_submit])
             || self.is_one_of(&[SYS_writev, SYS_pwritev, SYS_pwritev2])
+    }
+
+    pub(super) fn is_open(&self) -> bool {
+        self.is_one_of(&OPENS)
     }
 
     fn is_one_of(&self, numbers: &[libc::c_long]) -> bool {
