@@ -64,6 +64,43 @@ fn preallocated_blocks_show_no_old_byte_on_any_storage() {
 }
 
 #[test]
+fn storage_that_ignores_or_fails_a_shortcut_gets_plain_writes() {
+    for (call, fault, has_worked) in [
+        ("fallocate", "retval=0", false),
+        ("fallocate", "error=EIO", true),
+        ("ioctl", "retval=0", false),
+        ("ioctl", "error=EIO", false),
+        ("ioctl", "error=EREMOTEIO", true),
+    ] {
+        let Some(stage) = Stage::small().filter(|_| has_strace()) else {
+            return;
+        };
+        let device = (call == "ioctl").then(|| stage.device());
+        if matches!(device, Some(None)) {
+            continue;
+        }
+        let path = device.iter().flatten().map(|it| &it.path).next();
+        let one = stage.mount_from("one", path.unwrap_or(&stage.volume), &[]);
+        if has_worked {
+            stage.sh(&one.dir, "fallocate -l 1M first");
+        }
+        stage.sh(&one.dir, "! yes >old 2>/dev/null; sync old; rm old");
+        let strace = stage.inject(one.pid(), call, fault);
+        stage.sh(
+            &one.dir,
+            "fallocate -l 4M image; fstrim . 2>&1 || :; echo more >other; sync other",
+        );
+        until("the fault has struck", || has_traced(&stage, "INJECTED"));
+        drop(strace);
+        assert!(
+            fs::read(one.path("image")).unwrap() == vec![0; 4 << 20],
+            "{call} with {fault}"
+        );
+        stage.finish([one]);
+    }
+}
+
+#[test]
 fn a_preallocation_that_cannot_fit_takes_no_block() {
     let Some(stage) = Stage::new() else { return };
     let [one, other] = stage.pair(&[]);

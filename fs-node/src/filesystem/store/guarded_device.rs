@@ -4,6 +4,7 @@
 //! each such write is a *beat*. The *key* is the node's SCSI or NVMe persistent reservation key.
 
 mod pass;
+mod shortcuts;
 
 use std::cell::Cell;
 use std::sync::{Arc, OnceLock};
@@ -15,6 +16,7 @@ use fs_core::gfs2::disk::SUPERBLOCK_OFFSET;
 use fs_core::tenure::BEAT_OFFSET;
 
 pub(crate) use self::pass::Pass;
+use self::shortcuts::{Shortcut, Verdicts};
 use super::freeze_barrier::FreezeBarrier;
 use super::lease_timer::{LeaseTimer, Permit};
 use super::reservations::Registration;
@@ -35,6 +37,7 @@ pub(crate) struct GuardedDevice {
     /// The reason why all further writes fail.
     closed: OnceLock<String>,
     requests: Requests,
+    shortcuts: Verdicts,
     /// `None` without a cluster, or on a local image (`local.rs`).
     pub(crate) unsettled: Option<Unsettled>,
     /// Closed while the volume is frozen. The tenure's sectors bypass it.
@@ -54,6 +57,7 @@ impl GuardedDevice {
             registration: OnceLock::new(),
             closed: OnceLock::new(),
             requests: Requests::default(),
+            shortcuts: Verdicts::default(),
             barrier: FreezeBarrier::default(),
         })
     }
@@ -257,7 +261,7 @@ impl Store for GuardedDevice {
     }
 
     fn discard(&self, offset: u64, len: u64) -> io::Result<()> {
-        self.guard_write(offset, || self.device.discard(offset, len))
+        self.take(Shortcut::Discard, offset, len)
     }
 
     fn may_bypass(&self, _offset: u64, _len: usize, _writes: bool) -> bool {
@@ -265,7 +269,7 @@ impl Store for GuardedDevice {
     }
 
     fn zero(&self, offset: u64, len: u64) -> io::Result<()> {
-        self.guard_write(offset, || self.device.zero(offset, len))
+        self.take(Shortcut::Zero, offset, len)
     }
 }
 
