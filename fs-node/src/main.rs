@@ -150,6 +150,10 @@ fn run(command: Command) -> anyhow::Result<ExitCode> {
         Command::AddJournals(args) => growth::add_journals(&args),
         Command::Mount(args) if args.remount && !args.fake => mount::remount(&args),
         Command::Mount(args) => mount(*args, caller),
+        Command::AskMount {
+            question,
+            directory,
+        } => commands::host::questions::answer(question, &directory),
         Command::Umount(args) => mount::umount(&args),
         Command::Freeze(args) => runtime()?.block_on(freeze::freeze(&args, caller)),
         Command::Thaw(args) => runtime()?.block_on(freeze::thaw(&args)),

@@ -131,6 +131,12 @@ pub(crate) enum Command {
     /// What glockwork-mount@INSTANCE runs to find its volume. Without an instance, it records the mounted volumes
     #[command(hide = true)]
     PrepareMount { instance: Option<String> },
+    /// What the resource agent runs to learn about a mount
+    #[command(hide = true)]
+    AskMount {
+        question: super::host::questions::Question,
+        directory: PathBuf,
+    },
 }
 
 fn seconds_or_forever(text: &str) -> Result<u32, &'static str> {

@@ -49,6 +49,7 @@ mod programs;
 mod python;
 mod rejoin;
 mod reservations;
+mod resource_agent;
 mod restarts;
 mod rollbacks;
 mod shared;

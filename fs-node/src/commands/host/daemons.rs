@@ -105,7 +105,7 @@ pub(crate) enum Field {
 
 /// Another process with a record.
 pub(crate) struct Daemon {
-    process: PathBuf,
+    pub(super) process: PathBuf,
     record: File,
     is_killed: bool,
 }

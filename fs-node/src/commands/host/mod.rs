@@ -5,6 +5,7 @@
 //! | `background.rs` | detaches from the caller once the mount is usable |
 //! | `directory.rs` | finds the mount on a directory, and unmounts it |
 //! | `daemons.rs` | finds this machine's daemons, waits for them, and clears the mounts of dead ones |
+//! | `questions.rs` | tells the resource agent about a mount's daemon and users |
 //! | `sentinel.rs` | keeps the mount of a killed daemon from hanging |
 //! | `hazards.rs` | guards the daemon against this machine's settings, or warns of them |
 //! | `kernel.rs` | system calls |
@@ -14,4 +15,5 @@ pub(crate) mod daemons;
 pub(crate) mod directory;
 pub(crate) mod hazards;
 mod kernel;
+pub(crate) mod questions;
 pub(crate) mod sentinel;
