@@ -13,6 +13,7 @@ mod outages;
 mod sessions;
 mod settings;
 mod silence;
+mod volumes;
 mod world;
 
 use dlm_core::cluster::{

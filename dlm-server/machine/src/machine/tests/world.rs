@@ -300,6 +300,18 @@ impl World {
         &life.expect("a running server").machine
     }
 
+    pub(super) fn propose_volumes(
+        &mut self,
+        call: CallId,
+        table: glockwork_proto::wire::VolumeTable,
+    ) {
+        let (leader, now, mut out) = (self.leader().expect("a leader"), self.now, Vec::new());
+        self.life_mut(leader)
+            .machine
+            .propose_volumes(now, call, table, &mut out);
+        self.act(leader, out);
+    }
+
     fn life_mut(&mut self, server: usize) -> &mut Life {
         let life = self.servers[server].life.as_mut();
         life.expect("a running server")
