@@ -1,7 +1,7 @@
 //! Volume access without caches or glocks, for replaying other nodes' journals before their locks are released.
 
 use std::cell::RefCell;
-use std::io;
+use std::{io, thread};
 
 use dlm_locks::GlockName;
 use fs_core::gfs2::disk::Geometry;
@@ -13,6 +13,9 @@ use crate::filesystem::store::{AlignedBuf, RawBuf, VolumeError, write_blocks};
 
 /// The read-ahead for sequential reads. A journal has many thousands of blocks, and other nodes wait for its replay.
 const AHEAD_BYTES: usize = 1 << 20;
+
+/// How many threads write a batch. On a far disk, each write is mostly a wait.
+const WRITERS: usize = 16;
 
 pub(crate) struct Uncached<'a> {
     volume: &'a Volume,
@@ -92,6 +95,35 @@ impl Store for Uncached<'_> {
         self.ahead.borrow_mut().count = 0;
         let bytes = self.geometry().block_bytes();
         let written = write_blocks(self.volume.store(), bytes, [(number, &block)]);
+        written.map_err(VolumeError::Write)
+    }
+
+    fn write_batch(&self, blocks: &[(u64, Block)]) -> Result<(), VolumeError> {
+        self.ahead.borrow_mut().count = 0;
+        let (store, bytes) = (self.volume.store(), self.geometry().block_bytes());
+        let write = |part: &[(u64, Block)]| {
+            write_blocks(
+                store,
+                bytes,
+                part.iter().map(|(number, block)| (*number, block)),
+            )
+        };
+        let written = thread::scope(|scope| {
+            let start = |part| {
+                (
+                    part,
+                    thread::Builder::new().spawn_scoped(scope, move || write(part)),
+                )
+            };
+            let parts = blocks.chunks(blocks.len().div_ceil(WRITERS).max(1));
+            Vec::from_iter(parts.map(start))
+                .into_iter()
+                .try_for_each(|started| match started {
+                    (_, Ok(writer)) => writer.join().expect("a write does not panic"),
+                    // A lack of threads must not fail a replay.
+                    (part, Err(_)) => write(part),
+                })
+        });
         written.map_err(VolumeError::Write)
     }
 

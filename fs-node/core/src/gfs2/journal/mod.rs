@@ -44,6 +44,16 @@ pub trait Store: Blocks {
     /// If the device fails.
     fn write(&self, number: u64, block: Block) -> Result<(), Self::Error>;
 
+    /// Writes different blocks, which are sorted by number, in any order.
+    ///
+    /// # Errors
+    /// If the device fails. Any of the blocks may then have been written.
+    fn write_batch(&self, blocks: &[(u64, Block)]) -> Result<(), Self::Error> {
+        blocks
+            .iter()
+            .try_for_each(|(number, block)| self.write(*number, block.clone()))
+    }
+
     /// Waits until all earlier writes are durable, so that they survive a power cut.
     ///
     /// # Errors

@@ -6,6 +6,7 @@
 
 use alloc::collections::BTreeMap;
 use alloc::sync::Arc;
+use alloc::vec::Vec;
 
 use glock_core::GlockName;
 
@@ -16,6 +17,9 @@ use crate::gfs2::disk::{
     SUPERBLOCK_OFFSET, StatfsChange, Time,
 };
 use crate::gfs2::{Block, Blocks, Corrupt, Error, Flaw};
+
+/// How many blocks a recovery keeps in memory before it writes them.
+const BATCH_BLOCKS: usize = 4096;
 
 /// The plan for a replay: the journal position of each block's newest unrevoked copy. The copies themselves are read
 /// only on demand.
@@ -129,11 +133,19 @@ pub fn recover<S: Store>(
     // The node may have died before it flushed its last header. Flush it now, or a power cut could lose the header but
     // keep some of the replayed blocks.
     store.flush()?;
-    for number in replay.blocks() {
-        let block = replay.read(store, number);
-        if let Some(block) = block.map_err(|error| store.error(error))? {
-            store.write(number, block)?;
+    // In this order, the copies are read in one pass over the journal.
+    let mut numbers = Vec::from_iter(replay.blocks());
+    numbers.sort_by_cached_key(|number| replay.copies.get(number).map(|it| it.position));
+    for numbers in numbers.chunks(BATCH_BLOCKS) {
+        let mut batch = Vec::new();
+        for &number in numbers {
+            let block = replay
+                .read(store, number)
+                .map_err(|error| store.error(error))?;
+            batch.extend(block.map(|block| (number, block)));
         }
+        batch.sort_by_key(|(number, _)| *number);
+        store.write_batch(&batch)?;
     }
     store.flush()?;
     let head = replay.end(now, flags);
