@@ -15,13 +15,14 @@
 //! 4. `answer_write` replies once they are gone.
 //!
 //! Before it sends a write, the kernel has copied the bytes into its pages (the route `Cached`), has dropped those
-//! pages (`Direct`), or has left them as they were (`Uncached`). Four things can make the pages wrong:
+//! pages (`Direct`), or has left them as they were (`Uncached`). Five things can make the pages wrong:
 //!
 //! | example | so | in |
 //! |---|---|---|
 //! | a write copies bytes to 100..200, and a cut to 150 zeroes half of them before it is sent | it fails if it has a zero there | `need_of` |
 //! | a write at 900 zeroes the gap from the kernel's size of 100, where another node has appended | the pages at both ends of the gap are dropped | `zeroed_by` |
 //! | a write fills whole pages while the size is too large, so later reads send no request that would correct it | those pages are dropped | `filled_by` |
+//! | a write fails or is short, and Linux 7.3 keeps its bytes in the pages | those pages are dropped | `written` |
 //! | a write past the cache extends the file, and the cached last page lacks its bytes | the size is not raised until that page is dropped | `begin_write` |
 //!
 //! The last functions here feed `last_page.rs`. A newer kernel's write-back zeroes the file's last page beyond the
@@ -188,6 +189,10 @@ impl Turn<'_> {
             if landed == write.bytes {
                 patches.extend(page.drop_exposed(id, &landed, data, zeroing));
             }
+        }
+        let unwritten = ends.kernel.max(write.bytes.start)..write.bytes.end;
+        if write.route == Route::Cached && !unwritten.is_empty() {
+            patches.push(Patch::dropping(unwritten));
         }
         patches.extend(self.zeroed_by(&write));
         self.step_size(size::Input::Changed {
