@@ -5,7 +5,7 @@ use std::{env, fs};
 
 use glockwork_testing::wait::until;
 
-use crate::stage::{Mounted, Stage, has_root, outcome};
+use crate::stage::{Mounted, Stage, has_root, outcome, run};
 
 /// Runs an action on a machine whose `stat` is of no use.
 fn act(stage: &Stage, mount: &Mounted, action: &str) -> Option<i32> {
@@ -57,6 +57,8 @@ fn stop_ends_a_mount_of_which_containers_have_copies() {
     let mut bystander = contain("bystander", "exec sleep 1d");
     until("the container writes", || one.path("log").exists());
 
+    let daemons = run(stage.fs_node(&["ask-mount", "daemon"]).arg(&one.dir));
+    assert_eq!(daemons.trim(), one.pid().to_string());
     assert_eq!(act(&stage, &one, "monitor"), Some(0));
     assert_eq!(act(&stage, &one, "stop"), Some(0));
     assert_eq!(act(&stage, &one, "monitor"), Some(7));

@@ -45,7 +45,13 @@ pub fn published(name: &str) -> impl Iterator<Item = Published> + use<> {
         fs::read(process.join("comm"))
             .ok()
             .filter(|name| name == b"fs-node\n")?;
-        let is_wanted = |file: &PathBuf| file.read_link().is_ok_and(|to| to == link);
+        // Other commands have the file open too, but only for reading, which the link's mode shows.
+        let is_own = |file: &PathBuf| {
+            file.symlink_metadata()
+                .is_ok_and(|it| !it.permissions().readonly())
+        };
+        let is_wanted =
+            |file: &PathBuf| file.read_link().is_ok_and(|to| to == link) && is_own(file);
         let file_of = |thread: PathBuf| entries(thread.join("fd")).find(is_wanted);
         let is_killed = process.join("exe").read_link().is_err();
         let path = match is_killed {
