@@ -209,3 +209,23 @@ fn visible(caller: &Caller, mut table: VolumeTable) -> VolumeTable {
 fn no_leader() -> Status {
     Status::unavailable("the servers have no leader; see dlm status")
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_table_that_would_not_fit_an_entry_is_refused() {
+        for (bytes, code) in [
+            (VOLUMES_BYTES_MAX / 2, None),
+            (VOLUMES_BYTES_MAX, Some(Code::ResourceExhausted)),
+        ] {
+            let (mut record, mut change) =
+                (VolumeRecord::default(), ChangeVolumesRequest::default());
+            record.lockspace = "x".repeat(bytes);
+            change.put.push(record);
+            let result = changed(VolumeTable::default(), change);
+            assert_eq!(result.err().map(|status| status.code()), code);
+        }
+    }
+}
