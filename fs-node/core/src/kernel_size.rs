@@ -195,6 +195,11 @@ impl KernelSize {
         self.is_current
     }
 
+    /// Returns the file's size on the volume, if no other node can have changed it.
+    pub(crate) fn current(&self) -> Option<u64> {
+        self.is_current.then_some(self.file.size)
+    }
+
     /// Returns the value of the last [`Input::Hidden`].
     pub(crate) const fn is_hidden(&self) -> bool {
         self.is_hidden

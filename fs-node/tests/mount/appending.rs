@@ -136,6 +136,33 @@ pub(crate) fn read_beside_mapping(site: &Site<'_>, flags: i32) {
 }
 
 #[test]
+fn writes_with_rwf_append_overwrite_no_record_of_the_other_node() {
+    const RECORDS: usize = 300;
+    on_two_mounts(|site| {
+        fs::write(site.path(0, "log"), "first\n").unwrap();
+        let logs = [0, 1].map(|side| {
+            File::options()
+                .write(true)
+                .open(site.path(side, "log"))
+                .unwrap()
+        });
+        let append = |side: usize| {
+            let record = format!("{side}{side}{side}{side}{side}{side}\n");
+            let written = pwritev2(
+                &logs[side],
+                &[IoSlice::new(record.as_bytes())],
+                0,
+                ReadWriteFlags::APPEND,
+            );
+            assert_eq!(written, Ok(record.len()));
+        };
+        (0..2 * RECORDS).for_each(|turn| append(turn % 2));
+        let expected = "first\n".to_owned() + &"000000\n111111\n".repeat(RECORDS);
+        assert!(site.read("log") == expected.as_bytes());
+    });
+}
+
+#[test]
 fn a_write_with_rwf_noappend_lands_at_its_offset() {
     const NOAPPEND: ReadWriteFlags = ReadWriteFlags::from_bits_retain(0x20);
     on_two_mounts(|site| {

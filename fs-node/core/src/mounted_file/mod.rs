@@ -132,6 +132,20 @@ impl MountedFile {
         }
     }
 
+    /// Returns whether the kernel can have chosen this offset for an append to an open file.
+    #[must_use]
+    pub fn may_append_at(&self, offset: u64) -> bool {
+        self.active()
+            .is_some_and(|it| it.size.may_append_at(offset))
+    }
+
+    /// Returns whether an open file is known to end at this offset on the volume.
+    #[must_use]
+    pub fn ends_at(&self, offset: u64) -> bool {
+        self.active()
+            .is_some_and(|it| it.size.current() == Some(offset))
+    }
+
     /// Returns the upper bound of the kernel's size.
     #[must_use]
     pub fn size_max(&self) -> u64 {

@@ -155,6 +155,8 @@ pub(super) struct Busy {
     pub(super) write_back_error: Option<Errno>,
     /// Whether a direct write has failed since the last truncation (`rollbacks.rs`).
     pub(super) has_failed_write: bool,
+    /// Whether a write had `RWF_APPEND`, once one was looked at (`append_flag.rs`).
+    pub(super) had_append_flag: Option<bool>,
     pub(super) dirty: DirtyPages,
     pub(super) repetitions: VecDeque<Repetition>,
 }

@@ -89,7 +89,7 @@ pub(super) struct Write {
     pub(super) kind: WriteKind,
     /// Whether the kernel has copied the bytes into its pages.
     pub(super) cached: bool,
-    /// Whether the handle has `O_APPEND`.
+    /// Whether the handle has `O_APPEND`, or the call `RWF_APPEND`.
     pub(super) append: bool,
     pub(super) drops_privileges: bool,
 }

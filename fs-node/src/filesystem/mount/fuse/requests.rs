@@ -450,7 +450,9 @@ impl fuser::Filesystem for Requests {
             data: data.to_vec(),
             kind,
             cached: uncached.is_none(),
-            append: flags & libc::O_APPEND != 0,
+            append: flags & libc::O_APPEND != 0
+                || kind != WriteKind::WriteBack
+                    && req.daemon.has_append_flag(caller, node.0, offset),
             drops_privileges,
         };
         let reply = match kind {
