@@ -60,6 +60,7 @@ mod joining;
 mod line;
 mod lockspace;
 mod mailbox;
+mod progress;
 mod raw;
 mod reports;
 mod session;
@@ -102,5 +103,6 @@ pub mod internal {
     pub use crate::error::has_expired;
     pub use crate::joining::{Drawn, draw};
     pub use crate::line::Line;
+    pub use crate::progress::report_replay_progress;
     pub use crate::tls::listen;
 }

@@ -18,6 +18,7 @@ use glockwork_proto::wire::inspect_server::InspectServer;
 use glockwork_proto::wire::lease_server::LeaseServer;
 use glockwork_proto::wire::lock_server::LockServer;
 use glockwork_proto::wire::peer_server::PeerServer;
+use glockwork_proto::wire::replays_server::ReplaysServer;
 use glockwork_proto::wire::rights_server::RightsServer;
 use glockwork_proto::wire::silence_server::SilenceServer;
 use glockwork_proto::wire::volumes_server::VolumesServer;
@@ -51,8 +52,8 @@ use crate::machine::{MachineConfig, ServerMachine};
 use crate::replica::{Config, Replica};
 use crate::rpc::{
     ClusterService, FaultService, FoundingService, LeaseService, LinkService, LockService,
-    PeerService, RelayService, RightsService, Running, ServiceContext, SilenceService,
-    VOLUMES_NEED_A_FENCE, VolumesService,
+    PeerService, RelayService, ReplaysService, RightsService, Running, ServiceContext,
+    SilenceService, VOLUMES_NEED_A_FENCE, VolumesService,
 };
 use crate::settings::Settings;
 use crate::settings::durations::SessionLimits;
@@ -319,11 +320,13 @@ async fn router(
     let cluster = ClusterServer::new(ClusterService::new(Arc::clone(context)));
     let eviction = EvictionServer::new(ClusterService::new(Arc::clone(context)));
     let cluster = Aside::only("/Status", cluster);
+    let replays = ReplaysServer::new(ReplaysService(Arc::clone(context)));
     let relay = RelayService {
         context: Arc::clone(context),
         routes: Routes::new(link.clone())
             .add_service(cluster.clone())
             .add_service(eviction.clone())
+            .add_service(replays.clone())
             .prepare(),
     };
     let lock = LockServer::new(LockService(Arc::clone(context)));
@@ -341,6 +344,7 @@ async fn router(
         .add_service(relay)
         .add_service(SilenceServer::new(SilenceService(Arc::clone(context))))
         .add_service(eviction)
+        .add_service(replays)
         .add_service(lock)
         .add_service(Aside::all(WaitsServer::from_arc(Arc::clone(&inspect))))
         .add_service(Aside::all(InspectServer::from_arc(inspect)))

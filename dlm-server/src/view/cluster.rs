@@ -88,6 +88,7 @@ pub fn report(machine: &ServerMachine, now: Tick) -> wire::ServerReport {
             .troubles(now)
             .into_iter()
             .map(|it| it.text)
+            .chain(machine.replay_progress())
             .collect(),
     }
 }

@@ -18,7 +18,7 @@ const GENERATED: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../generated");
 const ONLY_WITH_GRPC: &str = r#"#[cfg(feature = "grpc")]"#;
 
 /// The services of a lock server.
-const SERVER: [&str; 11] = [
+const SERVER: [&str; 12] = [
     "lock.proto",
     "link.proto",
     "inspect.proto",
@@ -30,6 +30,7 @@ const SERVER: [&str; 11] = [
     "silence.proto",
     "waits.proto",
     "volumes.proto",
+    "replays.proto",
 ];
 /// The services of a filesystem node.
 const NODE: [&str; 1] = ["node.proto"];
@@ -53,6 +54,8 @@ const GROWING: &[&str] = &[
     "ChangeVolumesRequest",
     "ChangeVolumesReply",
     "StoredVolumes",
+    "ReplayProgress",
+    "ReplayProgressReply",
 ];
 
 fn main() -> ExitCode {

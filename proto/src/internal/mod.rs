@@ -13,3 +13,6 @@ pub const CONNECTED: &str = "glockwork.connected";
 
 /// Begins a server's warning about an injected fault. All servers have the same faults.
 pub const INJECTED: &str = "injected fault";
+
+/// Begins the leader's line about the progress of a replay.
+pub const REPLAY_OF: &str = "the replay of the journal of";

@@ -132,6 +132,8 @@ pub(super) struct Coordinator<R> {
     fence_after: BTreeMap<SessionId, Tick>,
     /// The deadline of each replay, by dead session, lockspace and replaying session.
     replays: BTreeMap<(SessionId, LockspaceId, SessionId), Tick>,
+    /// The bytes that each replay has read and written, by dead session and replaying session.
+    pub(super) progress: BTreeMap<(SessionId, SessionId), [u64; 2]>,
     /// The deadline by which each moving slot's table must reach its new server.
     arrivals: BTreeMap<(SlotId, Epoch), Tick>,
     /// The log index at which the state was last scanned.
@@ -178,6 +180,7 @@ impl<R: Copy> Coordinator<R> {
             fenced: BTreeSet::new(),
             fence_after: BTreeMap::new(),
             replays: BTreeMap::new(),
+            progress: BTreeMap::new(),
             arrivals: BTreeMap::new(),
             scanned: None,
             is_idle: false,
@@ -568,7 +571,17 @@ impl<R: Copy> Coordinator<R> {
         self.propose(now, Purpose::Fenced(session), fenced, duties);
     }
 
-    /// Gives up on replayers that take too long. Returns whether any replay is assigned.
+    /// Gives all replays of the session `by` their whole time again, if one has advanced. It does them one by one.
+    pub(super) fn note_progress(&mut self, dead: SessionId, by: SessionId, bytes: [u64; 2]) {
+        let is_ordered = self.replays.keys().any(|it| (it.0, it.2) == (dead, by));
+        if is_ordered && self.progress.insert((dead, by), bytes) != Some(bytes) {
+            for (_, until) in self.replays.iter_mut().filter(|(it, _)| it.2 == by) {
+                *until = self.counted.plus(self.timing.replay_us_max);
+            }
+        }
+    }
+
+    /// Gives up on replayers that show no progress for too long. Returns whether any replay is assigned.
     fn time_out_replays(
         &mut self,
         now: Tick,
@@ -581,6 +594,8 @@ impl<R: Copy> Coordinator<R> {
         });
         let named: BTreeSet<_> = named.collect();
         self.replays.retain(|known, _| named.contains(known));
+        self.progress
+            .retain(|known, _| named.iter().any(|it| (it.0, it.2) == *known));
         let any = !named.is_empty();
         for key @ (dead, lockspace, by) in named {
             let fresh = now.plus(self.timing.replay_us_max);

@@ -3,7 +3,7 @@
 
 use dlm_core::cluster::{Command, Name};
 use dlm_core::{ServerId, SessionId, Tick};
-use glockwork_proto::internal::pausable;
+use glockwork_proto::internal::{REPLAY_OF, pausable};
 
 use super::ServerMachine;
 use super::calls::ReplyTo;
@@ -141,6 +141,40 @@ impl ServerMachine {
         self.coordinator.as_mut().is_some_and(|coordinator| {
             let now = coordinator.counted_time(now);
             coordinator.silences.end(now, session)
+        })
+    }
+
+    /// Notes how many bytes a session has read and written for the journal of `dead`, if this server leads.
+    #[doc(hidden)]
+    pub fn note_replay_progress(
+        &mut self,
+        (by, nonce): (SessionId, u128),
+        dead: SessionId,
+        bytes: [u64; 2],
+    ) {
+        let is_genuine = self
+            .state
+            .sessions()
+            .get(&by)
+            .is_some_and(|it| it.nonce == nonce);
+        if let Some(coordinator) = self.coordinator.as_mut().filter(|_| is_genuine) {
+            coordinator.note_progress(dead, by, bytes);
+        }
+    }
+
+    /// Describes the progress of each replay that has reported any.
+    #[doc(hidden)]
+    pub fn replay_progress(&self) -> impl Iterator<Item = String> {
+        let all = self.coordinator.iter().flat_map(|it| &it.progress);
+        all.filter_map(|((dead, _), bytes)| {
+            let (name, [read, written]) = (
+                &self.state.sessions().get(dead)?.name,
+                bytes.map(|it| it >> 20),
+            );
+            Some(format!(
+                "{REPLAY_OF} {name} ({}) has read {read} MiB and written {written} MiB",
+                dead.0
+            ))
         })
     }
 
