@@ -27,6 +27,10 @@ pub trait Blocks {
     /// [`Error::Io`]; [`Error::Corrupt`] if the volume has no such block.
     fn read(&self, number: u64, under: GlockName) -> Result<Block, Error>;
 
+    /// Announces that the caller is about to read these blocks, so that a slow source can fetch them at once. The
+    /// numbers may be invalid.
+    fn read_ahead(&self, _numbers: &[u64], _under: GlockName) {}
+
     /// Reads block `number`, and checks that it is metadata of this kind.
     ///
     /// # Errors

@@ -30,6 +30,9 @@ use crate::filesystem::volume::Buffer;
 /// How long the reader may take for a submission, and how often the reaper checks that.
 const SUBMISSION_MAX: Duration = Duration::from_millis(5);
 
+/// The maximum number of transfers under way.
+const DEPTH_MAX: usize = 256;
+
 /// A batch is submitted once it has this many transfers or bytes, so that the device works while the next one fills.
 const BATCH_TRANSFERS: usize = 8;
 const BATCH_BYTES: usize = 256 << 10;
@@ -127,7 +130,7 @@ impl Daemon {
             let warn = |error: &io::Error| {
                 tracing::warn!(%error, "each direct read and write needs a thread, which is slower; raise fs.aio-max-nr, and allow io_setup");
             };
-            Aio::new().inspect_err(warn).ok()
+            Aio::new(DEPTH_MAX).inspect_err(warn).ok()
         });
         transfers.as_ref()?;
         Some(self.watch(thread, &mut locked(&self.submitted.threads)))

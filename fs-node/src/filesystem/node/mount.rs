@@ -27,7 +27,7 @@ use fs_core::gfs2::quota::Pending;
 use tokio::runtime::Handle;
 use tokio::time::sleep;
 
-use super::recover::{Clean, MOUNT};
+use super::recover::{Clean, MOUNT, look};
 use super::{Cancel, NodeConfig, NodeError};
 use crate::filesystem::budget::BUDGET;
 use crate::filesystem::cache::{ALL, Cache};
@@ -273,8 +273,7 @@ fn mark_settled(volume: &Volume, journals: &[Clean]) {
 /// Opens the clean journal `number` for writing. The caller holds its glocks.
 fn open_log(volume: &Volume, number: usize, session: SessionId) -> Result<(), VolumeError> {
     let files = volume.system().journals[number];
-    let journal = journal::Journal::find(volume, files)?;
-    let head = journal::look(&Uncached::new(volume), &journal)?;
+    let (journal, head) = look(&Uncached::new(volume), files)?;
     let local = journal::numbers(volume, files.statfs)?;
     let machine = journal::Log::new(journal, &head, local).of_session(session.0);
     volume.set_log(Log::new(machine));

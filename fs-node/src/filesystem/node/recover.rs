@@ -11,26 +11,29 @@ use std::sync::{Arc, Mutex, OnceLock, Weak};
 use std::time::Duration;
 
 use dlm_admin::inspect::{self, Resource};
-use dlm_locks::{GlockName, GlockType, LockError, Lockspace, Mode, SessionId};
+use dlm_locks::internal::report_replay_progress;
+use dlm_locks::{Client, GlockName, GlockType, LockError, Lockspace, Mode, SessionId};
+use fs_core::gfs2::JournalFiles;
 use fs_core::gfs2::disk::LogFlags;
-use fs_core::gfs2::journal::{self, Head};
+use fs_core::gfs2::journal::{self, Head, Journal};
 use fs_core::gfs2::space::IndexError;
 use tokio::runtime::{Handle, Runtime};
 use tokio::sync::Notify;
-use tokio::task::{JoinHandle, spawn_blocking};
+use tokio::task::{JoinHandle, JoinSet, spawn_blocking};
 use tokio::time::sleep;
 
 use super::{Cancel, NodeError};
 use crate::filesystem::locked;
 use crate::filesystem::store::{VolumeError, lone_session};
 use crate::filesystem::vfs::{Filesystem, Retirement};
-use crate::filesystem::volume::{Uncached, Volume, now};
+use crate::filesystem::volume::{Traffic, Uncached, Volume, now};
 
 /// How long a node keeps trying to fence a dead node after its own start was cancelled. It does not give up at once,
 /// because a session with an assigned replay cannot close cleanly.
 const FENCING_MAX: Duration = Duration::from_secs(5);
 
 const REPORT_AGAIN_AFTER: Duration = Duration::from_millis(100);
+const PROGRESS_EVERY: Duration = Duration::from_millis(500);
 
 /// gfs2's `GFS2_MOUNT_LOCK`. A node holds it from before it takes a journal until the journal's header names its
 /// session.
@@ -135,10 +138,12 @@ async fn wait(
         let done = spawn_blocking(move || {
             let fenced = Handle::current().block_on(fence(&volume_of_dead, order.dead));
             fenced.map_err(|error| error.to_string())?;
-            let heads = heads(&volume_of_dead);
-            let heads = heads.map_err(|error| error.to_string())?;
-            check_found(&heads, &locks, order.dead)?;
-            replay_of(&volume_of_dead, &heads, order.dead).map_err(|error| error.to_string())
+            match replay_of(&volume_of_dead, &locks, order.dead)
+                .map_err(|error| error.to_string())?
+            {
+                Searched::Found(replayed) => Ok(replayed),
+                Searched::Missing(heads) => check_missing(&heads, &locks, order.dead).map(|()| 0),
+            }
         });
         let done = done.await;
         let journals = match done {
@@ -187,29 +192,65 @@ async fn report(lockspace: &Lockspace, dead: SessionId) -> Result<(), LockError>
     }
 }
 
-/// Replays the journals of the session `dead`, and returns their count. A journal whose replay fails stays dirty.
-fn replay_of(volume: &Volume, heads: &[Head], dead: SessionId) -> Result<u64, VolumeError> {
-    let mut replayed = 0;
-    for (number, head) in heads.iter().enumerate() {
-        if head.session == dead.0 && !head.is_clean() {
-            replay(volume, number)?;
-            replayed += 1;
-        }
-    }
-    Ok(replayed)
+/// The result of the search for a dead session's journal.
+enum Searched {
+    /// It has one, and so many needed a replay.
+    Found(u64),
+    /// It has none. These are the heads of all journals.
+    Missing(Vec<Head>),
 }
 
-/// Reads the newest header of each journal, including those that were added since the node mounted.
-fn heads(volume: &Volume) -> Result<Vec<Head>, VolumeError> {
-    let system = volume.find_system()?;
-    let raw = Uncached::new(volume);
-    let head = |&files| Ok(journal::look(&raw, &journal::Journal::find(&raw, files)?)?);
-    system.journals.iter().map(head).collect()
+/// Replays the journal of the session `dead`, and shows the progress to the leader. If that fails, it stays dirty.
+fn replay_of(
+    volume: &Volume,
+    lockspace: &Lockspace,
+    dead: SessionId,
+) -> Result<Searched, VolumeError> {
+    let (traffic, mut reporter) = (Arc::<Traffic>::default(), JoinSet::new());
+    reporter.spawn(report_progress(
+        lockspace.client().clone(),
+        dead,
+        Arc::clone(&traffic),
+    ));
+    let mut heads = Vec::new();
+    // Journals may have been added since this node mounted.
+    for (number, &files) in volume.find_system()?.journals.iter().enumerate() {
+        let raw = Uncached::counting(volume, &traffic);
+        let (journal, head) = look(&raw, files)?;
+        if head.session == dead.0 {
+            let clean = make_clean(volume, &raw, number, (journal, head))?;
+            return Ok(Searched::Found(clean.was_dirty.into()));
+        }
+        heads.push(head);
+    }
+    Ok(Searched::Missing(heads))
+}
+
+async fn report_progress(client: Client, dead: SessionId, traffic: Arc<Traffic>) {
+    loop {
+        sleep(PROGRESS_EVERY).await;
+        let bytes =
+            [&traffic.read_bytes, &traffic.written_bytes].map(|it| it.load(Ordering::Relaxed));
+        report_replay_progress(&client, dead, bytes).await;
+    }
+}
+
+pub(super) fn look(
+    raw: &Uncached<'_>,
+    files: JournalFiles,
+) -> Result<(Journal, Head), VolumeError> {
+    let journal = Journal::find(raw, files)?;
+    let head = journal::look(raw, &journal)?;
+    Ok((journal, head))
 }
 
 /// Returns whether a journal is dirty. It needs no lock, and may be called before the node has found the system files.
 pub(super) fn has_dirty_journal(volume: &Volume) -> Result<bool, VolumeError> {
-    Ok(heads(volume)?.iter().any(|head| !head.is_clean()))
+    let mut is_dirty = false;
+    for &files in &volume.find_system()?.journals {
+        is_dirty |= !look(&Uncached::new(volume), files)?.1.is_clean();
+    }
+    Ok(is_dirty)
 }
 
 /// Finds the journals, and checks the index of resource groups. An invalid index is accepted while a journal is dirty,
@@ -228,10 +269,7 @@ pub(super) fn check_before_replay(volume: &Volume) -> Result<(), VolumeError> {
 
 /// Fails if the session `dead` owned a journal, but this volume's journal neither names that session nor was replayed
 /// before. The session's changes are then on another volume or destroyed, and its locks must stay.
-fn check_found(heads: &[Head], lockspace: &Lockspace, dead: SessionId) -> Result<(), String> {
-    if heads.iter().any(|head| head.session == dead.0) {
-        return Ok(());
-    }
+fn check_missing(heads: &[Head], lockspace: &Lockspace, dead: SessionId) -> Result<(), String> {
     let Some(number) = Handle::current().block_on(journal_of(lockspace, dead)) else {
         return Ok(());
     };
@@ -267,7 +305,7 @@ async fn journal_of(lockspace: &Lockspace, dead: SessionId) -> Option<usize> {
 
 /// A journal that needs no replay.
 pub(super) struct Clean {
-    pub(super) journal: journal::Journal,
+    pub(super) journal: Journal,
     pub(super) head: Head,
     pub(super) was_dirty: bool,
 }
@@ -275,9 +313,16 @@ pub(super) struct Clean {
 /// Replays the journal `number` if it is dirty. It must have no writer: its owner is dead and fenced, or has left.
 pub(super) fn replay(volume: &Volume, number: usize) -> Result<Clean, VolumeError> {
     let raw = Uncached::new(volume);
-    let files = volume.system().journals[number];
-    let found = journal::Journal::find(&raw, files)?;
-    let head = journal::look(&raw, &found)?;
+    let found = look(&raw, volume.system().journals[number])?;
+    make_clean(volume, &raw, number, found)
+}
+
+fn make_clean(
+    volume: &Volume,
+    raw: &Uncached<'_>,
+    number: usize,
+    (found, head): (Journal, Head),
+) -> Result<Clean, VolumeError> {
     if head.is_clean() {
         return Ok(Clean {
             journal: found,
@@ -286,8 +331,8 @@ pub(super) fn replay(volume: &Volume, number: usize) -> Result<Clean, VolumeErro
         });
     }
     lone_session::check_ended(head.session)?;
-    let replay = journal::replay(&raw, &found, &head, volume.length())?;
-    let head = journal::recover(&raw, &replay, now(), LogFlags::USERSPACE)?;
+    let replay = journal::replay(raw, &found, &head, volume.length())?;
+    let head = journal::recover(raw, &replay, now(), LogFlags::USERSPACE)?;
     tracing::info!(
         journal = number,
         flushes = replay.flushes,
@@ -316,14 +361,17 @@ pub(super) fn replay_owed(
         let order = runtime.block_on(lockspace.replay_wanted())?;
         let fenced = runtime.block_on(cancel.or_within(FENCING_MAX, fence(volume, order.dead)))?;
         fenced.map_err(VolumeError::Write)?;
-        let heads = heads(volume)?;
-        // A missing journal is only a warning here. No node is alive, so the volume may have been repaired or created
-        // again. If this volume is instead a copy of the dead node's, the original loses nothing: the first node that
-        // mounts the original replays every dirty journal.
-        if let Err(error) = check_found(&heads, lockspace, order.dead) {
-            tracing::warn!(%error, "the journal of {} is not replayed", order.name);
+        match replay_of(volume, lockspace, order.dead)? {
+            Searched::Found(count) => replayed += count,
+            // This is only a warning here. No node is alive, so the volume may have been repaired or created again. If
+            // this volume is instead a copy of the dead node's, the original loses nothing: the first node that mounts
+            // the original replays every dirty journal.
+            Searched::Missing(heads) => {
+                if let Err(error) = check_missing(&heads, lockspace, order.dead) {
+                    tracing::warn!(%error, "the journal of {} is not replayed", order.name);
+                }
+            }
         }
-        replayed += replay_of(volume, &heads, order.dead)?;
         let told = runtime.block_on(lockspace.replayed(order.dead));
         told.map_err(NodeError::Lockspace)?;
     }

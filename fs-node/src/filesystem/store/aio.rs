@@ -12,9 +12,6 @@ use std::{io, mem, ptr};
 use super::RawBuf;
 use crate::filesystem::locked;
 
-/// The maximum number of transfers under way. Each queue takes as many of the machine's `fs.aio-max-nr`.
-const DEPTH_MAX: usize = 256;
-
 /// From `linux/aio_abi.h`.
 const PREAD: u16 = 0;
 const PWRITE: u16 = 1;
@@ -68,21 +65,23 @@ struct Event {
 }
 
 impl<T> Aio<T> {
-    pub(crate) fn new() -> io::Result<Self> {
+    /// Makes a queue for `depth` transfers, which takes as many of the machine's `fs.aio-max-nr`.
+    pub(crate) fn new(depth: usize) -> io::Result<Self> {
         let mut context: libc::c_ulong = 0;
         // SAFETY: the kernel only writes the context.
-        if unsafe { libc::syscall(libc::SYS_io_setup, DEPTH_MAX, &raw mut context) } != 0 {
+        if unsafe { libc::syscall(libc::SYS_io_setup, depth, &raw mut context) } != 0 {
             return Err(io::Error::last_os_error());
         }
         let slots = Mutex::new(Slots {
-            owners: (0..DEPTH_MAX).map(|_| None).collect(),
-            free: (0..DEPTH_MAX).collect(),
+            owners: (0..depth).map(|_| None).collect(),
+            free: (0..depth).collect(),
         });
         Ok(Self { context, slots })
     }
 
     pub(crate) fn is_empty(&self) -> bool {
-        locked(&self.slots).free.len() == DEPTH_MAX
+        let slots = locked(&self.slots);
+        slots.free.len() == slots.owners.len()
     }
 
     /// Starts transfers with one call. Returns the owners of those for which nothing was sent, because the queue is

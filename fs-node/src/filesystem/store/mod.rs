@@ -7,11 +7,12 @@
 //! - `exclusion` keeps nodes from mounting during `mkfs`, and `lone_session` marks the journal of an `--alone` node.
 //! - `last_words` records on the disk that a leaving node has stopped writing, so that it needs no fence.
 //! - `unsettled` counts the writes that may still arrive, and `local` knows the storage that has none.
-//! - `aio` runs transfers for which no thread waits.
+//! - `aio` runs transfers for which no thread waits, and `batch` many for which one does.
 //! - `duties` detects background threads that hang, and `temporary` retries temporary device errors.
 
 mod aio;
 mod aligned;
+mod batch;
 mod duties;
 mod error;
 pub(crate) mod exclusion;
@@ -34,6 +35,7 @@ mod unsettled;
 pub(crate) use aio::{Aio, Submission};
 pub use aligned::AlignedBuf;
 pub(crate) use aligned::{Sectors, read_block, write_blocks};
+pub(crate) use batch::{Direction, Part, transfer_all};
 pub(crate) use duties::Duties;
 pub use error::VolumeError;
 pub use exclusion::writer_name;

@@ -18,7 +18,7 @@ use dlm_locks::GlockName;
 
 use super::buffer::{BUFFER_BYTES, Buffer};
 use crate::filesystem::budget::BUDGET;
-use crate::filesystem::store::{RawBuf, Store};
+use crate::filesystem::store::{Direction, GuardedDevice, Part, RawBuf, Store, transfer_all};
 
 /// Returns the queue's capacity, which bounds its memory and the wait of a flush. Further writes block.
 fn runs_max() -> usize {
@@ -35,6 +35,8 @@ const IDLE_MAX: Duration = Duration::from_secs(1);
 #[derive(Debug)]
 pub(super) struct WriteBehind {
     device: Arc<dyn Store>,
+    /// What lies beneath `device`.
+    guarded: Option<Arc<GuardedDevice>>,
     queue: Mutex<Queue>,
     due: Condvar,
     written: Condvar,
@@ -117,9 +119,10 @@ impl Queue {
 }
 
 impl WriteBehind {
-    pub(super) fn new(device: Arc<dyn Store>) -> Arc<Self> {
+    pub(super) fn new(device: Arc<dyn Store>, guarded: Option<Arc<GuardedDevice>>) -> Arc<Self> {
         Arc::new(Self {
             device,
+            guarded,
             queue: Mutex::default(),
             due: Condvar::new(),
             written: Condvar::new(),
@@ -293,6 +296,15 @@ impl WriteBehind {
             true => Ok(()),
             false => Err(io::ErrorKind::UnexpectedEof.into()),
         }
+    }
+
+    /// Transfers all parts at once, each after the queued bytes that it overlaps.
+    pub(super) fn transfer_all(&self, parts: &[Part], direction: Direction) -> io::Result<()> {
+        let result = transfer_all(self, self.guarded.as_ref(), parts, direction);
+        if direction == Direction::Write {
+            self.note_write();
+        }
+        result
     }
 
     /// Runs `first`, then flushes, unless another flush has both started and finished meanwhile.

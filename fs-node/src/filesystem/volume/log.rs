@@ -7,11 +7,10 @@
 //! flush runs at a time. Threads that need a flush meanwhile all share the next one.
 
 use std::collections::BTreeSet;
-use std::panic::resume_unwind;
-use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
+use std::io;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Mutex, MutexGuard, OnceLock, PoisonError};
 use std::time::Duration;
-use std::{io, iter, thread};
 
 use dlm_locks::GlockName;
 use fs_core::gfs2::disk::{LogFlags, StatfsChange};
@@ -26,12 +25,9 @@ use crate::filesystem::store::write_blocks;
 /// A glock's release writes back all committed blocks if there are at most this many: 16 MiB at the largest block size.
 const WRITE_ALL_MAX: usize = 4096;
 
-/// The maximum number of threads in one write-back. A large directory's leaves are scattered over the volume, so
-/// writing them serially would cost each new file a round trip to the device.
-const WRITERS_MAX: usize = 8;
-
-/// This many separate writes justify starting a thread.
-const RUNS_PER_WRITER: usize = 32;
+/// How many blocks of its journal a node uses, however large that is: 128 MiB at the largest block size. If the node
+/// dies, all who need its locks wait until a survivor has read those and written them in place.
+const LIVE_BLOCKS_MAX: u32 = 1 << 15;
 
 /// This node's journal.
 pub(crate) struct Log {
@@ -87,7 +83,8 @@ impl State {
     fn take(&mut self, volume: &Volume, changes: &Changes) -> bool {
         let usage = self.machine.usage();
         let has_memory = usage.batch as usize + usage.committed < BUDGET.journaled_blocks();
-        let taken = has_memory && self.machine.add(changes.clone()).is_ok();
+        let is_short = usage.used + usage.batch < LIVE_BLOCKS_MAX;
+        let taken = has_memory && is_short && self.machine.add(changes.clone()).is_ok();
         if taken {
             self.operations += 1;
             for (&number, changed) in &changes.blocks {
@@ -290,7 +287,7 @@ impl Log {
     fn write(&self, volume: &Volume, flush: &Flush) -> io::Result<()> {
         let (store, bytes) = (volume.store(), volume.geometry().block_bytes());
         let blocks = flush.blocks.iter().map(|(number, block)| (*number, block));
-        write_blocks(store, bytes, blocks)?;
+        volume.write_scattered(blocks)?;
         // The header commits the blocks before it, so they must be durable first.
         store.flush()?;
         write_blocks(store, bytes, [(flush.header.0, &flush.header.1)])?;
@@ -321,30 +318,8 @@ impl Log {
     }
 
     fn place(volume: &Volume, blocks: &[WriteBack]) -> io::Result<()> {
-        let (store, bytes) = (volume.store(), volume.geometry().block_bytes());
-        let runs: Vec<&[WriteBack]> = blocks
-            .chunk_by(|one, next| one.number + 1 == next.number)
-            .collect();
-        let next = AtomicUsize::new(0);
-        let write = || {
-            let own = iter::from_fn(|| runs.get(next.fetch_add(1, Ordering::Relaxed)).copied());
-            write_blocks(
-                store,
-                bytes,
-                own.flatten().map(|back| (back.number, &back.block)),
-            )
-        };
-        thread::scope(|scope| {
-            // If a thread cannot be started, the others do its share.
-            let writers = (runs.len() / RUNS_PER_WRITER).min(WRITERS_MAX);
-            let spawn = |_| thread::Builder::new().spawn_scoped(scope, write).ok();
-            let others: Vec<_> = (1..writers).filter_map(spawn).collect();
-            write()?;
-            others
-                .into_iter()
-                .try_for_each(|other| other.join().unwrap_or_else(|panic| resume_unwind(panic)))
-        })?;
-        store.flush()
+        volume.write_scattered(blocks.iter().map(|back| (back.number, &back.block)))?;
+        volume.store().flush()
     }
 
     /// Records a new inode, whose transaction the caller is about to add.
@@ -461,7 +436,7 @@ impl Log {
     /// Writes the older half of the committed blocks in place if the journal is half full.
     pub(crate) fn write_back_if_half_full(&self, volume: &Volume) -> io::Result<()> {
         let usage = self.state().machine.usage();
-        if usage.used < usage.length / 2 {
+        if usage.used < usage.length.min(LIVE_BLOCKS_MAX) / 2 {
             return Ok(());
         }
         self.write_back(volume, Which::Oldest(usage.committed.div_ceil(2)))

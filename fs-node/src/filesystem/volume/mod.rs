@@ -12,6 +12,7 @@ mod buffer;
 mod cached_only;
 mod data;
 mod log;
+mod scattered;
 mod shape;
 mod transfer;
 mod uncached;
@@ -34,7 +35,7 @@ pub(crate) use self::data::{is_plain, segments};
 pub(crate) use self::log::Log;
 use self::shape::Shape;
 pub(crate) use self::transfer::Transfer;
-pub(crate) use self::uncached::Uncached;
+pub(crate) use self::uncached::{Traffic, Uncached};
 use self::zeros::Piece;
 pub(crate) use self::zeros::ZEROED_BYTES_MIN;
 use crate::filesystem::store::reservations::Registration;
@@ -78,7 +79,7 @@ impl Volume {
             });
         }
         Ok(Self {
-            store: WriteBehind::new(store),
+            store: WriteBehind::new(store, device.clone()),
             device,
             superblock,
             shape: Shape::default(),

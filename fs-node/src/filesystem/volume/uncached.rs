@@ -1,7 +1,10 @@
-//! Volume access without caches or glocks, for replaying other nodes' journals before their locks are released.
+//! Volume access without glocks or the node's cache, for replaying other nodes' journals before their locks are
+//! released.
 
 use std::cell::RefCell;
-use std::{io, thread};
+use std::collections::HashMap;
+use std::io;
+use std::sync::atomic::{AtomicU64, Ordering};
 
 use dlm_locks::GlockName;
 use fs_core::gfs2::disk::Geometry;
@@ -9,28 +12,20 @@ use fs_core::gfs2::journal::Store;
 use fs_core::gfs2::{Block, Blocks, Corrupt, Error};
 
 use super::Volume;
-use crate::filesystem::store::{AlignedBuf, RawBuf, VolumeError, write_blocks};
+use crate::filesystem::budget::BUDGET;
+use crate::filesystem::store::VolumeError;
 
-/// The read-ahead for sequential reads. A journal has many thousands of blocks, and other nodes wait for its replay.
-const AHEAD_BYTES: usize = 1 << 20;
-
-/// How many threads write a batch. On a far disk, each write is mostly a wait.
-const WRITERS: usize = 16;
-
+/// A view that keeps the blocks that it has read ahead, so it must not outlive its one job.
 pub(crate) struct Uncached<'a> {
     volume: &'a Volume,
-    ahead: RefCell<Ahead>,
+    ahead: RefCell<HashMap<u64, Block>>,
+    traffic: Option<&'a Traffic>,
 }
 
-/// The run of consecutive blocks that was read last.
-#[derive(Default)]
-struct Ahead {
-    first: u64,
-    count: u64,
-    /// Reused, because faulting in new pages takes longer than the read.
-    buf: Option<AlignedBuf>,
-    /// The block after the one that was asked for last.
-    next: u64,
+#[derive(Debug, Default)]
+pub(crate) struct Traffic {
+    pub(crate) read_bytes: AtomicU64,
+    pub(crate) written_bytes: AtomicU64,
 }
 
 impl<'a> Uncached<'a> {
@@ -38,19 +33,31 @@ impl<'a> Uncached<'a> {
         Self {
             volume,
             ahead: RefCell::default(),
+            traffic: None,
         }
     }
 
-    /// Reads `count` blocks into `buf`, or fewer at the end of the device. Returns how many.
-    fn read_run(&self, first: u64, count: usize, buf: &mut AlignedBuf) -> io::Result<u64> {
-        let bytes = self.geometry().block_bytes();
-        let left = self.volume.length().saturating_sub(first);
-        let raw = RawBuf {
-            addr: buf.addr(),
-            len: left.min(count as u64) as usize * bytes,
-        };
-        let done = self.volume.store().read(first * bytes as u64, &[raw])?;
-        Ok((done.min(raw.len) / bytes) as u64)
+    /// Works like [`Self::new`], and adds all transfers to `traffic`.
+    pub(crate) fn counting(volume: &'a Volume, traffic: &'a Traffic) -> Self {
+        Self {
+            traffic: Some(traffic),
+            ..Self::new(volume)
+        }
+    }
+
+    fn fetch(&self, numbers: &[u64]) -> io::Result<Vec<Block>> {
+        let blocks = self.volume.read_scattered(numbers)?;
+        self.count(|it| &it.read_bytes, numbers.len());
+        Ok(blocks)
+    }
+
+    fn count(&self, counter: fn(&Traffic) -> &AtomicU64, blocks: usize) {
+        if let Some(traffic) = self.traffic {
+            counter(traffic).fetch_add(
+                (blocks * self.geometry().block_bytes()) as u64,
+                Ordering::Relaxed,
+            );
+        }
     }
 }
 
@@ -67,19 +74,21 @@ impl Blocks for Uncached<'_> {
         if !self.volume.reaches(number) {
             return Err(Corrupt::pointer(number, number).into());
         }
-        let (ahead, bytes) = (&mut *self.ahead.borrow_mut(), self.geometry().block_bytes());
-        let is_next = std::mem::replace(&mut ahead.next, number + 1) == number;
-        let buf = ahead
-            .buf
-            .get_or_insert_with(|| AlignedBuf::new(AHEAD_BYTES));
-        if !(ahead.first..ahead.first + ahead.count).contains(&number) {
-            let count = if is_next { AHEAD_BYTES / bytes } else { 1 };
-            ahead.first = number;
-            ahead.count = self.read_run(number, count, buf).unwrap_or(0);
-        }
-        let start = (number - ahead.first) as usize * bytes;
-        let block = (ahead.count > 0).then(|| Block::from(&buf[start..start + bytes]));
+        let kept = self.ahead.borrow().get(&number).cloned();
+        let block = kept.or_else(|| self.fetch(&[number]).ok()?.pop());
         block.ok_or(Error::Io { block: number })
+    }
+
+    fn read_ahead(&self, numbers: &[u64], _under: GlockName) {
+        let mut ahead = self.ahead.borrow_mut();
+        if ahead.len() > BUDGET.journaled_blocks() {
+            ahead.clear();
+        }
+        let mut missing = numbers.to_vec();
+        missing.retain(|&number| self.volume.reaches(number) && !ahead.contains_key(&number));
+        // The read of each single block reports an error.
+        let blocks = self.fetch(&missing).unwrap_or_default();
+        ahead.extend(missing.into_iter().zip(blocks));
     }
 }
 
@@ -91,40 +100,19 @@ impl Store for Uncached<'_> {
     }
 
     fn write(&self, number: u64, block: Block) -> Result<(), VolumeError> {
-        // The read-ahead buffer may contain this block.
-        self.ahead.borrow_mut().count = 0;
-        let bytes = self.geometry().block_bytes();
-        let written = write_blocks(self.volume.store(), bytes, [(number, &block)]);
-        written.map_err(VolumeError::Write)
+        self.write_batch(&[(number, block)])
     }
 
     fn write_batch(&self, blocks: &[(u64, Block)]) -> Result<(), VolumeError> {
-        self.ahead.borrow_mut().count = 0;
-        let (store, bytes) = (self.volume.store(), self.geometry().block_bytes());
-        let write = |part: &[(u64, Block)]| {
-            write_blocks(
-                store,
-                bytes,
-                part.iter().map(|(number, block)| (*number, block)),
-            )
-        };
-        let written = thread::scope(|scope| {
-            let start = |part| {
-                (
-                    part,
-                    thread::Builder::new().spawn_scoped(scope, move || write(part)),
-                )
-            };
-            let parts = blocks.chunks(blocks.len().div_ceil(WRITERS).max(1));
-            Vec::from_iter(parts.map(start))
-                .into_iter()
-                .try_for_each(|started| match started {
-                    (_, Ok(writer)) => writer.join().expect("a write does not panic"),
-                    // A lack of threads must not fail a replay.
-                    (part, Err(_)) => write(part),
-                })
-        });
-        written.map_err(VolumeError::Write)
+        for (number, _) in blocks {
+            self.ahead.borrow_mut().remove(number);
+        }
+        let written = self
+            .volume
+            .write_scattered(blocks.iter().map(|(number, block)| (*number, block)));
+        written.map_err(VolumeError::Write)?;
+        self.count(|it| &it.written_bytes, blocks.len());
+        Ok(())
     }
 
     fn flush(&self) -> Result<(), VolumeError> {

@@ -11,6 +11,9 @@ use crate::gfs2::disk::fields::u64_at;
 use crate::gfs2::disk::{BlockHeader, BlockKind, Dinode};
 use crate::gfs2::{Block, Blocks, Corrupt, Error, Flaw};
 
+/// How many indirect blocks a walk reads ahead.
+const AHEAD_BLOCKS_MAX: u64 = 128;
+
 /// A range of an inode's data blocks that is contiguous on the volume, or a hole.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Extent {
@@ -105,6 +108,8 @@ struct Step {
     first: u64,
     /// The number of data blocks that each pointer covers.
     span: u64,
+    /// The index of the first pointer whose block was not announced yet.
+    announced: usize,
 }
 
 impl Step {
@@ -158,7 +163,22 @@ impl Extents<'_> {
             if self.path.len() == height as usize {
                 return Ok(self.run(step, index, pointer));
             }
+            self.read_ahead(index);
             self.descend(pointer, first)?;
+        }
+    }
+
+    /// Announces the last step's children from `index` on. Their number grows with the walk, which may end early.
+    fn read_ahead(&mut self, index: usize) {
+        let step = self.path.last_mut().expect("the path starts at the dinode");
+        let wanted = (self.rest.end - step.first).div_ceil(step.span) - index as u64;
+        let count = wanted.min(2 * self.read).min(AHEAD_BLOCKS_MAX) as usize;
+        if index >= step.announced && count > 1 {
+            step.announced = index + count;
+            let pointers = (index..step.announced).map_while(|index| step.pointer(index));
+            let numbers = Vec::from_iter(pointers.filter(|&pointer| pointer != 0));
+            self.blocks
+                .read_ahead(&numbers, GlockName::inode(self.inode.inum.address));
         }
     }
 
@@ -184,6 +204,7 @@ impl Extents<'_> {
             start,
             first,
             span: per_block.saturating_pow(levels),
+            announced: 0,
         });
         Ok(())
     }

@@ -1,10 +1,11 @@
-//! The head of a gfs2 journal, and the search for it. Each flush (commit) ends with a log header. The head is the
+//! The head of a gfs2 journal. Each flush (commit) ends with a log header. The head is the
 //! newest one, and tells whether the journal needs a replay and where that starts (the tail).
 //!
 //! A journal is *clean* if there is nothing to replay. It is *settled* if, in addition, its node left behind no
 //! unlinked files that another node must find and free.
 
 use super::Journal;
+use super::search::Search;
 use crate::gfs2::disk::{LogFlags, LogHeader, StatfsChange, Time};
 use crate::gfs2::{Block, Blocks, Corrupt, Error, Flaw};
 
@@ -90,26 +91,13 @@ impl Head {
 /// The highest valid sequence number. No node writes this many headers, and counting on from here cannot overflow.
 const SEQUENCE_MAX: u64 = u64::MAX >> 1;
 
-/// Finds the intact log header with the highest sequence number.
-///
-/// This reads every block of the journal, in order. A flush writes its header last, so an interrupted flush leaves only
-/// older headers and blocks that are not headers. File data cannot be mistaken for a header, because the journal
-/// escapes data that starts with gfs2's magic number ([`super::replay`]).
+/// Finds the intact log header with the highest sequence number. It reads only a few parts of the journal.
 ///
 /// # Errors
 /// [`Error::Corrupt`] if there is no intact header, or if the newest has a tail outside the journal or too high a
 /// sequence number; [`Error::Io`].
 pub fn look(blocks: &dyn Blocks, journal: &Journal) -> Result<Head, Error> {
-    let mut newest: Option<LogHeader> = None;
-    for position in 0..journal.length() {
-        let header = LogHeader::decode(&journal.read(blocks, position)?);
-        let header = header.filter(|header| header.position == position);
-        newest = newest
-            .into_iter()
-            .chain(header)
-            .max_by_key(|one| one.sequence);
-    }
-    let Some(header) = newest else {
+    let Some(header) = (Search { blocks, journal }).newest()? else {
         return Err(Corrupt::new(journal.address(0), Flaw::NoMetadata).into());
     };
     let block = journal.address(header.position);

@@ -43,15 +43,13 @@ impl Journal {
         }
         let length = file.size >> geometry.block_shift();
         let mut runs = Vec::new();
-        let mut position = 0;
-        while position < length {
-            let extent = file::extent(blocks, &file, position, length - position)?;
+        for extent in file::extents(blocks, &file, 0..length) {
+            let extent = extent?;
             let hole = || Corrupt::pointer(files.journal, 0);
             runs.push(Run {
-                position: position as u32,
+                position: extent.blocks.start as u32,
                 address: extent.address.ok_or_else(hole)?,
             });
-            position = extent.blocks.end;
         }
         Ok(Self::of_runs(files, geometry, length as u32, runs))
     }
@@ -136,6 +134,16 @@ impl Journal {
         } else {
             self.length - from + to
         }
+    }
+
+    /// Announces reads of `count` blocks from a position on. `count` must not exceed the length.
+    pub(super) fn read_ahead(&self, blocks: &dyn Blocks, position: u32, count: u32) {
+        self.announce(blocks, (0..count).map(|nth| self.after(position, nth)));
+    }
+
+    pub(super) fn announce(&self, blocks: &dyn Blocks, positions: impl Iterator<Item = u32>) {
+        let numbers = Vec::from_iter(positions.map(|position| self.address(position)));
+        blocks.read_ahead(&numbers, GlockName::inode(self.files.journal));
     }
 
     /// Reads the block at a position.

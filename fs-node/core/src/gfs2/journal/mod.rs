@@ -18,6 +18,7 @@ pub mod log;
 mod map;
 mod numbers;
 mod replay;
+mod search;
 
 pub use commit::commit;
 pub use fragile::FragileDisk;

@@ -19,7 +19,10 @@ use crate::gfs2::disk::{
 use crate::gfs2::{Block, Blocks, Corrupt, Error, Flaw};
 
 /// How many blocks a recovery keeps in memory before it writes them.
-const BATCH_BLOCKS: usize = 4096;
+const BATCH_BLOCKS: usize = 2048;
+
+/// How many blocks the plan reads ahead after a short flush, of which many may follow.
+const AHEAD_BLOCKS: u32 = 64;
 
 /// The plan for a replay: the journal position of each block's newest unrevoked copy. The copies themselves are read
 /// only on demand.
@@ -76,7 +79,7 @@ pub fn replay(
     if head.is_clean() {
         return Ok(replay);
     }
-    let mut position = head.tail;
+    let (mut position, mut announced) = (head.tail, 0);
     while position != head.position {
         let block = journal.read(blocks, position)?;
         let number = journal.address(position);
@@ -106,6 +109,11 @@ pub fn replay(
             }
         };
         position = journal.after(position, step);
+        announced = u32::saturating_sub(announced, step);
+        if announced == 0 && step < AHEAD_BLOCKS {
+            announced = AHEAD_BLOCKS.min(journal.distance(position, head.position));
+            journal.read_ahead(blocks, position, announced);
+        }
     }
     // The loop stopped before the newest header, so count its flush here.
     replay.flushes += u32::from(head.tail != head.position);
@@ -137,6 +145,10 @@ pub fn recover<S: Store>(
     let mut numbers = Vec::from_iter(replay.blocks());
     numbers.sort_by_cached_key(|number| replay.copies.get(number).map(|it| it.position));
     for numbers in numbers.chunks(BATCH_BLOCKS) {
+        let copies = numbers
+            .iter()
+            .filter_map(|number| replay.copies.get(number));
+        replay.journal.announce(store, copies.map(|it| it.position));
         let mut batch = Vec::new();
         for &number in numbers {
             let block = replay

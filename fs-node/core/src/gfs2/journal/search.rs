@@ -1,0 +1,117 @@
+//! Finds a journal's newest header by bisection, without reading the whole journal.
+//!
+//! A writer overwrites every position in turn, and writes a header only once all earlier blocks are durable. So from any
+//! header on, the sequence numbers rise up to the newest, and all others are lower. An interrupted flush cannot disturb
+//! that order: it only destroys some of the oldest headers, in any pattern, and a torn header fails its checksum. File
+//! data cannot pass for a header or a descriptor, because the journal escapes gfs2's magic number.
+
+use super::Journal;
+use crate::gfs2::disk::{BlockHeader, BlockKind, Descriptor, DescriptorKind, LogHeader};
+use crate::gfs2::{Blocks, Error};
+
+/// How many blocks a scan reads at first, and at most, with one request.
+const STEP_BLOCKS_MIN: u32 = 4;
+const STEP_BLOCKS_MAX: u32 = 64;
+
+/// How many blocks behind the result are checked for a newer header, in case the disk has lost a write.
+const CHECKED_BLOCKS: u32 = 64;
+
+/// How often the search goes on from such a header. A journal that is in use may always have one.
+const ROUNDS_MAX: usize = 4;
+
+pub(super) struct Search<'a> {
+    pub(super) blocks: &'a dyn Blocks,
+    pub(super) journal: &'a Journal,
+}
+
+impl Search<'_> {
+    /// Returns the newest intact header. If the journal is in use, that is no older than the newest at the start.
+    pub(super) fn newest(&self) -> Result<Option<LogHeader>, Error> {
+        let Some(mut newest) = self.first_header(0, self.journal.length())? else {
+            return Ok(None);
+        };
+        for _ in 0..ROUNDS_MAX {
+            newest = self.bisect(newest)?;
+            match self.newer_nearby(&newest)? {
+                Some(newer) => newest = newer,
+                None => break,
+            }
+        }
+        Ok(Some(newest))
+    }
+
+    fn bisect(&self, mut newest: LogHeader) -> Result<LogHeader, Error> {
+        // A newer header can only be in so many blocks behind `newest`.
+        let mut open = self.journal.length() - 1;
+        while open > 0 {
+            let skipped = open / 2;
+            let middle = self.journal.after(newest.position, 1 + skipped);
+            match self.first_header(middle, open - skipped)? {
+                Some(header) if header.sequence > newest.sequence => {
+                    open -= self.journal.distance(newest.position, header.position);
+                    newest = header;
+                }
+                _ => open = skipped,
+            }
+        }
+        Ok(newest)
+    }
+
+    fn newer_nearby(&self, than: &LogHeader) -> Result<Option<LogHeader>, Error> {
+        let count = CHECKED_BLOCKS.min(self.journal.length());
+        self.journal.read_ahead(self.blocks, than.position, count);
+        for position in (1..count)
+            .rev()
+            .map(|nth| self.journal.after(than.position, nth))
+        {
+            let header = header_at(position, &self.journal.read(self.blocks, position)?);
+            if header
+                .as_ref()
+                .is_some_and(|it| it.sequence > than.sequence)
+            {
+                return Ok(header);
+            }
+        }
+        Ok(None)
+    }
+
+    /// Returns the first header in `count` blocks from `start` on. It may miss one that an interrupted flush was about
+    /// to overwrite.
+    fn first_header(&self, start: u32, count: u32) -> Result<Option<LogHeader>, Error> {
+        let (mut nth, mut announced, mut step) = (0, 0, STEP_BLOCKS_MIN);
+        while nth < count {
+            let position = self.journal.after(start, nth);
+            if nth >= announced {
+                announced = count.min(nth + step);
+                self.journal
+                    .read_ahead(self.blocks, position, announced - nth);
+                step = STEP_BLOCKS_MAX.min(4 * step);
+            }
+            let block = self.journal.read(self.blocks, position)?;
+            if let Some(header) = header_at(position, &block) {
+                return Ok(Some(header));
+            }
+            nth += 1;
+            if let Some(copies) = copies_after(&block) {
+                (nth, step) = (nth + copies, STEP_BLOCKS_MIN);
+            }
+        }
+        Ok(None)
+    }
+}
+
+fn header_at(position: u32, block: &[u8]) -> Option<LogHeader> {
+    LogHeader::decode(block).filter(|header| header.position == position)
+}
+
+/// Returns how many copies follow a block, if it is a descriptor. That has no checksum, so its two counts must agree.
+fn copies_after(block: &[u8]) -> Option<u32> {
+    BlockHeader::decode(block).filter(|it| it.kind == BlockKind::LogDescriptor as u32)?;
+    let Descriptor {
+        kind,
+        length,
+        count,
+    } = Descriptor::decode(block)?;
+    let is_sound = (count as usize) < block.len() / 8 && length == count + 1;
+    (is_sound && kind != DescriptorKind::Revoke).then_some(count)
+}
