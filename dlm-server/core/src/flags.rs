@@ -59,6 +59,11 @@ impl RequestFlags {
         .union(Self::IVVALBLK)
         .union(Self::FORCEUNLOCK);
 
+    /// With `NOQUEUE`: the server holds the try back while only absent sessions are in its way. fs/dlm has no such flag,
+    /// and no lock table sees it.
+    #[doc(hidden)]
+    pub const PATIENT: Self = Self::from_bits_retain(0x100_0000);
+
     /// Returns whether the flags are valid for a conversion, in any state of the lock (fs/dlm's `set_lock_args`).
     #[must_use]
     pub fn fit_conversion(self) -> bool {

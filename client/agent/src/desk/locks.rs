@@ -206,6 +206,9 @@ impl Desk {
         let (id, owner) = (lock.id(), lock.owner());
         let mode = records::mode(op.mode).unwrap_or(Mode::Nl);
         let mut flags = records::flags(op.flags);
+        // The kernel's dlm answers no try during a recovery either. A `Hold` stream has its own time limit.
+        let is_patient = flags.contains(RequestFlags::NOQUEUE) && !self.is_hold(owner);
+        flags.set(RequestFlags::PATIENT, is_patient);
         let kind = if let Some(held) = lock.held() {
             // If an earlier agent's conversion was granted, this one leads from `mode` to `mode`. The master must not
             // refuse that for QUECVT, nor store the buffer in place of reading into it.

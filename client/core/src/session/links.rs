@@ -117,6 +117,10 @@ impl<T: Tag> SessionMachine<T> {
         if number.is_some() || matches!(event, Event::Purged { .. } | Event::ClaimsTaken { .. }) {
             stream.confirm_receipt(number, |message| answers(&event, message));
         }
+        if matches!(event, Event::Purged { op, .. } if op.0 == 0) {
+            // The server asks for a sign of life, and another session's try waits for it.
+            stream.hurry(now);
+        }
         stream.acknowledge(now, out);
         // The claims to the current master supersede all events of earlier epochs.
         if slot.is_some_and(|(slot, epoch)| epoch < self.map.slot(slot).floor) {

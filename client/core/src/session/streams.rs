@@ -227,6 +227,11 @@ impl Stream {
         Sequence::New
     }
 
+    /// Makes the acknowledgement due.
+    pub(super) const fn hurry(&mut self, now: Tick) {
+        self.acknowledge_at = Some(now);
+    }
+
     /// Acknowledges events if that is due.
     pub(super) fn acknowledge<T: Tag>(&mut self, now: Tick, out: &mut Vec<Action<T>>) {
         let State::Open { stream } = self.state else {

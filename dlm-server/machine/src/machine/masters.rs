@@ -6,6 +6,8 @@
 //! (`backlog.rs`). `NOQUEUE` operations must not wait, so they fail at once, which is safe because it changes no lock.
 //! The outputs of a step that ran under the lease may still be sent after the lease has expired.
 //!
+//! This file and `tries.rs` import each other, because a try that is held back is work for a master.
+//!
 //! **A slot's table of an earlier epoch is dropped**, so masters are identified by slot and epoch (a `Key`). Work for
 //! an epoch that has no master here is answered with `NotMaster`. If the work names a later epoch than this server
 //! knows, the client is ahead, and the work waits until this server has applied more of the log.
@@ -32,6 +34,7 @@ use super::operator::Purge;
 use super::per_slot::{Key, PerSlot};
 use super::recording::record;
 use super::reply_cache::ReplyCache;
+use super::tries::Tries;
 use super::waiting::{WaitReason, Waiting};
 use crate::history;
 
@@ -41,6 +44,7 @@ pub(super) struct Masters {
     /// Masters that may not serve yet, and so need ticks for their timeouts.
     starting: BTreeSet<Key>,
     pub(super) waiting: Waiting,
+    pub(super) tries: Tries,
     /// The bulk operations in progress, which remove locks in all slots, such as those of an owner that has ended. Each
     /// has the masters that have not answered, and the number of locks removed so far.
     bulk: BTreeMap<(SessionId, OpId), (BTreeSet<Key>, u32)>,

@@ -68,6 +68,7 @@ mod status;
 mod streams;
 #[cfg(test)]
 mod tests;
+mod tries;
 mod trouble;
 mod volumes;
 mod waiting;
@@ -425,6 +426,7 @@ impl ServerMachine {
         self.streams.spread_map(out);
         self.want_images_again(out);
         self.check_absent();
+        self.review_tries(out);
         self.evict_late_claimers(out);
         self.catch_up(out);
     }

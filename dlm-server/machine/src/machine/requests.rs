@@ -8,13 +8,14 @@ use dlm_core::link::{
     Done, Event, FromServer, Hello, OperationKind, StreamRefusal, ToServer, Welcome,
 };
 use dlm_core::operation::{Action, Operation};
-use dlm_core::{SessionId, SlotId, Status};
+use dlm_core::{RequestFlags, SessionId, SlotId, Status};
 use glockwork_proto::VersionRange;
 
 use super::ServerMachine;
 use super::masters::Work;
 use super::message::{Output, StreamId};
 use super::streams::SequenceCheck;
+use super::tries::take_patience;
 
 impl ServerMachine {
     pub(super) fn open_stream(&mut self, stream: StreamId, hello: &Hello, out: &mut Vec<Output>) {
@@ -32,6 +33,8 @@ impl ServerMachine {
             })
         };
         self.streams.open(stream, hello, incarnation, welcome, out);
+        self.streams.hear(self.now, hello.session);
+        self.note_sign_of_life(hello.session, out);
     }
 
     fn admit(&self, hello: &Hello) -> Result<(u32, dlm_core::Incarnation), StreamRefusal> {
@@ -68,7 +71,12 @@ impl ServerMachine {
                 return self.streams.end(stream, StreamRefusal::Numbers, out);
             }
             ToServer::Acknowledge { sequence } => {
-                return self.streams.acknowledge(session, *sequence, out);
+                self.streams.acknowledge(session, *sequence, out);
+                if self.masters.tries.any() {
+                    self.streams.hear(self.now, session);
+                    self.note_sign_of_life(session, out);
+                }
+                return;
             }
             ToServer::Operation { number, .. }
             | ToServer::Everywhere { number, .. }
@@ -86,7 +94,7 @@ impl ServerMachine {
             } => SlotId::of(*lockspace, name) == *slot,
             _ => true,
         };
-        match self.streams.accept(session, number, fits) {
+        match self.streams.accept(self.now, session, number, fits) {
             SequenceCheck::Next if fits => self.dispatch(session, message, out),
             SequenceCheck::Next => self.streams.end(stream, StreamRefusal::OtherSlot, out),
             SequenceCheck::Duplicate => {}
@@ -95,29 +103,46 @@ impl ServerMachine {
     }
 
     fn dispatch(&mut self, session: SessionId, message: ToServer, out: &mut Vec<Output>) {
+        if self.masters.tries.any() {
+            self.note_sign_of_life(session, out);
+        }
         match message {
             ToServer::Operation {
                 op,
                 slot,
                 epoch,
-                kind,
+                mut kind,
                 ..
             } => {
-                let work = Work::Operation(Operation {
+                let is_patient = take_patience(&mut kind);
+                let action = Action::Single(kind);
+                if self.masters.tries.any() {
+                    self.pass_tries_before(session, &action, out);
+                }
+                let operation = Operation {
                     session,
                     op,
-                    action: Action::Single(kind),
-                });
-                self.route((slot, epoch), work, out);
+                    action,
+                };
+                match is_patient {
+                    true => self.try_patiently((slot, epoch), operation, out),
+                    false => self.route((slot, epoch), Work::Operation(operation), out),
+                }
             }
-            ToServer::Everywhere { op, kind, .. } => self.start_bulk(session, op, kind, out),
+            ToServer::Everywhere { op, kind, .. } => {
+                self.pass_tries_before(session, &Action::Bulk(kind), out);
+                self.start_bulk(session, op, kind, out);
+            }
             ToServer::Claims {
                 slot,
                 epoch,
-                claims,
+                mut claims,
                 done,
                 ..
             } => {
+                for claim in &mut claims {
+                    claim.flags.remove(RequestFlags::PATIENT);
+                }
                 let work = Work::Claims {
                     session,
                     claims,

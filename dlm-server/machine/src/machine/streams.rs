@@ -12,7 +12,7 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use dlm_core::link::{Event, FromServer, Hello, SlotMap, SlotPlace, StreamRefusal};
-use dlm_core::{Epoch, Incarnation, LogIndex, ServerId, SessionId, SlotId};
+use dlm_core::{Epoch, Incarnation, LogIndex, ServerId, SessionId, SlotId, Tick};
 
 use super::config::EVENTS_KEPT_MAX;
 use super::message::{Output, StreamId};
@@ -60,6 +60,8 @@ struct Link {
     relay: Option<ServerId>,
     /// `stream` and `last_number` at the last call of [`Streams::take_absent`].
     checked: (Option<StreamId>, u64),
+    /// When the last message or acknowledgement came.
+    heard_at: Option<Tick>,
 }
 
 /// The state of a session's connection to this server.
@@ -122,6 +124,17 @@ impl Streams {
         })
     }
 
+    pub(super) fn heard_at(&self, session: SessionId) -> Option<Tick> {
+        self.sessions.get(&session)?.heard_at
+    }
+
+    /// Notes a hello or an acknowledgement. [`Self::accept`] notes all other messages.
+    pub(super) fn hear(&mut self, now: Tick, session: SessionId) {
+        if let Some(link) = self.sessions.get_mut(&session) {
+            link.heard_at = Some(now);
+        }
+    }
+
     pub(super) fn note_relay(&mut self, stream: StreamId, relay: ServerId) {
         if let Some(link) = self
             .session_of(stream)
@@ -168,10 +181,17 @@ impl Streams {
 
     /// Checks a message's number, and consumes it if it is the next one and `fits` is set: the message names the right
     /// slot.
-    pub(super) fn accept(&mut self, session: SessionId, number: u64, fits: bool) -> SequenceCheck {
+    pub(super) fn accept(
+        &mut self,
+        now: Tick,
+        session: SessionId,
+        number: u64,
+        fits: bool,
+    ) -> SequenceCheck {
         let Some(link) = self.sessions.get_mut(&session) else {
             return SequenceCheck::Refused(StreamRefusal::SessionUnknown);
         };
+        link.heard_at = Some(now);
         if number <= link.last_number {
             return SequenceCheck::Duplicate;
         }
@@ -498,14 +518,29 @@ mod tests {
         let mut streams = Streams::default();
         open(&mut streams, 1, 5, 0);
         // A message that names the wrong slot may be resent with the same number.
-        assert_eq!(streams.accept(SESSION, 1, false), SequenceCheck::Next);
-        assert_eq!(streams.accept(SESSION, 1, true), SequenceCheck::Next);
-        assert_eq!(streams.accept(SESSION, 1, true), SequenceCheck::Duplicate);
+        assert_eq!(
+            streams.accept(Tick(0), SESSION, 1, false),
+            SequenceCheck::Next
+        );
+        assert_eq!(
+            streams.accept(Tick(0), SESSION, 1, true),
+            SequenceCheck::Next
+        );
+        assert_eq!(
+            streams.accept(Tick(0), SESSION, 1, true),
+            SequenceCheck::Duplicate
+        );
         let gap = SequenceCheck::Refused(StreamRefusal::Numbers);
-        assert_eq!(streams.accept(SESSION, 3, true), gap);
+        assert_eq!(streams.accept(Tick(0), SESSION, 3, true), gap);
         open(&mut streams, 2, 5, 0);
-        assert_eq!(streams.accept(SESSION, 1, true), SequenceCheck::Duplicate);
-        assert_eq!(streams.accept(SESSION, 2, true), SequenceCheck::Next);
+        assert_eq!(
+            streams.accept(Tick(0), SESSION, 1, true),
+            SequenceCheck::Duplicate
+        );
+        assert_eq!(
+            streams.accept(Tick(0), SESSION, 2, true),
+            SequenceCheck::Next
+        );
     }
 
     #[test]
@@ -517,8 +552,11 @@ mod tests {
             streams.tell(SESSION, None, event(), &mut out);
         }
         let full = SequenceCheck::Refused(StreamRefusal::Full);
-        assert_eq!(streams.accept(SESSION, 1, true), full);
+        assert_eq!(streams.accept(Tick(0), SESSION, 1, true), full);
         open(&mut streams, 2, 5, 1);
-        assert_eq!(streams.accept(SESSION, 1, true), SequenceCheck::Next);
+        assert_eq!(
+            streams.accept(Tick(0), SESSION, 1, true),
+            SequenceCheck::Next
+        );
     }
 }

@@ -13,7 +13,9 @@ use anyhow::{anyhow, bail, ensure};
 use dlm_admin::inspect;
 use dlm_admin::nodes::nodes_lockspace;
 use dlm_admin::terminal::Stderr;
-use dlm_locks::{Client, ConnectOptions, Guard, LockError, Lockspace, Mode, Servers};
+use dlm_locks::{
+    Client, ConnectOptions, Guard, LockError, Lockspace, Mode, Owner, RequestFlags, Servers,
+};
 use fs_node::node::freeze::{LIMIT, Step};
 use fs_node::store::{is_lone_session, process_name};
 use glockwork_volume::{Access, Device};
@@ -182,7 +184,7 @@ async fn hold(
 pub(crate) async fn thaw(args: &FrozenArgs) -> anyhow::Result<ExitCode> {
     let session = Session::join(args, lockspace_of(args)?).await?;
     let request = async {
-        match session.nodes.try_lock(FREEZER, Mode::Pr).await {
+        match session.try_freezer(Mode::Pr).await {
             Err(LockError::TryFailed) => {}
             Ok(_) => bail!(
                 "it is not frozen; if it was, the freeze has timed out or was interrupted, so {COPY_WARNING}"
@@ -250,6 +252,12 @@ impl Session {
         }
     }
 
+    /// Tries the freezer's lock. A host that has died, or whose lock server has, does not make this fail.
+    async fn try_freezer(&self, mode: Mode) -> Result<Guard, LockError> {
+        let flags = RequestFlags::NOQUEUE | RequestFlags::PATIENT;
+        self.nodes.request(FREEZER, mode, flags, Owner(0)).await
+    }
+
     /// Makes all nodes take all steps, and returns the freezer's lock. `next` is the step under way.
     async fn freeze(
         &self,
@@ -257,7 +265,7 @@ impl Session {
         guards: &mut Vec<Guard>,
         next: &mut Step,
     ) -> anyhow::Result<Guard> {
-        let mut freezer = match self.nodes.try_lock(FREEZER, Mode::Ex).await {
+        let mut freezer = match self.try_freezer(Mode::Ex).await {
             Err(LockError::TryFailed) => {
                 bail!("it is frozen already; wait for the end of that, or run fs-node thaw")
             }

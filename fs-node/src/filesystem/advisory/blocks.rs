@@ -7,7 +7,7 @@
 //! once, and releases them if any is refused. **An owner never waits while it holds provisional locks** (those of an
 //! unfinished change), since these would block others needlessly and cause false deadlocks. Instead it waits for one
 //! refused lock, releases it, and tries them all again. If it kept that lock, two owners could refuse each other
-//! forever.
+//! forever. Only a try that waits for the fate of an absent holder keeps them, and that wait has a limit.
 //!
 //! Requests overtake waiters (`NOORDER`), as in the kernel: only a granted lock blocks them.
 
@@ -20,6 +20,7 @@ use dlm_locks::{Guard, LockError, Mode, RequestFlags};
 use fs_core::ranges::{Access, Block};
 
 use super::IfHeld;
+use super::caller::GRACE;
 use super::ranges::{Asker, TRY, WAIT, mode};
 use crate::filesystem::error::IoError;
 
@@ -64,7 +65,11 @@ impl Blocks {
                 true => Some(asker.serialize(serialization_mode).await?),
                 false => None,
             };
-            let Some(refused) = self.request_all(asker, wants, TRY).await? else {
+            let refused = match if_held {
+                IfHeld::Fail if must_serialize => self.try_finally(asker, wants).await?,
+                _ => self.request_all(asker, wants, TRY).await?,
+            };
+            let Some(refused) = refused else {
                 return Ok(());
             };
             // Release the provisional locks first, or the serialization lock's next holder would conflict with them.
@@ -88,13 +93,57 @@ impl Blocks {
         Ok(())
     }
 
+    /// Tries all missing locks, for an answer that goes to the program. Returns the first that was refused.
+    pub(super) async fn try_finally(
+        &mut self,
+        asker: &Asker<'_>,
+        wants: &[Want],
+    ) -> Result<Option<Want>, IoError> {
+        let mut refused = self.request_all(asker, wants, TRY).await?;
+        while let Some(want) = refused.filter(|_| asker.caller.is_patient) {
+            let asking = self.acquire(asker, want, TRY | asker.caller.patience());
+            match asker.caller.unless_interrupted(GRACE, asking).await {
+                Ok(()) => refused = self.request_all(asker, wants, TRY).await?,
+                Err(IoError::WouldBlock) => break,
+                Err(error) => {
+                    self.abandon(want.0).await?;
+                    self.trim(asker).await?;
+                    return Err(error);
+                }
+            }
+        }
+        Ok(refused)
+    }
+
+    async fn acquire(
+        &mut self,
+        asker: &Asker<'_>,
+        (block, access): Want,
+        flags: RequestFlags,
+    ) -> Result<(), LockError> {
+        if let Some(guard) = self.guards.get_mut(&block) {
+            return guard.convert_with(mode(access), flags).await;
+        }
+        let guard = asker.request(block, mode(access), flags).await?;
+        self.guards.insert(block, guard);
+        Ok(())
+    }
+
+    /// Returns to a block's old mode after a wait that was given up, because the conversion may have been granted first.
+    async fn abandon(&mut self, block: Block) -> Result<(), LockError> {
+        match (self.cover.get(&block), self.guards.get_mut(&block)) {
+            (Some(&had), Some(guard)) => guard.convert(mode(had)).await,
+            _ => Ok(()),
+        }
+    }
+
     fn has(&self, &(block, access): &Want) -> bool {
         let guard = self.guards.get(&block);
         guard.is_some_and(|guard| guard.mode() == mode(access))
     }
 
     /// Asks for all missing locks at once, and returns the first that was refused.
-    pub(super) async fn request_all(
+    async fn request_all(
         &mut self,
         asker: &Asker<'_>,
         wants: &[Want],
@@ -124,16 +173,8 @@ impl Blocks {
     }
 
     /// Waits for one lock, with no provisional locks held.
-    async fn wait(&mut self, asker: &Asker<'_>, (block, access): Want) -> Result<(), IoError> {
-        let had = self.cover.get(&block).copied();
-        let waiting = async {
-            if let Some(guard) = self.guards.get_mut(&block) {
-                return guard.convert_with(mode(access), WAIT).await;
-            }
-            let guard = asker.request(block, mode(access), WAIT).await?;
-            self.guards.insert(block, guard);
-            Ok(())
-        };
+    async fn wait(&mut self, asker: &Asker<'_>, want: Want) -> Result<(), IoError> {
+        let waiting = self.acquire(asker, want, WAIT);
         if !asker.interruptible {
             return Ok(waiting.await?);
         }
@@ -142,11 +183,8 @@ impl Blocks {
             waited = asker.caller.wait(waiting) => waited,
             () = asker.locks.deadlock(asker.caller) => Err(IoError::Deadlock),
         };
-        if waited.is_err()
-            && let (Some(had), Some(guard)) = (had, self.guards.get_mut(&block))
-        {
-            // The wait was abandoned, but the conversion may have been granted first. Return to the old mode.
-            guard.convert(mode(had)).await?;
+        if waited.is_err() {
+            self.abandon(want.0).await?;
         }
         waited
     }

@@ -2,11 +2,15 @@
 
 use std::time::Duration;
 
-use dlm_locks::{LockError, Owner};
+use dlm_locks::{LockError, Owner, RequestFlags};
 use tokio::sync::{Notify, watch};
 use tokio::time::sleep;
 
 use crate::filesystem::error::IoError;
+
+/// How long a request that waits for no holder ignores interrupts. It lasts this long only during a recovery. If
+/// interrupts ended it earlier, frequent signals could keep a program from locking a free range.
+pub(super) const GRACE: Duration = Duration::from_millis(500);
 
 #[derive(Clone, Copy)]
 pub(crate) struct Caller<'a> {
@@ -18,25 +22,37 @@ pub(crate) struct Caller<'a> {
     pub(crate) displaced: Option<&'a Notify>,
     /// Tells whether the owner may hold a byte-range lock in any file. If not, it cannot be part of a deadlock.
     pub(crate) may_hold: &'a (dyn Fn() -> bool + Sync),
+    /// Whether a try waits for the fate of a holder that may be dead.
+    pub(crate) is_patient: bool,
 }
 
 impl Caller<'_> {
+    /// Returns the flag to add to the try whose failure is the caller's answer.
+    pub(super) const fn patience(&self) -> RequestFlags {
+        match self.is_patient {
+            true => RequestFlags::PATIENT,
+            false => RequestFlags::empty(),
+        }
+    }
+
     /// Waits for the lock servers' answer to `asking`. An interrupt ends the wait, but not before `grace` has passed.
     pub(super) async fn unless_interrupted<T>(
         &self,
         grace: Duration,
         asking: impl Future<Output = Result<T, LockError>>,
     ) -> Result<T, IoError> {
-        let interrupted = async {
-            sleep(grace).await;
-            // This cannot fail, since `self` borrows the sender.
-            let _ = self.interrupted.subscribe().wait_for(|&on| on).await;
-        };
         tokio::select! {
             biased;
             answer = asking => Ok(answer?),
-            () = interrupted => Err(IoError::Interrupted),
+            () = self.interrupt_after(grace) => Err(IoError::Interrupted),
         }
+    }
+
+    /// Returns once `grace` has passed and the caller is interrupted.
+    async fn interrupt_after(&self, grace: Duration) {
+        sleep(grace).await;
+        // This cannot fail, since `self` borrows the sender.
+        let _ = self.interrupted.subscribe().wait_for(|&on| on).await;
     }
 
     /// Waits for a lock that another owner holds. Fails with [`IoError::Interrupted`] if interrupted or displaced.

@@ -15,7 +15,7 @@ use super::IfHeld;
 use super::blocks::{Blocks, Want, is_shared};
 use super::caller::Caller;
 use super::delegation::Member;
-use super::ranges::{Asker, RangeLocks, TRY};
+use super::ranges::{Asker, RangeLocks};
 use crate::filesystem::cache::CachedInode;
 use crate::filesystem::error::IoError;
 
@@ -178,7 +178,7 @@ impl HeldRanges {
         let asker = &locks.asker(inode, caller, false).await?;
         self.leave_delegation(asker).await?;
         let _serialization = asker.serialize(Mode::Ex).await?;
-        let refused = self.blocks.request_all(asker, &change.missing, TRY).await;
+        let refused = self.blocks.try_finally(asker, &change.missing).await;
         self.blocks.trim(asker).await?;
         Ok(refused?.is_none())
     }

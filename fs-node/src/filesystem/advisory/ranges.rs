@@ -5,14 +5,13 @@
 //! and grants shared ranges itself.
 
 use std::sync::Arc;
-use std::time::Duration;
 
 use dlm_locks::{Client, ClusterOptions, Guard, LockError, Lockspace, Mode, Owner, RequestFlags};
 use fs_core::ranges::{Access, Block};
 use tokio::runtime::Handle;
 use tokio::sync::{Mutex, OnceCell, Semaphore, watch};
 
-use super::caller::Caller;
+use super::caller::{Caller, GRACE};
 use super::delegation::Delegations;
 use crate::filesystem::error::IoError;
 
@@ -30,10 +29,6 @@ const RANGE_OPERATIONS_MAX: usize = 4096;
 /// Ends the resource name of a file's serialization lock ([`Asker::serialize`]). Nodes of all versions must use the
 /// same name.
 pub(super) const SERIALIZATION_SUFFIX: &str = " door";
-
-/// How long a wait for a serialization lock ignores interrupts. It lasts this long only during a recovery. If
-/// interrupts ended it earlier, frequent signals could keep a program from locking a free range.
-const SERIALIZATION_GRACE: Duration = Duration::from_millis(500);
 
 /// The node's side of all locks on ranges.
 pub(crate) struct RangeLocks {
@@ -92,6 +87,7 @@ impl RangeLocks {
             interrupted: &self.interrupted,
             displaced: None,
             may_hold: &|| true,
+            is_patient: false,
         }
     }
 
@@ -138,11 +134,7 @@ impl Asker<'_> {
         let flags = RequestFlags::NODLCKWT;
         let asking = self.lockspace.request(name, mode, flags, self.caller.owner);
         match self.interruptible {
-            true => {
-                self.caller
-                    .unless_interrupted(SERIALIZATION_GRACE, asking)
-                    .await
-            }
+            true => self.caller.unless_interrupted(GRACE, asking).await,
             false => Ok(asking.await?),
         }
     }

@@ -11,7 +11,7 @@ use dlm_locks::{Guard, LockError, Lockspace, RequestFlags};
 use fs_core::ranges::Access;
 use tokio::time::sleep;
 
-use super::caller::Caller;
+use super::caller::{Caller, GRACE};
 use super::flock::{TRIES_AFTER_MS, glock_of};
 use super::ranges::{TRY, WAIT, mode};
 use super::{IfHeld, LockKind};
@@ -58,7 +58,14 @@ impl HeldFile {
             sleep(Duration::from_millis(pause)).await;
             tried = ask(TRY).await;
         }
-        self.0 = Some(tried?);
+        self.0 = Some(match tried {
+            Err(LockError::TryFailed) => {
+                caller
+                    .unless_interrupted(GRACE, ask(TRY | caller.patience()))
+                    .await?
+            }
+            tried => tried?,
+        });
         Ok(())
     }
 

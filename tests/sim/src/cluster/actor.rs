@@ -261,7 +261,9 @@ impl Actor {
         match random.below(20) {
             0..3 => {
                 flags |= RequestFlags::NOQUEUE;
-                flags.set(RequestFlags::NOQUEUEBAST, random.per_mille(500));
+                let is_loud = random.per_mille(500);
+                flags.set(RequestFlags::NOQUEUEBAST, is_loud);
+                flags.set(RequestFlags::PATIENT, !is_loud);
             }
             3 => flags |= RequestFlags::HEADQUE,
             4 => flags |= RequestFlags::NOORDER,
@@ -294,7 +296,8 @@ impl Actor {
         let writes = Transfer::of(Some(from), to) == Transfer::Write;
         let kind = random.below(12);
         match kind {
-            0..2 => flags |= RequestFlags::NOQUEUE,
+            0 => flags |= RequestFlags::NOQUEUE,
+            1 => flags |= RequestFlags::NOQUEUE | RequestFlags::PATIENT,
             2..6 => flags |= RequestFlags::CONVDEADLK,
             6 if !from.is_down_to(to) => flags |= RequestFlags::QUECVT,
             7 if !writes => flags |= RequestFlags::ALTPR,

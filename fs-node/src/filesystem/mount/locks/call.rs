@@ -115,8 +115,8 @@ impl Call {
     ) -> Result<Option<Conflict>, IoError> {
         let Self { inode, who, .. } = self;
         self.releases.closed().await;
-        for _ in 0..GETLK_ATTEMPTS {
-            if self.is_free(range.clone(), kind).await? {
+        for attempt in 0..GETLK_ATTEMPTS {
+            if self.is_free(range.clone(), kind, attempt == 0).await? {
                 return Ok(None);
             }
             if let Some(local) = self.table.owners().in_the_way(inode, who, &range, kind) {
@@ -132,7 +132,7 @@ impl Call {
             }
         }
         // The holder is unknown, so report the range itself.
-        let kind = match self.is_free(range.clone(), LockKind::Shared).await? {
+        let kind = match self.is_free(range.clone(), LockKind::Shared, false).await? {
             true if kind == LockKind::Shared => return Ok(None),
             true => LockKind::Shared,
             false => LockKind::Exclusive,
@@ -140,10 +140,19 @@ impl Call {
         Ok(Some((kind, range.start, range.end - 1, 0)))
     }
 
-    async fn is_free(&self, range: Range<u64>, kind: LockKind) -> Result<bool, IoError> {
+    async fn is_free(
+        &self,
+        range: Range<u64>,
+        kind: LockKind,
+        is_patient: bool,
+    ) -> Result<bool, IoError> {
         let mut held = self.turns.take(false).await;
         let change = self.plan(&mut held, range, Some(kind))?;
-        let (locks, caller) = (self.table.node.range_locks(), self.caller(&|| true));
+        let locks = self.table.node.range_locks();
+        let caller = Caller {
+            is_patient,
+            ..self.caller(&|| true)
+        };
         let free = held.ranges.probe(locks, self.inode, caller, &change).await;
         self.end_turn(&mut held).and(free)
     }
@@ -194,6 +203,7 @@ impl Call {
             interrupted: &self.interrupted,
             displaced: Some(&self.turns.displaced),
             may_hold,
+            is_patient: true,
         }
     }
 }
