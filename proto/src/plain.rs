@@ -39,9 +39,9 @@ const CLOSE_MAX: Duration = Duration::from_secs(1);
 /// The timing of the pings that check whether the peer is alive.
 #[derive(Clone, Copy, Debug)]
 pub struct Probes {
-    /// A ping is sent after a whole period of this length in which nothing has arrived.
+    /// A ping is sent after a whole period of this length without an [answer](Link::answered_by).
     pub silence: Duration,
-    /// The link fails if nothing arrives for this long after a ping.
+    /// The link fails if no answer arrives for this long after a ping.
     pub answer: Duration,
 }
 
@@ -60,7 +60,11 @@ pub struct Link<T, R, S> {
     owes_pong: bool,
     probes: Probes,
     timer: Pin<Box<Sleep>>,
+    is_answer: fn(&R) -> bool,
     has_heard: bool,
+    /// Whether bytes have arrived since the last probe, and whether a record has.
+    has_read: bool,
+    has_parsed: bool,
     has_pinged: bool,
     reads: PhantomData<fn() -> R>,
 }
@@ -90,10 +94,20 @@ where
             owes_pong: false,
             probes,
             timer: Box::pin(sleep(probes.silence)),
+            is_answer: |_| true,
             has_heard: false,
+            has_read: false,
+            has_parsed: false,
             has_pinged: false,
             reads: PhantomData,
         }
+    }
+
+    /// Says which frames show that the other end hears this one, as a pong does. By default all do.
+    #[must_use]
+    pub const fn answered_by(mut self, is_answer: fn(&R) -> bool) -> Self {
+        self.is_answer = is_answer;
+        self
     }
 
     /// Waits for the next frame, and writes the outgoing ones meanwhile. Dropping the future loses none.
@@ -119,6 +133,7 @@ where
         loop {
             // Frames that have arrived together are answered together.
             if let Some(frame) = self.parse()? {
+                self.has_heard = self.has_heard || (self.is_answer)(&frame);
                 return Poll::Ready(Ok(Some(frame)));
             }
             if let Poll::Ready(Err(error)) = self.poll_write(context) {
@@ -126,7 +141,7 @@ where
             }
             match self.poll_read(context) {
                 Poll::Ready(Ok(0)) => return Poll::Ready(Ok(None)),
-                Poll::Ready(Ok(_)) => self.has_heard = true,
+                Poll::Ready(Ok(_)) => self.has_read = true,
                 Poll::Ready(Err(error)) => return Poll::Ready(Err(broken(&error))),
                 Poll::Pending => {
                     ready!(self.timer.as_mut().poll(context));
@@ -137,7 +152,10 @@ where
     }
 
     fn probe(&mut self) -> Result<(), Status> {
-        let pings = !std::mem::take(&mut self.has_heard);
+        // On a slow link, the pong may be behind one long record.
+        let is_receiving = self.has_read && !self.has_parsed;
+        let pings = !self.has_heard && !is_receiving;
+        (self.has_heard, self.has_read, self.has_parsed) = (false, false, false);
         if std::mem::replace(&mut self.has_pinged, pings) && pings {
             return Err(Status::unavailable("the other end does not answer a ping"));
         }
@@ -168,6 +186,7 @@ where
                 break;
             };
             self.start += HEADER_BYTES + length;
+            self.has_parsed = true;
             match (kind, payload) {
                 (FRAME, _) => return Ok(Some(R::read(payload)?)),
                 (END, [code, message @ ..]) => {
@@ -177,7 +196,7 @@ where
                     ));
                 }
                 (PING, _) => self.owes_pong = true,
-                (PONG, _) => {}
+                (PONG, _) => self.has_heard = true,
                 _ => {
                     return Err(Status::internal(format!(
                         "there is no record of kind {kind}"
@@ -346,6 +365,22 @@ mod tests {
                 .await
                 .unwrap_err();
             assert_eq!(error.code(), code);
+        }
+    }
+
+    #[tokio::test]
+    async fn frames_that_answer_nothing_do_not_keep_a_link() {
+        let (mut deaf, other) = duplex(1 << 16);
+        let mut link = end(other, Vec::new(), 50, 50).answered_by(|_| false);
+        let chatter = async {
+            for _ in 0..10_000 {
+                deaf.write_all(&[FRAME, 0, 0, 0, 0]).await.unwrap();
+                sleep(Duration::from_millis(1)).await;
+            }
+        };
+        tokio::select! {
+            () = chatter => panic!("the link lasts"),
+            () = async { while link.message().await.is_ok() {} } => {}
         }
     }
 

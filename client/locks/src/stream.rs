@@ -7,7 +7,7 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 
 use dlm_core::cluster::Endpoint;
-use dlm_core::link::{FromServer, Hello, ToServer};
+use dlm_core::link::{Event, FromServer, Hello, ToServer};
 use glock_core::session::StreamId;
 use glockwork_proto::FRAME_BYTES_MAX;
 use glockwork_proto::frames::link_client::LinkClient;
@@ -181,7 +181,8 @@ impl Reader {
             // A link that hangs, although TCP answers, must be given up in time for a relay to take over.
             let silence = SESSION_SILENCE_MAX.min(self.shared.usable_lease() / 2);
             let answer = SIGN_OF_LIFE_MAX;
-            let mut link = Link::new(io, frames.map(Ok), Probes { silence, answer });
+            let mut link =
+                Link::new(io, frames.map(Ok), Probes { silence, answer }).answered_by(has_reply);
             let mut reporter = None;
             while self.deliver(link.message().await?, &mut reporter).await {}
             return Ok(());
@@ -252,6 +253,17 @@ impl Reader {
             },
         )
     }
+}
+
+/// Returns whether a frame replies to the session. A server also sends queries and callbacks while it hears nothing.
+fn has_reply(frame: &FromServerFrame) -> bool {
+    frame.messages.iter().any(|message| match message {
+        FromServer::Event { event, .. } => matches!(
+            event,
+            Event::Done(_) | Event::Queued { .. } | Event::ClaimsTaken { .. }
+        ),
+        _ => false,
+    })
 }
 
 fn frame(shared: &Shared, mut frame: ToServerFrame) -> ToServerFrame {
