@@ -16,6 +16,7 @@ mod fenceless;
 mod fencing;
 mod inspection;
 mod link;
+mod packets;
 mod peer;
 mod relay;
 mod replays;

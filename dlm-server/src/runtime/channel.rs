@@ -5,6 +5,7 @@ use std::time::Duration;
 use dlm_core::ServerId;
 use dlm_core::cluster::Endpoint;
 use glockwork_net::Dialer;
+use glockwork_net::address::connect_with_full_packets;
 use glockwork_proto::wire::founding_client::FoundingClient;
 use glockwork_proto::{convert, render};
 use tokio::time::timeout;
@@ -21,6 +22,9 @@ pub(crate) const CONNECT_WAIT_MAX: Duration = Duration::from_secs(1);
 /// at once, but an old one waits for TCP to retransmit, and TCP's backoff grows with the partition's duration.
 const PROBE_INTERVAL: Duration = Duration::from_millis(500);
 const PROBE_WAIT_MAX: Duration = Duration::from_millis(1000);
+
+/// The same for a connection on which no work depends.
+const IDLE_PROBE_INTERVAL: Duration = Duration::from_secs(20);
 
 /// The configuration of connections to other servers.
 #[derive(Clone, Debug)]
@@ -60,6 +64,20 @@ impl Channels {
     /// If the address is invalid.
     pub(crate) fn lazy(&self, to: ServerId, endpoint: &Endpoint) -> Result<Channel, String> {
         Ok(self.gated(to, endpoint)?.connect_lazy())
+    }
+
+    /// Works like [`Self::lazy`] for the server at `endpoint`, whatever its id.
+    pub(crate) fn lazy_to_any(&self, endpoint: &Endpoint) -> Result<Channel, String> {
+        Ok(self.dialer(endpoint)?.connect_lazy())
+    }
+
+    /// Returns a channel whose packets are as large as the interfaces allow.
+    pub(crate) fn with_full_packets(&self, endpoint: &Endpoint) -> Result<Channel, String> {
+        let tls = self.tls.as_ref().map(Tls::credentials);
+        let dialer = Dialer::new(endpoint.as_str(), tls.as_ref())?.between_servers();
+        let dialer = dialer.timeouts(CONNECT_WAIT_MAX, IDLE_PROBE_INTERVAL, PROBE_WAIT_MAX);
+        let open = |host: String, port| async move { connect_with_full_packets(&host, port).await };
+        Ok(dialer.through(open).connect_lazy())
     }
 
     fn gated(&self, to: ServerId, endpoint: &Endpoint) -> Result<Dialer, String> {

@@ -447,6 +447,10 @@ impl ServerTask {
             let compare = Arc::clone(&self.context).compare_settings();
             vital.spawn("compares the servers' settings", aside::run(compare));
         }
+        vital.spawn(
+            "tries large packets",
+            aside::run(Arc::clone(&self.context).check_packets()),
+        );
         // Use a separate task, so that the loop does not poll these futures for every lock. Dropping the set aborts it.
         let (fail, mut failed) = oneshot::channel();
         let mut supervisor = JoinSet::new();

@@ -10,7 +10,8 @@ use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
 use rustix::net::netdevice::{index_to_name, name_to_index};
-use tokio::net::TcpStream;
+use socket2::SockRef;
+use tokio::net::{TcpSocket, TcpStream};
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 
@@ -142,11 +143,43 @@ async fn resolve(host: &str, port: u16) -> io::Result<Vec<SocketAddr>> {
     ])
 }
 
-/// Connects to whichever address of `host` answers first.
+/// The largest TCP segment of our connections: the size that IPv4 assumes of any path (RFC 9293, section 3.7.1).
+///
+/// A link whose MTU is too small drops large packets without a word. Heartbeats would pass it, and work would hang.
+/// Most of our messages are smaller than this anyway.
+const SEGMENT_BYTES_MAX: u32 = 536;
+
+/// Connects to whichever address of `host` answers first. Both ends then send only small packets.
 ///
 /// # Errors
 /// The resolver's, or that of the last address.
 pub async fn connect(host: &str, port: u16) -> io::Result<TcpStream> {
+    connect_with(host, port, Some(SEGMENT_BYTES_MAX)).await
+}
+
+/// Works like [`connect`], with packets as large as the interfaces allow.
+#[doc(hidden)]
+pub async fn connect_with_full_packets(host: &str, port: u16) -> io::Result<TcpStream> {
+    connect_with(host, port, None).await
+}
+
+async fn open(address: SocketAddr, segment_bytes_max: Option<u32>) -> io::Result<TcpStream> {
+    let socket = match address {
+        SocketAddr::V4(_) => TcpSocket::new_v4()?,
+        SocketAddr::V6(_) => TcpSocket::new_v6()?,
+    };
+    if let Some(bytes) = segment_bytes_max.filter(|_| !address.ip().is_loopback()) {
+        // The handshake announces it to the other end (tcp(7), TCP_MAXSEG).
+        SockRef::from(&socket).set_tcp_mss(bytes)?;
+    }
+    socket.connect(address).await
+}
+
+async fn connect_with(
+    host: &str,
+    port: u16,
+    segment_bytes_max: Option<u32>,
+) -> io::Result<TcpStream> {
     let mut addresses = resolve(host, port).await?;
     // If one family is not routed, the second attempt already uses the other.
     let is_other = |each: &SocketAddr| each.is_ipv4() != addresses[0].is_ipv4();
@@ -158,7 +191,7 @@ pub async fn connect(host: &str, port: u16) -> io::Result<TcpStream> {
     let mut failure = io::Error::other("the host has no address");
     loop {
         if let Some(address) = addresses.next() {
-            attempts.spawn(TcpStream::connect(address));
+            attempts.spawn(open(address, segment_bytes_max));
         }
         let Ok(ended) = timeout(HEAD_START, attempts.join_next()).await else {
             continue;

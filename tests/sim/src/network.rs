@@ -58,6 +58,8 @@ pub struct Link {
     pub gate: Gate,
     /// Overrides the network's delay.
     pub delay: Option<Delay>,
+    /// Whether a message that fills a packet cuts the link: TCP sends nothing past it.
+    pub is_narrow: bool,
 }
 
 /// The outcome of sending a datagram.
@@ -129,6 +131,17 @@ impl Network {
     /// Overrides a link's delay, or resets it with `None`.
     pub fn set_delay(&mut self, from: ProcessId, to: ProcessId, delay: Option<Delay>) {
         self.links.entry((from, to)).or_default().delay = delay;
+    }
+
+    pub fn make_narrow(&mut self, from: ProcessId, to: ProcessId) {
+        self.links.entry((from, to)).or_default().is_narrow = true;
+    }
+
+    /// Notes that a message fills a packet.
+    pub(crate) fn send_large(&mut self, from: ProcessId, to: ProcessId) {
+        if self.link(from, to).is_narrow {
+            self.set_gate(from, to, Gate::Cut);
+        }
     }
 
     /// Resets all links. The world releases the waiting messages.

@@ -165,6 +165,11 @@ pub trait Process: Sized {
         out: &mut Vec<OutputOf<Self>>,
     ) -> Self;
 
+    /// Returns whether a message fills a packet.
+    fn is_large(_: &Self::Message) -> bool {
+        false
+    }
+
     /// Handles one input and appends the resulting outputs.
     fn step(&mut self, now: Tick, input: InputOf<Self>, out: &mut Vec<OutputOf<Self>>);
 

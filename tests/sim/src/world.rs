@@ -324,6 +324,9 @@ impl<P: Process> World<P> {
         let Some(to) = self.streams.other_end(key, from) else {
             return;
         };
+        if matches!(&packet, Packet::Message(message) if P::is_large(message)) {
+            self.network.send_large(from, to);
+        }
         self.network.traffic.sent += 1;
         let micros = self.network.delay_us(from, to);
         let arrives = self.now.plus(micros);
@@ -502,6 +505,9 @@ impl<P: Process> World<P> {
     }
 
     pub(crate) fn send(&mut self, from: ProcessId, to: ProcessId, message: P::Message) {
+        if P::is_large(&message) {
+            self.network.send_large(from, to);
+        }
         match self.network.datagram(self.now, from, to) {
             Fate::Lost => {}
             Fate::Waits => self.held.entry((from, to)).or_default().push(message),

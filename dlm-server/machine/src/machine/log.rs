@@ -151,7 +151,7 @@ impl ServerMachine {
     /// under a new nonce.**
     fn start_new_incarnation(&mut self, out: &mut Vec<Output>) {
         if let Some(incarnation) = self.incarnation.take() {
-            self.reach.was_lost = true;
+            self.reach.note_loss(self.now);
             out.push(Output::Log(Notice::Lost { incarnation }));
         }
         self.drop_masters(out);

@@ -8,10 +8,14 @@
 //! | the leader answers late, and this follower reaches a majority quickly | it asks for the lead, which a leader grants only if it has no such majority itself |
 //! | this follower's renewals come too late to keep its lease | it stops renewing, and so loses its slots |
 //! | this server was lost | it announces itself only once the leader answers in time |
+//! | it was lost again soon after | it first waits, twice as long each time, because each return moves its slots twice |
 //! | a slot's table cannot come from its previous master | the slot is recovered from the sessions |
 //! | a request is to be relayed to a server that answers late or never | it goes through the leader, which reaches every server that has a lease |
 //!
 //! If all links are slow, no server asks for the lead, so it does not go round.
+//!
+//! Some probes follow a request for the slot map, whose answer fills several packets. A connection keeps its order, so
+//! one that passes only small packets then fails like one that is cut.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -32,13 +36,22 @@ const PROBES_JUDGED: usize = 3;
 /// After this time without an answer, a probe counts as lost.
 const PROBE_LOST_US: u64 = 1_000_000;
 
+/// One round of probes in so many asks for the map. Every round does while a link is in doubt.
+const LARGE_ONE_IN: u64 = 4;
+
+/// How long a server stays away after its second loss in a row, and at most. Serving that long ends the row.
+const DAMPING_US_MIN: u64 = 4_000_000;
+const DAMPING_US_MAX: u64 = 64_000_000;
+
 #[derive(Debug, Default)]
 pub(super) struct Reach {
     probe_at: Tick,
     /// The probes of each other member, newest first.
     probes: BTreeMap<ServerId, VecDeque<Probe>>,
-    /// Whether the cluster has ever given this process up.
-    pub(super) was_lost: bool,
+    rounds: u64,
+    /// When this process may announce itself again, if the cluster has ever given it up.
+    returns_at: Option<Tick>,
+    damping_us: u64,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -49,6 +62,16 @@ struct Probe {
 }
 
 impl Reach {
+    pub(super) fn note_loss(&mut self, now: Tick) {
+        self.damping_us = match self.returns_at {
+            Some(at) if now.since(at) < DAMPING_US_MAX => {
+                (2 * self.damping_us).clamp(DAMPING_US_MIN, DAMPING_US_MAX)
+            }
+            _ => 0,
+        };
+        self.returns_at = Some(now.plus(self.damping_us));
+    }
+
     pub(super) fn answered(&mut self, now: Tick, from: ServerId, call: CallId) {
         let mut probes = self.probes.get_mut(&from).into_iter().flatten();
         if let Some(probe) = probes.find(|probe| probe.call == call) {
@@ -65,7 +88,13 @@ impl ServerMachine {
         self.reach.probe_at = self.now.plus(PROBE_EVERY_US);
         let others = Vec::from_iter(self.other_members());
         self.reach.probes.retain(|known, _| others.contains(known));
+        self.reach.rounds += 1;
         for server in others {
+            if self.reach.rounds.is_multiple_of(LARGE_ONE_IN) || !self.is_quick(server) {
+                self.relays = self.relays.wrapping_add(1);
+                let (call, asked) = (CallId(self.relays), Call::Map);
+                self.send(server, PeerMessage::Relay { call, asked }, out);
+            }
             self.relays = self.relays.wrapping_add(1);
             let (call, sent, took_us) = (CallId(self.relays), self.now, None);
             let probes = self.reach.probes.entry(server).or_default();
@@ -154,6 +183,15 @@ impl ServerMachine {
         times.filter(Option::is_none).count() == PROBES_JUDGED
     }
 
+    /// Returns how much longer this server stays away because it was lost too often. It returns at once if none serves.
+    pub(super) fn damped_us(&self) -> u64 {
+        let returns_at = self
+            .reach
+            .returns_at
+            .filter(|_| self.state.running().next().is_some());
+        returns_at.map_or(0, |at| at.since(self.now))
+    }
+
     /// Returns whether this server leaves its slots to the others.
     pub(super) fn stands_aside(&self) -> bool {
         let Some(leader) = self.leader else {
@@ -161,8 +199,8 @@ impl ServerMachine {
         };
         match self.incarnation {
             Some(_) => self.lease.lapses() && !self.is_quick(leader),
-            None if !self.reach.was_lost => false,
-            None if leader != self.config.server => !self.is_quick(leader),
+            None if self.reach.returns_at.is_none() => false,
+            None if leader != self.config.server => !self.is_quick(leader) || self.damped_us() > 0,
             // The leader is the last resort, and serves if its lease can hold at all.
             None => !self.is_majority(|server| {
                 self.missed_probes(server, self.usable_lease_us()) < PROBES_JUDGED

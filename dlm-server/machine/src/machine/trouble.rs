@@ -27,7 +27,12 @@ impl ServerMachine {
             .map(|leader| Trouble {
                 kind: "aside",
                 peer: format!("server {}", leader.0),
-                text: "it takes no slots while its lease is renewed too late".into(),
+                text: match self.damped_us().div_ceil(1_000_000) {
+                    0 => "it takes no slots while its lease is renewed too late".into(),
+                    seconds => format!(
+                        "it takes no slots for {seconds} s more, because it keeps losing its lease"
+                    ),
+                },
             });
         let silent = self
             .coordinator

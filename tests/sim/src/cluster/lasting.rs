@@ -2,7 +2,7 @@
 //! strikes all traffic from one host to another. A host is *healthy* if it belongs to a majority without any fault
 //! among its hosts. Its client must keep its session, and get answers and locks, while the faults last.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use dlm_core::Mode;
 use dlm_core::cluster::Timing;
@@ -49,6 +49,8 @@ pub enum LinkFault {
         down_us: u64,
         up_us: u64,
     },
+    /// Passes only small packets. A large message blocks its connection, until the transport makes a new one.
+    Narrow,
 }
 
 #[derive(Clone, Debug)]
@@ -159,9 +161,14 @@ impl LastingFaults {
     /// Runs a cluster under the faults.
     pub fn strike(&self, world: &mut World<AnyProcess>, seed: u64, for_us: u64) {
         let (mut random, mut shut_us) = (Random::new(seed), vec![0_u64; self.links.len()]);
+        let mut blocked_us = BTreeMap::new();
         for at_us in (0..for_us).step_by(STEP_US as usize) {
             for (&(from, to, fault), shut_us) in self.links.iter().zip(&mut shut_us) {
                 let (is_shut, delay_us) = match fault {
+                    LinkFault::Narrow => {
+                        self.reconnect(world, (from, to), &mut blocked_us);
+                        continue;
+                    }
                     LinkFault::Cut => (true, None),
                     LinkFault::Delay { us } => (false, Some(us)),
                     LinkFault::Loss { per_mille } => {
@@ -196,6 +203,29 @@ impl LastingFaults {
                 }
             }
             world.run(STEP_US);
+        }
+    }
+
+    /// Replaces the connections on a narrow link that have been blocked for too long.
+    fn reconnect(
+        &self,
+        world: &mut World<AnyProcess>,
+        (from, to): (u32, u32),
+        blocked_us: &mut BTreeMap<(ProcessId, ProcessId), u64>,
+    ) {
+        for (from, to) in self.between(from, to) {
+            world.network.make_narrow(from, to);
+            let us = blocked_us.entry((from, to)).or_default();
+            *us += if world.network.is_open(from, to) {
+                0
+            } else {
+                STEP_US
+            };
+            if *us >= PROBE_US {
+                *us = 0;
+                world.time_out_streams(from, to);
+                world.set_gate(from, to, Gate::Open);
+            }
         }
     }
 

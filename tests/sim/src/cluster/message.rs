@@ -55,6 +55,22 @@ pub enum Message {
     Down(FromServer),
 }
 
+impl Message {
+    /// Returns whether it has more than about 500 bytes on the wire.
+    pub(super) fn is_large(&self) -> bool {
+        match self {
+            Self::Peer(PeerMessage::Raft(bytes)) => bytes.len() > 500,
+            Self::Peer(PeerMessage::Relayed { answer, .. }) | Self::Answer { answer, .. } => {
+                matches!(answer, CallAnswer::Map(_))
+            }
+            Self::Down(FromServer::Map(map)) => map.slots.len() > 40,
+            Self::Up(ToServer::Claims { claims, .. }) => claims.len() > 10,
+            Self::Down(FromServer::Welcome(_)) => true,
+            _ => false,
+        }
+    }
+}
+
 impl fmt::Debug for Message {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {

@@ -58,6 +58,10 @@ impl Process for AnyProcess {
     type Disk = LogDisk;
     type Setup = Setup;
 
+    fn is_large(message: &Message) -> bool {
+        message.is_large()
+    }
+
     fn start(
         now: Tick,
         birth: Birth,

@@ -15,7 +15,7 @@ use rustix::process::Signal;
 
 use super::healthy::Watch;
 use super::hosts::{Cluster, Fence, Unit};
-use super::network::{Cut, HOSTS, endpoint, name};
+use super::network::{Cut, HOSTS, MTU, endpoint, name};
 use super::programs::Programs;
 use crate::judge::ledger::Ledger;
 
@@ -46,6 +46,8 @@ pub(super) enum Kind {
     LinkOfLeader,
     /// The two other hosts lose each other.
     LinkOfFollowers,
+    /// One host's port drops large packets.
+    SmallPackets,
     PartitionOfOne,
     PowerCutOfAll,
     PowerCutOfOne,
@@ -60,7 +62,7 @@ pub(super) enum Kind {
 /// Each kind of fault, with its minimum and maximum duration in ms. There is one test for each fencing method, and the
 /// last column says which of those tests inject the fault by default.
 #[rustfmt::skip]
-const KINDS: [(Kind, u64, u64, &[Fence]); 16] = [
+const KINDS: [(Kind, u64, u64, &[Fence]); 17] = [
     (Kind::ShortOutage, 200, LEASE_MS * 3 / 4, &[Fence::None]),
     (Kind::LeaseOutage, LEASE_MS * 3 / 4, LEASE_MS * 3 / 2, &[Fence::Confirmation]),
     (Kind::LongOutage, LEASE_MS * 2, LEASE_MS * 5, &[Fence::Power]),
@@ -68,6 +70,7 @@ const KINDS: [(Kind, u64, u64, &[Fence]); 16] = [
     (Kind::LatePort, LEASE_MS * 5 / 4, LEASE_MS * 2, &[Fence::None]),
     (Kind::LinkOfLeader, LEASE_MS * 3 / 2, LEASE_MS * 3, &[Fence::Power]),
     (Kind::LinkOfFollowers, LEASE_MS * 3 / 2, LEASE_MS * 3, &[Fence::Confirmation]),
+    (Kind::SmallPackets, LEASE_MS * 3 / 2, LEASE_MS * 3, &[Fence::Confirmation]),
     (Kind::PartitionOfOne, LEASE_MS, LEASE_MS * 3, &[Fence::None, Fence::Power, Fence::Confirmation]),
     (Kind::PowerCutOfAll, 100, LEASE_MS, &[Fence::Power, Fence::Confirmation]),
     (Kind::PowerCutOfOne, 100, LEASE_MS * 2, &[Fence::Power]),
@@ -101,7 +104,10 @@ pub(super) struct Fault {
 
 impl Fault {
     pub(super) const fn is_of_link(&self) -> bool {
-        matches!(self.kind, Kind::LinkOfLeader | Kind::LinkOfFollowers)
+        matches!(
+            self.kind,
+            Kind::LinkOfLeader | Kind::LinkOfFollowers | Kind::SmallPackets
+        )
     }
 
     pub(super) const fn is_outage(&self) -> bool {
@@ -124,7 +130,10 @@ impl Fault {
     /// Returns whether this host's programs must work during the fault.
     fn spares(&self, host: usize, fence: Fence) -> bool {
         let is_spared = match self.kind {
-            Kind::LinkOfLeader | Kind::LinkOfFollowers | Kind::KilledServer => true,
+            Kind::LinkOfLeader
+            | Kind::LinkOfFollowers
+            | Kind::SmallPackets
+            | Kind::KilledServer => true,
             // Nobody confirms a death here, so the others wait until the victim is back.
             Kind::PartitionOfOne | Kind::PowerCutOfOne if fence == Fence::Confirmation => false,
             Kind::PartitionOfOne | Kind::PowerCutOfOne | Kind::KilledMount => host != self.victim,
@@ -237,6 +246,7 @@ impl Injector<'_> {
             }
             Kind::LatePort => self.cut_with_late_port(fault),
             Kind::LinkOfLeader | Kind::LinkOfFollowers => self.cut_link(fault),
+            Kind::SmallPackets => self.drop_large_packets(fault),
             Kind::PartitionOfOne => self.cut(&[victim], fault),
             Kind::PowerCutOfAll => self.cut_power(&HOSTS, fault),
             Kind::PowerCutOfOne => self.cut_power(&[victim], fault),
@@ -339,6 +349,16 @@ impl Injector<'_> {
         for way in ways {
             self.cluster.network.lose(way, false);
         }
+    }
+
+    fn drop_large_packets(&self, fault: Fault) {
+        self.cluster.network.limit_packets(fault.victim, 576);
+        self.hold(fault);
+        until("the status names the cause", || {
+            self.run(fault.victim, "dlm status")
+                .is_ok_and(|it| it.contains("MTU"))
+        });
+        self.cluster.network.limit_packets(fault.victim, MTU);
     }
 
     fn leader(&self) -> usize {

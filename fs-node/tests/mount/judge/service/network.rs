@@ -13,6 +13,7 @@ use crate::stage::{Stage, run};
 
 pub(super) const HOSTS: [usize; 3] = [0, 1, 2];
 const SWITCH: usize = HOSTS.len();
+pub(super) const MTU: u32 = 9000;
 
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Cut {
@@ -66,10 +67,14 @@ impl<'a> Network<'a> {
         network.ip(SWITCH, "link add name switch up type bridge\n");
         for host in HOSTS {
             let (keeper, address) = (network.keepers[host].0.id(), address(host));
-            let cable = format!("link add port{host} type veth peer name eth0 netns {keeper}\n");
+            let cable = format!(
+                "link add port{host} mtu {MTU} type veth peer name eth0 mtu {MTU} netns {keeper}\n"
+            );
             network.ip(SWITCH, &cable);
-            let set_up =
-                format!("link set lo up\nlink set eth0 up\naddress add {address}/24 dev eth0\n");
+            // A virtual cable would pass several segments as one packet of any size.
+            let set_up = format!(
+                "link set lo up\nlink set eth0 gso_max_segs 1 up\naddress add {address}/24 dev eth0\n"
+            );
             network.ip(host, &set_up);
         }
         network
@@ -95,6 +100,11 @@ impl<'a> Network<'a> {
         let neighbour = format!("{} lladdr 02:00:00:00:00:99 dev eth0", address(to));
         let verb = if are_lost { "replace" } else { "delete" };
         self.ip(from, &format!("neighbour {verb} {neighbour}\n"));
+    }
+
+    /// Makes the switch's port of a host drop larger packets, of which the host knows nothing.
+    pub(super) fn limit_packets(&self, host: usize, bytes: u32) {
+        self.ip(SWITCH, &format!("link set port{host} mtu {bytes}\n"));
     }
 
     /// Marks hosts as powered on or off. A power cut only kills a host's processes, so the kernel, which all hosts

@@ -1,9 +1,12 @@
 //! Tests that the healthy hosts of the simulated lock cluster are served under faults that never end.
 
+use std::collections::BTreeSet;
+
 use glockwork_testing::effort::pick;
 
+use glockwork_sim::ProcessId;
 use glockwork_sim::checkers::Fact;
-use glockwork_sim::cluster::{LastingFaults, LinkFault, pairs};
+use glockwork_sim::cluster::{AnyProcess, LastingFaults, LinkFault, pairs};
 use glockwork_sim::report::{SEED, attempt, report, seeds};
 
 /// Runs the faults of each seed, and reports all failures.
@@ -53,6 +56,32 @@ fn a_late_follower_or_leader_holds_nobody_up() {
             from == 0 || to == 0
         })
     });
+}
+
+#[test]
+fn a_host_whose_link_passes_only_small_packets_holds_nobody_up() {
+    let test = "cluster::lasting::a_host_whose_link_passes_only_small_packets_holds_nobody_up";
+    check(test, seeds(pick(6, 24, 240)), |seed| {
+        of_three(seed % 2, LinkFault::Narrow, |from, to| {
+            [from == 0 || to == 0, from == 0, to == 0][(seed / 2 % 3) as usize]
+        })
+    });
+}
+
+#[test]
+fn a_flapping_server_takes_its_slots_back_ever_more_rarely() {
+    let (down_us, up_us) = (1_000_000, 3_500_000);
+    let faults = of_three(1, LinkFault::Flap { down_us, up_us }, |from, to| {
+        from == 0 || to == 0
+    });
+    let (mut world, mut incarnations) = (faults.start(0), BTreeSet::new());
+    for _ in 0..8 {
+        faults.strike(&mut world, 0, down_us + up_us);
+        if let Some(AnyProcess::Server(server)) = world.process(ProcessId(0)) {
+            incarnations.extend(server.machine().incarnation());
+        }
+    }
+    assert!((2..=4).contains(&incarnations.len()), "{incarnations:?}");
 }
 
 /// The lowest six bits of a seed say which links are cut, and the rest who leads.

@@ -1,0 +1,102 @@
+//! Warns of links to other servers that drop large packets. Our own connections send only small ones, but older clients
+//! and the storage may use the same link.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use dlm_core::ServerId;
+use dlm_core::cluster::Endpoint;
+use tokio::time::{sleep, timeout};
+use tonic::Code;
+use tonic::transport::Channel;
+use tonic_health::pb::HealthCheckRequest;
+use tonic_health::pb::health_client::HealthClient;
+use tracing::{info, warn};
+
+use super::context::ServiceContext;
+
+const CHECK_EVERY: Duration = Duration::from_secs(5);
+const ANSWER_WITHIN: Duration = Duration::from_secs(1);
+
+/// More than a jumbo frame holds.
+const LARGE_BYTES: usize = 10_000;
+
+/// How often in a row a large request must get lost between small ones that pass.
+const LOSSES_MIN: usize = 3;
+
+/// Sends a request of this size, which servers of all versions answer. Returns `None` if it got lost.
+async fn is_answered(channel: Channel, bytes: usize) -> Option<bool> {
+    let (mut client, service) = (HealthClient::new(channel), "x".repeat(bytes));
+    let answer = timeout(ANSWER_WITHIN, client.check(HealthCheckRequest { service })).await;
+    Some(
+        answer
+            .ok()?
+            .is_err_and(|status| status.code() == Code::NotFound),
+    )
+}
+
+fn warning(server: ServerId) -> String {
+    format!(
+        "large packets to server {} get lost, and small ones pass; give both hosts and their switch ports the same MTU",
+        server.0
+    )
+}
+
+impl ServiceContext {
+    pub(super) fn packet_warnings(&self) -> Vec<String> {
+        self.narrow_links
+            .borrow()
+            .iter()
+            .copied()
+            .map(warning)
+            .collect()
+    }
+
+    /// Checks the links in turn. Never returns.
+    pub(crate) async fn check_packets(self: Arc<Self>) {
+        let mut working = BTreeMap::new();
+        loop {
+            sleep(CHECK_EVERY).await;
+            let others = self.others.borrow().clone();
+            working.retain(|known, _| others.contains(known));
+            self.narrow_links
+                .send_modify(|all| all.retain(|known| others.iter().any(|it| it.0 == *known)));
+            for other @ (server, at) in &others {
+                let is_narrow = self
+                    .is_narrow(at, working.entry(other.clone()).or_default())
+                    .await;
+                self.narrow_links.send_modify(|all| match is_narrow {
+                    true if all.insert(*server) => warn!("{}", warning(*server)),
+                    false if all.remove(server) => {
+                        info!(server = server.0, "large packets no longer get lost alone")
+                    }
+                    _ => {}
+                });
+            }
+        }
+    }
+
+    /// Tries a link. `working` keeps the channel that has passed, which saves the next handshake.
+    async fn is_narrow(&self, at: &Endpoint, working: &mut Option<Channel>) -> bool {
+        for _ in 0..LOSSES_MIN {
+            let Some(channel) = working
+                .take()
+                .or_else(|| self.channels.with_full_packets(at).ok())
+            else {
+                return false;
+            };
+            if is_answered(channel.clone(), LARGE_BYTES).await.is_some() {
+                *working = Some(channel);
+                return false;
+            }
+            let Ok(usual) = self.channels.lazy_to_any(at) else {
+                return false;
+            };
+            if is_answered(usual, 1).await != Some(true) {
+                return false;
+            }
+        }
+        true
+    }
+}
