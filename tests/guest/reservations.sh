@@ -263,6 +263,53 @@ test_multipath() {
     end_cluster
 }
 
+# Gives the initiator $1 a new session, which has another ISID and no key.
+log_in_again() {
+    iscsiadm -m node -T $target -I "$1" --logout
+    udevadm settle
+    iscsiadm -m node -T $target -p 127.0.0.1:3260 -I "$1" -o new
+    iscsiadm -m node -T $target -p 127.0.0.1:3260 -I "$1" --login
+    await test -b "/dev/$1"
+    udevadm settle
+} >/dev/null
+
+test_logins() {
+    local node path
+    new_cluster
+    new_volume
+    fs-node reservations --on $two
+    mount_node b $two
+    node=$!
+    echo '-- a machine whose earlier login has left a key mounts again'
+    mount_node a $one
+    fs-node umount /mnt/a
+    log_in_again sda
+    mount_node a $one
+    put a 'old '
+    fs-node umount /mnt/a
+
+    echo '-- a survivor fences after all its paths have logged in again'
+    systemctl start multipathd
+    mount_node c $map
+    for path in "/sys/block/$(basename "$(realpath $map)")"/slaves/*; do
+        multipathd del path "${path##*/}"
+        log_in_again "${path##*/}"
+        await test -e "$path"
+        put c 'old '
+    done
+    put b last
+    kill -KILL $node
+    wait $node 2>/dev/null || :
+    umount -l /mnt/b
+    [ "$(head -c 4 /mnt/c/file)" = last ]
+    refused 'Invalid exchange' write_raw $two
+    fs-node umount /mnt/c
+    systemctl stop multipathd.socket multipathd
+    echo "-- and the next node there replaces both logins' keys"
+    check_volume $map last
+    end_cluster
+}
+
 test_failover() {
     local state=/sys/kernel/config/target/core/fileio_0/disk/alua/default_tg_pt_gp/alua_access_state node
     new_cluster

@@ -11,6 +11,10 @@
 //! | a survivor | [`remove`]s the dead node's key before it replays that node's journal |
 //! | a node that writes | [`check`]s now and then, because a disk without its reservation refuses nothing |
 //! | a node whose write is refused | registers on its paths that lack the key ([`mend`]), or learns that it is fenced |
+//! | a survivor that may have a new path | mends first, because only a path with a key can remove another |
+//!
+//! A registration belongs to an *nexus* of initiator and target (SPC-4, "Registering"), which for iSCSI includes the session's ISID. So a path
+//! that has logged in again has no key, although the disk still lists the old registration.
 //!
 //! **A node that leaves keeps its key.** The reservation would end with the last key, and a machine that was fenced
 //! while it was paused could then write again.
@@ -247,6 +251,13 @@ pub struct Mending {
 }
 
 impl Mending {
+    /// Returns whether all paths had the key already.
+    #[doc(hidden)]
+    #[must_use]
+    pub const fn was_needless(&self) -> bool {
+        self.added == 0
+    }
+
     /// Makes one attempt. No write may begin until one has succeeded.
     pub fn run<D: Disk>(&mut self, disk: &D, own: Key) -> Outcome<(), D> {
         check(disk, own)?;
@@ -265,6 +276,39 @@ impl Mending {
         unregister(disk, own);
         Err(Failure::Fenced)
     }
+}
+
+/// Takes `own` from each path and registers it again. Linux's target needs that: it refuses all writes of an initiator
+/// once any registration of that name is removed, as that of an earlier login. `before` is from before the first attempt.
+///
+/// A survivor that looks in between finds nothing to remove. So **no write may begin until the leader has renewed the
+/// session afterwards**. Another cluster would remove all keys, which this notices.
+#[doc(hidden)]
+pub fn register_anew<D: Disk>(disk: &D, own: Key, before: &State) -> Outcome<(), D> {
+    before.protects(own)?;
+    // The reservation would end with its only key.
+    let paths = if before.keys.len() > 1 {
+        disk.paths()
+    } else {
+        0
+    };
+    for path in 0..paths {
+        for (own, new) in [(own, Key::NONE), (Key::NONE, own)] {
+            disk.send(path, Call::Register { own, new })
+                .map_err(Failure::Disk)?;
+        }
+        if state(disk)?
+            .keys
+            .iter()
+            .filter(|key| before.keys.contains(key))
+            .count()
+            < 2
+        {
+            unregister(disk, own);
+            return Err(Failure::Fenced);
+        }
+    }
+    check(disk, own)
 }
 
 /// Removes `own` from the paths that work. If a path keeps it, the next mount or replay removes it.

@@ -372,3 +372,30 @@ fn another_programs_reservation_is_left_alone_until_it_is_cleared() {
         assert_eq!(state(&machine), Ok(State::default()));
     }
 }
+
+#[test]
+fn a_survivor_whose_paths_have_all_logged_in_again_fences_after_a_mend() {
+    let target = Target::shared();
+    let survivor = target.machine(&[5, 6]);
+    assert_eq!(check(&survivor, A), Ok(()));
+    assert_eq!(remove(&survivor, A, &[B]), Err(Failure::Stays(B)));
+    mend(&survivor, A).unwrap();
+    assert_eq!(remove(&survivor, A, &[B]), Ok(()));
+}
+
+#[test]
+fn registering_anew_keeps_the_reservation_and_never_undoes_a_takeover() {
+    let target = Target::default();
+    for ports in [&[1][..], &[1, 2]] {
+        let machine = target.machine(ports);
+        take(&machine, A).unwrap();
+        register_anew(&machine, A, &state(&machine).unwrap()).unwrap();
+        assert_eq!(target.writers(), ports);
+    }
+    at_every_step(
+        &[3, 4],
+        |b| register_anew(b, B, &state(b)?),
+        |target| take(&target.machine(&[5]), C).unwrap(),
+        |target, result| assert_eq!((result, target.writers()), (Err(Failure::Fenced), vec![5])),
+    );
+}

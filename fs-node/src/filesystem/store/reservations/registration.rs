@@ -11,8 +11,9 @@ use std::sync::{Arc, Mutex, OnceLock, PoisonError, RwLock};
 use std::time::{Duration, Instant};
 
 use dlm_admin::nodes::{NODE_KEY, nodes_lockspace};
-use dlm_locks::{Guard, LockError, Lockspace, Mode, SessionId};
-use fs_core::reservations::{self, Failure, Key, Mending, Watch};
+use dlm_locks::{Guard, Lease, LockError, Lockspace, Mode, SessionId};
+use fs_core::reservations::{self, Failure, Key, Mending, State, Watch};
+use rustix::time::{ClockId, clock_gettime};
 use tokio::time::{sleep, timeout};
 
 use super::{Paths, SharedDisk, kernel, to_error};
@@ -48,8 +49,8 @@ pub(crate) struct Registration {
     nodes: Lockspace,
     _held: Guard,
     /// Each write holds this lock shared. `mend`, which registers the key on a new path to the disk, holds it
-    /// exclusively. The value is the state of an unfinished `mend`; no write begins while there is one.
-    writing: RwLock<Option<Mending>>,
+    /// exclusively.
+    writing: RwLock<Repairs>,
     /// Each submitted write has a clone, and `mend` waits until none has.
     submitted: KeyGuard,
     /// Schedules the periodic checks that the reservation still exists. It is set once the reservation protects the
@@ -57,6 +58,22 @@ pub(crate) struct Registration {
     watch: OnceLock<(Instant, Mutex<Watch>)>,
     /// Why no write may begin any more.
     lost: OnceLock<String>,
+}
+
+#[derive(Default)]
+struct Repairs {
+    /// No write begins while there is one.
+    unfinished: Option<Repair>,
+    finished: u64,
+}
+
+/// The steps of a `mend`. All but the first are only for a disk that has refused a path with the key.
+enum Repair {
+    Adding(Mending),
+    /// With the keys from before.
+    RegisteringAnew(State),
+    /// Until a keepalive from after this boot time has renewed the lease.
+    AwaitingRenewal(Duration),
 }
 
 /// Keeps a node from registering its key on a new path, while a write is under way for which no thread waits.
@@ -212,8 +229,20 @@ impl Registration {
                 Err(error) => return Err(io::Error::other(error)),
             }
         }
-        self.ask(|paths| reservations::remove(paths, self.key, &victims))
-            .await
+        self.ask(|paths| {
+            // An idle node has not noticed a new login, and Linux's target even lets such a path write.
+            self.mend(None).map_err(Failure::Disk)?;
+            match self
+                .writing
+                .read()
+                .unwrap_or_else(PoisonError::into_inner)
+                .unfinished
+            {
+                None => reservations::remove(paths, self.key, &victims),
+                Some(_) => Err(Failure::Disk(self.refusal())),
+            }
+        })
+        .await
     }
 
     /// Returns once nodes have completed beats at two consecutive checks. The array is then working, so another node
@@ -232,24 +261,31 @@ impl Registration {
     /// Runs `write`. If the disk refuses it only because it took a new path, registers the key on that path and
     /// retries. After a temporary error, the caller should call this again.
     pub(crate) fn write<T>(&self, write: impl Fn() -> io::Result<T>) -> io::Result<T> {
-        self.watch();
         for _ in 0..REPEATS_MAX {
-            let mending = self.writing.read().unwrap_or_else(PoisonError::into_inner);
+            let repairs = self.writing.read().unwrap_or_else(PoisonError::into_inner);
+            let refused_after = repairs.unfinished.is_none().then_some(repairs.finished);
+            if repairs.unfinished.is_none() {
+                self.watch();
+            }
             if self.lost().is_some() {
                 break;
             }
-            if mending.is_none() {
+            if repairs.unfinished.is_none() {
                 match write() {
                     Err(error) if error.raw_os_error() == Some(libc::EBADE) => {}
                     done => return done,
                 }
             }
-            drop(mending);
-            self.mend()?;
+            drop(repairs);
+            self.mend(refused_after)?;
         }
+        Err(self.refusal())
+    }
+
+    fn refusal(&self) -> io::Error {
         let refused =
             || temporary("the device refuses writes on a path that cannot get the node's key");
-        Err(self.lost().map_or_else(refused, io::Error::other))
+        self.lost().map_or_else(refused, io::Error::other)
     }
 
     /// Allows a write that the caller repeats with [`Self::write`] if it fails, unless that would have to wait.
@@ -258,26 +294,59 @@ impl Registration {
             let now_us = origin.elapsed().as_micros() as u64;
             (!watch.try_lock().ok()?.is_due(now_us)).then_some(())?;
         }
-        let mending = self.writing.try_read().ok()?;
-        (mending.is_none() && self.lost().is_none()).then(|| self.submitted.clone())
+        let repairs = self.writing.try_read().ok()?;
+        (repairs.unfinished.is_none() && self.lost().is_none()).then(|| self.submitted.clone())
     }
 
     /// Registers the key on paths that lack it. Returns only temporary errors; any other error ends the right to write.
-    fn mend(&self) -> io::Result<()> {
-        let mut mending = self.writing.write().unwrap_or_else(PoisonError::into_inner);
+    /// If a write was refused, `refused_after` counts the repairs that had finished before it.
+    fn mend(&self, refused_after: Option<u64>) -> io::Result<()> {
+        let mut repairs = self.writing.write().unwrap_or_else(PoisonError::into_inner);
         while Arc::strong_count(&self.submitted.0) > 1 {
             std::thread::sleep(Duration::from_millis(1));
         }
         if self.lost().is_none() {
-            let begun = mending.get_or_insert_default();
-            let paths = self.disk.paths();
-            match paths.and_then(|paths| begun.run(&paths, self.key).map_err(to_error)) {
-                Ok(()) => *mending = None,
+            let is_refused = refused_after == Some(repairs.finished);
+            let repair = repairs
+                .unfinished
+                .get_or_insert_with(|| Repair::Adding(Mending::default()));
+            match self.finish(repair, is_refused) {
+                Ok(()) => (repairs.unfinished, repairs.finished) = (None, repairs.finished + 1),
                 Err(error) if is_temporary(&error) => return Err(error),
                 Err(error) => _ = self.lost.get_or_init(|| error.to_string()),
             }
         }
         Ok(())
+    }
+
+    fn finish(&self, repair: &mut Repair, is_refused: bool) -> io::Result<()> {
+        let paths = self.disk.paths()?;
+        let lease = || self.nodes.client().lease().map_err(io::Error::other);
+        loop {
+            *repair = match repair {
+                Repair::Adding(mending) => {
+                    mending.run(&paths, self.key).map_err(to_error)?;
+                    if !(is_refused && mending.was_needless()) {
+                        return Ok(());
+                    }
+                    Repair::RegisteringAnew(reservations::state(&paths).map_err(to_error)?)
+                }
+                Repair::RegisteringAnew(before) => {
+                    reservations::register_anew(&paths, self.key, before).map_err(to_error)?;
+                    let now = clock_gettime(ClockId::Boottime);
+                    Repair::AwaitingRenewal(now.try_into().map_err(io::Error::other)?)
+                }
+                Repair::AwaitingRenewal(since) => {
+                    let Lease { ends, whole } = lease()?;
+                    return match ends > *since + whole {
+                        true => Ok(()),
+                        false => Err(temporary(
+                            "the node has registered its key again, and awaits its lease",
+                        )),
+                    };
+                }
+            };
+        }
     }
 
     /// Returns why the node has lost the right to write, if it has.
