@@ -18,19 +18,21 @@ pub(crate) mod reboots;
 pub(crate) mod servers;
 
 use std::collections::VecDeque;
-use std::fmt;
 use std::os::unix::process::ExitStatusExt as _;
 use std::path::PathBuf;
 use std::process::{ExitStatus, Stdio};
 use std::time::Duration;
+use std::{env, fmt};
 
 use dlm_core::SessionId;
 use dlm_core::cluster::{FenceOutcome, Fenced, Name, Reason};
+use rustix::fs::{Access, access};
 use rustix::process::{Pid, Signal, kill_process_group};
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::process::Command;
 use tokio::time;
 
+pub(crate) use self::agents::Power;
 pub use self::agents::{Fencer, Machine};
 use crate::machine::SessionAge;
 
@@ -89,6 +91,17 @@ impl FenceCommand {
     /// Runs the command for a session and waits for it. Dropping the future kills the command.
     pub async fn run(&self, dead: &DeadSession) -> FenceOutcome {
         outcome(self.try_run(dead).await)
+    }
+
+    /// Returns whether this process may start the program. Only a real fence can show more.
+    pub(crate) fn can_start(&self) -> bool {
+        let may_run = |path: &PathBuf| path.is_file() && access(path, Access::EXEC_OK).is_ok();
+        match self.program.components().count() {
+            1 => env::var_os("PATH").is_none_or(|all| {
+                env::split_paths(&all).any(|dir| may_run(&dir.join(&self.program)))
+            }),
+            _ => may_run(&self.program),
+        }
     }
 
     async fn try_run(&self, dead: &DeadSession) -> Result<(), String> {

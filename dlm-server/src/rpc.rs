@@ -12,6 +12,7 @@ mod attestation;
 mod cluster;
 mod context;
 mod fault_injection;
+mod fence_checks;
 mod fenceless;
 mod fencing;
 mod inspection;

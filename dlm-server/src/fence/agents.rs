@@ -123,6 +123,13 @@ impl Machine {
     }
 }
 
+/// What an agent says about its machine.
+pub(crate) enum Power {
+    On,
+    Off,
+    Unknown,
+}
+
 /// A server's fence agents and its fence command.
 #[derive(Debug)]
 pub struct Fencer {
@@ -214,7 +221,7 @@ impl Fencer {
                 one.name, other.name
             )),
             (None, _) if self.command.is_none() => Err(format!(
-                "no [[fence]] table fits {session:?}; add one, or use a machine's name as --name"
+                "no [[fence]] table fits {session:?}; add one, add that name to a table's `sessions`, or use a machine's name as --name"
             )),
             (found, _) => Ok(found.map(|(at, _)| at)),
         }
@@ -368,6 +375,20 @@ impl Fencer {
     /// A one-line message if the agent does not know the action or an option, another table names the same machine, or
     /// the agent does not report the machine as on.
     pub async fn try_out(&self, machine: &Machine) -> Result<(), String> {
+        match self.power_of(machine).await? {
+            Power::On => Ok(()),
+            Power::Off => Err(
+                "its agent says that it is off; if it is running, its options name another machine"
+                    .into(),
+            ),
+            Power::Unknown => {
+                Err("its agent has no action `status`, so only a real fence can try it".into())
+            }
+        }
+    }
+
+    /// Checks a machine's table, and asks its agent for the status.
+    pub(crate) async fn power_of(&self, machine: &Machine) -> Result<Power, String> {
         let (metadata, checked) = machine.check(self.time_limit).await?;
         if metadata.lacks(&machine.action) {
             let advice = match ["off", "reboot"]
@@ -392,17 +413,12 @@ impl Fencer {
         let ended = machine
             .ask("status", &checked.options, self.time_limit)
             .await?;
-        let why = match (ended.status.code(), machine.cause(&ended)) {
-            (Some(0), _) => return Ok(()),
-            _ if metadata.lacks("status") => {
-                "its agent has no action `status`, so only a real fence can try it"
-            }
-            (Some(2), None) => {
-                "its agent says that it is off; if it is running, its options name another machine"
-            }
-            (_, cause) => return ended.succeeded_or(cause),
-        };
-        Err(why.into())
+        match (ended.status.code(), machine.cause(&ended)) {
+            (Some(0), _) => Ok(Power::On),
+            _ if metadata.lacks("status") => Ok(Power::Unknown),
+            (Some(2), None) => Ok(Power::Off),
+            (_, cause) => ended.succeeded_or(cause).map(|()| Power::On),
+        }
     }
 
     /// Finds another table for the same machine. Tables with different agents can match only if they have an address.

@@ -38,6 +38,7 @@ impl ServiceContext {
                 report.host = own_host();
                 let expiry = self.channels.tls.as_ref().and_then(Tls::expiry_warning);
                 report.warnings.extend(expiry);
+                report.warnings.extend(self.fence_warnings().await);
                 report.warnings.extend(self.packet_warnings());
                 report
                     .warnings

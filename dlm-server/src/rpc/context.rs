@@ -36,6 +36,8 @@ pub(crate) struct ServiceContext {
     pub(super) reboots: Reboots,
     /// The servers that had a fence when they last answered.
     pub(super) fencing_servers: watch::Sender<BTreeSet<u64>>,
+    /// Why the last check of a machine's fence has failed, by the machine's name.
+    pub(super) failed_fences: watch::Sender<BTreeMap<String, String>>,
     /// The servers to which large packets get lost.
     pub(super) narrow_links: watch::Sender<BTreeSet<ServerId>>,
     shared_channels: Mutex<BTreeMap<(ServerId, Endpoint), Channel>>,
@@ -100,6 +102,7 @@ impl ServiceContext {
             reboots: Reboots::default(),
             fencing_servers: watch::Sender::new(fence.iter().map(|_| server.0).collect()),
             narrow_links: watch::Sender::default(),
+            failed_fences: watch::Sender::default(),
             shared_channels: Mutex::default(),
             owners: Mutex::default(),
             stage: Mutex::new(Stage::Starting),

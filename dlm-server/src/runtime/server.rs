@@ -451,6 +451,12 @@ impl ServerTask {
             "tries large packets",
             aside::run(Arc::clone(&self.context).check_packets()),
         );
+        if let Some(fencer) = self.context.fencer.clone() {
+            vital.spawn(
+                "checks the fences",
+                aside::run(Arc::clone(&self.context).check_fences(fencer)),
+            );
+        }
         // Use a separate task, so that the loop does not poll these futures for every lock. Dropping the set aborts it.
         let (fail, mut failed) = oneshot::channel();
         let mut supervisor = JoinSet::new();

@@ -80,6 +80,41 @@ fn a_dead_mount_gets_its_machine_powered_off_but_a_dead_dlm_lock_command_does_no
     stage.finish([other]);
 }
 
+#[test]
+fn a_running_server_reports_an_agent_that_fails_and_a_session_without_a_table() {
+    let dir = tempfile::tempdir().unwrap();
+    let (agent, config) = (dir.path().join("agent"), dir.path().join("server.toml"));
+    fs::write(
+        &agent,
+        "#!/bin/sh\ngrep -q action=metadata || cat /no/such/key\n",
+    )
+    .unwrap();
+    fs::set_permissions(&agent, PermissionsExt::from_mode(0o755)).unwrap();
+    fs::write(&config, "").unwrap();
+    let Some(stage) = Stage::with(Plan {
+        servers: 3,
+        server_flags: vec!["--config", config.display().to_string().leak()].leak(),
+        ..Plan::default()
+    }) else {
+        return;
+    };
+    let mount = stage.mount("two.example.org", &[]);
+    let table = format!(
+        "[[fence]]\nmachine = 'two'\nagent = '{}'\n",
+        agent.display()
+    );
+    stage.crash_server(0, || fs::write(&config, table).unwrap());
+    for cause in [
+        "/no/such/key",
+        "no [[fence]] table fits \"two.example.org\"",
+    ] {
+        until(cause, || {
+            outcome(&mut stage.dlm(&["status"])).1.contains(cause)
+        });
+    }
+    stage.finish([mount]);
+}
+
 /// Runs `try-fence` for the first of these `[[fence]]` tables, each an agent and its options, and returns its status
 /// and output. `TOOL` in a table becomes the path of the script `tool`, a stand-in for `ipmitool` or the like.
 fn trial(tool: &str, tables: &[(&str, &str)]) -> (Option<i32>, String) {

@@ -16,3 +16,6 @@ pub const INJECTED: &str = "injected fault";
 
 /// Begins the leader's line about the progress of a replay.
 pub const REPLAY_OF: &str = "the replay of the journal of";
+
+/// Begins a server's warning about its fence.
+pub const FENCE_FAILS: &str = "a fence would fail";
