@@ -1,19 +1,28 @@
-//! Judges a cluster of hosts for `dlm status`: compares what the roster expects with what the lock servers see, and
-//! gives each problem its next step.
+//! Judges a cluster of hosts for `dlm status`: compares what the roster expects with what the lock servers see and the
+//! mounts report. This file and `health/problems.rs` import each other, because the problems are part of the verdict.
+
+mod problems;
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use anyhow::Result;
-use dlm_admin::inspect::{Blocked, ClusterServer, ClusterSession, ClusterStatus, Guard, Overview};
-use dlm_admin::nodes::FoundMount;
+use dlm_admin::inspect::{ClusterSession, Guard, Overview};
+use dlm_admin::nodes::{FoundMount, Hindrance};
 use dlm_locks::{DEFAULT_PORT, Servers};
+use glockwork_net::address::connect;
 use serde::Serialize;
+use tokio::task::JoinSet;
+use tokio::time::timeout;
 
+use crate::calls::PORT;
 use crate::roster::{Host, Membership, Mount, Roster, short_name};
-use crate::servers::{is_wanted, server_of};
 use crate::store::Store;
 use crate::turn;
-use crate::volumes::{guard_of, unit_name};
+use crate::volumes::guard_of;
+
+/// Leaves time for one lost packet, which TCP repeats after a second.
+const SERVICE_WAIT_MAX: Duration = Duration::from_millis(1500);
 
 pub const TWO_SERVERS: &str = "two servers stop if either is down; add a third, which may be small";
 
@@ -140,6 +149,29 @@ fn membership_for(store: &Store, servers: &Servers) -> Option<Membership> {
 /// Judges the cluster. Returns `None` if this machine is none of its hosts.
 #[must_use]
 pub fn judge(store: &Store, servers: &Servers, seen: Option<Seen<'_>>) -> Option<Health> {
+    judge_with(store, servers, seen, &[])
+}
+
+/// Names the hosts at which nothing accepts a connection for their service.
+pub async fn silent_services(store: &Store, servers: &Servers) -> Vec<String> {
+    let hosts = membership_for(store, servers)
+        .into_iter()
+        .flat_map(|all| all.roster.hosts.into_values());
+    let calls = JoinSet::from_iter(hosts.map(|host| async move {
+        let connected = timeout(SERVICE_WAIT_MAX, connect(&host.address, PORT)).await;
+        (!matches!(connected, Ok(Ok(_)))).then_some(host.name)
+    }));
+    calls.join_all().await.into_iter().flatten().collect()
+}
+
+/// Works like [`judge`], with the result of [`silent_services`].
+#[must_use]
+pub fn judge_with(
+    store: &Store,
+    servers: &Servers,
+    seen: Option<Seen<'_>>,
+    silent_services: &[String],
+) -> Option<Health> {
     let roster = membership_for(store, servers)?.roster;
     let cluster = seen.map(|seen| &seen.overview.status);
     let is_led = cluster.is_some_and(|cluster| cluster.leader.is_some());
@@ -162,30 +194,10 @@ pub fn judge(store: &Store, servers: &Servers, seen: Option<Seen<'_>>) -> Option
             "check the network, and systemctl status dlm-server on each host",
         ),
         Some(seen) => {
-            health.judge_servers(&roster, &seen.overview.status);
-            health.judge_waits(&roster, &seen.overview.status);
-            health.judge_mounts(seen.mounts.unwrap_or_default());
-            for line in &seen.overview.disagreements {
-                health.add(
-                    line,
-                    "make dlm-server.toml equal, and restart one server at a time",
-                );
-            }
-            // A server that is down is one problem, however many others miss it.
-            let is_about_absent = |line: &str| {
-                absent(&seen.overview.status)
-                    .any(|one| line.ends_with(&format!("cannot reach server {}", one.server)))
-            };
-            for line in seen
-                .overview
-                .warnings
-                .iter()
-                .filter(|line| !is_about_absent(line))
+            for Problem { what, next } in
+                problems::find(&roster, seen, &health.volumes, silent_services)
             {
-                health.add_line(
-                    line,
-                    "see journalctl -u dlm-server on that server's host, and docs/partitions.md",
-                );
+                health.add(what, next);
             }
         }
     }
@@ -222,132 +234,6 @@ impl Health {
                 .any(|end| lockspace.ends_with(end))
     }
 
-    fn judge_servers(&mut self, roster: &Roster, cluster: &ClusterStatus) {
-        for server in absent(cluster) {
-            let host = roster
-                .hosts
-                .values()
-                .find(|host| server_of(cluster, host) == Some(server));
-            let (number, at) = (server.server, &server.peer_endpoint);
-            match host.map(|host| &host.name) {
-                Some(name) => self.add(
-                    format!("the lock server of {name} is down or out of reach"),
-                    format!(
-                        "start {name}, or see dlm status and systemctl status dlm-server there"
-                    ),
-                ),
-                None => self.add(
-                    format!("server {number} at {at} is down"),
-                    format!("start it, or run dlm server remove {number}"),
-                ),
-            }
-        }
-        if cluster.servers.len() == 2 {
-            self.add_line(TWO_SERVERS, "");
-        }
-        for host in roster.hosts.values().filter(|_| cluster.leader.is_some()) {
-            if is_wanted(roster, host)
-                || host.server.is_some() && server_of(cluster, host).is_none()
-            {
-                let name = &host.name;
-                self.add(
-                    format!("{name} should run a lock server"),
-                    format!("run dlm cluster init on {name}"),
-                );
-            }
-        }
-    }
-
-    fn judge_waits(&mut self, roster: &Roster, cluster: &ClusterStatus) {
-        let soon = "this should end within seconds; if not, see docs/recovery.md";
-        for blocked in &cluster.blocked {
-            let line = blocked.to_string();
-            match blocked {
-                Blocked::NoLeader => self.add(
-                    "nobody leads",
-                    "start most of the lock servers, or repair their network",
-                ),
-                Blocked::Fence {
-                    session,
-                    command: true,
-                    ..
-                } => {
-                    let name = roster
-                        .find(&session.name)
-                        .map_or(&session.name, |(_, host)| &host.name);
-                    // All sessions of a host make one problem.
-                    let what = line
-                        .rsplit_once("; ")
-                        .map_or(&*line, |(what, _)| what)
-                        .replacen(&session.to_string(), name, 1);
-                    self.add(
-                        what,
-                        format!("boot {name}, or power it off and run dlm fence confirm {name}"),
-                    );
-                }
-                Blocked::Replay { replayer: None, .. } => {
-                    self.add(line, "mount that volume on any host")
-                }
-                // The fence or replay that it waits for is a problem of its own.
-                Blocked::UnknownLocks { .. } => {}
-                _ => self.add(line, soon),
-            }
-        }
-    }
-
-    fn judge_mounts(&mut self, found: &[FoundMount]) {
-        for mount in self
-            .volumes
-            .clone()
-            .into_iter()
-            .flat_map(|volume| volume.mounts)
-        {
-            let MountState {
-                host,
-                directory,
-                state,
-                ..
-            } = mount;
-            match state {
-                Activity::Unmounted | Activity::Starting => self.add(
-                    format!("{directory} is not mounted on {host}"),
-                    format!(
-                        "see systemctl status {} there, or repeat fs-node add",
-                        unit_name(&directory)
-                    ),
-                ),
-                Activity::Silent => self.add(
-                    format!("the mount of {directory} on {host} is silent"),
-                    format!(
-                        "check {host} and its network; if it is off, run dlm fence confirm {host}"
-                    ),
-                ),
-                _ => {}
-            }
-        }
-        for FoundMount {
-            name,
-            directory,
-            failure,
-            stall,
-            ..
-        } in found
-        {
-            if let Some(why) = failure {
-                let next = format!(
-                    "end its programs, and run systemctl restart {} there",
-                    unit_name(directory)
-                );
-                self.add(format!("{directory} has failed on {name}: {why}"), next);
-            } else if let Some(why) = stall {
-                self.add(
-                    format!("{directory} on {name}: {why}"),
-                    "check that host's way to the disk",
-                );
-            }
-        }
-    }
-
     /// Finds hosts that have taken the name of another.
     fn judge_names(&mut self, roster: &Roster) {
         for host in roster.hosts.values() {
@@ -364,13 +250,6 @@ impl Health {
             }
         }
     }
-}
-
-fn absent(cluster: &ClusterStatus) -> impl Iterator<Item = &ClusterServer> {
-    cluster
-        .servers
-        .iter()
-        .filter(|one| one.report.is_none() || one.incarnation.is_none())
 }
 
 fn sessions_of<'a>(
@@ -465,6 +344,17 @@ fn activity(
         (Some(session), _) if !session.is_live() => Activity::Dead,
         (Some(session), _) if session.is_silent() => Activity::Silent,
         (_, Some(FoundMount { stall: Some(_), .. })) => Activity::Stalled,
+        (
+            _,
+            Some(FoundMount {
+                hindrance: Some(what),
+                ..
+            }),
+        ) => match what {
+            Hindrance::Detached => Activity::Unmounted,
+            Hindrance::Full => Activity::Mounted,
+            _ => Activity::Stalled,
+        },
         (_, None) if seen.mounts.is_some() => Activity::Starting,
         _ => Activity::Mounted,
     }

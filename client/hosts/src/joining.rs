@@ -194,6 +194,7 @@ async fn start_server(store: &Store) -> Result<()> {
     match all.own.server {
         // Without this server, there may be no leader to give turns.
         Some(number) if number == 1 || store.has_server_settings()? => {
+            servers::set_former_data_aside(store).await?;
             return servers::start(store, number, None);
         }
         _ if !is_due(&all) => return Ok(()),

@@ -1,6 +1,9 @@
 //! Gives a host a lock server, and takes it away. Both happen in a command's *turn*, so no two hosts get one number.
 
-use anyhow::{Result, anyhow, bail, ensure};
+use std::fs::{self, DirBuilder};
+use std::os::unix::fs::{DirBuilderExt, MetadataExt, chown};
+
+use anyhow::{Context, Result, anyhow, bail, ensure};
 use dlm_admin::inspect::{self, ClusterServer, ClusterStatus};
 use dlm_admin::machine;
 use dlm_locks::{DEFAULT_PORT, Servers};
@@ -10,7 +13,7 @@ use crate::keys::now;
 use crate::roster::{Digest, Host, Roster, SERVERS_WANTED};
 use crate::store::Store;
 use crate::turn::{Turn, retry};
-use crate::{server_file, units};
+use crate::{identity, server_file, units};
 
 /// Returns advice if the cluster has too few servers to survive the loss of one.
 #[must_use]
@@ -101,6 +104,45 @@ async fn shared_settings(
         }
     }
     Ok(found.into_iter().max().map(|(.., text)| text))
+}
+
+/// Moves this host's server's data away if they are of a cluster that `force-single` has replaced, and if the new one
+/// runs without this server. The server can then join that.
+pub(crate) async fn set_former_data_aside(store: &Store) -> Result<()> {
+    // This host may be the one on which it has just run.
+    let _ = identity::learn(store).await;
+    let all = store.member()?;
+    let is_former = all
+        .roster
+        .cluster
+        .as_ref()
+        .is_some_and(|it| it.generation > 0 && identity::has_foreign_data(store, it));
+    let Some(data) = server_file::data_directory(&store.server_settings()).filter(|_| is_former)
+    else {
+        return Ok(());
+    };
+    store.system.systemctl(&["stop", units::SERVER])?;
+    let cluster = await_voter(store, &store.servers()?, &Host::default()).await?;
+    if server_of(&cluster, &all.own).is_some() {
+        return Ok(());
+    }
+    let (old, aside) = (
+        data.metadata()?,
+        data.with_extension(format!("former-{}", now())),
+    );
+    fs::rename(&data, &aside).with_context(|| {
+        format!(
+            "empty {}, which cannot be moved, and run this again",
+            data.display()
+        )
+    })?;
+    DirBuilder::new().mode(old.mode()).create(&data)?;
+    chown(&data, Some(old.uid()), Some(old.gid()))?;
+    store.system.say(&format!(
+        "the data of the former cluster are now in {}, which you can delete",
+        aside.display()
+    ));
+    Ok(())
 }
 
 /// Starts this host's server, now and at every boot.

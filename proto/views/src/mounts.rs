@@ -5,6 +5,7 @@
 //! The daemon's gRPC service cannot report these texts to other machines, because it listens on loopback by default.
 
 use std::collections::BTreeMap;
+use std::fmt;
 
 use serde::Serialize;
 
@@ -13,6 +14,63 @@ use serde::Serialize;
 pub const ON: &[u8] = b"on ";
 pub const FAILED: &[u8] = b"failed ";
 pub const STALL: &[u8] = b"stall ";
+
+/// The prefix for a [`Hindrance`], which has one piece.
+#[doc(hidden)]
+pub const HINDERED: &[u8] = b"hindered ";
+
+/// The resource that `fs-node freeze` holds. Its value is the time limit in seconds, as four big-endian bytes.
+#[doc(hidden)]
+pub const FREEZE_LIMIT: &str = "freeze limit";
+
+/// What keeps programs from working on a mount that runs. A cause comes before its effects.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]
+#[serde(rename_all = "snake_case")]
+#[non_exhaustive]
+pub enum Hindrance {
+    /// The mount has left its directory, as by `umount -l`.
+    Detached,
+    Frozen,
+    Full,
+    /// Its oldest unanswered request is at least this old.
+    Waiting {
+        seconds: u64,
+    },
+}
+
+impl Hindrance {
+    /// Returns its text in a lock's name.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn word(self) -> String {
+        match self {
+            Self::Detached => "detached".into(),
+            Self::Frozen => "frozen".into(),
+            Self::Full => "full".into(),
+            Self::Waiting { seconds } => seconds.to_string(),
+        }
+    }
+
+    fn of_name(name: &[u8]) -> Option<Self> {
+        match name.strip_prefix(HINDERED)?.get(2..)? {
+            b"detached" => Some(Self::Detached),
+            b"full" => Some(Self::Full),
+            word => Some(Self::Waiting {
+                seconds: str::from_utf8(word).ok()?.parse().ok()?,
+            }),
+        }
+    }
+}
+
+impl fmt::Display for Hindrance {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Detached => f.write_str("has left its directory, and programs still use it"),
+            Self::Frozen | Self::Full => write!(f, "is {}", self.word()),
+            Self::Waiting { seconds } => write!(f, "has not answered a request for {seconds} s"),
+        }
+    }
+}
 
 /// A mount of a volume on some machine.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
@@ -29,6 +87,8 @@ pub struct FoundMount {
     /// What its programs wait for, if its disk hangs.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub stall: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub hindrance: Option<Hindrance>,
 }
 
 /// The names of the resources that each session has locked, by the session's id and name.
@@ -37,14 +97,20 @@ pub type Held = BTreeMap<(u64, String), Vec<Vec<u8>>>;
 /// Lists the mounts, oldest first.
 #[must_use]
 pub fn of(held: Held) -> Vec<FoundMount> {
+    let is_frozen = held
+        .values()
+        .flatten()
+        .any(|name| name == FREEZE_LIMIT.as_bytes());
     let mounts = held.into_iter().filter_map(|((session, name), mut held)| {
         held.sort();
+        let reported = held.iter().filter_map(|name| Hindrance::of_name(name));
         Some(FoundMount {
             name,
             session,
             directory: text(&held, ON)?,
             failure: text(&held, FAILED),
             stall: text(&held, STALL),
+            hindrance: reported.chain(is_frozen.then_some(Hindrance::Frozen)).min(),
         })
     });
     mounts.collect()

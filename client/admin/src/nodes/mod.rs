@@ -21,7 +21,8 @@ pub use glockwork_proto::node::{
 };
 pub use handle::{NodeCallError, NodeHandle, Reports};
 pub use mounts::{
-    FoundMount, announce_fault, announce_mount, announce_stall, find_faults, find_mounts, stalls,
+    FREEZE_LIMIT, FoundMount, Hindrance, announce_fault, announce_hindrance, announce_mount,
+    announce_stall, find_faults, find_mounts, stalls,
 };
 #[doc(hidden)]
 pub use service::{NodeService as Door, NodeServiceError as DoorError};

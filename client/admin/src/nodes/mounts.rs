@@ -8,8 +8,8 @@ use std::collections::BTreeMap;
 
 use dlm_locks::{Client, Guard, LockError, Mode, Servers};
 use glockwork_proto::node::nodes_lockspace;
-pub use glockwork_views::mounts::FoundMount;
-use glockwork_views::mounts::{self, FAILED, Held, ON, STALL, text};
+use glockwork_views::mounts::{self, FAILED, HINDERED, Held, ON, STALL, text};
+pub use glockwork_views::mounts::{FREEZE_LIMIT, FoundMount, Hindrance};
 
 use crate::graph::GraphSnapshot;
 use crate::inspect::{InspectError, search};
@@ -45,6 +45,19 @@ pub async fn announce_stall(
     why: &str,
 ) -> Result<Vec<Guard>, LockError> {
     announce(client, lockspace, &[(STALL, why)]).await
+}
+
+/// Shows what hinders a mount's programs to [`find_mounts`], until the result is dropped.
+///
+/// # Errors
+/// [`LockError`].
+#[doc(hidden)]
+pub async fn announce_hindrance(
+    client: &Client,
+    lockspace: &str,
+    what: Hindrance,
+) -> Result<Vec<Guard>, LockError> {
+    announce(client, lockspace, &[(HINDERED, &what.word())]).await
 }
 
 /// Shows a fault that was injected into a node to [`find_faults`], until the result is dropped.

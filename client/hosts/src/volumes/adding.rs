@@ -101,7 +101,13 @@ pub async fn add(
     {
         store.system.say(&format!("{why:#}"));
     }
-    started.map(|()| addition.report)
+    started?;
+    let (directory, unit) = (&wanted.directory, addition.unit.name());
+    ensure!(
+        store.system.mounted_on(&store.place(directory)).is_some(),
+        "{directory} is not mounted although its daemon runs, as after umount -l; end its programs, and run systemctl restart {unit}"
+    );
+    Ok(addition.report)
 }
 
 impl Cluster {

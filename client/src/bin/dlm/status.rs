@@ -89,7 +89,7 @@ pub(crate) async fn run(
         here.iter()
             .map(|one| format!("{}: {}", one.directory, one.state)),
     );
-    let unanswered = judge(servers, None, &lines);
+    let unanswered = judge(servers, None, &lines, &[]);
     let print = |text| output::write(None, &wrap_for_terminal(text));
     if !is_json && !lines.is_empty() && unanswered.is_none() {
         print(format!(
@@ -112,7 +112,8 @@ pub(crate) async fn run(
         overview,
         mounts: answers.mounts.as_deref(),
     });
-    let mut health = seen.and_then(|seen| judge(servers, Some(seen), &lines));
+    let mut health =
+        seen.and_then(|seen| judge(servers, Some(seen), &lines, &answers.silent_services));
     if let Some(health) = health.as_mut().filter(|_| answers.waits.has_deadlock()) {
         health.add(
             "programs wait for each other in a deadlock",
@@ -120,7 +121,7 @@ pub(crate) async fn run(
         );
     }
     let mut troubled = answers.mounts.take().unwrap_or_default();
-    troubled.retain(|one| one.failure.is_some() || one.stall.is_some());
+    troubled.retain(|one| one.failure.is_some() || one.stall.is_some() || one.hindrance.is_some());
     let overview = answers.overview.as_ref();
     let document = Document {
         status: &answers.status,
@@ -150,8 +151,13 @@ pub(crate) async fn run(
 }
 
 /// Judges the cluster if this machine is one of its hosts. `here` has the troubles of this machine's mounts.
-fn judge(servers: &Servers, seen: Option<Seen<'_>>, here: &[String]) -> Option<Health> {
-    let mut health = health::judge(&this_host(), servers, seen)?;
+fn judge(
+    servers: &Servers,
+    seen: Option<Seen<'_>>,
+    here: &[String],
+    silent_services: &[String],
+) -> Option<Health> {
+    let mut health = health::judge_with(&this_host(), servers, seen, silent_services)?;
     for line in here {
         health.add_line(line, "the mount goes on once that is over");
     }
@@ -166,6 +172,7 @@ struct Answers {
     programs: Vec<Program>,
     waits: Waits,
     mounts: Option<Vec<FoundMount>>,
+    silent_services: Vec<String>,
 }
 
 impl Answers {
@@ -184,7 +191,9 @@ impl Answers {
                 _ => Waits::of(&waits::graph(servers, None, None).await.0),
             }
         };
-        let ((programs, waits), mut mounts) = (tokio::join!(programs, waits), None);
+        let (host, mut mounts) = (this_host(), None);
+        let (programs, waits, silent_services) =
+            tokio::join!(programs, waits, health::silent_services(&host, servers));
         if let Some(all) = &mut overview {
             all.ask_absent_servers(servers).await;
             let own = servers.tls().and_then(Tls::expiry_warning);
@@ -201,6 +210,7 @@ impl Answers {
             programs,
             waits,
             mounts,
+            silent_services,
         })
     }
 }
@@ -431,7 +441,11 @@ fn mount_table(mounts: &[FoundMount]) -> String {
     let mut table = Table::new(&[">NODE", ">MOUNTED ON", ">TROUBLE"]);
     for mount in mounts {
         let failure = mount.failure.as_ref().map(|why| format!("failed: {why}"));
-        let trouble = failure.or_else(|| mount.stall.clone()).unwrap_or_default();
+        let hindrance = mount.hindrance.map(|why| why.to_string());
+        let trouble = failure
+            .or_else(|| mount.stall.clone())
+            .or(hindrance)
+            .unwrap_or_default();
         table.row([mount.name.clone(), mount.directory.clone(), trouble]);
     }
     table.section()

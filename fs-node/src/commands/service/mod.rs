@@ -14,6 +14,7 @@
 //! | `http.rs`, `metrics.rs` | the HTTP port: metrics and health |
 
 mod failed;
+mod hindrances;
 mod http;
 mod member;
 mod metrics;

@@ -24,7 +24,7 @@ use super::member::{Member, ServiceConfig, or_never};
 use super::mounted::Mounted;
 use super::orders::{OrderHandler, withdraw};
 use super::runs::Runs;
-use super::{failed, watch};
+use super::{failed, hindrances, watch};
 use crate::laboratory::nodes::page_faults;
 
 /// How long shutdown waits for a workload's tasks.
@@ -173,6 +173,7 @@ impl Service<'_> {
             let why = tokio::select! {
                 ended = &mut ending => return self.end(member, runs).await.and(ended),
                 why = watch::until_lost(&node, mount, self.config.mount.as_ref()) => why,
+                never = hindrances::announce(mount.zip(self.config.mount.as_ref())) => match never {},
             };
             let Some(mounted) = self.mounted else {
                 return self.after_loss(None, &why).await;

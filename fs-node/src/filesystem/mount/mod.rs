@@ -178,6 +178,13 @@ impl Mount {
         self.daemon().pause.length()
     }
 
+    /// Returns the age of the oldest unanswered request.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn longest_wait(&self) -> Duration {
+        self.daemon().waiters.longest_wait()
+    }
+
     /// Returns whether this kernel can zero a write that extends a mapped file.
     #[doc(hidden)]
     #[must_use]

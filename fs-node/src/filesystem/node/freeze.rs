@@ -29,7 +29,7 @@ use crate::filesystem::error::IoError;
 use crate::filesystem::vfs::{Filesystem, VitalThread};
 
 /// The resource whose value is the freezer's time limit in seconds, as four big-endian bytes.
-pub const LIMIT: &str = "freeze limit";
+pub const LIMIT: &str = dlm_admin::nodes::FREEZE_LIMIT;
 
 /// How long a step waits before the node checks whether the freeze is over.
 const PATIENCE: Duration = Duration::from_millis(250);

@@ -239,6 +239,13 @@ impl Node {
         Ok(RawPage::new(&self.inner.filesystem, inode)?)
     }
 
+    /// Returns whether hardly any space is left. It waits for the disk, but for no lock.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn seems_full(&self) -> bool {
+        self.inner.filesystem.seems_full()
+    }
+
     /// Returns how full the volume is. Other nodes' changes appear within 30 s.
     pub fn space(&self) -> Result<Space, NodeError> {
         let filesystem = &self.inner.filesystem;

@@ -12,6 +12,7 @@ use fs_core::gfs2::journal;
 use super::Filesystem;
 use crate::filesystem::error::IoError;
 use crate::filesystem::glock_request;
+use crate::filesystem::volume::Uncached;
 
 impl Filesystem {
     /// Returns the volume's block and inode counts, without other nodes' unpublished changes.
@@ -30,6 +31,18 @@ impl Filesystem {
             free: sum.free.min(sum.total).max(0),
             dinodes: sum.dinodes.max(0),
         })
+    }
+
+    /// Returns whether hardly any space is left. It reads the counts without their glock, for which a report must not
+    /// wait, and which others would have to fetch from this node.
+    pub(crate) fn seems_full(&self) -> bool {
+        let volume = &self.volume;
+        let Ok(all) = journal::numbers(&Uncached::new(volume), volume.system().statfs) else {
+            return false;
+        };
+        let blocks = |bytes: i64| bytes >> self.block_shift();
+        let least = (all.total / 1000).clamp(blocks(1 << 20), blocks(64 << 20));
+        all.free + volume.log().local().free < least
     }
 
     /// Adds this node's counts to the global ones. The node owns journal `number`, and always holds the glock of its

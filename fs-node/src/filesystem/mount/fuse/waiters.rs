@@ -8,6 +8,7 @@ use std::any::Any;
 use std::collections::HashMap;
 use std::marker::PhantomData;
 use std::sync::{Arc, Mutex};
+use std::time::{Duration, Instant};
 
 use dlm_locks::Lease;
 use fs_core::internal::mounted_file::Input;
@@ -43,6 +44,7 @@ struct Waiter {
     effect: Effect,
     /// The largest size (`i_size`) that the kernel may have had for the file when the request was failed early.
     size_max: u64,
+    since: Instant,
 }
 
 /// The unfinished requests, by the kernel's ids.
@@ -50,6 +52,18 @@ struct Waiter {
 pub(in crate::filesystem::mount) struct Waiters(Mutex<HashMap<u64, Waiter>>);
 
 impl Waiters {
+    /// Returns the age of the oldest unanswered request. A wait for another program's file lock does not count.
+    pub(in crate::filesystem::mount) fn longest_wait(&self) -> Duration {
+        let waiters = locked(&self.0);
+        let waiting = waiters
+            .values()
+            .filter(|one| one.reply.is_some() && one.effect != Effect::Lock);
+        waiting
+            .map(|one| one.since)
+            .min()
+            .map_or(Duration::ZERO, |since| since.elapsed())
+    }
+
     /// Counts the write-backs and the other changes that were answered early and have not ended.
     pub(in crate::filesystem::mount) fn unapplied(&self) -> (usize, usize) {
         let mut counts = (0, 0);
@@ -85,6 +99,7 @@ impl<R: Refuse> Pending<R> {
             inode,
             effect,
             size_max: 0,
+            since: Instant::now(),
         };
         let id = caller.request;
         locked(&daemon.waiters.0).insert(id, waiter);
