@@ -376,3 +376,49 @@ upgrade() {
     done
     fence_holds
 }
+
+# Waits until the first host reports exactly one problem, with the words $1.
+has_one_problem() { await one "dlm status >/run/status; grep ', 1 problem$' /run/status && grep -F '$1' /run/status"; }
+
+# Waits for such a problem, and runs its next step $3 on the host $2.
+mend() {
+    has_one_problem "$1"
+    on one "grep -F 'run $3' /run/status"
+    on "$2" "$3"
+    await one 'dlm status | grep ^HEALTHY'
+}
+
+verdict() {
+    local host
+    on two 'fs-node freeze --timeout 200 /dev/mapper/shared'
+    mend 'is frozen' one 'fs-node thaw /dev/mapper/shared'
+    on two 'systemctl stop glockwork-host'
+    mend 'does not answer on two' two 'systemctl start glockwork-host.service'
+    on two 'systemd-run --quiet --unit idler -p Type=exec -p WorkingDirectory=/srv/data sleep 200; umount -l /srv/data'
+    refused two 'is not mounted' 'fs-node add /dev/mapper/shared /srv/data'
+    mend 'has left its directory' two "systemctl restart $mount_unit"
+    on two 'systemctl stop idler'
+
+    step "a dead host is one problem"
+    share two one three
+    power_cut two
+    has_one_problem 'two is down'
+    has_one_problem 'is silent'
+    want_file one
+    has_one_problem 'wait for its fence'
+    on one 'dlm fence confirm two'
+    has_one_problem 'remove --powered-off two'
+    power_on two
+    share one two three
+
+    step "the other servers join again after force-single"
+    for host in one two three; do on $host "systemctl stop $mount_unit"; done
+    for host in one two three; do on $host 'systemctl stop dlm-server'; done
+    repair one force-single
+    for host in two three; do
+        await $host "dlm status | grep 'run dlm cluster init on $host'"
+        on $host 'dlm cluster init'
+    done
+    for host in one two three; do on $host "systemctl start $mount_unit"; done
+    await one 'dlm status | grep ^HEALTHY'
+}
