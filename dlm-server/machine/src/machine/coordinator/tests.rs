@@ -2,7 +2,8 @@
 //! clock. It acknowledges a lease renewal after a *round*, in which a quorum confirms that this server still leads.
 
 use super::*;
-use crate::machine::tests::{expire, join, state};
+use crate::machine::tests::{apply, expire, join, state};
+use dlm_core::cluster::{ClusterOptions, Name};
 
 const TIMING: Timing = Timing::DEFAULT;
 /// The most time that counts against leases between two ticks, however long the leader was stopped.
@@ -208,4 +209,44 @@ fn leases_end_however_slow_the_leader_is() {
         coordinator.tick(now, Context(tick), &state(), &mut duties);
     }
     assert!(duties.iter().any(is_expire));
+}
+
+#[test]
+fn a_replayer_fails_only_once_its_counts_have_stood_still_for_the_limit() {
+    let (mut state, dead) = (state(), SessionId(2));
+    join(&mut state, 3);
+    let options = Some(ClusterOptions {
+        replayed: true,
+        ..ClusterOptions::default()
+    });
+    for session in [SESSION, dead] {
+        let name = Name::lossy("locks");
+        apply(
+            &mut state,
+            Command::OpenLockspace {
+                session,
+                name,
+                options,
+            },
+        );
+    }
+    expire(&mut state, dead, Death::LeaseRanOut);
+    let (session, outcome) = (dead, FenceOutcome::Done(Fenced::Lease));
+    apply(&mut state, Command::FenceResult { session, outcome });
+    let mut coordinator = Coordinator::<()>::new(
+        Timing {
+            replay_us_max: 1_000_000,
+            ..TIMING
+        },
+        false,
+    );
+    let failed_at = (0..9_000_000).step_by(10_000).find(|&now| {
+        let mut duties = Vec::new();
+        coordinator.tick(Tick(now), Context(now), &state, &mut duties);
+        coordinator.note_progress(dead, SESSION, [now.min(3_000_000), 0]);
+        duties
+            .iter()
+            .any(|it| matches!(it, Duty::Propose(Command::ReplayerFailed(_))))
+    });
+    assert_eq!(failed_at, Some(4_010_000));
 }

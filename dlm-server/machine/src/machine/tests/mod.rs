@@ -23,7 +23,7 @@ use dlm_core::{LogIndex, ServerId, SessionId};
 
 const VERSIONS: Versions = Versions { min: 1, max: 1 };
 
-fn apply(state: &mut ClusterState, command: Command) {
+pub(super) fn apply(state: &mut ClusterState, command: Command) {
     let at = LogIndex(state.applied().0 + 1);
     let lease_us = Some(Timing::DEFAULT.session_lease_us);
     state.apply_entry(at, command, lease_us, &mut Vec::new());

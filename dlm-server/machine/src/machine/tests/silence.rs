@@ -253,3 +253,46 @@ fn sessions_that_fell_silent_together_need_not_come_back_together() {
         world.until_status(1, op, Status::Granted);
     });
 }
+
+const PATIENT_TRY: RequestFlags = RequestFlags::NOQUEUE.union(RequestFlags::PATIENT);
+
+#[test]
+fn a_patient_try_fails_for_a_holder_that_answers_and_outlasts_one_that_has_gone() {
+    seeds(|seed| {
+        let mut world = holding(seed, LIMIT_US);
+        world.run(LEASE_US);
+        let op = world.clients[1].lock_with(1, "a", Mode::Ex, PATIENT_TRY);
+        world.run(100_000);
+        assert_eq!(world.clients[1].status(op), Some(Status::TryFailed));
+        leave(&mut world, 0);
+        world.kill((seed % 3) as usize);
+        all_live_for(&mut world, 100_000 + seed % 2 * 3 * LEASE_US);
+        let names = ["a", "b", "c", "d", "e", "f"];
+        let ops = Vec::from_iter(
+            (2..)
+                .zip(names)
+                .map(|(lock, name)| world.clients[1].lock_with(lock, name, Mode::Ex, PATIENT_TRY)),
+        );
+        ops.into_iter()
+            .for_each(|op| world.until_status(1, op, Status::Granted));
+    });
+}
+
+#[test]
+fn a_patient_try_ends_at_its_limit_or_with_its_owner() {
+    for owner_ends in [false, true] {
+        let mut world = World::with_failing_fence(1, 2);
+        world.hold(1, 1, "a", Mode::Pr);
+        leave(&mut world, 1);
+        world.run(100_000);
+        let op = world.clients[0].lock_with(1, "a", Mode::Ex, PATIENT_TRY);
+        world.run(3 * LEASE_US);
+        assert_eq!(world.clients[0].status(op), None);
+        match owner_ends {
+            true => _ = world.end_owner(world.clients[0].owner),
+            false => world.run(120_000_000 - 3 * LEASE_US),
+        }
+        world.run(100_000);
+        assert_eq!(world.clients[0].status(op), Some(Status::TryFailed));
+    }
+}
