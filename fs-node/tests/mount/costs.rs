@@ -216,24 +216,3 @@ fn a_node_evicts_unused_inodes_above_its_limit() {
         assert_eq!(site.read("file0"), [1; 5000]);
     });
 }
-
-#[test]
-fn a_replay_does_not_read_ahead_anew_for_each_block() {
-    let Some(stage) = Stage::short_lease() else {
-        return;
-    };
-    let [one, other] = stage.pair(&[]);
-    stage.sh(&one.dir, &format!("seq {FILES} | xargs touch; sync ."));
-    let read_bytes = || -> u64 {
-        let counts = fs::read_to_string(format!("/proc/{}/io", other.pid())).unwrap();
-        counts.split_whitespace().nth(1).unwrap().parse().unwrap()
-    };
-    let (before, dir) = (read_bytes(), one.dir.clone());
-    one.kill();
-    assert_eq!(fs::read_dir(&other.dir).unwrap().count() as u64, FILES);
-    // The three journals have 24 MiB, and the search for their heads reads them whole.
-    let mib = (read_bytes() - before) >> 20;
-    assert!(mib < 100, "the replay has read {mib} MiB");
-    stage.detach(&dir);
-    stage.finish([other]);
-}

@@ -24,6 +24,8 @@ mod devices;
 mod direct;
 mod durability;
 mod ends;
+mod failover;
+mod far;
 mod fence_agents;
 mod files;
 mod freeze;

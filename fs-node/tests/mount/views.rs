@@ -186,3 +186,39 @@ fn the_status_shows_a_mount_that_waits_for_the_servers() {
     run(&mut stage.fs_node(&["umount", "one"]));
     assert!(daemon.unwrap().wait().unwrap().success());
 }
+
+#[test]
+fn the_status_names_a_frozen_a_full_a_waiting_and_a_detached_mount() {
+    let Some(stage) = Stage::small() else { return };
+    let [one, other] = stage.pair(&[]);
+    let shows = |words: &str| run(&mut stage.dlm(&["status"])).contains(words);
+    run(stage
+        .fs_node(&["freeze", "--timeout", "200"])
+        .arg(&stage.volume));
+    assert!(shows("is frozen"));
+    run(stage.fs_node(&["thaw"]).arg(&stage.volume));
+
+    stage.sh(&one.dir, "! cat /dev/zero >large");
+    until("it is full", || shows("is full"));
+    stage.sh(&one.dir, "rm large; echo text >file");
+    until("all is well", || !shows("TROUBLE"));
+
+    one.signal(rustix::process::Signal::STOP);
+    let mut reader = stage
+        .command("cat")
+        .arg(other.path("file"))
+        .spawn()
+        .unwrap();
+    until("a request waits", || {
+        shows("has not answered a request for")
+    });
+    one.signal(rustix::process::Signal::CONT);
+    assert!(reader.wait().unwrap().success());
+
+    let open = std::fs::File::open(one.path("file")).unwrap();
+    stage.detach(&one.dir);
+    until("it is detached", || shows("has left its directory"));
+    drop(open);
+    assert!(one.wait().success());
+    stage.finish([other]);
+}

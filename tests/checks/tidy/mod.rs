@@ -36,6 +36,7 @@ const UNSAFE: &[&str] = &[
     "fs-node/src/filesystem/mount/own_calls.rs",
     "fs-node/src/commands/host/kernel.rs",
     "fs-node/src/filesystem/store/aio.rs",
+    "fs-node/tests/mount/failover.rs",
     "fs-node/src/filesystem/store/aligned.rs",
     "fs-node/src/filesystem/store/file.rs",
     "fs-node/src/filesystem/store/lease_timer.rs",

@@ -4,7 +4,7 @@
 
 use std::collections::VecDeque;
 
-use fs_core::gfs2::disk::{Geometry, LogFlags, StatfsChange, Time};
+use fs_core::gfs2::disk::{Geometry, LogFlags, LogHeader, StatfsChange, Time};
 use fs_core::gfs2::journal::log::{Flush, Full, Release, Which, WriteBack, invariants};
 use fs_core::gfs2::journal::{self, FragileDisk, Journal, Log, Store};
 use fs_core::gfs2::space::{Index, Space};
@@ -392,6 +392,15 @@ pub(crate) fn trim(log: &mut Log, disk: &FragileDisk) -> Result<(), Error> {
     Ok(())
 }
 
+/// Reads the whole journal, as a check of the search by bisection.
+fn highest_sequence(blocks: &dyn Blocks, journal: &Journal) -> Option<u64> {
+    let headers = (0..journal.length()).filter_map(|position| {
+        LogHeader::decode(&journal.read(blocks, position).ok()?)
+            .filter(|it| it.position == position)
+    });
+    headers.map(|it| it.sequence).max()
+}
+
 /// Replays the journal, and publishes its node's statfs changes to the statfs file `all`. May cut the power meanwhile,
 /// and then starts again.
 pub(crate) fn repair(
@@ -406,6 +415,7 @@ pub(crate) fn repair(
         let is_cut = attempt < random.random_range(0..4);
         let repaired = (|| {
             let mut head = journal::look(&disk, journal)?;
+            assert_eq!(Some(head.sequence), highest_sequence(&disk, journal));
             let replay = journal::replay(&disk, journal, &head, length)?;
             if is_cut {
                 // The steps after the last block is written in place matter most.

@@ -182,11 +182,14 @@ impl Setup<'_> {
         let node = &self.injector.nodes[0];
         let mut command = node.mount_command(&node.next_name());
         let mut daemon = command.stderr(Stdio::null()).spawn().unwrap();
-        within(PATIENCE, "the replay begins", || {
-            self.disk.is_written() || daemon.try_wait().unwrap().is_some()
-        });
-        let most_ms = [10, 500][random.random_range(0..2)];
-        sleep(Duration::from_millis(random.random_range(0..most_ms)));
+        // A replay takes only milliseconds, so this looks often.
+        let since = Instant::now();
+        while !self.disk.is_written() && daemon.try_wait().unwrap().is_none() {
+            assert!(since.elapsed() < PATIENCE, "the replay does not begin");
+            sleep(Duration::from_micros(200));
+        }
+        let most_us = [1, 10_000, 500_000][random.random_range(0..3)];
+        sleep(Duration::from_micros(random.random_range(0..most_us)));
         daemon.kill().unwrap();
         daemon.wait().unwrap();
         node.detach();
