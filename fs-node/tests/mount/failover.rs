@@ -88,7 +88,7 @@ fn a_busy_hosts_image_opens_elsewhere_after_one_pass_over_its_journal() {
         let opening = scope.spawn(|| start_guest(&survivor).map(|_| cut.elapsed()));
         let (dead, fenced) = (
             logged("server1.log", "fencing"),
-            logged("server1.log", "is fenced"),
+            logged("one.log", "is fenced"),
         );
         let (replayed, cost) = (
             logged("one.log", "replayed a journal"),
@@ -134,10 +134,8 @@ fn is_free(file: &File) -> bool {
         l_pid: 0,
     };
     // SAFETY: the kernel reads and writes only that structure.
-    assert_eq!(
-        unsafe { libc::fcntl(file.as_raw_fd(), libc::F_OFD_GETLK, &raw mut lock) },
-        0
-    );
+    let result = unsafe { libc::fcntl(file.as_raw_fd(), libc::F_OFD_GETLK, &raw mut lock) };
+    assert_eq!(result, 0);
     lock.l_type == libc::F_UNLCK as libc::c_short
 }
 

@@ -215,7 +215,7 @@ fn the_status_names_a_frozen_a_full_a_waiting_and_a_detached_mount() {
     one.signal(rustix::process::Signal::CONT);
     assert!(reader.wait().unwrap().success());
 
-    let open = std::fs::File::open(one.path("file")).unwrap();
+    let open = fs::File::open(one.path("file")).unwrap();
     stage.detach(&one.dir);
     until("it is detached", || shows("has left its directory"));
     drop(open);

@@ -138,6 +138,10 @@ async fn wait(
         let done = spawn_blocking(move || {
             let fenced = Handle::current().block_on(fence(&volume_of_dead, order.dead));
             fenced.map_err(|error| error.to_string())?;
+            tracing::info!(
+                "session {} is fenced, and this node looks for its journal",
+                order.dead.0
+            );
             match replay_of(&volume_of_dead, &locks, order.dead)
                 .map_err(|error| error.to_string())?
             {
