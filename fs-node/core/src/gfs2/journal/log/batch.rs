@@ -2,6 +2,7 @@
 
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec::Vec;
+use core::ops::Range;
 
 use super::ByGlock;
 use crate::gfs2::disk::BlockHeader;
@@ -23,7 +24,7 @@ pub(super) struct Batch {
     pub(super) ordered: BTreeMap<u64, Block>,
     /// Blocks whose copies in the journal must not be replayed.
     pub(super) revoked: BTreeSet<u64>,
-    pub(super) freed: BTreeSet<u64>,
+    pub(super) freed: Runs,
 }
 
 impl Batch {
@@ -57,11 +58,16 @@ impl Batch {
         self.data -= usize::from(before.is_some_and(|before| before.is_data));
     }
 
-    /// Drops the contents of a freed block.
-    pub(super) fn forget(&mut self, number: u64) {
-        let before = self.blocks.remove(number);
-        self.data -= usize::from(before.is_some_and(|before| before.is_data));
-        self.ordered.remove(&number);
+    /// Records freed blocks, and drops their contents.
+    pub(super) fn free(&mut self, run: Range<u64>) {
+        for number in self.blocks.within(run.clone()) {
+            let before = self.blocks.remove(number);
+            self.data -= usize::from(before.is_some_and(|before| before.is_data));
+        }
+        while let Some((&number, _)) = self.ordered.range(run.clone()).next() {
+            self.ordered.remove(&number);
+        }
+        self.freed.insert(run);
     }
 
     /// Returns either the data blocks or the metadata blocks.
@@ -83,4 +89,44 @@ pub(super) struct Flushing {
     pub(super) tail: u32,
     /// The sequence number of the oldest flush that a replay still reads once this one is durable.
     pub(super) oldest: u64,
+}
+
+/// A set of blocks, as the start and the end of each run. A batch can free many millions.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(super) struct Runs {
+    ends: BTreeMap<u64, u64>,
+    blocks: u64,
+}
+
+impl Runs {
+    fn insert(&mut self, mut run: Range<u64>) {
+        while let Some((&start, &end)) = self.ends.range(..=run.end).next_back()
+            && end >= run.start
+        {
+            self.ends.remove(&start);
+            self.blocks -= end - start;
+            run = start.min(run.start)..end.max(run.end);
+        }
+        self.ends.insert(run.start, run.end);
+        self.blocks += run.end - run.start;
+    }
+
+    pub(super) fn contains(&self, number: u64) -> bool {
+        self.ends
+            .range(..=number)
+            .next_back()
+            .is_some_and(|(_, &end)| number < end)
+    }
+
+    pub(super) const fn len(&self) -> usize {
+        self.blocks as usize
+    }
+
+    const fn is_empty(&self) -> bool {
+        self.blocks == 0
+    }
+
+    pub(super) fn iter(&self) -> impl Iterator<Item = Range<u64>> + '_ {
+        self.ends.iter().map(|(&start, &end)| start..end)
+    }
 }

@@ -2,6 +2,8 @@
 //! glock's blocks before that glock goes to another node.
 
 use alloc::collections::{BTreeMap, BTreeSet};
+use alloc::vec::Vec;
+use core::ops::Range;
 
 use glock_core::GlockName;
 
@@ -43,6 +45,14 @@ impl<T> ByGlock<T> {
     pub(super) fn iter(&self) -> impl Iterator<Item = (u64, GlockName, &T)> {
         let blocks = self.blocks.iter();
         blocks.map(|(&number, (under, value))| (number, *under, value))
+    }
+
+    /// Lists the numbers of the blocks in a range.
+    pub(super) fn within(&self, numbers: Range<u64>) -> Vec<u64> {
+        self.blocks
+            .range(numbers)
+            .map(|(&number, _)| number)
+            .collect()
     }
 
     /// Lists the numbers of the blocks that a glock covers.

@@ -97,7 +97,13 @@ impl Log {
         // A committed block needs no write-back if this batch replaces or frees it. Its copy stays in the journal until
         // this flush is durable, since the tail moves only then.
         let changed = batch.blocks.iter().map(|(number, ..)| number);
-        for number in changed.chain(batch.freed.iter().copied()) {
+        let freed = Vec::from_iter(
+            batch
+                .freed
+                .iter()
+                .flat_map(|run| self.committed.within(run)),
+        );
+        for number in changed.chain(freed) {
             self.drop_committed(number);
         }
         let first = self.head;

@@ -14,7 +14,6 @@
 //! | freed-is-nobodys | a block is not reused until its free is durable | replay, which would give it two owners |
 
 use super::{Log, RESERVE};
-use crate::gfs2::Changes;
 
 /// The name of an invariant that does not hold.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -71,13 +70,14 @@ fn committed_is_copied(log: &Log) -> bool {
 
 fn revoked_is_in_place(log: &Log) -> bool {
     let mut revoked = log.batch.revoked.iter();
-    revoked.all(|number| log.batch.freed.contains(number) || log.is_in_place(*number))
+    revoked.all(|number| log.batch.freed.contains(*number) || log.is_in_place(*number))
 }
 
 fn freed_is_nobodys(log: &Log) -> bool {
-    let none = Changes::default();
-    let flushing = log.flushing.as_ref();
-    let flushing = flushing.map_or(&none.freed, |flushing| &flushing.batch.freed);
-    let mut freed = log.batch.freed.iter().chain(flushing);
-    freed.all(|&number| !log.batch.has(number) && !log.batch.ordered.contains_key(&number))
+    let flushing = log
+        .flushing
+        .iter()
+        .flat_map(|flushing| flushing.batch.freed.iter());
+    let mut freed = log.batch.freed.iter().chain(flushing).flatten();
+    freed.all(|number| !log.batch.has(number) && !log.batch.ordered.contains_key(&number))
 }

@@ -192,15 +192,17 @@ impl Log {
             return Err(Full);
         }
         self.local += changes.statfs;
-        for number in changes.freed {
-            self.batch.forget(number);
-            if self.writing.get(number).is_some() {
-                self.stale.insert(number);
+        let mut freed = changes.freed.into_iter().peekable();
+        while let Some(first) = freed.next() {
+            let mut run = first..first + 1;
+            while freed.next_if_eq(&run.end).is_some() {
+                run.end += 1;
             }
-            self.batch.freed.insert(number);
+            self.stale.extend(self.writing.within(run.clone()));
+            self.batch.free(run);
         }
         for number in changes.revoked {
-            let is_free = self.batch.freed.contains(&number);
+            let is_free = self.batch.freed.contains(number);
             assert!(is_free || self.is_in_place(number), "block {number}");
             self.revoke(number);
         }

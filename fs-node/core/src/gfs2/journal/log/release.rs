@@ -64,8 +64,8 @@ impl Log {
     /// Checks whether the batch or the flush under way frees the block.
     pub(super) fn is_freed(&self, number: u64) -> bool {
         let flushing = self.flushing.as_ref();
-        self.batch.freed.contains(&number)
-            || flushing.is_some_and(|flushing| flushing.batch.freed.contains(&number))
+        self.batch.freed.contains(number)
+            || flushing.is_some_and(|flushing| flushing.batch.freed.contains(number))
     }
 
     /// Checks whether the batch or the flush under way revokes the block.
