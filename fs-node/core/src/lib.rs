@@ -40,6 +40,8 @@ pub mod fault {
 /// What our own packages share beyond the released interface. It may change in any version.
 #[doc(hidden)]
 pub mod internal {
+    pub use crate::gfs2::placement::{Remap, Windows};
+
     pub mod mounted_file {
         pub use crate::mounted_file::*;
     }

@@ -1,6 +1,7 @@
 //! The blocks of a gfs2 volume, and the interface for reading them.
 
 use alloc::sync::Arc;
+use core::ops::Range;
 
 use glock_core::GlockName;
 
@@ -18,6 +19,11 @@ pub trait Blocks {
     /// Checks whether block `number` is a valid target for a pointer, which means that a resource group's bitmap covers
     /// it.
     fn contains(&self, number: u64) -> bool;
+
+    /// Counts the blocks at the start of a range that [`Self::contains`] accepts.
+    fn count_contained(&self, numbers: Range<u64>) -> u64 {
+        numbers.take_while(|&number| self.contains(number)).count() as u64
+    }
 
     /// Reads block `number`. The caller holds the glock (cluster lock) `under`, which covers the block.
     ///

@@ -23,6 +23,7 @@ mod image;
 pub mod journal;
 pub mod limits;
 pub mod namespace;
+pub(crate) mod placement;
 pub mod quota;
 pub mod space;
 mod system;

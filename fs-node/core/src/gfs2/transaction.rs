@@ -7,10 +7,12 @@
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::sync::Arc;
 use alloc::vec::Vec;
+use core::ops::Range;
 
 use glock_core::GlockName;
 
 use super::disk::{BlockHeader, BlockKind, Dinode, Geometry, StatfsChange, Time};
+use super::placement::{Remap, Windows};
 use super::space::Space;
 use super::{Block, Blocks, Error};
 
@@ -30,6 +32,10 @@ pub struct Transaction<'a> {
     pub(super) freed_inodes: Vec<u64>,
     pub(super) inode_goal: Option<u64>,
     pub(super) skipped_generations: u32,
+    pub(super) remaps: Vec<Remap>,
+    pub(super) windows: Option<&'a Windows>,
+    /// The file that was last given data blocks, and whose window may be used.
+    pub(super) growing: Option<u64>,
 }
 
 /// A block's new version.
@@ -83,6 +89,9 @@ impl<'a> Transaction<'a> {
             freed_inodes: Vec::new(),
             inode_goal: None,
             skipped_generations: 0,
+            remaps: Vec::new(),
+            windows: None,
+            growing: None,
         }
     }
 
@@ -95,6 +104,18 @@ impl<'a> Transaction<'a> {
     #[doc(hidden)]
     pub const fn skip_generations(&mut self, count: u32) {
         self.skipped_generations = count;
+    }
+
+    /// Allocates no block in another file's window.
+    #[doc(hidden)]
+    pub const fn respect(&mut self, windows: &'a Windows) {
+        self.windows = Some(windows);
+    }
+
+    /// Takes the list of the changes to files' block maps.
+    #[doc(hidden)]
+    pub fn take_remaps(&mut self) -> Vec<Remap> {
+        core::mem::take(&mut self.remaps)
     }
 
     /// Returns the underlying blocks, without this transaction's changes.
@@ -199,6 +220,21 @@ impl Blocks for Transaction<'_> {
 
     fn contains(&self, number: u64) -> bool {
         self.source.contains(number)
+    }
+
+    fn count_contained(&self, numbers: Range<u64>) -> u64 {
+        self.source.count_contained(numbers)
+    }
+
+    fn read_ahead(&self, numbers: &[u64], under: GlockName) {
+        // A new block has nothing worth caching on the volume.
+        let is_unchanged = |number: &u64| {
+            !self.changes.blocks.contains_key(number) && !self.changes.ordered.contains_key(number)
+        };
+        self.source.read_ahead(
+            &Vec::from_iter(numbers.iter().copied().filter(is_unchanged)),
+            under,
+        );
     }
 
     fn read(&self, number: u64, under: GlockName) -> Result<Block, Error> {

@@ -13,6 +13,7 @@ use super::{BYTES_MAX, Extent, blocks_of, check_changeable, extents};
 use crate::gfs2::disk::fields::{put_u64, u64_at};
 use crate::gfs2::disk::{BlockHeader, BlockKind, Dinode, DinodeFlags};
 use crate::gfs2::limits::TRANSACTION_BLOCKS_MAX;
+use crate::gfs2::placement::{Jump, Remap};
 use crate::gfs2::{Blocks, Corrupt, Error, Transaction};
 
 /// The result of an allocation.
@@ -59,6 +60,8 @@ pub(super) fn fill(
     if blocks.end > blocks_of(tx.geometry(), BYTES_MAX) {
         return Err(Error::TooLarge);
     }
+    tx.growing = Some(inode.inum.address);
+    let sequel = (!inode.is_stuffed()).then(|| inode.goal_data.saturating_add(1));
     if inode.is_stuffed() {
         unstuff_data(tx, inode)?;
     }
@@ -80,8 +83,20 @@ pub(super) fn fill(
         }
         at = filled;
     }
+    let new = allocation.new;
+    if let Some(last) = new.last() {
+        let jump = Jump {
+            next: inode.goal_data + 1,
+            file_blocks: inode.blocks,
+        };
+        tx.remaps.push(Remap {
+            inode: inode.inum.address,
+            blocks: blocks.start..at,
+            jump: (sequel.is_some() && last.address != sequel).then_some(jump),
+        });
+    }
     Ok(Allocated {
-        new: allocation.new,
+        new,
         end: at.max(blocks.start),
     })
 }

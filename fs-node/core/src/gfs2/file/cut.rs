@@ -8,10 +8,12 @@ use core::ops::Range;
 
 use glock_core::GlockName;
 
-use crate::gfs2::disk::fields::{put_u64, u64_at};
-use crate::gfs2::disk::{BlockHeader, BlockKind, Dinode, DinodeFlags};
+use super::tree::Node;
+use crate::gfs2::disk::fields::put_u64;
+use crate::gfs2::disk::{Dinode, DinodeFlags};
 use crate::gfs2::limits::TRANSACTION_BLOCKS_MAX;
-use crate::gfs2::{Blocks, Corrupt, Error, Progress, Transaction};
+use crate::gfs2::placement::Remap;
+use crate::gfs2::{Error, Progress, Transaction};
 
 /// The approximate limit on the blocks that one step frees, because each stays in memory until the step commits. With
 /// 4096-byte blocks, this frees 256 MiB.
@@ -26,33 +28,25 @@ pub(super) fn cut(
     inode: &mut Dinode,
     blocks: Range<u64>,
 ) -> Result<Progress, Error> {
-    let Some(level) = u32::from(inode.height).checked_sub(1) else {
+    if inode.is_stuffed() {
         return Ok(Progress::Done);
-    };
-    let root = PointerBlock {
-        number: inode.inum.address,
-        first: 0,
-        level,
-    };
+    }
+    tx.remaps.push(Remap {
+        inode: inode.inum.address,
+        blocks: blocks.clone(),
+        jump: None,
+    });
+    let root = Node::root(tx, inode)?;
     let mut cutting = Cutting {
         tx,
         inode,
         blocks,
         freed: 0,
     };
-    Ok(match cutting.strip(&root)? {
+    Ok(match cutting.strip(root)? {
         Stripped::Freed | Stripped::Kept => Progress::Done,
         Stripped::Unfinished => Progress::More,
     })
-}
-
-/// A block of pointers: the dinode or an indirect block.
-struct PointerBlock {
-    number: u64,
-    /// The index in the file of the first data block that it covers.
-    first: u64,
-    /// The number of levels of indirect blocks below it: 0 if it points to data blocks.
-    level: u32,
 }
 
 /// The result of stripping a block of pointers.
@@ -77,21 +71,13 @@ struct Cutting<'t, 'a> {
 impl Cutting<'_, '_> {
     /// Frees the part of the range that `node` covers, and then `node` itself if it is an empty indirect block. The
     /// tree's height bounds the recursion.
-    fn strip(&mut self, node: &PointerBlock) -> Result<Stripped, Error> {
+    fn strip(&mut self, mut node: Node) -> Result<Stripped, Error> {
         let own = self.inode.inum.address;
         let glock = GlockName::inode(own);
-        let (kind, start) = match node.number == own {
-            true => (BlockKind::Dinode, Dinode::BYTES),
-            false => (BlockKind::Indirect, BlockHeader::BYTES),
-        };
-        let block = self.tx.read_kind(node.number, glock, kind)?;
-        let pointers = block[start..].chunks_exact(8);
-        let before: Vec<u64> = pointers.map(|at| u64_at(at, 0)).collect();
-        drop(block);
-        let mut pointers = before.clone();
+        let mut pointers = Vec::from_iter(node.pointers());
         let is_done = match node.level {
-            0 => self.strip_data(node, &mut pointers)?,
-            _ => self.strip_nodes(node, &mut pointers)?,
+            0 => self.strip_data(&node, &mut pointers)?,
+            _ => self.strip_nodes(&mut node, &mut pointers)?,
         };
         let is_empty = pointers.iter().all(|&pointer| pointer == 0);
         if is_empty && node.number != own {
@@ -100,9 +86,9 @@ impl Cutting<'_, '_> {
                 return Ok(Stripped::Freed);
             }
         }
-        if pointers != before {
+        if node.pointers().ne(pointers.iter().copied()) {
             let block = self.tx.edit(node.number, glock)?;
-            for (place, &pointer) in block[start..].chunks_exact_mut(8).zip(&pointers) {
+            for (place, &pointer) in block[node.start..].chunks_exact_mut(8).zip(&pointers) {
                 put_u64(place, 0, pointer);
             }
         }
@@ -112,26 +98,15 @@ impl Cutting<'_, '_> {
         })
     }
 
-    /// Returns the indices of the pointers in `node` that cover any part of the range to free.
-    fn within(&self, node: &PointerBlock, pointers: &[u64]) -> Range<usize> {
-        let per_block = self.tx.geometry().indirect_pointers() as u64;
-        let span = per_block.saturating_pow(node.level);
-        let start = self.blocks.start.saturating_sub(node.first) / span;
-        let end = self.blocks.end.saturating_sub(node.first).div_ceil(span);
-        let count = pointers.len() as u64;
-        start.min(count) as usize..end.min(count) as usize
-    }
-
     /// Frees the data blocks in the range, and zeroes their `pointers`. Returns false if the step ended early.
-    fn strip_data(&mut self, node: &PointerBlock, pointers: &mut [u64]) -> Result<bool, Error> {
+    fn strip_data(&mut self, node: &Node, pointers: &mut [u64]) -> Result<bool, Error> {
         let is_journaled = self.inode.flags.contains(DinodeFlags::JDATA);
-        let within = self.within(node, pointers);
-        let mut rest = &mut pointers[within];
+        let mut rest = &mut pointers[node.within(&self.blocks)];
         while let Some(&first) = rest.first() {
             let follow = (first..).zip(rest.iter()).take_while(|(a, b)| a == *b);
             let count = follow.count();
             if first != 0 {
-                self.check(node, first)?;
+                node.checked(self.tx, first)?;
                 if !self.free(first..first + count as u64, is_journaled)? {
                     return Ok(false);
                 }
@@ -145,34 +120,19 @@ impl Cutting<'_, '_> {
 
     /// Strips the indirect blocks that overlap the range, and zeroes the `pointers` to those that it frees. Returns
     /// false if the step ended early.
-    fn strip_nodes(&mut self, node: &PointerBlock, pointers: &mut [u64]) -> Result<bool, Error> {
-        let per_block = self.tx.geometry().indirect_pointers() as u64;
-        let span = per_block.saturating_pow(node.level);
-        for index in self.within(node, pointers) {
-            let number = pointers[index];
-            if number == 0 {
+    fn strip_nodes(&mut self, node: &mut Node, pointers: &mut [u64]) -> Result<bool, Error> {
+        for index in node.within(&self.blocks) {
+            if pointers[index] == 0 {
                 continue;
             }
-            self.check(node, number)?;
-            let below = PointerBlock {
-                number,
-                first: node.first.saturating_add(span.saturating_mul(index as u64)),
-                level: node.level - 1,
-            };
-            match self.strip(&below)? {
+            let below = node.child(self.tx, index, self.blocks.end)?;
+            match self.strip(below)? {
                 Stripped::Freed => pointers[index] = 0,
                 Stripped::Kept => (),
                 Stripped::Unfinished => return Ok(false),
             }
         }
         Ok(true)
-    }
-
-    fn check(&self, node: &PointerBlock, pointer: u64) -> Result<(), Error> {
-        match self.tx.contains(pointer) {
-            true => Ok(()),
-            false => Err(Corrupt::pointer(node.number, pointer).into()),
-        }
     }
 
     /// Frees contiguous blocks. Returns false, and leaves them to the next step, if this step has already freed

@@ -4,15 +4,10 @@
 use alloc::vec::Vec;
 use core::ops::Range;
 
-use glock_core::GlockName;
-
 use super::blocks_of;
-use crate::gfs2::disk::fields::u64_at;
-use crate::gfs2::disk::{BlockHeader, BlockKind, Dinode};
-use crate::gfs2::{Block, Blocks, Corrupt, Error, Flaw};
-
-/// How many indirect blocks a walk reads ahead.
-const AHEAD_BLOCKS_MAX: u64 = 128;
+use super::tree::Node;
+use crate::gfs2::disk::Dinode;
+use crate::gfs2::{Blocks, Corrupt, Error, Flaw};
 
 /// A range of an inode's data blocks that is contiguous on the volume, or a hole.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -90,38 +85,12 @@ pub struct Extents<'a> {
     /// The data blocks that are not mapped yet.
     rest: Range<u64>,
     /// The blocks of pointers that led to the last position, from the dinode down.
-    path: Vec<Step>,
+    path: Vec<Node>,
     /// The last extent found. It is held back because the next piece may extend it.
     last: Option<Extent>,
     /// The number of blocks of pointers read so far, and the highest of their addresses. Together they detect loops.
     read: u64,
     highest: u64,
-}
-
-/// The dinode or an indirect block, on the path to a data block.
-struct Step {
-    number: u64,
-    block: Block,
-    /// The byte offset of its first pointer.
-    start: usize,
-    /// The index in the file of the first data block that it covers.
-    first: u64,
-    /// The number of data blocks that each pointer covers.
-    span: u64,
-    /// The index of the first pointer whose block was not announced yet.
-    announced: usize,
-}
-
-impl Step {
-    fn pointer(&self, index: usize) -> Option<u64> {
-        let at = self.start + index * 8;
-        (at + 8 <= self.block.len()).then(|| u64_at(&self.block, at))
-    }
-
-    fn leads_to(&self, at: u64) -> bool {
-        let pointers = (self.block.len() - self.start) as u64 / 8;
-        at - self.first < self.span.saturating_mul(pointers)
-    }
 }
 
 impl Extents<'_> {
@@ -138,14 +107,18 @@ impl Extents<'_> {
             return Ok(hole(u64::MAX));
         }
         // The position only moves forward, so a block that does not cover it will not be needed again.
-        while self.path.last().is_some_and(|step| !step.leads_to(at)) {
+        while self
+            .path
+            .last()
+            .is_some_and(|step| step.within(&self.rest).is_empty())
+        {
             self.path.pop();
         }
         if self.path.is_empty() {
-            self.descend(self.inode.inum.address, 0)?;
+            self.descend(Node::root(self.blocks, self.inode)?)?;
         }
         loop {
-            let step = self.path.last().expect("the path starts at the dinode");
+            let step = self.path.last_mut().expect("the path starts at the dinode");
             let index = ((at - step.first) / step.span) as usize;
             let pointer = step.pointer(index).ok_or_else(|| {
                 Corrupt::field(self.inode.inum.address, "di_height", height.into())
@@ -157,73 +130,38 @@ impl Extents<'_> {
                 let zeros = zeros.take(wanted as usize).count() as u64;
                 return Ok(hole(zeros.saturating_mul(step.span) - (at - first)));
             }
-            if !self.blocks.contains(pointer) {
-                return Err(Corrupt::pointer(step.number, pointer).into());
+            if step.level == 0 {
+                return run(self.blocks, step, index, &self.rest);
             }
-            if self.path.len() == height as usize {
-                return Ok(self.run(step, index, pointer));
-            }
-            self.read_ahead(index);
-            self.descend(pointer, first)?;
+            let child = step.child(self.blocks, index, end)?;
+            self.descend(child)?;
         }
     }
 
-    /// Announces the last step's children from `index` on. Their number grows with the walk, which may end early.
-    fn read_ahead(&mut self, index: usize) {
-        let step = self.path.last_mut().expect("the path starts at the dinode");
-        let wanted = (self.rest.end - step.first).div_ceil(step.span) - index as u64;
-        let count = wanted.min(2 * self.read).min(AHEAD_BLOCKS_MAX) as usize;
-        if index >= step.announced && count > 1 {
-            step.announced = index + count;
-            let pointers = (index..step.announced).map_while(|index| step.pointer(index));
-            let numbers = Vec::from_iter(pointers.filter(|&pointer| pointer != 0));
-            self.blocks
-                .read_ahead(&numbers, GlockName::inode(self.inode.inum.address));
-        }
-    }
-
-    /// Reads block `number`, which covers the data blocks from `first` on, and appends it to the path.
-    fn descend(&mut self, number: u64, first: u64) -> Result<(), Error> {
+    fn descend(&mut self, node: Node) -> Result<(), Error> {
         // A valid tree contains no block twice. So if there were more reads than the highest address read, some block
         // was read again.
         self.read += 1;
-        self.highest = self.highest.max(number);
+        self.highest = self.highest.max(node.number);
         if self.read > self.highest {
-            return Err(Corrupt::new(number, Flaw::Loop).into());
+            return Err(Corrupt::new(node.number, Flaw::Loop).into());
         }
-        let (kind, start) = match self.path.is_empty() {
-            true => (BlockKind::Dinode, Dinode::BYTES),
-            false => (BlockKind::Indirect, BlockHeader::BYTES),
-        };
-        let glock = GlockName::inode(self.inode.inum.address);
-        let levels = u32::from(self.inode.height) - self.path.len() as u32 - 1;
-        let per_block = self.blocks.geometry().indirect_pointers() as u64;
-        self.path.push(Step {
-            number,
-            block: self.blocks.read_kind(number, glock, kind)?,
-            start,
-            first,
-            span: per_block.saturating_pow(levels),
-            announced: 0,
-        });
+        self.path.push(node);
         Ok(())
     }
+}
 
-    /// Returns the extent of contiguous blocks that starts with `pointer`, at `index` in `step`. An invalid pointer
-    /// ends the extent, and is reported when the next piece starts with it.
-    fn run(&self, step: &Step, index: usize, pointer: u64) -> Extent {
-        let at = self.rest.start;
-        let count = self.rest.end - at;
-        let follows = |nth: u64| {
-            let next = pointer + nth;
-            step.pointer(index + nth as usize) == Some(next) && self.blocks.contains(next)
-        };
-        let length = (1..count).find(|&nth| !follows(nth)).unwrap_or(count);
-        Extent {
-            blocks: at..at + length,
-            address: Some(pointer),
-        }
-    }
+/// Returns the extent at the start of `rest`, whose first pointer has this index in `node`. An invalid pointer ends the
+/// extent, and is reported when the next piece starts with it.
+fn run(blocks: &dyn Blocks, node: &Node, index: usize, rest: &Range<u64>) -> Result<Extent, Error> {
+    let first = node.checked(blocks, node.pointer(index).unwrap_or(0))?;
+    let follows = |&nth: &u64| node.pointer(index + nth as usize) == Some(first + nth);
+    let length = (0..rest.end - rest.start).take_while(follows).count() as u64;
+    let length = 1 + blocks.count_contained(first + 1..first + length);
+    Ok(Extent {
+        blocks: rest.start..rest.start + length,
+        address: Some(first),
+    })
 }
 
 impl Iterator for Extents<'_> {

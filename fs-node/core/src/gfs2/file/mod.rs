@@ -12,6 +12,7 @@ mod allocate;
 mod cut;
 mod map;
 mod read;
+mod tree;
 mod truncate;
 mod unstuff;
 mod write;

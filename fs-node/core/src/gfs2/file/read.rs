@@ -10,6 +10,9 @@ use super::extents;
 use crate::gfs2::disk::{BlockHeader, BlockKind, Dinode};
 use crate::gfs2::{Blocks, Error};
 
+/// How many data blocks are read at once.
+const AHEAD_BLOCKS_MAX: u64 = 512;
+
 /// Reads from byte `offset` into `to`, and returns the count read, which is short at the end of the file. Holes read as
 /// zeros. A directory's data is its hash table.
 pub fn read(
@@ -45,6 +48,11 @@ pub fn read(
             match extent.address {
                 None => place.fill(0),
                 Some(first) => {
+                    if nth % AHEAD_BLOCKS_MAX == 0 && extent.length() > 1 {
+                        let ahead =
+                            first + nth..first + extent.length().min(nth + AHEAD_BLOCKS_MAX);
+                        blocks.read_ahead(&Vec::from_iter(ahead), glock);
+                    }
                     let block = if is_table {
                         blocks.read_kind(first + nth, glock, BlockKind::Journaled)?
                     } else {

@@ -103,9 +103,29 @@ impl<'t, 'a> Search<'t, 'a> {
         self.tx.is_pending(number)
     }
 
+    /// Returns the first window of another file that ends after `offset`, or else an empty one at the group's end.
+    fn next_window(&self, offset: u32) -> Range<u32> {
+        let IndexEntry {
+            data_start,
+            data_blocks,
+            ..
+        } = self.group;
+        let window = self
+            .tx
+            .windows
+            .and_then(|it| it.next_foreign(data_start + u64::from(offset), self.tx.growing));
+        let offset_of =
+            |block: u64| block.saturating_sub(data_start).min(data_blocks.into()) as u32;
+        window.map_or(data_blocks..data_blocks, |it| {
+            offset_of(it.start)..offset_of(it.end)
+        })
+    }
+
     /// Returns the run of up to `count` allocatable blocks that starts at `first`. It may be empty.
     fn run_from(&mut self, first: u32, count: u32) -> Result<Range<u32>, Error> {
-        let last = first.saturating_add(count).min(self.group.data_blocks);
+        let last = first
+            .saturating_add(count)
+            .min(self.next_window(first).start);
         let mut end = first;
         while end < last {
             self.load_part(end)?;
@@ -141,6 +161,11 @@ impl<'t, 'a> Search<'t, 'a> {
                 offset = here.end;
                 continue;
             };
+            let window = self.next_window(first);
+            if window.contains(&first) {
+                offset = window.end;
+                continue;
+            }
             let run = self.run_from(first, count)?;
             offset = run.end.max(first + 1);
             if run.len() > best.len() {
