@@ -72,6 +72,16 @@ impl Budget {
         self.share_of(1 << 15)
     }
 
+    /// Returns how many extents of files a node caches. Each takes about 70 bytes.
+    pub(super) fn extents(self) -> usize {
+        self.share_of(1 << 20)
+    }
+
+    /// Returns how many bytes a mount's requests of one kind may have under way: a sixteenth of the budget.
+    pub(super) const fn request_bytes(self) -> usize {
+        (self.bytes / 16) as usize
+    }
+
     /// Returns how many buffers of 1 MiB a node keeps for file data.
     pub(super) fn buffers(self) -> usize {
         ((self.bytes / 8) >> 20).min(48) as usize

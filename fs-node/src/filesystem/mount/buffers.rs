@@ -95,7 +95,7 @@ impl Daemon {
                 sleep(POLL_INTERVAL);
             }
         }
-        work();
+        self.allowances.writes.lifted(work);
         let mut state = inode.state();
         let dirty = &mut state.busy().dirty;
         dirty.dropping -= 1;

@@ -21,6 +21,7 @@ use fs_core::gfs2::disk::{Dinode, DinodeFlags, Inum};
 use fs_core::kernel_cache::{Tick, Timing};
 use tokio::runtime::{Builder, Handle, Runtime};
 
+use super::allowance::Allowances;
 use super::buffers::Buffers;
 use super::caller::Caller;
 use super::counters::Counters;
@@ -108,6 +109,7 @@ pub(super) struct Daemon {
     pub(super) kernel: OnceLock<Arc<Kernel>>,
     pub(super) abilities: OnceLock<Abilities>,
     pub(super) buffers: Buffers,
+    pub(super) allowances: Allowances,
     pub(super) submitted: submitted::Queue,
     pub(super) own_calls: Arc<OwnCalls>,
     pub(super) counters: Arc<Counters>,
@@ -171,6 +173,7 @@ impl Daemon {
             kernel: OnceLock::new(),
             abilities: OnceLock::new(),
             buffers: Buffers::default(),
+            allowances: Allowances::default(),
             submitted: submitted::Queue::default(),
             own_calls: Arc::default(),
             counters: Arc::default(),

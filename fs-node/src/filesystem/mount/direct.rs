@@ -15,6 +15,7 @@ use std::sync::mpsc::channel;
 use dlm_locks::GlockName;
 use fs_core::internal::mounted_file::{Input, Request, Use};
 
+use super::allowance::Share;
 use super::daemon::Call;
 use super::files::bypasses_cache;
 use super::inodes::{EIO, Errno, Reply};
@@ -55,26 +56,42 @@ impl Drop for WriteJob {
 
 impl DirectRead {
     pub(super) fn begin(call: Call, bytes: Range<u64>, handle: (u64, i32), reply: Reply<Buffer>) {
-        let (daemon, inode) = (Arc::clone(&call.daemon), Arc::clone(&call.inode));
-        let (caller, before_pin) = (call.caller, call.request_before_pin());
-        let read = Self {
+        let (daemon, number, len) = (
+            Arc::clone(&call.daemon),
+            call.inode.number,
+            (bytes.end - bytes.start) as usize,
+        );
+        let before_pin = call.request_before_pin();
+        let read = move |share: Share| Self {
             call,
             bytes,
             handle,
             before_pin,
-            reply,
+            reply: share.until(reply),
         };
+        match daemon.allowances.direct_reads.try_take(number, len) {
+            Some(share) => read(share).start(),
+            None => daemon
+                .allowances
+                .direct_reads
+                .queue(number, len, |share| read(share).serve_on_thread()),
+        }
+    }
+
+    fn start(self) {
+        let (daemon, inode) = (Arc::clone(&self.call.daemon), Arc::clone(&self.call.inode));
+        let caller = self.call.caller;
         // Outdated attributes must be read from the volume, which can block.
         if !daemon.options.async_direct_io || !inode.state().file.is_current() {
-            return read.serve_on_thread();
+            return self.serve_on_thread();
         }
-        if !read.must_drop_pages() {
-            return read.submit_with_size();
+        if !self.must_drop_pages() {
+            return self.submit_with_size();
         }
-        let request = Request::Drop(read.bytes.clone());
+        let request = Request::Drop(self.bytes.clone());
         let job = Job::Wait(Box::new(move |dropped| match dropped {
-            Ok(()) => read.submit_with_size(),
-            Err(errno) => (read.reply)(Err(errno)),
+            Ok(()) => self.submit_with_size(),
+            Err(errno) => (self.reply)(Err(errno)),
         }));
         daemon.submit(caller, inode.number, request, job);
     }

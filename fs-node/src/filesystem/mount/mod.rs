@@ -13,6 +13,7 @@
 //! file's machine, and `pages.rs` and `sizes.rs` carry out its outputs. `directories.rs` and `moved.rs` run the
 //! machines for names. `saving.rs`, `pause.rs` and `rejoin.rs` deal with a lease that is not renewed.
 
+mod allowance;
 mod append_flag;
 mod attributes;
 mod buffers;

@@ -117,6 +117,7 @@ impl Daemon {
             }
         };
         let len = (bytes.end - bytes.start) as usize;
+        let _share = self.allowances.cached_reads.take(inode.number, len);
         let mut has_caught_up = false;
         let read = self
             .filesystem

@@ -407,16 +407,7 @@ impl fuser::Filesystem for Requests {
         let is_async = uncached.is_some()
             && flags & libc::O_APPEND == 0
             && self.daemon().options.async_direct_io;
-        let (name, kind) = if how.contains(WriteFlags::FUSE_WRITE_CACHE) {
-            ("write_back", WriteKind::WriteBack)
-        } else if must_sync(handle.0, flags) || is_async && asks_for_sync(flags) {
-            // After any other synchronous write, the kernel sends an FSYNC.
-            ("write", WriteKind::Durable)
-        } else if flags & libc::O_DIRECT != 0 {
-            ("direct_write", WriteKind::Direct)
-        } else {
-            ("write", WriteKind::Buffered)
-        };
+        let (name, kind) = kind_of_write(how, handle, flags, is_async);
         let req = self.modify(request, name, node);
         // A write-back runs in the background, so it is not attributed to the thread that the request names.
         let (caller, req) = match (kind, req.check(handle)) {
@@ -429,10 +420,11 @@ impl fuser::Filesystem for Requests {
             (_, Err(errno)) => return reply.answer(Err(errno), 0),
         };
         let drops_privileges = how.contains(WriteFlags::FUSE_WRITE_KILL_SUIDGID);
+        let share = req.daemon.allowances.writes.throttle(node.0, data.len());
         if is_async && kind != WriteKind::WriteBack {
             let data = Buffer::copy_of(data);
             let reply = req.daemon.noting_failure(node.0, req.accept_async(reply));
-            return req.queue_accepted(reply, move |call, reply| {
+            return req.queue_accepted(share.until(reply), move |call, reply| {
                 let write = DirectWrite {
                     call,
                     offset,
@@ -463,7 +455,12 @@ impl fuser::Filesystem for Requests {
             _ => req.accept(reply),
         };
         let request = write.request(&req.daemon);
-        (req.daemon).submit(caller, node.0, request, Job::Write(write, reply));
+        (req.daemon).submit(
+            caller,
+            node.0,
+            request,
+            Job::Write(write, share.until(reply)),
+        );
     }
 
     fn flush(
@@ -748,6 +745,25 @@ impl fuser::Filesystem for Requests {
         req.serve(reply, move |call| {
             call.seek(offset, whence == libc::SEEK_HOLE)
         });
+    }
+}
+
+/// Returns a write's name in the counters, and its kind.
+const fn kind_of_write(
+    how: WriteFlags,
+    handle: FileHandle,
+    flags: i32,
+    is_async: bool,
+) -> (&'static str, WriteKind) {
+    if how.contains(WriteFlags::FUSE_WRITE_CACHE) {
+        ("write_back", WriteKind::WriteBack)
+    } else if must_sync(handle.0, flags) || is_async && asks_for_sync(flags) {
+        // After any other synchronous write, the kernel sends an FSYNC.
+        ("write", WriteKind::Durable)
+    } else if flags & libc::O_DIRECT != 0 {
+        ("direct_write", WriteKind::Direct)
+    } else {
+        ("write", WriteKind::Buffered)
     }
 }
 
