@@ -292,7 +292,9 @@ impl Call {
         let [from, bytes, least] = [start, length, length_min].map(u64::from_ne_bytes);
         self.daemon.free_forgotten();
         let range = from..from.saturating_add(bytes);
-        let trimmed = self.filesystem().trim(self.owner, range, least)?;
+        let trimmed = self
+            .filesystem()
+            .trim(self.owner, range, least, || self.caller.is_killed())?;
         Ok([start, trimmed.to_ne_bytes(), length_min].concat())
     }
 }

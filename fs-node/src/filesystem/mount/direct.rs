@@ -174,13 +174,11 @@ impl DirectRead {
             self.bytes.start,
             (self.bytes.end - self.bytes.start) as usize,
         );
-        let (filesystem, file, mut data) = (&daemon.filesystem, self.call.pin()?, None);
-        let store = |bytes: &[u8]| data = Some(Buffer::copy_of(bytes));
-        match daemon.options.async_direct_io {
-            true => filesystem.read_direct(*owner, &file, offset, len, store)?,
-            false => filesystem.read_bytes(*owner, &file, offset, len, store)?,
-        }
-        data.ok_or(EIO)
+        let (filesystem, file) = (&daemon.filesystem, self.call.pin()?);
+        Ok(match daemon.options.async_direct_io {
+            true => filesystem.read_direct(*owner, &file, offset, len)?,
+            false => filesystem.read_bytes(*owner, &file, offset, len, Buffer::copy_of)?,
+        })
     }
 }
 

@@ -275,8 +275,11 @@ impl Call {
     pub(super) fn seek(&self, offset: i64, hole: bool) -> Result<i64, Errno> {
         let beyond = Errno(libc::ENXIO);
         let offset = u64::try_from(offset).map_err(|_| beyond)?;
-        let seek =
-            || self.read(|filesystem, owner, number| filesystem.seek(owner, number, offset, hole));
+        let seek = || {
+            self.read(|filesystem, owner, number| {
+                filesystem.seek(owner, number, offset, hole, || self.caller.is_killed())
+            })
+        };
         let (mut found, size) = (seek()?, self.read_dinode()?.1.size);
         let without_holes = (offset < size).then_some(if hole { size } else { offset });
         // Pages that were changed through `mmap` have no blocks until their write-back, so `cp` would skip them as

@@ -24,8 +24,7 @@ use super::direct::{DirectRead, DirectWrite, WriteJob};
 use super::fuse::readers::{has_job, replaceable_reader, this_thread};
 use crate::filesystem::locked;
 use crate::filesystem::store::Aio;
-use crate::filesystem::vfs::DirectIo;
-use crate::filesystem::volume::Buffer;
+use crate::filesystem::volume::{Buffer, Transfer};
 
 /// How long the reader may take for a submission, and how often the reaper checks that.
 const SUBMISSION_MAX: Duration = Duration::from_millis(5);
@@ -50,7 +49,7 @@ pub(super) enum Submitted {
 
 impl Submitted {
     /// Answers the request, or gives it a thread if its transfer has failed, was short, or has outlasted the lease.
-    fn end(self, io: DirectIo, result: &io::Result<usize>) {
+    fn end(self, io: Transfer, result: &io::Result<usize>) {
         match (io.end(result), self) {
             (true, Self::Read(read, data)) => read.answer(data),
             (true, Self::Overwrite(write, job) | Self::Queued(write, job)) => write.answer(job),
@@ -61,8 +60,8 @@ impl Submitted {
     }
 }
 
-type Transfers = Aio<(DirectIo, Submitted)>;
-type Ended = ((DirectIo, Submitted), io::Result<usize>);
+type Transfers = Aio<(Transfer, Submitted)>;
+type Ended = ((Transfer, Submitted), io::Result<usize>);
 
 #[derive(Default)]
 pub(super) struct Queue {
@@ -80,7 +79,7 @@ struct Threads {
     /// The transfers that are prepared, and the thread and time of the last. No other thread may submit them. A timer
     /// stops a write that would begin after the node has lost its locks (`store/lease_timer.rs`), but if the daemon is
     /// a container's PID 1, that timer reaches only the thread that has prepared the write.
-    batch: Vec<(DirectIo, Submitted)>,
+    batch: Vec<(Transfer, Submitted)>,
     batch_of: Option<(OwnThread, Instant)>,
     /// When the reaper last began to wait, or `None` if there is none.
     reaped_at: Option<Instant>,
@@ -96,7 +95,7 @@ pub(super) struct Submitter<'a> {
 
 impl Submitter<'_> {
     /// Adds a transfer to the batch, which [`Daemon::submit_batch`] looks at when the request's handler ends.
-    pub(super) fn submit(self, io: DirectIo, request: Submitted) {
+    pub(super) fn submit(self, io: Transfer, request: Submitted) {
         let queue = &self.daemon.submitted;
         let mut threads = locked(&queue.threads);
         if threads.batch_of.is_some_and(|it| it.0 != self.thread) {
@@ -110,7 +109,7 @@ impl Submitter<'_> {
 impl Queue {
     /// Lets the reaper end transfers that were never sent, so that their requests get threads, as after any transfer that
     /// has moved too few bytes.
-    fn give_up(&self, unsent: Vec<(DirectIo, Submitted)>) {
+    fn give_up(&self, unsent: Vec<(Transfer, Submitted)>) {
         locked(&self.ended).extend(unsent.into_iter().map(|it| (it, Ok(0))));
     }
 }

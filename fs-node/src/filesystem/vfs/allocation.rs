@@ -8,6 +8,7 @@ use dlm_locks::{GlockName, Owner, State};
 use fs_core::gfs2::disk::Dinode;
 use fs_core::gfs2::{Error, Progress, Transaction, file};
 
+use super::change::Room;
 use super::flags::check_writable;
 use super::pages::extend;
 use super::{Filesystem, STEP_TIME};
@@ -28,10 +29,10 @@ pub(crate) struct Allocation {
     stage: Stage,
 }
 
-#[derive(Clone, Copy)]
 enum Stage {
     /// Has found this many missing blocks.
     Counting(u64),
+    Fitting(Room),
     /// Has left the file with this size.
     Allocating(u64),
 }
@@ -74,15 +75,19 @@ impl Filesystem {
             return Err(Error::TooLarge.into());
         }
         self.volume.writable()?;
-        match work.stage {
-            Stage::Counting(missing) => {
-                if self.count_missing(owner, &dinode, work, missing)? == Progress::More {
+        if let Stage::Counting(missing) = work.stage {
+            self.count_missing(&dinode, work, missing)?;
+        }
+        match &mut work.stage {
+            Stage::Counting(_) => return Ok(Progress::More),
+            Stage::Fitting(room) => {
+                if self.check_room(owner, room)? == Progress::More {
                     return Ok(Progress::More);
                 }
                 work.at = work.range.start;
             }
             // A truncation has undone the earlier steps.
-            Stage::Allocating(size) if dinode.size < size => work.at = work.range.start,
+            Stage::Allocating(size) if dinode.size < *size => work.at = work.range.start,
             Stage::Allocating(_) => {}
         }
         self.drop_capabilities(owner, &dinode)?;
@@ -100,14 +105,13 @@ impl Filesystem {
         Ok(progress)
     }
 
-    /// Goes on counting the blocks that the range lacks. At its end, fails unless the volume has them.
+    /// Goes on counting the blocks that the range lacks.
     fn count_missing(
         &self,
-        owner: Owner,
         dinode: &Dinode,
         work: &mut Allocation,
         mut missing: u64,
-    ) -> Result<Progress, IoError> {
+    ) -> Result<(), IoError> {
         let (shift, since) = (self.block_shift(), Instant::now());
         let blocks = work.at >> shift..work.range.end.div_ceil(1 << shift);
         if dinode.is_stuffed() {
@@ -118,12 +122,12 @@ impl Filesystem {
             missing += extent.address.map_or_else(|| extent.length(), |_| 0);
             (work.at, work.stage) = (extent.blocks.end << shift, Stage::Counting(missing));
             if work.must_pause(since) {
-                return Ok(Progress::More);
+                return Ok(());
             }
         }
         let pointers = self.volume.superblock().geometry.indirect_pointers() as u64;
-        self.check_room(owner, dinode.goal_data, missing + missing / pointers)?;
-        Ok(Progress::Done)
+        work.stage = Stage::Fitting(self.room_for(missing + missing / pointers, dinode.goal_data));
+        Ok(())
     }
 
     /// Allocates as many blocks as one transaction takes and the device zeroes in a short time, which bounds how long

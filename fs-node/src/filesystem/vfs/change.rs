@@ -7,12 +7,13 @@
 
 mod groups;
 mod quotas;
+mod room;
 mod spares;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::hash::{BuildHasher, RandomState};
 use std::io;
-use std::sync::Mutex;
+use std::sync::{Arc, Mutex};
 
 use dlm_locks::glocks::{GlockError, Holder};
 use dlm_locks::{GlockName, HolderFlags, Owner, State};
@@ -20,7 +21,9 @@ use fs_core::gfs2::disk::DinodeFlags;
 use fs_core::gfs2::quota::{self, Pending, QuotaId};
 use fs_core::gfs2::space::Space;
 use fs_core::gfs2::{Changes, Error, Need, Progress, Transaction, file, inode};
+use fs_core::internal::{Remap, Windows};
 
+pub(super) use self::room::Room;
 use super::Filesystem;
 use super::orphans::SpaceWait;
 use super::quotas::HeldQuota;
@@ -48,17 +51,37 @@ pub(crate) struct Change<'a> {
     patient: bool,
     /// Whether a search for space has already failed, and the journal was flushed to make freed blocks usable.
     is_last_search: bool,
-    /// The progress counter of the background freeing of unlinked inodes, as the operation last saw it.
-    freed: u64,
-    /// The state of the request that other nodes finish freeing their unlinked inodes.
-    space_wait: SpaceWait,
-    /// How many groups the node knew when the operation began, or last caught up.
-    groups_known: usize,
+    /// How many attempts have found no usable block in their groups.
+    shortages: u32,
+    /// The blocks that are set aside for growing files, for as long as the operation can do without them.
+    windows: Option<Arc<Windows>>,
+    outlook: Outlook,
     /// The quotas of the users and groups that gain or lose blocks.
     quotas: BTreeMap<QuotaId, HeldQuota>,
     /// Set if the operation *publishes* quota changes, which means that it adds them to the shared quota file: the
     /// node's pending changes, and the deltas that cancel them.
     publishing: Option<(&'a Mutex<Pending>, BTreeMap<QuotaId, i64>)>,
+}
+
+/// What an operation has seen of the sources of more space.
+#[derive(Clone, Copy)]
+struct Outlook {
+    /// The progress counter of the background freeing of unlinked inodes.
+    freed: u64,
+    /// The state of the request that other nodes finish freeing their unlinked inodes.
+    space_wait: SpaceWait,
+    /// How many groups the node knew when the operation began, or last caught up.
+    groups_known: usize,
+}
+
+impl Outlook {
+    fn of(filesystem: &Filesystem) -> Self {
+        Self {
+            freed: 0,
+            space_wait: SpaceWait::NotYet,
+            groups_known: filesystem.volume.index().groups().len(),
+        }
+    }
 }
 
 /// The result of running an operation, not yet committed.
@@ -67,6 +90,7 @@ struct Attempt<T> {
     changes: Changes,
     /// The inodes that it created.
     new: Vec<u64>,
+    remaps: Vec<Remap>,
     /// The change of each quota in blocks, if quotas are enabled.
     used: BTreeMap<QuotaId, i64>,
 }
@@ -123,11 +147,6 @@ impl Filesystem {
         Change::new(self, owner, goal).run(data_of, operation, then)
     }
 
-    /// Fails with `NoSpace` unless the volume has this many free blocks. It reserves none of them.
-    pub(super) fn check_room(&self, owner: Owner, goal: u64, blocks: u64) -> Result<(), IoError> {
-        Change::new(self, owner, goal).check_room(blocks)
-    }
-
     /// Runs the next transaction of an unfinished truncation, if there is one. The caller holds the inode in EX.
     pub(super) fn free_past_end(&self, owner: Owner, number: u64) -> Result<Progress, IoError> {
         self.change(owner, number, |transaction| {
@@ -171,9 +190,9 @@ impl<'a> Change<'a> {
             spare: None,
             patient: false,
             is_last_search: false,
-            freed: 0,
-            space_wait: SpaceWait::NotYet,
-            groups_known: filesystem.volume.index().groups().len(),
+            shortages: 0,
+            windows: Some(filesystem.groups.windows()).filter(|it| !it.is_empty()),
+            outlook: Outlook::of(filesystem),
             quotas: BTreeMap::new(),
             publishing: None,
         }
@@ -231,6 +250,7 @@ impl<'a> Change<'a> {
                 value,
                 changes,
                 used,
+                remaps,
                 ..
             } = done;
             write(&value).map_err(|error| filesystem.withdraw(&error))?;
@@ -238,7 +258,13 @@ impl<'a> Change<'a> {
                 then(&value);
                 return Ok(value);
             }
-            self.commit(changes, &used, data_of, || then(&value))?;
+            self.commit(changes, &used, data_of, || {
+                for remap in &remaps {
+                    filesystem.volume.forget_extents(remap.inode, &remap.blocks);
+                    filesystem.groups.move_windows(remap);
+                }
+                then(&value);
+            })?;
             self.update_group_values()?;
             self.publish_urgent_quotas()?;
             return Ok(value);
@@ -269,6 +295,9 @@ impl<'a> Change<'a> {
         if let Some(spare) = self.spare {
             transaction.prefer_inode_block(spare);
         }
+        if let Some(windows) = &self.windows {
+            transaction.respect(windows);
+        }
         let value = operation(&mut transaction)?;
         let used = match self.filesystem.quotas {
             Some(_) => quota::used(&transaction)?,
@@ -277,6 +306,7 @@ impl<'a> Change<'a> {
         Ok(Attempt {
             value,
             new: transaction.new_inodes().collect(),
+            remaps: transaction.take_remaps(),
             changes: transaction.finish(),
             used,
         })
@@ -321,11 +351,7 @@ impl<'a> Change<'a> {
             Need::Truncation(number) => self.finish_truncation(number),
             Need::Group(group) => self.take(group),
             Need::Space { .. } if self.filesystem.end_spares() => Ok(()),
-            Need::Space { .. } => {
-                self.full.extend(self.source.take());
-                self.full.extend(self.held.keys());
-                self.find_space()
-            }
+            Need::Space { .. } => self.find_more_space(),
         }
     }
 
@@ -339,8 +365,11 @@ impl<'a> Change<'a> {
         self.quotas.clear();
         let filesystem = self.filesystem;
         Ok(self.publishing.is_none()
-            && (filesystem.orphans.awaited.wait(&mut self.freed)
-                || self.space_wait.wait(&filesystem.glocks, self.owner)?))
+            && (filesystem.orphans.awaited.wait(&mut self.outlook.freed)
+                || self
+                    .outlook
+                    .space_wait
+                    .wait(&filesystem.glocks, self.owner)?))
     }
 
     fn finish_truncation(&mut self, number: u64) -> Result<(), IoError> {

@@ -2,13 +2,14 @@
 //! `number` is always an inode number, and `owner` is the task that takes the glocks (cluster locks).
 
 use std::ops::Range;
+use std::time::Instant;
 
 use dlm_locks::{GlockName, HolderFlags, Owner, State};
 use fs_core::gfs2::disk::{Dinode, DinodeFlags, FileType, LogFlags, Time};
 use fs_core::gfs2::{Error, Progress, Transaction, file, inode};
 
 use super::flags::check_changeable;
-use super::{Filesystem, acl, for_one_step};
+use super::{Filesystem, STEP_TIME, acl, for_one_step};
 use crate::filesystem::cache::ALL;
 use crate::filesystem::error::IoError;
 
@@ -147,21 +148,49 @@ impl Filesystem {
             .map(drop)
     }
 
-    /// Finds the first byte of data, or of a hole, at or after `offset`. The end of the file counts as a hole.
+    /// Finds the first byte of data, or of a hole, at or after `offset`. The end of the file counts as a hole. It gives the
+    /// glock up between its steps, and asks there whether its program `is_killed`.
     pub(crate) fn seek(
         &self,
         owner: Owner,
         number: u64,
         offset: u64,
         hole: bool,
+        is_killed: impl Fn() -> bool,
     ) -> Result<Option<u64>, IoError> {
-        let _holder = self.hold(owner, number, State::Sh)?;
-        let seek = if hole {
-            file::seek_hole
-        } else {
-            file::seek_data
-        };
-        seek(&*self.volume, &self.regular(number)?, offset).map_err(|error| self.log_damage(error))
+        let (shift, mut at) = (self.block_shift(), offset);
+        loop {
+            // Direct I/O need not stop for this.
+            let _holder = self.hold_with(owner, number, State::Sh, HolderFlags::ANY)?;
+            let (dinode, since) = (self.regular(number)?, Instant::now());
+            if dinode.is_stuffed() {
+                return Ok((offset < dinode.size).then_some(if hole {
+                    dinode.size
+                } else {
+                    offset
+                }));
+            }
+            let end = dinode.size.div_ceil(1 << shift);
+            loop {
+                if at >= dinode.size {
+                    return Ok((hole && offset < dinode.size).then_some(dinode.size));
+                }
+                let extent = self
+                    .volume
+                    .extent(&dinode, at >> shift, end - (at >> shift));
+                let extent = extent.map_err(|error| self.log_damage(error))?;
+                if extent.address.is_none() == hole {
+                    return Ok(Some(at));
+                }
+                at = extent.blocks.end.min(end) << shift;
+                if since.elapsed() > STEP_TIME {
+                    break;
+                }
+            }
+            if is_killed() {
+                return Err(IoError::Interrupted);
+            }
+        }
     }
 
     /// Takes the next step in turning a byte range into a hole. The file keeps its size.

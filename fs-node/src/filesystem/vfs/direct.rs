@@ -1,12 +1,11 @@
 //! Direct I/O of a FUSE mount at any depth. Reads and overwrites hold the file's glock (cluster lock) in DF, the state
 //! that any number of tasks and nodes can share. A write that needs new blocks holds EX, but only while it allocates.
+//! If the node has the glock cached in EX, none of them holds it during its transfer (`volume/behind.rs`).
 //!
 //! The functions that begin with `try` prepare a transfer for which no thread waits. They give up if the glock or the
 //! file's block map is not cached.
 
-use std::io;
 use std::ops::Range;
-use std::sync::Arc;
 
 use dlm_locks::glocks::Holder;
 use dlm_locks::{HolderFlags, Owner, State};
@@ -18,32 +17,32 @@ use super::attributes::has_capabilities;
 use super::through::pages;
 use crate::filesystem::cache::CachedInode;
 use crate::filesystem::error::IoError;
-use crate::filesystem::store::Submission;
 use crate::filesystem::volume::{Buffer, CachedOnly, Transfer, is_plain, now, segments};
 
-/// A transfer of a file's data, which keeps the glock from being demoted until it has ended.
-pub(crate) struct DirectIo {
-    transfer: Transfer,
-    /// `None` for data in the write-behind queue, for which a demotion waits by itself.
-    _holder: Option<Holder>,
-    /// The file whose modification time the write sets.
-    touches: Option<Arc<CachedInode>>,
-}
-
-impl DirectIo {
-    pub(crate) fn submission(&self) -> Submission {
-        self.transfer.submission()
-    }
-
-    /// Takes the kernel's result, and returns whether the transfer counts.
-    pub(crate) fn end(self, result: &io::Result<usize>) -> bool {
-        let counts = self.transfer.end(result);
-        self.touches.inspect(|file| file.touch(now()));
-        counts
-    }
-}
-
 impl Filesystem {
+    /// Reads `len` bytes, or fewer at the end of the file, concurrently with [`Self::overwrite`].
+    pub(crate) fn read_direct(
+        &self,
+        owner: Owner,
+        cached: &CachedInode,
+        offset: u64,
+        len: usize,
+    ) -> Result<Buffer, IoError> {
+        let holder = self.hold_with(owner, cached.number(), State::Df, HolderFlags::ANY)?;
+        let (dinode, range) = (self.regular(cached.number())?, offset..offset + len as u64);
+        if !is_plain(&dinode) || range.end > dinode.size || !self.is_aligned(&range) {
+            return self.read_held(cached, offset, len, Buffer::copy_of);
+        }
+        cached.write_back(pages(&range))?;
+        let found = self
+            .volume
+            .segments(&dinode, range)
+            .map_err(|error| self.log_damage(error))?;
+        let mut data = Buffer::new(len);
+        self.volume.read_direct(holder, &found, &mut data)?;
+        Ok(data)
+    }
+
     /// Writes to the device under DF. Returns false, and does nothing, if the write would have to change the inode.
     pub(crate) fn overwrite(
         &self,
@@ -64,15 +63,16 @@ impl Filesystem {
             return Ok(false);
         }
         cached.clear(pages(&range))?;
-        let _inside = self.volume.barriers().changes.enter();
-        match self.volume.write_data(&dinode, offset, &[data.raw()]) {
-            Ok(written) if written == data.len() => {}
-            Ok(_) => return Err(self.withdraw(&io::ErrorKind::WriteZero.into())),
-            Err(error) => return Err(self.withdraw(&error)),
-        }
+        let found = self
+            .volume
+            .segments(&dinode, range)
+            .map_err(|error| self.log_damage(error))?;
         if sets_time {
             cached.touch(now());
         }
+        self.volume
+            .write_direct(holder, &found, data)
+            .map_err(|error| self.withdraw(&error))?;
         Ok(true)
     }
 
@@ -82,33 +82,28 @@ impl Filesystem {
         cached: &CachedInode,
         offset: u64,
         buffer: &Buffer,
-    ) -> Option<DirectIo> {
+    ) -> Option<Transfer> {
         let (holder, dinode) = self.try_hold(Owner(0), cached, State::Df, HolderFlags::ANY)?;
         let at = self.place_of(&dinode, range_of(offset, buffer))?;
-        Some(DirectIo {
-            transfer: self.volume.try_read(at, buffer.raw())?,
-            _holder: Some(holder),
-            touches: None,
-        })
+        self.volume.try_read(holder, at, buffer.raw())
     }
 
     /// Prepares what [`Self::overwrite`] does.
     pub(crate) fn try_overwrite(
         &self,
-        cached: &Arc<CachedInode>,
+        cached: &CachedInode,
         offset: u64,
         data: &Buffer,
-    ) -> Option<DirectIo> {
+    ) -> Option<Transfer> {
         let (holder, dinode) = self.try_hold(Owner(0), cached, State::Df, HolderFlags::empty())?;
         let at = self.place_of(&dinode, range_of(offset, data))?;
         is_ordinary(&CachedOnly(&self.volume), &dinode)
             .ok()?
             .then_some(())?;
-        Some(DirectIo {
-            touches: sets_time(&holder, &dinode)?.then(|| Arc::clone(cached)),
-            transfer: self.volume.try_overwrite(at, data.raw())?,
-            _holder: Some(holder),
-        })
+        if sets_time(&holder, &dinode)? {
+            cached.touch(now());
+        }
+        self.volume.try_overwrite(holder, at, data.raw())
     }
 
     /// Allocates the missing blocks of a write, and puts its data into the write-behind queue. Returns `None` if it has
@@ -121,7 +116,7 @@ impl Filesystem {
         cached: &CachedInode,
         offset: u64,
         data: &Buffer,
-    ) -> Option<Option<DirectIo>> {
+    ) -> Option<Option<Transfer>> {
         let range = range_of(offset, data);
         (range.start | range.end)
             .is_multiple_of(1 << self.block_shift())
@@ -138,11 +133,7 @@ impl Filesystem {
             let dinode = inode(&CachedOnly(&self.volume), cached.number()).ok()?;
             (self.volume).try_write_queued(self.place_of(&dinode, range)?, data.len())
         };
-        Some(transfer().map(|transfer| DirectIo {
-            transfer,
-            _holder: None,
-            touches: None,
-        }))
+        Some(transfer())
     }
 
     /// Takes the glock of a regular file whose data lie in blocks of their own, and not in the node's page cache.
@@ -163,7 +154,7 @@ impl Filesystem {
     /// Returns where these bytes of a file lie on the device, if one transfer can reach them all.
     fn place_of(&self, dinode: &Dinode, range: Range<u64>) -> Option<u64> {
         (range.end <= dinode.size && self.is_aligned(&range)).then_some(())?;
-        match &segments(&CachedOnly(&self.volume), dinode, range).ok()?[..] {
+        match &self.volume.cached_segments(dinode, range).ok()?[..] {
             [only] => only.at,
             _ => None,
         }

@@ -4,8 +4,11 @@
 //! group. A file's blocks still stay close together, because each file has a *goal*, a block near which it allocates.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Mutex, MutexGuard};
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::{Duration, Instant};
+
+use fs_core::internal::{Remap, Windows};
 
 use super::damage::Damage;
 use crate::filesystem::locked;
@@ -13,6 +16,9 @@ use crate::filesystem::volume::Volume;
 
 /// How long the node assumes, after a failed trylock, that another node still holds the group.
 const REFUSAL_LASTS: Duration = Duration::from_secs(1);
+
+/// How many neighbouring groups a search takes in their order, before it spreads over the volume.
+pub(super) const NEIGHBOURS: usize = 8;
 
 /// The node's hints about the resource groups.
 #[derive(Debug)]
@@ -24,6 +30,9 @@ pub(crate) struct Groups {
     spares: Mutex<Spares>,
     /// The group at which this node starts its searches.
     home: usize,
+    /// The group at which the last search has ended that could use neither its goal nor `home`.
+    current: AtomicUsize,
+    windows: Mutex<Arc<Windows>>,
     pub(super) damage: Damage,
 }
 
@@ -40,11 +49,14 @@ pub(super) struct Spares {
 impl Groups {
     /// Creates the hints for a volume with `groups` groups, for the node that owns journal `journal` of `journals`.
     pub(crate) fn new(groups: usize, journal: usize, journals: usize) -> Self {
+        let home = groups * journal / journals.max(1);
         Self {
             full: Mutex::default(),
             refused: Mutex::default(),
             spares: Mutex::default(),
-            home: groups * journal / journals.max(1),
+            home,
+            current: home.into(),
+            windows: Mutex::default(),
             damage: Damage::default(),
         }
     }
@@ -78,26 +90,68 @@ impl Groups {
         locked(&self.full)
     }
 
-    /// Returns all groups, best first: the goal's, then the others starting at `home`. Groups that were full come last,
-    /// in the same order.
-    pub(super) fn order(&self, volume: &Volume, goal: u64) -> impl Iterator<Item = usize> + '_ {
-        let index = volume.index();
-        let (count, near) = (index.groups().len(), index.group_of(goal));
-        let all = move || {
-            let others = (0..count).map(move |nth| (self.home + nth) % count);
-            near.into_iter()
-                .chain(others.filter(move |&group| Some(group) != near))
-        };
-        let is_full = |group: &usize| self.full().contains(group);
-        all()
-            .filter(move |group| !is_full(group))
-            .chain(all().filter(is_full))
+    pub(super) fn was_full(&self, group: usize) -> bool {
+        self.full().contains(&group)
     }
+
+    pub(super) fn go_on_at(&self, group: usize) {
+        self.current.store(group, Ordering::Relaxed);
+    }
+
+    pub(super) fn windows(&self) -> Arc<Windows> {
+        Arc::clone(&locked(&self.windows))
+    }
+
+    pub(super) fn move_windows(&self, remap: &Remap) {
+        let mut windows = locked(&self.windows);
+        if let Some(new) = windows.after(remap) {
+            *windows = new.into();
+        }
+    }
+
+    /// Returns all groups, best first: the goal's, `home`, and the others from `current` on.
+    pub(super) fn order(
+        &self,
+        volume: &Volume,
+        goal: u64,
+    ) -> impl Iterator<Item = usize> + Send + use<> {
+        let (index, current) = (volume.index(), self.current.load(Ordering::Relaxed));
+        let (count, near, home) = (index.groups().len(), index.group_of(goal), self.home);
+        let others = spread(count)
+            .map(move |nth| (current + nth) % count)
+            .filter(move |&group| group != home);
+        near.into_iter().chain(
+            [home]
+                .into_iter()
+                .chain(others)
+                .filter(move |&group| Some(group) != near && group < count),
+        )
+    }
+}
+
+/// Returns the numbers below `count`: the neighbours, and then the rest in ever finer steps. Free and unlocked groups lie
+/// in stretches, so the length of a search then depends on their share of the volume, and not on its size.
+fn spread(count: usize) -> impl Iterator<Item = usize> {
+    let span = count.saturating_sub(NEIGHBOURS).next_power_of_two().max(2);
+    let far =
+        (0..span).map(move |nth| NEIGHBOURS + (nth.reverse_bits() >> (usize::BITS - span.ilog2())));
+    (0..NEIGHBOURS).chain(far).filter(move |&nth| nth < count)
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_search_has_each_group_once_and_soon_meets_any_tenth_of_the_volume() {
+        for count in (0..40).chain([1000, 65_536]) {
+            let mut all = Vec::from_iter(spread(count));
+            let tenths = BTreeSet::from_iter(all.iter().take(40).map(|nth| nth * 10 / count));
+            assert_eq!(tenths.len(), count.min(10));
+            all.sort_unstable();
+            assert!(all.into_iter().eq(0..count));
+        }
+    }
 
     #[test]
     fn nodes_start_in_different_groups() {

@@ -3,7 +3,7 @@
 
 use std::ops::Range;
 
-use dlm_locks::{GlockName, HolderFlags, Owner, State};
+use dlm_locks::{GlockName, Owner, State};
 use fs_core::gfs2::disk::Dinode;
 use fs_core::gfs2::{Transaction, file, inode};
 use fs_core::limits::PAGE_BYTES;
@@ -15,44 +15,29 @@ use crate::filesystem::volume::{Buffer, is_plain, now, segments};
 
 impl Filesystem {
     /// Reads `len` bytes, or fewer at the end of the file, and calls `with` while the glock is still held.
-    pub(crate) fn read_bytes(
+    pub(crate) fn read_bytes<T>(
         &self,
         owner: Owner,
         cached: &CachedInode,
         offset: u64,
         len: usize,
-        with: impl FnOnce(&[u8]),
-    ) -> Result<(), IoError> {
+        with: impl FnOnce(&[u8]) -> T,
+    ) -> Result<T, IoError> {
         let _holder = self.hold(owner, cached.number(), State::Sh)?;
         self.read_held(cached, offset, len, with)
     }
 
-    /// Works like [`Self::read_bytes`] for a reader that caches nothing, and so can run concurrently with
-    /// [`Self::overwrite`].
-    pub(crate) fn read_direct(
-        &self,
-        owner: Owner,
-        cached: &CachedInode,
-        offset: u64,
-        len: usize,
-        with: impl FnOnce(&[u8]),
-    ) -> Result<(), IoError> {
-        let _holder = self.hold_with(owner, cached.number(), State::Df, HolderFlags::ANY)?;
-        self.read_held(cached, offset, len, with)
-    }
-
-    fn read_held(
+    pub(super) fn read_held<T>(
         &self,
         cached: &CachedInode,
         offset: u64,
         len: usize,
-        with: impl FnOnce(&[u8]),
-    ) -> Result<(), IoError> {
+        with: impl FnOnce(&[u8]) -> T,
+    ) -> Result<T, IoError> {
         let dinode = self.regular(cached.number())?;
         let len = dinode.size.saturating_sub(offset).min(len as u64);
         if len == 0 {
-            with(&[]);
-            return Ok(());
+            return Ok(with(&[]));
         }
         let range = offset..offset + len;
         cached.write_back(pages(&range))?;
@@ -60,8 +45,9 @@ impl Filesystem {
         let bytes = (whole.end - whole.start) as usize;
         let mut buffer = Buffer::new(bytes);
         self.read_blocks(&dinode, whole.start, &mut buffer)?;
-        with(&buffer[(offset - whole.start) as usize..][..len as usize]);
-        Ok(())
+        Ok(with(
+            &buffer[(offset - whole.start) as usize..][..len as usize],
+        ))
     }
 
     fn whole_blocks(&self, range: &Range<u64>) -> Range<u64> {

@@ -20,6 +20,7 @@ impl Filesystem {
         owner: Owner,
         bytes: Range<u64>,
         length_min: u64,
+        is_killed: impl Fn() -> bool,
     ) -> Result<u64, IoError> {
         self.volume.writable()?;
         self.catch_up(owner)?;
@@ -40,7 +41,10 @@ impl Filesystem {
             if clip(group.data_start..group.data_start + u64::from(group.data_blocks)).is_empty() {
                 continue;
             }
-            let _group = self.hold_group(owner, at)?;
+            if is_killed() {
+                return Err(IoError::Interrupted);
+            }
+            let _group = self.visit_group(owner, at)?;
             // Commit the frees first. Otherwise a crash would give discarded blocks back to their files.
             self.commit()?;
             let runs = self.free_runs(at).map_err(|error| self.log_damage(error))?;

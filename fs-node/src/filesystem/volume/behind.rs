@@ -1,12 +1,15 @@
-//! Write-behind: a short queue of file data in front of the device, for writes that bypass the node's page cache.
+//! Write-behind: a queue of file data in front of the device, for writes that bypass the node's page cache.
 //!
 //! To its users, the queue looks like a device with a volatile cache. A read or write waits for the queued bytes that
 //! it overlaps, and a flush for all earlier ones. So the journal's flush before each header also puts the data of new
 //! blocks before their commit, and the last write to a freed block before its reuse.
 //!
 //! A *run* is a range of consecutive bytes that belongs to one file. Background threads write long runs at once. Short
-//! runs stay queued, so that adjacent writes can be merged into them. A thread that waits for a run writes it itself,
-//! so an `fsync` wakes no other thread.
+//! runs stay queued, so that adjacent writes can be merged into them, until enough have gathered for a batch. A thread
+//! that waits for runs writes them itself, so an `fsync` wakes no other thread.
+//!
+//! Direct I/O goes past the queue, but leaves a *claim* in it. All that would wait for a run waits for a claim too, so
+//! the transfer needs no holder of its file's glock, which would keep allocations in that file waiting.
 
 use std::io;
 use std::ops::Range;
@@ -16,18 +19,24 @@ use std::time::Duration;
 
 use dlm_locks::GlockName;
 
-use super::buffer::{BUFFER_BYTES, Buffer};
+use super::buffer::{BUFFER_BYTES, Buffer, SMALL_BUFFER_BYTES};
 use crate::filesystem::budget::BUDGET;
 use crate::filesystem::store::{Direction, GuardedDevice, Part, RawBuf, Store, transfer_all};
 
 /// Returns the queue's capacity, which bounds its memory and the wait of a flush. Further writes block.
-fn runs_max() -> usize {
-    BUDGET.buffers() * 2 / 3
+fn memory_max() -> usize {
+    BUDGET.buffers() * 2 / 3 * BUFFER_BYTES
 }
 
+/// The maximum number of runs, all of which each write searches.
+const RUNS_MAX: usize = 256;
+/// Short runs are due once there are this many.
+const BATCH_RUNS_MIN: usize = 64;
+/// A batch takes no further run beyond this size, because a wait for one run lasts as long as its whole batch.
+const BATCH_BYTES_MAX: usize = 8 << 20;
 /// How many of the newest runs may stay queued because they are short: one for each file that grows at the same time.
 const STAYING_MAX: usize = 8;
-/// The maximum number of background threads, and so the depth of the device's queue.
+/// The maximum number of background threads, each of which writes one batch at a time.
 const WRITERS_MAX: usize = 4;
 /// A thread ends after this long without work.
 const IDLE_MAX: Duration = Duration::from_secs(1);
@@ -52,9 +61,12 @@ pub(super) struct WriteBehind {
 struct Queue {
     /// The oldest comes first, and no two overlap.
     runs: Vec<Run>,
+    claims: Vec<Run>,
     tickets: u64,
     writers: usize,
     idle: usize,
+    /// How many threads wait for `written`. Waking none would still cost each direct transfer a system call.
+    waiting: usize,
     /// Why no further run is written. The runs stay, so that no read or commit exposes their blocks' old contents.
     failure: Option<String>,
 }
@@ -69,7 +81,9 @@ struct Run {
     /// The glock (cluster lock) of the file.
     under: GlockName,
     bytes: Range<u64>,
-    /// `None` while it is being written.
+    /// The size of its buffer.
+    memory: usize,
+    /// `None` while it is being written, and for a claim.
     data: Option<Buffer>,
 }
 
@@ -80,6 +94,27 @@ impl Run {
 
     const fn overlaps(&self, bytes: &Range<u64>) -> bool {
         self.bytes.start < bytes.end && bytes.start < self.bytes.end
+    }
+
+    /// Copies bytes for the device's offset `at`, into a larger buffer if necessary.
+    fn store(&mut self, at: u64, data: &[u8]) {
+        let from = (at - self.bytes.start) as usize;
+        let mut buffer = match self.data.take() {
+            Some(buffer) if from + data.len() <= buffer.len() => buffer,
+            old => {
+                let is_small = from + data.len() <= SMALL_BUFFER_BYTES;
+                let mut buffer = Buffer::new(if is_small {
+                    SMALL_BUFFER_BYTES
+                } else {
+                    BUFFER_BYTES
+                });
+                old.inspect(|old| buffer[..from].copy_from_slice(&old[..from]));
+                buffer
+            }
+        };
+        buffer[from..][..data.len()].copy_from_slice(data);
+        self.bytes.end = self.bytes.end.max(at + data.len() as u64);
+        (self.memory, self.data) = (buffer.len(), Some(buffer));
     }
 
     fn can_take(&self, under: GlockName, bytes: &Range<u64>) -> bool {
@@ -97,13 +132,28 @@ impl Queue {
             .map_or(Ok(()), |why| Err(io::Error::other(why)))
     }
 
-    fn next_due(&self) -> Option<usize> {
-        let old = self.runs.len().saturating_sub(STAYING_MAX);
-        let is_due = |(nth, run): (usize, &Run)| {
-            run.data.is_some() && (nth < old || run.len() > BUFFER_BYTES / 4 * 3)
-        };
-        let due = self.runs.iter().enumerate().position(is_due);
-        due.filter(|_| self.failure.is_none())
+    /// Returns a test for the runs that a background thread is to write.
+    fn due(&self) -> impl Fn(&Run) -> bool + use<> {
+        let old = &self.runs[..self.runs.len().saturating_sub(STAYING_MAX)];
+        let waiting = old.iter().filter(|run| run.data.is_some());
+        let is_batch =
+            waiting.map(|run| run.memory).sum::<usize>() >= BATCH_RUNS_MIN * SMALL_BUFFER_BYTES;
+        let last = old.last().filter(|_| is_batch).map_or(0, |run| run.ticket);
+        move |run| run.data.is_some() && (run.ticket <= last || run.len() > BUFFER_BYTES / 4 * 3)
+    }
+
+    fn has_due(&self) -> bool {
+        self.failure.is_none() && self.runs.iter().any(self.due())
+    }
+
+    /// Returns whether a run or a claim is `wanted`.
+    fn has(&self, wanted: impl Fn(&Run) -> bool) -> bool {
+        self.runs.iter().chain(&self.claims).any(wanted)
+    }
+
+    fn has_room(&self) -> bool {
+        self.runs.len() < RUNS_MAX
+            && self.runs.iter().map(|run| run.memory).sum::<usize>() < memory_max()
     }
 
     fn begin_run(&mut self, under: GlockName, at: u64) -> usize {
@@ -112,7 +162,8 @@ impl Queue {
             ticket: self.tickets,
             under,
             bytes: at..at,
-            data: Some(Buffer::new(BUFFER_BYTES)),
+            memory: 0,
+            data: None,
         });
         self.runs.len() - 1
     }
@@ -154,25 +205,22 @@ impl WriteBehind {
                 .rposition(|run| run.can_take(under, &bytes));
             let ticket = host.map(|nth| queue.runs[nth].ticket);
             let is_in_the_way = |run: &Run| run.overlaps(&bytes) && Some(run.ticket) != ticket;
-            if queue.runs.iter().any(is_in_the_way) {
+            let fits = |&nth: &usize| {
+                bytes.end - queue.runs[nth].bytes.start <= queue.runs[nth].memory as u64
+            };
+            if queue.has(is_in_the_way) {
                 queue = self.advance(queue, is_in_the_way);
-            } else if let Some(nth) = host {
+            } else if let Some(nth) = host.filter(fits) {
                 break nth;
-            } else if queue.runs.len() < runs_max() {
-                break queue.begin_run(under, at);
+            } else if queue.has_room() {
+                break host.unwrap_or_else(|| queue.begin_run(under, at));
             } else {
                 queue = self.advance(queue, |_| true);
             }
         };
-        let run = &mut queue.runs[nth];
-        let buffer = run
-            .data
-            .as_mut()
-            .expect("no other thread is writing this run");
-        buffer[(at - run.bytes.start) as usize..][..data.len()].copy_from_slice(data);
-        run.bytes.end = run.bytes.end.max(bytes.end);
+        queue.runs[nth].store(at, data);
         self.note_write();
-        if queue.next_due().is_some() {
+        if queue.has_due() {
             self.call_writer(queue);
         }
         Ok(())
@@ -192,39 +240,63 @@ impl WriteBehind {
 
     fn work(&self) {
         let mut queue = self.lock();
-        while let Some(nth) = {
+        loop {
             queue.idle += 1;
             let woken = self
                 .due
-                .wait_timeout_while(queue, IDLE_MAX, |queue| queue.next_due().is_none());
+                .wait_timeout_while(queue, IDLE_MAX, |queue| !queue.has_due());
             queue = woken.unwrap_or_else(PoisonError::into_inner).0;
             queue.idle -= 1;
-            queue.next_due()
-        } {
-            queue = self.write_run(queue, nth);
+            if !queue.has_due() {
+                break;
+            }
+            let due = queue.due();
+            queue = self.advance(queue, due);
         }
         queue.writers -= 1;
     }
 
-    fn write_run<'a>(&'a self, mut queue: Locked<'a>, nth: usize) -> Locked<'a> {
-        let run = &mut queue.runs[nth];
-        let data = run
-            .data
-            .take()
-            .expect("no other thread is writing this run");
-        let (ticket, at, len) = (run.ticket, run.bytes.start, run.len());
-        drop(queue);
-        let addr = data.as_ptr() as usize;
-        let written = self.device.write(at, &[RawBuf { addr, len }]);
-        drop(data);
+    /// Claims the bytes of a direct transfer. Returns `None` if a run overlaps them.
+    pub(super) fn try_claim(self: &Arc<Self>, under: GlockName, parts: &[Part]) -> Option<Claim> {
         let mut queue = self.lock();
-        match written {
-            Ok(bytes) if bytes == len => queue.runs.retain(|run| run.ticket != ticket),
-            Ok(_) => queue.failure = Some("the device completed only part of a write".into()),
-            Err(error) => queue.failure = Some(error.to_string()),
+        let ranges = parts.iter().map(|&(at, buffer)| at..at + buffer.len as u64);
+        if ranges
+            .clone()
+            .any(|bytes| queue.runs.iter().any(|run| run.overlaps(&bytes)))
+        {
+            return None;
         }
-        self.written.notify_all();
-        queue
+        queue.tickets += 1;
+        let ticket = queue.tickets;
+        queue.claims.extend(ranges.map(|bytes| Run {
+            ticket,
+            under,
+            bytes,
+            memory: 0,
+            data: None,
+        }));
+        Some(Claim {
+            queue: Arc::clone(self),
+            ticket,
+        })
+    }
+
+    /// Works like [`Self::try_claim`], but writes such runs first.
+    pub(super) fn claim(self: &Arc<Self>, under: GlockName, parts: &[Part]) -> io::Result<Claim> {
+        loop {
+            if let Some(claim) = self.try_claim(under, parts) {
+                return Ok(claim);
+            }
+            self.drain_parts(parts)?;
+        }
+    }
+
+    fn drain_parts(&self, parts: &[Part]) -> io::Result<()> {
+        self.drain(|run| {
+            parts
+                .iter()
+                .any(|&(at, buffer)| run.overlaps(&(at..at + buffer.len as u64)))
+        })
     }
 
     /// Leaves the run that consists of these bytes to the caller, who writes it past all wrappers of the device.
@@ -245,19 +317,50 @@ impl WriteBehind {
         self.device.may_bypass(at, len, true).then_some(taken)
     }
 
-    /// Writes one of the `wanted` runs, or waits for a write to end if other threads are writing them all.
-    fn advance<'a>(&'a self, queue: Locked<'a>, wanted: impl Fn(&Run) -> bool) -> Locked<'a> {
-        match queue
-            .runs
-            .iter()
-            .position(|run| run.data.is_some() && wanted(run))
-        {
-            Some(nth) => self.write_run(queue, nth),
-            None => self
+    /// Writes a batch of the `wanted` runs, or waits for a transfer to end if other threads are writing them all.
+    fn advance<'a>(&'a self, mut queue: Locked<'a>, wanted: impl Fn(&Run) -> bool) -> Locked<'a> {
+        let (mut taken, mut parts, mut bytes) = (Vec::new(), Vec::new(), 0);
+        for run in queue.runs.iter_mut().filter(|run| wanted(run)) {
+            if bytes < BATCH_BYTES_MAX
+                && let Some(data) = run.data.take()
+            {
+                bytes += run.len();
+                parts.push((
+                    run.bytes.start,
+                    RawBuf {
+                        len: run.len(),
+                        ..data.raw()
+                    },
+                ));
+                taken.push((run.ticket, data));
+            }
+        }
+        if taken.is_empty() {
+            queue.waiting += 1;
+            queue = self
                 .written
                 .wait(queue)
-                .unwrap_or_else(PoisonError::into_inner),
+                .unwrap_or_else(PoisonError::into_inner);
+            queue.waiting -= 1;
+            return queue;
         }
+        drop(queue);
+        let written = transfer_all(
+            &*self.device,
+            self.guarded.as_ref(),
+            &parts,
+            Direction::Write,
+        );
+        let tickets = Vec::from_iter(taken.into_iter().map(|(ticket, _)| ticket));
+        let mut queue = self.lock();
+        match written {
+            Ok(()) => queue
+                .runs
+                .retain(|run| tickets.binary_search(&run.ticket).is_err()),
+            Err(error) => queue.failure = Some(error.to_string()),
+        }
+        self.written.notify_all();
+        queue
     }
 
     /// Waits until the device has the `wanted` runs, apart from those that are queued later.
@@ -265,7 +368,7 @@ impl WriteBehind {
         let mut queue = self.lock();
         let last = queue.tickets;
         let wanted = |run: &Run| run.ticket <= last && wanted(run);
-        while queue.runs.iter().any(wanted) {
+        while queue.has(wanted) {
             queue.alive()?;
             queue = self.advance(queue, wanted);
         }
@@ -300,7 +403,12 @@ impl WriteBehind {
 
     /// Transfers all parts at once, each after the queued bytes that it overlaps.
     pub(super) fn transfer_all(&self, parts: &[Part], direction: Direction) -> io::Result<()> {
-        let result = transfer_all(self, self.guarded.as_ref(), parts, direction);
+        self.drain_parts(parts)?;
+        self.transfer_past(parts, direction)
+    }
+
+    fn transfer_past(&self, parts: &[Part], direction: Direction) -> io::Result<()> {
+        let result = transfer_all(&*self.device, self.guarded.as_ref(), parts, direction);
         if direction == Direction::Write {
             self.note_write();
         }
@@ -347,6 +455,33 @@ impl WriteBehind {
     pub(super) fn stop(&self, why: &str) {
         self.lock().failure.get_or_insert_with(|| why.into());
         self.written.notify_all();
+    }
+}
+
+/// Keeps the blocks of a direct transfer from being reused, and its file from going to another node.
+pub(super) struct Claim {
+    pub(super) queue: Arc<WriteBehind>,
+    ticket: u64,
+}
+
+impl Claim {
+    pub(super) fn transfer(self, parts: &[Part], direction: Direction) -> io::Result<()> {
+        self.queue.transfer_past(parts, direction)
+    }
+
+    /// See [`Store::may_bypass`].
+    pub(super) fn may_bypass(&self, (at, buffer): Part, writes: bool) -> bool {
+        self.queue.device.may_bypass(at, buffer.len, writes)
+    }
+}
+
+impl Drop for Claim {
+    fn drop(&mut self) {
+        let mut queue = self.queue.lock();
+        queue.claims.retain(|claim| claim.ticket != self.ticket);
+        if queue.waiting > 0 {
+            self.queue.written.notify_all();
+        }
     }
 }
 
@@ -410,7 +545,7 @@ impl Store for WriteBehind {
 
     fn may_bypass(&self, offset: u64, len: usize, writes: bool) -> bool {
         let bytes = offset..offset + len as u64;
-        let is_queued = self.lock().runs.iter().any(|run| run.overlaps(&bytes));
+        let is_queued = self.lock().has(|run| run.overlaps(&bytes));
         !is_queued && self.device.may_bypass(offset, len, writes)
     }
 

@@ -9,6 +9,7 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 use dlm_locks::GlockName;
 use fs_core::gfs2::Block;
 
+pub(crate) use self::groups::GROUPS_AT_ONCE;
 use crate::filesystem::budget::BUDGET;
 
 /// Cached blocks are always current, because a change enters the journal and this cache together.
@@ -24,6 +25,8 @@ struct Inner {
     uses: u64,
     /// The resource groups that passed the consistency check, and have lost no block from the cache since.
     checked: BTreeSet<GlockName>,
+    /// The free blocks of resource groups whose headers are not cached. A volume has more headers than would fit.
+    free: BTreeMap<GlockName, u32>,
 }
 
 impl BlockCache {
@@ -45,6 +48,7 @@ impl BlockCache {
         if inner.blocks.len() >= BUDGET.blocks() {
             inner.evict();
         }
+        inner.free.remove(&under);
         inner.uses += 1;
         let used = inner.uses;
         inner.blocks.insert((under, number), (block, used));
@@ -59,6 +63,7 @@ impl BlockCache {
         // Remove them individually: there are few, and the rest of the map stays untouched.
         let mut inner = self.lock();
         inner.checked.remove(&under);
+        inner.free.remove(&under);
         let theirs = inner.blocks.range((under, 0)..=(under, u64::MAX));
         let theirs: Vec<_> = theirs.map(|(&place, _)| place).collect();
         for place in theirs {

@@ -10,6 +10,8 @@ use crate::filesystem::store::{AlignedBuf, RawBuf};
 /// The size of a large buffer, and of the kernel's largest request to a FUSE mount.
 pub(super) const BUFFER_BYTES: usize = 1 << 20;
 
+pub(super) const SMALL_BUFFER_BYTES: usize = 64 << 10;
+
 /// The unused buffers of one size.
 struct Pool {
     bytes: usize,
@@ -18,7 +20,7 @@ struct Pool {
     spare: Mutex<Vec<AlignedBuf>>,
 }
 
-static POOLS: [Pool; 2] = [Pool::new(64 << 10, 4), Pool::new(BUFFER_BYTES, 1)];
+static POOLS: [Pool; 2] = [Pool::new(SMALL_BUFFER_BYTES, 4), Pool::new(BUFFER_BYTES, 1)];
 
 impl Pool {
     const fn new(bytes: usize, factor: usize) -> Self {

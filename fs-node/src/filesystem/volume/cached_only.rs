@@ -1,9 +1,11 @@
 //! A view of only the cached blocks of a volume, for callers that must not wait for the device. This file also formats
 //! the inode and resource group lines of a dump of glocks (cluster locks), as in gfs2's debugfs file `glocks`.
 
+use std::ops::Range;
+
 use dlm_locks::GlockName;
 use fs_core::gfs2::disk::{Dinode, Geometry, Group};
-use fs_core::gfs2::{Block, Blocks, Error, file, inode};
+use fs_core::gfs2::{Block, Blocks, Error, inode};
 use fs_core::limits::PAGE_BYTES;
 
 use super::{Volume, is_plain};
@@ -27,11 +29,10 @@ impl CachedOnly<'_> {
         if !is_plain(inode) {
             return false;
         }
-        let shift = self.geometry().block_shift();
-        let end = inode.size.min(start + PAGE_BYTES as u64);
-        let blocks = start >> shift..((end - 1) >> shift) + 1;
-        let mut extents = file::extents(self, inode, blocks);
-        extents.all(|extent| extent.is_ok_and(|extent| extent.address.is_some()))
+        let segments = self
+            .0
+            .cached_segments(inode, start..inode.size.min(start + PAGE_BYTES as u64));
+        segments.is_ok_and(|all| all.iter().all(|segment| segment.at.is_some()))
     }
 }
 
@@ -42,6 +43,10 @@ impl Blocks for CachedOnly<'_> {
 
     fn contains(&self, number: u64) -> bool {
         self.0.contains(number)
+    }
+
+    fn count_contained(&self, numbers: Range<u64>) -> u64 {
+        self.0.count_contained(numbers)
     }
 
     fn read(&self, number: u64, under: GlockName) -> Result<Block, Error> {

@@ -11,7 +11,7 @@ use fs_core::gfs2::space::Space;
 use fs_core::gfs2::{Blocks, Changes, Error, Transaction, file, inode};
 
 use super::Volume;
-use crate::filesystem::store::{RawBuf, Store, part_of};
+use crate::filesystem::store::{Direction, Part, RawBuf, Store, part_of};
 
 /// A byte range of a file that is contiguous on the device, or is a hole.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -32,21 +32,31 @@ impl Volume {
         inode: &Dinode,
         range: Range<u64>,
     ) -> Result<Vec<Segment>, Error> {
-        segments(self, inode, range)
+        segments_by(self, inode, range, |at, count| {
+            self.extent(inode, at, count)
+        })
+    }
+
+    /// Works like [`Self::segments`], but fails instead of reading the device.
+    pub(crate) fn cached_segments(
+        &self,
+        inode: &Dinode,
+        range: Range<u64>,
+    ) -> Result<Vec<Segment>, Error> {
+        segments_by(self, inode, range, |at, count| {
+            self.cached_extent(inode, at, count)
+        })
     }
 
     /// Reads consecutive segments of whole blocks into aligned memory.
-    pub(crate) fn read_segments(&self, segments: &[Segment], mut to: &mut [u8]) -> io::Result<()> {
+    pub(crate) fn read_segments(&self, segments: &[Segment], to: &mut [u8]) -> io::Result<()> {
         self.alive()?;
-        for segment in segments {
-            let (part, rest) = to.split_at_mut(length(segment) as usize);
-            match segment.at {
-                Some(at) => self.store.read_exact(at, part)?,
-                None => part.fill(0),
-            }
-            to = rest;
+        match segments {
+            [Segment { at: Some(at), .. }] => self.store.read_exact(*at, to),
+            _ => self
+                .store
+                .transfer_all(&parts_to_read(segments, to), Direction::Read),
         }
-        Ok(())
     }
 
     /// Queues the beginning of `data` for consecutive segments of whole blocks. The caller holds `under` in EX.
@@ -215,6 +225,17 @@ pub(crate) fn segments(
     inode: &Dinode,
     range: Range<u64>,
 ) -> Result<Vec<Segment>, Error> {
+    segments_by(blocks, inode, range, |at, count| {
+        file::extent(blocks, inode, at, count)
+    })
+}
+
+fn segments_by(
+    blocks: &dyn Blocks,
+    inode: &Dinode,
+    range: Range<u64>,
+    extent: impl Fn(u64, u64) -> Result<file::Extent, Error>,
+) -> Result<Vec<Segment>, Error> {
     if inode.is_stuffed() {
         return Ok(vec![Segment {
             bytes: range,
@@ -227,8 +248,8 @@ pub(crate) fn segments(
     while at < range.end {
         let block = at >> shift;
         let last = (range.end - 1) >> shift;
-        let extent = file::extent(blocks, inode, block, last - block + 1)?;
-        let end = range.end.min(extent.blocks.end << shift);
+        let extent = extent(block, last - block + 1)?;
+        let end = range.end.min(extent.blocks.end.min(last + 1) << shift);
         let skip = at - (block << shift);
         let place = extent.address.map(|address| (address << shift) + skip);
         match segments.last_mut() {
@@ -248,6 +269,34 @@ pub(crate) fn segments(
 /// Returns whether an inode's data is neither stuffed nor journaled.
 pub(crate) const fn is_plain(inode: &Dinode) -> bool {
     !inode.is_stuffed() && !inode.flags.contains(DinodeFlags::JDATA)
+}
+
+/// Pairs consecutive segments with their parts of the memory at `addr`, and leaves the holes out.
+pub(super) fn parts(segments: &[Segment], addr: usize) -> Vec<Part> {
+    let part = |segment: &Segment| {
+        let addr = addr + (segment.bytes.start - segments[0].bytes.start) as usize;
+        Some((
+            segment.at?,
+            RawBuf {
+                addr,
+                len: length(segment) as usize,
+            },
+        ))
+    };
+    segments.iter().filter_map(part).collect()
+}
+
+/// Works like [`parts`], and zeroes the memory of the holes.
+pub(super) fn parts_to_read(segments: &[Segment], to: &mut [u8]) -> Vec<Part> {
+    let mut rest = &mut *to;
+    for segment in segments {
+        let (part, after) = rest.split_at_mut(length(segment) as usize);
+        if segment.at.is_none() {
+            part.fill(0);
+        }
+        rest = after;
+    }
+    parts(segments, to.as_mut_ptr() as usize)
 }
 
 const fn length(segment: &Segment) -> u64 {

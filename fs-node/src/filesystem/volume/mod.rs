@@ -11,6 +11,7 @@ mod blocks;
 mod buffer;
 mod cached_only;
 mod data;
+mod extents;
 mod log;
 mod scattered;
 mod shape;
@@ -18,20 +19,23 @@ mod transfer;
 mod uncached;
 mod zeros;
 
+use std::collections::BTreeMap;
 use std::io;
+use std::ops::Range;
 use std::sync::{Arc, OnceLock, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
 use std::time::Duration;
 
-use dlm_locks::GlockName;
+use dlm_locks::{GlockName, GlockType};
 use fs_core::gfs2::disk::{Dinode, Geometry, LogFlags, SUPERBLOCK_OFFSET, Superblock, Time};
 use fs_core::gfs2::{Block, Blocks, Changed, Changes, Corrupt, Error, Flaw, inode};
 
 use self::behind::WriteBehind;
 use self::blocks::BlockCache;
-use self::buffer::BUFFER_BYTES;
+pub(crate) use self::blocks::GROUPS_AT_ONCE;
 pub(crate) use self::buffer::Buffer;
 pub(crate) use self::cached_only::CachedOnly;
 pub(crate) use self::data::{is_plain, segments};
+use self::extents::ExtentCache;
 pub(crate) use self::log::Log;
 use self::shape::Shape;
 pub(crate) use self::transfer::Transfer;
@@ -51,6 +55,7 @@ pub(crate) struct Volume {
     superblock: Superblock,
     shape: Shape,
     blocks: BlockCache,
+    extents: ExtentCache,
     /// Makes an operation's changes to several blocks atomic for write-back, which maps pages to blocks without a
     /// glock. Lock order: after the journal's `flushing`, before its other locks.
     mappings: RwLock<()>,
@@ -84,6 +89,7 @@ impl Volume {
             superblock,
             shape: Shape::default(),
             blocks: BlockCache::default(),
+            extents: ExtentCache::default(),
             mappings: RwLock::new(()),
             log: OnceLock::new(),
             withdrawn: OnceLock::new(),
@@ -160,34 +166,29 @@ impl Volume {
         })
     }
 
-    /// Caches the blocks of these inodes, with one read for those that lie close together. The caller holds their
-    /// glocks, and the numbers are sorted. Ignores errors, which the later read of a single block reports.
-    pub(crate) fn read_inodes(&self, mut numbers: Vec<u64>) {
-        /// Reading a longer gap costs more than a separate request.
-        const GAP_BYTES_MAX: u64 = 64 << 10;
-        let is_journaled = |number| {
-            self.log
-                .get()
-                .is_some_and(|log| log.latest(number).is_some())
-        };
-        let is_cached = |number| self.blocks.get(GlockName::inode(number), number).is_some();
-        numbers
-            .retain(|&number| self.reaches(number) && !is_cached(number) && !is_journaled(number));
-        let bytes = self.geometry().block_bytes();
-        let offset = |number: u64| number * bytes as u64;
-        let window = |number| offset(number) / BUFFER_BYTES as u64;
-        let are_close = |&one: &u64, &next: &u64| {
-            offset(next - one) <= GAP_BYTES_MAX && window(one) == window(next)
-        };
-        let mut buffer = Buffer::new(BUFFER_BYTES);
-        for run in numbers.chunk_by(are_close) {
-            let place = |number: u64| offset(number - run[0]) as usize;
-            let all = &mut buffer[..place(run[run.len() - 1]) + bytes];
-            if self.store.read_exact(offset(run[0]), all).is_err() {
-                return;
-            }
-            for &number in run.iter().filter(|&&number| !is_cached(number)) {
-                let block = Block::from(&all[place(number)..][..bytes]);
+    /// Returns a block's newest version, if the node has that in memory.
+    fn in_memory(&self, under: GlockName, number: u64) -> Option<Block> {
+        self.blocks
+            .get(under, number)
+            .or_else(|| self.log.get()?.latest(number))
+    }
+
+    /// Reads those blocks at once that are not in memory. Ignores errors, which the later read of a single block reports.
+    fn read_missing(&self, blocks: impl Iterator<Item = (GlockName, u64)>) -> BTreeMap<u64, Block> {
+        let missing = blocks.filter(|&(under, number)| {
+            self.reaches(number) && self.in_memory(under, number).is_none()
+        });
+        let numbers = Vec::from_iter(missing.map(|(_, number)| number));
+        let blocks = self.read_scattered(&numbers).unwrap_or_default();
+        numbers.into_iter().zip(blocks).collect()
+    }
+
+    /// Caches the blocks of these inodes, whose glocks the caller holds.
+    pub(crate) fn read_inodes(&self, numbers: Vec<u64>) {
+        for (number, block) in
+            self.read_missing(numbers.into_iter().map(|it| (GlockName::inode(it), it)))
+        {
+            if self.blocks.get(GlockName::inode(number), number).is_none() {
                 self.blocks.put(GlockName::inode(number), number, block);
             }
         }
@@ -283,6 +284,7 @@ impl Volume {
     /// Empties the block cache.
     pub(crate) fn forget_all(&self) {
         self.blocks.clear();
+        self.extents.clear();
     }
 
     /// Drops the cached blocks that a glock covers.
@@ -293,6 +295,9 @@ impl Volume {
                 .stop("a glock was lost before its data were written");
         }
         self.blocks.forget(name);
+        if name.kind == GlockType::Inode {
+            self.forget_extents(name.number, &(0..u64::MAX));
+        }
         self.shape.lost(name);
     }
 
@@ -325,6 +330,25 @@ impl Blocks for Volume {
 
     fn contains(&self, number: u64) -> bool {
         self.may_contain(number)
+    }
+
+    fn count_contained(&self, numbers: Range<u64>) -> u64 {
+        if numbers.is_empty() {
+            return 0;
+        }
+        let index = self.index();
+        match index.group_of(numbers.start) {
+            group @ Some(_) if group == index.group_of(numbers.end - 1) => {
+                numbers.end - numbers.start
+            }
+            _ => numbers.take_while(|&number| self.contains(number)).count() as u64,
+        }
+    }
+
+    fn read_ahead(&self, numbers: &[u64], under: GlockName) {
+        for (number, block) in self.read_missing(numbers.iter().map(|&number| (under, number))) {
+            self.blocks.put(under, number, block);
+        }
     }
 
     fn read(&self, number: u64, under: GlockName) -> Result<Block, Error> {

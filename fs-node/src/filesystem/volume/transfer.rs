@@ -1,11 +1,16 @@
-//! Prepares reads and writes of file data for which no thread waits. The caller submits them to the kernel.
+//! The transfers of direct I/O. No thread waits for those that a `try` function prepares: the caller submits them to the
+//! kernel. `holder` keeps the file's glock (cluster lock), under which the caller has found the blocks.
 
 use std::io;
-use std::sync::Arc;
+
+use dlm_locks::State;
+use dlm_locks::glocks::Holder;
 
 use super::Volume;
-use super::behind::{TakenRun, WriteBehind};
-use crate::filesystem::store::{BarrierGuard, Pass, RawBuf, Store, Submission};
+use super::behind::{Claim, TakenRun};
+use super::buffer::Buffer;
+use super::data::{Segment, parts, parts_to_read};
+use crate::filesystem::store::{BarrierGuard, Direction, Part, Pass, RawBuf, Submission};
 
 /// One transfer, with all that has to last until its end.
 pub(crate) struct Transfer {
@@ -14,26 +19,90 @@ pub(crate) struct Transfer {
 }
 
 enum Kind {
-    Read,
+    Read {
+        _claim: Claim,
+        _holder: Option<Holder>,
+    },
     Overwrite {
-        queue: Arc<WriteBehind>,
+        claim: Claim,
+        _holder: Option<Holder>,
         _inside: BarrierGuard,
     },
     Queued(TakenRun),
 }
 
+/// Drops the holder of a transfer that has a claim, if the claim is enough: only a demotion from EX waits for it.
+fn keep_if_shared(holder: Holder) -> Option<Holder> {
+    (holder.cached_state() != State::Ex).then_some(holder)
+}
+
 impl Volume {
-    /// Prepares a read from byte `at` of the device. Like the next two, it returns `None` instead of waiting.
-    pub(crate) fn try_read(&self, at: u64, buffer: RawBuf) -> Option<Transfer> {
-        self.alive().ok()?;
-        self.store.may_bypass(at, buffer.len, false).then_some(())?;
-        self.try_transfer(at, buffer, Kind::Read)
+    /// Reads consecutive segments that fill `to`.
+    pub(crate) fn read_direct(
+        &self,
+        holder: Holder,
+        segments: &[Segment],
+        to: &mut Buffer,
+    ) -> io::Result<()> {
+        self.alive()?;
+        self.transfer_direct(holder, &parts_to_read(segments, to), Direction::Read)
     }
 
-    pub(crate) fn try_overwrite(&self, at: u64, buffer: RawBuf) -> Option<Transfer> {
-        let (queue, _inside) = (Arc::clone(&self.store), self.barriers.changes.try_enter()?);
-        queue.may_bypass(at, buffer.len, true).then_some(())?;
-        self.try_transfer(at, buffer, Kind::Overwrite { queue, _inside })
+    /// Overwrites consecutive segments that are as long as `data`.
+    pub(crate) fn write_direct(
+        &self,
+        holder: Holder,
+        segments: &[Segment],
+        data: &Buffer,
+    ) -> io::Result<()> {
+        let _inside = self.barriers.changes.enter();
+        self.transfer_direct(holder, &parts(segments, data.raw().addr), Direction::Write)
+    }
+
+    fn transfer_direct(
+        &self,
+        holder: Holder,
+        parts: &[Part],
+        direction: Direction,
+    ) -> io::Result<()> {
+        let claim = self.store.claim(holder.name(), parts)?;
+        let _holder = keep_if_shared(holder);
+        claim.transfer(parts, direction)
+    }
+
+    /// Prepares a read from byte `at` of the device. Like the next two, it returns `None` instead of waiting.
+    pub(crate) fn try_read(&self, holder: Holder, at: u64, buffer: RawBuf) -> Option<Transfer> {
+        self.alive().ok()?;
+        let claim = self.store.try_claim(holder.name(), &[(at, buffer)])?;
+        claim.may_bypass((at, buffer), false).then_some(())?;
+        self.try_transfer(
+            at,
+            buffer,
+            Kind::Read {
+                _claim: claim,
+                _holder: keep_if_shared(holder),
+            },
+        )
+    }
+
+    pub(crate) fn try_overwrite(
+        &self,
+        holder: Holder,
+        at: u64,
+        buffer: RawBuf,
+    ) -> Option<Transfer> {
+        let _inside = self.barriers.changes.try_enter()?;
+        let claim = self.store.try_claim(holder.name(), &[(at, buffer)])?;
+        claim.may_bypass((at, buffer), true).then_some(())?;
+        self.try_transfer(
+            at,
+            buffer,
+            Kind::Overwrite {
+                claim,
+                _holder: keep_if_shared(holder),
+                _inside,
+            },
+        )
     }
 
     /// Prepares the write of bytes that are in the write-behind queue. They stay there if it fails.
@@ -43,7 +112,7 @@ impl Volume {
     }
 
     fn try_transfer(&self, at: u64, buffer: RawBuf, kind: Kind) -> Option<Transfer> {
-        let writes = !matches!(kind, Kind::Read);
+        let writes = !matches!(kind, Kind::Read { .. });
         let pass = self.device.as_ref()?.try_pass(at, buffer, writes)?;
         Some(Transfer { pass, kind })
     }
@@ -58,8 +127,8 @@ impl Transfer {
     pub(crate) fn end(self, result: &io::Result<usize>) -> bool {
         let counts = self.pass.end(result);
         match self.kind {
-            Kind::Read => {}
-            Kind::Overwrite { queue, .. } => queue.note_write(),
+            Kind::Read { .. } => {}
+            Kind::Overwrite { claim, .. } => claim.queue.note_write(),
             Kind::Queued(mut run) => run.is_written = counts,
         }
         counts

@@ -1,18 +1,37 @@
 //! Finds and locks the gfs2 resource groups in which an operation allocates or frees blocks. The operation's *goal* is
 //! the block that it wants to allocate near.
 
-use std::collections::{BTreeSet, VecDeque};
+use std::time::Duration;
 
 use dlm_locks::glocks::{GlockError, Holder};
-use dlm_locks::{HolderFlags, State};
+use dlm_locks::{HolderFlags, Owner, State};
 use fs_core::gfs2::disk::{Group, GroupFlags, GroupValue, LogFlags};
 use fs_core::gfs2::{Blocks, Error};
 
 use super::Change;
 use crate::filesystem::error::IoError;
+use crate::filesystem::glock_request;
+use crate::filesystem::vfs::groups::NEIGHBOURS;
+use crate::filesystem::volume::GROUPS_AT_ONCE;
 
-/// How often [`Change::check_room`] waits for more space in vain. It covers the wait for other nodes' removed files.
-const MISSES_MAX: u32 = 64;
+/// How many groups an operation tries in vain before it waits for one.
+const REFUSALS_MAX: usize = 24;
+
+/// After this many groups whose free blocks were of no use, an operation commits the frees and ignores the windows.
+const SHORTAGES_MAX: u32 = 8;
+
+/// The passes of a search for space, from the cheapest on.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Pass {
+    /// Trylocks the groups that are likely to have room.
+    Try,
+    /// Waits for them.
+    Wait,
+    /// Reads the headers of the groups that were full, without their glocks.
+    Look,
+    /// Makes the other nodes write their changes first. Only this pass proves that the volume is full.
+    Ask,
+}
 
 impl Change<'_> {
     /// Waits for a group in lock order: releases all higher groups first, and retakes them afterwards.
@@ -33,85 +52,147 @@ impl Change<'_> {
         filesystem.lock_glock(self.owner, name, State::Ex, flags)
     }
 
-    /// Locks another group with free blocks. Tries the goal's group, then the others from this node's *home* group on.
-    /// The first pass uses only trylocks, and the second (`patient`) waits. The first pass does not ask another node to
-    /// release the goal's group, unless that is the home group: two nodes that add files to one directory would keep
-    /// taking it from each other.
-    pub(super) fn find_space(&mut self) -> Result<(), IoError> {
-        let filesystem = self.filesystem;
-        let near = filesystem.volume.index().group_of(self.goal);
-        loop {
-            for group in filesystem.groups.order(&filesystem.volume, self.goal) {
-                if self.full.contains(&group) {
-                    continue;
-                }
-                if self.patient {
-                    self.take(group)?;
-                } else if !self.held.contains_key(&group) {
-                    let is_polite = Some(group) == near && !filesystem.groups.is_home(group);
-                    let Some(holder) = self.try_group(group, is_polite)? else {
-                        continue;
-                    };
-                    self.held.insert(group, holder);
-                }
-                if self.has_room(group)? {
-                    self.source = Some(group);
-                    return Ok(());
-                }
-                self.full.insert(group);
-                self.held.remove(&group);
-            }
-            if !self.patient {
-                self.patient = true;
-                continue;
-            }
-            return self.last_resort();
+    /// Goes on after an attempt that has found no usable block in the held groups.
+    pub(super) fn find_more_space(&mut self) -> Result<(), IoError> {
+        self.full.extend(self.source.take());
+        self.full.extend(self.held.keys());
+        self.shortages += u32::from(!self.held.is_empty());
+        if self.shortages == SHORTAGES_MAX {
+            self.shortages += 1;
+            self.filesystem.commit()?;
+            self.windows = None;
+            self.full.clear();
         }
+        self.find_space()
     }
 
-    /// Fails unless the groups have this many free blocks, or get them from removed files or from a growth. `statfs`
-    /// cannot tell, because it lacks other nodes' latest changes.
-    pub(super) fn check_room(&mut self, blocks: u64) -> Result<(), IoError> {
-        // Other programs may go on removing files for ever, so only a few searches may find no more than before.
-        let (mut most, mut misses) = (0, 0);
-        loop {
-            let free = self.count_free(blocks)?;
-            if free >= blocks {
+    /// Locks another group with free blocks.
+    pub(super) fn find_space(&mut self) -> Result<(), IoError> {
+        if !self.patient && self.search(Pass::Try)? {
+            return Ok(());
+        }
+        // Another file's window is better than a wait.
+        if self.windows.take().is_some() {
+            self.full.clear();
+            return self.find_space();
+        }
+        self.patient = true;
+        for pass in [Pass::Wait, Pass::Look, Pass::Ask] {
+            if self.search(pass)? {
                 return Ok(());
             }
-            (most, misses) = (most.max(free), misses + u32::from(free <= most));
-            if misses > MISSES_MAX || !(self.finds_new_groups()? || self.await_freeing()?) {
-                return Err(Error::NoSpace.into());
+        }
+        self.last_resort()
+    }
+
+    /// Runs one pass, and returns whether that has found the source of new blocks.
+    fn search(&mut self, pass: Pass) -> Result<bool, IoError> {
+        let (groups, volume) = (&self.filesystem.groups, &self.filesystem.volume);
+        let near = volume.index().group_of(self.goal);
+        let mut order = groups.order(volume, self.goal);
+        let (mut looks, mut refusals, trusts_hints) =
+            (0, 0, matches!(pass, Pass::Try | Pass::Wait));
+        loop {
+            let is_worthwhile = |group: &usize| {
+                !(self.full.contains(group) || trusts_hints && groups.was_full(*group))
+            };
+            // The first groups usually have room, and then their glocks are needed anyway.
+            let is_blind = trusts_hints && looks < NEIGHBOURS;
+            let count = if is_blind { 1 } else { GROUPS_AT_ONCE };
+            let batch = Vec::from_iter(order.by_ref().filter(is_worthwhile).take(count));
+            looks += 1;
+            if batch.is_empty() {
+                return Ok(false);
+            }
+            if pass == Pass::Ask {
+                self.fetch_all(&batch)?;
+            }
+            let counts = if is_blind {
+                vec![None]
+            } else {
+                self.survey(&batch)
+            };
+            for (group, _) in batch
+                .into_iter()
+                .zip(counts)
+                .filter(|&(_, free)| free != Some(0))
+            {
+                if !self.hold_for(pass, group, near)? {
+                    refusals += 1;
+                    if refusals == REFUSALS_MAX {
+                        return Ok(false);
+                    }
+                } else if self.has_room(group)? {
+                    if Some(group) != near && !groups.is_home(group) {
+                        groups.go_on_at(group);
+                    }
+                    self.source = Some(group);
+                    return Ok(true);
+                } else {
+                    self.full.insert(group);
+                    self.held.remove(&group);
+                }
             }
         }
     }
 
-    /// Adds up the groups' free blocks until there are `enough`. Waits for other nodes' groups only as a last resort.
-    fn count_free(&mut self, enough: u64) -> Result<u64, IoError> {
-        let filesystem = self.filesystem;
-        let all = filesystem.groups.order(&filesystem.volume, self.goal);
-        let (mut free, mut seen) = (0, BTreeSet::new());
-        let mut tries = VecDeque::from_iter(all.map(|group| (group, false)));
-        while let Some((group, waits)) = tries.pop_front().filter(|_| free < enough) {
-            let holder = match waits {
-                true => Some(self.lock(group, HolderFlags::empty())?),
-                false => self.try_group(group, true)?,
-            };
-            let Some(holder) = holder else {
-                tries.push_back((group, true));
-                continue;
-            };
-            self.held.insert(group, holder);
-            let count = self.free(group);
-            self.held.clear();
-            match count {
-                // The list can have a group twice, if another task has found it full meanwhile.
-                Ok(count) if seen.insert(group) => free += u64::from(count),
-                Ok(_) | Err(IoError::Filesystem(Error::Corrupt(_))) => {}
-                Err(error) => return Err(error),
+    /// Locks a group, or returns false if a try has failed. A try does not ask another node to release the goal's group,
+    /// unless that is this node's *home* group: two nodes that add files to one directory would keep taking it from each
+    /// other.
+    fn hold_for(&mut self, pass: Pass, group: usize, near: Option<usize>) -> Result<bool, IoError> {
+        if pass != Pass::Try {
+            self.take(group)?;
+        } else if !self.held.contains_key(&group) {
+            let is_polite = Some(group) == near && !self.filesystem.groups.is_home(group);
+            let holder = self.try_group(group, is_polite)?;
+            self.held.extend(holder.map(|holder| (group, holder)));
+        }
+        Ok(self.held.contains_key(&group))
+    }
+
+    /// Asks for these groups in SH with one round trip, holds none, and returns for each whether it was granted. No other
+    /// node then has an unwritten change to it.
+    pub(super) fn fetch(&mut self, groups: &[usize], flags: HolderFlags) -> Vec<bool> {
+        self.held.clear();
+        self.source = None;
+        let index = self.filesystem.volume.index();
+        let request =
+            |&group: &usize| glock_request(index.glock(group), State::Sh, flags, self.owner);
+        self.filesystem
+            .glocks
+            .fetch(&Vec::from_iter(groups.iter().map(request)), Duration::MAX)
+    }
+
+    /// Works like [`Self::fetch`], and waits for all.
+    pub(super) fn fetch_all(&mut self, groups: &[usize]) -> Result<(), IoError> {
+        for (&group, is_granted) in groups.iter().zip(self.fetch(groups, HolderFlags::empty())) {
+            if !is_granted {
+                // Only a single request tells its error.
+                self.lock(group, HolderFlags::empty())?;
             }
         }
-        Ok(free)
+        Ok(())
+    }
+
+    /// Counts the free blocks of groups without any lock message, and updates the hints.
+    pub(super) fn survey(&self, groups: &[usize]) -> Vec<Option<u32>> {
+        let (filesystem, index) = (self.filesystem, self.filesystem.volume.index());
+        // A holder of a group in EX would be in the way of this node's allocations.
+        let hold = |&group: &usize| {
+            let name =
+                Some(index.glock(group)).filter(|&it| filesystem.glocks.cached(it) == State::Sh)?;
+            filesystem
+                .lock_glock(Owner(0), name, State::Sh, HolderFlags::NOBLOCK)
+                .ok()
+        };
+        let holders = Vec::from_iter(groups.iter().map(hold));
+        let counts = filesystem
+            .volume
+            .free_blocks(groups, &Vec::from_iter(holders.iter().map(Option::is_some)));
+        for (&group, free) in groups.iter().zip(&counts) {
+            free.inspect(|&free| filesystem.groups.note_free(group, free));
+        }
+        counts
     }
 
     /// Trylocks a group. If `is_polite`, asks no node to release the group, and does not ask the lock server again
@@ -165,7 +246,7 @@ impl Change<'_> {
     pub(super) fn finds_new_groups(&mut self) -> Result<bool, IoError> {
         self.filesystem.catch_up(self.owner)?;
         let count = self.filesystem.volume.index().groups().len();
-        Ok(std::mem::replace(&mut self.groups_known, count) < count)
+        Ok(std::mem::replace(&mut self.outlook.groups_known, count) < count)
     }
 
     /// Returns whether a held group has free blocks and is undamaged.
@@ -209,6 +290,7 @@ impl Change<'_> {
         for (&group, holder) in &self.held {
             let value = GroupValue::of(&self.header(group)?);
             holder.set_value(value.encode())?;
+            self.filesystem.groups.note_free(group, value.free);
         }
         Ok(())
     }

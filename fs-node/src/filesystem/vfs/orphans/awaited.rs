@@ -17,7 +17,7 @@ use crate::filesystem::{glock_request, locked};
 /// How long an allocation waits after the last unlink or freed block. An inode that takes longer is probably open.
 const PATIENCE: Duration = Duration::from_secs(3);
 
-/// How long an allocation waits for other nodes in all. They may never stop unlinking, or be dead.
+/// How long an allocation waits for other nodes while no space comes. They may never stop unlinking, or be dead.
 const ASKING_MAX: Duration = Duration::from_secs(10);
 /// The longest sleep between two searches for space while an allocation waits for other nodes.
 const ASKING_PAUSE_MAX: Duration = Duration::from_millis(250);
@@ -30,7 +30,7 @@ const FREEING: GlockName = GlockName {
 };
 
 /// An allocation's wait for the blocks that other nodes are freeing.
-#[derive(Debug)]
+#[derive(Clone, Copy, Debug)]
 pub(crate) enum SpaceWait {
     NotYet,
     Since(Instant),

@@ -2,12 +2,13 @@
 //! inode holds its *iopen* glock (a cluster lock) in SH, so a node that gets that glock in EX may free the inode.
 //! Trying for it is housekeeping, and ends no silent node.
 
+use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 
 use dlm_locks::glocks::{GlockError, Holder};
 use dlm_locks::{GlockName, HolderFlags, Owner, State};
-use fs_core::gfs2::disk::{BlockState, InodeValue};
+use fs_core::gfs2::disk::{BlockState, InodeValue, Inum};
 use fs_core::gfs2::space::Bitmap;
 use fs_core::gfs2::{
     Blocks, Corrupt, Error, Flaw, Progress, Transaction, attribute, directory, file, inode,
@@ -15,20 +16,29 @@ use fs_core::gfs2::{
 
 use crate::filesystem::error::IoError;
 use crate::filesystem::glock_request;
-use crate::filesystem::vfs::Filesystem;
 use crate::filesystem::vfs::inodes::iopen;
+use crate::filesystem::vfs::{Filesystem, for_one_step};
 
 /// The result of an attempt to free an inode.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Attempt {
     /// This attempt has freed it, and its glock is still cached.
     Freed,
+    /// It is too large for one step.
+    Begun(Freeing),
     /// It was freed before.
     Done,
     /// A task of this node uses it.
     UsedHere,
     /// Another node has it open or cached, and has been asked to give it up.
     HeldElsewhere,
+}
+
+/// An inode that is partly freed.
+pub(super) struct Freeing {
+    pub(super) inum: Inum,
+    goal: u64,
+    /// Its iopen glock in EX, so that no node opens what is left.
+    _alone: Holder,
 }
 
 impl Filesystem {
@@ -45,10 +55,10 @@ impl Filesystem {
         }
         let flags = HolderFlags::TRY_1CB | HolderFlags::NOCACHE;
         let attempt = match self.lock_glock(Owner::HOUSEKEEPING, iopen(number), State::Ex, flags) {
-            Ok(_alone) => {
+            Ok(alone) => {
                 // The glock is then unlocked with one message, without a conversion to UN first.
                 self.glocks.free(iopen(number));
-                self.free(owner, number, formal)
+                self.free(owner, number, formal, alone)
             }
             Err(GlockError::TryFailed) => Ok(Attempt::HeldElsewhere),
             Err(error) => Err(error.into()),
@@ -119,9 +129,14 @@ impl Filesystem {
         is_idle
     }
 
-    /// Frees an inode, and records that in its glock's value block, as gfs2 does. The caller holds its iopen glock in
-    /// EX.
-    fn free(&self, owner: Owner, number: u64, formal: Option<u64>) -> Result<Attempt, IoError> {
+    /// Begins to free an inode. `alone` holds its iopen glock in EX.
+    fn free(
+        &self,
+        owner: Owner,
+        number: u64,
+        formal: Option<u64>,
+        alone: Holder,
+    ) -> Result<Attempt, IoError> {
         let holder = self.hold(owner, number, State::Ex)?;
         let value = holder.value();
         let decoded = InodeValue::decode(&value.bytes).filter(|_| value.valid);
@@ -145,9 +160,44 @@ impl Filesystem {
         if !self.cache.forget_idle(number) {
             return Ok(Attempt::UsedHere);
         }
-        let (goal, deleted) = (inode.goal_data, inode.inum.formal);
-        let step = || self.change(owner, goal, |transaction| release(transaction, number));
-        while step().inspect(|_| self.orphans.awaited.step())? == Progress::More {}
+        self.free_step(
+            owner,
+            Freeing {
+                inum: inode.inum,
+                goal: inode.goal_data,
+                _alone: alone,
+            },
+            &holder,
+        )
+    }
+
+    /// Takes the next step after [`Attempt::Begun`].
+    pub(super) fn free_further(&self, owner: Owner, freeing: Freeing) -> Result<Attempt, IoError> {
+        match self.hold(owner, freeing.inum.address, State::Ex) {
+            Err(IoError::Interrupted) => Ok(Attempt::Begun(freeing)),
+            held => self.free_step(owner, freeing, &held?),
+        }
+    }
+
+    /// Frees blocks for the time of one step. Records the inode's end in its glock's value block, as gfs2 does.
+    fn free_step(
+        &self,
+        owner: Owner,
+        freeing: Freeing,
+        holder: &Holder,
+    ) -> Result<Attempt, IoError> {
+        let Inum {
+            address,
+            formal: deleted,
+        } = freeing.inum;
+        let change = || {
+            self.change(owner, freeing.goal, |transaction| {
+                release(transaction, address)
+            })
+        };
+        if for_one_step(|| change().inspect(|_| self.orphans.awaited.step()))? == Progress::More {
+            return Ok(Attempt::Begun(freeing));
+        }
         holder.set_value(InodeValue { deleted }.encode())?;
         Ok(Attempt::Freed)
     }
@@ -186,20 +236,40 @@ impl Filesystem {
         self.check_group(at).map(|()| holder)
     }
 
-    /// Lists the unlinked inodes in the group with index `at` that no live node is trying to free. The list may also
+    /// Works like [`Self::hold_group`] for a scan of the volume, which leaves no glock cached that the node did not have.
+    pub(crate) fn visit_group(&self, owner: Owner, at: usize) -> Result<Holder, IoError> {
+        let name = self.volume.index().glock(at);
+        let is_new = self.glocks.cached(name) == State::Un;
+        let holder = self.hold_group(owner, at);
+        if is_new {
+            self.glocks.free(name);
+        }
+        holder
+    }
+
+    /// Lists the unlinked inodes in the groups with these indices that no live node is trying to free. The list may also
     /// include other unlinked inodes.
-    pub(super) fn find_orphans(&self, owner: Owner, at: usize) -> Result<Vec<u64>, IoError> {
+    pub(super) fn find_orphans(
+        &self,
+        owner: Owner,
+        groups: Range<usize>,
+    ) -> Result<Vec<u64>, IoError> {
         // The search ends with the last group that the node knows.
-        if at + 1 == self.volume.index().groups().len() {
+        if groups.end == self.volume.index().groups().len() {
             self.catch_up(owner)?;
         }
         let mut found = Vec::new();
         // This check needs no glock: a journal replay writes the bitmaps to their place on the device, and so does a
         // node before it stops trying to free an inode.
-        if !self.volume.may_have_unlinked(at) {
-            return Ok(found);
+        for at in self.volume.may_have_unlinked(groups) {
+            found.extend(self.unlinked_in(owner, at)?);
         }
-        let _group = match self.hold_group(owner, at) {
+        Ok(found)
+    }
+
+    fn unlinked_in(&self, owner: Owner, at: usize) -> Result<Vec<u64>, IoError> {
+        let mut found = Vec::new();
+        let _group = match self.visit_group(owner, at) {
             Err(IoError::Filesystem(Error::Corrupt(_))) => return Ok(found),
             held => held?,
         };

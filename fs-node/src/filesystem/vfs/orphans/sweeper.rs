@@ -1,7 +1,7 @@
 //! The *sweeper* is the thread that frees *orphans*, which are inodes without links. It schedules the attempts, and
 //! decides when to leave an inode to other nodes. After a node has died, it also searches the bitmaps for orphans.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Weak;
 use std::sync::mpsc::Receiver;
 use std::thread::sleep;
@@ -10,11 +10,12 @@ use std::time::{Duration, Instant};
 use dlm_locks::Owner;
 use fs_core::gfs2::Progress;
 
-use super::free::Attempt;
+use super::free::{Attempt, Freeing};
 use super::inheritance::Inheritance;
 use super::queues::{BACKLOG_MAX, DOUBTFUL_MAX, USERS_CHECK_EVERY, Work, next};
 use crate::filesystem::error::IoError;
 use crate::filesystem::vfs::Filesystem;
+use crate::filesystem::volume::GROUPS_AT_ONCE;
 
 /// The pauses between attempts at an inode that other nodes hold; together about the 5 s that gfs2 waits. A node that
 /// holds it for longer has it open, and frees it after the last close.
@@ -32,6 +33,9 @@ const RETRIES_IN_A_ROW: usize = 2 * BACKLOG_MAX;
 const FREED_MAX: usize = 1024;
 const FREED_WAIT: Duration = Duration::from_millis(200);
 
+/// How long a node that unmounts goes on searching. It leaves the rest to the next node that mounts.
+const LAST_SEARCH_MAX: Duration = Duration::from_secs(10);
+
 #[derive(Clone, Copy, Debug, Default)]
 struct Orphan {
     /// gfs2's formal inode number (a generation), if this node removed the last name.
@@ -47,6 +51,8 @@ pub(super) struct Sweeper {
     orphans: BTreeMap<u64, (Instant, Orphan)>,
     /// The same inodes, by the time of their next attempt.
     due: BTreeSet<(Instant, u64)>,
+    /// Large inodes, of which the first gets one step between any two other jobs.
+    large: VecDeque<Freeing>,
     /// Freed inodes whose glocks are still cached, each with the time to release it.
     freed: Vec<(Instant, u64)>,
     /// The statfs and quota changes of dead nodes that this node has yet to add to the volume's totals.
@@ -62,6 +68,7 @@ impl Sweeper {
             owner,
             orphans: BTreeMap::new(),
             due: BTreeSet::new(),
+            large: VecDeque::new(),
             freed: Vec::new(),
             inheritance: Inheritance::new(0),
             searched: None,
@@ -118,7 +125,16 @@ impl Sweeper {
             }
             on_duty(&filesystem, || self.inheritance.publish(&filesystem));
             self.retry(&filesystem);
+            on_duty(&filesystem, || self.free_large(&filesystem));
             on_duty(&filesystem, || self.release_freed(&filesystem));
+        }
+    }
+
+    fn free_large(&mut self, filesystem: &Filesystem) {
+        if let Some(freeing) = self.large.pop_front() {
+            let number = freeing.inum.address;
+            let attempt = filesystem.free_further(self.owner, freeing);
+            self.conclude(filesystem, number, Orphan::default(), attempt);
         }
     }
 
@@ -138,7 +154,7 @@ impl Sweeper {
     }
 
     fn pause(&self) -> Option<Duration> {
-        if self.searched.is_some() {
+        if self.searched.is_some() || !self.large.is_empty() {
             return Some(Duration::ZERO);
         }
         // A node that leaves releases all its glocks anyway.
@@ -184,10 +200,17 @@ impl Sweeper {
     /// Makes an attempt at each inode, and calls `done` after each. The inodes that this node has just unlinked share
     /// one round trip to the lock server.
     fn attempt_all(&mut self, filesystem: &Filesystem, batch: Vec<(u64, Orphan)>, done: impl Fn()) {
+        while self.large.len() >= BACKLOG_MAX {
+            on_duty(filesystem, || self.free_large(filesystem));
+        }
         let recent = batch
             .iter()
             .filter(|(_, orphan)| orphan.formal.is_some() && orphan.refusals < PAUSES_SHORT);
-        let recent = Vec::from_iter(recent.map(|&(number, _)| number));
+        let recent = Vec::from_iter(
+            recent
+                .map(|&(number, _)| number)
+                .filter(|&it| !self.has_begun(it)),
+        );
         let held = on_duty(filesystem, || filesystem.find_held(self.owner, recent));
         for (number, orphan) in batch {
             on_duty(filesystem, || {
@@ -197,15 +220,25 @@ impl Sweeper {
         }
     }
 
-    /// Tries to free an inode unless it `is_held` elsewhere, and plans the next attempt if it needs one.
-    fn attempt(&mut self, filesystem: &Filesystem, number: u64, mut orphan: Orphan, is_held: bool) {
-        self.forget(number);
-        let pauses = if self.is_leaving {
+    fn has_begun(&self, number: u64) -> bool {
+        self.large.iter().any(|it| it.inum.address == number)
+    }
+
+    const fn pauses(&self) -> usize {
+        if self.is_leaving {
             PAUSES_SHORT
         } else {
             PAUSES_MS.len()
-        };
-        if orphan.refusals >= pauses && filesystem.cache.is_idle(number) {
+        }
+    }
+
+    /// Tries to free an inode unless it `is_held` elsewhere.
+    fn attempt(&mut self, filesystem: &Filesystem, number: u64, orphan: Orphan, is_held: bool) {
+        self.forget(number);
+        if self.has_begun(number) {
+            return;
+        }
+        if orphan.refusals >= self.pauses() && filesystem.cache.is_idle(number) {
             // This is the last attempt. If the node that holds the inode dies later, a survivor searches the bitmaps on
             // the device for it. So write this node's changes there now.
             let placed = filesystem.volume.log().place_all(&filesystem.volume);
@@ -215,7 +248,19 @@ impl Sweeper {
             true => Ok(Attempt::HeldElsewhere),
             false => self.try_to_free(filesystem, number, orphan),
         };
+        self.conclude(filesystem, number, orphan, attempt);
+    }
+
+    /// Takes the result of an attempt, and plans the next if the inode needs one.
+    fn conclude(
+        &mut self,
+        filesystem: &Filesystem,
+        number: u64,
+        mut orphan: Orphan,
+        attempt: Result<Attempt, IoError>,
+    ) {
         match attempt {
+            Ok(Attempt::Begun(freeing)) => return self.large.push_back(freeing),
             Ok(Attempt::Freed) => {
                 filesystem.orphans.end_doubt(number);
                 self.freed.push((Instant::now() + FREED_WAIT, number));
@@ -224,7 +269,7 @@ impl Sweeper {
             Ok(Attempt::UsedHere) | Err(IoError::Interrupted) if !self.is_leaving => {
                 self.plan(number, orphan, USERS_CHECK_EVERY);
             }
-            Ok(_) if orphan.refusals < pauses => {
+            Ok(_) if orphan.refusals < self.pauses() => {
                 let pause = Duration::from_millis(PAUSES_MS[orphan.refusals]);
                 orphan.refusals += 1;
                 self.plan(number, orphan, pause);
@@ -267,20 +312,26 @@ impl Sweeper {
         self.searched = Some(0);
     }
 
-    /// Searches the next group, if a search is under way.
+    /// Searches the next groups, if a search is under way.
     fn search(&mut self, filesystem: &Filesystem) {
         let Some(at) = self.searched.take() else {
             return;
         };
-        if at == filesystem.volume.index().groups().len() {
+        let end = filesystem
+            .volume
+            .index()
+            .groups()
+            .len()
+            .min(at + GROUPS_AT_ONCE);
+        if at == end {
             return filesystem.orphans.owe_search(false);
         }
-        match filesystem.find_orphans(self.owner, at) {
+        match filesystem.find_orphans(self.owner, at..end) {
             Ok(found) => {
                 for number in found {
                     self.plan(number, Orphan::default(), Duration::ZERO);
                 }
-                self.searched = Some(at + 1);
+                self.searched = Some(end);
             }
             Err(IoError::Interrupted) if !self.is_leaving => {
                 sleep(USERS_CHECK_EVERY);
@@ -303,12 +354,17 @@ impl Sweeper {
         for number in planned.chain(doubtful) {
             self.plan(number, Orphan::default(), Duration::ZERO);
         }
-        while self.searched.is_some() {
+        let since = Instant::now();
+        while self.searched.is_some() && since.elapsed() < LAST_SEARCH_MAX {
             self.search(filesystem);
+        }
+        if self.searched.take().is_some() {
+            filesystem.orphans.owe_search(true);
         }
         while let Some(pause) = self.pause() {
             sleep(pause);
             self.retry(filesystem);
+            self.free_large(filesystem);
         }
         // Make the next mount search for the inodes that remain. Their last user may be a task of this node, or a node
         // that expects this one to free them.

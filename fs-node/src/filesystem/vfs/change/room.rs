@@ -1,0 +1,150 @@
+//! Finds out whether the volume has room for a preallocation, or gets it from removed files or from a growth. `statfs`
+//! cannot tell, because it lacks other nodes' latest changes. The count reserves nothing.
+
+use std::mem::take;
+
+use dlm_locks::{HolderFlags, Owner};
+use fs_core::gfs2::{Error, Progress};
+
+use super::{Change, Outlook};
+use crate::filesystem::error::IoError;
+use crate::filesystem::vfs::orphans::SpaceWait;
+use crate::filesystem::vfs::{Filesystem, for_one_step};
+use crate::filesystem::volume::GROUPS_AT_ONCE;
+
+/// How many counts in a row may find no more than before. Other programs may go on removing files for ever.
+const MISSES_MAX: u32 = 64;
+
+/// A count of free blocks, between its steps.
+pub(crate) struct Room {
+    goal: u64,
+    wanted: u64,
+    found: u64,
+    /// The resource groups that this count has not looked at.
+    unseen: Box<dyn Iterator<Item = usize> + Send>,
+    /// Those that another task or node had, and those that seemed full. The count waits for them as a last resort.
+    refused: Vec<usize>,
+    full: Vec<usize>,
+    next_batch: usize,
+    /// The highest result of the earlier counts.
+    most: u64,
+    misses: u32,
+    outlook: Outlook,
+}
+
+impl Filesystem {
+    pub(in crate::filesystem::vfs) fn room_for(&self, wanted: u64, goal: u64) -> Room {
+        Room {
+            goal,
+            wanted,
+            found: 0,
+            outlook: Outlook::of(self),
+            unseen: Box::new(self.groups.order(&self.volume, goal)),
+            refused: Vec::new(),
+            full: Vec::new(),
+            next_batch: 0,
+            most: 0,
+            misses: 0,
+        }
+    }
+
+    /// Takes the next step of a count, which fails with `NoSpace` or is done once it has found enough.
+    pub(in crate::filesystem::vfs) fn check_room(
+        &self,
+        owner: Owner,
+        room: &mut Room,
+    ) -> Result<Progress, IoError> {
+        let mut change = Change::new(self, owner, room.goal);
+        for_one_step(|| {
+            if room.found < room.wanted && !room.count_batch(&mut change)? {
+                room.await_more(&mut change)?;
+            }
+            Ok(if room.found < room.wanted {
+                Progress::More
+            } else {
+                Progress::Done
+            })
+        })
+    }
+}
+
+impl Room {
+    /// Adds the free blocks of some groups. Returns false if none was left.
+    fn count_batch(&mut self, change: &mut Change<'_>) -> Result<bool, IoError> {
+        let (groups, index) = (&change.filesystem.groups, change.filesystem.volume.index());
+        let each = index.end() / index.groups().len().max(1) as u64;
+        let needed =
+            ((self.wanted - self.found).div_ceil(each.max(1)) as usize).min(GROUPS_AT_ONCE);
+        let mut batch = Vec::new();
+        // The batches grow for as long as they are not enough.
+        let count = needed.max(self.next_batch).min(GROUPS_AT_ONCE);
+        self.next_batch = 2 * count;
+        while batch.len() < count
+            && let Some(group) = self.unseen.next()
+        {
+            if groups.was_full(group) {
+                self.full.push(group);
+            } else if groups.was_refused(group) {
+                self.refused.push(group);
+            } else {
+                batch.push(group);
+            }
+        }
+        if batch.is_empty() {
+            let (rest, count) = match self.refused.is_empty() {
+                true => (&mut self.full, GROUPS_AT_ONCE),
+                false => (&mut self.refused, needed),
+            };
+            batch = rest.split_off(rest.len().saturating_sub(count));
+            change.fetch_all(&batch)?;
+            self.add(change, &batch);
+            return Ok(!batch.is_empty());
+        }
+        change.survey(&batch);
+        self.full
+            .extend(batch.extract_if(.., |&mut group| groups.was_full(group)));
+        for some in batch.chunks(needed) {
+            if self.found >= self.wanted {
+                break;
+            }
+            let (mut some, mut granted) = (
+                some.to_vec(),
+                change.fetch(some, HolderFlags::TRY).into_iter(),
+            );
+            self.refused
+                .extend(some.extract_if(.., |_| granted.next() == Some(false)));
+            self.add(change, &some);
+        }
+        Ok(true)
+    }
+
+    fn add(&mut self, change: &Change<'_>, groups: &[usize]) {
+        self.found += change
+            .survey(groups)
+            .into_iter()
+            .flatten()
+            .map(u64::from)
+            .sum::<u64>();
+    }
+
+    /// Waits for more space after a count that has found too little, and begins the next.
+    fn await_more(&mut self, change: &mut Change<'_>) -> Result<(), IoError> {
+        let found = take(&mut self.found);
+        self.misses += 1;
+        if found > self.most {
+            (self.most, self.misses, self.outlook.space_wait) = (found, 0, SpaceWait::NotYet);
+        }
+        change.outlook = self.outlook;
+        if self.misses > MISSES_MAX || !(change.finds_new_groups()? || change.await_freeing()?) {
+            return Err(Error::NoSpace.into());
+        }
+        self.outlook = change.outlook;
+        self.unseen = Box::new(
+            change
+                .filesystem
+                .groups
+                .order(&change.filesystem.volume, self.goal),
+        );
+        Ok(())
+    }
+}
