@@ -25,11 +25,20 @@ pub(crate) struct Meters([String; 2]);
 
 impl Meters {
     pub(crate) fn on_pair(stage: &Stage, flags: &[&str]) -> (Self, [Mounted; 2]) {
-        let meters = Self([free_address(), free_address()]);
-        let mounts = [(0, "one"), (1, "other")].map(|(side, name)| {
-            stage.mount(name, &[flags, &["--http-listen", &meters.0[side]]].concat())
-        });
+        let meters = Self::new();
+        let mounts = [0, 1].map(|side| meters.mount(stage, side, flags));
         (meters, mounts)
+    }
+
+    pub(crate) fn new() -> Self {
+        Self([free_address(), free_address()])
+    }
+
+    pub(crate) fn mount(&self, stage: &Stage, side: usize, flags: &[&str]) -> Mounted {
+        stage.mount(
+            ["one", "other"][side],
+            &[flags, &["--http-listen", &self.0[side]]].concat(),
+        )
     }
 
     /// Sums a side's samples whose names begin with `metric`.

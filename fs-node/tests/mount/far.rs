@@ -52,7 +52,9 @@ impl Sub for Counts {
 #[derive(Default)]
 struct State {
     counts: Counts,
-    is_near: bool,
+    /// With zero, nothing is counted either.
+    delay: Duration,
+    is_link_unlimited: bool,
     /// When the link has carried all bytes so far.
     free_at: Option<Instant>,
 }
@@ -70,6 +72,7 @@ impl FarDisk {
         run(mkfs.args(flags).arg(&image).arg(size));
         fs::create_dir(&dir).unwrap();
         let (state, (answers, due)) = (Arc::<Mutex<State>>::default(), channel::<Answer>());
+        state.lock().unwrap().delay = DELAY;
         thread::spawn(move || {
             for (at, answer) in due {
                 thread::sleep(at.saturating_duration_since(Instant::now()));
@@ -95,10 +98,26 @@ impl FarDisk {
 
     /// Runs a preparation or a check without the delays.
     pub(crate) fn while_near<T>(&self, work: impl FnOnce() -> T) -> T {
-        self.state.lock().unwrap().is_near = true;
+        self.with_delay(Duration::ZERO, work)
+    }
+
+    /// Runs `work` with another delay, and without the link's limit.
+    pub(crate) fn with_delay<T>(&self, delay: Duration, work: impl FnOnce() -> T) -> T {
+        let set = |delay, is_link_unlimited| {
+            let mut state = self.state.lock().unwrap();
+            (state.delay, state.is_link_unlimited) = (delay, is_link_unlimited);
+        };
+        set(delay, true);
         let result = work();
-        self.state.lock().unwrap().is_near = false;
+        set(DELAY, false);
         result
+    }
+
+    /// Counts what `work` asks of the disk. The delay is long enough for a slow processor to send a whole batch.
+    pub(crate) fn cost(&self, work: impl FnOnce()) -> Counts {
+        let before = self.counts();
+        self.with_delay(4 * DELAY, work);
+        self.counts() - before
     }
 }
 
@@ -118,21 +137,27 @@ impl Disk {
         answer: impl FnOnce() + Send + 'static,
     ) {
         let (mut state, now) = (self.state.lock().unwrap(), Instant::now());
-        if state.is_near || offset < SUPERBLOCK {
+        if state.delay.is_zero() || offset < SUPERBLOCK {
             return answer();
         }
         state.counts.requests += 1;
         state.counts.read_bytes += read as u64;
         state.counts.written_bytes += written as u64;
         let begin = state.free_at.map_or(now, |at| at.max(now));
-        let end = begin + Duration::from_secs_f64((read + written) as f64 / BYTES_PER_SECOND);
+        let bytes = if state.is_link_unlimited {
+            0
+        } else {
+            read + written
+        };
+        let end = begin + Duration::from_secs_f64(bytes as f64 / BYTES_PER_SECOND);
+        let due = end + state.delay;
         state.free_at = Some(end);
         let (chain, state) = (state.counts.waits + 1, Arc::clone(&self.state));
         let answer = move || {
             state.lock().unwrap().counts.waits = chain;
             answer();
         };
-        self.answers.send((end + DELAY, Box::new(answer))).unwrap();
+        self.answers.send((due, Box::new(answer))).unwrap();
     }
 
     fn attributes(&self, ino: INodeNo) -> FileAttr {

@@ -6,9 +6,10 @@ use std::path::PathBuf;
 use std::time::Instant;
 
 use glockwork_testing::effort::is_long;
-use glockwork_testing::needs::has;
+use glockwork_testing::needs::{has, has_program};
 
 use crate::costs::can_prune;
+use crate::far::FarDisk;
 use crate::stage::{Mounted, Plan, Stage};
 
 const FILES_PER_DIRECTORY: usize = 1000;
@@ -36,9 +37,9 @@ impl Cgroup {
         has("cgroup", made).then_some(group)
     }
 
-    fn mount(&self, stage: &Stage) -> Mounted {
+    fn mount(&self, stage: &Stage, flags: &[&str]) -> Mounted {
         let (inner, mut command) = (
-            stage.mount_command("one", &stage.volume, &[]),
+            stage.mount_command("one", &stage.volume, flags),
             stage.command("sh"),
         );
         command.args(["-ec", r#"echo $$ >"$0/cgroup.procs"; exec "$@""#]);
@@ -71,7 +72,7 @@ pub(crate) fn go_through(stage: &Stage, files: usize, mib: usize) {
     let Some(group) = Cgroup::new(mib) else {
         return;
     };
-    let (one, start) = (group.mount(stage), Instant::now());
+    let (one, start) = (group.mount(stage, &[]), Instant::now());
     let pass = |verb: &str, work: &dyn Fn(PathBuf)| {
         let mut most = 0;
         for done in (FILES_PER_DIRECTORY..=files).step_by(FILES_PER_DIRECTORY) {
@@ -120,4 +121,21 @@ fn many_files_fit_into_a_small_cgroup() {
     if let Some(stage) = Stage::with(plan) {
         go_through(&stage, files, mib);
     }
+}
+
+#[test]
+fn deep_queues_of_large_requests_fit_a_small_daemon() {
+    let Some(group) = Cgroup::new(192).filter(|_| has_program("fio", "fio --version")) else {
+        return;
+    };
+    let Some(mut stage) = Stage::small() else {
+        return;
+    };
+    let _disk = FarDisk::for_stage(&mut stage, "1g", &["-j2", "-J8"]);
+    let mount = group.mount(&stage, &["--async-direct-io"]);
+    stage.sh(&mount.dir, "fallocate -l 128m image
+        for way in randread randwrite; do
+            fio --name=j --filename=image --rw=$way --bs=1m --direct=1 --ioengine=libaio --iodepth=128 --numjobs=4
+        done");
+    stage.finish([mount]);
 }

@@ -1,0 +1,305 @@
+//! Tests that the cost of an operation does not grow with the volume or the file, except for a named few, which hold
+//! nobody up. The cost is the waits for a far disk (`far.rs`), and the lock messages.
+
+use std::fs;
+use std::time::Duration;
+
+use glockwork_testing::needs::has_program;
+use glockwork_testing::wait::until;
+
+use crate::costs::Meters;
+use crate::far::FarDisk;
+use crate::stage::{Plan, Stage, run};
+
+const FLAGS: &[&str] = &["--async-direct-io"];
+
+/// What an operation's cost may follow.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Grows {
+    Never,
+    WithFile,
+    WithVolume,
+}
+
+/// Scripts for the directory that has the mounts `one` and `other`. The large file has `$MIB` MiB.
+const OPERATIONS: &[(Grows, &str)] = &[
+    (
+        Grows::WithFile,
+        "fallocate -l ${MIB}m one/image; sync one/image; stat other/image",
+    ),
+    (
+        Grows::Never,
+        "df one other; stat one/image other/image; ls -l one other; du other",
+    ),
+    (
+        Grows::Never,
+        "dd if=other/image of=/dev/null bs=1M count=2 skip=$((MIB - 9))",
+    ),
+    (
+        Grows::Never,
+        "dd if=one/image of=/dev/null bs=4k count=2 skip=$((MIB * 99)) iflag=direct",
+    ),
+    (
+        Grows::Never,
+        "dd if=/dev/zero of=other/image bs=4k count=2 seek=$((MIB * 77)) conv=notrunc,fsync",
+    ),
+    (
+        Grows::Never,
+        "dd if=/dev/zero of=one/image bs=4k count=2 seek=$((MIB * 55)) conv=notrunc oflag=direct",
+    ),
+    (
+        Grows::Never,
+        "py 'm = mmap.mmap(f, 0); m[-1] = 1; m.flush()'",
+    ),
+    (Grows::Never, "seq 9999 >>other/image; sync other/image"),
+    (
+        Grows::Never,
+        "chmod 600 one/image; chown 1 other/image; touch one/image; chattr +A one/image",
+    ),
+    (
+        Grows::Never,
+        "py 'os.setxattr(f, \"user.a\", b\"b\"); os.listxattr(f); os.lockf(f, os.F_LOCK, 0)'",
+    ),
+    (
+        Grows::Never,
+        "flock one/image true; ln one/image one/link; mv other/link other/moved; rm one/moved",
+    ),
+    (
+        Grows::Never,
+        "mkdir other/d; seq 9999 >other/d/f; ln -s f one/d/l; cat other/d/l; rm -r one/d",
+    ),
+    (
+        Grows::Never,
+        "truncate -s +1t one/image; truncate -s ${MIB}m other/image",
+    ),
+    (Grows::Never, "py 'os.lseek(f, 0, os.SEEK_DATA)'"),
+    (Grows::WithFile, "py 'os.lseek(f, 0, os.SEEK_HOLE)'"),
+    (
+        Grows::Never,
+        "fallocate -p -o 9m -l 1m one/image; fallocate -o 9m -l 1m other/image",
+    ),
+    (Grows::Never, "$NODE freeze $VOLUME -- true"),
+    (Grows::Never, "$NODE add-journals -J 8 one; $DLM node list"),
+    (Grows::WithVolume, "fstrim one"),
+    (
+        Grows::Never,
+        "seq 9999 >other/after-fstrim; sync other/after-fstrim",
+    ),
+    (Grows::WithVolume, "! fallocate -l 1t one/too-large"),
+    (
+        Grows::Never,
+        "seq 9999 >other/after-enospc; sync other/after-enospc",
+    ),
+    (Grows::WithFile, "fallocate -p -l $((MIB / 2))m one/image"),
+    (Grows::WithFile, "truncate -s $((MIB * 3 / 4))m other/image"),
+    // A freeze waits until removed files are freed.
+    (
+        Grows::WithFile,
+        "rm one/image; $NODE freeze $VOLUME -- true",
+    ),
+];
+
+const PYTHON: &str =
+    "py() { exec python3 -c \"import mmap, os; f = os.open('other/image', os.O_RDWR); $1\"; }";
+
+fn far_stage(size: &str) -> Option<(FarDisk, Stage)> {
+    has_program("python3", "python3 --version").then_some(())?;
+    let mut stage = Stage::with(Plan {
+        watchdog_seconds: 900,
+        ..Plan::default()
+    })?;
+    Some((
+        FarDisk::for_stage(&mut stage, size, &["-j2", "-J16", "-r32"]),
+        stage,
+    ))
+}
+
+/// Returns the waits and the lock messages of mounting, of each operation, and of unmounting.
+fn costs(volume: &str, file_mib: u32) -> Option<Vec<[u64; 2]>> {
+    let ((disk, stage), meters) = (far_stage(volume)?, Meters::new());
+    let mount = || [0, 1].map(|side| meters.mount(&stage, side, FLAGS));
+    let spent = || {
+        [
+            disk.counts().waits,
+            (0..2)
+                .map(|side| meters.read(side, "lock_messages_total"))
+                .sum(),
+        ]
+    };
+    let mounts = mount();
+    let mut costs = vec![spent()];
+    for (_, script) in OPERATIONS {
+        let (before, mut shell) = (spent(), stage.command("sh"));
+        shell
+            .args(["-ec", &format!("{PYTHON}; {script}")])
+            .current_dir(stage.path(""));
+        shell
+            .env("MIB", file_mib.to_string())
+            .env("VOLUME", &stage.volume);
+        shell
+            .env("NODE", stage.fs_node(&[]).get_program())
+            .env("DLM", stage.dlm(&[]).get_program());
+        run(&mut shell);
+        let after = spent();
+        costs.push([after[0] - before[0], after[1] - before[1]]);
+    }
+    costs.push([
+        disk.cost(|| mounts.into_iter().for_each(|it| it.unmount()))
+            .waits,
+        0,
+    ]);
+    disk.while_near(|| stage.fsck());
+    Some(costs)
+}
+
+#[test]
+fn only_the_named_operations_cost_more_at_ten_times_the_size() {
+    let Some(base) = costs("4g", 200) else { return };
+    let names = [
+        &[(Grows::Never, "mount")],
+        OPERATIONS,
+        &[(Grows::Never, "umount")],
+    ]
+    .concat();
+    let mut grown = Vec::new();
+    for (with, larger) in [
+        (Grows::WithVolume, costs("40g", 200)),
+        (Grows::WithFile, costs("4g", 2000)),
+    ] {
+        for ((&(may, name), small), large) in names.iter().zip(&base).zip(larger.unwrap()) {
+            println!("{with:?}: {small:?} to {large:?}: {name}");
+            // A node's periodic work falls into any operation. A visit to each group or leaf would cost 1,000.
+            let has_grown = (0..2).any(|nth| large[nth] > 2 * small[nth] + 100);
+            grown.extend((has_grown && may != with).then_some((with, name)));
+        }
+    }
+    assert!(grown.is_empty(), "{grown:?}");
+}
+
+#[test]
+fn a_long_operation_lets_others_work_and_ends_with_its_program() {
+    let Some((disk, stage)) = far_stage("32g") else {
+        return;
+    };
+    let mounts = stage.pair(FLAGS);
+    let sh = |script: &str| stage.sh(&stage.path(""), script);
+    disk.while_near(|| {
+        sh("fallocate -l 16g one/image; sync one/image; touch other/image one/image")
+    });
+    for script in [
+        "py 'os.lseek(f, 0, os.SEEK_HOLE)'",
+        "exec fstrim other",
+        "exec fallocate -o 16g -l 12g other/image",
+        "exec fallocate -p -o 1m -l 16g other/image",
+        "exec truncate -s 1m other/image",
+    ] {
+        // The seek, which is the shortest, reads 33 MiB in all. The others visit over 300 resource groups.
+        let before = disk.counts();
+        disk.with_delay(Duration::from_millis(100), || {
+            let mut shell = stage.command("sh");
+            let mut long = shell
+                .args(["-c", &format!("{PYTHON}; {script}")])
+                .current_dir(stage.path(""))
+                .spawn()
+                .unwrap();
+            until("the operation has begun", || {
+                (disk.counts() - before).waits > 15
+            });
+            sh("chmod 600 one/image");
+            assert!(long.try_wait().unwrap().is_none(), "{script}");
+            long.kill().unwrap();
+            long.wait().unwrap();
+        });
+        let cost = disk.counts() - before;
+        assert!(
+            cost.read_bytes < 30 << 20 && cost.waits < 250,
+            "{script}: {cost:?}"
+        );
+    }
+    disk.while_near(|| {
+        sh("rm one/image");
+        stage.finish(mounts);
+    });
+}
+
+#[test]
+fn a_large_removal_keeps_no_small_one_waiting_and_gives_its_space_to_another_node() {
+    let Some((disk, stage)) = far_stage("9g") else {
+        return;
+    };
+    let [one, other] = stage.pair(FLAGS);
+    disk.while_near(|| {
+        stage.sh(&other.dir, "fallocate -l 8g old; sync old");
+        stage.sh(
+            &one.dir,
+            "stat old; mkdir spool; cd spool; seq 300 | xargs touch",
+        );
+    });
+    let free = || {
+        rustix::fs::statvfs(&one.dir)
+            .map(|it| it.f_bfree * it.f_frsize)
+            .unwrap()
+    };
+    until("the allocation is published", || free() < 1 << 30);
+    let before = free();
+    disk.with_delay(Duration::from_millis(60), || {
+        fs::remove_file(one.path("old")).unwrap();
+        until("the freeing has begun", || free() > before);
+        fs::remove_dir_all(one.path("spool")).unwrap();
+        assert!(free() < 8 << 30);
+    });
+    let mut new = stage
+        .command("fallocate")
+        .args(["-l", "8g"])
+        .arg(other.path("new"))
+        .spawn()
+        .unwrap();
+    // That takes longer than a node waits for a freeing without progress.
+    disk.with_delay(Duration::from_millis(60), || {
+        until("half is freed", || free() > 5 << 30)
+    });
+    disk.while_near(|| {
+        assert!(new.wait().unwrap().success());
+        stage.finish([one, other]);
+    });
+}
+
+#[test]
+fn a_new_mount_finds_the_rest_of_a_nearly_full_volume_with_few_messages() {
+    let Some((disk, stage)) = far_stage("8g") else {
+        return;
+    };
+    disk.while_near(|| {
+        let mount = stage.mount("one", &[]);
+        stage.sh(&mount.dir, "fallocate -l 8000m filler");
+        mount.unmount();
+    });
+    let (meters, mounts) = Meters::on_pair(&stage, &[]);
+    for (side, mount) in mounts.iter().enumerate() {
+        let before = meters.read(side, "lock_messages_total");
+        stage.sh(
+            &mount.dir,
+            &format!("seq 9999 >a{side}; fallocate -l 1m b{side}"),
+        );
+        let messages = meters.read(side, "lock_messages_total") - before;
+        assert!(messages < 60, "{messages}");
+    }
+    disk.while_near(|| stage.finish(mounts));
+}
+
+/// Each round moves blocks of the image to another file, and fills one of its holes.
+#[test]
+fn a_node_sees_each_change_of_a_block_map_that_it_has_cached() {
+    let Some(stage) = Stage::new() else { return };
+    let mounts = stage.pair(FLAGS);
+    stage.sh(&stage.path(""), "head -c 8M /dev/urandom | tee copy >one/image; truncate -s 16m copy one/image; at=0
+        for node in one other other one; do
+            at=$((at + 1))
+            for file in copy $node/image; do
+                fallocate -p -o ${at}m -l 64k $file; sync $file; seq 99999 >$file.$at
+                seq $at 9999 | dd of=$file bs=1M seek=$((8 + at)) conv=notrunc
+            done
+            for reader in $node one other; do dd if=$reader/image bs=1M iflag=direct | cmp - copy; done
+        done");
+    stage.finish(mounts);
+}
