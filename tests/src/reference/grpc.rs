@@ -21,7 +21,7 @@ struct ServiceInfo {
 const LOCK_SERVER: &str = "lock server";
 
 /// All services, in the order of the page.
-const SERVICES: [ServiceInfo; 16] = [
+const SERVICES: [ServiceInfo; 17] = [
     public(
         "Cluster",
         LOCK_SERVER,
@@ -42,6 +42,7 @@ const SERVICES: [ServiceInfo; 16] = [
         "people and programs that ask who waits for whom",
     ),
     public("Volumes", LOCK_SERVER, "`fs-node add` and its mounts"),
+    public("Replays", LOCK_SERVER, "nodes that replay a journal"),
     public(
         "Rights",
         LOCK_SERVER,
