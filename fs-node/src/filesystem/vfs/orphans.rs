@@ -117,17 +117,24 @@ impl Filesystem {
     /// so as in gfs2 the truncation waits until a node accesses the inode. The caller holds the inode's glock.
     pub(crate) fn notice_truncation(&self, dinode: &Dinode) {
         if dinode.flags.contains(DinodeFlags::TRUNCATING) && self.volume.writable().is_ok() {
-            self.orphans.enqueue(Work::Truncate(dinode.inum.address));
+            self.orphans.enqueue(Work::Truncate {
+                number: dinode.inum.address,
+                blocks: dinode.blocks,
+            });
         }
     }
 
-    /// Takes one step of that truncation, unless the inode has been removed since.
-    fn truncate_further(&self, owner: Owner, number: u64) -> Result<Progress, IoError> {
+    /// Takes one step of that truncation and queues the next, unless the inode has been removed since, or no longer has
+    /// so many `blocks`. Then another task is at work, and help would only make the file move between the nodes.
+    fn truncate_further(&self, owner: Owner, number: u64, blocks: u64) -> Result<(), IoError> {
         let _holder = self.hold(owner, number, State::Ex)?;
-        match self.block_state(owner, number)? {
-            BlockState::Dinode => for_one_step(|| self.free_past_end(owner, number)),
-            _ => Ok(Progress::Done),
+        if self.block_state(owner, number)? == BlockState::Dinode
+            && self.inode(number)?.blocks == blocks
+            && for_one_step(|| self.free_past_end(owner, number))? == Progress::More
+        {
+            self.notice_truncation(&self.inode(number)?);
         }
+        Ok(())
     }
 
     /// Queues the work that a dead node left unfinished, once its journal is replayed and its locks are released. The

@@ -8,7 +8,6 @@ use std::thread::sleep;
 use std::time::{Duration, Instant};
 
 use dlm_locks::Owner;
-use fs_core::gfs2::Progress;
 
 use super::free::{Attempt, Freeing};
 use super::inheritance::Inheritance;
@@ -110,13 +109,9 @@ impl Sweeper {
                     continue;
                 }
                 Work::Inherit => on_duty(&filesystem, || self.inherit(&filesystem)),
-                Work::Truncate(number) => on_duty(&filesystem, || {
-                    match filesystem.truncate_further(self.owner, number) {
-                        Ok(Progress::Done) => {}
-                        Ok(Progress::More) => filesystem.orphans.enqueue(Work::Truncate(number)),
-                        Err(error) => {
-                            tracing::debug!(inode = number, %error, "cannot finish a truncation");
-                        }
+                Work::Truncate { number, blocks } => on_duty(&filesystem, || {
+                    if let Err(error) = filesystem.truncate_further(self.owner, number, blocks) {
+                        tracing::debug!(inode = number, %error, "cannot finish a truncation");
                     }
                 }),
                 // The search runs only when the queue is empty, because unlinks wait for this thread.
