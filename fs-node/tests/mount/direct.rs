@@ -145,6 +145,12 @@ fn with_disturbed(call: &str, how: &str, test: Disturbed) {
         0,
         "head -c 64K /dev/zero >file; truncate -s 128K file; sync file",
     );
+    // The journal is written in batches too, so have it emptied now. The overwrite takes the file back.
+    site.sh(1, "stat file");
+    site.sh(
+        0,
+        "dd if=/dev/zero of=file bs=4k count=1 conv=notrunc,fsync",
+    );
     let (file, mut strace) = (
         open_direct(&site, 0),
         Some(stage.inject(mounts[0].pid(), call, how)),

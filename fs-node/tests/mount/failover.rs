@@ -71,7 +71,7 @@ fn a_busy_hosts_image_opens_elsewhere_after_one_pass_over_its_journal() {
         Some(size) => FarDisk::for_stage(&mut stage, size, &[]),
         None => FarDisk::for_stage(&mut stage, "4g", &["-j2", "-J128"]),
     };
-    let [survivor, victim] = stage.pair(&[]);
+    let [survivor, victim] = stage.pair_under(&["env", "RUST_LOG=fs_node=info"], &[]);
     assert!(disk.counts().read_bytes < 64 * MIB, "{:?}", disk.counts());
     let guest = start_guest(&victim).unwrap();
     disk.while_near(|| fill_journal(&victim, files));

@@ -152,14 +152,17 @@ type Event = Option<(u64, Vec<u8>)>;
 /// Runs a command on the volume, and returns the writes and flushes of all its threads.
 fn record(stage: &Stage, command: &str) -> Vec<Event> {
     let mut strace = stage.command("strace");
+    strace.args(["-fqq", "-xx", "-s", "2000000", "-o", "calls", "-y"]);
+    // Without AIO, each write of a batch is a call of its own.
     strace.args([
-        "-fqq", "-xx", "-s", "2000000", "-o", "calls", "-P", "volume",
+        "--trace=pwritev,fdatasync,io_setup",
+        "--inject=io_setup:error=EAGAIN",
+        "--signal=none",
     ]);
-    strace.args(["-e", "trace=pwritev,fdatasync", "-e", "signal=none"]);
     run(strace.arg(program("fs-node")).args([command, "volume"]));
     let calls = fs::read_to_string(stage.path("calls")).unwrap();
-    // strace has no name for a call whose thread the program's exit has killed on entry.
-    let calls = (calls.lines()).filter(|line| !line.contains("resumed>") && !line.contains("???("));
+    let volume = String::from_iter("/volume".bytes().map(|byte| format!("\\x{byte:02x}"))) + ">";
+    let calls = calls.lines().filter(|line| line.contains(&volume));
     let event = |line: &str| {
         let [_, data, rest] = line.split('"').collect::<Vec<_>>()[..] else {
             assert!(line.contains("fdatasync"), "{line:.200}");
