@@ -408,11 +408,11 @@ impl WriteBehind {
     }
 
     fn transfer_past(&self, parts: &[Part], direction: Direction) -> io::Result<()> {
-        let result = transfer_all(&*self.device, self.guarded.as_ref(), parts, direction);
+        transfer_all(&*self.device, self.guarded.as_ref(), parts, direction)?;
         if direction == Direction::Write {
             self.note_write();
         }
-        result
+        Ok(())
     }
 
     /// Runs `first`, then flushes, unless another flush has both started and finished meanwhile.
