@@ -204,8 +204,8 @@ async fn no_failure_lets_both_hosts_activate_a_volume() {
     one.must_run(&stage, ACTIVATE).await;
     // The agent is killed, and the next one continues.
     one.agent.process.kill().await;
-    two.assert_locked_out(&stage).await;
-    one.agent.start_again().await;
+    // A try waits until the holder answers again.
+    tokio::join!(two.assert_locked_out(&stage), one.agent.start_again());
     two.assert_locked_out(&stage).await;
     one.must_run(&stage, DEACTIVATE).await;
     two.must_run(&stage, ACTIVATE).await;
