@@ -68,7 +68,8 @@ fn a_busy_hosts_image_opens_elsewhere_after_one_pass_over_its_journal() {
         return;
     };
     let disk = match &size {
-        Some(size) => FarDisk::for_stage(&mut stage, size, &[]),
+        // These are the journals of `fs-node add`.
+        Some(size) => FarDisk::for_stage(&mut stage, size, &["-j5"]),
         None => FarDisk::for_stage(&mut stage, "4g", &["-j2", "-J128"]),
     };
     let [survivor, victim] = stage.pair_under(&["env", "RUST_LOG=fs_node=info"], &[]);
