@@ -6,10 +6,12 @@ use std::time::Duration;
 
 use glockwork_testing::needs::has_program;
 use glockwork_testing::wait::until;
+use rustix::process::{Pid, Signal, kill_process};
 
 use crate::costs::Meters;
 use crate::far::FarDisk;
-use crate::stage::{Plan, Stage, run};
+use crate::pause::await_log;
+use crate::stage::{Mounted, Plan, Stage, run, umount};
 
 const FLAGS: &[&str] = &["--async-direct-io"];
 
@@ -260,6 +262,49 @@ fn a_large_removal_keeps_no_small_one_waiting_and_gives_its_space_to_another_nod
     });
     disk.while_near(|| {
         assert!(new.wait().unwrap().success());
+        stage.finish([one, other]);
+    });
+}
+
+#[test]
+fn a_large_removal_stops_nobody_during_a_freeze_and_outlasts_an_unmount() {
+    let Some((disk, stage)) = far_stage("17g") else {
+        return;
+    };
+    let [one, other] = stage.pair(FLAGS);
+    let free = |mount: &Mounted| {
+        rustix::fs::statvfs(&mount.dir)
+            .map(|it| it.f_bfree * it.f_frsize)
+            .unwrap()
+    };
+    disk.while_near(|| {
+        stage.sh(&one.dir, "fallocate -l 16g old; sync old");
+        stage.sh(&other.dir, "mkdir spool; touch spool/small");
+    });
+    let before = free(&one);
+    disk.with_delay(Duration::from_millis(300), || {
+        fs::remove_file(one.path("old")).unwrap();
+        until("the freeing has begun", || free(&one) > before);
+        let mut freeze = stage.fs_node(&["freeze", "--timeout", "600"]);
+        let mut freeze = freeze
+            .arg(&stage.volume)
+            .args(["--", "true"])
+            .spawn()
+            .unwrap();
+        until("the freeze waits for a node", || {
+            run(&mut stage.dlm(&["graph"])).contains("freeze ")
+        });
+        fs::remove_file(other.path("spool/small")).unwrap();
+        assert!(freeze.try_wait().unwrap().is_none());
+        kill_process(Pid::from_child(&freeze), Signal::TERM).unwrap();
+        freeze.wait().unwrap();
+        umount(&one.dir);
+        await_log(&one, "only partly freed", 1);
+    });
+    disk.while_near(|| {
+        assert!(one.wait().success());
+        let one = stage.mount("one", FLAGS);
+        until("the rest is freed", || free(&one) > 16 << 30);
         stage.finish([one, other]);
     });
 }

@@ -42,7 +42,7 @@ const REMOVALS_WAIT_MAX: Duration = Duration::from_secs(2);
 pub enum Step {
     /// Does no work. This step waits for nodes that are mounting or unmounting, and blocks further mounts.
     Gather,
-    /// Writes back the programs' stores into mappings.
+    /// Frees the files that were removed before the freeze, and writes back the programs' stores into mappings.
     Save,
     /// Blocks removals, and frees the removed files.
     Free,
@@ -261,6 +261,7 @@ impl Member<'_> {
         thawing: &mut ThawRequest<'_>,
         until: Instant,
     ) -> Option<()> {
+        self.filesystem.orphans.awaited.mark();
         for &step in &Step::ALL[1..] {
             loop {
                 match self.attempt(step) {
@@ -293,6 +294,8 @@ impl Member<'_> {
         let publish = || filesystem.publish_statfs(Owner(0), self.journal, PATIENCE);
         match step {
             Step::Gather => Ok(true),
+            // A large file takes long, and nothing is blocked yet.
+            Step::Save if filesystem.orphans.awaited.wait_for_marked() => Ok(false),
             Step::Save => {
                 if let Some(kernel) = filesystem.retirement.kernel() {
                     kernel.save();

@@ -69,6 +69,8 @@ pub(crate) struct Awaited {
 struct State {
     /// The inodes that this node has unlinked, and neither freed nor left to other nodes.
     inodes: BTreeSet<u64>,
+    /// Those that were there at the last [`Awaited::mark`], and that no task of this node uses.
+    marked: BTreeSet<u64>,
     /// Whether an inode is being freed, which on a busy device may take longer than [`PATIENCE`].
     is_busy: bool,
     /// A counter that grows whenever the freeing makes progress.
@@ -101,10 +103,27 @@ impl Awaited {
     pub(super) fn remove(&self, number: u64) {
         let mut state = locked(&self.state);
         state.inodes.remove(&number);
+        state.marked.remove(&number);
         if state.inodes.is_empty() {
             state.announcement = None;
         }
         self.changed.notify_all();
+    }
+
+    /// Marks the inodes that are waiting to be freed now.
+    pub(crate) fn mark(&self) {
+        let mut state = locked(&self.state);
+        state.marked = state.inodes.clone();
+    }
+
+    pub(super) fn unmark(&self, number: u64) {
+        locked(&self.state).marked.remove(&number);
+    }
+
+    /// Works like [`Self::wait_for_next`] as long as a marked inode is left.
+    pub(crate) fn wait_for_marked(&self) -> bool {
+        let is_any_left = !locked(&self.state).marked.is_empty();
+        is_any_left && self.wait_for_next()
     }
 
     /// Stops other nodes from waiting for inodes that are probably open.

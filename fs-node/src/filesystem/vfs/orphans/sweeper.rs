@@ -35,6 +35,9 @@ const FREED_WAIT: Duration = Duration::from_millis(200);
 /// How long a node that unmounts goes on searching. It leaves the rest to the next node that mounts.
 const LAST_SEARCH_MAX: Duration = Duration::from_secs(10);
 
+/// How long it goes on freeing large files. `fs-node umount` waits for twice as long.
+const LAST_FREEING_MAX: Duration = Duration::from_secs(30);
+
 #[derive(Clone, Copy, Debug, Default)]
 struct Orphan {
     /// gfs2's formal inode number (a generation), if this node removed the last name.
@@ -262,6 +265,7 @@ impl Sweeper {
             }
             Ok(Attempt::Done) => filesystem.orphans.end_doubt(number),
             Ok(Attempt::UsedHere) | Err(IoError::Interrupted) if !self.is_leaving => {
+                filesystem.orphans.awaited.unmark(number);
                 self.plan(number, orphan, USERS_CHECK_EVERY);
             }
             Ok(_) if orphan.refusals < self.pauses() => {
@@ -360,6 +364,13 @@ impl Sweeper {
             sleep(pause);
             self.retry(filesystem);
             self.free_large(filesystem);
+            if since.elapsed() > LAST_FREEING_MAX && !self.large.is_empty() {
+                tracing::warn!(
+                    "a large removed file is only partly freed; the next mount, on any host, frees the rest"
+                );
+                self.large.clear();
+                filesystem.orphans.owe_search(true);
+            }
         }
         // Make the next mount search for the inodes that remain. Their last user may be a task of this node, or a node
         // that expects this one to free them.
