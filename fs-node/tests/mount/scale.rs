@@ -194,6 +194,9 @@ fn a_long_operation_lets_others_work_and_ends_with_its_program() {
         "exec fallocate -o 16g -l 12g other/image",
         "exec fallocate -p -o 1m -l 16g other/image",
         "exec truncate -s 1m other/image",
+        // These two find the rest of that truncation.
+        "exec truncate -s 2m other/image",
+        "exec fallocate -l 2m other/image",
     ] {
         // The seek, which is the shortest, reads 33 MiB in all. The others visit over 300 resource groups.
         let before = disk.counts();
@@ -213,6 +216,7 @@ fn a_long_operation_lets_others_work_and_ends_with_its_program() {
             long.wait().unwrap();
         });
         let cost = disk.counts() - before;
+        // On a disk that is a millisecond away, the other node has so waited for a quarter of a second at most.
         assert!(
             cost.read_bytes < 30 << 20 && cost.waits < 250,
             "{script}: {cost:?}"

@@ -39,6 +39,9 @@ impl Call {
     fn truncate_for(self, origin: Origin, change: Change, reply: Reply<(Dinode, bool)>) {
         let mut has_begun = false;
         let step = move |call: &Self| {
+            if !has_begun && call.frees_earlier_truncation(change.set.size)? {
+                return Ok(None);
+            }
             let is_unfinished = if std::mem::replace(&mut has_begun, true) {
                 call.change(|fs, owner, number| fs.resume_truncation(owner, number))?
                     == Progress::More
@@ -70,6 +73,9 @@ impl Call {
             _ => return reply(Err(Errno(libc::EOPNOTSUPP))),
         };
         let step = move |call: &Self| {
+            if call.frees_earlier_truncation(None)? {
+                return Ok(None);
+            }
             if !call.caller.is_root() {
                 call.drop_privileges()?;
             }
@@ -91,6 +97,24 @@ impl Call {
             }
         };
         self.resize(Box::new(step), reply);
+    }
+
+    /// Takes a step of an unfinished truncation that is in this request's way, and returns whether there was one. A
+    /// truncation to a `size` within the file simply takes its place.
+    fn frees_earlier_truncation(&self, size: Option<u64>) -> Result<bool, Errno> {
+        let dinode = self.read_any()?.1;
+        if !dinode.flags.contains(DinodeFlags::TRUNCATING)
+            || size.is_some_and(|it| it <= dinode.size)
+        {
+            return Ok(false);
+        }
+        if self.caller.is_killed() {
+            self.filesystem().notice_truncation(&dinode);
+            self.daemon.step(&self.inode, Input::Recalled);
+            return Err(Errno(libc::EINTR));
+        }
+        self.change(|fs, owner, number| fs.resume_truncation(owner, number))
+            .map(|_| true)
     }
 
     fn resize<T: 'static>(self, step: Step<T>, reply: Reply<T>) {
