@@ -196,8 +196,9 @@ impl Filesystem for Disk {
     }
 
     fn lookup(&self, _: &Request, _: INodeNo, name: &OsStr, reply: ReplyEntry) {
+        // The kernel looks the name up for each open, and so notices if a test has enlarged the image.
         match name == "disk" {
-            true => reply.entry(&CACHED_FOR, &self.attributes(INodeNo(2)), Generation(0)),
+            true => reply.entry(&Duration::ZERO, &self.attributes(INodeNo(2)), Generation(0)),
             false => reply.error(Errno::ENOENT),
         }
     }

@@ -9,7 +9,7 @@ use glockwork_testing::wait::until;
 use rustix::process::{Pid, Signal, kill_process};
 
 use crate::costs::Meters;
-use crate::far::FarDisk;
+use crate::far::{Counts, FarDisk};
 use crate::pause::await_log;
 use crate::stage::{Mounted, Plan, Stage, run, umount};
 
@@ -81,7 +81,19 @@ const OPERATIONS: &[(Grows, &str)] = &[
         "fallocate -p -o 9m -l 1m one/image; fallocate -o 9m -l 1m other/image",
     ),
     (Grows::Never, "$NODE freeze $VOLUME -- true"),
-    (Grows::Never, "$NODE add-journals -J 8 one; $DLM node list"),
+    (
+        Grows::Never,
+        "$NODE freeze $VOLUME >/dev/null 2>&1; $NODE thaw $VOLUME",
+    ),
+    (Grows::Never, "$NODE add-journals -J 8 one"),
+    (
+        Grows::Never,
+        "truncate -s +128m image; $NODE grow one | grep grown; df other",
+    ),
+    (
+        Grows::Never,
+        "$DLM status; $DLM node list; $DLM graph; $DLM node glocks one",
+    ),
     (Grows::WithVolume, "fstrim one"),
     (
         Grows::Never,
@@ -101,6 +113,31 @@ const OPERATIONS: &[(Grows, &str)] = &[
     ),
 ];
 
+/// Scripts for the unmounted volume. Those that grow hold nobody up, because no node may have it mounted.
+const OFFLINE: &[(Grows, &str)] = &[
+    (Grows::Never, "$NODE inspect $VOLUME"),
+    (Grows::Never, "$NODE replay $VOLUME"),
+    (
+        Grows::Never,
+        "$NODE mount --alone $VOLUME one; $NODE umount one",
+    ),
+    (
+        Grows::Never,
+        "$NODE mount --read-only $VOLUME one; $NODE umount one",
+    ),
+    (Grows::Never, "$NODE add-journals -J 8 $VOLUME"),
+    (
+        Grows::Never,
+        "truncate -s +128m image; $NODE grow $VOLUME | grep grown",
+    ),
+    (Grows::WithVolume, "$NODE quotacheck $VOLUME"),
+];
+
+const MKFS: &str = "$NODE mkfs -q -O -j2 -J16 -r32 $VOLUME";
+
+/// An operation, with its waits and its lock messages.
+type Cost = (Grows, &'static str, [u64; 2]);
+
 const PYTHON: &str =
     "py() { exec python3 -c \"import mmap, os; f = os.open('other/image', os.O_RDWR); $1\"; }";
 
@@ -116,59 +153,63 @@ fn far_stage(size: &str) -> Option<(FarDisk, Stage)> {
     ))
 }
 
-/// Returns the waits and the lock messages of mounting, of each operation, and of unmounting.
-fn costs(volume: &str, file_mib: u32) -> Option<Vec<[u64; 2]>> {
+fn run_script(stage: &Stage, script: &str, file_mib: u32) {
+    let mut shell = stage.command("sh");
+    shell.args(["-ec", &format!("{PYTHON}; {script}")]);
+    shell
+        .env("MIB", file_mib.to_string())
+        .env("VOLUME", &stage.volume);
+    shell.env("NODE", stage.fs_node(&[]).get_program());
+    run(shell.env("DLM", stage.dlm(&[]).get_program()));
+}
+
+fn costs(volume: &str, file_mib: u32) -> Option<Vec<Cost>> {
     let ((disk, stage), meters) = (far_stage(volume)?, Meters::new());
-    let mount = || [0, 1].map(|side| meters.mount(&stage, side, FLAGS));
-    let spent = || {
-        [
-            disk.counts().waits,
-            (0..2)
-                .map(|side| meters.read(side, "lock_messages_total"))
-                .sum(),
-        ]
-    };
-    let mounts = mount();
-    let mut costs = vec![spent()];
-    for (_, script) in OPERATIONS {
-        let (before, mut shell) = (spent(), stage.command("sh"));
-        shell
-            .args(["-ec", &format!("{PYTHON}; {script}")])
-            .current_dir(stage.path(""));
-        shell
-            .env("MIB", file_mib.to_string())
-            .env("VOLUME", &stage.volume);
-        shell
-            .env("NODE", stage.fs_node(&[]).get_program())
-            .env("DLM", stage.dlm(&[]).get_program());
-        run(&mut shell);
+    let messages = |side| meters.read(side, "lock_messages_total");
+    let spent = || [disk.counts().waits, messages(0) + messages(1)];
+    let [one, other] = [0, 1].map(|side| meters.mount(&stage, side, FLAGS));
+    let mut costs = vec![(Grows::Never, "mount", spent())];
+    for &(grows, script) in OPERATIONS {
+        let before = spent();
+        run_script(&stage, script, file_mib);
         let after = spent();
-        costs.push([after[0] - before[0], after[1] - before[1]]);
+        costs.push((grows, script, [after[0] - before[0], after[1] - before[1]]));
     }
-    costs.push([
-        disk.cost(|| mounts.into_iter().for_each(|it| it.unmount()))
-            .waits,
-        0,
-    ]);
+    let mut count = |grows, name, cost: Counts| costs.push((grows, name, [cost.waits, 0]));
+    count(Grows::Never, "umount", disk.cost(|| other.unmount()));
+    one.kill();
+    // The search for the dead node's removed files runs beside all else, and an unmount cuts it short.
+    let recover = || stage.mount("one", &["--wait", "90"]).unmount();
+    count(
+        Grows::WithVolume,
+        "mount and umount after a death",
+        disk.cost(recover),
+    );
+    for &(grows, script) in OFFLINE {
+        count(
+            grows,
+            script,
+            disk.cost(|| run_script(&stage, script, file_mib)),
+        );
+    }
     disk.while_near(|| stage.fsck());
+    count(
+        Grows::WithVolume,
+        MKFS,
+        disk.cost(|| run_script(&stage, MKFS, file_mib)),
+    );
     Some(costs)
 }
 
 #[test]
 fn only_the_named_operations_cost_more_at_ten_times_the_size() {
     let Some(base) = costs("4g", 200) else { return };
-    let names = [
-        &[(Grows::Never, "mount")],
-        OPERATIONS,
-        &[(Grows::Never, "umount")],
-    ]
-    .concat();
     let mut grown = Vec::new();
     for (with, larger) in [
         (Grows::WithVolume, costs("40g", 200)),
         (Grows::WithFile, costs("4g", 2000)),
     ] {
-        for ((&(may, name), small), large) in names.iter().zip(&base).zip(larger.unwrap()) {
+        for (&(may, name, small), (.., large)) in base.iter().zip(larger.unwrap()) {
             println!("{with:?}: {small:?} to {large:?}: {name}");
             // A node's periodic work falls into any operation. A visit to each group or leaf would cost 1,000.
             let has_grown = (0..2).any(|nth| large[nth] > 2 * small[nth] + 100);
