@@ -6,6 +6,7 @@
 
 mod disk;
 mod faults;
+mod fsx;
 mod growth;
 mod ledger;
 mod nodes;
