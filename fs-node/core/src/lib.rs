@@ -22,6 +22,7 @@ pub mod kernel_names;
 pub mod kernel_places;
 pub mod kernel_size;
 pub mod limits;
+mod mount_life;
 mod mounted_file;
 #[doc(hidden)]
 pub mod name_cache;
@@ -41,6 +42,10 @@ pub mod fault {
 #[doc(hidden)]
 pub mod internal {
     pub use crate::gfs2::placement::{Remap, Windows};
+
+    pub mod mount_life {
+        pub use crate::mount_life::*;
+    }
 
     pub mod mounted_file {
         pub use crate::mounted_file::*;

@@ -7,7 +7,7 @@ use core::ops::Range;
 use super::LockKind;
 
 /// Disjoint byte ranges, each with a lock kind. Adjacent ranges of the same kind are always merged.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct Ranges {
     /// Maps each range's start to its exclusive end and its kind.
     ranges: BTreeMap<u64, (u64, LockKind)>,

@@ -4,7 +4,7 @@
 //! neither a correct answer nor the end of a wait depends on one. For other programs, this file reads only `status`
 //! and `comm`, because reading those takes no kernel lock that such a program can hold.
 
-use std::collections::HashSet;
+use std::collections::BTreeSet;
 use std::fs;
 use std::path::Path;
 use std::process;
@@ -161,7 +161,7 @@ pub(super) fn program_of(thread: u32) -> Option<String> {
 }
 
 /// Lists the processes that `/proc` shows.
-pub(super) fn processes() -> HashSet<u32> {
+pub(super) fn processes() -> BTreeSet<u32> {
     let entries = fs::read_dir("/proc").into_iter().flatten().flatten();
     (entries.filter_map(|entry| entry.file_name().to_str()?.parse().ok())).collect()
 }

@@ -18,6 +18,7 @@ use dlm_locks::glocks::Holder;
 use dlm_locks::{HolderFlags, Owner, State};
 use fs_core::gfs2::Error;
 use fs_core::gfs2::disk::{Dinode, DinodeFlags, Inum};
+use fs_core::internal::mount_life::MountLife;
 use fs_core::kernel_cache::{Tick, Timing};
 use tokio::runtime::{Builder, Handle, Runtime};
 
@@ -29,11 +30,10 @@ use super::fuse::notify::{Abilities, Kernel};
 use super::fuse::readers;
 use super::fuse::waiters::Waiters;
 use super::inodes::{EIO, ENOENT, ESTALE, Errno, Inode, Inodes, Stamp};
+use super::life::Life;
 use super::locks::FileLocks;
-use super::losses::Losses;
 use super::options::MountOptions;
 use super::own_calls::OwnCalls;
-use super::pause::Pause;
 use super::submitted;
 use super::users::Users;
 use super::walks::Walks;
@@ -86,7 +86,7 @@ impl Drop for Pool {
 /// The daemon that serves the kernel. A new one replaces it if the mount rejoins the cluster (`rejoin.rs`).
 pub(super) type Current = Arc<Mutex<Arc<Daemon>>>;
 
-pub(super) struct Daemon {
+pub(crate) struct Daemon {
     pub(super) node: Node,
     pub(super) filesystem: Arc<Filesystem>,
     pub(super) options: MountOptions,
@@ -99,11 +99,7 @@ pub(super) struct Daemon {
     pub(super) users: Users,
     pub(super) walks: Walks,
     pub(super) waiters: Waiters,
-    pub(super) pause: Pause,
-    /// Take no other mutex while holding this one.
-    pub(super) losses: Arc<Mutex<Losses>>,
-    /// Whether a thread is saving because the lease is not being renewed.
-    pub(super) is_saving: AtomicBool,
+    pub(super) life: Arc<Life>,
     /// File handles below this number were opened before the last rejoin.
     pub(super) first_handle: u64,
     pub(super) kernel: OnceLock<Arc<Kernel>>,
@@ -113,9 +109,6 @@ pub(super) struct Daemon {
     pub(super) submitted: submitted::Queue,
     pub(super) own_calls: Arc<OwnCalls>,
     pub(super) counters: Arc<Counters>,
-    pub(super) failure: OnceLock<String>,
-    /// If set, only write-back is still served.
-    pub(super) is_closing: AtomicBool,
     /// Whether a write-back has arrived since the last [`Self::save_stores`].
     pub(super) has_write_backs: AtomicBool,
     /// Runs ordinary requests, which may wait for a glock that another node holds.
@@ -153,7 +146,8 @@ impl Daemon {
         let mut options = options.clone();
         options.read_only |= node.sharing() == Sharing::ReadOnly;
         options.atime &= !options.read_only;
-        let locks = FileLocks::new(node, options.may_rejoin);
+        let life = Arc::new(Life::new(node, options.may_rejoin));
+        let locks = FileLocks::new(node, &life);
         Ok(Self {
             node: node.clone(),
             walks: Walks::new(filesystem.glocks.task("read-ahead")),
@@ -166,9 +160,7 @@ impl Daemon {
             locks,
             users: Users::default(),
             waiters: Waiters::default(),
-            pause: Pause::default(),
-            losses: Arc::default(),
-            is_saving: AtomicBool::new(false),
+            life,
             first_handle: 0,
             kernel: OnceLock::new(),
             abilities: OnceLock::new(),
@@ -177,8 +169,6 @@ impl Daemon {
             submitted: submitted::Queue::default(),
             own_calls: Arc::default(),
             counters: Arc::default(),
-            failure: OnceLock::new(),
-            is_closing: AtomicBool::new(false),
             has_write_backs: AtomicBool::new(false),
             requests: Pool::new("mount-request", THREADS_MAX)?,
             transfers: Pool::new("mount-transfer", THREADS_MAX)?,
@@ -209,7 +199,6 @@ impl Daemon {
     /// Makes a daemon for a new node and a mount that replaces this one's.
     pub(super) fn for_new_mount(&self, node: &Node) -> io::Result<Self> {
         Ok(Self {
-            losses: Arc::clone(&self.losses),
             counters: Arc::clone(&self.counters),
             started: self.started,
             last_id: self.new_id().into(),
@@ -239,7 +228,7 @@ impl Daemon {
     }
 
     pub(super) fn check_serving(&self) -> Result<(), Errno> {
-        let has_stopped = self.failure.get().is_some() || self.is_closing.load(Ordering::SeqCst);
+        let has_stopped = self.life.ask(MountLife::has_stopped);
         if has_stopped { Err(EIO) } else { Ok(()) }
     }
 

@@ -217,7 +217,7 @@ impl DirectWrite {
     /// Answers after a transfer that has written all data, unless that has to wait.
     pub(super) fn answer(self, job: WriteJob) {
         let count = self.data.len() as u32;
-        if !self.call.daemon.acknowledge_at_once(&self.call.inode) {
+        if !self.call.daemon.try_acknowledge(&self.call.inode) {
             return self.end_on_thread(job, move |_| Ok(count));
         }
         drop(job);

@@ -35,7 +35,7 @@ const LINGERING_MAX: usize = 1024;
 const CONTENDED: Duration = Duration::from_secs(5);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct Errno(pub(super) i32);
+pub(crate) struct Errno(pub(super) i32);
 
 pub(super) const EIO: Errno = Errno(libc::EIO);
 pub(super) const ENOENT: Errno = Errno(libc::ENOENT);
@@ -48,10 +48,10 @@ impl From<IoError> for Errno {
     }
 }
 
-pub(super) type Reply<T> = Box<dyn FnOnce(Result<T, Errno>) + Send>;
-pub(super) type DataReply = Box<dyn FnOnce(Result<&[u8], Errno>) + Send>;
+pub(crate) type Reply<T> = Box<dyn FnOnce(Result<T, Errno>) + Send>;
+pub(crate) type DataReply = Box<dyn FnOnce(Result<&[u8], Errno>) + Send>;
 
-pub(super) struct Inode {
+pub(crate) struct Inode {
     pub(super) number: u64,
     state: Mutex<InodeState>,
 }
@@ -59,7 +59,7 @@ pub(super) struct Inode {
 /// What the daemon keeps of every inode that the kernel knows. Before Linux 6.18 there can be millions of unused ones,
 /// so all that those do not need is in [`Busy`].
 #[derive(Default)]
-pub(super) struct InodeState {
+pub(crate) struct InodeState {
     pub(super) formal: u64,
     /// For lock listings: the name under which the mount last saw the inode, and the thread of the last request.
     pub(super) link: Option<Link>,
@@ -87,7 +87,7 @@ pub(super) struct InodeState {
 
 /// What the daemon remembers of the attributes in its last answer.
 #[derive(Default)]
-pub(super) enum Sent {
+pub(crate) enum Sent {
     #[default]
     Nothing,
     /// A regular file or a symlink. Its machine has the size and the permissions.
@@ -117,7 +117,7 @@ impl Sent {
 
 /// A time in milliseconds that repeats after 49 days, and so is good only for hints.
 #[derive(Clone, Copy)]
-pub(super) struct Stamp(NonZeroU32);
+pub(crate) struct Stamp(NonZeroU32);
 
 impl Stamp {
     pub(super) fn now() -> Self {
@@ -132,7 +132,7 @@ impl Stamp {
 
 /// The state that only an inode in use needs.
 #[derive(Default)]
-pub(super) struct Busy {
+pub(crate) struct Busy {
     /// One for each open handle or lingering lookup. They keep all nodes from freeing the inode.
     pub(super) pins: Vec<Arc<CachedInode>>,
     /// The file's handles below this one have no pin: their file was freed before the mount rejoined the cluster.
@@ -253,7 +253,7 @@ impl Inode {
 
 /// The table of inodes, by number. Lock the table before an inode.
 #[derive(Default)]
-pub(super) struct Inodes {
+pub(crate) struct Inodes {
     table: Mutex<HashMap<u64, Arc<Inode>>>,
     pub(super) names: Names,
     /// The files with a handle that allows a writable shared mapping. Lock this after an inode.

@@ -104,7 +104,7 @@ impl Write {
         let (bytes, appends) = (self.bytes(), self.append);
         let route = match self.kind {
             WriteKind::WriteBack => {
-                let follows_pause = daemon.pause.length().is_some();
+                let follows_pause = daemon.life.pause_length().is_some();
                 return Request::WriteBack {
                     bytes,
                     follows_pause,

@@ -4,24 +4,24 @@
 //! pass requests in the kernel's order: an interrupt after its request, and a release before later locks. A reply must
 //! not block, because it runs on the thread that renews the lease.
 
-mod believed;
 mod call;
 mod owners;
 
 use std::collections::HashMap;
 use std::ops::Range;
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::{Arc, Mutex};
 use std::task::{Context, Waker};
 use std::time::Duration;
 
+use fs_core::internal::mount_life::{Input, LockOwner, Taker};
 use tokio::sync::watch;
 use tokio::time::sleep;
 
-use self::believed::Believed;
 use self::call::{Call, Table};
+use self::owners::Conflict;
 pub(super) use self::owners::Requester;
-use self::owners::{Conflict, OwnerId};
 use super::inodes::{EIO, Errno, Reply};
+use super::life::Life;
 use crate::Node;
 use crate::filesystem::advisory::{END, IfHeld, LockKind};
 use crate::filesystem::error::IoError;
@@ -61,41 +61,34 @@ pub(super) struct FileLocks {
     /// The interrupts of the blocking requests, by their ids.
     waits: Arc<Mutex<HashMap<u64, watch::Sender<bool>>>>,
     closed: watch::Sender<bool>,
-    believed: Arc<Mutex<Believed>>,
-    may_rejoin: bool,
+    life: Arc<Life>,
 }
 
 impl FileLocks {
-    pub(super) fn new(node: &Node, may_rejoin: bool) -> Self {
+    pub(super) fn new(node: &Node, life: &Arc<Life>) -> Self {
         Self {
             table: Arc::new(Table::new(node)),
             waits: Arc::default(),
             closed: watch::Sender::default(),
-            believed: Arc::default(),
-            may_rejoin,
+            life: Arc::clone(life),
         }
-    }
-
-    /// Returns the locks that programs believe they hold. They are tracked only if the mount may rejoin the cluster.
-    pub(super) fn believed(&self) -> MutexGuard<'_, Believed> {
-        locked(&self.believed)
     }
 
     /// Returns whether a process has locked a range of the file. If so, closing the file has to unlock that range.
     pub(super) fn holds(&self, inode: u64, owner: u64) -> bool {
-        self.table.owners().holds(inode, OwnerId::Fcntl(owner))
+        self.table.owners().holds(inode, LockOwner::Fcntl(owner))
     }
 
     /// Serves `F_SETLK`, `F_SETLKW` and their OFD forms.
     pub(super) fn set(&self, request: LockRequest, done: Reply<()>) {
         match request.range() {
-            Some(range) => self.change(OwnerId::Fcntl(request.owner), range, request, done),
+            Some(range) => self.change(LockOwner::Fcntl(request.owner), range, request, done),
             None => done(Err(Errno(libc::EINVAL))),
         }
     }
 
     pub(super) fn flock(&self, request: LockRequest, done: Reply<()>) {
-        self.change(OwnerId::Flock(request.handle), 0..END, request, done);
+        self.change(LockOwner::Flock(request.handle), 0..END, request, done);
     }
 
     /// Serves `F_GETLK` and `F_OFD_GETLK`.
@@ -103,7 +96,7 @@ impl FileLocks {
         let (Some(range), Some(kind)) = (request.range(), request.kind) else {
             return done(Err(Errno(libc::EINVAL)));
         };
-        let call = Call::new(&self.table, request.inode, OwnerId::Fcntl(request.owner));
+        let call = Call::new(&self.table, request.inode, LockOwner::Fcntl(request.owner));
         self.spawn(request.inode, call.test(range, kind), done);
     }
 
@@ -116,8 +109,12 @@ impl FileLocks {
 
     /// Drops the ranges of a process that closes any descriptor of the file. As in Linux, its waits go on.
     pub(super) fn flush(&self, inode: u64, owner: u64, done: Reply<()>) {
-        let who = OwnerId::Fcntl(owner);
-        self.believed().unlock((inode, who), 0..END);
+        let who = LockOwner::Fcntl(owner);
+        self.life.step(Input::Unlocked {
+            inode,
+            owner: who,
+            range: 0..END,
+        });
         if !self.holds(inode, owner) {
             return done(Ok(()));
         }
@@ -128,7 +125,7 @@ impl FileLocks {
     /// Drops the locks that are left at an open file's last close: its own, and those that a process was granted
     /// after it had closed the descriptor.
     pub(super) fn release(&self, inode: u64, handle: u64) {
-        self.believed().release(inode, handle);
+        self.life.step(Input::Closed { inode, handle });
         let holders = self.table.owners().holding_through(inode, handle);
         for who in holders {
             let call = Call::new(&self.table, inode, who);
@@ -139,7 +136,6 @@ impl FileLocks {
     /// Drops all locks, and fails current and later requests with `EIO`. (To the kernel, `EINTR` would mean a signal.)
     pub(super) fn close(&self) {
         self.closed.send_replace(true);
-        self.believed().lose();
         self.table.owners().clear();
     }
 
@@ -148,25 +144,39 @@ impl FileLocks {
         self.table.owners().users(most)
     }
 
-    fn change(&self, who: OwnerId, range: Range<u64>, request: LockRequest, mut done: Reply<()>) {
+    fn change(&self, who: LockOwner, range: Range<u64>, request: LockRequest, done: Reply<()>) {
         let (id, inode, by) = (request.id, request.inode, (request.handle, request.pid));
         let call = Call::new(&self.table, inode, who);
         let Some(kind) = request.kind else {
-            self.believed().unlock((inode, who), range.clone());
+            self.life.step(Input::Unlocked {
+                inode,
+                owner: who,
+                range: range.clone(),
+            });
             return self.spawn(inode, call.unlock(range), done);
         };
         self.table
             .owners()
             .note_requester(inode, who, (request.pid, request.thread));
-        if self.may_rejoin {
-            let (believed, range) = (Arc::clone(&self.believed), range.clone());
-            done = Box::new(move |result| {
-                if result.is_ok() {
-                    locked(&believed).grant((inode, who), range, by);
-                }
-                done(result);
-            });
-        }
+        let taker = Taker {
+            handle: request.handle,
+            process: request.pid,
+        };
+        let (life, granted) = (
+            Arc::clone(&self.life),
+            Input::Locked {
+                inode,
+                owner: who,
+                range: range.clone(),
+                taker,
+            },
+        );
+        let done: Reply<()> = Box::new(move |result| {
+            if result.is_ok() {
+                life.step(granted);
+            }
+            done(result);
+        });
         if !request.wait {
             return self.spawn(inode, call.lock(range, kind, IfHeld::Fail, by), done);
         }

@@ -80,13 +80,14 @@ impl Steps<'_> {
 
 impl Daemon {
     fn moment(&self) -> Moment {
+        let (is_paused, has_stopped) = self.life.ask(|life| (life.is_paused(), life.has_stopped()));
         Moment {
             time: self.now(),
             page_timing: self.timing,
             size_timing: Timing::DEFAULT,
             is_shared: self.is_shared,
-            is_paused: self.pause.is_on(),
-            has_stopped: self.check_serving().is_err(),
+            is_paused,
+            has_stopped,
             zeroing: match self.abilities().zeroes_last_page {
                 false => Zeroing::Never,
                 true if IS_ZEROING_PROVEN.load(Ordering::SeqCst) => Zeroing::Proven,

@@ -28,20 +28,17 @@ mod growth;
 mod inodes;
 mod jobs;
 mod last_page;
+mod life;
 mod locks;
-mod losses;
 mod machine;
 mod moved;
 mod names;
 mod options;
 mod own_calls;
 mod pages;
-mod pause;
 mod processes;
-mod rejoin;
 mod resizes;
 mod rollbacks;
-mod saving;
 mod short_reads;
 mod sizes;
 mod submitted;
@@ -59,6 +56,7 @@ use std::time::{Duration, Instant};
 use std::{io, thread};
 
 use dlm_locks::internal::is_expired;
+use fs_core::internal::mount_life::{self, MountLife};
 use fs_core::internal::mounted_file::Input;
 use fs_core::kernel_names;
 use tokio::time::timeout;
@@ -79,9 +77,6 @@ const LEASE_POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// How often the daemon saves dirty mapped pages. A node promises to save changes every 5 s, so saving may take 1 s.
 const SAVE: Duration = Duration::from_secs(4);
 
-/// How long an unmount waits for a pause to end: about twice as long as a default lease and an election take together.
-const UNMOUNT_MAX: Duration = Duration::from_secs(10);
-
 /// A mounted volume. Clones are the same mount. All calls may block, so do not make them on a runtime's thread.
 #[derive(Clone)]
 pub struct Mount {
@@ -97,10 +92,6 @@ type Ended = Arc<OnceLock<Result<(), String>>>;
 
 #[derive(Default)]
 struct Flags {
-    /// [`Mount::fail`] was called, or the mount could not be replaced.
-    must_not_rejoin: AtomicBool,
-    /// A new node has failed to take the open files over.
-    has_lost_files: AtomicBool,
     /// The answer of [`Mount::has_left_whole`].
     has_left_whole: AtomicBool,
     /// [`Mount::wait`] has returned.
@@ -149,10 +140,10 @@ impl Mount {
     pub fn wait(&self) -> io::Result<()> {
         let (ended, daemon) = (self.ended.wait(), self.daemon());
         locked(&self.unmounter).uncover();
-        daemon.is_closing.store(true, Ordering::SeqCst);
+        daemon.life.step(mount_life::Input::Closing);
         daemon.locks.close();
         poll_until(|| daemon.is_idle());
-        take_caches_back(&daemon, &Input::Evicted);
+        daemon.take_caches_back(&Input::Evicted);
         daemon.forget_all();
         poll_until(|| daemon.is_idle());
         self.flags.is_drained.store(true, Ordering::SeqCst);
@@ -162,21 +153,21 @@ impl Mount {
     /// Saves the pages that were changed through mappings, and detaches the mount. Programs that still use it get EIO.
     pub fn unmount(&self) {
         let (detached, daemon) = (locked(&self.unmounter).unmount(), self.daemon());
-        daemon.is_closing.store(true, Ordering::SeqCst);
-        take_caches_back(&daemon, &Input::Recalled);
+        daemon.life.step(mount_life::Input::Closing);
+        daemon.take_caches_back(&Input::Recalled);
         let _ = self.ended.set(detached.map_err(|error| error.to_string()));
     }
 
     /// Returns why the mount answers EIO, if it has failed.
     #[must_use]
     pub fn failure(&self) -> Option<String> {
-        self.daemon().failure.get().cloned()
+        self.daemon().life.failure().cloned()
     }
 
     /// Returns how long programs have been waiting for a lease, if they are.
     #[must_use]
     pub fn paused_for(&self) -> Option<Duration> {
-        self.daemon().pause.length()
+        self.daemon().life.pause_length()
     }
 
     /// Returns the age of the oldest unanswered request.
@@ -204,20 +195,24 @@ impl Mount {
     #[doc(hidden)]
     #[must_use]
     pub fn is_ending(&self) -> bool {
-        self.daemon().is_closing.load(Ordering::SeqCst)
+        self.daemon().life.ask(MountLife::is_closing)
     }
 
     /// Withdraws the node for good, and returns once the kernel has dropped its caches. Dirty pages are lost. The mount
     /// fails by itself if the node loses its session or withdraws.
     pub fn fail(&self, why: &str) {
-        self.flags.must_not_rejoin.store(true, Ordering::SeqCst);
-        fail(&self.daemon(), why);
+        // A rejoin holds this mutex from its last check until the new daemon serves.
+        let current = locked(&self.current);
+        let daemon = Arc::clone(&locked(&current));
+        daemon.life.step(mount_life::Input::Barred);
+        drop(current);
+        daemon.fail(why);
     }
 
     /// Works like [`Self::fail`] for a node that has ended by itself, so the mount may still rejoin.
     #[doc(hidden)]
     pub fn lose(&self, why: &str) {
-        fail(&self.daemon(), why);
+        self.daemon().fail(why);
     }
 
     /// Returns whether the mount has [`MountOptions::may_rejoin`], and has failed only because its session expired.
@@ -225,8 +220,7 @@ impl Mount {
     #[must_use]
     pub fn may_rejoin(&self) -> bool {
         let daemon = self.daemon();
-        daemon.options.may_rejoin
-            && !self.flags.must_not_rejoin.load(Ordering::SeqCst)
+        daemon.life.ask(MountLife::may_rejoin)
             && self.ended.get().is_none()
             && is_expired(daemon.node.client())
     }
@@ -259,10 +253,7 @@ impl Mount {
     #[doc(hidden)]
     pub fn rejoin(&self, node: &Node) -> io::Result<Option<&'static str>> {
         let old = self.daemon();
-        let has_lost_files = self.flags.has_lost_files.load(Ordering::SeqCst);
-        let loss = has_lost_files
-            .then_some(rejoin::UNREADABLE)
-            .or_else(|| old.loss());
+        let loss = old.loss();
         let new = Arc::new(match loss {
             None => old.successor(node)?,
             Some(_) => old.for_new_mount(node)?,
@@ -270,11 +261,11 @@ impl Mount {
         attach(&new)?;
         match loss {
             None => self.go_on_in_place(&new).inspect_err(|_| {
-                self.flags.has_lost_files.store(true, Ordering::SeqCst);
+                old.life.step(mount_life::Input::AdoptionFailed);
                 (new.inodes.all().iter()).for_each(|inode| inode.state().drop_all_pins());
             })?,
             Some(loss) => self.replace(&new).map_err(|error| {
-                self.flags.must_not_rejoin.store(true, Ordering::SeqCst);
+                old.life.step(mount_life::Input::Barred);
                 io::Error::other(format!("{loss}, and cannot mount anew: {error}"))
             })?,
         }
@@ -287,25 +278,26 @@ impl Mount {
     fn go_on_in_place(&self, new: &Arc<Daemon>) -> io::Result<()> {
         new.adopt_inodes()?;
         let current = locked(&self.current);
-        self.check_wanted()?;
+        self.pass_life_on(&current, new)?;
         *locked(&current) = Arc::clone(new);
         Ok(())
     }
 
     fn replace(&self, new: &Arc<Daemon>) -> io::Result<()> {
         let (mut unmounter, mut current) = (locked(&self.unmounter), locked(&self.current));
-        self.check_wanted()?;
-        new.losses().lose(caller::processes())?;
+        self.pass_life_on(&current, new)?;
         let next = Arc::new(Mutex::new(Arc::clone(new)));
         unmounter.replace(&next, on_end(&next, &self.current, &self.ended))?;
         *current = next;
         Ok(())
     }
 
-    fn check_wanted(&self) -> io::Result<()> {
-        match self.ended.get().is_some() || self.flags.must_not_rejoin.load(Ordering::SeqCst) {
-            true => Err(io::Error::other("it was unmounted or told to withdraw")),
-            false => Ok(()),
+    /// Gives the new daemon the failed one's list of losses, unless the mount must not rejoin any more.
+    fn pass_life_on(&self, current: &Current, new: &Daemon) -> io::Result<()> {
+        let old = Arc::clone(&locked(current));
+        match self.ended.get().is_none() && old.life.ask(MountLife::may_rejoin) {
+            true => new.life.succeed(&old.life),
+            false => Err(io::Error::other("it was unmounted or told to withdraw")),
         }
     }
 
@@ -313,10 +305,10 @@ impl Mount {
     #[doc(hidden)]
     pub fn close(&self) {
         let daemon = self.daemon();
-        if daemon.failure.get().is_none() {
+        if daemon.life.failure().is_none() {
             daemon.note_if_saved();
         }
-        daemon.losses().close();
+        daemon.life.close_list();
     }
 
     /// Makes the kernel drop its caches. The node's own tasks share the mount's glocks, so their changes cause no
@@ -344,7 +336,7 @@ impl Mount {
 
     /// Pauses and resumes the mount with its lease, and fails it if the node is lost.
     fn watch(&self, daemon: &Arc<Daemon>, runtime: &tokio::runtime::Runtime) {
-        let (node, mut interval, mut stuck_at) = (&daemon.node, Duration::ZERO, None);
+        let (node, mut interval) = (&daemon.node, Duration::ZERO);
         let mut ticked_at = Instant::now();
         loop {
             let lost = runtime.block_on(async { timeout(interval, node.lost()).await.ok() });
@@ -355,15 +347,11 @@ impl Mount {
                 Ok(lease) => lease,
                 Err(lost) => {
                     let withdrawn = daemon.filesystem.volume.withdrawn();
-                    return fail(daemon, withdrawn.unwrap_or(&lost.to_string()));
+                    return daemon.fail(withdrawn.unwrap_or(&lost.to_string()));
                 }
             };
             daemon.replace_stuck_reaper();
-            interval = daemon.follow_lease(lease).min(LEASE_POLL_INTERVAL);
-            (daemon.is_closing).fetch_or(daemon.kernel().readers.has_ended(), Ordering::SeqCst);
-            let is_stuck = daemon.is_closing.load(Ordering::SeqCst) && daemon.pause.is_on();
-            stuck_at = is_stuck.then(|| stuck_at.unwrap_or_else(Instant::now));
-            if stuck_at.is_some_and(|at| at.elapsed() > UNMOUNT_MAX) {
+            let Some(next) = daemon.follow_lease(lease) else {
                 let unsaved = daemon.unsaved();
                 (self.flags.has_left_whole).store(unsaved.is_none(), Ordering::SeqCst);
                 let loss = unsaved.map(|what| format!(", and could not save {what}"));
@@ -371,7 +359,8 @@ impl Mount {
                 return self.fail(&format!(
                     "it was unmounted while the lock servers were away{loss}"
                 ));
-            }
+            };
+            interval = next.min(LEASE_POLL_INTERVAL);
             daemon.inodes.end_lingering();
             if ticked_at.elapsed() > NAME_LIFETIME / 2 {
                 daemon.confirm_applied();
@@ -402,36 +391,6 @@ fn attach(daemon: &Arc<Daemon>) -> io::Result<()> {
     let caches: Weak<dyn KernelCaches> = Arc::<Daemon>::downgrade(daemon);
     let first = daemon.filesystem.retirement.kernel.set(caches);
     first.map_err(|_| io::Error::other("a node serves one mount; start another node"))
-}
-
-fn fail(daemon: &Arc<Daemon>, why: &str) {
-    let _ = daemon.failure.set(why.to_owned());
-    daemon.filesystem.volume.withdraw(why);
-    daemon.locks.close();
-    // The kernel drops a page only when its requests have ended. In a pause they wait until the session ends.
-    if daemon.pause.length().is_some() {
-        daemon.filesystem.retirement.client.abandon(why);
-    }
-    for inode in daemon.inodes.all() {
-        daemon.step(&inode, Input::Lost);
-    }
-    daemon.end_pause();
-    take_caches_back(daemon, &Input::Lost);
-    daemon.filesystem.retirement.client.abandon(why);
-}
-
-/// Steps every file's machine with `input` until none has pages. The daemon must be refusing new requests.
-fn take_caches_back(daemon: &Arc<Daemon>, input: &Input<'_>) {
-    let mut inodes = daemon.inodes.all();
-    poll_until(|| {
-        inodes.retain(|inode| {
-            daemon.step(inode, input.clone());
-            // Without a directory's attributes, the kernel has to ask the daemon before it uses a name there.
-            daemon.revoke(inode);
-            !inode.state().file.is_idle()
-        });
-        inodes.is_empty()
-    });
 }
 
 /// Saves pages that were changed through mappings, which the kernel alone would leave dirty for half a minute. Also

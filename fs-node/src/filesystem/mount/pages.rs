@@ -71,7 +71,7 @@ impl Daemon {
         pages: Vec<Range<u64>>,
     ) {
         // In a pause, the threads of the usual pool may all be blocked until it ends.
-        let pool = match self.pause.is_on() {
+        let pool = match self.life.is_paused() {
             true => &self.helpers,
             false => &self.invalidations,
         };

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use dlm_locks::Owner;
+use fs_core::internal::mount_life::Input::Unsaved;
 use fs_core::internal::mounted_file::{Contents, Exposed, Input, Output, Plan};
 use fs_core::kernel_cache::Patch;
 
@@ -186,7 +187,7 @@ impl Contents for Target<'_> {
         let written = filesystem.write_from_kernel(owner, &self.file, at, data, write.kind)?;
         if is_write_back {
             daemon.has_write_backs.store(true, Ordering::SeqCst);
-            daemon.note_change(|| Some(self.inode.target()))?;
+            daemon.list_or_save(Unsaved(self.inode.target()))?;
             // The kernel ignores a short count here, so a full volume has to be an error.
             if written.end < write.bytes().end {
                 return Err(Errno(libc::ENOSPC));

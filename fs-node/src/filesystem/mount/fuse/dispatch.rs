@@ -5,6 +5,7 @@
 
 use std::sync::Arc;
 
+use fs_core::internal::mount_life::Admission;
 use fs_core::internal::mounted_file;
 use fs_core::{kernel_names, kernel_size};
 use fuser::{FileHandle, INodeNo, LockOwner, ReplyAttr, ReplyEmpty, Request};
@@ -20,7 +21,6 @@ use crate::filesystem::mount::inodes::{EIO, Errno, Reply};
 use crate::filesystem::mount::jobs::REFUSED;
 use crate::filesystem::mount::locks::{FileLocks, LockRequest};
 use crate::filesystem::mount::own_calls::Purpose;
-use crate::filesystem::mount::pause::Admission;
 
 pub(super) struct Requests(pub(super) Current);
 

@@ -22,6 +22,7 @@ use std::time::SystemTime;
 use fs_core::gfs2::attribute::SetMode;
 use fs_core::gfs2::disk::StatfsChange;
 use fs_core::gfs2::namespace::{Content, New, RenameMode};
+use fs_core::internal::mount_life::Admission;
 use fs_core::internal::mounted_file as file;
 use fuser::{
     BsdFileFlags, FileHandle, FopenFlags, INodeNo, InitFlags, IoctlFlags, KernelConfig, LockOwner,
@@ -45,7 +46,6 @@ use crate::filesystem::mount::jobs::{Job, Write};
 use crate::filesystem::mount::locks::FileLocks;
 use crate::filesystem::mount::moved::behind_stand_in;
 use crate::filesystem::mount::own_calls::OWN_HANDLE;
-use crate::filesystem::mount::pause::Admission;
 use crate::filesystem::mount::short_reads::note_poll;
 use crate::filesystem::vfs::{SetAttributes, WriteKind};
 use crate::filesystem::volume::Buffer;

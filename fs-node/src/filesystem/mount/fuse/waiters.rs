@@ -11,6 +11,7 @@ use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 use dlm_locks::Lease;
+use fs_core::internal::mount_life::{self as life, Early};
 use fs_core::internal::mounted_file::Input;
 use fuser::ReplyWrite;
 
@@ -34,6 +35,17 @@ pub(super) enum Effect {
     /// Writes dirty mapped pages, of this length in bytes.
     WriteBack(u32),
     Lock,
+}
+
+impl Effect {
+    /// Returns what an early answer would leave undone, if that matters to later requests.
+    const fn early(self) -> Option<Early> {
+        match self {
+            Self::WriteBack(_) => Some(Early::WriteBack),
+            Self::Change | Self::Truncation | Self::Lock => Some(Early::Change),
+            Self::None | Self::Read => None,
+        }
+    }
 }
 
 struct Waiter {
@@ -63,19 +75,6 @@ impl Waiters {
             .min()
             .map_or(Duration::ZERO, |since| since.elapsed())
     }
-
-    /// Counts the write-backs and the other changes that were answered early and have not ended.
-    pub(in crate::filesystem::mount) fn unapplied(&self) -> (usize, usize) {
-        let mut counts = (0, 0);
-        for waiter in locked(&self.0).values().filter(|one| one.reply.is_none()) {
-            match waiter.effect {
-                Effect::WriteBack(_) => counts.0 += 1,
-                Effect::Change | Effect::Truncation | Effect::Lock => counts.1 += 1,
-                Effect::None | Effect::Read => {}
-            }
-        }
-        counts
-    }
 }
 
 /// The right to answer a request with an `R`. Dropping it answers with EIO.
@@ -103,9 +102,9 @@ impl<R: Refuse> Pending<R> {
         };
         let id = caller.request;
         locked(&daemon.waiters.0).insert(id, waiter);
-        daemon.check_lease();
-        if matches!(effect, Effect::WriteBack(_)) && daemon.pause.is_on() {
-            daemon.answer_write_back(id);
+        match effect {
+            Effect::WriteBack(bytes) => daemon.answer_write_back(id, bytes),
+            _ => drop(daemon.life.step(life::Input::Look)),
         }
         Self {
             daemon,
@@ -134,7 +133,7 @@ impl<R: Refuse> Pending<R> {
             (Some(reply), result) => {
                 let reply = (reply as Box<dyn Any>).downcast::<R>();
                 (reply.expect("the reply is an R")).answer(result, daemon.filesystem.block_shift());
-                daemon.pause.note_answer();
+                daemon.life.step(life::Input::Answered);
             }
             (None, Ok(value)) if !matches!(effect, Effect::WriteBack(_)) => {
                 R::take_back(value, daemon, inode);
@@ -152,8 +151,12 @@ impl<R: Refuse> Pending<R> {
 impl<R> Drop for Pending<R> {
     fn drop(&mut self) {
         let waiter = locked(&self.daemon.waiters.0).remove(&self.id);
-        if let Some(reply) = waiter.and_then(|waiter| waiter.reply) {
-            reply.refuse(EIO);
+        match waiter.map(|it| (it.reply, it.effect.early())) {
+            Some((Some(reply), _)) => reply.refuse(EIO),
+            Some((None, Some(early))) => {
+                drop(self.daemon.life.step(life::Input::CarriedOut(early)))
+            }
+            _ => {}
         }
     }
 }
@@ -165,14 +168,12 @@ impl Daemon {
         let waiting = waiters.values().filter(|one| one.reply.is_some());
         let waiting = Vec::from_iter(waiting.map(|one| (one.caller, one.inode, one.effect)));
         drop(waiters);
-        let is_on = self.pause.is_on();
         for (caller, inode, effect) in waiting {
             let errno = match effect {
-                Effect::WriteBack(_) if is_on => {
-                    self.answer_write_back(caller.request);
+                Effect::WriteBack(bytes) => {
+                    self.answer_write_back(caller.request, bytes);
                     continue;
                 }
-                Effect::WriteBack(_) => continue,
                 // An error would make the kernel forget the write's pages, with other programs' stores into them.
                 Effect::Change if self.has_stuck_pages(inode) => continue,
                 _ if caller.is_killed() => EINTR,
@@ -198,27 +199,31 @@ impl Daemon {
     fn refuse_early(self: &Arc<Self>, caller: Caller, number: u64, errno: Errno) {
         let inode = self.inodes.get(number);
         let size_max = inode.as_ref().map_or(0, |it| it.state().file.size_max());
-        let mut waiters = locked(&self.waiters.0);
-        let reply = waiters.get_mut(&caller.request).and_then(|waiter| {
-            waiter.size_max = size_max;
-            waiter.reply.take()
-        });
-        drop(waiters);
-        if let Some(reply) = reply {
-            self.pause.dequeue(caller.request);
+        if let Some(reply) = self.take_early(caller.request, size_max) {
+            self.life.cancel(caller.request);
             inode.inspect(|inode| self.abandon(inode, caller.request));
             reply.refuse(errno);
         }
     }
 
-    fn answer_write_back(&self, id: u64) {
-        let mut waiters = locked(&self.waiters.0);
-        let waiter = waiters.get_mut(&id);
-        let found = waiter.and_then(|waiter| Some((waiter.reply.take()?, waiter.effect)));
-        drop(waiters);
-        if let Some((reply, Effect::WriteBack(bytes))) = found {
+    /// Acknowledges a write-back now, if the mount is paused.
+    fn answer_write_back(&self, id: u64, bytes: u32) {
+        if let Some(reply) = self.take_early(id, 0) {
             let reply = (reply as Box<dyn Any>).downcast::<ReplyWrite>();
             reply.expect("a write-back's reply").written(bytes);
         }
+    }
+
+    /// Takes the reply of an unanswered request, if the mount's machine lets it be answered early.
+    fn take_early(&self, id: u64, size_max: u64) -> Option<Box<dyn Refuse>> {
+        let mut waiters = locked(&self.waiters.0);
+        let waiter = waiters.get_mut(&id).filter(|it| it.reply.is_some())?;
+        if let Some(early) = waiter.effect.early()
+            && self.life.step(life::Input::Impatient(early)) != [life::Output::Proceed]
+        {
+            return None;
+        }
+        waiter.size_max = size_max;
+        waiter.reply.take()
     }
 }

@@ -4,9 +4,10 @@
 use std::ops::Range;
 use std::sync::{Arc, Mutex, MutexGuard};
 
+use fs_core::internal::mount_life::LockOwner;
 use tokio::sync::{Semaphore, watch};
 
-use super::owners::{Conflict, Held, OwnerId, Owners, Turns};
+use super::owners::{Conflict, Held, Owners, Turns, number_of};
 use crate::Node;
 use crate::filesystem::advisory::{Caller, Change, END, IfHeld, LockKind};
 use crate::filesystem::error::IoError;
@@ -43,14 +44,14 @@ impl Table {
 pub(super) struct Call {
     table: Arc<Table>,
     inode: u64,
-    who: OwnerId,
+    who: LockOwner,
     turns: Arc<Turns>,
     releases: watch::Sender<()>,
     pub(super) interrupted: watch::Sender<bool>,
 }
 
 impl Call {
-    pub(super) fn new(table: &Arc<Table>, inode: u64, who: OwnerId) -> Self {
+    pub(super) fn new(table: &Arc<Table>, inode: u64, who: LockOwner) -> Self {
         let (turns, releases) = table.owners().enter(inode, who);
         Self {
             table: Arc::clone(table),
@@ -123,7 +124,7 @@ impl Call {
                 return Ok(Some(local));
             }
             let locks = self.table.node.range_locks();
-            match locks.in_the_way(inode, who.owner(), &range, kind).await {
+            match locks.in_the_way(inode, number_of(who), &range, kind).await {
                 Ok(Some(lock)) => {
                     return Ok(Some((lock.kind, lock.range.start, lock.range.end - 1, 0)));
                 }
@@ -167,17 +168,17 @@ impl Call {
         let may_hold = || self.table.owners().holds_anywhere(self.who);
         let (node, inode, caller) = (&self.table.node, self.inode, self.caller(&may_hold));
         match (self.who, kind) {
-            (OwnerId::Fcntl(_), _) => {
+            (LockOwner::Fcntl(_), _) => {
                 let (locks, change) = (node.range_locks(), self.plan(held, range, kind)?);
                 let ranges = &mut held.ranges;
                 ranges.apply(locks, inode, caller, change, if_held).await
             }
-            (OwnerId::Flock(_), Some(kind)) => {
+            (LockOwner::Flock(_), Some(kind)) => {
                 held.reserve(&self.table.room, 1)?;
                 let volume = node.flock_lockspace();
                 held.whole.lock(volume, inode, caller, kind, if_held).await
             }
-            (OwnerId::Flock(_), None) => held.whole.unlock().await,
+            (LockOwner::Flock(_), None) => held.whole.unlock().await,
         }
     }
 
@@ -199,7 +200,7 @@ impl Call {
 
     fn caller<'a>(&'a self, may_hold: &'a (dyn Fn() -> bool + Sync)) -> Caller<'a> {
         Caller {
-            owner: self.who.owner(),
+            owner: number_of(self.who),
             interrupted: &self.interrupted,
             displaced: Some(&self.turns.displaced),
             may_hold,

@@ -9,6 +9,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use dlm_locks::Owner;
+use fs_core::internal::mount_life::LockOwner;
 use fs_core::ranges::Ranges;
 use tokio::sync::{Mutex, MutexGuard, Notify, OwnedSemaphorePermit, Semaphore, watch};
 use tokio::time::timeout;
@@ -22,23 +23,13 @@ const TURN: Duration = Duration::from_millis(50);
 /// A conflicting lock: its kind, first and last byte, and its process, or 0 if that does not use this mount.
 pub(in crate::filesystem::mount) type Conflict = (LockKind, u64, u64, u32);
 
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum OwnerId {
-    /// The kernel's lock owner. FUSE does not tell whether that is a process or, for an OFD lock, an open file.
-    Fcntl(u64),
-    /// The handle of an open file.
-    Flock(u64),
-}
-
-impl OwnerId {
-    /// Returns the owner's number for the lock manager, which is the same in all files and above the numbers of the
-    /// node's tasks. It has 53 bits, so that no JSON parser rounds it. It names the owner in the lock graph and in
-    /// the search for deadlocks; mutual exclusion does not depend on it.
-    pub(super) const fn owner(self) -> Owner {
-        const FIRST: u64 = 1 << 52;
-        let (Self::Fcntl(number) | Self::Flock(number)) = self;
-        Owner(FIRST + number % FIRST)
-    }
+/// Returns an owner's number for the lock manager, which is the same in all files and above the numbers of the node's
+/// tasks. It has 53 bits, so that no JSON parser rounds it. It names the owner in the lock graph and in the search for
+/// deadlocks; mutual exclusion does not depend on it.
+pub(super) const fn number_of(owner: LockOwner) -> Owner {
+    const FIRST: u64 = 1 << 52;
+    let (LockOwner::Fcntl(number) | LockOwner::Flock(number)) = owner;
+    Owner(FIRST + number % FIRST)
 }
 
 /// An owner in a file, with the process and the thread of its last request.
@@ -121,7 +112,7 @@ struct Entry {
 
 #[derive(Default)]
 struct File {
-    entries: BTreeMap<OwnerId, Entry>,
+    entries: BTreeMap<LockOwner, Entry>,
     /// Each unlock after a close(2) holds a receiver of this channel. New locks wait until no receiver is left,
     /// because close(2) returns before its unlock, and a try right after it must not fail.
     releases: watch::Sender<()>,
@@ -133,20 +124,20 @@ pub(super) struct Owners(HashMap<u64, File>);
 
 impl Owners {
     /// Counts a request until [`Self::leave`]. Returns the owner's turns and the file's releases.
-    pub(super) fn enter(&mut self, inode: u64, who: OwnerId) -> (Arc<Turns>, watch::Sender<()>) {
+    pub(super) fn enter(&mut self, inode: u64, who: LockOwner) -> (Arc<Turns>, watch::Sender<()>) {
         let file = self.0.entry(inode).or_default();
         let entry = file.entries.entry(who).or_default();
         entry.requests += 1;
         (Arc::clone(&entry.turns), file.releases.clone())
     }
 
-    pub(super) fn note_requester(&mut self, inode: u64, who: OwnerId, by: (u32, u32)) {
+    pub(super) fn note_requester(&mut self, inode: u64, who: LockOwner, by: (u32, u32)) {
         if let Some(entry) = self.entry(inode, who) {
             entry.requester = by;
         }
     }
 
-    fn entry(&mut self, inode: u64, who: OwnerId) -> Option<&mut Entry> {
+    fn entry(&mut self, inode: u64, who: LockOwner) -> Option<&mut Entry> {
         self.0.get_mut(&inode)?.entries.get_mut(&who)
     }
 
@@ -157,7 +148,7 @@ impl Owners {
                 let entries = file.entries.iter();
                 let entries = entries.filter(move |(_, entry)| (entry.requests > 0) == has_request);
                 entries.map(move |(who, entry)| Requester {
-                    owner: who.owner(),
+                    owner: number_of(*who),
                     inode,
                     handle: entry.handle,
                     process: entry.requester.0,
@@ -170,7 +161,7 @@ impl Owners {
     }
 
     /// Copies an owner's locks into its entry at the end of a turn.
-    pub(super) fn note(&mut self, inode: u64, who: OwnerId, held: &Held) {
+    pub(super) fn note(&mut self, inode: u64, who: LockOwner, held: &Held) {
         if let Some(entry) = self.entry(inode, who) {
             entry.handle = (held.locks() > 0).then_some(held.handle);
             entry.pid = held.pid;
@@ -178,7 +169,7 @@ impl Owners {
         }
     }
 
-    pub(super) fn leave(&mut self, inode: u64, who: OwnerId) {
+    pub(super) fn leave(&mut self, inode: u64, who: LockOwner) {
         if let Some(file) = self.0.get_mut(&inode)
             && let Some(entry) = file.entries.get_mut(&who)
         {
@@ -197,16 +188,16 @@ impl Owners {
         self.0.clear();
     }
 
-    pub(super) fn holds(&self, inode: u64, who: OwnerId) -> bool {
+    pub(super) fn holds(&self, inode: u64, who: LockOwner) -> bool {
         let entry = self.0.get(&inode).and_then(|file| file.entries.get(&who));
         entry.is_some_and(|entry| entry.handle.is_some())
     }
 
-    pub(super) fn holds_anywhere(&self, who: OwnerId) -> bool {
+    pub(super) fn holds_anywhere(&self, who: LockOwner) -> bool {
         self.0.keys().any(|&inode| self.holds(inode, who))
     }
 
-    pub(super) fn holding_through(&self, inode: u64, handle: u64) -> Vec<OwnerId> {
+    pub(super) fn holding_through(&self, inode: u64, handle: u64) -> Vec<LockOwner> {
         let found = self.of(inode).filter(|(_, it)| it.handle == Some(handle));
         found.map(|(&who, _)| who).collect()
     }
@@ -214,7 +205,7 @@ impl Owners {
     pub(super) fn in_the_way(
         &self,
         inode: u64,
-        who: OwnerId,
+        who: LockOwner,
         range: &Range<u64>,
         kind: LockKind,
     ) -> Option<Conflict> {
@@ -225,7 +216,7 @@ impl Owners {
         })
     }
 
-    fn of(&self, inode: u64) -> impl Iterator<Item = (&OwnerId, &Entry)> {
+    fn of(&self, inode: u64) -> impl Iterator<Item = (&LockOwner, &Entry)> {
         self.0.get(&inode).into_iter().flat_map(|it| &it.entries)
     }
 }
@@ -236,7 +227,7 @@ mod tests {
 
     #[test]
     fn an_owner_without_locks_is_removed_after_its_last_request() {
-        let (mut owners, who) = (Owners::default(), OwnerId::Fcntl(1));
+        let (mut owners, who) = (Owners::default(), LockOwner::Fcntl(1));
         owners.enter(7, who);
         owners.enter(7, who);
         owners.note(7, who, &Held::default());

@@ -10,17 +10,18 @@
 use std::io;
 use std::sync::Arc;
 
+use fs_core::internal::mount_life::{Loss, MountLife};
 use fs_core::internal::mounted_file::Input;
 
-use super::caller::{Caller, program_of};
-use super::daemon::Daemon;
-use super::inodes::{EIO, ENOENT, ESTALE, Errno, Inode};
+use crate::filesystem::mount::caller::{Caller, program_of};
+use crate::filesystem::mount::daemon::Daemon;
+use crate::filesystem::mount::inodes::{EIO, ENOENT, ESTALE, Errno, Inode};
 
-pub(super) const UNREADABLE: &str = "an open file could not be read";
+const UNREADABLE: &str = "an open file could not be read";
 
 impl Daemon {
     /// Fails for a stale handle. Only those below `first_handle` are from before the rejoin.
-    pub(super) fn check_handle(&self, number: u64, handle: u64) -> Result<(), Errno> {
+    pub(crate) fn check_handle(&self, number: u64, handle: u64) -> Result<(), Errno> {
         let is_stale = |inode: Arc<Inode>| !inode.state().has_pin_for(handle);
         match handle < self.first_handle && self.inodes.get(number).is_some_and(is_stale) {
             true => Err(EIO),
@@ -29,29 +30,29 @@ impl Daemon {
     }
 
     /// Describes a file lock that was lost with the session and that its program has not released yet, if there is one.
-    pub(super) fn lost_lock(&self) -> Option<String> {
-        let (number, process) = self.locks.believed().any()?;
-        let program = program_of(process).unwrap_or_else(|| "a program".into());
+    pub(crate) fn lost_lock(&self) -> Option<String> {
+        let (number, taker) = self.life.ask(MountLife::lost_lock)?;
+        let program = program_of(taker.process).unwrap_or_else(|| "a program".into());
         let file = self.path_of(number, None);
         let file = file.unwrap_or_else(|| format!("inode {number}"));
         Some(format!("{program} to release its lost lock on {file}"))
     }
 
     /// Returns why programs cannot go on in this failed and idle daemon's mount, if they cannot.
-    pub(super) fn loss(&self) -> Option<&'static str> {
-        let has_lost_lock = |inode: &Arc<Inode>| {
-            let had_lock = self.locks.believed().had_lock(inode.number);
-            had_lock && inode.state().file.is_open()
-        };
-        if self.losses().has_unsaved() {
-            return Some("it may have lost changes");
-        }
-        (self.inodes.all().iter().any(has_lost_lock)).then_some("an open file has lost its lock")
+    pub(crate) fn loss(&self) -> Option<&'static str> {
+        let mut open = self.inodes.all();
+        open.retain(|inode| inode.state().file.is_open());
+        let open = Vec::from_iter(open.iter().map(|inode| inode.number));
+        Some(match self.life.ask(|life| life.loss(&open))? {
+            Loss::Changes => "it may have lost changes",
+            Loss::LockOfOpenFile => "an open file has lost its lock",
+            Loss::OpenFile => UNREADABLE,
+        })
     }
 
     /// Takes over the inodes of the failed and idle daemon before it, which meanwhile still records the closing of
     /// files. Fails if an open file cannot be read.
-    pub(super) fn adopt_inodes(self: &Arc<Self>) -> io::Result<()> {
+    pub(crate) fn adopt_inodes(self: &Arc<Self>) -> io::Result<()> {
         let owner = self.filesystem.glocks.task("rejoin");
         // Only the pins of open files move to the new node.
         self.inodes.end_lingering_now();

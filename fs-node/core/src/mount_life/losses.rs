@@ -1,0 +1,175 @@
+//! Lists the files whose acknowledged changes are not durable yet, so that `fsync` can report them if they are lost.
+//!
+//! A program may write through one descriptor and sync through another, long after the kernel has forgotten the inode,
+//! and even after the daemon has died. So the list is apart from the table of inodes, and the daemon keeps a *copy*.
+
+use alloc::collections::{BTreeMap, BTreeSet};
+use alloc::string::String;
+use alloc::sync::Arc;
+use alloc::vec::Vec;
+use core::mem::take;
+
+/// The limit on unsaved targets. At the limit, a change is saved before it is acknowledged.
+pub(super) const UNSAVED_MAX: usize = 1 << 16;
+
+/// The limit on lost targets that no `fsync` has reported.
+pub const LOSSES_MAX: usize = 1 << 20;
+
+/// The number of a change that has failed, and that no save covers.
+const NEVER: u64 = u64::MAX;
+
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub enum Target {
+    /// An inode's block and generation.
+    Inode(u64, u64),
+    /// A path that was given to a file. If that is lost, the path leads to another inode, or a later open creates one.
+    Path(String),
+}
+
+/// The targets whose changes a save has made durable.
+#[derive(Clone, Debug)]
+pub enum Covers {
+    All,
+    Paths,
+    One(Target),
+}
+
+#[derive(Clone, Copy, Debug)]
+pub struct TooManyLosses;
+
+/// Who has been told of a loss.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+enum Told {
+    /// One of the loss's suspects, or `None` for any other process.
+    Process(Option<u32>),
+    Handle(u64),
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+struct Lost {
+    /// The processes that ran at the time, any of which may have made the change.
+    suspects: Arc<BTreeSet<u32>>,
+    told: BTreeSet<Told>,
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
+pub struct Losses {
+    /// The number of the last change.
+    last: u64,
+    /// The number of each target's last change.
+    unsaved: BTreeMap<Target, u64>,
+    lost: BTreeMap<Target, Lost>,
+}
+
+impl Losses {
+    /// Restores the list of a daemon that has died.
+    pub fn from_copy(targets: impl IntoIterator<Item = Target>) -> Self {
+        let unsaved = targets.into_iter().map(|target| (target, NEVER)).collect();
+        Self {
+            unsaved,
+            ..Self::default()
+        }
+    }
+
+    pub(super) const fn last(&self) -> u64 {
+        self.last
+    }
+
+    pub(super) fn has_unsaved(&self) -> bool {
+        !self.unsaved.is_empty()
+    }
+
+    pub(super) fn is_full(&self) -> bool {
+        self.unsaved.len() >= UNSAVED_MAX
+    }
+
+    #[must_use]
+    pub fn has_lost(&self) -> bool {
+        !self.lost.is_empty()
+    }
+
+    #[must_use]
+    pub fn count(&self) -> usize {
+        self.unsaved.len() + self.lost.len()
+    }
+
+    /// Returns whether the next daemon would have to report the target, so that it belongs in the copy.
+    #[must_use]
+    pub fn is_listed(&self, target: &Target) -> bool {
+        self.unsaved.contains_key(target)
+            || self.lost.get(target).is_some_and(|it| it.told.is_empty())
+    }
+
+    pub fn listed(&self) -> impl Iterator<Item = &Target> {
+        let all = self.unsaved.keys().chain(self.lost.keys());
+        all.filter(|target| self.is_listed(target))
+    }
+
+    /// Notes a change, and returns whether it is the target's only unsaved one.
+    pub(super) fn change(&mut self, target: &Target) -> bool {
+        self.last += 1;
+        if let Some(number) = self.unsaved.get_mut(target) {
+            *number = self.last.max(*number);
+            return false;
+        }
+        self.unsaved.insert(target.clone(), self.last);
+        true
+    }
+
+    /// Notes a change that can no longer be saved.
+    pub(super) fn fail(&mut self, target: Target) {
+        self.unsaved.insert(target, NEVER);
+    }
+
+    /// Notes that the changes up to number `last` are durable. Returns the targets that have no other.
+    pub(super) fn save(&mut self, last: u64, covers: &Covers) -> Vec<Target> {
+        let covered = match covers {
+            Covers::All => self.unsaved.range(..),
+            Covers::Paths => self.unsaved.range(Target::Path(String::new())..),
+            Covers::One(target) => self.unsaved.range(target..=target),
+        };
+        let saved = Vec::from_iter(
+            covered
+                .filter(|&(_, &number)| number <= last)
+                .map(|(target, _)| target.clone()),
+        );
+        for target in &saved {
+            self.unsaved.remove(target);
+        }
+        saved
+    }
+
+    /// Counts all unsaved changes as lost.
+    pub(super) fn lose(&mut self, suspects: BTreeSet<u32>) -> Result<(), TooManyLosses> {
+        if self.count() > LOSSES_MAX {
+            self.lost.retain(|_, lost| lost.told.is_empty());
+        }
+        if self.count() > LOSSES_MAX {
+            return Err(TooManyLosses);
+        }
+        let suspects = Arc::new(suspects);
+        for target in take(&mut self.unsaved).into_keys() {
+            let (suspects, told) = (Arc::clone(&suspects), BTreeSet::new());
+            self.lost.insert(target, Lost { suspects, told });
+        }
+        Ok(())
+    }
+
+    /// Returns whether an `fsync` must fail. Each suspect is told once, and so is the first of all other processes,
+    /// which may be the `sync` of a suspect's script. A handle that has been told never succeeds again.
+    pub(super) fn tell(&mut self, target: &Target, handle: u64, process: Option<u32>) -> bool {
+        let Some(lost) = self.lost.get_mut(target) else {
+            return false;
+        };
+        let suspect = process.filter(|process| lost.suspects.contains(process));
+        if lost.told.insert(Told::Process(suspect)) {
+            lost.told.insert(Told::Handle(handle));
+        }
+        lost.told.contains(&Told::Handle(handle))
+    }
+
+    /// Forgets the target's loss, and returns whether it had one.
+    pub(super) fn discard(&mut self, target: &Target) -> bool {
+        self.lost.remove(target).is_some()
+    }
+}

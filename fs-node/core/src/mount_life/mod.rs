@@ -1,0 +1,371 @@
+//! The state machine for the life of a FUSE mount under one session. It decides which requests may run, whether a
+//! change may be acknowledged before it is durable, what `fsync` has to report, and how the mount may rejoin. This
+//! module is internal, and can change in any release.
+//!
+//! | phase | begins if | new requests | the mount |
+//! |---|---|---|---|
+//! | running | the lease is renewed | run | lists the changes that are not durable (`losses.rs`) |
+//! | saving | half a lease passes without that | run | saves all, and acknowledges only what is durable |
+//! | paused | the lease or the session ends | wait | empties the kernel's caches, since other nodes may change the files |
+//! | resuming | it has a lease and a beat again | wait | carries out what it has answered [`Early`], so that no `fsync` or unlock overtakes that |
+//! | failing | the node fails in a pause | wait | tells the files' machines |
+//! | failed | those know, or there was no pause | fail | waits until programs release their lost locks (`locks.rs`) |
+//!
+//! A failed mount *rejoins* with a new machine. That serves the same open files, unless there is a [`Loss`].
+//!
+//! A request for pages does not wait here, but in its file's machine, which has to know the pages that it has locked.
+//! Requests that began before a pause go on until they need the device or a server: their results were right while the
+//! lease ran. `tests/model/src/mount/life.rs` checks both machines together.
+
+mod event;
+mod locks;
+mod losses;
+#[cfg(test)]
+mod tests;
+
+use alloc::collections::{BTreeSet, VecDeque};
+use alloc::vec::Vec;
+use core::mem::take;
+
+use glock_core::Tick;
+
+pub use self::event::{Admission, Chore, Early, Input, Lease, Moment, Output};
+use self::locks::Believed;
+pub use self::locks::{LockOwner, Taker};
+pub use self::losses::{Covers, LOSSES_MAX, Losses, Target, TooManyLosses};
+
+/// How long after a pause new requests wait for the changes of killed programs. Such a change may be waiting for a node
+/// that is not fenced, or for a queued request.
+const KILLED_US_MAX: u64 = 1_000_000;
+
+/// How long an unmount waits for a pause to end: about twice as long as a default lease and an election take together.
+const UNMOUNT_US_MAX: u64 = 10_000_000;
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
+enum Phase {
+    #[default]
+    Running,
+    Saving,
+    Paused,
+    Resuming {
+        since: Tick,
+    },
+    Failing,
+    Failed,
+}
+
+/// Why a new mount has to replace a failed one, so that its programs see a crash.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Loss {
+    Changes,
+    LockOfOpenFile,
+    OpenFile,
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
+pub struct MountLife {
+    phase: Phase,
+    /// Whether the mount was started with the right to rejoin. Only then does it track changes and locks.
+    rejoins: bool,
+    is_barred: bool,
+    has_lost_files: bool,
+    is_closing: bool,
+    /// Since when an unmount has been waiting for the pause.
+    stuck_at: Option<Tick>,
+    gate: Gate,
+    /// The requests that were answered early and have not been carried out, by [`Early`].
+    early: [usize; 2],
+    /// Whether the kernel may have cached something since its caches were dropped.
+    needs_drop: bool,
+    /// The chores under way, by [`Chore`].
+    chores: [bool; 3],
+    losses: Losses,
+    locks: Believed,
+}
+
+/// The requests that wait for admission. Their number is bounded by the waiting programs and their open files.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
+struct Gate {
+    queue: VecDeque<(u64, Admission)>,
+    /// The level for new requests. It follows `goal` once the queue has no older ones of that level.
+    level: Admission,
+    goal: Admission,
+    /// Whether an [`Output::Admit`] is under way.
+    is_admitting: bool,
+    closed_at: Option<Tick>,
+}
+
+impl Gate {
+    fn close(&mut self, now: Tick) {
+        (self.level, self.goal) = (Admission::None, Admission::None);
+        self.closed_at.get_or_insert(now);
+    }
+
+    /// Admits one queued request at a time, so that they keep their order, and a new pause can stop the rest.
+    fn open(&mut self, goal: Admission, out: &mut Vec<Output>) {
+        self.goal = goal;
+        if self.is_admitting {
+            return;
+        }
+        let next = self.queue.iter().position(|&(_, needs)| needs <= goal);
+        if let Some((id, _)) = next.and_then(|at| self.queue.remove(at)) {
+            self.is_admitting = true;
+            return out.push(Output::Admit(id));
+        }
+        self.level = goal;
+        if goal == Admission::All {
+            self.closed_at = None;
+        }
+    }
+}
+
+impl MountLife {
+    #[must_use]
+    pub fn new(rejoins: bool) -> Self {
+        Self {
+            rejoins,
+            ..Self::default()
+        }
+    }
+
+    pub fn step(&mut self, now: Moment, input: Input, out: &mut Vec<Output>) {
+        self.follow_lease(now);
+        match input {
+            Input::Look => {}
+            Input::Tick { has_recent_beat } => self.tick(now, has_recent_beat, out),
+            Input::Done(chore) => self.chores[chore as usize] = false,
+            Input::Arrived { needs, .. } if needs <= self.gate.level => out.push(Output::Proceed),
+            Input::Arrived { id, needs } => self.gate.queue.push_back((id, needs)),
+            Input::Admitted => {
+                self.gate.is_admitting = false;
+                self.gate.open(self.gate.goal, out);
+            }
+            Input::Cancelled(id) => self.gate.queue.retain(|queued| queued.0 != id),
+            Input::Answered => self.needs_drop |= self.is_paused(),
+            Input::Impatient(Early::WriteBack) if !self.is_paused() => {}
+            Input::Impatient(early) => {
+                self.early[early as usize] += 1;
+                out.push(Output::Proceed);
+            }
+            Input::CarriedOut(early) => self.early[early as usize] -= 1,
+            // The lease is read after the change, so either this saves it, or the next `Chore::Save` does.
+            Input::Changed(_) if now.lease != Lease::Renewed => out.push(Output::SaveChange),
+            Input::Closing => self.is_closing = true,
+            Input::Failed => self.fail(),
+            Input::FilesFailed => {
+                self.phase = Phase::Failed;
+                self.gate.open(Admission::All, out);
+            }
+            Input::Barred => self.is_barred = true,
+            Input::AdoptionFailed => self.has_lost_files = true,
+            _ if !self.rejoins => {}
+            Input::Changed(target) | Input::Unsaved(target) => self.list(target, out),
+            Input::WriteBackFailed(target) if now.lease == Lease::Ended || self.has_failed() => {
+                self.losses.fail(target.clone());
+                out.push(Output::Copy(target));
+            }
+            // The kernel or the file keeps any other error for `fsync`.
+            Input::WriteBackFailed(_) => {}
+            Input::Saved { last, covers } => out.extend(
+                self.losses
+                    .save(last, &covers)
+                    .into_iter()
+                    .map(Output::Copy),
+            ),
+            Input::Synced {
+                target,
+                handle,
+                process,
+            } => {
+                if self.losses.tell(&target, handle, process) {
+                    out.extend([Output::Report, Output::Copy(target)]);
+                }
+            }
+            Input::Discarded(target) => {
+                out.extend(self.losses.discard(&target).then_some(Output::Copy(target)))
+            }
+            Input::Locked {
+                inode,
+                owner,
+                range,
+                taker,
+            } => self.locks.grant((inode, owner), range, taker),
+            Input::Unlocked {
+                inode,
+                owner,
+                range,
+            } => self.locks.unlock((inode, owner), range),
+            Input::Closed { inode, handle } => self.locks.release(inode, handle),
+        }
+    }
+
+    fn follow_lease(&mut self, now: Moment) {
+        match self.phase {
+            Phase::Paused | Phase::Failing | Phase::Failed => {}
+            _ if !lets_requests_run(now.lease) => {
+                (self.phase, self.needs_drop) = (Phase::Paused, true);
+                self.gate.close(now.time);
+            }
+            Phase::Resuming { .. } if self.gate.closed_at.is_some() => {}
+            _ if now.lease == Lease::Renewed => self.phase = Phase::Running,
+            _ => self.phase = Phase::Saving,
+        }
+    }
+
+    fn tick(&mut self, now: Moment, has_recent_beat: bool, out: &mut Vec<Output>) {
+        if self.phase == Phase::Paused {
+            self.tick_in_pause(now, has_recent_beat, out);
+        }
+        // Each tick saves again, because stores into mappings go on.
+        if now.lease == Lease::Unrenewed
+            && matches!(self.phase, Phase::Saving | Phase::Resuming { .. })
+        {
+            self.start(Chore::Save, out);
+        }
+        if let Phase::Resuming { since } = self.phase {
+            match self.early {
+                [0, 0] => {
+                    // The kernel saw the killed programs' changes fail, so it may have cached older data since.
+                    if self.gate.level == Admission::AllButLocks {
+                        out.push(Output::Refresh);
+                    }
+                    self.gate.open(Admission::All, out);
+                }
+                [0, _] if now.time.since(since) > KILLED_US_MAX => {
+                    self.gate.open(Admission::AllButLocks, out)
+                }
+                _ => {}
+            }
+        }
+    }
+
+    fn tick_in_pause(&mut self, now: Moment, has_recent_beat: bool, out: &mut Vec<Output>) {
+        if !self.chores[Chore::DropAttributes as usize] && take(&mut self.needs_drop) {
+            out.push(Output::WakeFiles);
+            self.start(Chore::DropAttributes, out);
+        }
+        if lets_requests_run(now.lease) {
+            if has_recent_beat {
+                (self.phase, self.stuck_at) = (Phase::Resuming { since: now.time }, None);
+                return out.push(Output::WakeFiles);
+            }
+            self.start(Chore::Beat, out);
+        }
+        if self.is_closing
+            && now.time.since(*self.stuck_at.get_or_insert(now.time)) > UNMOUNT_US_MAX
+        {
+            out.push(Output::GiveUp);
+        }
+    }
+
+    fn fail(&mut self) {
+        self.phase = if self.is_paused() {
+            Phase::Failing
+        } else {
+            Phase::Failed
+        };
+        self.locks.lose();
+    }
+
+    fn start(&mut self, chore: Chore, out: &mut Vec<Output>) {
+        if !self.chores[chore as usize] {
+            self.chores[chore as usize] = true;
+            out.push(Output::Start(chore));
+        }
+    }
+
+    fn list(&mut self, target: Target, out: &mut Vec<Output>) {
+        if self.losses.change(&target) {
+            out.push(Output::Copy(target));
+        }
+        if self.losses.is_full() {
+            out.push(Output::SaveAll);
+        }
+    }
+
+    /// Returns whether the files' machines are paused.
+    #[must_use]
+    pub const fn is_paused(&self) -> bool {
+        matches!(self.phase, Phase::Paused | Phase::Failing)
+    }
+
+    #[must_use]
+    pub const fn has_failed(&self) -> bool {
+        matches!(self.phase, Phase::Failing | Phase::Failed)
+    }
+
+    #[must_use]
+    pub const fn is_closing(&self) -> bool {
+        self.is_closing
+    }
+
+    /// Returns whether only write-backs are still served.
+    #[must_use]
+    pub const fn has_stopped(&self) -> bool {
+        self.has_failed() || self.is_closing
+    }
+
+    /// Returns since when some requests have had to wait for admission, if they still do.
+    #[must_use]
+    pub const fn closed_at(&self) -> Option<Tick> {
+        self.gate.closed_at
+    }
+
+    /// Counts the write-backs that were acknowledged early, and are not applied.
+    #[must_use]
+    pub const fn early_write_backs(&self) -> usize {
+        self.early[Early::WriteBack as usize]
+    }
+
+    #[must_use]
+    pub const fn last_change(&self) -> u64 {
+        self.losses.last()
+    }
+
+    #[must_use]
+    pub const fn losses(&self) -> &Losses {
+        &self.losses
+    }
+
+    #[must_use]
+    pub const fn may_rejoin(&self) -> bool {
+        self.rejoins && !self.is_barred
+    }
+
+    /// Returns the inode and the taker of a lock that its program has to release before the mount rejoins.
+    #[must_use]
+    pub fn lost_lock(&self) -> Option<(u64, Taker)> {
+        self.locks.any()
+    }
+
+    /// Chooses how a failed and idle mount with these open inodes rejoins: in place, unless there is a loss.
+    #[must_use]
+    pub fn loss(&self, open: &[u64]) -> Option<Loss> {
+        if self.has_lost_files {
+            Some(Loss::OpenFile)
+        } else if self.losses.has_unsaved() {
+            Some(Loss::Changes)
+        } else {
+            open.iter()
+                .any(|&inode| self.locks.had_lock(inode))
+                .then_some(Loss::LockOfOpenFile)
+        }
+    }
+
+    /// Takes over the list of a failed or killed predecessor, before the first request. What that had not saved is lost.
+    /// `suspects` are the processes that run now.
+    pub fn inherit(
+        &mut self,
+        losses: Losses,
+        suspects: BTreeSet<u32>,
+    ) -> Result<(), TooManyLosses> {
+        self.losses = losses;
+        self.losses.lose(suspects)
+    }
+}
+
+/// Returns false for a session that has ended, so that requests wait until the mount has failed. Otherwise an unlock
+/// could run first, and hide that its lock was lost.
+const fn lets_requests_run(lease: Lease) -> bool {
+    matches!(lease, Lease::Renewed | Lease::Unrenewed)
+}

@@ -1,0 +1,174 @@
+//! Steps the state machine for the mount's life, [`fs_core::internal::mount_life`], which has the rules and the terms.
+//!
+//! `pause.rs` carries out its outputs for a pause, and `saving.rs` those for changes and `fsync`. `rejoin.rs` moves the
+//! mount to a new node, and `copy.rs` keeps the list of losses for the next daemon.
+
+mod copy;
+mod pause;
+mod rejoin;
+mod saving;
+
+use std::collections::HashMap;
+use std::io;
+use std::path::PathBuf;
+use std::sync::{Arc, Mutex, OnceLock};
+use std::time::{Duration, Instant};
+
+use fs_core::internal::mount_life::{Input, LOSSES_MAX, Lease, Losses, Moment, MountLife, Output};
+use fs_core::kernel_cache::Tick;
+
+use self::copy::ListCopy;
+use super::caller::processes;
+use super::daemon::Daemon;
+use crate::filesystem::locked;
+use crate::filesystem::node::{Node, Sharing};
+use crate::filesystem::store::has_time_for_a_write;
+
+/// Begins a request that has waited for admission.
+type Work = Box<dyn FnOnce(&Arc<Daemon>) + Send>;
+
+pub(crate) struct Life {
+    /// Take no other mutex of the mount while holding this one.
+    state: Mutex<State>,
+    node: Node,
+    started: Instant,
+    /// The reason of the first failure.
+    failure: OnceLock<String>,
+}
+
+struct State {
+    machine: MountLife,
+    /// The requests in the machine's queue.
+    queued: HashMap<u64, Work>,
+    copy: Option<ListCopy>,
+}
+
+impl Life {
+    pub(crate) fn new(node: &Node, may_rejoin: bool) -> Self {
+        let state = State {
+            machine: MountLife::new(may_rejoin),
+            queued: HashMap::new(),
+            copy: None,
+        };
+        Self {
+            state: Mutex::new(state),
+            node: node.clone(),
+            started: Instant::now(),
+            failure: OnceLock::new(),
+        }
+    }
+
+    /// Steps the machine, and returns the outputs that are left to the caller.
+    pub(crate) fn step(&self, input: Input) -> Vec<Output> {
+        self.step_locked(&mut locked(&self.state), input)
+    }
+
+    fn step_locked(&self, state: &mut State, input: Input) -> Vec<Output> {
+        let is_change = matches!(input, Input::Changed(_) | Input::Unsaved(_));
+        let (mut outputs, mut targets) = (Vec::new(), Vec::new());
+        state.machine.step(self.moment(), input, &mut outputs);
+        outputs.retain(|output| {
+            let Output::Copy(target) = output else {
+                return true;
+            };
+            targets.push(target.clone());
+            false
+        });
+        if let Some(copy) = state
+            .copy
+            .as_mut()
+            .filter(|_| is_change || !targets.is_empty())
+        {
+            let has_failed = copy.update(state.machine.losses(), &targets).is_err();
+            outputs.extend((has_failed && is_change).then_some(Output::SaveAll));
+        }
+        outputs
+    }
+
+    fn moment(&self) -> Moment {
+        let lease = match self.node.lease() {
+            Err(_) => Lease::Ended,
+            Ok(lease) if !has_time_for_a_write(lease) => Lease::Expired,
+            Ok(lease)
+                if self.node.sharing() == Sharing::Cluster && lease.left() < lease.whole / 2 =>
+            {
+                Lease::Unrenewed
+            }
+            Ok(_) => Lease::Renewed,
+        };
+        Moment {
+            time: Tick(self.started.elapsed().as_micros() as u64),
+            lease,
+        }
+    }
+
+    pub(crate) fn ask<T>(&self, question: impl FnOnce(&MountLife) -> T) -> T {
+        question(&locked(&self.state).machine)
+    }
+
+    pub(crate) fn is_paused(&self) -> bool {
+        self.ask(MountLife::is_paused)
+    }
+
+    /// Returns how long requests have been waiting for admission.
+    pub(crate) fn pause_length(&self) -> Option<Duration> {
+        let Tick(since) = self.ask(MountLife::closed_at)?;
+        Some(
+            self.started
+                .elapsed()
+                .saturating_sub(Duration::from_micros(since)),
+        )
+    }
+
+    pub(crate) fn failure(&self) -> Option<&String> {
+        self.failure.get()
+    }
+
+    /// Takes a request out of the queue, if it is there.
+    pub(crate) fn cancel(&self, id: u64) {
+        let mut state = locked(&self.state);
+        self.step_locked(&mut state, Input::Cancelled(id));
+        // The end of a request takes another step.
+        let work = state.queued.remove(&id);
+        drop(state);
+        drop(work);
+    }
+
+    /// Takes over the list that an earlier daemon has left in `path`, and keeps the copy there.
+    fn open_list(&self, path: PathBuf) -> io::Result<()> {
+        match ListCopy::open(path.clone()) {
+            Ok((copy, losses)) => self.inherit(losses, Some(copy)),
+            Err(error) => {
+                let folder = path.parent().unwrap_or(&path).display();
+                tracing::warn!(%error, "if this daemon is killed, fsync will not report the changes that it loses; make {folder} writable");
+                Ok(())
+            }
+        }
+    }
+
+    /// Takes over the list of a failed and idle mount.
+    pub(crate) fn succeed(&self, old: &Self) -> io::Result<()> {
+        let mut old = locked(&old.state);
+        let (losses, copy) = (old.machine.losses().clone(), old.copy.take());
+        drop(old);
+        self.inherit(losses, copy)
+    }
+
+    fn inherit(&self, losses: Losses, copy: Option<ListCopy>) -> io::Result<()> {
+        let (suspects, mut state) = (processes(), locked(&self.state));
+        state.copy = copy;
+        state.machine.inherit(losses, suspects).map_err(|_| {
+            io::Error::other(format!(
+                "over {LOSSES_MAX} files have lost changes since this machine booted; reboot it"
+            ))
+        })
+    }
+
+    /// Removes the list's copy, unless the next daemon needs it.
+    pub(crate) fn close_list(&self) {
+        let state = &mut *locked(&self.state);
+        if let Some(copy) = &mut state.copy {
+            copy.close(state.machine.losses());
+        }
+    }
+}

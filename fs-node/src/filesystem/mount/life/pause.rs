@@ -1,0 +1,175 @@
+//! Carries out a mount's pause and its failure: holds requests back, and takes the kernel's caches away.
+
+use std::collections::VecDeque;
+use std::sync::Arc;
+use std::thread::sleep;
+use std::time::Duration;
+
+use dlm_locks::{Lease, Owner};
+use fs_core::internal::mount_life::{Admission, Chore, Input, MountLife, Output};
+use fs_core::internal::mounted_file as file;
+
+use crate::filesystem::locked;
+use crate::filesystem::mount::daemon::{Daemon, poll_until};
+use crate::filesystem::mount::inodes::{EIO, Errno};
+use crate::filesystem::store::time_for_writes;
+
+/// How often a paused mount checks its lease and the waiting programs.
+const PAUSE_POLL_INTERVAL: Duration = Duration::from_millis(100);
+
+/// The bit that keeps the daemon's own ids apart from those of the kernel's requests.
+const OWN_ID: u64 = 1 << 63;
+
+impl Daemon {
+    /// Runs `work` now, or once admission has reached the level that it `needs`. `work` must not block. With the
+    /// request's `id`, an early answer cancels it.
+    pub(crate) fn admit(
+        self: &Arc<Self>,
+        id: Option<u64>,
+        needs: Admission,
+        work: impl FnOnce(&Arc<Self>) + Send + 'static,
+    ) {
+        let id = id.unwrap_or_else(|| OWN_ID | self.new_id());
+        let mut state = locked(&self.life.state);
+        if self
+            .life
+            .step_locked(&mut state, Input::Arrived { id, needs })
+            == [Output::Proceed]
+        {
+            drop(state);
+            work(self);
+        } else {
+            state.queued.insert(id, Box::new(work));
+        }
+    }
+
+    /// Begins, continues or ends a pause, without blocking. Returns the longest time until the next call, or `None` if an
+    /// unmount has to give up.
+    pub(crate) fn follow_lease(self: &Arc<Self>, lease: Lease) -> Option<Duration> {
+        self.note_if_saved();
+        self.life.step(if self.kernel().readers.has_ended() {
+            Input::Closing
+        } else {
+            Input::Look
+        });
+        let holds_back = self.life.pause_length().is_some();
+        if holds_back {
+            self.end_waits(lease);
+        }
+        let has_recent_beat = holds_back && self.filesystem.volume.device().has_recent_beat();
+        let outputs = self.life.step(Input::Tick { has_recent_beat });
+        let goes_on = !outputs.contains(&Output::GiveUp);
+        self.act_on(outputs);
+        let left = Some(time_for_writes(lease)).filter(|left| !holds_back && !left.is_zero());
+        goes_on.then_some(left.unwrap_or(PAUSE_POLL_INTERVAL))
+    }
+
+    fn act_on(self: &Arc<Self>, outputs: Vec<Output>) {
+        let mut outputs = VecDeque::from(outputs);
+        while let Some(output) = outputs.pop_front() {
+            match output {
+                Output::Admit(id) => {
+                    let work = locked(&self.life.state).queued.remove(&id);
+                    if let Some(work) = work {
+                        work(self);
+                    }
+                    outputs.extend(self.life.step(Input::Admitted));
+                }
+                Output::WakeFiles => {
+                    for inode in self.inodes.all() {
+                        if !inode.state().file.is_idle() {
+                            self.step(&inode, file::Input::PauseChanged);
+                        }
+                    }
+                }
+                Output::Start(chore) => self.spawn(&self.helpers, move |daemon, owner| {
+                    daemon.do_chore(chore, owner)
+                }),
+                Output::Refresh => self.spawn(&self.recalls, |daemon, _| daemon.refresh()),
+                // These are for the caller of their step.
+                Output::Proceed
+                | Output::SaveChange
+                | Output::SaveAll
+                | Output::Report
+                | Output::Copy(_)
+                | Output::GiveUp => {}
+            }
+        }
+    }
+
+    fn do_chore(self: &Arc<Self>, chore: Chore, owner: Owner) {
+        match chore {
+            Chore::Save => {
+                let _ = self.save_changes();
+                self.save_stores();
+            }
+            Chore::DropAttributes => {
+                for inode in self.inodes.all() {
+                    self.drop_attributes(inode.number);
+                }
+            }
+            Chore::Beat => {
+                if let Err(error) = self.filesystem.volume.device().beat() {
+                    self.filesystem.withdraw(&error);
+                }
+            }
+        }
+        self.life.step(Input::Done(chore));
+        // The next save does not wait for this, because after asynchronous direct writes it needs a lock server.
+        if chore == Chore::Save && self.filesystem.flush_times(owner).is_ok() {
+            let _ = self.save_changes();
+        }
+    }
+
+    /// Describes the answered changes that are not durable, if there are any.
+    pub(crate) fn unsaved(&self) -> Option<String> {
+        let count = self.life.ask(MountLife::early_write_backs);
+        let stores = (count > 0).then(|| format!("{count} write-backs of mapped pages"));
+        let parts = Vec::from_iter(self.node.unsaved().into_iter().chain(stores));
+        (!parts.is_empty()).then(|| parts.join(", and "))
+    }
+
+    /// Waits while the files' machines are paused. Returns `EIO` if the mount has failed meanwhile.
+    pub(crate) fn await_resume(&self) -> Result<(), Errno> {
+        self.life.step(Input::Look);
+        if !self.life.is_paused() {
+            return Ok(());
+        }
+        while self.life.is_paused() {
+            sleep(PAUSE_POLL_INTERVAL);
+        }
+        self.life.failure().map_or(Ok(()), |_| Err(EIO))
+    }
+
+    /// Withdraws the node, and returns once the kernel has dropped its caches.
+    pub(crate) fn fail(self: &Arc<Self>, why: &str) {
+        let _ = self.life.failure.set(why.to_owned());
+        self.life.step(Input::Failed);
+        self.filesystem.volume.withdraw(why);
+        self.locks.close();
+        // The kernel drops a page only when its requests have ended. In a pause they wait until the session ends.
+        if self.life.pause_length().is_some() {
+            self.filesystem.retirement.client.abandon(why);
+        }
+        for inode in self.inodes.all() {
+            self.step(&inode, file::Input::Lost);
+        }
+        self.act_on(self.life.step(Input::FilesFailed));
+        self.take_caches_back(&file::Input::Lost);
+        self.filesystem.retirement.client.abandon(why);
+    }
+
+    /// Steps every file's machine with `input` until none has pages. The daemon must be refusing new requests.
+    pub(crate) fn take_caches_back(self: &Arc<Self>, input: &file::Input<'_>) {
+        let mut inodes = self.inodes.all();
+        poll_until(|| {
+            inodes.retain(|inode| {
+                self.step(inode, input.clone());
+                // Without a directory's attributes, the kernel has to ask the daemon before it uses a name there.
+                self.revoke(inode);
+                !inode.state().file.is_idle()
+            });
+            inodes.is_empty()
+        });
+    }
+}

@@ -1,0 +1,199 @@
+//! Saves a change before it is acknowledged, if the mount's machine asks for that, and serves `fsync`.
+//!
+//! A node that is cut off so loses nothing, unless a program stores into a mapping, or the daemon or its disk stands
+//! still. For those cases, a mount that may rejoin lists its unsaved changes.
+
+use std::io;
+use std::path::Path;
+
+use dlm_locks::Owner;
+use fs_core::internal::mount_life::{Covers, Input, MountLife, Output, Target};
+
+use crate::filesystem::mount::caller::program_of;
+use crate::filesystem::mount::daemon::{Call, Daemon};
+use crate::filesystem::mount::inodes::{EIO, Errno, Inode};
+use crate::filesystem::vfs::WriteKind;
+
+impl Inode {
+    pub(crate) fn target(&self) -> Target {
+        Target::Inode(self.number, self.state().formal)
+    }
+}
+
+impl Daemon {
+    /// Takes over the list that the last daemon of this volume and mount point has left in `folder`.
+    pub(crate) fn inherit_losses(&self, folder: &Path) -> io::Result<()> {
+        let uuid = u128::from_be_bytes(self.filesystem.volume.superblock().uuid);
+        let at = self.mount_point.to_string_lossy();
+        let at = at.replace(|letter: char| !letter.is_ascii_alphanumeric(), "-");
+        // A file's name has at most 255 bytes.
+        let name = format!("{uuid:032x}{}", &at[at.len().saturating_sub(200)..]);
+        self.life.open_list(folder.join(name))
+    }
+
+    /// Makes all changes durable that the daemon has applied. A failure withdraws the node.
+    pub(crate) fn save_changes(&self) -> Result<(), Errno> {
+        let (last, filesystem) = (self.life.ask(MountLife::last_change), &self.filesystem);
+        filesystem.commit()?;
+        // Unlike the periodic commit, this must not leave the data to a flush that is still under way.
+        if filesystem.volume.unflushed_bytes().is_some() {
+            let flushed = filesystem.volume.store().flush();
+            flushed.map_err(|error| filesystem.withdraw(&error))?;
+        }
+        self.life.step(Input::Saved {
+            last,
+            covers: Covers::All,
+        });
+        Ok(())
+    }
+
+    /// Empties the list of unsaved changes if the node has saved them by itself. This does not wait for the device.
+    pub(crate) fn note_if_saved(&self) {
+        let (last, volume) = (
+            self.life.ask(MountLife::last_change),
+            &self.filesystem.volume,
+        );
+        if !volume.log().has_pending() && volume.unflushed_bytes().is_none() {
+            self.life.step(Input::Saved {
+                last,
+                covers: Covers::All,
+            });
+        }
+    }
+
+    /// Returns once a change that has been applied may be acknowledged.
+    pub(crate) fn acknowledge(&self, inode: &Inode) -> Result<(), Errno> {
+        self.list_or_save(Input::Changed(inode.target()))
+    }
+
+    /// Works like [`Self::acknowledge`] if that needs no wait, and returns whether it did.
+    pub(crate) fn try_acknowledge(&self, inode: &Inode) -> bool {
+        self.life.step(Input::Changed(inode.target())).is_empty()
+    }
+
+    /// Works like [`Self::acknowledge`] for a write, which need not save other files.
+    pub(crate) fn acknowledge_write(
+        &self,
+        owner: Owner,
+        inode: &Inode,
+        kind: WriteKind,
+    ) -> Result<(), Errno> {
+        if kind == WriteKind::Durable {
+            return Ok(());
+        }
+        match self.life.step(Input::Changed(inode.target())).first() {
+            None => Ok(()),
+            Some(Output::SaveChange) => {
+                Ok(self.filesystem.sync_inode(owner, inode.number, true)?)
+            }
+            Some(_) => self.save_changes(),
+        }
+    }
+
+    /// Gives the machine a change, and saves all if listing it is not enough.
+    pub(crate) fn list_or_save(&self, change: Input) -> Result<(), Errno> {
+        match self.life.step(change).is_empty() {
+            true => Ok(()),
+            false => self.save_changes(),
+        }
+    }
+
+    /// Notes a failed write-back. If the kernel `was_answered` with success already, keeps the error for `fsync`.
+    pub(crate) fn note_lost(&self, number: u64, errno: Errno, was_answered: bool) {
+        let Some(inode) = self.inodes.get(number) else {
+            return;
+        };
+        self.life.step(Input::WriteBackFailed(inode.target()));
+        if was_answered {
+            inode.state().busy().write_back_error = Some(errno);
+        }
+    }
+}
+
+impl Call {
+    /// Returns the path of `name` in this directory, or else of this inode.
+    fn path(&self, name: Option<&[u8]>) -> Option<String> {
+        let (number, daemon) = (self.inode.number, &self.daemon);
+        match name {
+            Some(name) => daemon.path_of(0, Some((number, name.into()))),
+            None => daemon.path_of(number, None),
+        }
+    }
+
+    /// Notes that an acknowledged change has given this directory's `name` to a file, unless that is durable already.
+    pub(crate) fn note_named(&self, name: &[u8]) -> Result<(), Errno> {
+        let (daemon, log) = (&self.daemon, self.filesystem().volume.log());
+        let glock = dlm_locks::GlockName::inode(self.inode.number);
+        if !daemon.options.may_rejoin || !log.has_uncommitted(glock) {
+            return Ok(());
+        }
+        daemon.list_or_save(Input::Unsaved(self.inode.target()))?;
+        match self.path(Some(name)) {
+            Some(path) => daemon.list_or_save(Input::Unsaved(Target::Path(path))),
+            None => Ok(()),
+        }
+    }
+
+    /// Forgets what `name` in this directory, or else this inode, has lost: a program has emptied or replaced it.
+    pub(crate) fn discard_loss(&self, name: Option<&[u8]>) {
+        if self.daemon.life.ask(|it| it.losses().has_lost()) {
+            let inode = name.is_none().then(|| self.inode.target());
+            for target in inode.into_iter().chain(self.path(name).map(Target::Path)) {
+                self.daemon.life.step(Input::Discarded(target));
+            }
+        }
+    }
+
+    /// Serves `fsync`, `fdatasync` and `msync`.
+    pub(crate) fn fsync(&self, handle: u64) -> Result<(), Errno> {
+        let (_pin, filesystem) = (self.pin()?, self.filesystem());
+        let last = self.daemon.life.ask(MountLife::last_change);
+        filesystem.sync_file(self.owner, self.inode.number)?;
+        // The device has flushed the data of all files.
+        let covers_all = !filesystem.volume.log().has_pending();
+        self.end_sync(handle, last, covers_all.then_some(Covers::All))?;
+        let error = self.inode.state().busy().write_back_error.take();
+        error.map_or(Ok(()), Err)
+    }
+
+    pub(crate) fn fsync_directory(&self, handle: u64) -> Result<(), Errno> {
+        let last = self.daemon.life.ask(MountLife::last_change);
+        self.filesystem().commit()?;
+        self.daemon.note_if_saved();
+        self.end_sync(handle, last, Some(Covers::Paths))
+    }
+
+    /// Notes that a sync has saved this inode and all else that it `covers`. Fails if it has an earlier loss to report.
+    fn end_sync(&self, handle: u64, last: u64, covers: Option<Covers>) -> Result<(), Errno> {
+        if !self.daemon.options.may_rejoin {
+            return Ok(());
+        }
+        let path = self.path(None).unwrap_or_default();
+        let own = [self.inode.target(), Target::Path(path.clone())];
+        let life = &self.daemon.life;
+        for covers in own.clone().map(Covers::One).into_iter().chain(covers) {
+            life.step(Input::Saved { last, covers });
+        }
+        if !life.ask(|it| it.losses().has_lost()) {
+            return Ok(());
+        }
+        let process = self.caller.process();
+        let outputs = own.map(|target| {
+            life.step(Input::Synced {
+                target,
+                handle,
+                process,
+            })
+        });
+        if !outputs.concat().contains(&Output::Report) {
+            return Ok(());
+        }
+        let program = program_of(self.caller.pid);
+        tracing::warn!(
+            path,
+            program,
+            "fsync fails, because changes to this file may have been lost when the last mount failed"
+        );
+        Err(EIO)
+    }
+}
