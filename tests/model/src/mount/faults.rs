@@ -1,6 +1,7 @@
-//! The violations that three models of a FUSE mount on a cluster filesystem look for, and their shared exhaustive
+//! The violations that four models of a FUSE mount on a cluster filesystem look for, and their shared exhaustive
 //! search. The models check the kernel's cached names (`names.rs`), its parents of directories (`places.rs`) and its
-//! file size (`sizes.rs`) while another node changes them. `Masters` holds the lock manager's tables.
+//! file size (`sizes.rs`) while another node changes them, and the mount's life (`life.rs`).
+//! `Masters` holds the lock manager's tables.
 
 use std::cell::Cell;
 use std::fmt::{Debug, Write};
@@ -8,6 +9,7 @@ use std::hash::Hash;
 
 use stateright::Model;
 
+use super::file::Broken;
 use crate::check::STATES_MAX;
 use crate::graph::Graph;
 use crate::master::Masters;
@@ -35,6 +37,14 @@ pub enum Fault {
     Sigbus,
     /// A write's bytes were zeroed before the daemon had read them.
     ZeroedWrite,
+    /// An acknowledged change is neither durable nor reported.
+    HiddenLoss,
+    /// A program goes on in its mount, although its lock has ended with the session.
+    HiddenLock,
+    /// A call has failed, although the session lives.
+    NeedlessError,
+    /// A property of the model for pages is violated.
+    InFile(Broken),
     /// The programs can never end.
     Deadlock,
 }

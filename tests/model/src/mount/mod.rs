@@ -11,6 +11,7 @@
 //! | `node.rs`, `volume.rs` | one node, whose threads carry out the machine's outputs |
 //! | `sabotage.rs` | their deliberate bugs |
 //! | `search.rs` | the exhaustive check, and random walks |
+//! | `life.rs` | one such node through the end of its session and the rejoin, with the real machine for that |
 //!
 //! Node 0 can *pause*: its lease has run out, but its session may still resume. The model has no clock for that lease.
 //! Instead, the other node gets the lock only once node 0's daemon has nothing left to do, apart from requests that may
@@ -50,6 +51,7 @@
 mod faults;
 mod file;
 mod kernel;
+pub mod life;
 mod lock;
 mod memo;
 pub mod names;

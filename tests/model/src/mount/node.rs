@@ -106,6 +106,12 @@ impl Job {
     }
 }
 
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub(super) struct EndedWriteBack {
+    pub(super) is_applied: bool,
+    pub(super) was_early: bool,
+}
+
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Mount {
     machine: Shared<MountedFile>,
@@ -133,6 +139,8 @@ pub struct Mount {
     pub(super) is_paused: bool,
     /// Whether the node was declared dead in a pause. Its glock is not notified.
     pub(super) is_dead: bool,
+    /// Only `life.rs` collects these.
+    pub(super) ended_write_backs: Option<Vec<EndedWriteBack>>,
 }
 
 impl Mount {
@@ -162,6 +170,7 @@ impl Mount {
             knows_loss: false,
             is_paused: false,
             is_dead: false,
+            ended_write_backs: None,
         };
         let first = Seen {
             is_first: true,
@@ -234,6 +243,30 @@ impl Mount {
             file.forgive(cell);
             file.end_write(cell);
         }
+    }
+
+    /// Returns whether a lost node has dropped its pages, and has nothing left to do.
+    pub(super) fn is_idle(&self) -> bool {
+        self.machine.is_idle() && self.steps().is_empty()
+    }
+
+    /// Gives such a node a new session.
+    pub(super) fn rejoin(&mut self, tells_machine: bool, file: &mut File) {
+        self.tell(Tick(0), Input::Revoked, file);
+        (self.is_lost, self.knows_loss) = (false, false);
+        if tells_machine {
+            self.tell(Tick(0), Input::Rejoined, file);
+        }
+    }
+
+    /// Counts the write-backs that were answered early, and have not ended.
+    pub(super) fn early_write_backs(&self) -> usize {
+        let early = self
+            .jobs
+            .iter()
+            .filter(|job| job.is_answered())
+            .filter_map(Job::sent);
+        early.filter(|sent| sent.kind == Kind::WriteBack).count()
     }
 
     /// Checks the invariants that must hold after every step.

@@ -70,6 +70,32 @@ pub struct Scene {
     pub sabotage: Option<Sabotage>,
 }
 
+impl Scene {
+    pub(super) fn mount(&self, file: &File) -> Mount {
+        let pause = if self.has_delays { SHORT } else { 0 };
+        let patience = if self.is_slow { SHORT } else { LONG };
+        let timing = Timing {
+            hold: pause,
+            stall: SHORT,
+            stall_max: u64::MAX,
+            settle: pause,
+            repair: patience,
+            append: patience,
+        };
+        let programs = self.before.iter().chain(&self.programs);
+        let ops = programs.flat_map(|(_, ops)| ops);
+        let size_max = ops.fold(self.size, |size, op| match *op {
+            Op::Append(len, _) => size + len,
+            Op::Write(_, end, _) | Op::Truncate(end) => size.max(end),
+            _ => size,
+        });
+        let mut mount = Mount::new(file, self.linux, timing, self.sabotage);
+        (mount.pages, mount.is_lenient) = (size_max.div_ceil(2), self.is_lenient);
+        (mount.is_slow, mount.faults_keep_size) = (self.is_slow, self.faults_keep_size);
+        mount
+    }
+}
+
 /// A violation, and a trace that leads to it. [`check`] finds the shortest trace.
 #[derive(Clone, Debug)]
 pub struct Counterexample {
@@ -176,31 +202,6 @@ impl<'a> Search<'a> {
             broken: self.found.get().unwrap_or(Broken::Livelock),
             trace: self.trace(path),
         }
-    }
-
-    fn mount(&self, file: &File) -> Mount {
-        let scene = self.scene;
-        let pause = if scene.has_delays { SHORT } else { 0 };
-        let patience = if scene.is_slow { SHORT } else { LONG };
-        let timing = Timing {
-            hold: pause,
-            stall: SHORT,
-            stall_max: u64::MAX,
-            settle: pause,
-            repair: patience,
-            append: patience,
-        };
-        let programs = scene.before.iter().chain(&scene.programs);
-        let ops = programs.flat_map(|(_, ops)| ops);
-        let size_max = ops.fold(scene.size, |size, op| match *op {
-            Op::Append(len, _) => size + len,
-            Op::Write(_, end, _) | Op::Truncate(end) => size.max(end),
-            _ => size,
-        });
-        let mut mount = Mount::new(file, scene.linux, timing, scene.sabotage);
-        (mount.pages, mount.is_lenient) = (size_max.div_ceil(2), scene.is_lenient);
-        (mount.is_slow, mount.faults_keep_size) = (scene.is_slow, scene.faults_keep_size);
-        mount
     }
 
     /// Steps a node's glock, and passes its grants and recalls to the mount and its messages to the lock table.
@@ -341,7 +342,7 @@ fn outage_actions(
 }
 
 /// Fires a mount's timer, and turns its clock back to zero.
-fn fire_timer(mount: &mut Mount, file: &mut File) -> Option<()> {
+pub(super) fn fire_timer(mount: &mut Mount, file: &mut File) -> Option<()> {
     let then = mount.timer?;
     if then.0 == LONG {
         let is_paused = mount.is_paused;
@@ -365,7 +366,7 @@ impl Model for Search<'_> {
     fn init_states(&self) -> Vec<Cluster> {
         let file = File::new(self.scene.size);
         let mut cluster = Cluster {
-            mounts: [(); 2].map(|()| Shared::new(self.mount(&file))),
+            mounts: [(); 2].map(|()| Shared::new(self.scene.mount(&file))),
             sites: [(); 2].map(|()| Shared::new(Site::new(GlockName::inode(1), false))),
             master: Master::NEW,
             file,

@@ -5,9 +5,11 @@
 //! deliberate bugs. `families` generates their worlds.
 //!
 //! The kernel's caches: `mount` checks pages, `sizes` file sizes, `names` dentries, and `places` moved directories.
-//! `pause` checks pages while a node has no lease, and `simulated` while servers and sessions fail.
+//! `pause` checks pages while a node has no lease, and `simulated` while servers and sessions fail. `life` checks
+//! that a rejoin hides no loss.
 
 mod families;
+mod life;
 mod mount;
 mod names;
 mod ordered;

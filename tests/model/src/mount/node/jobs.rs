@@ -9,7 +9,7 @@ use fs_core::kernel_cache::{Kind, Patch, Purpose};
 use fs_core::kernel_size as size;
 use glock_core::{HolderFlags, HolderId, State, Tick};
 
-use super::{DELAY, EPOCH, Helper, Job, Mount, Task};
+use super::{DELAY, EPOCH, EndedWriteBack, Helper, Job, Mount, Task};
 use crate::mount::file::{Broken, CELLS, File};
 use crate::mount::kernel::{FuseRequest, Invalidation, Linux};
 use crate::mount::lock::Call;
@@ -366,6 +366,12 @@ impl Mount {
             Broken::NeedlessError,
         );
         let kind = job.sent().map(|sent| sent.kind);
+        if let (Some(Kind::WriteBack), Some(ended)) = (kind, &mut self.ended_write_backs) {
+            ended.push(EndedWriteBack {
+                is_applied: is_ok,
+                was_early: job.is_answered(),
+            });
+        }
         let is_change = matches!(kind, Some(Kind::Write { .. } | Kind::Resize));
         if let Some(size_max) = job.answered_at {
             return (is_ok && is_change).then_some(Input::Unanswered(size_max));

@@ -1,0 +1,67 @@
+//! Model-checks a FUSE mount through outages, the end of its session or its daemon, and the rejoin. A *scene* is the
+//! calls of one program, and a *sabotage* a deliberate bug.
+
+use glockwork_model::mount::life::Call::{Fsync, Lock, Store, Unlock, Write};
+use glockwork_model::mount::life::{Call, Sabotage, Scene, check};
+use glockwork_model::mount::{Fault, Linux};
+use glockwork_testing::effort::is_thorough;
+
+const WRITES: &[Call] = &[Write(0), Write(1), Fsync];
+const STORE: &[Call] = &[Store(0), Fsync];
+const LOCK: &[Call] = &[Lock, Unlock];
+
+fn scene(calls: &[Call]) -> Scene {
+    Scene {
+        calls: calls.into(),
+        outages: 1,
+        kills: 1,
+        ..Scene::default()
+    }
+}
+
+fn assert_clean(calls: &[Call]) {
+    for linux in [Linux::V6_1, Linux::V6_16] {
+        let scene = Scene {
+            linux,
+            outages: 1 + u8::from(is_thorough()),
+            ..scene(calls)
+        };
+        match check(&scene) {
+            Ok(states) => println!("{states} states in {scene:?}"),
+            Err(found) => panic!("{:?} in {scene:?}\n{}", found.fault, found.trace),
+        }
+    }
+}
+
+#[test]
+fn every_acknowledged_change_is_durable_or_reported() {
+    assert_clean(WRITES);
+    assert_clean(&[Store(0), Write(1), Fsync]);
+    assert_clean(&[Write(0), Fsync, Store(1), Fsync]);
+}
+
+#[test]
+fn no_unlock_hides_a_lost_lock() {
+    assert_clean(&[LOCK, LOCK].concat());
+    assert_clean(&[Lock, Store(0), Unlock, Fsync]);
+}
+
+#[test]
+fn every_sabotage_of_a_mounts_life_is_found() {
+    for (sabotage, calls, fault) in [
+        (Sabotage::EndIsNoPause, LOCK, Fault::HiddenLock),
+        (Sabotage::HiddenEarlyAnswer, STORE, Fault::HiddenLoss),
+        (Sabotage::HiddenWriteBack, STORE, Fault::HiddenLoss),
+        (Sabotage::HiddenFailure, STORE, Fault::HiddenLoss),
+        (Sabotage::LateSave, WRITES, Fault::HiddenLoss),
+        (Sabotage::NoCopy, WRITES, Fault::HiddenLoss),
+        (Sabotage::HiddenRejoin, WRITES, Fault::NeedlessError),
+    ] {
+        let found = check(&Scene {
+            sabotage: Some(sabotage),
+            ..scene(calls)
+        })
+        .expect_err("a fault");
+        assert_eq!(found.fault, fault, "{sabotage:?}\n{}", found.trace);
+    }
+}
