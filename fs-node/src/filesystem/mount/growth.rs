@@ -8,8 +8,8 @@ use std::path::Path;
 
 use serde::Serialize;
 
-use super::daemon::Call;
-use super::inodes::Errno;
+use super::call::Call;
+use super::reply::Errno;
 use crate::filesystem::node::{Grown, Growth};
 
 const MESSAGE_BYTES: usize = 4096;

@@ -14,15 +14,15 @@ use fs_core::gfs2::disk::{Dinode, FileType, Inum};
 use fs_core::internal::mounted_file::MountedFile;
 use fs_core::kernel_places::Input::Forgotten;
 
-use super::buffers::DirtyPages;
-use super::caller::{Caller, OwnThread, is_running};
-use super::directories::Names;
-use super::jobs::Job;
-use super::own_calls::Places;
-use super::short_reads::Repetition;
-use super::users::Link;
+use super::callers::caller::{Caller, OwnThread, is_running};
+use super::callers::own_calls::Places;
+use super::contents::buffers::DirtyPages;
+use super::contents::jobs::Job;
+use super::kernels::short_reads::Repetition;
+use super::names::directories::Names;
+use super::reply::Errno;
+use super::reports::users::Link;
 use crate::filesystem::cache::CachedInode;
-use crate::filesystem::error::IoError;
 use crate::filesystem::locked;
 use crate::filesystem::vfs::needs_access_time;
 
@@ -33,23 +33,6 @@ const LINGERING_MAX: usize = 1024;
 
 /// How long an inode counts as contended after the node gave up its glock.
 const CONTENDED: Duration = Duration::from_secs(5);
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Errno(pub(super) i32);
-
-pub(super) const EIO: Errno = Errno(libc::EIO);
-pub(super) const ENOENT: Errno = Errno(libc::ENOENT);
-/// Makes the kernel look the path up once more.
-pub(super) const ESTALE: Errno = Errno(libc::ESTALE);
-
-impl From<IoError> for Errno {
-    fn from(error: IoError) -> Self {
-        Self(error.errno())
-    }
-}
-
-pub(crate) type Reply<T> = Box<dyn FnOnce(Result<T, Errno>) + Send>;
-pub(crate) type DataReply = Box<dyn FnOnce(Result<&[u8], Errno>) + Send>;
 
 pub(crate) struct Inode {
     pub(super) number: u64,
@@ -80,7 +63,7 @@ pub(crate) struct InodeState {
     pub(super) changed_at: Option<Stamp>,
     /// When the node last gave up the inode's glock.
     pub(super) revoked_at: Option<Stamp>,
-    /// The state machine for the kernel's pages and size of the inode. Only `machine.rs` steps it.
+    /// The state machine for the kernel's pages and size of the inode. Only `contents/machine.rs` steps it.
     pub(super) file: MountedFile,
     busy: Option<Box<Busy>>,
 }
@@ -137,7 +120,7 @@ pub(crate) struct Busy {
     pub(super) pins: Vec<Arc<CachedInode>>,
     /// The file's handles below this one have no pin: their file was freed before the mount rejoined the cluster.
     pub(super) first_handle: u64,
-    /// The single-use numbers under which lookups have returned this inode (`moved.rs`), each with the directory of its
+    /// The single-use numbers under which lookups have returned this inode (`names/moved.rs`), each with the directory of its
     /// lookup. They keep this entry until the kernel forgets them, even if it has forgotten the inode itself.
     pub(super) stand_ins: BTreeMap<u64, u64>,
     /// The requests that wait in the state machine, by their ids there.
@@ -153,9 +136,9 @@ pub(crate) struct Busy {
     pub(super) attributes_dropped: Option<u64>,
     /// The error of a write-back that was answered early, while the node had no lease. The next `fsync` reports it.
     pub(super) write_back_error: Option<Errno>,
-    /// Whether a direct write has failed since the last truncation (`rollbacks.rs`).
+    /// Whether a direct write has failed since the last truncation (`kernels/rollbacks.rs`).
     pub(super) has_failed_write: bool,
-    /// Whether a write had `RWF_APPEND`, once one was looked at (`append_flag.rs`).
+    /// Whether a write had `RWF_APPEND`, once one was looked at (`kernels/append_flag.rs`).
     pub(super) had_append_flag: Option<bool>,
     pub(super) dirty: DirtyPages,
     pub(super) repetitions: VecDeque<Repetition>,

@@ -8,46 +8,34 @@
 //! | pin | A reference that keeps all nodes from freeing an inode. The kernel's pinned *pages* are unrelated. |
 //! | pause | The time in which the node's *lease*, its time-limited right to its locks, is not renewed. Requests wait. |
 //!
-//! `fuse/` decodes the requests, and `daemon.rs` and `inodes.rs` have the shared state. `names.rs`, `attributes.rs`,
-//! `files.rs`, `resizes.rs`, `transfer.rs`, `direct.rs` and `locks.rs` serve the requests. `machine.rs` runs each
-//! file's machine, and `pages.rs` and `sizes.rs` carry out its outputs. `directories.rs` and `moved.rs` run the
-//! machines for names. `saving.rs`, `pause.rs` and `rejoin.rs` deal with a lease that is not renewed.
+//! | folder | job |
+//! |---|---|
+//! | `fuse/` | speaks the kernel's protocol |
+//! | `names/` | serves directories, and keeps the kernel's cached names coherent |
+//! | `contents/` | serves files, and does the same for their pages and sizes |
+//! | `locks/` | serves the programs' file locks |
+//! | `life/` | pauses, fails and rejoins with the lease |
+//! | `callers/` | knows the thread behind a request |
+//! | `kernels/` | has the workarounds for particular kernels |
+//! | `reports/` | explains the mount to its operator |
+//!
+//! `daemon.rs` joins their states, `inodes.rs` has what they know of each inode, and `call.rs` is one request.
 
-mod allowance;
-mod append_flag;
-mod attributes;
-mod buffers;
-mod caller;
-mod counters;
+mod call;
+mod callers;
+mod contents;
 mod daemon;
-mod direct;
-mod directories;
-mod files;
 mod fuse;
 mod growth;
 mod inodes;
-mod jobs;
-mod last_page;
+mod kernels;
 mod life;
 mod locks;
-mod machine;
-mod moved;
 mod names;
 mod options;
-mod own_calls;
-mod pages;
-mod processes;
-mod resizes;
-mod rollbacks;
-mod short_reads;
-mod sizes;
-mod submitted;
-mod synchronous;
-mod system_call;
-mod transfer;
-mod users;
-mod walks;
-mod write_backs;
+mod reply;
+mod reports;
+mod threads;
 
 use std::path::Path;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -61,12 +49,13 @@ use fs_core::internal::mounted_file::Input;
 use fs_core::kernel_names;
 use tokio::time::timeout;
 
-pub use self::counters::MountCounters;
-use self::daemon::{Current, Daemon, poll_until};
-use self::directories::NAME_LIFETIME;
+use self::daemon::{Current, Daemon};
 use self::fuse::session::{self, Unmounter};
 pub use self::growth::grow;
+use self::names::directories::NAME_LIFETIME;
 pub use self::options::MountOptions;
+pub use self::reports::counters::MountCounters;
+use self::threads::poll_until;
 use crate::filesystem::locked;
 use crate::filesystem::node::Node;
 use crate::filesystem::vfs::KernelCaches;
@@ -174,7 +163,7 @@ impl Mount {
     #[doc(hidden)]
     #[must_use]
     pub fn longest_wait(&self) -> Duration {
-        self.daemon().waiters.longest_wait()
+        self.daemon().connection.longest_wait()
     }
 
     /// Returns whether this kernel can zero a write that extends a mapped file.

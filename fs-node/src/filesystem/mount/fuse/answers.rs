@@ -17,10 +17,10 @@ use fuser::{
 };
 
 use crate::filesystem::advisory::LockKind;
+use crate::filesystem::mount::contents::files::{Directory, bypasses_cache, writes_at_once};
 use crate::filesystem::mount::daemon::Daemon;
-use crate::filesystem::mount::files::{Directory, bypasses_cache, writes_at_once};
-use crate::filesystem::mount::inodes::Errno;
-use crate::filesystem::mount::names::{CACHED, Entry};
+use crate::filesystem::mount::names::entries::{CACHED, Entry};
+use crate::filesystem::mount::reply::Errno;
 use crate::filesystem::volume::Buffer;
 
 const SECTOR_SHIFT: u32 = 9;

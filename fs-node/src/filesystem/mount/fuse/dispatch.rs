@@ -1,7 +1,7 @@
 //! Takes a decoded FUSE request ([`Arrival`]) to the thread that serves it, and builds the function that answers it.
 //!
 //! While the node has no lease (a *pause*), requests wait until they are *admitted*. A request from an *own call* (a
-//! system call of the daemon on its own mount) does not wait (`own_calls.rs`).
+//! system call of the daemon on its own mount) does not wait (`callers/own_calls.rs`).
 
 use std::sync::Arc;
 
@@ -15,12 +15,13 @@ use super::readers::{HandlerGuard, resume_reading};
 use super::waiters::{Effect, Pending};
 use crate::filesystem::advisory::LockKind;
 use crate::filesystem::locked;
-use crate::filesystem::mount::caller::Caller;
-use crate::filesystem::mount::daemon::{Call, Current, Daemon};
-use crate::filesystem::mount::inodes::{EIO, Errno, Reply};
-use crate::filesystem::mount::jobs::REFUSED;
+use crate::filesystem::mount::call::Call;
+use crate::filesystem::mount::callers::caller::Caller;
+use crate::filesystem::mount::callers::own_calls::Purpose;
+use crate::filesystem::mount::contents::jobs::REFUSED;
+use crate::filesystem::mount::daemon::{Current, Daemon};
 use crate::filesystem::mount::locks::{FileLocks, LockRequest};
-use crate::filesystem::mount::own_calls::Purpose;
+use crate::filesystem::mount::reply::{EIO, Errno, Reply};
 
 pub(super) struct Requests(pub(super) Current);
 
@@ -142,7 +143,7 @@ impl Arrival {
     }
 
     /// Serves an own call's GETATTR, or its SETATTR if `has_lock` (the kernel holds the inode lock for a SETATTR). If
-    /// its purpose is to correct the kernel's file size, `sizes.rs` gets the request. Any other SETATTR is refused: it
+    /// its purpose is to correct the kernel's file size, `contents/sizes.rs` gets the request. Any other SETATTR is refused: it
     /// was made only to wait for the inode lock. Any other GETATTR gets the last known attributes. Returns `reply` if
     /// the request must be served normally: it is a program's, or a `Purpose::MoveDentry` needs it.
     pub(super) fn own_attributes(&self, has_lock: bool, reply: ReplyAttr) -> Option<ReplyAttr> {

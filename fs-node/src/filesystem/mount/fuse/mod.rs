@@ -2,9 +2,54 @@
 
 mod answers; // Encodes replies.
 mod dispatch; // Passes each request to the thread that serves it.
-pub(super) mod notify; // Sends notifications that change the kernel's caches.
+mod notify; // Sends notifications that change the kernel's caches.
 pub(super) mod readers; // Coordinates the threads that read `/dev/fuse`.
 mod replacement; // Puts a new mount in the place of a failed one.
 mod requests; // Decodes requests.
 pub(super) mod session; // Mounts and unmounts.
-pub(super) mod waiters; // Tracks the requests that are not answered yet.
+mod synchronous; // Reads the mount's options.
+mod waiters; // Tracks the requests that are not answered yet.
+
+use std::sync::{Arc, OnceLock};
+use std::time::Duration;
+
+use self::notify::Kernel;
+use self::waiters::Waiters;
+use super::daemon::Daemon;
+use super::kernels::Abilities;
+
+/// A daemon's side of its connection to the kernel.
+#[derive(Default)]
+pub(crate) struct Connection {
+    kernel: OnceLock<Arc<Kernel>>,
+    abilities: OnceLock<Abilities>,
+    waiters: Waiters,
+}
+
+impl Connection {
+    /// Returns the same connection for the daemon after a rejoin.
+    pub(super) fn successor(&self) -> Self {
+        Self {
+            kernel: self.kernel.clone(),
+            abilities: self.abilities.clone(),
+            waiters: Waiters::default(),
+        }
+    }
+
+    pub(super) fn longest_wait(&self) -> Duration {
+        self.waiters.longest_wait()
+    }
+}
+
+impl Daemon {
+    pub(super) fn kernel(&self) -> &Kernel {
+        self.connection
+            .kernel
+            .get()
+            .expect("set before the first request")
+    }
+
+    pub(super) fn abilities(&self) -> Abilities {
+        self.connection.abilities.get().copied().unwrap_or_default()
+    }
+}

@@ -12,22 +12,7 @@ use fuser::{INodeNo, Notifier};
 
 use super::readers::Readers;
 use super::session::MountPoint;
-use crate::filesystem::mount::synchronous::SyncOption;
-
-/// What differs between the kernels that we support.
-#[derive(Clone, Copy, Default)]
-pub(crate) struct Abilities {
-    /// Since Linux 6.6, a handle that bypasses the cache can be mapped shared.
-    pub(crate) maps_any_handle: bool,
-    /// Whether io_uring may try a read without `O_NONBLOCK` before it uses a worker. Linux 6.1 does not, and 6.12 does.
-    pub(crate) tries_reads_first: bool,
-    /// Since Linux 6.16, an invalidation waits for write-backs that it has not started itself.
-    pub(crate) awaits_write_backs: bool,
-    /// Since Linux 6.17, a write-back zeroes its page behind the file's end. 6.16 has the same version of FUSE.
-    pub(crate) zeroes_last_page: bool,
-    /// Since Linux 6.18, the daemon can have unused inodes evicted.
-    pub(crate) prunes: bool,
-}
+use super::synchronous::SyncOption;
 
 pub(crate) struct Kernel {
     pub(super) notifier: Notifier,

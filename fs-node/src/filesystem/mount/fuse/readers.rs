@@ -30,7 +30,7 @@ use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use tokio::runtime::Handle;
 
 use crate::filesystem::locked;
-use crate::filesystem::mount::caller::OwnThread;
+use crate::filesystem::mount::callers::caller::OwnThread;
 
 /// The number of fuser's threads. If no spare thread is left, the reader passes requests to a thread pool.
 pub(super) const THREADS: usize = 4;

@@ -16,7 +16,7 @@ use rustix::mount::{
 };
 
 use super::session::MountPoint;
-use crate::filesystem::mount::synchronous::options_of;
+use super::synchronous::options_of;
 
 /// Makes a mount that is not attached yet, with the options that `old` has now. Returns it and its `/dev/fuse`.
 pub(super) fn create(old: &MountPoint, source: &str) -> io::Result<(OwnedFd, OwnedFd)> {

@@ -8,7 +8,7 @@
 //! | `queue`, `submit` | on this thread, and must not wait |
 //!
 //! An *own call* is the daemon's system call on its own mount. A *stand-in* is a single-use number for an inode that
-//! another node has moved (`../moved.rs`).
+//! another node has moved (`names/moved.rs`).
 //!
 //! `statx` and `copy_file_range` get `ENOSYS`, so the kernel uses GETATTR, which has all that gfs2 stores, and its page
 //! cache. Without other nodes, OPENDIR gets `ENOSYS` too, so the kernel opens directories itself and caches listings.
@@ -34,19 +34,21 @@ use fuser::{
 
 use super::answers::{Answer, volume_time};
 use super::dispatch::{Requests, number};
-use super::notify::Abilities;
 use super::waiters::Effect;
-use crate::filesystem::mount::attributes::Change;
-use crate::filesystem::mount::caller::Caller;
-use crate::filesystem::mount::daemon::Call;
-use crate::filesystem::mount::direct::{DirectRead, DirectWrite};
-use crate::filesystem::mount::files::{Directory, asks_for_sync, bypasses_cache, must_sync};
-use crate::filesystem::mount::inodes::{ENOENT, Errno};
-use crate::filesystem::mount::jobs::{Job, Write};
+use crate::filesystem::mount::call::Call;
+use crate::filesystem::mount::callers::caller::Caller;
+use crate::filesystem::mount::callers::own_calls::OWN_HANDLE;
+use crate::filesystem::mount::contents::attributes::Change;
+use crate::filesystem::mount::contents::direct::{DirectRead, DirectWrite};
+use crate::filesystem::mount::contents::files::{
+    Directory, asks_for_sync, bypasses_cache, must_sync,
+};
+use crate::filesystem::mount::contents::jobs::{Job, Write};
+use crate::filesystem::mount::kernels::Abilities;
+use crate::filesystem::mount::kernels::short_reads::note_poll;
 use crate::filesystem::mount::locks::FileLocks;
-use crate::filesystem::mount::moved::behind_stand_in;
-use crate::filesystem::mount::own_calls::OWN_HANDLE;
-use crate::filesystem::mount::short_reads::note_poll;
+use crate::filesystem::mount::names::moved::behind_stand_in;
+use crate::filesystem::mount::reply::{ENOENT, Errno};
 use crate::filesystem::vfs::{SetAttributes, WriteKind};
 use crate::filesystem::volume::Buffer;
 
@@ -78,13 +80,11 @@ impl fuser::Filesystem for Requests {
             ))
         })?;
         let mapping = config.add_capabilities(InitFlags::FUSE_DIRECT_IO_ALLOW_MMAP);
-        daemon.abilities.get_or_init(|| Abilities {
-            maps_any_handle: mapping.is_ok(),
-            tries_reads_first: config.kernel_abi() >= Version(7, 40),
-            awaits_write_backs: config.kernel_abi() >= Version(7, 44),
-            zeroes_last_page: config.kernel_abi() >= Version(7, 44),
-            prunes: config.kernel_abi() >= Version(7, 45),
-        });
+        let Version(_, minor) = config.kernel_abi();
+        daemon
+            .connection
+            .abilities
+            .get_or_init(|| Abilities::of(minor, mapping.is_ok()));
         // Read-ahead that waits for a glock must not use up this limit, or it blocks an invalidation's write-back.
         config.set_max_background(u16::MAX).expect("not 0");
         config.set_max_write(WRITE_BYTES_MAX).expect("in range");
@@ -115,7 +115,7 @@ impl fuser::Filesystem for Requests {
             return reply(Err(ENOENT));
         }
         req.admit(move |daemon| {
-            daemon.spawn(&daemon.requests, move |daemon, owner| {
+            daemon.spawn(&daemon.pools.requests, move |daemon, owner| {
                 reply(daemon.look_up_number(caller, owner, number));
             });
         });
@@ -381,7 +381,7 @@ impl fuser::Filesystem for Requests {
         if uncached.is_some() {
             // The buffer may be pinned pages of another file. If another node takes that file, the data in them is lost.
             // An empty answer makes the kernel unpin them, and repeat the read through its cache, with page faults. The
-            // reads above cannot be repeated so, and check their buffer instead (`buffers.rs`).
+            // reads above cannot be repeated so, and check their buffer instead (`contents/buffers.rs`).
             req.daemon.counters.requests.count("direct_read");
             return reply.data(&[]);
         }
@@ -420,7 +420,7 @@ impl fuser::Filesystem for Requests {
             (_, Err(errno)) => return reply.answer(Err(errno), 0),
         };
         let drops_privileges = how.contains(WriteFlags::FUSE_WRITE_KILL_SUIDGID);
-        let share = req.daemon.allowances.writes.throttle(node.0, data.len());
+        let share = req.daemon.contents.throttle_write(node.0, data.len());
         if is_async && kind != WriteKind::WriteBack {
             let data = Buffer::copy_of(data);
             let reply = req.daemon.noting_failure(node.0, req.accept_async(reply));

@@ -13,10 +13,10 @@ use super::dispatch::Requests;
 use super::notify::Kernel;
 use super::readers::{Readers, THREADS};
 use super::replacement;
+use super::synchronous::SyncOption;
 use crate::filesystem::locked;
 use crate::filesystem::mount::daemon::Current;
 use crate::filesystem::mount::options::MountOptions;
-use crate::filesystem::mount::synchronous::SyncOption;
 
 /// The kernel's read-ahead. More suits the device, but a page fault rereads it all after another node used the file.
 const READ_AHEAD_KIB: &str = "512";
@@ -73,7 +73,7 @@ impl Unmounter {
     }
 
     /// Replaces the mount by one that `current` serves, and calls `ended` when the kernel closes the new connection.
-    pub(in crate::filesystem::mount) fn replace(
+    pub(crate) fn replace(
         &mut self,
         current: &Current,
         ended: impl FnOnce(io::Result<()>) + Send + 'static,
@@ -98,7 +98,7 @@ fn device(from: impl AsFd, path: &Path) -> io::Result<(u32, u32)> {
 }
 
 /// Mounts on `at`, and calls `ended` when the kernel closes the connection.
-pub(in crate::filesystem::mount) fn start(
+pub(crate) fn start(
     current: &Current,
     at: &Path,
     ended: impl FnOnce(io::Result<()>) + Send + 'static,
@@ -155,7 +155,7 @@ fn serve(
         sync_option: SyncOption::new(device, daemon.options.sync),
         root: daemon.filesystem.root(),
     };
-    daemon.kernel.get_or_init(|| kernel.into());
+    daemon.connection.kernel.get_or_init(|| kernel.into());
     // Only root may do this, and the default is merely slower.
     let setting = format!("/sys/class/bdi/{major}:{minor}/read_ahead_kb");
     let _ = fs::write(setting, READ_AHEAD_KIB);

@@ -17,9 +17,9 @@ use fuser::ReplyWrite;
 
 use super::answers::{Answer, Refuse};
 use crate::filesystem::locked;
-use crate::filesystem::mount::caller::{Caller, has_ended};
+use crate::filesystem::mount::callers::caller::{Caller, has_ended};
 use crate::filesystem::mount::daemon::Daemon;
-use crate::filesystem::mount::inodes::{EIO, Errno};
+use crate::filesystem::mount::reply::{EIO, Errno};
 
 const EINTR: Errno = Errno(libc::EINTR);
 
@@ -61,11 +61,11 @@ struct Waiter {
 
 /// The unfinished requests, by the kernel's ids.
 #[derive(Default)]
-pub(in crate::filesystem::mount) struct Waiters(Mutex<HashMap<u64, Waiter>>);
+pub(crate) struct Waiters(Mutex<HashMap<u64, Waiter>>);
 
 impl Waiters {
     /// Returns the age of the oldest unanswered request. A wait for another program's file lock does not count.
-    pub(in crate::filesystem::mount) fn longest_wait(&self) -> Duration {
+    pub(crate) fn longest_wait(&self) -> Duration {
         let waiters = locked(&self.0);
         let waiting = waiters
             .values()
@@ -101,7 +101,7 @@ impl<R: Refuse> Pending<R> {
             since: Instant::now(),
         };
         let id = caller.request;
-        locked(&daemon.waiters.0).insert(id, waiter);
+        locked(&daemon.connection.waiters.0).insert(id, waiter);
         match effect {
             Effect::WriteBack(bytes) => daemon.answer_write_back(id, bytes),
             _ => drop(daemon.life.step(life::Input::Look)),
@@ -118,7 +118,7 @@ impl<R: Refuse> Pending<R> {
         R: Answer<T>,
     {
         let daemon = &self.daemon;
-        let mut waiters = locked(&daemon.waiters.0);
+        let mut waiters = locked(&daemon.connection.waiters.0);
         let waiter = waiters.get_mut(&self.id).expect("a pending request");
         let (reply, inode, effect) = (waiter.reply.take(), waiter.inode, waiter.effect);
         let size_max = waiter.size_max;
@@ -150,7 +150,7 @@ impl<R: Refuse> Pending<R> {
 
 impl<R> Drop for Pending<R> {
     fn drop(&mut self) {
-        let waiter = locked(&self.daemon.waiters.0).remove(&self.id);
+        let waiter = locked(&self.daemon.connection.waiters.0).remove(&self.id);
         match waiter.map(|it| (it.reply, it.effect.early())) {
             Some((Some(reply), _)) => reply.refuse(EIO),
             Some((None, Some(early))) => {
@@ -163,8 +163,8 @@ impl<R> Drop for Pending<R> {
 
 impl Daemon {
     /// Gives the early answers: to write-backs in a pause, and to requests that block an exit, unmount or invalidation.
-    pub(in crate::filesystem::mount) fn end_waits(self: &Arc<Self>, lease: Lease) {
-        let waiters = locked(&self.waiters.0);
+    pub(crate) fn end_waits(self: &Arc<Self>, lease: Lease) {
+        let waiters = locked(&self.connection.waiters.0);
         let waiting = waiters.values().filter(|one| one.reply.is_some());
         let waiting = Vec::from_iter(waiting.map(|one| (one.caller, one.inode, one.effect)));
         drop(waiters);
@@ -216,7 +216,7 @@ impl Daemon {
 
     /// Takes the reply of an unanswered request, if the mount's machine lets it be answered early.
     fn take_early(&self, id: u64, size_max: u64) -> Option<Box<dyn Refuse>> {
-        let mut waiters = locked(&self.waiters.0);
+        let mut waiters = locked(&self.connection.waiters.0);
         let waiter = waiters.get_mut(&id).filter(|it| it.reply.is_some())?;
         if let Some(early) = waiter.effect.early()
             && self.life.step(life::Input::Impatient(early)) != [life::Output::Proceed]

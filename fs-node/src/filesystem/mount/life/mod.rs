@@ -18,7 +18,7 @@ use fs_core::internal::mount_life::{Input, LOSSES_MAX, Lease, Losses, Moment, Mo
 use fs_core::kernel_cache::Tick;
 
 use self::copy::ListCopy;
-use super::caller::processes;
+use super::callers::caller::processes;
 use super::daemon::Daemon;
 use crate::filesystem::locked;
 use crate::filesystem::node::{Node, Sharing};

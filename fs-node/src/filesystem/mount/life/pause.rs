@@ -10,8 +10,9 @@ use fs_core::internal::mount_life::{Admission, Chore, Input, MountLife, Output};
 use fs_core::internal::mounted_file as file;
 
 use crate::filesystem::locked;
-use crate::filesystem::mount::daemon::{Daemon, poll_until};
-use crate::filesystem::mount::inodes::{EIO, Errno};
+use crate::filesystem::mount::daemon::Daemon;
+use crate::filesystem::mount::reply::{EIO, Errno};
+use crate::filesystem::mount::threads::poll_until;
 use crate::filesystem::store::time_for_writes;
 
 /// How often a paused mount checks its lease and the waiting programs.
@@ -82,10 +83,10 @@ impl Daemon {
                         }
                     }
                 }
-                Output::Start(chore) => self.spawn(&self.helpers, move |daemon, owner| {
+                Output::Start(chore) => self.spawn(&self.pools.helpers, move |daemon, owner| {
                     daemon.do_chore(chore, owner)
                 }),
-                Output::Refresh => self.spawn(&self.recalls, |daemon, _| daemon.refresh()),
+                Output::Refresh => self.spawn(&self.pools.recalls, |daemon, _| daemon.refresh()),
                 // These are for the caller of their step.
                 Output::Proceed
                 | Output::SaveChange

@@ -13,9 +13,10 @@ use std::sync::Arc;
 use fs_core::internal::mount_life::{Loss, MountLife};
 use fs_core::internal::mounted_file::Input;
 
-use crate::filesystem::mount::caller::{Caller, program_of};
+use crate::filesystem::mount::callers::caller::{Caller, program_of};
 use crate::filesystem::mount::daemon::Daemon;
-use crate::filesystem::mount::inodes::{EIO, ENOENT, ESTALE, Errno, Inode};
+use crate::filesystem::mount::inodes::Inode;
+use crate::filesystem::mount::reply::{EIO, ENOENT, ESTALE, Errno};
 
 const UNREADABLE: &str = "an open file could not be read";
 

@@ -9,9 +9,11 @@ use std::path::Path;
 use dlm_locks::Owner;
 use fs_core::internal::mount_life::{Covers, Input, MountLife, Output, Target};
 
-use crate::filesystem::mount::caller::program_of;
-use crate::filesystem::mount::daemon::{Call, Daemon};
-use crate::filesystem::mount::inodes::{EIO, Errno, Inode};
+use crate::filesystem::mount::call::Call;
+use crate::filesystem::mount::callers::caller::program_of;
+use crate::filesystem::mount::daemon::Daemon;
+use crate::filesystem::mount::inodes::Inode;
+use crate::filesystem::mount::reply::{EIO, Errno};
 use crate::filesystem::vfs::WriteKind;
 
 impl Inode {

@@ -21,7 +21,7 @@ use crate::filesystem::error::IoError;
 const TURN: Duration = Duration::from_millis(50);
 
 /// A conflicting lock: its kind, first and last byte, and its process, or 0 if that does not use this mount.
-pub(in crate::filesystem::mount) type Conflict = (LockKind, u64, u64, u32);
+pub(crate) type Conflict = (LockKind, u64, u64, u32);
 
 /// Returns an owner's number for the lock manager, which is the same in all files and above the numbers of the node's
 /// tasks. It has 53 bits, so that no JSON parser rounds it. It names the owner in the lock graph and in the search for

@@ -1,0 +1,246 @@
+//! Keeps an uncached read (`direct.rs`) from losing its bytes if its buffer is a shared mapping of the volume.
+//!
+//! The kernel pins the buffer's pages in memory before it sends the request. If another node then wants the mapped
+//! file, the daemon *recalls* (invalidates) those pages, and the answer goes into pages that belong to no file:
+//!
+//! ```text
+//! reader                 kernel                          daemon
+//! pins a page of F       marks it dirty
+//!                        writes it back, drops it   ◄──  recalls F
+//! sends its request ───────────────────────────────────► must not answer with data
+//! ```
+//!
+//! A pinned page is dirty, so it is not dropped without a write-back. The kernel numbers its requests in order, and a
+//! thread pins a buffer after it has sent its previous request. So a read is safe unless a file has lost pages that
+//! were written back since that request. An unsafe read fails, unless `/proc` shows that its buffer is elsewhere.
+
+use std::collections::HashMap;
+use std::ops::Range;
+use std::sync::mpsc::channel;
+use std::sync::{Arc, Mutex, Once, PoisonError, RwLock};
+use std::thread::sleep;
+use std::time::Instant;
+
+use crate::filesystem::locked;
+use crate::filesystem::mount::call::Call;
+use crate::filesystem::mount::callers::caller::{Caller, has_applied, proc_file};
+use crate::filesystem::mount::callers::system_call::{SystemCall, hex, total_length};
+use crate::filesystem::mount::daemon::Daemon;
+use crate::filesystem::mount::inodes::Inode;
+use crate::filesystem::mount::reply::{Errno, Reply};
+use crate::filesystem::mount::threads::{ASLEEP_MAX, POLL_INTERVAL};
+use crate::filesystem::volume::Buffer;
+
+/// The maximum number of threads in `Buffers::readers`. At this limit, the daemon clears that table.
+const READERS_MAX: usize = 4096;
+
+#[derive(Default)]
+pub(super) struct Buffers {
+    /// The id of each thread's last uncached read.
+    readers: Mutex<HashMap<u32, u64>>,
+    /// Read-locked while the kernel copies an answer, so that no invalidation begins meanwhile.
+    copying: RwLock<()>,
+}
+
+/// The request ids of a file's last write-back, and of the last write-back whose pages may have been dropped since.
+#[derive(Default)]
+pub(crate) struct DirtyPages {
+    last_written_back: u64,
+    last_dropped: u64,
+    /// How many invalidations of the file's pages are under way.
+    dropping: u32,
+    /// Threads whose read was answered into pages that a write-back had cleaned, each with the time of the answer. An
+    /// invalidation waits until they have marked those pages dirty again, or it would drop the data just read.
+    readers: Vec<(Caller, Instant)>,
+}
+
+/// The data of a read, and the function that sends them.
+type Answer = (Buffer, Reply<Buffer>);
+
+/// Why a read's buffer may belong to no file: an invalidation is under way, or one has dropped dirty pages.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Danger {
+    Dropping,
+    Dropped,
+}
+
+impl DirtyPages {
+    fn danger(&self, before_pin: u64) -> Option<Danger> {
+        let dropped = (self.last_dropped > before_pin).then_some(Danger::Dropped);
+        dropped.or_else(|| (self.dropping > 0).then_some(Danger::Dropping))
+    }
+
+    /// Returns whether no invalidation is running, and the next one need not wait.
+    pub(crate) const fn is_idle(&self) -> bool {
+        self.dropping == 0 && self.readers.is_empty()
+    }
+}
+
+impl Daemon {
+    pub(crate) fn note_write_back(&self, number: u64, request: u64) {
+        if let Some(inode) = self.inodes.get(number) {
+            inode.state().busy().dirty.last_written_back = request;
+        }
+    }
+
+    /// Runs `work`, which drops pages of a file, after it has waited for the threads in the file's `readers`.
+    pub(super) fn dropping_pages(&self, inode: &Inode, work: impl FnOnce()) {
+        let copying = self.contents.buffers.copying.write();
+        let readers = {
+            let mut state = inode.state();
+            let dirty = &mut state.busy().dirty;
+            dirty.dropping += 1;
+            dirty.readers.clone()
+        };
+        drop(copying);
+        for (reader, since) in readers {
+            while since.elapsed() < ASLEEP_MAX && !reader.thread().is_some_and(has_applied) {
+                sleep(POLL_INTERVAL);
+            }
+        }
+        self.contents.allowances.writes.lifted(work);
+        let mut state = inode.state();
+        let dirty = &mut state.busy().dirty;
+        dirty.dropping -= 1;
+        dirty.last_dropped = dirty.last_written_back;
+    }
+}
+
+impl Call {
+    /// Notes an uncached read as it arrives. Returns the id of a request sent before the read's buffer was pinned.
+    pub(super) fn request_before_pin(&self) -> u64 {
+        let opened = self.inode.state().busy().opened;
+        let mut readers = locked(&self.daemon.contents.buffers.readers);
+        if readers.len() >= READERS_MAX {
+            readers.clear();
+        }
+        let last = (self.caller.thread()).and_then(|it| readers.insert(it, self.caller.request));
+        last.map_or(opened, |last| last.max(opened))
+    }
+
+    /// Answers an uncached read of `bytes` with `data` if its buffer is safe, and otherwise with `EINVAL`.
+    pub(super) fn fill_buffer(
+        &self,
+        (bytes, before_pin): (Range<u64>, u64),
+        data: Buffer,
+        reply: Reply<Buffer>,
+    ) {
+        let Err(mut answer) = self.fill_buffer_at_once(before_pin, data, reply) else {
+            return;
+        };
+        let (since, mapped) = (Instant::now(), self.files_under_buffer(bytes));
+        loop {
+            answer = match self.fill_if_safe(mapped.as_deref(), before_pin, answer) {
+                Ok(()) => return,
+                Err((Danger::Dropping, answer)) if since.elapsed() <= ASLEEP_MAX => answer,
+                Err((_, (_, reply))) => return reply(Err(self.refusal())),
+            };
+            sleep(POLL_INTERVAL);
+        }
+    }
+
+    /// Answers with `data` if the buffer is safe wherever it lies, and otherwise returns the arguments.
+    pub(super) fn fill_buffer_at_once(
+        &self,
+        before_pin: u64,
+        data: Buffer,
+        reply: Reply<Buffer>,
+    ) -> Result<(), Answer> {
+        (self.fill_if_safe(None, before_pin, (data, reply))).map_err(|(_, answer)| answer)
+    }
+
+    /// Gives the answer unless one of the `mapped` files, by default any that can be mapped, endangers the buffer.
+    fn fill_if_safe(
+        &self,
+        mapped: Option<&[u64]>,
+        before_pin: u64,
+        (data, reply): Answer,
+    ) -> Result<(), (Danger, Answer)> {
+        let copying = self.daemon.contents.buffers.copying.read();
+        let _copying = copying.unwrap_or_else(PoisonError::into_inner);
+        let mut files = Vec::from_iter(locked(&self.daemon.inodes.mappable).values().cloned());
+        files.retain(|file| mapped.is_none_or(|it| it.contains(&file.number)));
+        let danger_from = |file: &Arc<Inode>| file.state().busy().dirty.danger(before_pin);
+        if let Some(danger) = files
+            .iter()
+            .filter_map(danger_from)
+            .max()
+            .filter(|_| !data.is_empty())
+        {
+            return Err((danger, (data, reply)));
+        }
+        files.iter().for_each(|it| self.note_reader(it, before_pin));
+        reply(Ok(data));
+        Ok(())
+    }
+
+    /// Adds the caller to the file's `readers` if its buffer may have been written back, and removes outdated entries.
+    fn note_reader(&self, file: &Inode, before_pin: u64) {
+        let mut state = file.state();
+        let dirty = &mut state.busy().dirty;
+        let is_due = |it: &(Caller, Instant)| it.1.elapsed() < ASLEEP_MAX;
+        let is_other = |it: &(Caller, Instant)| it.0.pid != self.caller.pid;
+        let stays = |it: &(Caller, Instant)| is_due(it) && (is_other(it) || it.0.pid == 0);
+        dirty.readers.retain(stays);
+        if dirty.last_written_back > before_pin {
+            dirty.readers.retain(is_other);
+            dirty.readers.push((self.caller, Instant::now()));
+        }
+    }
+
+    fn refusal(&self) -> Errno {
+        static WARNING: Once = Once::new();
+        let advice = match self.daemon.options.async_direct_io {
+            true => "mount without --async-direct-io for such programs",
+            false => "open the file without O_APPEND for such reads",
+        };
+        WARNING.call_once(|| tracing::warn!(
+            pid = self.caller.pid,
+            "a read past the cache fails with EINVAL, because its buffer may be a shared mapping of a file that another node has used meanwhile; {advice}"
+        ));
+        Errno(libc::EINVAL)
+    }
+
+    /// Asks `/proc` which files of the volume may be mapped at the read's buffer. A helper thread does that, because it
+    /// needs kernel locks that the program may hold while it waits for this answer.
+    fn files_under_buffer(&self, bytes: Range<u64>) -> Option<Vec<u64>> {
+        let (daemon, (done, files)) = (&self.daemon, channel());
+        let (thread, number) = (self.caller.thread()?, self.inode.number);
+        daemon.spawn(&daemon.pools.helpers, move |daemon: &Arc<Daemon>, _| {
+            let device = daemon.kernel().mount.device;
+            let _ = done.send(mapped_files(thread, device, (number, bytes)));
+        });
+        files.recv_timeout(ASLEEP_MAX).ok()?
+    }
+}
+
+fn mapped_files(thread: u32, device: (u32, u32), read_of: (u64, Range<u64>)) -> Option<Vec<u64>> {
+    let device = format!("{:02x}:{:02x}", device.0, device.1);
+    let mapping = |line: &str| {
+        let fields = Vec::from_iter(line.split(' ').take(5));
+        let &[range, "rw-s" | "rwxs" | "-w-s" | "-wxs", _, on, number] = &fields[..] else {
+            return None;
+        };
+        let (start, end) = range.split_once('-').filter(|_| on == device)?;
+        Some((hex(start)?..hex(end)?, number.parse::<u64>().ok()?))
+    };
+    let maps = proc_file(thread, "maps")?;
+    let mut mappings = Vec::from_iter(maps.lines().filter_map(mapping));
+    // With asynchronous I/O, the thread's current system call need not be this read, so it does not show the buffer.
+    let is_async = maps.contains("/[aio]") || maps.contains("[io_uring]");
+    if !mappings.is_empty()
+        && !is_async
+        && let Some(buffers) = buffers_of(thread, read_of)
+    {
+        let overlap = |a: &Range<u64>, b: &Range<u64>| a.start.max(b.start) < a.end.min(b.end);
+        mappings.retain(|(addresses, _)| buffers.iter().any(|it| overlap(it, addresses)));
+    }
+    Some(mappings.into_iter().map(|(_, number)| number).collect())
+}
+
+/// Returns a thread's buffers, if it waits in a native (not 32-bit) system call that reads this file and length.
+fn buffers_of(thread: u32, (number, bytes): (u64, Range<u64>)) -> Option<Vec<Range<u64>>> {
+    let call = SystemCall::of(thread).filter(|it| it.reads(number))?;
+    call.buffers()
+        .filter(|it| total_length(it) >= bytes.end - bytes.start)
+}

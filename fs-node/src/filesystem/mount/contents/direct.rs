@@ -1,0 +1,302 @@
+//! Serves the FUSE reads and writes that bypass the kernel's page cache. By default, only reads on a handle with
+//! `O_APPEND` come here: only a handle that bypasses the cache sends each append whole, and its reads must follow suit.
+//! With [`crate::mount::MountOptions::async_direct_io`], so does all direct I/O except appends.
+//!
+//! Any number of them may run at once. If all that a request needs is cached, the thread that has read it *submits* it
+//! to the device and reads on (`submitted.rs`). Any other request gets a thread, and so does one whose transfer fails.
+//!
+//! A cached page would keep the old bytes, so a write first waits in its file's state machine (`machine.rs`) until the
+//! kernel caches none of its pages.
+
+use std::ops::Range;
+use std::sync::Arc;
+use std::sync::mpsc::channel;
+
+use dlm_locks::GlockName;
+use fs_core::internal::mounted_file::{Input, Request, Use};
+
+use super::allowance::Share;
+use super::files::bypasses_cache;
+use super::jobs::Job;
+use super::submitted::Submitted;
+use crate::filesystem::mount::call::Call;
+use crate::filesystem::mount::reply::{EIO, Errno, Reply};
+use crate::filesystem::vfs::{WriteKind, WritePosition};
+use crate::filesystem::volume::Buffer;
+
+pub(crate) struct DirectRead {
+    pub(crate) call: Call,
+    bytes: Range<u64>,
+    /// The handle, and the flags that it has now.
+    handle: (u64, i32),
+    /// The id of a request that the kernel sent before it pinned this read's buffer. If the buffer is a mapped file
+    /// that the node has given up since then, the data would be lost (`buffers.rs`).
+    before_pin: u64,
+    reply: Reply<Buffer>,
+}
+
+pub(crate) struct DirectWrite {
+    pub(crate) call: Call,
+    pub(crate) offset: u64,
+    pub(crate) data: Buffer,
+    pub(crate) kind: WriteKind,
+    pub(crate) drops_privileges: bool,
+    pub(crate) reply: Reply<u32>,
+}
+
+/// The job of a direct write in its file's machine. It ends when it is dropped, so that no error leaves the write's
+/// pages blocked.
+pub(super) struct WriteJob(pub(crate) Call, pub(crate) u64);
+
+impl Drop for WriteJob {
+    fn drop(&mut self) {
+        self.0.daemon.step(&self.0.inode, Input::Served(self.1));
+    }
+}
+
+impl DirectRead {
+    pub(crate) fn begin(call: Call, bytes: Range<u64>, handle: (u64, i32), reply: Reply<Buffer>) {
+        let (daemon, number, len) = (
+            Arc::clone(&call.daemon),
+            call.inode.number,
+            (bytes.end - bytes.start) as usize,
+        );
+        let before_pin = call.request_before_pin();
+        let read = move |share: Share| Self {
+            call,
+            bytes,
+            handle,
+            before_pin,
+            reply: share.until(reply),
+        };
+        match daemon
+            .contents
+            .allowances
+            .direct_reads
+            .try_take(number, len)
+        {
+            Some(share) => read(share).start(),
+            None => daemon
+                .contents
+                .allowances
+                .direct_reads
+                .queue(number, len, |share| read(share).serve_on_thread()),
+        }
+    }
+
+    fn start(self) {
+        let (daemon, inode) = (Arc::clone(&self.call.daemon), Arc::clone(&self.call.inode));
+        let caller = self.call.caller;
+        // Outdated attributes must be read from the volume, which can block.
+        if !daemon.options.async_direct_io || !inode.state().file.is_current() {
+            return self.serve_on_thread();
+        }
+        if !self.must_drop_pages() {
+            return self.submit_with_size();
+        }
+        let request = Request::Drop(self.bytes.clone());
+        let job = Job::Wait(Box::new(move |dropped| match dropped {
+            Ok(()) => self.submit_with_size(),
+            Err(errno) => (self.reply)(Err(errno)),
+        }));
+        daemon.submit(caller, inode.number, request, job);
+    }
+
+    /// Returns whether the read would miss dirty mapped pages, as before Linux 6.6. Dropping them has them written back.
+    fn must_drop_pages(&self) -> bool {
+        bypasses_cache(self.handle.0) && !self.call.daemon.abilities().maps_any_handle
+    }
+
+    fn submit_with_size(self) {
+        let Call {
+            daemon,
+            inode,
+            caller,
+            ..
+        } = self.call.clone();
+        let submit = Box::new(move |sized| match sized {
+            Ok(()) => self.submit(),
+            Err(errno) => (self.reply)(Err(errno)),
+        });
+        daemon.with_size(&inode, (caller, Use::Read), None, submit);
+    }
+
+    fn submit(self) {
+        let daemon = Arc::clone(&self.call.daemon);
+        let Some(submitter) = daemon.submitter() else {
+            return self.serve_on_thread();
+        };
+        let file = self.call.inode.state().pin().cloned();
+        let buffer = Buffer::new((self.bytes.end - self.bytes.start) as usize);
+        match file.and_then(|it| daemon.filesystem.try_read(&it, self.bytes.start, &buffer)) {
+            Some(io) => submitter.submit(io, Submitted::Read(self, buffer)),
+            None => self.serve_on_thread(),
+        }
+    }
+
+    /// Answers after a transfer that has filled `data`, unless that has to wait.
+    pub(super) fn answer(self, data: Buffer) {
+        let Self {
+            call,
+            bytes,
+            before_pin,
+            reply,
+            ..
+        } = self;
+        if let Err((data, reply)) = call.fill_buffer_at_once(before_pin, data, reply) {
+            call.spawn(move |call| call.fill_buffer((bytes, before_pin), data, reply));
+        }
+    }
+
+    pub(super) fn serve_on_thread(mut self) {
+        self.call.clone().spawn(move |call| {
+            self.call = call;
+            // io_uring can repeat a short read at the same offset, and would then get its bytes twice.
+            match (self.call).read_once(self.handle, &self.bytes, || self.read()) {
+                Ok(data) => {
+                    (self.call).fill_buffer((self.bytes, self.before_pin), data, self.reply)
+                }
+                Err(errno) => (self.reply)(Err(errno)),
+            }
+        });
+    }
+
+    fn read(&self) -> Result<Buffer, Errno> {
+        let Call {
+            daemon,
+            inode,
+            caller,
+            owner,
+            ..
+        } = &self.call;
+        if self.must_drop_pages() {
+            daemon.wait_for(&Request::Drop(self.bytes.clone()), &[inode.number])?;
+        }
+        let (fresh, (done, sized)) = (daemon.read_if_outdated(*owner, inode), channel());
+        let reply = Box::new(move |result| _ = done.send(result));
+        daemon.with_size(inode, (*caller, Use::Read), fresh, reply);
+        sized.recv().unwrap_or(Err(EIO))?;
+        let (offset, len) = (
+            self.bytes.start,
+            (self.bytes.end - self.bytes.start) as usize,
+        );
+        let (filesystem, file) = (&daemon.filesystem, self.call.pin()?);
+        Ok(match daemon.options.async_direct_io {
+            true => filesystem.read_direct(*owner, &file, offset, len)?,
+            false => filesystem.read_bytes(*owner, &file, offset, len, Buffer::copy_of)?,
+        })
+    }
+}
+
+impl DirectWrite {
+    pub(crate) fn begin(self) {
+        let (daemon, number) = (Arc::clone(&self.call.daemon), self.call.inode.number);
+        let request = Request::DirectWrite(self.offset..self.offset + self.data.len() as u64);
+        daemon.submit(self.call.caller, number, request, Job::DirectWrite(self));
+    }
+
+    /// Goes on once the machine serves the write as the job `id`.
+    pub(crate) fn submit(self, id: u64) {
+        let (daemon, job) = (
+            Arc::clone(&self.call.daemon),
+            WriteJob(self.call.clone(), id),
+        );
+        let file = self.call.inode.state().pin().cloned();
+        let file = file.filter(|_| self.kind != WriteKind::Durable);
+        let Some((file, submitter)) = file.and_then(|it| Some((it, daemon.submitter()?))) else {
+            return self.serve_on_thread(job);
+        };
+        let (filesystem, offset) = (&daemon.filesystem, self.offset);
+        // Both shortcuts decline a file with a setuid or setgid bit, which only the thread takes away.
+        if let Some(io) = filesystem.try_overwrite(&file, offset, &self.data) {
+            return submitter.submit(io, Submitted::Overwrite(self, job));
+        }
+        let allocate = |owner| filesystem.try_allocating_write(owner, &file, offset, &self.data);
+        // The outer value says whether the data are queued, and the inner one whether a transfer can take them.
+        match daemon.as_task(allocate) {
+            Some(Some(io)) => submitter.submit(io, Submitted::Queued(self, job)),
+            Some(None) => self.drain_on_thread(job),
+            None => self.serve_on_thread(job),
+        }
+    }
+
+    /// Answers after a transfer that has written all data, unless that has to wait.
+    pub(super) fn answer(self, job: WriteJob) {
+        let count = self.data.len() as u32;
+        if !self.call.daemon.try_acknowledge(&self.call.inode) {
+            return self.end_on_thread(job, move |_| Ok(count));
+        }
+        drop(job);
+        self.drop_outdated();
+        (self.reply)(Ok(count));
+    }
+
+    /// Answers once the device has the data, which are in the write-behind queue.
+    pub(super) fn drain_on_thread(self, job: WriteJob) {
+        self.end_on_thread(job, |Self { call, data, .. }| {
+            let drained = (call.filesystem().volume).drain(GlockName::inode(call.inode.number));
+            drained.map_err(|error| call.filesystem().withdraw(&error))?;
+            Ok(data.len() as u32)
+        });
+    }
+
+    pub(super) fn serve_on_thread(self, job: WriteJob) {
+        self.end_on_thread(job, |write| {
+            let Self {
+                call, offset, data, ..
+            } = write;
+            let (filesystem, owner, file) = (call.filesystem(), call.owner, call.pin()?);
+            if filesystem.overwrite(owner, &file, *offset, data)? {
+                return Ok(data.len() as u32);
+            }
+            if write.drops_privileges {
+                filesystem.drop_privileges(owner, file.number())?;
+            }
+            let at = WritePosition::At(*offset);
+            let written =
+                filesystem.write_from_kernel(owner, &file, at, data, WriteKind::Direct)?;
+            Ok((written.end - written.start) as u32)
+        });
+    }
+
+    /// Runs `work`, which returns the count of written bytes, and answers once those may be acknowledged.
+    fn end_on_thread(
+        mut self,
+        job: WriteJob,
+        work: impl FnOnce(&Self) -> Result<u32, Errno> + Send + 'static,
+    ) {
+        self.call.clone().spawn(move |call| {
+            self.call = call;
+            let written = work(&self);
+            drop(job);
+            self.drop_outdated();
+            let Call {
+                daemon,
+                inode,
+                owner,
+                ..
+            } = &self.call;
+            (self.reply)(written.and_then(|count| {
+                if self.kind == WriteKind::Durable {
+                    daemon.filesystem.sync_file(*owner, inode.number)?;
+                }
+                daemon.acknowledge_write(*owner, inode, self.kind)?;
+                Ok(count)
+            }));
+        });
+    }
+
+    /// Drops the attributes that the kernel cached before the write. The kernel drops them by itself only if the system
+    /// call waits for the write.
+    fn drop_outdated(&self) {
+        let Call { daemon, inode, .. } = &self.call;
+        let mut state = inode.state();
+        let sent = Some(state.busy().attributes_sent);
+        let has_attributes = state.busy().attributes_dropped != sent;
+        drop(state);
+        if has_attributes {
+            daemon.kernel().drop_attributes(inode.number);
+            inode.state().busy().attributes_dropped = sent;
+        }
+    }
+}

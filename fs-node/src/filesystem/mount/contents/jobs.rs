@@ -1,0 +1,125 @@
+//! What the daemon keeps of a FUSE request while that waits in its file's state machine (`machine.rs`), and how the
+//! machine's answer becomes the kernel's.
+
+use std::ops::Range;
+use std::sync::Once;
+
+use dlm_locks::Owner;
+use fs_core::gfs2::disk::Dinode;
+use fs_core::internal::mounted_file::{self as file, Refusal, Request, Route};
+
+use super::direct::DirectWrite;
+use crate::filesystem::mount::call::Call;
+use crate::filesystem::mount::callers::caller::Caller;
+use crate::filesystem::mount::daemon::Daemon;
+use crate::filesystem::mount::inodes::Inode;
+use crate::filesystem::mount::reply::{DataReply, EIO, ESTALE, Errno, Reply};
+use crate::filesystem::vfs::WriteKind;
+
+/// The error for a request of the daemon's own system call, if that call is to have no effect.
+pub(crate) const REFUSED: Errno = Errno(libc::EAGAIN);
+
+pub(crate) enum Job {
+    /// Needs only the machine's answer. The reply must not block.
+    Wait(Reply<()>),
+    /// Truncates or allocates. The function does that work as the given task, and answers.
+    Resize(Reply<Owner>),
+    Read(Range<u64>, DataReply),
+    Write(Write, Reply<u32>),
+    /// A write that was applied, with its result.
+    Written(Result<u32, Errno>, Reply<u32>),
+    DirectWrite(DirectWrite),
+    /// The request by which the daemon corrects the kernel's size (`sizes.rs`), until it has read the attributes.
+    Correction(Call, Reply<(Dinode, bool)>),
+    /// Attributes that wait to be sent. They may be outdated by then, so the kernel must not cache them.
+    Attributes(Box<Dinode>, Reply<(Dinode, bool)>),
+}
+
+impl Job {
+    pub(crate) fn answer(self, inode: &Inode, result: Result<(), Refusal>) {
+        if let Self::Attributes(dinode, _) = &self {
+            inode.state().note_sent(dinode);
+        }
+        match (self, result) {
+            (Self::Wait(reply), Ok(())) => reply(Ok(())),
+            (Self::Written(result, reply), Ok(())) => reply(result),
+            (Self::Attributes(dinode, reply), Ok(())) => reply(Ok((*dinode, false))),
+            (Self::Attributes(_, reply), Err(Refusal::Retry)) => reply(Err(REFUSED)),
+            (job, Err(refusal)) => job.fail(report(inode, refusal)),
+            (_, Ok(())) => unreachable!("any other job succeeds on the thread that serves it"),
+        }
+    }
+
+    pub(crate) fn fail(self, errno: Errno) {
+        match self {
+            Self::Wait(reply) => reply(Err(errno)),
+            Self::Resize(reply) => reply(Err(errno)),
+            Self::Read(_, reply) => reply(Err(errno)),
+            Self::Write(_, reply) | Self::Written(_, reply) => reply(Err(errno)),
+            Self::DirectWrite(write) => (write.reply)(Err(errno)),
+            Self::Correction(_, reply) | Self::Attributes(_, reply) => reply(Err(errno)),
+        }
+    }
+}
+
+/// Returns a refusal's error, and logs what the administrator can do about it.
+fn report(inode: &Inode, refusal: Refusal) -> Errno {
+    static WARNING: Once = Once::new();
+    match refusal {
+        Refusal::Failed => EIO,
+        Refusal::Retry => Errno(libc::EINTR),
+        Refusal::Unreachable => {
+            WARNING.call_once(|| tracing::warn!(
+                "the daemon cannot reach a file through its own mount, so calls on it fail with ESTALE until it is closed; do not move, cover or detach the mount"
+            ));
+            ESTALE
+        }
+        Refusal::Late => {
+            tracing::error!(
+                inode = inode.number,
+                "the kernel wrote a page back after the file had gone to another node, so its stores are lost and msync reports EIO; mount as root, or use Linux 6.16"
+            );
+            EIO
+        }
+    }
+}
+
+pub(crate) struct Write {
+    pub(crate) caller: Caller,
+    pub(crate) offset: u64,
+    pub(crate) data: Vec<u8>,
+    pub(crate) kind: WriteKind,
+    /// Whether the kernel has copied the bytes into its pages.
+    pub(crate) cached: bool,
+    /// Whether the handle has `O_APPEND`, or the call `RWF_APPEND`.
+    pub(crate) append: bool,
+    pub(crate) drops_privileges: bool,
+}
+
+impl Write {
+    pub(crate) const fn bytes(&self) -> Range<u64> {
+        self.offset..self.offset + self.data.len() as u64
+    }
+
+    /// Describes the write to its file's machine.
+    pub(crate) fn request(&self, daemon: &Daemon) -> Request {
+        let (bytes, appends) = (self.bytes(), self.append);
+        let route = match self.kind {
+            WriteKind::WriteBack => {
+                let follows_pause = daemon.life.pause_length().is_some();
+                return Request::WriteBack {
+                    bytes,
+                    follows_pause,
+                };
+            }
+            _ if self.cached => Route::Cached,
+            WriteKind::Direct => Route::Direct,
+            _ => Route::Uncached,
+        };
+        Request::Write(file::Write {
+            bytes,
+            route,
+            appends,
+        })
+    }
+}

@@ -1,0 +1,227 @@
+//! Steps each file's state machine, [`fs_core::internal::mounted_file`], and hands its outputs to the code that carries them out.
+//!
+//! The machine decides all about the file's pages and size in the kernel, and its module defines the terms. It knows a
+//! request only by an id, so the daemon keeps the request's bytes and reply meanwhile, as a [`Job`].
+
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::mpsc::channel;
+use std::sync::{Arc, MutexGuard};
+use std::thread::sleep;
+use std::time::Duration;
+
+use dlm_locks::GlockName;
+use fs_core::internal::mounted_file::{Input, Moment, Output, Request, Zeroing};
+use fs_core::kernel_cache::Purpose;
+use fs_core::kernel_size::Timing;
+
+use super::jobs::Job;
+use crate::filesystem::mount::callers::caller::Caller;
+use crate::filesystem::mount::daemon::Daemon;
+use crate::filesystem::mount::inodes::{Inode, InodeState};
+use crate::filesystem::mount::reply::{EIO, Errno};
+
+/// Whether some file has had [`Output::ZeroingProven`]. That is a fact about the kernel, so it outlasts a rejoin.
+static IS_ZEROING_PROVEN: AtomicBool = AtomicBool::new(false);
+
+/// A file's locked state, with the outputs of its steps so far.
+#[must_use = "`act` carries out the outputs"]
+pub(crate) struct Steps<'a> {
+    daemon: &'a Arc<Daemon>,
+    inode: &'a Arc<Inode>,
+    pub(crate) state: MutexGuard<'a, InodeState>,
+    outputs: Vec<Output>,
+}
+
+impl Steps<'_> {
+    /// Steps the machine. Returns the [`Output::Proceed`] or [`Output::Apply`] that it has for the calling thread.
+    pub(crate) fn step(&mut self, input: Input<'_>) -> Option<Output> {
+        (self.state.file).step(&self.daemon.moment(), input, &mut self.outputs);
+        let is_own = |it: &Output| matches!(it, Output::Proceed | Output::Apply(_));
+        let at = self.outputs.iter().position(is_own)?;
+        Some(self.outputs.remove(at))
+    }
+
+    /// Keeps a job until an output names it.
+    pub(super) fn keep(&mut self, id: u64, job: Job) {
+        self.state.busy().jobs.insert(id, job);
+    }
+
+    /// Unlocks the state, and carries out the outputs.
+    pub(crate) fn act(self) {
+        let Self {
+            daemon,
+            inode,
+            mut state,
+            outputs,
+        } = self;
+        // These must take effect in the machine's order, and so before another thread can step it.
+        for output in &outputs {
+            match *output {
+                Output::Lend(loan) => daemon
+                    .filesystem
+                    .glocks
+                    .lend(GlockName::inode(inode.number), loan),
+                Output::Invalidate(Purpose::Repair(id), _) => {
+                    _ = state.busy().repairs.insert(id, None)
+                }
+                _ => {}
+            }
+        }
+        let is_unused = state.lookups == 0 && state.file.is_idle();
+        state.shrink();
+        drop(state);
+        for output in outputs {
+            daemon.carry_out(Arc::clone(inode), output);
+        }
+        if is_unused {
+            daemon.inodes.remove_if_unused(inode.number);
+        }
+    }
+}
+
+impl Daemon {
+    fn moment(&self) -> Moment {
+        let (is_paused, has_stopped) = self.life.ask(|life| (life.is_paused(), life.has_stopped()));
+        Moment {
+            time: self.now(),
+            page_timing: self.contents.timing,
+            size_timing: Timing::DEFAULT,
+            is_shared: self.is_shared,
+            is_paused,
+            has_stopped,
+            zeroing: match self.abilities().zeroes_last_page {
+                false => Zeroing::Never,
+                true if IS_ZEROING_PROVEN.load(Ordering::SeqCst) => Zeroing::Proven,
+                true => Zeroing::Possible,
+            },
+        }
+    }
+
+    /// Locks a file's state, for a caller that changes more of it together with a step.
+    pub(crate) fn steps<'a>(self: &'a Arc<Self>, inode: &'a Arc<Inode>) -> Steps<'a> {
+        Steps {
+            daemon: self,
+            inode,
+            state: inode.state(),
+            outputs: Vec::new(),
+        }
+    }
+
+    pub(crate) fn step(self: &Arc<Self>, inode: &Arc<Inode>, input: Input<'_>) {
+        let mut steps = self.steps(inode);
+        steps.step(input);
+        steps.act();
+    }
+
+    /// Hands a job to its file's machine.
+    pub(crate) fn submit(
+        self: &Arc<Self>,
+        caller: Caller,
+        number: u64,
+        request: Request,
+        job: Job,
+    ) {
+        // Only an inode in the table may get a loan, because a recall finds no other.
+        let Some(inode) = self.inodes.get(number) else {
+            return job.fail(EIO);
+        };
+        // `abandon` finds these jobs by their requests, each of which has only one of them.
+        let id = match request {
+            Request::Read(_) | Request::Write(_) | Request::Resize if caller.request != 0 => {
+                job_of(caller.request)
+            }
+            _ => self.new_id(),
+        };
+        let (mut steps, thread, seen) = (self.steps(&inode), caller.thread(), None);
+        steps.state.thread = thread.unwrap_or(steps.state.thread);
+        if matches!(request, Request::Open(_)) && !steps.state.file.is_open() {
+            steps.state.busy().opened = caller.request;
+        }
+        steps.keep(id, job);
+        steps.step(Input::Arrived {
+            id,
+            thread,
+            request,
+            seen,
+        });
+        steps.act();
+    }
+
+    /// Makes the same request for each of these files, and waits for all answers. The caller must hold no glock.
+    pub(crate) fn wait_for(
+        self: &Arc<Self>,
+        request: &Request,
+        files: &[u64],
+    ) -> Result<(), Errno> {
+        let (done, answers) = channel();
+        for &number in files {
+            let done = done.clone();
+            let job = Job::Wait(Box::new(move |result| _ = done.send(result)));
+            self.submit(Caller::default(), number, request.clone(), job);
+        }
+        drop(done);
+        let answers = Vec::from_iter(files.iter().map(|_| answers.recv().unwrap_or(Err(EIO))));
+        answers.into_iter().collect()
+    }
+
+    /// Reports that a request is about to fail because of a pause. The machine drops its job unless that has begun.
+    pub(crate) fn abandon(self: &Arc<Self>, inode: &Arc<Inode>, request: u64) {
+        self.step(inode, Input::Abandoned(job_of(request)));
+    }
+
+    /// Carries out an output, or starts a thread for it if that can block.
+    fn carry_out(self: &Arc<Self>, inode: Arc<Inode>, output: Output) {
+        let helpers = &self.pools.helpers;
+        match output {
+            Output::Serve { id, patches } => match inode.take_job(id) {
+                Job::DirectWrite(write) => write.submit(id),
+                Job::Correction(call, reply) => {
+                    call.spawn(move |call| call.read_correction((&inode, id), reply))
+                }
+                job => self.spawn(&self.pools.transfers, move |daemon, owner| {
+                    daemon.users.begin(owner, inode.state().thread);
+                    daemon.serve(owner, &inode, (id, job), &patches);
+                }),
+            },
+            Output::Answer(id, result) => inode.take_job(id).answer(&inode, result),
+            Output::Acquire(state) => self.acquire(inode, state),
+            Output::Invalidate(purpose, pages) => self.start_invalidation(inode, purpose, pages),
+            Output::AwaitRepair(id) => self.spawn(helpers, move |daemon, _| {
+                daemon.await_repair(&inode, id);
+                daemon.step(&inode, Input::RepairAwaited(id));
+            }),
+            Output::AwaitWriter(id) => {
+                self.spawn(helpers, move |daemon, _| daemon.await_writer(&inode, id))
+            }
+            Output::DropAttributes => self.kernel().drop_attributes(inode.number),
+            Output::Raise(size) => self.spawn(helpers, move |daemon, _| {
+                daemon.counters.invalidations.count("size");
+                daemon.kernel().raise_size(inode.number, size);
+                daemon.step(&inode, Input::Raised(size));
+            }),
+            Output::Probe => self.spawn(helpers, move |daemon, _| {
+                daemon.step(&inode, Input::Probed(daemon.probe_size(&inode)));
+            }),
+            Output::Call(call) => self.spawn(helpers, move |daemon, _| {
+                daemon.counters.invalidations.count("size");
+                daemon.step(
+                    &inode,
+                    Input::CallEnded(call, daemon.make_call(&inode, call)),
+                );
+            }),
+            Output::ZeroingProven => IS_ZEROING_PROVEN.store(true, Ordering::SeqCst),
+            // tokio's timers count whole milliseconds, which is longer than most of these.
+            Output::ArmTimer(timer, at) => self.spawn(helpers, move |daemon, _| {
+                sleep(Duration::from_micros(at.since(daemon.now())));
+                daemon.step(&inode, Input::Timer(timer));
+            }),
+            // `Steps` has dealt with these.
+            Output::Lend(_) | Output::Proceed | Output::Apply(_) => {}
+        }
+    }
+}
+
+/// Returns the id of a request's job, which is above those of the daemon's own jobs.
+const fn job_of(request: u64) -> u64 {
+    1 << 61 | request
+}

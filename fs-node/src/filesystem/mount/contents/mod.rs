@@ -1,0 +1,61 @@
+//! The bytes, sizes and attributes of a mount's files.
+//!
+//! | files | job |
+//! |---|---|
+//! | `files.rs`, `attributes.rs`, `resizes.rs`, `transfer.rs` | serve the requests |
+//! | `machine.rs`, `jobs.rs` | run each file's state machine |
+//! | `pages.rs`, `sizes.rs`, `write_backs.rs` | act on the kernel's caches |
+//! | `direct.rs`, `submitted.rs`, `buffers.rs` | serve I/O past those caches |
+//! | `allowance.rs` | limits the memory of the I/O under way |
+
+mod allowance;
+pub(super) mod attributes;
+pub(super) mod buffers;
+pub(super) mod direct;
+pub(super) mod files;
+pub(super) mod jobs;
+mod machine;
+mod pages;
+mod resizes;
+mod sizes;
+mod submitted;
+mod transfer;
+mod write_backs;
+
+use std::sync::atomic::AtomicBool;
+use std::time::Duration;
+
+use fs_core::kernel_cache::Timing;
+
+use self::allowance::{Allowances, Share};
+use self::buffers::Buffers;
+
+pub(crate) struct Contents {
+    timing: Timing,
+    buffers: Buffers,
+    allowances: Allowances,
+    submitted: submitted::Queue,
+    /// Whether a write-back has arrived since the stores into mappings were last saved.
+    has_write_backs: AtomicBool,
+}
+
+impl Contents {
+    /// Takes the time for which the node keeps a file from other nodes, if there can be any.
+    pub(super) fn new(hold: Option<Duration>) -> Self {
+        let hold = u64::try_from(hold.unwrap_or_default().as_micros()).unwrap_or(u64::MAX);
+        Self {
+            timing: Timing {
+                hold,
+                ..Timing::DEFAULT
+            },
+            buffers: Buffers::default(),
+            allowances: Allowances::default(),
+            submitted: submitted::Queue::default(),
+            has_write_backs: AtomicBool::new(false),
+        }
+    }
+
+    pub(super) fn throttle_write(&self, inode: u64, bytes: usize) -> Share {
+        self.allowances.writes.throttle(inode, bytes)
+    }
+}

@@ -1,0 +1,221 @@
+//! Does the work on the kernel's cached pages that a file's state machine (`machine.rs`) asks for, and tells that
+//! machine when the file's glock (cluster lock) has to go.
+//!
+//! While the kernel may cache pages, the node keeps the glock: that is the *loan*. If another node wants the glock, a
+//! *recall* invalidates the pages and ends the loan. A *repair* invalidates the pages that may lack a write's bytes.
+
+use std::mem::take;
+use std::ops::Range;
+use std::os::fd::BorrowedFd;
+use std::sync::Arc;
+use std::thread::sleep;
+use std::time::Instant;
+
+use dlm_locks::glocks::{Description, User};
+use dlm_locks::{GlockName, HolderFlags, Owner, State};
+use fs_core::internal::mounted_file::Input;
+use fs_core::kernel_cache::Purpose;
+use fs_core::kernel_names;
+
+use super::jobs::Job;
+use crate::filesystem::mount::callers::caller::OwnThread;
+use crate::filesystem::mount::callers::own_calls::{self, touch};
+use crate::filesystem::mount::daemon::Daemon;
+use crate::filesystem::mount::inodes::{Inode, Stamp};
+use crate::filesystem::mount::kernels::last_page::patience;
+use crate::filesystem::mount::threads::{ASLEEP_MAX, POLL_INTERVAL};
+use crate::filesystem::vfs::KernelCaches;
+
+impl Daemon {
+    /// Takes the glock for a loan.
+    pub(super) fn acquire(self: &Arc<Self>, inode: Arc<Inode>, state: State) {
+        let is_access = state == State::Sh && self.options.atime && {
+            let mut known = inode.state();
+            !known.is_contended()
+                && known
+                    .busy()
+                    .jobs
+                    .values()
+                    .any(|job| matches!(job, Job::Read(..)))
+        };
+        let cached = || {
+            (self.filesystem).hold_with(Owner::default(), inode.number, state, HolderFlags::NOBLOCK)
+        };
+        if !is_access && let Ok(_holder) = cached() {
+            return self.step(&inode, Input::Granted);
+        }
+        self.spawn(&self.pools.helpers, move |daemon, owner| {
+            let (filesystem, number) = (&daemon.filesystem, inode.number);
+            daemon.users.begin(owner, inode.state().thread);
+            let held = daemon.counters.waits.time("glock", || {
+                // Set the access time before the loan begins: that needs EX, which would recall a shared loan.
+                if is_access && let Ok(dinode) = filesystem.attributes(owner, number) {
+                    let has_tried = take(&mut inode.state().has_tried_for_access);
+                    if !has_tried || filesystem.glocks.cached(GlockName::inode(number)) == State::Ex
+                    {
+                        filesystem.accessed(owner, &dinode);
+                    }
+                }
+                filesystem.hold(owner, number, state)
+            });
+            match held {
+                Ok(_holder) => daemon.step(&inode, Input::Granted),
+                Err(_) => daemon.step(&inode, Input::Denied),
+            }
+        });
+    }
+
+    pub(super) fn start_invalidation(
+        self: &Arc<Self>,
+        inode: Arc<Inode>,
+        purpose: Purpose,
+        pages: Vec<Range<u64>>,
+    ) {
+        // In a pause, the threads of the usual pool may all be blocked until it ends.
+        let pool = match self.life.is_paused() {
+            true => &self.pools.helpers,
+            false => &self.pools.invalidations,
+        };
+        let began = self.now();
+        self.spawn(pool, move |daemon, _| {
+            if let Purpose::Repair(id) = purpose {
+                let thread = Some(OwnThread::current());
+                inode.state().busy().repairs.insert(id, thread);
+            }
+            daemon.drop_pages(&inode, purpose, &pages);
+            let mut steps = daemon.steps(&inode);
+            if let Purpose::Repair(id) = purpose {
+                steps.state.busy().repairs.remove(&id);
+            }
+            steps.step(Input::Invalidated(purpose, daemon.now().since(began)));
+            steps.act();
+        });
+    }
+
+    /// Queues for the kernel's lock on a file, which the thread of an append holds until it has sent its last part. The
+    /// request of that call tells the machine (`fuse/dispatch.rs`), so this only watches for a writer that is stuck.
+    pub(super) fn await_writer(self: &Arc<Self>, inode: &Arc<Inode>, id: u64) {
+        let (inum, since) = (inode.inum(), Instant::now());
+        let lock = move |root: BorrowedFd<'_>| touch(root, inum);
+        self.call_self(own_calls::Purpose::AwaitWriter(id), lock);
+        while inode.state().file.awaits_writer(id) {
+            if since.elapsed() > ASLEEP_MAX {
+                return self.step(inode, Input::WriterOverdue(id));
+            }
+            sleep(POLL_INTERVAL);
+        }
+    }
+
+    /// Delays a write's answer until its repair has ended, or is blocked on the page that the writer has locked. The
+    /// state machine infers such a block from the elapsed time, but the repair's thread may only be waiting for a CPU.
+    pub(super) fn await_repair(&self, inode: &Inode, id: u64) {
+        let (mut asleep_at, mut stuck_at) = (None, None);
+        loop {
+            let Some(thread) = inode.state().busy().repairs.get(&id).copied() else {
+                return;
+            };
+            let is_asleep = || thread.is_some_and(|it| it.is_asleep_in(libc::SYS_writev));
+            let may_sleep = thread.is_some_and(|it| !it.is_running());
+            asleep_at = may_sleep.then(|| asleep_at.unwrap_or_else(Instant::now));
+            let is_stuck = || {
+                self.kernel().readers.has_read_all()
+                    && !inode.state().file.has_transfers()
+                    && is_asleep()
+            };
+            let seems_stuck = may_sleep && is_stuck();
+            stuck_at = stuck_at
+                .filter(|_| may_sleep)
+                .or_else(|| seems_stuck.then(Instant::now));
+            let patience = patience(inode, id);
+            if asleep_at.is_some_and(|at| at.elapsed() > ASLEEP_MAX)
+                || stuck_at.is_some_and(|at| seems_stuck && at.elapsed() >= patience)
+            {
+                return;
+            }
+            sleep(POLL_INTERVAL);
+        }
+    }
+
+    /// Makes the kernel drop an inode's attributes, although the node keeps its glock.
+    pub(crate) fn drop_attributes(&self, number: u64) {
+        let inode = self.inodes.get(number);
+        if inode.is_some_and(|inode| take(&mut inode.state().has_attributes)) {
+            self.counters.invalidations.count("attributes");
+            self.kernel().drop_attributes(number);
+        }
+    }
+
+    /// Makes the kernel drop its cached pages and attributes of every inode.
+    pub(crate) fn refresh(self: &Arc<Self>) {
+        for inode in self.inodes.all() {
+            self.step(&inode, Input::Recalled);
+            self.revoke(&inode);
+        }
+    }
+
+    /// Drops the kernel's attributes of an inode that another node may change from now on. This does not block.
+    pub(crate) fn revoke(self: &Arc<Self>, inode: &Arc<Inode>) {
+        let mut steps = self.steps(inode);
+        let state = &mut steps.state;
+        state.revoked_at = self.is_shared.then(Stamp::now);
+        let is_directory = state.sent.may_be_directory();
+        let has_attributes = take(&mut state.has_attributes);
+        steps.step(Input::Revoked);
+        steps.act();
+        if is_directory {
+            self.step_names(kernel_names::Input::Revoked(inode.number));
+        }
+        // Without other nodes, the kernel's caches stay valid until the mount stops serving. A needless notification
+        // would make the kernel discard the attributes in an answer that is under way.
+        if self.check_serving().is_ok() && !(self.is_shared && has_attributes) {
+            return;
+        }
+        self.counters.invalidations.count("attributes");
+        match is_directory && !self.is_shared {
+            true => self.kernel().drop_pages(inode.number, 0..u64::MAX),
+            false => self.kernel().drop_attributes(inode.number),
+        }
+    }
+
+    fn drop_pages(self: &Arc<Self>, inode: &Arc<Inode>, purpose: Purpose, pages: &[Range<u64>]) {
+        self.counters.invalidations.count(match purpose {
+            Purpose::Pass => "pages",
+            Purpose::Repair(_) => "repair",
+        });
+        let duties = &self.filesystem.retirement.duties;
+        let _duty = duties.begin("taking pages back from the kernel");
+        let work = || {
+            for run in pages {
+                self.kernel().drop_pages(inode.number, run.clone());
+            }
+            self.step(inode, Input::Dropped(purpose));
+            self.await_leftover_write_backs(inode);
+        };
+        (self.counters.waits).time("invalidation", || self.dropping_pages(inode, work));
+    }
+}
+
+impl KernelCaches for Daemon {
+    fn invalidate(self: Arc<Self>, number: u64) {
+        if let Some(inode) = self.inodes.get(number) {
+            self.users.note_file(number);
+            self.revoke(&inode);
+        }
+    }
+
+    fn describe(&self, users: &[User], description: &mut Description) {
+        self.describe_users(users, description);
+    }
+
+    fn save(self: Arc<Self>) {
+        self.save_stores();
+    }
+
+    fn recall(self: Arc<Self>, number: u64) {
+        self.spawn(&self.pools.recalls, move |daemon, _| {
+            if let Some(inode) = daemon.inodes.get(number) {
+                daemon.step(&inode, Input::Recalled);
+            }
+        });
+    }
+}

@@ -1,0 +1,165 @@
+//! Serves the FUSE requests that change a file's size or blocks: truncation, allocation and punching a hole.
+//!
+//! Those can take minutes, so they run in *steps*. Each step is a job of the file's state machine (`machine.rs`), which
+//! orders it with reads and writes, and lets another node have the file between two jobs. A *pin* keeps all nodes from
+//! freeing the inode meanwhile.
+
+use std::ops::Range;
+use std::sync::Arc;
+
+use fs_core::gfs2::Progress;
+use fs_core::gfs2::disk::{Dinode, DinodeFlags};
+use fs_core::internal::mounted_file::{Input, Request};
+
+use super::attributes::Change;
+use super::jobs::Job;
+use crate::filesystem::cache::CachedInode;
+use crate::filesystem::mount::call::Call;
+use crate::filesystem::mount::callers::caller::Caller;
+use crate::filesystem::mount::kernels::rollbacks::Origin;
+use crate::filesystem::mount::reply::{Errno, Reply};
+use crate::filesystem::vfs::Allocation;
+
+/// Takes one step, and returns the request's answer if that was the last.
+type Step<T> = Box<dyn FnMut(&Call) -> Result<Option<T>, Errno> + Send>;
+
+impl Call {
+    /// Serves a SETATTR with a size.
+    pub(crate) fn truncate(self, change: Change, reply: Reply<(Dinode, bool)>) {
+        match change.handle.zip(change.set.size) {
+            Some((handle, size)) if self.daemon.is_shared => self.spawn(move |call| {
+                let origin = call.origin(handle, size);
+                call.truncate_for(origin, change, reply);
+            }),
+            _ => self.truncate_for(Origin::Program, change, reply),
+        }
+    }
+
+    /// Queues a truncation. Its first step changes the file, and the others only free blocks.
+    fn truncate_for(self, origin: Origin, change: Change, reply: Reply<(Dinode, bool)>) {
+        let mut has_begun = false;
+        let step = move |call: &Self| {
+            if !has_begun && call.frees_earlier_truncation(change.set.size)? {
+                return Ok(None);
+            }
+            let is_unfinished = if std::mem::replace(&mut has_begun, true) {
+                call.change(|fs, owner, number| fs.resume_truncation(owner, number))?
+                    == Progress::More
+            } else if call.may_truncate(origin, change.set.size)? {
+                let dinode = call.set_attributes(&change)?;
+                if change.set.size == Some(0) {
+                    call.discard_loss(None);
+                }
+                dinode.flags.contains(DinodeFlags::TRUNCATING)
+            } else {
+                false
+            };
+            if is_unfinished && !call.caller.is_killed() {
+                return Ok(None);
+            }
+            let answer = call.answer_change(&change)?;
+            call.filesystem().notice_truncation(&answer.0);
+            Ok(Some(answer))
+        };
+        self.resize(Box::new(step), reply);
+    }
+
+    pub(crate) fn fallocate(self, bytes: Range<u64>, mode: i32, handle: u64, reply: Reply<()>) {
+        let keeps_size = mode & libc::FALLOC_FL_KEEP_SIZE != 0;
+        let mut allocation = match mode & !libc::FALLOC_FL_KEEP_SIZE {
+            0 => Some(Allocation::new(bytes.clone(), keeps_size)),
+            libc::FALLOC_FL_PUNCH_HOLE => None,
+            // gfs2 has no other modes.
+            _ => return reply(Err(Errno(libc::EOPNOTSUPP))),
+        };
+        let step = move |call: &Self| {
+            if call.frees_earlier_truncation(None)? {
+                return Ok(None);
+            }
+            if !call.caller.is_root() {
+                call.drop_privileges()?;
+            }
+            let progress = call.change(|fs, owner, number| match &mut allocation {
+                Some(allocation) => fs.allocate(owner, number, allocation),
+                None => fs.punch_hole(owner, number, bytes.clone()),
+            })?;
+            match progress {
+                Progress::More if call.caller.is_killed() => {
+                    // The kernel drops the pages of a hole only after a success.
+                    call.daemon.step(&call.inode, Input::Recalled);
+                    Err(Errno(libc::EINTR))
+                }
+                Progress::More => Ok(None),
+                Progress::Done => {
+                    call.note_resize(Some(if keeps_size { 0 } else { bytes.end }));
+                    call.sync_for(handle).map(Some)
+                }
+            }
+        };
+        self.resize(Box::new(step), reply);
+    }
+
+    /// Takes a step of an unfinished truncation that is in this request's way, and returns whether there was one. A
+    /// truncation to a `size` within the file simply takes its place.
+    fn frees_earlier_truncation(&self, size: Option<u64>) -> Result<bool, Errno> {
+        let dinode = self.read_any()?.1;
+        if !dinode.flags.contains(DinodeFlags::TRUNCATING)
+            || size.is_some_and(|it| it <= dinode.size)
+        {
+            return Ok(false);
+        }
+        if self.caller.is_killed() {
+            self.filesystem().notice_truncation(&dinode);
+            self.daemon.step(&self.inode, Input::Recalled);
+            return Err(Errno(libc::EINTR));
+        }
+        self.change(|fs, owner, number| fs.resume_truncation(owner, number))
+            .map(|_| true)
+    }
+
+    fn resize<T: 'static>(self, step: Step<T>, reply: Reply<T>) {
+        let (pin, caller) = (self.inode.state().pin().cloned(), self.caller);
+        match pin {
+            Some(pin) => self.submit_step(caller, pin, step, reply),
+            // Pin before the job holds the glock, because pinning may wait for a node that is freeing the inode.
+            None => self.spawn(move |call| match call.new_pin() {
+                Ok(pin) => call.submit_step(caller, pin, step, reply),
+                Err(errno) => reply(Err(errno)),
+            }),
+        }
+    }
+
+    /// Queues the next step. A job submits its successor before it ends, so the machine always knows that the kernel is
+    /// in a resize, during which it sends no write-back.
+    fn submit_step<T: 'static>(
+        self,
+        caller: Caller,
+        pin: Arc<CachedInode>,
+        mut step: Step<T>,
+        reply: Reply<T>,
+    ) {
+        let (daemon, number) = (Arc::clone(&self.daemon), self.inode.number);
+        let job = Job::Resize(Box::new(move |owner| {
+            let call = self.for_task(owner.unwrap_or_default());
+            let result = owner.and_then(|_| {
+                let result = step(&call);
+                call.note_resize(matches!(result, Ok(Some(_))).then_some(0));
+                result
+            });
+            let Some(result) = result.transpose() else {
+                // The request's id belongs to the first job.
+                let request = 0;
+                return call.submit_step(Caller { request, ..caller }, pin, step, reply);
+            };
+            drop(pin);
+            reply(result);
+        }));
+        daemon.submit(caller, number, Request::Resize, job);
+    }
+
+    /// Reports that a step is over, and that the kernel will raise its size to at least `end`. With `None`, the kernel
+    /// does not learn what the step has changed.
+    fn note_resize(&self, end: Option<u64>) {
+        (self.daemon).step(&self.inode, Input::Resized(self.caller.thread(), end));
+    }
+}

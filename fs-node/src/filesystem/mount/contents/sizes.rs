@@ -1,0 +1,239 @@
+//! Corrects the size and permissions that the kernel has cached for an inode, after another node has changed them. The
+//! file's state machine (`machine.rs`) decides what to do, and requests wait there without occupying a thread.
+//!
+//! A FUSE notification can only *raise* the size. For other corrections the daemon makes an *own call*: a system call
+//! on its own mount, which comes back as a FUSE request that the daemon answers with the right attributes. A *locked*
+//! call takes the kernel's inode lock, and an *unlocked* one does not. A *probe* only reads the kernel's size.
+
+use std::os::fd::BorrowedFd;
+use std::sync::Arc;
+use std::sync::mpsc::RecvTimeoutError;
+use std::thread::sleep;
+use std::time::{Duration, Instant};
+use std::{fs, io};
+
+use dlm_locks::Owner;
+use dlm_locks::glocks::Holder;
+use fs_core::gfs2::disk::{Dinode, FileType};
+use fs_core::internal::mounted_file::{CallEnd, Input, Request, Seen, Use};
+use fs_core::kernel_size::{self as size, Attributes};
+
+use super::jobs::Job;
+use crate::filesystem::mount::call::Call;
+use crate::filesystem::mount::callers::caller::{Caller, is_running};
+use crate::filesystem::mount::callers::own_calls::{
+    Purpose, ask_for_attributes, cached_size, touch,
+};
+use crate::filesystem::mount::daemon::Daemon;
+use crate::filesystem::mount::inodes::{Inode, InodeState, Sent};
+use crate::filesystem::mount::reply::Reply;
+use crate::filesystem::mount::threads::{ASLEEP_MAX, POLL_INTERVAL};
+
+/// How long an own call may take to open its file. Without `CAP_DAC_READ_SEARCH`, opening can block on a kernel lock.
+const REACH_MAX: Duration = Duration::from_secs(10);
+
+/// How long the daemon waits before it repeats an own call for which the host had no memory or thread.
+const SHORTAGE_PAUSE: Duration = Duration::from_millis(10);
+
+impl InodeState {
+    /// Prepares attributes from the volume for the machine. The caller holds the cluster lock until it has stepped
+    /// that.
+    pub(crate) fn see(&mut self, dinode: &Dinode) -> Seen {
+        let is_regular = dinode.file_type() == Some(FileType::Regular);
+        let attributes = Attributes {
+            size: if is_regular { dinode.size } else { 0 },
+            rights: [dinode.mode, dinode.uid, dinode.gid],
+        };
+        let is_first = matches!(self.sent, Sent::Nothing);
+        if is_first {
+            self.sent = Sent::of(dinode);
+        }
+        Seen {
+            attributes,
+            is_first,
+        }
+    }
+
+    /// Notes that an answer carries these attributes to the kernel.
+    pub(super) fn note_sent(&mut self, dinode: &Dinode) {
+        self.sent = Sent::of(dinode);
+        if let Some(busy) = self.if_busy() {
+            busy.attributes_sent += 1;
+        }
+    }
+}
+
+impl Daemon {
+    pub(super) fn probe_size(self: &Arc<Self>, inode: &Inode) -> Option<u64> {
+        let inum = inode.inum();
+        let probe = move |root: BorrowedFd<'_>| cached_size(root, inum);
+        let (_, result) = self.call_self(Purpose::Other, probe);
+        result.recv_timeout(REACH_MAX).ok()?.ok()
+    }
+
+    /// Makes the own call that corrects the kernel's size, and waits for its end.
+    pub(super) fn make_call(self: &Arc<Self>, inode: &Arc<Inode>, call: size::Call) -> CallEnd {
+        let (inum, since) = (inode.inum(), Instant::now());
+        let changer = || inode.state().file.changer();
+        // A thread that waits for a processor may yet apply an older answer, which would undo an unlocked call.
+        let is_starved = || changer().is_some_and(is_running);
+        while call == size::Call::Unlocked && since.elapsed() < ASLEEP_MAX && is_starved() {
+            sleep(POLL_INTERVAL);
+        }
+        let work = move |root: BorrowedFd<'_>| match call {
+            size::Call::Locked => touch(root, inum).map(|()| None),
+            size::Call::Unlocked => ask_for_attributes(root, inum),
+        };
+        let (own, result) = self.call_self(Purpose::CorrectSize(inum.address, call), work);
+        let since = Instant::now();
+        // Give up only on an unlocked call without a request. `arrive` makes the daemon ignore a late one.
+        let waits_on =
+            || call == size::Call::Locked || since.elapsed() < REACH_MAX || !own.arrive();
+        loop {
+            return match result.recv_timeout(ASLEEP_MAX / 4) {
+                Ok(Ok(_)) if call == size::Call::Locked => CallEnd::Applied,
+                Ok(Ok(Some(cached))) => CallEnd::Cached {
+                    // As in `see`, only a regular file has a size for the machine.
+                    size: match u32::from(cached.stx_mode) & libc::S_IFMT {
+                        libc::S_IFREG => cached.stx_size,
+                        _ => 0,
+                    },
+                    mode: cached.stx_mode.into(),
+                    ids: [
+                        known_id("uid", cached.stx_uid),
+                        known_id("gid", cached.stx_gid),
+                    ],
+                },
+                Ok(Ok(_)) => CallEnd::Discarded,
+                Ok(Err(error)) if is_temporary(&error) => {
+                    sleep(SHORTAGE_PAUSE);
+                    CallEnd::Discarded
+                }
+                Err(RecvTimeoutError::Timeout) if waits_on() => {
+                    if call == size::Call::Unlocked && own.is_stuck(since) {
+                        self.step(inode, Input::CallBlocked);
+                    }
+                    continue;
+                }
+                _ => CallEnd::Failed,
+            };
+        }
+    }
+
+    /// Reads an inode if another node may have changed it. If the read fails, so does the request that needs the size.
+    pub(super) fn read_if_outdated(&self, owner: Owner, inode: &Inode) -> Option<(Holder, Dinode)> {
+        if inode.state().file.is_current() {
+            return None;
+        }
+        let holder = self.hold_attributes(owner, inode.number);
+        let holder = holder.ok()?;
+        let dinode = self.filesystem.inode(inode.number).ok()?;
+        Some((holder, dinode)).filter(|it| it.1.inum.formal == inode.state().formal)
+    }
+
+    /// Calls `reply` once the kernel's size is right for `purpose`. `fresh` is the result of
+    /// [`Self::read_if_outdated`].
+    pub(super) fn with_size(
+        self: &Arc<Self>,
+        inode: &Arc<Inode>,
+        (caller, purpose): (Caller, Use),
+        fresh: Option<(Holder, Dinode)>,
+        reply: Reply<()>,
+    ) {
+        let (id, thread, request) = (self.new_id(), caller.thread(), Request::Size(purpose));
+        let mut steps = self.steps(inode);
+        let seen = fresh.as_ref().map(|(_holder, it)| steps.state.see(it));
+        steps.keep(id, Job::Wait(reply));
+        steps.step(Input::Arrived {
+            id,
+            thread,
+            request,
+            seen,
+        });
+        steps.act();
+    }
+
+    /// Delays the answer to a file lock request until the kernel has the size that the lock's last owner left. The lock
+    /// is granted by then, so only later system calls can report that the correction has failed.
+    pub(crate) fn after_size(
+        self: &Arc<Self>,
+        (caller, number): (Caller, u64),
+        reply: Reply<()>,
+    ) -> Reply<()> {
+        let daemon = Arc::clone(self);
+        Box::new(move |result| match daemon.inodes.get(number) {
+            Some(inode) if result.is_ok() && inode.state().file.is_current() => {
+                daemon.with_size(&inode, (caller, Use::Lock), None, reply);
+            }
+            Some(inode) if result.is_ok() => {
+                daemon.spawn(&daemon.pools.requests, move |it, owner| {
+                    let fresh = it.read_if_outdated(owner, &inode);
+                    it.with_size(&inode, (caller, Use::Lock), fresh, reply);
+                })
+            }
+            _ => reply(result),
+        })
+    }
+}
+
+impl Call {
+    /// Hands an own call's FUSE request to the machine.
+    pub(crate) fn correct(self, call: size::Call, reply: Reply<(Dinode, bool)>) {
+        let (daemon, number) = (Arc::clone(&self.daemon), self.inode.number);
+        let job = Job::Correction(self, reply);
+        daemon.submit(Caller::default(), number, Request::Correction(call), job);
+    }
+
+    /// Reads the attributes for that request, and keeps them until the machine decides about the answer.
+    pub(super) fn read_correction(
+        &self,
+        (inode, id): (&Arc<Inode>, u64),
+        reply: Reply<(Dinode, bool)>,
+    ) {
+        let daemon = &self.daemon;
+        let (_holder, dinode) = match self.read_any() {
+            Ok(read) => read,
+            Err(errno) => {
+                daemon.step(inode, Input::Served(id));
+                return reply(Err(errno));
+            }
+        };
+        let dinode = daemon.with_times(dinode);
+        let mut steps = daemon.steps(inode);
+        let seen = steps.state.see(&dinode);
+        steps.keep(id, Job::Attributes(Box::new(dinode), reply));
+        steps.step(Input::ready(id, Some(seen)));
+        steps.act();
+    }
+
+    /// Notes an answer whose attributes the kernel never discards, such as the answer to a truncation. The caller has
+    /// held the cluster lock since it read them, and the program's thread holds the kernel's inode lock.
+    pub(super) fn note_change_reply(&self, dinode: &Dinode) {
+        let mut steps = self.daemon.steps(&self.inode);
+        let seen = steps.state.see(dinode);
+        steps.step(Input::Changed(self.caller.thread(), seen));
+        steps.state.note_sent(dinode);
+        steps.act();
+    }
+
+    pub(crate) fn note_lookup_reply(&self, dinode: &Dinode) {
+        let mut steps = self.daemon.steps(&self.inode);
+        let seen = steps.state.see(dinode);
+        steps.step(Input::LookedUp(self.caller.thread(), seen));
+        steps.state.note_sent(dinode);
+        steps.state.has_attributes = true;
+        steps.act();
+    }
+}
+
+/// Returns a "uid" or "gid" from `statx`, unless it is the one that stands for all ids outside the user namespace.
+fn known_id(kind: &str, shown: u32) -> Option<u32> {
+    let text = fs::read_to_string(format!("/proc/sys/kernel/overflow{kind}")).unwrap_or_default();
+    (shown != text.trim().parse().unwrap_or(65534)).then_some(shown)
+}
+
+/// Returns whether an own call may succeed if it is repeated. A lack of threads gives `EAGAIN` too.
+fn is_temporary(error: &io::Error) -> bool {
+    use libc::{EAGAIN, EINTR, ENFILE, ENOMEM};
+    matches!(error.raw_os_error(), Some(EAGAIN | EINTR | ENFILE | ENOMEM))
+}

@@ -1,0 +1,244 @@
+//! Keeps the direct reads and writes (`direct.rs`) that are on the device, and for which no thread waits.
+//!
+//! The *reader*, the thread that reads the kernel's requests, prepares their transfers. While more requests are waiting
+//! it collects them in a *batch*, because each submission to the device costs several threads a wake-up. One other
+//! thread, the *reaper*, answers all that have ended. Either can get stuck in the kernel, so each is watched:
+//!
+//! | thread | gets stuck if | then |
+//! |---|---|---|
+//! | reader | the device's queue is full, or an allocation waits | the reaper lets a spare thread read |
+//! | reader | the kernel withdraws the request that was waiting, as after a signal, so it sleeps with an unsent batch | the reaper gives each request of the batch a thread |
+//! | reaper | a read's buffer is a page of a file, and the kernel has that locked | the mount's watch starts another |
+
+use std::collections::VecDeque;
+use std::io;
+use std::mem::take;
+use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::sync::atomic::Ordering;
+use std::sync::{Arc, Mutex, OnceLock};
+use std::time::{Duration, Instant};
+
+use super::direct::{DirectRead, DirectWrite, WriteJob};
+use crate::filesystem::locked;
+use crate::filesystem::mount::callers::caller::OwnThread;
+use crate::filesystem::mount::daemon::Daemon;
+use crate::filesystem::mount::fuse::readers::{has_job, replaceable_reader, this_thread};
+use crate::filesystem::store::Aio;
+use crate::filesystem::volume::{Buffer, Transfer};
+
+/// How long the reader may take for a submission, and how often the reaper checks that.
+const SUBMISSION_MAX: Duration = Duration::from_millis(5);
+
+/// The maximum number of transfers under way.
+const DEPTH_MAX: usize = 256;
+
+/// A batch is submitted once it has this many transfers or bytes, so that the device works while the next one fills.
+const BATCH_TRANSFERS: usize = 8;
+const BATCH_BYTES: usize = 256 << 10;
+
+/// How long the reaper stays without work, and how long it may take for its answers.
+const REAPER_PATIENCE: Duration = Duration::from_millis(100);
+
+/// A request whose transfer is under way, with the memory that the device uses.
+pub(super) enum Submitted {
+    Read(DirectRead, Buffer),
+    Overwrite(DirectWrite, WriteJob),
+    /// A write that has allocated blocks, and whose data are in the write-behind queue.
+    Queued(DirectWrite, WriteJob),
+}
+
+impl Submitted {
+    /// Answers the request, or gives it a thread if its transfer has failed, was short, or has outlasted the lease.
+    fn end(self, io: Transfer, result: &io::Result<usize>) {
+        match (io.end(result), self) {
+            (true, Self::Read(read, data)) => read.answer(data),
+            (true, Self::Overwrite(write, job) | Self::Queued(write, job)) => write.answer(job),
+            (false, Self::Read(read, _)) => read.serve_on_thread(),
+            (false, Self::Overwrite(write, job)) => write.serve_on_thread(job),
+            (false, Self::Queued(write, job)) => write.drain_on_thread(job),
+        }
+    }
+}
+
+type Transfers = Aio<(Transfer, Submitted)>;
+type Ended = ((Transfer, Submitted), io::Result<usize>);
+
+#[derive(Default)]
+pub(super) struct Queue {
+    /// `None` if the kernel has refused AIO.
+    transfers: OnceLock<Option<Transfers>>,
+    /// The transfers that await their answers. A stuck reaper must not keep them, because it may wait for one of them.
+    ended: Mutex<VecDeque<Ended>>,
+    threads: Mutex<Threads>,
+}
+
+#[derive(Default)]
+struct Threads {
+    /// The threads that are in a submission, each with the time at which it began. Only the last can be the reader.
+    submitting: Vec<(OwnThread, Instant)>,
+    /// The transfers that are prepared, and the thread and time of the last. No other thread may submit them. A timer
+    /// stops a write that would begin after the node has lost its locks (`store/lease_timer.rs`), but if the daemon is
+    /// a container's PID 1, that timer reaches only the thread that has prepared the write.
+    batch: Vec<(Transfer, Submitted)>,
+    batch_of: Option<(OwnThread, Instant)>,
+    /// When the reaper last began to wait, or `None` if there is none.
+    reaped_at: Option<Instant>,
+    /// The number of the reaper. An earlier one ends as soon as it can.
+    reaper: u64,
+}
+
+/// The reader's right to prepare or submit transfers. It may block while it has this.
+pub(super) struct Submitter<'a> {
+    daemon: &'a Daemon,
+    thread: OwnThread,
+}
+
+impl Submitter<'_> {
+    /// Adds a transfer to the batch, which [`Daemon::submit_batch`] looks at when the request's handler ends.
+    pub(crate) fn submit(self, io: Transfer, request: Submitted) {
+        let queue = &self.daemon.contents.submitted;
+        let mut threads = locked(&queue.threads);
+        if threads.batch_of.is_some_and(|it| it.0 != self.thread) {
+            queue.give_up(take(&mut threads.batch));
+        }
+        threads.batch.push((io, request));
+        threads.batch_of = Some((self.thread, Instant::now()));
+    }
+}
+
+impl Queue {
+    /// Lets the reaper end transfers that were never sent, so that their requests get threads, as after any transfer that
+    /// has moved too few bytes.
+    fn give_up(&self, unsent: Vec<(Transfer, Submitted)>) {
+        locked(&self.ended).extend(unsent.into_iter().map(|it| (it, Ok(0))));
+    }
+}
+
+impl Drop for Submitter<'_> {
+    fn drop(&mut self) {
+        let mut threads = locked(&self.daemon.contents.submitted.threads);
+        threads.submitting.retain(|it| it.0 != self.thread);
+    }
+}
+
+impl Daemon {
+    /// Begins a submission, if this thread is the reader and a spare one could take over.
+    pub(super) fn submitter(self: &Arc<Self>) -> Option<Submitter<'_>> {
+        let thread = replaceable_reader()?;
+        let transfers = self.contents.submitted.transfers.get_or_init(|| {
+            let warn = |error: &io::Error| {
+                tracing::warn!(%error, "each direct read and write needs a thread, which is slower; raise fs.aio-max-nr, and allow io_setup");
+            };
+            Aio::new(DEPTH_MAX).inspect_err(warn).ok()
+        });
+        transfers.as_ref()?;
+        Some(self.watch(thread, &mut locked(&self.contents.submitted.threads)))
+    }
+
+    fn watch(self: &Arc<Self>, thread: OwnThread, threads: &mut Threads) -> Submitter<'_> {
+        threads.submitting.push((thread, Instant::now()));
+        if threads.reaped_at.is_none() {
+            self.start_reaper(threads);
+        }
+        Submitter {
+            daemon: self,
+            thread,
+        }
+    }
+
+    /// Submits this thread's batch, unless that has room and the thread is about to read another request.
+    pub(crate) fn submit_batch(self: &Arc<Self>) {
+        let (Some(Some(transfers)), Some(thread)) =
+            (self.contents.submitted.transfers.get(), this_thread())
+        else {
+            return;
+        };
+        let mut threads = locked(&self.contents.submitted.threads);
+        if threads.batch.is_empty() || threads.batch_of.is_none_or(|it| it.0 != thread) {
+            return;
+        }
+        let bytes: usize = threads
+            .batch
+            .iter()
+            .map(|it| it.0.submission().bytes())
+            .sum();
+        let has_room = threads.batch.len() < BATCH_TRANSFERS && bytes < BATCH_BYTES;
+        // If this thread is about to serve a request itself, that may take long, and the batch must not wait for it.
+        if has_room && !has_job() && self.kernel().readers.has_request_for(thread) {
+            return;
+        }
+        let (batch, watched) = (take(&mut threads.batch), self.watch(thread, &mut threads));
+        drop(threads);
+        let count = batch.len();
+        let refused = transfers.submit(batch, |it| it.0.submission());
+        (self.counters.submitted).fetch_add((count - refused.len()) as u64, Ordering::Relaxed);
+        drop(watched);
+        refused
+            .into_iter()
+            .for_each(|(io, request)| request.end(io, &Ok(0)));
+    }
+
+    pub(crate) fn replace_stuck_reaper(self: &Arc<Self>) {
+        let mut threads = locked(&self.contents.submitted.threads);
+        if (threads.reaped_at).is_some_and(|at| at.elapsed() > REAPER_PATIENCE) {
+            self.start_reaper(&mut threads);
+        }
+    }
+
+    fn start_reaper(self: &Arc<Self>, threads: &mut Threads) {
+        (threads.reaper, threads.reaped_at) = (threads.reaper + 1, Some(Instant::now()));
+        let number = threads.reaper;
+        self.spawn_apart(move |daemon, _| daemon.reap(number));
+    }
+
+    /// Runs the reaper. The daemon does not count as idle meanwhile, and so not while a transfer is under way.
+    fn reap(&self, number: u64) {
+        let Some(Some(transfers)) = self.contents.submitted.transfers.get() else {
+            return;
+        };
+        let (mut ended, mut worked_at) = (Vec::new(), Instant::now());
+        let next = || locked(&self.contents.submitted.ended).pop_front();
+        loop {
+            let mut has_worked = false;
+            while let Some(((io, request), result)) = next() {
+                // As in a pool, a panic only fails the request.
+                drop(catch_unwind(AssertUnwindSafe(|| request.end(io, &result))));
+                has_worked = true;
+            }
+            let (mut threads, now) = (locked(&self.contents.submitted.threads), Instant::now());
+            if threads.reaper != number {
+                return;
+            }
+            if has_worked {
+                worked_at = now;
+            } else if now - worked_at > REAPER_PATIENCE
+                && threads.submitting.is_empty()
+                && threads.batch.is_empty()
+                && transfers.is_empty()
+                && locked(&self.contents.submitted.ended).is_empty()
+            {
+                return threads.reaped_at = None;
+            }
+            threads.reaped_at = Some(now);
+            // The mutex keeps the thread from going back to its read, so there are never two readers.
+            for &(thread, _) in threads
+                .submitting
+                .iter()
+                .filter(|it| now - it.1 > SUBMISSION_MAX)
+            {
+                let _ = self.kernel().readers.hand_over(thread);
+            }
+            if !threads.batch.is_empty()
+                && threads
+                    .batch_of
+                    .is_some_and(|it| now - it.1 > SUBMISSION_MAX)
+            {
+                self.contents.submitted.give_up(take(&mut threads.batch));
+                continue;
+            }
+            drop(threads);
+            transfers.wait(SUBMISSION_MAX, &mut ended);
+            locked(&self.contents.submitted.ended).extend(ended.drain(..));
+        }
+    }
+}

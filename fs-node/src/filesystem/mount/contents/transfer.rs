@@ -1,0 +1,206 @@
+//! Serves the FUSE mount's reads, writes, write-backs and resizes, once their file's state machine (`machine.rs`) has
+//! given them a thread. The file's cluster lock stays on this node meanwhile.
+
+use std::ops::Range;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+
+use dlm_locks::Owner;
+use fs_core::internal::mount_life::Input::Unsaved;
+use fs_core::internal::mounted_file::{Contents, Exposed, Input, Output, Plan};
+use fs_core::kernel_cache::Patch;
+
+use super::jobs::{Job, Write};
+use crate::filesystem::cache::CachedInode;
+use crate::filesystem::mount::daemon::Daemon;
+use crate::filesystem::mount::fuse::readers::resume_reading;
+use crate::filesystem::mount::inodes::Inode;
+use crate::filesystem::mount::reply::{DataReply, EIO, Errno};
+use crate::filesystem::vfs::{WriteKind, WritePosition};
+
+impl Daemon {
+    /// Serves a job, unless the machine takes it back. `patches` correct the bytes of a write-back.
+    pub(crate) fn serve(
+        self: &Arc<Self>,
+        owner: Owner,
+        inode: &Arc<Inode>,
+        (id, mut job): (u64, Job),
+        patches: &[Patch],
+    ) {
+        // The pin keeps all nodes from freeing the inode. An open file lacks it only after a failure.
+        let file = inode.state().pin().cloned().ok_or(EIO);
+        if let Job::Write(write, _) = &mut job {
+            (patches.iter()).for_each(|patch| patch.apply(write.offset, &mut write.data));
+        }
+        match self.ask_for_work(owner, inode, id, job) {
+            None => return,
+            Some((Job::Resize(run), _)) => run(Ok(owner)),
+            Some((Job::Read(bytes, reply), _)) => match file {
+                Ok(file) => self.read(owner, inode, &file, bytes, reply),
+                Err(errno) => reply(Err(errno)),
+            },
+            Some((Job::Write(write, reply), Output::Apply(plan))) => {
+                let (daemon, write, mut patches) = (&**self, &write, Vec::new());
+                let landed = file.and_then(|file| {
+                    Target {
+                        daemon,
+                        owner,
+                        inode,
+                        file,
+                        write,
+                    }
+                    .apply(plan, &mut patches)
+                });
+                let count = landed.clone().map(|it| (it.end - it.start) as u32);
+                // The rest cannot block, so this thread may read the kernel's next request.
+                resume_reading();
+                let (mut steps, data, landed) = (self.steps(inode), &write.data, landed.ok());
+                steps.keep(id, Job::Written(count, reply));
+                steps.step(Input::Written {
+                    id,
+                    data,
+                    landed,
+                    patches,
+                });
+                return steps.act();
+            }
+            Some(_) => unreachable!("the machine gives work to no other job"),
+        }
+        self.step(inode, Input::Served(id));
+    }
+
+    /// Reads what the machine needs to decide about a job. Returns the job with its work, unless it has to wait or
+    /// fail.
+    fn ask_for_work(
+        self: &Arc<Self>,
+        owner: Owner,
+        inode: &Arc<Inode>,
+        id: u64,
+        mut job: Job,
+    ) -> Option<(Job, Output)> {
+        // A write-back never waits for the size, because a correction of the size may be waiting for its page.
+        let needs_size =
+            !matches!(&job, Job::Write(write, _) if write.kind == WriteKind::WriteBack);
+        let (exposed, data) = match &mut job {
+            Job::Write(write, _) => (self.restore_exposed(inode, id, write), &write.data[..]),
+            _ => (Exposed::Intact, &[][..]),
+        };
+        let fresh = needs_size
+            .then(|| self.read_if_outdated(owner, inode))
+            .flatten();
+        let mut steps = self.steps(inode);
+        let seen = fresh.as_ref().map(|(_holder, it)| steps.state.see(it));
+        let Some(work) = steps.step(Input::Ready {
+            id,
+            seen,
+            data,
+            exposed,
+        }) else {
+            steps.keep(id, job);
+            steps.act();
+            return None;
+        };
+        steps.act();
+        Some((job, work))
+    }
+
+    fn read(
+        self: &Arc<Self>,
+        owner: Owner,
+        inode: &Arc<Inode>,
+        file: &CachedInode,
+        bytes: Range<u64>,
+        reply: DataReply,
+    ) {
+        let mut reply = Some(reply);
+        let mut answer = |result: Result<&[u8], Errno>| {
+            if let Some(reply) = reply.take() {
+                reply(result);
+            }
+        };
+        let len = (bytes.end - bytes.start) as usize;
+        let _share = self
+            .contents
+            .allowances
+            .cached_reads
+            .take(inode.number, len);
+        let mut has_caught_up = false;
+        let read = self
+            .filesystem
+            .read_bytes(owner, file, bytes.start, len, |data| {
+                // A short read in the middle of a file looks like `tail -f` at its end, so the writer may have it back.
+                has_caught_up = bytes.start > 0 && data.len() < len;
+                // No data may reach the kernel while the mount is paused for lack of a lease.
+                answer(self.await_resume().map(|()| data));
+            });
+        if has_caught_up {
+            self.step(inode, Input::CaughtUp);
+        }
+        if let Err(error) = read {
+            answer(Err(error.into()));
+        }
+    }
+}
+
+/// The stored file, as the target of one write.
+struct Target<'a> {
+    daemon: &'a Daemon,
+    owner: Owner,
+    inode: &'a Inode,
+    file: Arc<CachedInode>,
+    write: &'a Write,
+}
+
+impl Target<'_> {
+    /// Applies the write, and returns its range once it may be acknowledged.
+    fn apply(mut self, plan: Plan, patches: &mut Vec<Patch>) -> Result<Range<u64>, Errno> {
+        let write = self.write;
+        let landed = plan.apply(&write.data, &mut self, patches)?;
+        if write.kind != WriteKind::WriteBack {
+            (self.daemon).acknowledge_write(self.owner, self.inode, write.kind)?;
+        }
+        Ok(landed)
+    }
+}
+
+impl Contents for Target<'_> {
+    type Error = Errno;
+    /// Another node has appended between two parts of one append, so the program has to repeat the rest.
+    const TORN: Errno = Errno(libc::EINTR);
+
+    fn size(&mut self) -> Result<u64, Errno> {
+        let filesystem = &self.daemon.filesystem;
+        Ok(filesystem.attributes(self.owner, self.file.number())?.size)
+    }
+
+    fn read(&mut self, bytes: Range<u64>) -> Result<Vec<u8>, Errno> {
+        let len = (bytes.end - bytes.start) as usize;
+        let (filesystem, mut copy) = (&self.daemon.filesystem, Vec::new());
+        let store = |bytes: &[u8]| copy = bytes.to_vec();
+        filesystem.read_bytes(self.owner, &self.file, bytes.start, len, store)?;
+        Ok(copy)
+    }
+
+    fn write(&mut self, offset: Option<u64>, data: &[u8]) -> Result<Range<u64>, Errno> {
+        let (daemon, owner, write) = (self.daemon, self.owner, self.write);
+        let (filesystem, number) = (&daemon.filesystem, self.file.number());
+        let is_write_back = write.kind == WriteKind::WriteBack;
+        if !is_write_back && write.drops_privileges && filesystem.drop_privileges(owner, number)? {
+            daemon.kernel().drop_attributes(number);
+        }
+        let at = offset.map_or(WritePosition::End, WritePosition::At);
+        let written = filesystem.write_from_kernel(owner, &self.file, at, data, write.kind)?;
+        if is_write_back {
+            daemon
+                .contents
+                .has_write_backs
+                .store(true, Ordering::SeqCst);
+            daemon.list_or_save(Unsaved(self.inode.target()))?;
+            // The kernel ignores a short count here, so a full volume has to be an error.
+            if written.end < write.bytes().end {
+                return Err(Errno(libc::ENOSPC));
+            }
+        }
+        Ok(written)
+    }
+}

@@ -1,0 +1,104 @@
+//! Reads the mount's options, and follows the option `sync`.
+//!
+//! The kernel flags the writes of such a mount, but no other request, and it does not tell the daemon of a remount. So
+//! the daemon polls the mount table, which signals every change.
+
+use std::fs::{self, File};
+use std::io;
+use std::sync::Mutex;
+
+use rustix::event::{PollFd, PollFlags, Timespec, poll};
+
+use crate::filesystem::locked;
+
+const TABLE: &str = "/proc/self/mountinfo";
+
+pub(crate) struct SyncOption {
+    /// `None` without `/proc`.
+    table: Option<File>,
+    device: (u32, u32),
+    /// Locked during a check, because only the first `poll` after a change reports it.
+    known: Mutex<Known>,
+}
+
+struct Known {
+    is_set: bool,
+    /// Whether the table has changed since it could last be read.
+    is_outdated: bool,
+}
+
+impl Known {
+    /// Reads the table if it is outdated, and returns whether to sync. In doubt that is so, which only costs time.
+    fn refresh(&mut self, read: impl FnOnce() -> io::Result<Option<bool>>) -> bool {
+        if self.is_outdated
+            && let Ok(found) = read()
+        {
+            // A mount that was detached lazily has no line, and keeps its options.
+            (self.is_set, self.is_outdated) = (found.unwrap_or(self.is_set), false);
+        }
+        self.is_set || self.is_outdated
+    }
+}
+
+impl SyncOption {
+    /// Follows the mount with this device number. `is_set` holds until the table says otherwise.
+    pub(crate) fn new(device: (u32, u32), is_set: bool) -> Self {
+        let table = File::open(TABLE).ok();
+        let is_outdated = table.is_some();
+        let mut known = Known {
+            is_set,
+            is_outdated,
+        };
+        known.refresh(|| read(device));
+        Self {
+            known: Mutex::new(known),
+            table,
+            device,
+        }
+    }
+
+    /// Returns whether the mount has the option now. Costs one system call unless a mount has changed.
+    pub(crate) fn is_set(&self) -> bool {
+        let mut known = locked(&self.known);
+        if let Some(table) = &self.table {
+            let mut changes = [PollFd::new(table, PollFlags::PRI)];
+            known.is_outdated |= poll(&mut changes, Some(&Timespec::default())) != Ok(0);
+        }
+        known.refresh(|| read(self.device))
+    }
+}
+
+/// Returns `None` if the table lacks the mount.
+fn read(device: (u32, u32)) -> io::Result<Option<bool>> {
+    let found = find(&fs::read(TABLE)?, device);
+    Ok(found.map(|[_, options]| options.split(',').any(|option| option == "sync")))
+}
+
+/// Returns the options of the first mount with this device number, and those of its filesystem.
+pub(super) fn options_of(device: (u32, u32)) -> Option<[String; 2]> {
+    find(&fs::read(TABLE).ok()?, device)
+}
+
+fn find(table: &[u8], (major, minor): (u32, u32)) -> Option<[String; 2]> {
+    let (table, device) = (String::from_utf8_lossy(table), format!("{major}:{minor}"));
+    let is_ours = |line: &&str| line.split(' ').nth(2) == Some(&device);
+    let mut fields = table.lines().find(is_ours)?.split(' ');
+    Some([fields.nth(5)?.into(), fields.next_back()?.into()])
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_mount_syncs_until_it_can_read_a_changed_table() {
+        let (is_set, is_outdated) = (false, true);
+        let mut known = Known {
+            is_set,
+            is_outdated,
+        };
+        assert!(known.refresh(|| Err(io::Error::from_raw_os_error(libc::EMFILE))));
+        assert!(!known.refresh(|| Ok(Some(false))));
+        assert!(!known.refresh(|| unreachable!("nothing has changed")));
+    }
+}

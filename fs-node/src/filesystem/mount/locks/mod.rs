@@ -1,0 +1,233 @@
+//! Serves the fcntl(2) and flock(2) requests of a mount's programs, with the cluster-wide locks of `advisory/`.
+//!
+//! A request waits as a task of the node's runtime, so it costs no thread and no method blocks. The caller must
+//! pass requests in the kernel's order: an interrupt after its request, and a release before later locks. A reply must
+//! not block, because it runs on the thread that renews the lease.
+
+mod call;
+mod owners;
+
+use std::collections::HashMap;
+use std::ops::Range;
+use std::sync::{Arc, Mutex};
+use std::task::{Context, Waker};
+use std::time::Duration;
+
+use fs_core::internal::mount_life::{Input, LockOwner, Taker};
+use tokio::sync::watch;
+use tokio::time::sleep;
+
+use self::call::{Call, Table};
+use self::owners::Conflict;
+pub(super) use self::owners::Requester;
+use super::life::Life;
+use super::reply::{EIO, Errno, Reply};
+use crate::Node;
+use crate::filesystem::advisory::{END, IfHeld, LockKind};
+use crate::filesystem::error::IoError;
+use crate::filesystem::locked;
+
+/// The limit on blocking requests. Each takes one of the session's operations in flight, which inode locks need too.
+const LOCK_WAITS_MAX: usize = 4096;
+
+/// How often a delayed result checks whether the node has its lease again (`life/pause.rs`).
+const PAUSE_POLL_INTERVAL: Duration = Duration::from_millis(50);
+
+pub(super) struct LockRequest {
+    /// The number by which the kernel interrupts the request.
+    pub(super) id: u64,
+    pub(super) inode: u64,
+    /// Differs for each open file.
+    pub(super) handle: u64,
+    pub(super) owner: u64,
+    pub(super) pid: u32,
+    pub(super) thread: u32,
+    /// `None` unlocks.
+    pub(super) kind: Option<LockKind>,
+    pub(super) first: u64,
+    /// The last byte of the range, inclusive.
+    pub(super) last: u64,
+    pub(super) wait: bool,
+}
+
+impl LockRequest {
+    fn range(&self) -> Option<Range<u64>> {
+        Some(self.first..self.last.min(END - 1) + 1).filter(|range| !range.is_empty())
+    }
+}
+
+pub(super) struct FileLocks {
+    table: Arc<Table>,
+    /// The interrupts of the blocking requests, by their ids.
+    waits: Arc<Mutex<HashMap<u64, watch::Sender<bool>>>>,
+    closed: watch::Sender<bool>,
+    life: Arc<Life>,
+}
+
+impl FileLocks {
+    pub(super) fn new(node: &Node, life: &Arc<Life>) -> Self {
+        Self {
+            table: Arc::new(Table::new(node)),
+            waits: Arc::default(),
+            closed: watch::Sender::default(),
+            life: Arc::clone(life),
+        }
+    }
+
+    /// Returns whether a process has locked a range of the file. If so, closing the file has to unlock that range.
+    pub(super) fn holds(&self, inode: u64, owner: u64) -> bool {
+        self.table.owners().holds(inode, LockOwner::Fcntl(owner))
+    }
+
+    /// Serves `F_SETLK`, `F_SETLKW` and their OFD forms.
+    pub(super) fn set(&self, request: LockRequest, done: Reply<()>) {
+        match request.range() {
+            Some(range) => self.change(LockOwner::Fcntl(request.owner), range, request, done),
+            None => done(Err(Errno(libc::EINVAL))),
+        }
+    }
+
+    pub(super) fn flock(&self, request: LockRequest, done: Reply<()>) {
+        self.change(LockOwner::Flock(request.handle), 0..END, request, done);
+    }
+
+    /// Serves `F_GETLK` and `F_OFD_GETLK`.
+    pub(super) fn test(&self, request: LockRequest, done: Reply<Option<Conflict>>) {
+        let (Some(range), Some(kind)) = (request.range(), request.kind) else {
+            return done(Err(Errno(libc::EINVAL)));
+        };
+        let call = Call::new(&self.table, request.inode, LockOwner::Fcntl(request.owner));
+        self.spawn(request.inode, call.test(range, kind), done);
+    }
+
+    /// Ends a blocking request with `EINTR`, unless its grant comes first. Ignores all other requests.
+    pub(super) fn interrupt(&self, id: u64) {
+        if let Some(interrupted) = locked(&self.waits).get(&id) {
+            interrupted.send_replace(true);
+        }
+    }
+
+    /// Drops the ranges of a process that closes any descriptor of the file. As in Linux, its waits go on.
+    pub(super) fn flush(&self, inode: u64, owner: u64, done: Reply<()>) {
+        let who = LockOwner::Fcntl(owner);
+        self.life.step(Input::Unlocked {
+            inode,
+            owner: who,
+            range: 0..END,
+        });
+        if !self.holds(inode, owner) {
+            return done(Ok(()));
+        }
+        let call = Call::new(&self.table, inode, who);
+        self.spawn(inode, call.unlock(0..END), done);
+    }
+
+    /// Drops the locks that are left at an open file's last close: its own, and those that a process was granted
+    /// after it had closed the descriptor.
+    pub(super) fn release(&self, inode: u64, handle: u64) {
+        self.life.step(Input::Closed { inode, handle });
+        let holders = self.table.owners().holding_through(inode, handle);
+        for who in holders {
+            let call = Call::new(&self.table, inode, who);
+            self.spawn(inode, call.release(handle), Box::new(drop));
+        }
+    }
+
+    /// Drops all locks, and fails current and later requests with `EIO`. (To the kernel, `EINTR` would mean a signal.)
+    pub(super) fn close(&self) {
+        self.closed.send_replace(true);
+        self.table.owners().clear();
+    }
+
+    /// Lists up to `most` owners that have a lock or ask for one, each with its file and its process.
+    pub(super) fn users(&self, most: usize) -> Vec<Requester> {
+        self.table.owners().users(most)
+    }
+
+    fn change(&self, who: LockOwner, range: Range<u64>, request: LockRequest, done: Reply<()>) {
+        let (id, inode, by) = (request.id, request.inode, (request.handle, request.pid));
+        let call = Call::new(&self.table, inode, who);
+        let Some(kind) = request.kind else {
+            self.life.step(Input::Unlocked {
+                inode,
+                owner: who,
+                range: range.clone(),
+            });
+            return self.spawn(inode, call.unlock(range), done);
+        };
+        self.table
+            .owners()
+            .note_requester(inode, who, (request.pid, request.thread));
+        let taker = Taker {
+            handle: request.handle,
+            process: request.pid,
+        };
+        let (life, granted) = (
+            Arc::clone(&self.life),
+            Input::Locked {
+                inode,
+                owner: who,
+                range: range.clone(),
+                taker,
+            },
+        );
+        let done: Reply<()> = Box::new(move |result| {
+            if result.is_ok() {
+                life.step(granted);
+            }
+            done(result);
+        });
+        if !request.wait {
+            return self.spawn(inode, call.lock(range, kind, IfHeld::Fail, by), done);
+        }
+        let waits = Arc::clone(&self.waits);
+        if locked(&waits).len() >= LOCK_WAITS_MAX {
+            return done(Err(Errno(libc::ENOLCK)));
+        }
+        locked(&waits).insert(id, call.interrupted.clone());
+        let done = Box::new(move |result| {
+            locked(&waits).remove(&id);
+            done(result);
+        });
+        self.spawn(inode, call.lock(range, kind, IfHeld::Wait, by), done);
+    }
+
+    fn spawn<T: Send + 'static>(
+        &self,
+        inode: u64,
+        work: impl Future<Output = Result<T, IoError>> + Send + 'static,
+        done: Reply<T>,
+    ) {
+        let (node, mut closed) = (self.table.node.clone(), self.closed.subscribe());
+        let mut request = Box::pin(async move {
+            let result = tokio::select! {
+                biased;
+                _ = closed.wait_for(|&closed| closed) => Err(EIO),
+                result = work => result.map_err(errno),
+            };
+            // A grant is worth nothing unless the node's lease is valid.
+            while result.is_ok() && node.is_paused() {
+                sleep(PAUSE_POLL_INTERVAL).await;
+            }
+            done(node.lease().map_err(|_| EIO).and(result));
+        });
+        let locks = self.table.node.range_locks();
+        let (_entered, mut context) = (locks.runtime.enter(), Context::from_waker(Waker::noop()));
+        // If the file is *delegated*, the node grants shared ranges without a server, which costs less than waking the
+        // runtime's thread. So poll such a request here first. All other requests need that thread anyway.
+        if !locks.is_delegated(inode) || request.as_mut().poll(&mut context).is_pending() {
+            locks.runtime.spawn(request);
+        }
+    }
+}
+
+fn errno(error: IoError) -> Errno {
+    match error {
+        // A limit or a refusal of the lock manager. The program learns no reason.
+        IoError::Lock(why) => {
+            tracing::warn!(why, "a program's lock fails with ENOLCK");
+            Errno(libc::ENOLCK)
+        }
+        error => error.into(),
+    }
+}

@@ -1,0 +1,166 @@
+//! Keeps the kernel from using cached names (dentries) that another node has changed, by running the state machine
+//! [`fs_core::kernel_names::KernelNames`]. Before the kernel uses a name, it needs the directory's attributes for a
+//! permission check. That GETATTR is a *search*. If another node has locked the directory, the daemon delays its answer
+//! until a *check* has found the cached names that are stale, and a *sweep* has made the kernel drop them.
+
+use std::collections::HashMap;
+use std::sync::mpsc::{RecvTimeoutError, channel};
+use std::sync::{Arc, Mutex, MutexGuard};
+use std::time::{Duration, Instant};
+
+use dlm_locks::Owner;
+use fs_core::gfs2::directory;
+use fs_core::gfs2::disk::Inum;
+use fs_core::kernel_names::{Input, KernelNames, Name, Need, Output, Verdict};
+
+use crate::filesystem::locked;
+use crate::filesystem::mount::call::Call;
+use crate::filesystem::mount::callers::caller::{Caller, OwnThread, has_applied};
+use crate::filesystem::mount::callers::own_calls::NO_NAME;
+use crate::filesystem::mount::daemon::Daemon;
+use crate::filesystem::mount::threads::POLL_INTERVAL;
+
+/// How long the kernel may cache a name of a shared volume. A search waits that long if a sweep cannot drop the name.
+pub(crate) const NAME_LIFETIME: Duration = Duration::from_secs(2);
+
+/// The kernel counts a lifetime in ticks of up to 10 ms, and rounds up at both ends.
+const ROUNDING: Duration = Duration::from_millis(30);
+
+/// A lookup this soon after a directory's change is not cached, since the next change is likely to remove that name.
+const BUSY: Duration = Duration::from_millis(10);
+
+const PAUSE_MAX: Duration = Duration::from_millis(50);
+
+type Waiter = Box<dyn FnOnce(Verdict) + Send>;
+
+/// The state machine and the requests that wait for it. Lock order: an inode's state first, then these mutexes.
+pub(crate) struct Names {
+    machine: Mutex<KernelNames>,
+    waiters: Mutex<HashMap<u64, Waiter>>,
+}
+
+impl Default for Names {
+    fn default() -> Self {
+        let lifetime = (NAME_LIFETIME + ROUNDING).as_micros() as u64;
+        Self {
+            machine: Mutex::new(KernelNames::new(lifetime)),
+            waiters: Mutex::default(),
+        }
+    }
+}
+
+impl Daemon {
+    pub(crate) fn names(&self) -> MutexGuard<'_, KernelNames> {
+        locked(&self.inodes.names.machine)
+    }
+
+    /// Steps the machine, if other nodes can change names. The caller has no inode's state locked.
+    pub(crate) fn step_names(self: &Arc<Self>, input: Input<'_>) {
+        if self.is_shared {
+            let mut outputs = Vec::new();
+            self.names().step(self.now(), input, &mut outputs);
+            self.act_on_names(outputs);
+        }
+    }
+
+    /// Calls `waiter` once the machine lets a request on `directory` go on, or fails it. `waiter` must not block.
+    pub(crate) fn await_names(
+        self: &Arc<Self>,
+        (directory, need): (u64, Need),
+        waiter: impl FnOnce(Verdict) + Send + 'static,
+    ) {
+        let id = self.new_id();
+        locked(&self.inodes.names.waiters).insert(id, Box::new(waiter));
+        self.step_names(Input::Wait(id, directory, need));
+    }
+
+    pub(super) fn act_on_names(self: &Arc<Self>, outputs: Vec<Output>) {
+        for output in outputs {
+            match output {
+                Output::DropAttributes(number) => self.drop_attributes(number),
+                Output::Check(number) => {
+                    self.spawn(&self.pools.helpers, move |this, owner| {
+                        this.check(owner, number)
+                    });
+                }
+                Output::Sweep(number, names) => {
+                    self.spawn(&self.pools.helpers, move |this, _| {
+                        this.sweep(number, names)
+                    });
+                }
+                Output::Release(id, verdict) => {
+                    let waiter = locked(&self.inodes.names.waiters).remove(&id);
+                    waiter.expect("each wait is released once")(verdict);
+                }
+            }
+        }
+    }
+
+    /// Carries out [`Output::Check`]. A name that cannot be read counts as stale.
+    fn check(self: &Arc<Self>, owner: Owner, number: u64) {
+        let call = self.call(Caller::default(), number);
+        let read = call.and_then(|call| call.for_task(owner).read_dinode());
+        if self.check_serving().is_err() {
+            // Drop no name: it may be valid again after a rejoin, and dropping it would detach a mount on it.
+            self.step_names(Input::Checked(number, Vec::new()));
+            return self.step_names(Input::Revoked(number));
+        }
+        let is_stale = |(name, inum): &(Name, Inum)| {
+            let volume = &*self.filesystem.volume;
+            let found = (read.as_ref().ok()).map(|it| directory::look_up(volume, &it.1, name));
+            !matches!(found, Some(Ok(Some(found))) if found.inum == *inum)
+        };
+        let cached = self.names().cached(number);
+        let stale = cached.into_iter().filter(is_stale).map(|(name, _)| name);
+        self.step_names(Input::Checked(number, stale.collect()));
+    }
+
+    /// Carries out [`Output::Sweep`] on another thread, and tells the machine if that thread blocks on a lock.
+    fn sweep(self: &Arc<Self>, number: u64, names: Vec<Name>) {
+        let (sender, events) = channel();
+        self.spawn(&self.pools.helpers, move |daemon, _| {
+            let _ = sender.send(OwnThread::current());
+            if names.is_empty() {
+                return daemon.kernel().drop_name(number, &NO_NAME);
+            }
+            daemon.counters.invalidations.count("names");
+            (names.iter()).for_each(|name| daemon.kernel().drop_name(number, name));
+        });
+        let (thread, since) = (events.recv().unwrap_or_default(), Instant::now());
+        let pause = || (since.elapsed() / 2).clamp(POLL_INTERVAL, PAUSE_MAX);
+        while events.recv_timeout(pause()) == Err(RecvTimeoutError::Timeout) {
+            if thread.is_stuck(since) {
+                self.confirm_applied();
+                self.step_names(Input::Stuck(number));
+            }
+        }
+        self.step_names(Input::Swept(number));
+    }
+
+    /// Asks `/proc` which callers have *applied* their last answer (woken up and updated the dentry). A caller's next
+    /// request would prove that too, but it may never send one.
+    pub(crate) fn confirm_applied(self: &Arc<Self>) {
+        let unapplied = self.names().unapplied();
+        for asker in unapplied.into_iter().filter(|it| has_applied(it.thread)) {
+            self.step_names(Input::Applied(asker));
+        }
+    }
+}
+
+impl Call {
+    /// Records a found name, and returns its cache lifetime. The caller holds the directory's glock, and answers next.
+    pub(super) fn note_found(&self, name: &[u8], inum: Inum, is_in_doubt: bool) -> Duration {
+        let (daemon, state) = (&self.daemon, self.inode.state());
+        let is_busy = state.changed_at.is_some_and(|at| at.elapsed() < BUSY);
+        let is_stable = daemon.options.name_cache && !is_busy && !state.is_contended();
+        drop(state);
+        let (place, mut names, mut outputs) =
+            ((self.inode.number, name), daemon.names(), Vec::new());
+        let may_cache = is_stable && !is_in_doubt && names.may_cache(place, inum.address);
+        let asker = self.caller.asker().filter(|_| may_cache);
+        names.step(daemon.now(), Input::Found(place, inum, asker), &mut outputs);
+        drop(names);
+        daemon.act_on_names(outputs);
+        asker.map_or(Duration::ZERO, |_| NAME_LIFETIME)
+    }
+}

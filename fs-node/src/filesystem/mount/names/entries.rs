@@ -1,0 +1,405 @@
+//! Serves the FUSE requests that look up, create, link, remove, rename and list names, and FORGET. On a shared volume,
+//! `directories.rs` decides how long the kernel may cache a name. If another node has moved an inode, a lookup may get
+//! a *stand-in*: the inode's attributes under a single-use number, which the kernel takes for another inode (`moved.rs`
+//! says why). A *pin* keeps all nodes from freeing an inode.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use dlm_locks::Owner;
+use dlm_locks::glocks::Holder;
+use fs_core::gfs2::directory::{self, Listed};
+use fs_core::gfs2::disk::{Dinode, Inum};
+use fs_core::gfs2::limits::NAME_BYTES_MAX;
+use fs_core::gfs2::namespace::{New, RenameMode};
+use fs_core::internal::mounted_file;
+use fs_core::{kernel_names, kernel_places};
+
+use super::moved::{Lookup, Waited, behind_stand_in};
+use crate::filesystem::cache::CachedInode;
+use crate::filesystem::locked;
+use crate::filesystem::mount::call::Call;
+use crate::filesystem::mount::callers::caller::Caller;
+use crate::filesystem::mount::daemon::Daemon;
+use crate::filesystem::mount::reply::{ESTALE, Errno};
+
+/// The timeout of cached names and attributes. The daemon invalidates them explicitly, so it only has to be long.
+pub(crate) const CACHED: Duration = Duration::from_secs(24 * 60 * 60);
+
+pub(crate) struct Entry {
+    /// `None` if the directory has no such name.
+    pub(crate) dinode: Option<Dinode>,
+    pub(crate) name_lifetime: Duration,
+    /// False on a shared volume: an invalidation that overtook this answer would find no inode, and would be lost.
+    pub(crate) may_cache_attributes: bool,
+    /// Whether the inode is the root, which FUSE knows by a fixed number instead of its block address.
+    pub(crate) is_root: bool,
+    /// Keeps a new regular file from being freed until it is opened.
+    pub(crate) pin: Option<Arc<CachedInode>>,
+}
+
+/// A lookup releases the directory while it waits for an inode's glock, so that a busy file blocks no other name. If it
+/// has lost the directory in this many such waits, it keeps it, because it might never get both otherwise.
+const WAITS_APART_MAX: u32 = 3;
+
+/// A lookup's hold on the inode that it has found, with a pin if other nodes are changing the directory.
+struct Child {
+    holder: Holder,
+    pin: Option<Arc<CachedInode>>,
+}
+
+impl Call {
+    /// Serves LOOKUP. Starts over after prefetching for a scan (`walks.rs`), after waiting for the inode's glock, and
+    /// after waiting for a moved inode (`moved.rs`).
+    pub(crate) fn look_up(&self, name: &[u8]) -> Result<Entry, Errno> {
+        if name.len() > NAME_BYTES_MAX {
+            (self.daemon.own_calls.of(self.caller)).inspect(|call| _ = call.arrive());
+            return Err(Errno(libc::ENAMETOOLONG));
+        }
+        let (daemon, filesystem, mut waited) = (&self.daemon, self.filesystem(), Waited::default());
+        let (mut awaited, mut waits) = (None, 0);
+        loop {
+            let (holder, parent) = self.read_after_child(&mut awaited)?;
+            let found = directory::look_up(&*filesystem.volume, &parent, name);
+            let Some(found) = found.map_err(|error| filesystem.log_damage(error))? else {
+                return Ok(daemon.entry(None));
+            };
+            let number = found.inum.address;
+            let held = (awaited.take()).filter(|it: &Child| it.holder.name().number == number);
+            if name == b".." {
+                // Release this directory first, because parents must be locked before their children.
+                drop(holder);
+                return daemon.look_up_number(self.caller, self.owner, number);
+            }
+            if held.is_none() && self.note_walk_step(found, false) {
+                drop(holder);
+                self.prefetch_from(name, found);
+                continue;
+            }
+            (daemon.users).note_name(self.owner, number, self.inode.number, name);
+            let Child { holder: held, pin } = match held {
+                Some(child) => child,
+                None => {
+                    let is_contended = self.inode.state().is_contended();
+                    let pin = is_contended.then(|| filesystem.open_inode(number));
+                    let pin = pin.transpose()?;
+                    let wait = || daemon.hold_attributes(self.owner, number);
+                    match daemon.try_attributes(self.owner, number) {
+                        Some(holder) => Child { holder, pin },
+                        None if waits == WAITS_APART_MAX => Child {
+                            holder: wait()?,
+                            pin,
+                        },
+                        None => {
+                            drop(holder);
+                            (awaited, waits) = (
+                                Some(Child {
+                                    holder: wait()?,
+                                    pin,
+                                }),
+                                waits + 1,
+                            );
+                            continue;
+                        }
+                    }
+                }
+            };
+            let dinode = daemon.with_times(filesystem.named_inode(parent.inum.address, found)?);
+            match self.way_to(name, &dinode, &waited) {
+                Lookup::Inode => return Ok(self.entry_for(name, dinode, pin, &waited)),
+                Lookup::StandIn => return Ok(self.stand_in(name, dinode)),
+                Lookup::Blocked(obstacle) => {
+                    drop((held, holder));
+                    self.wait_for(obstacle, &mut waited);
+                }
+            }
+        }
+    }
+
+    /// Reads this directory. Its glock comes first in the lock order, so if that needs a wait, `child` is released.
+    fn read_after_child(&self, child: &mut Option<Child>) -> Result<(Holder, Dinode), Errno> {
+        let try_parent = |_| self.daemon.try_attributes(self.owner, self.inode.number);
+        if let Some(holder) = child.as_ref().and_then(try_parent) {
+            return self.read_dinode_under(holder);
+        }
+        *child = None;
+        self.read_dinode()
+    }
+
+    /// Makes the answer that gives the kernel an inode. The caller holds its glock and the directory's.
+    fn entry_for(
+        &self,
+        name: &[u8],
+        dinode: Dinode,
+        pin: Option<Arc<CachedInode>>,
+        waited: &Waited,
+    ) -> Entry {
+        let (daemon, child, inum) = (&self.daemon, self.remember(&dinode), dinode.inum);
+        child.note_lookup_reply(&dinode);
+        child.inode.state().set_link(self.inode.number, name);
+        if let Some(pin) = pin {
+            (daemon.inodes).linger(self.caller, Arc::clone(&child.inode), pin);
+        }
+        let mut entry = daemon.entry(Some(dinode.clone()));
+        if daemon.is_shared {
+            self.note_lookup(name, &dinode, waited);
+            entry.name_lifetime = self.note_found(name, inum, waited.is_outside_rename.is_some());
+        }
+        entry
+    }
+
+    /// Notes that the caller's thread has this directory locked in the kernel.
+    fn note_lock(&self) {
+        (self.daemon).step_names(kernel_names::Input::Locked(self.inode.number));
+    }
+
+    /// Reports a change of names to `directories.rs`, before another node sees it. Also drops the inodes' cached
+    /// attributes, because the kernel may adjust the link count of the wrong inode: a stand-in, or a replaced one.
+    fn note_changed(&self, input: kernel_names::Input<'_>, inodes: [Option<u64>; 2]) {
+        if self.daemon.is_shared {
+            (inodes.into_iter().flatten()).for_each(|it| self.daemon.drop_attributes(it));
+            self.daemon.step_names(input);
+        }
+    }
+
+    /// Creates an inode in this directory, without a name for `O_TMPFILE`.
+    pub(crate) fn make(
+        &self,
+        name: Option<&[u8]>,
+        new: &New<'_>,
+        umask: u32,
+    ) -> Result<Entry, Errno> {
+        name.inspect(|_| self.note_lock());
+        let (dinode, pin) =
+            self.change(|fs, owner, parent| fs.make(owner, parent, name, new, umask))?;
+        name.map_or(Ok(()), |name| self.note_named(name))?;
+        let child = self.remember(&dinode);
+        let mut steps = self.daemon.steps(&child.inode);
+        let state = &mut steps.state;
+        state.is_nameless = name.is_none();
+        state.link = name.map(|name| (self.inode.number, name.into()));
+        if let Some(name) = name.filter(|_| dinode.is_directory()) {
+            let made = kernel_places::Input::Made(self.place_of(name), child.inode.number);
+            self.daemon.inodes.places.note(made);
+        }
+        let seen = state.see(&dinode);
+        steps.step(mounted_file::Input::Created(seen));
+        steps.act();
+        Ok(Entry {
+            pin,
+            ..self.daemon.entry(Some(dinode))
+        })
+    }
+
+    pub(crate) fn link(&self, node: u64, name: &[u8]) -> Result<Entry, Errno> {
+        self.note_lock();
+        let number = behind_stand_in(node).unwrap_or(node);
+        let target = self.for_inode(number)?;
+        if number != node && target.inode.state().parent_of(node).is_none() {
+            return Err(ESTALE);
+        }
+        let _pin = target.pin()?;
+        self.change(|fs, owner, parent| fs.link(owner, number, parent, name))?;
+        self.note_named(name)?;
+        target.inode.state().is_nameless = false;
+        if number != node {
+            // The kernel has locked only the stand-in, so the answer must not set the inode's size.
+            self.daemon.drop_attributes(number);
+            return Ok(self.stand_in(name, target.read_any()?.1));
+        }
+        let dinode = target.attributes_after_change()?;
+        target.inode.state().has_attributes = true;
+        self.remember(&dinode);
+        Ok(self.daemon.entry(Some(dinode)))
+    }
+
+    pub(crate) fn remove(&self, name: &[u8], is_directory: bool) -> Result<(), Errno> {
+        self.note_lock();
+        let directory = self.inode.number;
+        if self.is_walking()
+            && let Ok(found) = self.filesystem().look_up(self.owner, directory, name)
+            && self.note_walk_step(found, true)
+        {
+            self.prefetch_from(name, found);
+        }
+        let removed = kernel_names::Input::Removed((directory, name), self.caller.asker());
+        let note = |inode| self.note_changed(removed.clone(), [inode, None]);
+        let gone = self
+            .change(|fs, owner, parent| fs.remove_name(owner, parent, name, is_directory, &note))?;
+        self.discard_loss(Some(name));
+        self.daemon.lost_last_name(gone);
+        Ok(())
+    }
+
+    /// Moves a name, durably if either directory is synchronous. `whiteout` has the uid and gid for `RENAME_WHITEOUT`.
+    pub(crate) fn rename(
+        &self,
+        from: &[u8],
+        to: (u64, &[u8]),
+        (mode, whiteout): (RenameMode, Option<(u32, u32)>),
+    ) -> Result<(), Errno> {
+        let target = self.for_inode(to.0)?;
+        let is_synchronous = to.0 != self.inode.number && target.has_sync_flag()?;
+        let pin = target.pin()?;
+        self.note_lock();
+        target.note_lock();
+        let note = |[inode, other]: [Option<u64>; 2]| {
+            let renamed = kernel_names::Input::Renamed {
+                from: (self.inode.number, from),
+                to,
+                forth: inode.expect("a rename moves an inode"),
+                back: other.filter(|_| mode == RenameMode::Exchange),
+                asker: self.caller.asker(),
+            };
+            self.note_changed(renamed, [inode, other]);
+        };
+        let moved =
+            self.change(|fs, owner, old| fs.rename(owner, (old, from), to, mode, whiteout, &note))?;
+        target.note_named(to.1)?;
+        match mode {
+            RenameMode::Exchange => self.note_named(from)?,
+            _ => target.discard_loss(Some(to.1)),
+        }
+        let renamed = kernel_places::Input::Renamed {
+            from: self.place_of(from),
+            to: target.place_of(to.1),
+            forth: moved.forth,
+            back: moved.back,
+        };
+        self.daemon.inodes.places.note(renamed);
+        let links = [(moved.forth, to), (moved.back, (self.inode.number, from))];
+        for (number, (directory, name)) in links {
+            if let Some(inode) = number.and_then(|number| self.daemon.inodes.get(number)) {
+                inode.state().set_link(directory, name);
+            }
+        }
+        self.daemon.lost_last_name(moved.gone);
+        drop(pin);
+        if is_synchronous {
+            target.sync_changes()?;
+        }
+        Ok(())
+    }
+
+    /// Lists up to `names_max` names from `cookie` on. An empty list is the end.
+    pub(crate) fn list(&self, mut cookie: u64, names_max: usize) -> Result<Vec<Listed>, Errno> {
+        let filesystem = self.filesystem();
+        let (holder, dinode) = self.read_dinode()?;
+        let names = loop {
+            let batch = directory::list_from(&*filesystem.volume, &dinode, cookie, names_max);
+            let batch = batch.map_err(|error| filesystem.log_damage(error))?;
+            match batch.next {
+                Some(next) if batch.names.is_empty() => cookie = next,
+                _ => break batch.names,
+            }
+        };
+        drop(holder);
+        self.inode.state().lister = self.caller.pid;
+        if self.daemon.options.atime && names.is_empty() && !self.inode.state().is_contended() {
+            // A removed directory can be listed but not changed.
+            if let Ok(_pin) = self.pin() {
+                filesystem.accessed(self.owner, &dinode);
+            }
+        }
+        Ok(names)
+    }
+}
+
+impl Daemon {
+    /// Makes an answer whose name the kernel may cache only if there are no other nodes.
+    pub(crate) fn entry(&self, dinode: Option<Dinode>) -> Entry {
+        let is_root = dinode.as_ref().map(|it| it.inum.address) == Some(self.filesystem.root());
+        Entry {
+            dinode,
+            name_lifetime: match self.options.name_cache && !self.is_shared {
+                true => CACHED,
+                false => Duration::ZERO,
+            },
+            may_cache_attributes: !self.is_shared && !is_root,
+            is_root,
+            pin: None,
+        }
+    }
+
+    /// Looks an inode up by its number, for an exported file handle or for "..". The number may be invalid.
+    pub(crate) fn look_up_number(
+        self: &Arc<Self>,
+        caller: Caller,
+        owner: Owner,
+        number: u64,
+    ) -> Result<Entry, Errno> {
+        self.check_serving()?;
+        let (_holder, dinode) = self.filesystem.inode_by_number(owner, number)?;
+        let dinode = self.with_times(dinode);
+        let call = self.call_on(caller, self.inodes.remember(dinode.inum));
+        call.note_lookup_reply(&dinode);
+        Ok(self.entry(Some(dinode)))
+    }
+
+    /// Frees an inode that has lost its last name, but only once the kernel forgets it. Until then it may be in use as
+    /// a working directory or an open pipe, and the kernel does not tell the daemon about such uses.
+    fn lost_last_name(&self, inum: Option<Inum>) {
+        let Some(inum) = inum else { return };
+        let is_known = self.inodes.get(inum.address).is_some_and(|inode| {
+            let mut state = inode.state();
+            state.is_nameless = state.lookups > 0 && state.formal == inum.formal;
+            state.is_nameless
+        });
+        if !is_known {
+            locked(&self.name_work.to_free).push(inum);
+        }
+        // Waiting here keeps removals from outrunning the freeing.
+        self.free_forgotten();
+    }
+
+    pub(crate) fn free_forgotten(&self) {
+        let next = || locked(&self.name_work.to_free).pop();
+        while let Some(inum) = next() {
+            self.filesystem.orphaned(inum);
+        }
+    }
+
+    pub(crate) fn forget(self: &Arc<Self>, node: u64, lookups: u64) {
+        let number = behind_stand_in(node).unwrap_or(node);
+        let Some(inode) = self.inodes.get(number) else {
+            return;
+        };
+        if number != node {
+            let mut state = inode.state();
+            state.busy().stand_ins.remove(&node);
+            state.shrink();
+            drop(state);
+            return self.inodes.remove_if_unused(number);
+        }
+        let mut steps = self.steps(&inode);
+        let state = &mut steps.state;
+        state.lookups = state.lookups.saturating_sub(lookups);
+        if state.lookups > 0 {
+            return;
+        }
+        let nameless = std::mem::take(&mut state.is_nameless).then_some(Inum {
+            formal: state.formal,
+            address: number,
+        });
+        // Report this under the inode's mutex, so that a new lookup of the inode cannot be reported first.
+        let (forgotten, mut outputs) = (kernel_names::Input::Forgotten(number), Vec::new());
+        self.names().step(self.now(), forgotten, &mut outputs);
+        steps.step(mounted_file::Input::Evicted);
+        steps.act();
+        self.act_on_names(outputs);
+        if let Some(inum) = nameless {
+            locked(&self.name_work.to_free).push(inum);
+            self.spawn(&self.pools.freeing, |daemon, _| daemon.free_forgotten());
+        }
+    }
+
+    /// Forgets what the kernel still knew at the unmount, for which it sends no requests.
+    pub(crate) fn forget_all(self: &Arc<Self>) {
+        self.inodes.end_lingering_now();
+        for inode in self.inodes.all() {
+            inode.state().drop_all_pins();
+            inode.state().drop_stand_ins();
+            self.forget(inode.number, u64::MAX);
+        }
+    }
+}

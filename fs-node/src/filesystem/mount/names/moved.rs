@@ -1,0 +1,318 @@
+//! Answers the FUSE lookups of files and directories that another node has moved. Such a move causes two problems:
+//!
+//! - A `rename` looks up its two names in turn. If another node moves the inode in between, the kernel finds it under
+//!   both, and reports success without asking the daemon. An inode to which that may happen is *in doubt*
+//!   ([`fs_core::kernel_names`]). The daemon ends the doubt with a *sweep*, a notification that invalidates names. The
+//!   kernel locks the directory to handle it, so a sweep ends only after any rename that is running there.
+//! - If a lookup finds a directory under a new parent, the kernel has to move its dentry, which fails inside a rename
+//!   ([`fs_core::kernel_places`]). So the daemon *fetches* the directory: it looks the new name up on its own mount,
+//!   until the kernel has moved the dentry.
+//!
+//! A program's lookup waits until a sweep or a *probe* gets the directory's lock. If that lock stays taken, the daemon
+//! assumes that the program's own system call holds it to change a name. Such a call needs only the inode's type and
+//! permissions, because its request carries the name. So the lookup gets a *stand-in*: the inode's attributes under an
+//! inode number that is used once. The kernel takes the stand-in for another inode, and drops it at the next lookup.
+//!
+//! If the assumption is wrong, the first use of the stand-in gets `ESTALE`, and the kernel repeats the call once. The
+//! daemon delays that error until the second lookup needs no stand-in. Only `link` is served through a stand-in.
+//!
+//! In busy directories, a new doubt can arise before the second lookup. So a lookup that provably belongs to no rename
+//! gets a doubted file itself. The kernel may not cache that name, so a rename has to make its own lookup.
+
+use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
+use std::os::fd::BorrowedFd;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::sync::mpsc::channel;
+use std::thread::sleep;
+use std::time::{Duration, Instant};
+
+use fs_core::gfs2::disk::{Dinode, Inum};
+use fs_core::kernel_names::Need;
+use fs_core::kernel_places::{Answer, Asker, Input, Output, Place, Probe};
+
+use super::entries::Entry;
+use crate::filesystem::mount::call::Call;
+use crate::filesystem::mount::callers::caller::Caller;
+use crate::filesystem::mount::callers::own_calls::{OwnCall, Purpose, look_up, pass_lock};
+use crate::filesystem::mount::callers::system_call::SystemCall;
+use crate::filesystem::mount::daemon::Daemon;
+use crate::filesystem::mount::inodes::{Inode, InodeState};
+use crate::filesystem::mount::reply::{ENOENT, ESTALE, Errno};
+use crate::filesystem::mount::threads::{POLL_INTERVAL, poll_until};
+
+/// How long the daemon delays a system call's second attempt, until a fetch or a sweep has got the kernel's locks. A
+/// limit is needed, because that call may hold those locks itself.
+const RETRY_MAX: Duration = Duration::from_secs(5);
+/// Replaces `RETRY_MAX` while the caller may hold the parent's lock, which the fetch needs.
+const LOCKED_MAX: Duration = Duration::from_millis(20);
+
+/// The bit that marks a stand-in's number. The low `NUMBER_BITS` are the real inode's number; the rest are a counter.
+const STAND_IN: u64 = 1 << 63;
+const NUMBER_BITS: u32 = 48;
+
+/// Returns the real inode's number if `number` belongs to a stand-in.
+pub(crate) fn behind_stand_in(number: u64) -> Option<u64> {
+    (number & STAND_IN != 0).then_some(number % (1 << NUMBER_BITS))
+}
+
+/// Whether a lookup answers with the inode that it has found, answers with a stand-in, or has to wait.
+pub(super) enum Lookup {
+    Inode,
+    StandIn,
+    Blocked(Obstacle),
+}
+
+pub(super) enum Obstacle {
+    /// The inode is in doubt in this directory.
+    Doubt(u64),
+    /// The doubt lasts, and the lookup may or may not belong to a rename.
+    UnknownCall,
+    /// The kernel may have the directory under another parent.
+    OldParent,
+}
+
+/// What a lookup has waited for: the directories whose sweeps it has awaited, and its probe of the parent's lock.
+#[derive(Default)]
+pub(super) struct Waited {
+    swept: Vec<u64>,
+    probe: Probe,
+    /// Whether the lookup provably belongs to no rename. `None` unless a doubt has outlasted its sweep.
+    pub(super) is_outside_rename: Option<bool>,
+}
+
+impl Daemon {
+    /// Calls `reply`, which fails a request about an unknown inode. For a stand-in, first waits until a lookup needs
+    /// none. For a directory only OPENDIR waits, because a rename sends other requests with its locks held.
+    pub(crate) fn refuse(
+        self: &Arc<Self>,
+        (caller, number): (Caller, u64),
+        kind: &str,
+        reply: impl FnOnce() + Send + 'static,
+    ) {
+        let behind = behind_stand_in(number).and_then(|number| self.inodes.get(number));
+        // The kernel's audit ignores a failed GETXATTR, and the call goes on with its locks.
+        if let Some(inode) = behind.as_ref().filter(|_| kind != "getxattr") {
+            self.expect_restart(caller, inode.number);
+        }
+        let is_opendir = kind == "opendir";
+        let may_wait = |it: &Arc<Inode>| is_opendir || !it.state().sent.is_directory();
+        let Some(inode) = behind.filter(may_wait) else {
+            return reply();
+        };
+        self.spawn(&self.pools.helpers, move |daemon, _| {
+            daemon.await_certainty(&inode);
+            reply();
+        });
+    }
+
+    fn expect_restart(&self, caller: Caller, number: u64) {
+        if let Some(thread) = caller.thread() {
+            self.inodes.places.note(Input::MayRestart(number, thread));
+        }
+    }
+
+    /// Waits until an inode is fetched and no longer in doubt under its last name, so that a lookup needs no stand-in.
+    fn await_certainty(self: &Arc<Self>, inode: &Inode) {
+        let (link, since) = (inode.state().link.clone(), Instant::now());
+        let Some((parent, name)) = link else { return };
+        let doubt = || self.names().doubt((parent, &name), inode.number);
+        poll_until(|| {
+            since.elapsed() > RETRY_MAX
+                || self.check_serving().is_err()
+                || doubt().inspect(|&it| self.sweep_doubts(it)).is_none()
+                    && !self.inodes.places.lock().is_fetching(inode.number)
+        });
+    }
+
+    /// Finds out whether a change has a directory locked in the kernel. `Untried` means that the daemon cannot open it.
+    fn probe(self: &Arc<Self>, address: u64) -> Probe {
+        let Some(formal) = self.inodes.get(address).map(|it| it.state().formal) else {
+            return Probe::Untried;
+        };
+        let work = move |root: BorrowedFd<'_>| pass_lock(root, Inum { formal, address });
+        let (call, _) = self.call_self(Purpose::Other, work);
+        let since = Instant::now();
+        while !call.has_arrived() && !call.has_ended() {
+            if call.is_stuck(since) {
+                return Probe::Taken;
+            }
+            sleep(POLL_INTERVAL);
+        }
+        match call.has_arrived() {
+            true => Probe::Free,
+            false => Probe::Untried,
+        }
+    }
+
+    /// Waits until a sweep has ended a directory's doubts, or has found it locked.
+    fn sweep_doubts(self: &Arc<Self>, directory: u64) {
+        let (done, swept) = channel::<()>();
+        self.await_names((directory, Need::Move), move |_| drop(done));
+        let _ = swept.recv();
+    }
+}
+
+impl Call {
+    pub(super) fn place_of(&self, name: &[u8]) -> Place {
+        Place {
+            parent: self.inode.number,
+            name_hash: BuildHasherDefault::<DefaultHasher>::default().hash_one(name),
+        }
+    }
+
+    /// Chooses the answer to a lookup that found `dinode`. The caller holds its cluster lock and the directory's.
+    pub(super) fn way_to(&self, name: &[u8], dinode: &Dinode, waited: &Waited) -> Lookup {
+        let (daemon, number) = (&self.daemon, dinode.inum.address);
+        let known = daemon.inodes.get(number).filter(|_| daemon.is_shared);
+        let is_new = |state: &InodeState| state.lookups == 0 || state.formal != dinode.inum.formal;
+        // The daemon's own lookups belong to no rename.
+        if self.caller.is_own || known.is_none_or(|it| is_new(&it.state())) {
+            return Lookup::Inode;
+        }
+        let doubt = daemon.names().doubt((self.inode.number, name), number);
+        if let Some(directory) = doubt {
+            return match waited.swept.contains(&directory) {
+                true if dinode.is_directory() => Lookup::StandIn,
+                true => match waited.is_outside_rename {
+                    None => Lookup::Blocked(Obstacle::UnknownCall),
+                    Some(true) => Lookup::Inode,
+                    Some(false) => Lookup::StandIn,
+                },
+                false => Lookup::Blocked(Obstacle::Doubt(directory)),
+            };
+        }
+        let (places, parent) = (&daemon.inodes.places, self.inode.number);
+        let answer = places.lock().answer(parent, number, waited.probe);
+        match answer {
+            Answer::Itself => Lookup::Inode,
+            Answer::StandIn => Lookup::StandIn,
+            Answer::Later => {
+                self.note_dir_lookup(number, name, answer);
+                Lookup::Blocked(Obstacle::OldParent)
+            }
+        }
+    }
+
+    /// Waits until an obstacle has gone, or has shown that a directory stays locked. The caller holds no cluster lock.
+    pub(super) fn wait_for(&self, obstacle: Obstacle, waited: &mut Waited) {
+        match obstacle {
+            Obstacle::Doubt(directory) => {
+                self.daemon.sweep_doubts(directory);
+                waited.swept.push(directory);
+            }
+            Obstacle::UnknownCall => {
+                let call = self.caller.thread().and_then(SystemCall::of);
+                // A rename would have this directory locked.
+                let is_unlocked = || self.daemon.probe(self.inode.number) == Probe::Free;
+                waited.is_outside_rename =
+                    Some(call.is_some_and(|it| it.is_open()) || is_unlocked());
+            }
+            Obstacle::OldParent => {
+                waited.probe = match self.daemon.probe(self.inode.number) {
+                    Probe::Taken => Probe::Taken,
+                    Probe::Free | Probe::Untried => Probe::Free,
+                }
+            }
+        }
+    }
+
+    pub(super) fn stand_in(&self, name: &[u8], mut dinode: Dinode) -> Entry {
+        let (daemon, number) = (&self.daemon, dinode.inum.address);
+        dinode.inum.address = STAND_IN | daemon.new_id() << NUMBER_BITS | number;
+        if let Some(child) = daemon.inodes.get(number) {
+            child.state().set_link(self.inode.number, name);
+            (child.state().busy().stand_ins).insert(dinode.inum.address, self.inode.number);
+            if dinode.is_directory() {
+                self.note_dir_lookup(number, name, Answer::StandIn);
+            }
+        }
+        daemon.entry(Some(dinode))
+    }
+
+    /// Returns the attributes for a stand-in of this inode. For a directory, a rename needs them, but they would also
+    /// let `chdir` enter the stand-in. So a directory gets `ESTALE` unless its parent is locked, as in a rename.
+    pub(crate) fn attributes_of_stand_in(&self, stand_in: u64) -> Result<(Dinode, bool), Errno> {
+        let parent = self.inode.state().parent_of(stand_in).ok_or(ESTALE)?;
+        let dinode = match self.read_dinode() {
+            Ok((_, dinode)) => self.daemon.with_times(dinode),
+            // Another node has removed the directory. A rename goes on, and finds out what the name is now.
+            Err(ENOENT) => self.attributes_after_removal().ok_or(ESTALE)?,
+            Err(_) => return Err(ESTALE),
+        };
+        if !dinode.is_directory() {
+            return Ok((dinode, false));
+        }
+        match self.daemon.probe(parent) {
+            Probe::Taken => return Ok((dinode, false)),
+            Probe::Free => self.daemon.await_certainty(&self.inode),
+            // The caller may be a rename, whose own locks keep the doubt from ending.
+            Probe::Untried => {}
+        }
+        Err(ESTALE)
+    }
+
+    pub(super) fn note_lookup(&self, name: &[u8], dinode: &Dinode, waited: &Waited) {
+        let number = dinode.inum.address;
+        if let Some(call) = self.own_call() {
+            call.last_found.store(number, Ordering::SeqCst);
+        }
+        if !dinode.is_directory() {
+            return (self.daemon.inodes.places).note(Input::FoundFile(self.place_of(name)));
+        }
+        self.note_dir_lookup(number, name, Answer::Itself);
+        if waited.probe == Probe::Free {
+            self.daemon.expect_restart(self.caller, number);
+        }
+    }
+
+    fn own_call(&self) -> Option<Arc<OwnCall>> {
+        let caller = Some(self.caller).filter(|caller| caller.is_own)?;
+        self.daemon.own_calls.of(caller)
+    }
+
+    /// Reports a lookup of a directory to `kernel_places`, which may start a fetch.
+    fn note_dir_lookup(&self, number: u64, name: &[u8], answer: Answer) {
+        let program = || Asker::Program {
+            thread: self.caller.pid,
+            spare: OwnCall::new(Purpose::MoveDentry),
+        };
+        let asker = self.own_call().map_or_else(program, Asker::Driver);
+        let found = Input::Found(self.place_of(name), number, answer, asker);
+        let mut outputs = Vec::new();
+        self.daemon.inodes.places.lock().step(found, &mut outputs);
+        for output in outputs {
+            match output {
+                Output::Start(call) => self.fetch(&call, name),
+                Output::Await => self.daemon.kernel().drop_attributes(self.inode.number),
+            }
+        }
+    }
+
+    fn fetch(&self, call: &Arc<OwnCall>, name: &[u8]) {
+        let (formal, address, name) = (self.formal, self.inode.number, name.to_vec());
+        let places = self.daemon.inodes.places.clone();
+        let work = move |root: BorrowedFd<'_>| {
+            let renames = || places.lock().blind_renames();
+            look_up(root, Inum { formal, address }, &name, renames, RETRY_MAX)
+        };
+        self.daemon.start_call(call, work);
+    }
+
+    /// Waits for the fetches of the moved directories that the caller's thread has looked up in this directory.
+    pub(crate) fn await_fetches(&self) {
+        let (places, since) = (&self.daemon.inodes.places, Instant::now());
+        let (number, thread) = (self.inode.number, self.caller.pid);
+        if self.caller.thread().is_some() {
+            places.note(Input::Reached(number, thread));
+        }
+        let mut may_hold_lock = !places.lock().may_restart(number, thread);
+        poll_until(|| {
+            if !places.lock().has_fetch(number, Some(thread)) {
+                return true;
+            }
+            may_hold_lock = may_hold_lock && self.daemon.probe(number) == Probe::Taken;
+            since.elapsed() > if may_hold_lock { LOCKED_MAX } else { RETRY_MAX }
+        });
+    }
+}

@@ -1,0 +1,146 @@
+//! Prefetches the glocks (cluster locks) and blocks of a directory's inodes for a *walk*: a thread that uses the names
+//! of a listing one by one, as `ls -l` and `rm -r` do.
+//!
+//! Prefetching takes glocks from other nodes, so it is limited by *credit*: each name that the thread uses allows a few
+//! more ahead. The glocks are taken in EX only while the thread removes every file that it finds.
+
+use std::collections::HashMap;
+use std::sync::Mutex;
+
+use dlm_locks::{GlockName, Owner, State};
+use fs_core::gfs2::directory::{self, Found, Listed};
+use fs_core::gfs2::disk::FileType;
+
+use crate::filesystem::locked;
+use crate::filesystem::mount::call::Call;
+
+/// How many inodes may be prefetched for each one that is used.
+const CREDIT_PER_NAME: usize = 4;
+/// The credit that a thread needs before a prefetch begins, and the maximum credit.
+const AHEAD_MIN: usize = 16;
+const AHEAD_MAX: usize = 256;
+/// After this many removals in a row, a thread is taken to remove the rest too.
+const REMOVALS_MIN: u32 = 4;
+/// The maximum number of tracked threads. One more makes the daemon forget all walks.
+const WALKS_MAX: usize = 256;
+
+pub(super) struct Walks {
+    threads: Mutex<HashMap<u32, Walk>>,
+    /// The task in whose name the glocks are requested.
+    task: Owner,
+}
+
+#[derive(Default)]
+struct Walk {
+    /// How many files, and how many directories, may be fetched.
+    credits: [usize; 2],
+    /// The last inode that the thread has used. `missed` is the last one that has caused a prefetch.
+    last: u64,
+    missed: u64,
+    /// Whether the last file that the thread used still exists. If it goes on to another, `removals` restarts at 0.
+    is_last_kept: bool,
+    removals: u32,
+}
+
+impl Walks {
+    pub(crate) fn new(task: Owner) -> Self {
+        Self {
+            threads: Mutex::default(),
+            task,
+        }
+    }
+}
+
+impl Walk {
+    fn state(&self) -> State {
+        match self.removals >= REMOVALS_MIN {
+            true => State::Ex,
+            false => State::Sh,
+        }
+    }
+
+    fn note(&mut self, found: Found, removes: bool) {
+        let is_directory = found.kind == FileType::Directory;
+        if self.last != found.inum.address {
+            self.last = found.inum.address;
+            let credit = &mut self.credits[usize::from(is_directory)];
+            *credit = AHEAD_MAX.min(*credit + CREDIT_PER_NAME);
+            if !is_directory && std::mem::replace(&mut self.is_last_kept, true) {
+                self.removals = 0;
+            }
+        }
+        if removes && std::mem::take(&mut self.is_last_kept) {
+            self.removals = self.removals.saturating_add(1);
+        }
+    }
+}
+
+impl Call {
+    /// Returns whether the caller is the last thread that has listed this directory.
+    pub(super) fn is_walking(&self) -> bool {
+        self.daemon.is_shared
+            && self.caller.pid != 0
+            && self.inode.state().lister == self.caller.pid
+    }
+
+    /// Notes that the caller uses an inode of this directory, and returns whether to call [`Self::prefetch_from`].
+    pub(super) fn note_walk_step(&self, found: Found, removes: bool) -> bool {
+        if !self.is_walking() {
+            return false;
+        }
+        let (number, is_directory) = (found.inum.address, found.kind == FileType::Directory);
+        let cached = self.filesystem().glocks.cached(GlockName::inode(number));
+        self.with_walk(|walk| {
+            walk.note(found, removes && !is_directory);
+            let has_credit = walk.credits[usize::from(is_directory)] >= AHEAD_MIN;
+            has_credit && walk.missed != number && !cached.covers(walk.state())
+        })
+    }
+
+    /// Prefetches the inode under `name`, and the next ones of its sort: directories, or all others. The caller holds
+    /// no glock. Errors are left to the requests that need those inodes.
+    pub(super) fn prefetch_from(&self, name: &[u8], found: Found) {
+        let (filesystem, is_directory) = (self.filesystem(), found.kind == FileType::Directory);
+        let (state, credit) = self.with_walk(|walk| {
+            walk.missed = found.inum.address;
+            (walk.state(), walk.credits[usize::from(is_directory)])
+        });
+        let Ok((holder, dinode)) = self.read_dinode() else {
+            return;
+        };
+        // Some programs sort the names first, so a small directory is prefetched from its start.
+        let cookie = match dinode.entries as usize <= AHEAD_MAX {
+            true => 0,
+            false => directory::cookie_at(name),
+        };
+        let listed = directory::list_from(&*filesystem.volume, &dinode, cookie, AHEAD_MAX);
+        drop(holder);
+        let is_wanted = |entry: &&Listed| {
+            let glock = GlockName::inode(entry.found.inum.address);
+            (entry.found.kind == FileType::Directory) == is_directory
+                && !matches!(&entry.name[..], b"." | b"..")
+                && !filesystem.glocks.cached(glock).covers(state)
+        };
+        let names = listed.map(|batch| batch.names).unwrap_or_default();
+        let wanted = names.iter().filter(is_wanted).take(credit);
+        let numbers = Vec::from_iter(wanted.map(|entry| entry.found.inum.address));
+        self.with_walk(|walk| {
+            let credit = &mut walk.credits[usize::from(is_directory)];
+            *credit = credit.saturating_sub(numbers.len());
+        });
+        filesystem.fetch_inodes(
+            self.daemon.name_work.walks.task,
+            numbers,
+            state,
+            is_directory,
+        );
+    }
+
+    fn with_walk<T>(&self, work: impl FnOnce(&mut Walk) -> T) -> T {
+        let mut threads = locked(&self.daemon.name_work.walks.threads);
+        if threads.len() >= WALKS_MAX && !threads.contains_key(&self.caller.pid) {
+            threads.clear();
+        }
+        work(threads.entry(self.caller.pid).or_default())
+    }
+}

@@ -1,0 +1,177 @@
+//! Tells the lock servers which processes have the mount's file locks, and which children those wait for, so that the
+//! lock graph shows their deadlocks. All of it is a hint from `/proc`, which is read only when a server asks.
+
+use std::collections::{HashMap, HashSet};
+use std::fs;
+use std::iter::successors;
+
+use dlm_admin::internal::processes::{DLM, Fact, OTHER, SINGLE};
+use dlm_locks::glocks::Description;
+
+use crate::filesystem::mount::callers::caller::{Status, proc_file, program_of};
+use crate::filesystem::mount::locks::Requester;
+
+/// The maximum number of processes that one description follows to their children.
+const PROCESSES_MAX: usize = 2048;
+/// The maximum number of ancestors, threads, children and descriptors that are read for one process.
+const RELATIVES_MAX: usize = 64;
+
+/// Parts of the names of the kernel functions in which a parent may wait for its child's output or signal.
+const MAY_AWAIT: [&str; 4] = ["pipe_read", "poll", "select", "sig"];
+
+/// Describes the `requesters`. `opener` returns the thread that opened a requester's file.
+pub(crate) fn describe(
+    requesters: &[Requester],
+    opener: impl Fn(&Requester) -> Option<u32>,
+    to: &mut Description,
+) {
+    let (mut files, mut seen, mut described) = (HashMap::new(), HashSet::new(), HashSet::new());
+    let (mut programs, mut guessed, mut starts) = (HashMap::new(), HashSet::new(), Vec::new());
+    let asked = HashSet::<_>::from_iter(requesters.iter().map(|it| (it.process, it.inode)));
+    for requester in requesters {
+        let (mut process, mut thread) = (requester.process, requester.thread);
+        let mut program = |id| {
+            programs
+                .entry(id)
+                .or_insert_with(|| (process_of(id), program_of(id)))
+                .clone()
+        };
+        // A lock outlives the process that took it, as after a shell's `flock 9`, if another has the same open file.
+        if program(process).0.is_none() {
+            let mut has_file = |&id: &u32| {
+                files
+                    .entry(id)
+                    .or_insert_with(|| open_files(id))
+                    .contains(&requester.inode)
+            };
+            let heir = opener(requester)
+                .and_then(process_of)
+                .filter(&mut has_file)
+                .or_else(|| {
+                    let waiters = requesters
+                        .iter()
+                        .filter(|it| it.is_asking)
+                        .map(|it| it.process);
+                    let mut others = waiters
+                        .take(RELATIVES_MAX)
+                        .filter(|&id| !asked.contains(&(id, requester.inode)));
+                    others.find(has_file).inspect(|&id| guessed.extend([id]))
+                });
+            (process, thread) = heir.map_or((process, thread), |id| (id, id));
+        }
+        to.program(
+            requester.owner,
+            program(process).1.as_deref().unwrap_or("?"),
+        );
+        to.program(Fact::Thread(requester.owner).owner(), &thread.to_string());
+        starts.push(process);
+        let parent = |&id: &u32| Status::of(id)?.field("PPid")?.parse().ok();
+        if requester.is_asking {
+            let lineage = successors(Some(process), parent).take_while(|&id| seen.insert(id));
+            starts.extend(
+                lineage
+                    .take(RELATIVES_MAX)
+                    .filter(|&id| Status::of(id).is_some_and(|it| is_dlm(&it))),
+            );
+        }
+    }
+    for mut id in starts {
+        while described.len() < PROCESSES_MAX
+            && described.insert(id)
+            && let Some((kind, child)) = state(id)
+        {
+            let kind = if guessed.contains(&id) { OTHER } else { kind };
+            to.program(Fact::Process(id).owner(), &format!("{kind} {child}"));
+            id = child;
+        }
+    }
+    if !requesters.is_empty() {
+        describe_machine(to);
+    }
+}
+
+fn describe_machine(to: &mut Description) {
+    if let Ok(boot) = fs::read_to_string("/proc/sys/kernel/random/boot_id")
+        && let Ok(namespace) = fs::read_link("/proc/self/ns/pid")
+    {
+        to.program(
+            Fact::Machine.owner(),
+            &format!("{} {}", boot.trim(), namespace.display()),
+        );
+    }
+}
+
+/// Returns the process of a thread that has not ended.
+fn process_of(thread: u32) -> Option<u32> {
+    let status = Status::of(thread).filter(|it| it.state() != Some('Z'))?;
+    status.field("Tgid")?.parse().ok()
+}
+
+fn is_dlm(status: &Status) -> bool {
+    matches!(
+        status.field("Name"),
+        Some("dlm" | "dlm-keeper" | "dlm-watchdog")
+    )
+}
+
+/// Lists the numbers in a directory of a process.
+fn numbers(process: u32, directory: &str) -> Vec<u32> {
+    let entries = fs::read_dir(format!("/proc/{process}/{directory}"))
+        .into_iter()
+        .flatten()
+        .flatten();
+    entries
+        .take(RELATIVES_MAX)
+        .filter_map(|it| it.file_name().to_str()?.parse().ok())
+        .collect()
+}
+
+/// Lists the inode numbers of a process's open files, without a request to their filesystems.
+fn open_files(process: u32) -> Vec<u64> {
+    let inode = |descriptor| {
+        let info = proc_file(process, &format!("fdinfo/{descriptor}"))?;
+        info.lines()
+            .find_map(|line| line.strip_prefix("ino:\t")?.parse().ok())
+    };
+    numbers(process, "fdinfo")
+        .into_iter()
+        .filter_map(inode)
+        .collect()
+}
+
+/// Lists a thread's children, oldest first.
+fn children_of(thread: u32) -> Vec<u32> {
+    let list = proc_file(thread, "children").unwrap_or_default();
+    list.split_whitespace().flat_map(str::parse).collect()
+}
+
+fn sleeps_in(thread: u32, functions: &[&str]) -> bool {
+    proc_file(thread, "wchan").is_some_and(|name| functions.iter().any(|it| name.contains(it)))
+}
+
+/// Returns a process's kind, and the child that it seems to wait for, or 0.
+fn state(process: u32) -> Option<(&'static str, u32)> {
+    let status = Status::of(process)?;
+    let threads = match status.field("Threads")? {
+        "1" => vec![process],
+        _ => numbers(process, "task"),
+    };
+    let children = Vec::from_iter(threads.iter().copied().flat_map(children_of));
+    if is_dlm(&status) {
+        // Later children are adopted orphans.
+        return Some((DLM, children.first().copied().unwrap_or(0)));
+    }
+    let awaits = !children.is_empty()
+        && threads
+            .iter()
+            .any(|&it| sleeps_in(it, &["do_wait", "kernel_wait"]));
+    // A child that runs beside its parent shares the open files, and so can unlock them.
+    let is_single = threads.len() == 1 && children.len() == usize::from(awaits);
+    // A shell waits for its youngest child, and the end of a pipeline for the beginning.
+    let works = |&id: &u32| {
+        process_of(id).is_some() && !(sleeps_in(id, &["pipe_read"]) && children_of(id).is_empty())
+    };
+    let child = children.into_iter().rev().take(RELATIVES_MAX).find(works);
+    let child = child.filter(|_| awaits || sleeps_in(process, &MAY_AWAIT));
+    Some((if is_single { SINGLE } else { OTHER }, child.unwrap_or(0)))
+}

@@ -1,0 +1,146 @@
+//! Tells the lock servers which programs hold or await the mount's locks, and on which files, for `dlm graph`.
+//!
+//! A FUSE request records only its thread id and the file's link. Program names and paths are resolved on demand.
+
+use std::collections::{BTreeMap, HashMap, VecDeque};
+use std::sync::Mutex;
+
+use dlm_locks::glocks::{Description, User};
+use dlm_locks::{GlockType, Owner};
+
+use super::processes;
+use crate::filesystem::locked;
+use crate::filesystem::mount::callers::caller::program_of;
+use crate::filesystem::mount::daemon::Daemon;
+use crate::filesystem::mount::inodes::InodeState;
+use crate::filesystem::mount::locks::Requester;
+
+/// The maximum number of holders and waiters in a description. It bounds the reads of `/proc`.
+const DESCRIBED_MAX: usize = 1024;
+/// The maximum number of files that keep their path in a description while no task uses them.
+const RECENT_FILES_MAX: usize = 256;
+/// The maximum depth of a path. Outdated names can form a cycle.
+const DEPTH_MAX: usize = 64;
+
+/// A file's *link*: the inode number of its directory, and its name there.
+pub(crate) type Link = (u64, Box<[u8]>);
+
+#[derive(Default)]
+pub(crate) struct Users {
+    /// For each of the daemon's tasks, the thread whose FUSE request it is serving (from `begin` to `end`).
+    tasks: Mutex<HashMap<Owner, Served>>,
+    /// The files that last went to another node or got a file lock. Most descriptions find no task at a busy file.
+    recent: Mutex<VecDeque<u64>>,
+}
+
+#[derive(Clone)]
+struct Served {
+    thread: u32,
+    /// The inode that a lookup has found, which the kernel may not know yet.
+    found: Option<(u64, Link)>,
+}
+
+impl Users {
+    pub(crate) fn begin(&self, owner: Owner, thread: u32) {
+        let found = None;
+        locked(&self.tasks).insert(owner, Served { thread, found });
+    }
+
+    /// Notes the name of an inode that a task is about to lock.
+    pub(crate) fn note_name(&self, owner: Owner, number: u64, directory: u64, name: &[u8]) {
+        if let Some(served) = locked(&self.tasks).get_mut(&owner) {
+            served.found = Some((number, (directory, name.into())));
+        }
+    }
+
+    pub(crate) fn note_file(&self, number: u64) {
+        let mut recent = locked(&self.recent);
+        if !recent.contains(&number) {
+            recent.truncate(RECENT_FILES_MAX - 1);
+            recent.push_front(number);
+        }
+    }
+
+    pub(crate) fn end(&self, owner: Owner) {
+        locked(&self.tasks).remove(&owner);
+    }
+}
+
+impl InodeState {
+    pub(crate) fn set_link(&mut self, directory: u64, name: &[u8]) {
+        let is_known = matches!(&self.link, Some(link) if (link.0, &*link.1) == (directory, name));
+        if !is_known && name != b"." {
+            self.link = Some((directory, name.into()));
+        }
+    }
+}
+
+impl Daemon {
+    /// Adds the programs and paths of glock holders and waiters (`users`), and of fcntl and flock locks.
+    pub(crate) fn describe_users(&self, users: &[User], description: &mut Description) {
+        let tasks = locked(&self.users.tasks).clone();
+        let mut programs = HashMap::new();
+        let mut program = |thread| {
+            let name = programs.entry(thread).or_insert_with(|| program_of(thread));
+            name.clone()
+        };
+        let mut files = BTreeMap::new();
+        // Skip the holders without a task: every open file has one, on the iopen lock that keeps it from being freed.
+        let mut users = Vec::from_iter(users);
+        users.retain(|user| user.owner != Owner::default() || !user.granted);
+        users.sort_by_key(|user| user.granted);
+        for user in users.into_iter().take(DESCRIBED_MAX) {
+            let served = tasks.get(&user.owner);
+            if let Some(name) = served.and_then(|served| program(served.thread)) {
+                description.task(user.owner, &name);
+            }
+            if matches!(user.name.kind, GlockType::Inode | GlockType::Iopen) {
+                let found = served.and_then(|served| served.found.clone());
+                let link = files.entry(user.name.number).or_insert(None);
+                if let Some((_, found)) = found.filter(|found| found.0 == user.name.number) {
+                    *link = Some(found);
+                }
+            }
+        }
+        let requesters = self.locks.users(DESCRIBED_MAX);
+        let opener = |it: &Requester| {
+            self.inodes
+                .get(it.inode)?
+                .state()
+                .busy()
+                .openers
+                .get(&it.handle?)
+                .copied()
+        };
+        processes::describe(&requesters, opener, description);
+        let recent = locked(&self.users.recent).clone();
+        for number in requesters.iter().map(|it| it.inode).chain(recent) {
+            files.entry(number).or_insert(None);
+        }
+        for (number, link) in files {
+            if let Some(path) = self.path_of(number, link) {
+                description.path(number, &path);
+            }
+        }
+    }
+
+    /// Builds a path from the names that this mount has last seen, without a lock or a read.
+    pub(crate) fn path_of(&self, mut number: u64, mut link: Option<Link>) -> Option<String> {
+        let (root, mut names) = (self.filesystem.root(), Vec::new());
+        while number != root && names.len() < DEPTH_MAX {
+            let last = || self.inodes.get(number)?.state().link.clone();
+            let Some((directory, name)) = link.take().or_else(last) else {
+                break;
+            };
+            names.push(String::from_utf8_lossy(&name).into_owned());
+            number = directory;
+        }
+        let top = match number == root {
+            true => self.mount_point.to_string_lossy(),
+            false => names.first().map(|_| "…".into())?,
+        };
+        names.push(top.into_owned());
+        names.reverse();
+        Some(names.join("/"))
+    }
+}
