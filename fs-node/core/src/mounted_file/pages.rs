@@ -164,8 +164,13 @@ impl Turn<'_> {
 
     fn lend(&mut self, loan: State) {
         self.file.passes = 0;
-        self.file.history.has_read &= loan != State::Un;
-        self.file.history.is_revoked &= loan != State::Ex;
+        match loan {
+            // The kernel has dropped all pages, and so those that reads have filled.
+            State::Un => self.file.history.has_read = false,
+            // No other node has the file now, so a write-back no longer comes too late.
+            State::Ex => self.file.history.is_revoked = false,
+            State::Sh | State::Df => {}
+        }
         self.out.push(Output::Lend(loan));
         // Only a loan in EX can have dirty pages, and these jobs arrived under one.
         let waiting = self

@@ -19,6 +19,12 @@ use crate::filesystem::cache::CachedInode;
 use crate::filesystem::error::IoError;
 use crate::filesystem::volume::{Buffer, CachedOnly, Transfer, is_plain, now, segments};
 
+/// The data of a write that has allocated blocks, in the write-behind queue.
+pub(crate) struct Queued {
+    /// `None` if no single transfer can take them now, so that the caller has to drain the queue.
+    pub(crate) transfer: Option<Transfer>,
+}
+
 impl Filesystem {
     /// Reads `len` bytes, or fewer at the end of the file, concurrently with [`Self::overwrite`].
     pub(crate) fn read_direct(
@@ -107,7 +113,7 @@ impl Filesystem {
     }
 
     /// Allocates the missing blocks of a write, and puts its data into the write-behind queue. Returns `None` if it has
-    /// not queued all of them. Otherwise returns their transfer, unless the caller has to drain the queue.
+    /// not queued all of them.
     ///
     /// The allocation can wait, as for a resource group or for room in the journal.
     pub(crate) fn try_allocating_write(
@@ -116,7 +122,7 @@ impl Filesystem {
         cached: &CachedInode,
         offset: u64,
         data: &Buffer,
-    ) -> Option<Option<Transfer>> {
+    ) -> Option<Queued> {
         let range = range_of(offset, data);
         (range.start | range.end)
             .is_multiple_of(1 << self.block_shift())
@@ -133,7 +139,9 @@ impl Filesystem {
             let dinode = inode(&CachedOnly(&self.volume), cached.number()).ok()?;
             (self.volume).try_write_queued(self.place_of(&dinode, range)?, data.len())
         };
-        Some(transfer())
+        Some(Queued {
+            transfer: transfer(),
+        })
     }
 
     /// Takes the glock of a regular file whose data lie in blocks of their own, and not in the node's page cache.

@@ -42,6 +42,7 @@ use fs_core::gfs2::{Corrupt, Error, Flaw, Progress};
 
 pub(crate) use self::allocation::Allocation;
 pub use self::data::SetAttributes;
+pub(crate) use self::direct::Queued;
 pub(crate) use self::flags::check_writable;
 pub(crate) use self::groups::Groups;
 pub use self::growth::GrowthError;

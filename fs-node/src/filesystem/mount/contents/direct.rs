@@ -21,7 +21,7 @@ use super::jobs::Job;
 use super::submitted::Submitted;
 use crate::filesystem::mount::call::Call;
 use crate::filesystem::mount::reply::{EIO, Errno, Reply};
-use crate::filesystem::vfs::{WriteKind, WritePosition};
+use crate::filesystem::vfs::{Queued, WriteKind, WritePosition};
 use crate::filesystem::volume::Buffer;
 
 pub(crate) struct DirectRead {
@@ -212,10 +212,11 @@ impl DirectWrite {
             return submitter.submit(io, Submitted::Overwrite(self, job));
         }
         let allocate = |owner| filesystem.try_allocating_write(owner, &file, offset, &self.data);
-        // The outer value says whether the data are queued, and the inner one whether a transfer can take them.
         match daemon.as_task(allocate) {
-            Some(Some(io)) => submitter.submit(io, Submitted::Queued(self, job)),
-            Some(None) => self.drain_on_thread(job),
+            Some(Queued { transfer: Some(io) }) => {
+                submitter.submit(io, Submitted::Queued(self, job))
+            }
+            Some(Queued { transfer: None }) => self.drain_on_thread(job),
             None => self.serve_on_thread(job),
         }
     }

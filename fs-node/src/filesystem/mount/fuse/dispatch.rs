@@ -21,6 +21,7 @@ use crate::filesystem::mount::callers::own_calls::Purpose;
 use crate::filesystem::mount::contents::jobs::REFUSED;
 use crate::filesystem::mount::daemon::{Current, Daemon};
 use crate::filesystem::mount::locks::{FileLocks, LockRequest};
+use crate::filesystem::mount::names::moved::Refused;
 use crate::filesystem::mount::reply::{EIO, Errno, Reply};
 
 pub(super) struct Requests(pub(super) Current);
@@ -34,6 +35,8 @@ pub(super) struct Arrival {
     kind: &'static str,
     effect: Effect,
     refusal: Option<Errno>,
+    /// What the request counts as if its inode is a stand-in.
+    pub(super) refused: Refused,
     /// Its drop may put the thread to sleep until it is needed again. It is last, so that `daemon` is dropped first.
     _handler: Handler,
 }
@@ -77,6 +80,7 @@ impl Requests {
             kind,
             effect: Effect::None,
             refusal: None,
+            refused: Refused::Other,
         }
     }
 
@@ -220,10 +224,10 @@ impl Arrival {
         if let Some(errno) = self.refusal {
             return reply(Err(errno));
         }
-        let kind = self.kind;
+        let refused = self.refused;
         self.admit(move |daemon| match daemon.call(caller, number) {
             Ok(call) => submit(call, reply),
-            Err(errno) => daemon.refuse((caller, number), kind, move || reply(Err(errno))),
+            Err(errno) => daemon.refuse((caller, number), refused, move || reply(Err(errno))),
         });
     }
 

@@ -47,7 +47,7 @@ use crate::filesystem::mount::contents::jobs::{Job, Write};
 use crate::filesystem::mount::kernels::Abilities;
 use crate::filesystem::mount::kernels::short_reads::note_poll;
 use crate::filesystem::mount::locks::FileLocks;
-use crate::filesystem::mount::names::moved::behind_stand_in;
+use crate::filesystem::mount::names::moved::{Refused, behind_stand_in};
 use crate::filesystem::mount::reply::{ENOENT, Errno};
 use crate::filesystem::vfs::{SetAttributes, WriteKind};
 use crate::filesystem::volume::Buffer;
@@ -534,7 +534,8 @@ impl fuser::Filesystem for Requests {
     }
 
     fn opendir(&self, request: &Request, node: INodeNo, _: OpenFlags, reply: ReplyOpen) {
-        let req = self.receive(request, "opendir", node);
+        let mut req = self.receive(request, "opendir", node);
+        req.refused = Refused::OpenDirectory;
         // A shared listing is not cached: the kernel fills that cache after the answer, and may miss an invalidation.
         match node {
             _ if !req.daemon.is_shared => reply.error(fuser::Errno::ENOSYS),
@@ -586,7 +587,8 @@ impl fuser::Filesystem for Requests {
         room: u32,
         reply: ReplyXattr,
     ) {
-        let req = self.receive(request, "getxattr", node);
+        let mut req = self.receive(request, "getxattr", node);
+        req.refused = Refused::Attribute;
         if req.caller.is_own {
             // The kernel does not cache this error as an ACL, and goes on to check the daemon's capabilities.
             return reply.error(fuser::Errno::EACCES);

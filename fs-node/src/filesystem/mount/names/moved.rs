@@ -72,6 +72,15 @@ pub(super) enum Obstacle {
     OldParent,
 }
 
+/// A request that fails because it is about a stand-in.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Refused {
+    /// The kernel's audit ignores a failed GETXATTR, and the call goes on with its locks.
+    Attribute,
+    OpenDirectory,
+    Other,
+}
+
 /// What a lookup has waited for: the directories whose sweeps it has awaited, and its probe of the parent's lock.
 #[derive(Default)]
 pub(super) struct Waited {
@@ -87,15 +96,14 @@ impl Daemon {
     pub(crate) fn refuse(
         self: &Arc<Self>,
         (caller, number): (Caller, u64),
-        kind: &str,
+        refused: Refused,
         reply: impl FnOnce() + Send + 'static,
     ) {
         let behind = behind_stand_in(number).and_then(|number| self.inodes.get(number));
-        // The kernel's audit ignores a failed GETXATTR, and the call goes on with its locks.
-        if let Some(inode) = behind.as_ref().filter(|_| kind != "getxattr") {
+        if let Some(inode) = behind.as_ref().filter(|_| refused != Refused::Attribute) {
             self.expect_restart(caller, inode.number);
         }
-        let is_opendir = kind == "opendir";
+        let is_opendir = refused == Refused::OpenDirectory;
         let may_wait = |it: &Arc<Inode>| is_opendir || !it.state().sent.is_directory();
         let Some(inode) = behind.filter(may_wait) else {
             return reply();

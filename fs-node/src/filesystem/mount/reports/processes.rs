@@ -25,56 +25,101 @@ pub(crate) fn describe(
     opener: impl Fn(&Requester) -> Option<u32>,
     to: &mut Description,
 ) {
-    let (mut files, mut seen, mut described) = (HashMap::new(), HashSet::new(), HashSet::new());
-    let (mut programs, mut guessed, mut starts) = (HashMap::new(), HashSet::new(), Vec::new());
-    let asked = HashSet::<_>::from_iter(requesters.iter().map(|it| (it.process, it.inode)));
+    let mut search = Search::new(requesters);
+    let mut starts = Vec::new();
     for requester in requesters {
         let (mut process, mut thread) = (requester.process, requester.thread);
-        let mut program = |id| {
-            programs
-                .entry(id)
-                .or_insert_with(|| (process_of(id), program_of(id)))
-                .clone()
-        };
-        // A lock outlives the process that took it, as after a shell's `flock 9`, if another has the same open file.
-        if program(process).0.is_none() {
-            let mut has_file = |&id: &u32| {
-                files
-                    .entry(id)
-                    .or_insert_with(|| open_files(id))
-                    .contains(&requester.inode)
-            };
-            let heir = opener(requester)
-                .and_then(process_of)
-                .filter(&mut has_file)
-                .or_else(|| {
-                    let waiters = requesters
-                        .iter()
-                        .filter(|it| it.is_asking)
-                        .map(|it| it.process);
-                    let mut others = waiters
-                        .take(RELATIVES_MAX)
-                        .filter(|&id| !asked.contains(&(id, requester.inode)));
-                    others.find(has_file).inspect(|&id| guessed.extend([id]))
-                });
-            (process, thread) = heir.map_or((process, thread), |id| (id, id));
+        if search.process(process).has_ended
+            && let Some(heir) = search.heir(requester.inode, opener(requester))
+        {
+            (process, thread) = (heir, heir);
         }
-        to.program(
-            requester.owner,
-            program(process).1.as_deref().unwrap_or("?"),
-        );
+        to.program(requester.owner, &search.process(process).name);
         to.program(Fact::Thread(requester.owner).owner(), &thread.to_string());
         starts.push(process);
-        let parent = |&id: &u32| Status::of(id)?.field("PPid")?.parse().ok();
         if requester.is_asking {
-            let lineage = successors(Some(process), parent).take_while(|&id| seen.insert(id));
-            starts.extend(
-                lineage
-                    .take(RELATIVES_MAX)
-                    .filter(|&id| Status::of(id).is_some_and(|it| is_dlm(&it))),
-            );
+            starts.extend(search.lock_commands_above(process));
         }
     }
+    describe_children(starts, &search.guessed, to);
+    if !requesters.is_empty() {
+        describe_machine(to);
+    }
+}
+
+/// What one description has read from `/proc`, so that it reads nothing twice.
+#[derive(Default)]
+struct Search {
+    /// The first processes that wait for a lock.
+    waiters: Vec<u32>,
+    /// Each process that has asked for a lock, with that lock's inode.
+    asked: HashSet<(u32, u64)>,
+    processes: HashMap<u32, Process>,
+    open_files: HashMap<u32, Vec<u64>>,
+    ancestors: HashSet<u32>,
+    /// The heirs that are known only to have the file open.
+    guessed: HashSet<u32>,
+}
+
+struct Process {
+    name: String,
+    has_ended: bool,
+}
+
+impl Search {
+    fn new(requesters: &[Requester]) -> Self {
+        let waiters = requesters.iter().filter(|it| it.is_asking);
+        Self {
+            waiters: waiters.map(|it| it.process).take(RELATIVES_MAX).collect(),
+            asked: requesters.iter().map(|it| (it.process, it.inode)).collect(),
+            ..Self::default()
+        }
+    }
+
+    fn process(&mut self, id: u32) -> &Process {
+        self.processes.entry(id).or_insert_with(|| Process {
+            name: program_of(id).unwrap_or_else(|| "?".into()),
+            has_ended: process_of(id).is_none(),
+        })
+    }
+
+    fn has_open(&mut self, id: u32, inode: u64) -> bool {
+        self.open_files
+            .entry(id)
+            .or_insert_with(|| open_files(id))
+            .contains(&inode)
+    }
+
+    /// Finds the process in which a lock outlives the one that took it, as after a shell's `flock 9`. That is the file's
+    /// opener, or else perhaps a process that has the file open and waits for another one.
+    fn heir(&mut self, inode: u64, opener: Option<u32>) -> Option<u32> {
+        if let Some(opener) = opener.and_then(process_of)
+            && self.has_open(opener, inode)
+        {
+            return Some(opener);
+        }
+        for waiter in self.waiters.clone() {
+            if !self.asked.contains(&(waiter, inode)) && self.has_open(waiter, inode) {
+                self.guessed.insert(waiter);
+                return Some(waiter);
+            }
+        }
+        None
+    }
+
+    /// Lists the processes of `dlm lock` among a process's ancestors, unless an earlier call has.
+    fn lock_commands_above(&mut self, process: u32) -> Vec<u32> {
+        let parent = |&id: &u32| Status::of(id)?.field("PPid")?.parse().ok();
+        let new = successors(Some(process), parent).take_while(|&id| self.ancestors.insert(id));
+        new.take(RELATIVES_MAX)
+            .filter(|&id| Status::of(id).is_some_and(|it| is_dlm(&it)))
+            .collect()
+    }
+}
+
+/// Describes each of these processes, the child that it waits for, and so on.
+fn describe_children(starts: Vec<u32>, guessed: &HashSet<u32>, to: &mut Description) {
+    let mut described = HashSet::new();
     for mut id in starts {
         while described.len() < PROCESSES_MAX
             && described.insert(id)
@@ -84,9 +129,6 @@ pub(crate) fn describe(
             to.program(Fact::Process(id).owner(), &format!("{kind} {child}"));
             id = child;
         }
-    }
-    if !requesters.is_empty() {
-        describe_machine(to);
     }
 }
 
