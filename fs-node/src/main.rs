@@ -155,6 +155,7 @@ fn run(command: Command) -> anyhow::Result<ExitCode> {
             directory,
         } => commands::host::questions::answer(question, &directory),
         Command::Umount(args) => mount::umount(&args),
+        Command::Requests(args) => commands::requests::requests(&args),
         Command::Freeze(args) => runtime()?.block_on(freeze::freeze(&args, caller)),
         Command::Thaw(args) => runtime()?.block_on(freeze::thaw(&args)),
         Command::Vouch(args) => runtime()?.block_on(vouch::vouch(&args)),

@@ -33,6 +33,7 @@ pub(crate) const GROUPS: [Group; 3] = [
     (
         "Maintenance commands",
         &[
+            "requests",
             "grow",
             "add-journals",
             "freeze",
@@ -99,6 +100,9 @@ pub(crate) enum Command {
     /// Unmount a volume, and wait until its daemon has written everything and closed its journal
     #[command(after_long_help = examples::UMOUNT)]
     Umount(UmountArgs),
+    /// List a mount's unanswered requests and what each waits for, even if the mount hangs
+    #[command(after_long_help = examples::REQUESTS)]
+    Requests(RequestsArgs),
     /// Stop all nodes' writes to a volume and make its journals clean, so that its device can be copied
     #[command(after_long_help = examples::FREEZE)]
     Freeze(Box<FreezeArgs>),
@@ -524,6 +528,19 @@ pub(crate) struct VouchArgs {
 }
 
 /// Flags of `umount`.
+#[derive(Debug, Args)]
+pub(crate) struct RequestsArgs {
+    /// Mount point, or a path beneath it
+    #[arg(value_name = "DIR")]
+    pub(crate) directory: PathBuf,
+    /// Print each request as it is answered instead, with its result and duration
+    #[arg(short, long)]
+    pub(crate) follow: bool,
+    /// Print JSON; with --follow, one line for each request
+    #[arg(long)]
+    pub(crate) json: bool,
+}
+
 #[derive(Debug, Args)]
 pub(crate) struct UmountArgs {
     /// Mount point

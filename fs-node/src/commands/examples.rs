@@ -65,6 +65,13 @@ Examples:
   fs-node umount /mnt
   fs-node umount --lazy /mnt   # even if files are open";
 
+pub(super) const REQUESTS: &str = "\
+It needs root, or the user who mounted the volume.
+
+Examples:
+  fs-node requests /mnt            # why does my program hang?
+  fs-node requests --follow /mnt   # which of its calls are slow?";
+
 pub(super) const VOUCH: &str = "\
 It uses the servers and certificates that each session had, and vouches only for those that have provably stopped.
 

@@ -8,6 +8,7 @@
 //! | `mount.rs` | `mount` and `umount` |
 //! | `mount_arguments.rs` | the command lines of mount(8) and umount(8), and `-o` |
 //! | `freeze/` | `freeze` and `thaw` |
+//! | `requests.rs` | `requests` |
 //! | `vouch.rs` | `vouch` |
 //! | `offline/` | `mkfs`, `inspect`, `replay`, `quotacheck` and `reservations` |
 //! | `config.rs` | turns flags into settings |
@@ -28,6 +29,7 @@ pub(crate) mod host;
 pub(crate) mod mount;
 pub(crate) mod mount_arguments;
 pub(crate) mod offline;
+pub(crate) mod requests;
 pub(crate) mod service;
 pub(crate) mod spans;
 pub(crate) mod vouch;

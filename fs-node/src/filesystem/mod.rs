@@ -12,12 +12,14 @@
 //! | `error.rs` | the errors of I/O |
 //! | `store/` | the shared device |
 //! | `budget.rs` | the memory that the caches may take |
+//! | `latencies.rs` | histograms for the metrics |
 
 pub(crate) mod advisory;
 mod budget;
 pub mod cache;
 mod error;
 pub mod io;
+pub(crate) mod latencies;
 pub mod mount;
 pub mod node;
 pub mod store;

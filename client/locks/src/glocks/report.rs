@@ -79,6 +79,20 @@ impl GlockTable {
 }
 
 impl Glocks {
+    /// Lists the tasks that wait, each with its glock and the state that it wants.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn waiters(&self) -> Vec<(Owner, GlockName, State)> {
+        let mut all = Vec::new();
+        for shard in self.inner.shards() {
+            for entry in shard.glocks.values() {
+                let waiting = entry.glock.holders().filter(|holder| !holder.granted);
+                all.extend(waiting.map(|holder| (holder.owner, entry.glock.name(), holder.state)));
+            }
+        }
+        all
+    }
+
     /// Dumps all glocks as gfs2 does: a `G:` line, the holders, and the object's line if it has one and the glock is
     /// not in UN.
     #[must_use]

@@ -9,7 +9,9 @@
 
 use std::fs::File;
 use std::io::{self, Seek, SeekFrom, Write};
-use std::os::unix::fs::FileExt;
+use std::os::linux::net::SocketAddrExt;
+use std::os::unix::fs::{FileExt, MetadataExt};
+use std::os::unix::net::{SocketAddr, UnixListener, UnixStream};
 use std::path::{Path, PathBuf};
 use std::thread::sleep;
 use std::time::{Duration, Instant};
@@ -21,6 +23,7 @@ use dlm_locks::Servers;
 use rustix::fs::{FlockOperation, MemfdFlags, flock, memfd_create};
 use rustix::io::Errno;
 use rustix::mount::UnmountFlags;
+use rustix::net::sockopt::socket_peercred;
 
 use super::{directory, sentinel};
 
@@ -65,6 +68,11 @@ impl Record {
         })
     }
 
+    /// Opens the socket of `fs-node requests`. Every user can connect to it.
+    pub(crate) fn listen(self) -> io::Result<UnixListener> {
+        UnixListener::bind_addr(&socket_of(self.fields)?)
+    }
+
     /// Names the cluster whose `dlm status` shows the state. Call it once.
     pub(crate) fn belongs_to(mut self, servers: &Servers) {
         let _ = write!(self.state, "{servers}\0");
@@ -93,6 +101,11 @@ impl Record {
         // If this write fails, readers interpret the truncated record as a crash.
         let _ = self.fields.write_all(format!("{field}\0").as_bytes());
     }
+}
+
+/// Names a socket after its daemon's record. It is abstract, so it needs no directory, and ends with the daemon.
+fn socket_of(record: &File) -> io::Result<SocketAddr> {
+    SocketAddr::from_abstract_name(format!("{RECORD_NAME}-{}", record.metadata()?.ino()))
 }
 
 #[derive(Clone, Copy)]
@@ -133,6 +146,15 @@ impl Daemon {
     pub(crate) fn has(&self, field: Field, path: &Path) -> bool {
         self.get(field)
             .is_some_and(|text| text == path.to_string_lossy())
+    }
+
+    /// Connects to the socket of [`Record::listen`].
+    pub(crate) fn connect(&self) -> io::Result<UnixStream> {
+        let stream = UnixStream::connect_addr(&socket_of(&self.record)?)?;
+        match socket_peercred(&stream)?.uid.as_raw() == self.record.metadata()?.uid() {
+            true => Ok(stream),
+            false => Err(io::Error::other("another user has taken its socket")),
+        }
     }
 
     pub(crate) fn is_unmounted(&self) -> bool {

@@ -6,6 +6,7 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use dlm_locks::Tls;
 use dlm_locks::glocks::GlockCounters;
+use fs_node::internal::Latencies;
 use fs_node::mount::Mount;
 use fs_node::{Node, NodeCounters};
 use prometheus_client::collector::Collector;
@@ -87,6 +88,8 @@ fn encode_node(to: &mut DescriptorEncoder<'_>, node: &Node) -> fmt::Result {
     seconds(to, "lease_left", help, Some(left.as_secs_f64()))?;
     let help = "Age of the oldest work that one of the node's own threads has not finished";
     seconds(to, "busy", help, Some(busy.as_secs_f64()))?;
+    let help = "Time that the disk takes for a request";
+    histograms(to, "disk_request", help, &node.disk_latencies())?;
     let (path, age) = node.disk_wait();
     let labels = [("disk", path.display().to_string())];
     let help = "Age of the oldest request that the disk has not served";
@@ -100,6 +103,13 @@ fn encode_mount(to: &mut DescriptorEncoder<'_>, mount: Option<&Mount>) -> fmt::R
     let counters = mount.map(Mount::counters);
     let requests = counters.iter().flat_map(|all| &all.requests).copied();
     by_kind(to, "mount_requests", "Requests from the kernel", requests)?;
+    let help = "Time from the arrival of a request to its answer";
+    histograms(
+        to,
+        "mount_request",
+        help,
+        &mount.map(Mount::latencies).unwrap_or_default(),
+    )?;
     let dropped = counters.iter().flat_map(|all| &all.invalidations).copied();
     let help = "Invalidations of the kernel's caches";
     by_kind(to, "mount_invalidations", help, dropped)?;
@@ -135,6 +145,16 @@ fn seconds(
 ) -> fmt::Result {
     let to = to.encode_descriptor(name, help, Some(&Unit::Seconds), MetricType::Gauge)?;
     value.map_or(Ok(()), |value| ConstGauge::new(value).encode(to))
+}
+
+fn histograms(
+    to: &mut DescriptorEncoder<'_>,
+    name: &str,
+    help: &str,
+    latencies: &Latencies,
+) -> fmt::Result {
+    let to = to.encode_descriptor(name, help, Some(&Unit::Seconds), MetricType::Histogram)?;
+    latencies.metric().encode(to)
 }
 
 fn by_kind(

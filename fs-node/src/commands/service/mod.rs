@@ -8,6 +8,7 @@
 //! | `mounted.rs` | the node's mount, if it has one |
 //! | `failed.rs` | a mount whose node has ended, and which may join again |
 //! | `orders.rs` | handles orders |
+//! | `requests.rs` | the local socket that explains slow calls |
 //! | `runs.rs` | the current workload |
 //! | `space.rs` | how full the volume is, for the node's status |
 //! | `watch.rs` | detects threads that die or hang, and a disk that hangs |
@@ -21,6 +22,7 @@ mod metrics;
 mod mounted;
 mod orders;
 pub(crate) mod recorded;
+pub(crate) mod requests;
 mod runs;
 mod serve;
 mod space;

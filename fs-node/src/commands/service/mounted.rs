@@ -19,6 +19,7 @@ use tokio::sync::watch;
 use tokio::task::spawn_blocking;
 use tokio::time::timeout;
 
+use super::requests;
 use crate::commands::host::background::Caller;
 use crate::commands::host::daemons::{Record, vacate};
 use crate::commands::host::{directory, hazards, sentinel};
@@ -96,6 +97,13 @@ impl MountConfig {
             Stderr::line(format_args!("fs-node: warning: {warning}"));
         }
         self.publish();
+        if let Err(error) = self
+            .record
+            .listen()
+            .and_then(|it| requests::start(it, mount.clone()))
+        {
+            tracing::warn!(%error, "fs-node requests will not work on this mount");
+        }
         match self.caller.take() {
             Some(caller) => caller.release().map_err(|error| {
                 anyhow!("cannot move to the background: {error}; try --foreground")

@@ -13,6 +13,7 @@ use super::callers::caller::Caller;
 use super::daemon::Daemon;
 use super::inodes::{Inode, Stamp};
 use super::reply::{ENOENT, ESTALE, Errno};
+use super::reports::users::Purpose;
 use crate::filesystem::cache::CachedInode;
 use crate::filesystem::error::IoError;
 use crate::filesystem::vfs::Filesystem;
@@ -72,7 +73,11 @@ impl Call {
             false => &daemon.pools.requests,
         };
         daemon.spawn(pool, move |daemon, owner| {
-            daemon.users.begin(owner, self.caller.pid);
+            daemon.users.begin(
+                owner,
+                self.caller.pid,
+                Purpose::Request(self.caller.request),
+            );
             work(self.for_task(owner));
         });
     }

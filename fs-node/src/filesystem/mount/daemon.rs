@@ -24,6 +24,7 @@ use super::names::NameWork;
 use super::options::MountOptions;
 use super::reply::{EIO, Errno};
 use super::reports::counters::Counters;
+use super::reports::requests::RequestLog;
 use super::reports::users::Users;
 use super::threads::{Pool, Pools};
 use crate::filesystem::locked;
@@ -49,6 +50,7 @@ pub(crate) struct Daemon {
     pub(super) own_calls: Arc<OwnCalls>,
     pub(super) users: Users,
     pub(super) counters: Arc<Counters>,
+    pub(super) request_log: Arc<RequestLog>,
     pub(super) pools: Pools,
     /// File handles below this number were opened before the last rejoin.
     pub(super) first_handle: u64,
@@ -88,6 +90,7 @@ impl Daemon {
             own_calls: Arc::default(),
             users: Users::default(),
             counters: Arc::default(),
+            request_log: Arc::default(),
             pools: Pools::new()?,
             first_handle: 0,
             started: Instant::now(),
@@ -112,6 +115,7 @@ impl Daemon {
     pub(super) fn for_new_mount(&self, node: &Node) -> io::Result<Self> {
         Ok(Self {
             counters: Arc::clone(&self.counters),
+            request_log: Arc::clone(&self.request_log),
             started: self.started,
             last_id: self.new_id().into(),
             ..Self::new(node, &self.mount_point, &self.options)?

@@ -34,7 +34,7 @@ mod locks;
 mod names;
 mod options;
 mod reply;
-mod reports;
+pub(crate) mod reports;
 mod threads;
 
 use std::path::Path;
@@ -55,7 +55,9 @@ pub use self::growth::grow;
 use self::names::directories::NAME_LIFETIME;
 pub use self::options::MountOptions;
 pub use self::reports::counters::MountCounters;
+use self::reports::requests::{Follower, Listing};
 use self::threads::poll_until;
+use crate::filesystem::latencies::Latencies;
 use crate::filesystem::locked;
 use crate::filesystem::node::Node;
 use crate::filesystem::vfs::KernelCaches;
@@ -164,6 +166,24 @@ impl Mount {
     #[must_use]
     pub fn longest_wait(&self) -> Duration {
         self.daemon().connection.longest_wait()
+    }
+
+    #[doc(hidden)]
+    #[must_use]
+    pub fn list_requests(&self) -> Listing {
+        self.daemon().list_requests()
+    }
+
+    #[doc(hidden)]
+    #[must_use]
+    pub fn follow_requests(&self) -> Follower {
+        self.daemon().request_log.follow()
+    }
+
+    #[doc(hidden)]
+    #[must_use]
+    pub fn latencies(&self) -> Latencies {
+        self.daemon().counters.latencies.clone()
     }
 
     /// Returns whether this kernel can zero a write that extends a mapped file.

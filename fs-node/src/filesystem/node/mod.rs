@@ -57,6 +57,7 @@ use self::vouching::Vouching;
 use crate::filesystem::advisory::RangeLocks;
 use crate::filesystem::cache::{Mapping, Protection, Share};
 use crate::filesystem::io::{PageFaultHandler, ReadAhead};
+use crate::filesystem::latencies::Latencies;
 use crate::filesystem::store::{FaultyStore, StoreFault, has_time_for_a_write};
 use crate::filesystem::vfs::Filesystem;
 
@@ -205,6 +206,12 @@ impl Node {
             &self.inner.path,
             oldest.map_or(Duration::ZERO, |(_, age)| age),
         )
+    }
+
+    #[doc(hidden)]
+    #[must_use]
+    pub fn disk_latencies(&self) -> Latencies {
+        self.inner.filesystem.volume.latencies().unwrap_or_default()
     }
 
     /// Returns the name of the volume's lockspace.

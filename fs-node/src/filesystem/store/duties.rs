@@ -35,6 +35,12 @@ impl Duties {
     }
 }
 
+impl Duty {
+    pub(super) fn age(&self) -> Duration {
+        self.begun.0.elapsed()
+    }
+}
+
 impl Drop for Duty {
     fn drop(&mut self) {
         let mut all = locked(&self.duties.0);

@@ -24,6 +24,7 @@ use super::temporary::{Requests, is_path_error};
 use super::tenure::Tenure;
 use super::unsettled::{Unsettled, may_arrive};
 use super::{DeviceFile, RawBuf, Store};
+use crate::filesystem::latencies::Latencies;
 
 /// The device of a node. In a cluster, a write needs the session's lease and the cluster's tenure of the volume. While
 /// the node is *paused*, which means that it waits for the renewal of an expired lease, no write starts and no
@@ -97,6 +98,10 @@ impl GuardedDevice {
         self.requests.oldest()
     }
 
+    pub(crate) fn latencies(&self) -> Latencies {
+        self.requests.latencies.clone()
+    }
+
     /// Makes all further writes fail.
     pub(crate) fn close(&self, why: &str) {
         self.closed.get_or_init(|| why.to_owned());
@@ -125,9 +130,9 @@ impl GuardedDevice {
         }
         let lease = self.lease.get().ok_or(io::ErrorKind::NotConnected)?;
         let permit = lease.permit_unless(|| self.check_open())?;
-        self.with_key(|| self.device.write(offset, bufs))?;
+        self.with_key("write", || self.device.write(offset, bufs))?;
         drop(permit);
-        self.with_key(|| self.device.flush())
+        self.with_key("flush", || self.device.flush())
     }
 
     /// Runs `write`, which changes the device from byte `offset` on, if the node is allowed to write.
@@ -181,7 +186,7 @@ impl GuardedDevice {
             loop {
                 let permit = self.is_shared.then(|| self.permit(offset)).transpose()?;
                 self.check_open()?;
-                let result = self.with_key(&write);
+                let result = self.with_key("write", &write);
                 if !permit.is_some_and(|permit| permit.was_revoked()) {
                     return self.under_lease(result);
                 }
@@ -196,8 +201,8 @@ impl GuardedDevice {
         }
     }
 
-    fn with_key<T>(&self, write: impl Fn() -> io::Result<T>) -> io::Result<T> {
-        let _request = self.requests.begin();
+    fn with_key<T>(&self, kind: &'static str, write: impl Fn() -> io::Result<T>) -> io::Result<T> {
+        let _request = self.requests.begin(kind);
         if let Some(registration) = self.registration() {
             return registration.write(write);
         }
@@ -241,7 +246,7 @@ impl Store for GuardedDevice {
 
     fn read(&self, offset: u64, bufs: &[RawBuf]) -> io::Result<usize> {
         let read = || {
-            let _request = self.requests.begin();
+            let _request = self.requests.begin("read");
             self.device.read(offset, bufs)
         };
         self.requests.repeat(|| self.under_lease(read()))
@@ -252,7 +257,7 @@ impl Store for GuardedDevice {
     }
 
     fn flush(&self) -> io::Result<()> {
-        let flush = || self.with_key(|| self.device.flush());
+        let flush = || self.with_key("flush", || self.device.flush());
         self.requests.repeat(|| self.under_lease(flush()))
     }
 

@@ -6,6 +6,7 @@ use std::time::{Duration, Instant};
 use std::{io, thread};
 
 use super::duties::{Duties, Duty};
+use crate::filesystem::latencies::Latencies;
 
 /// The delay before a retry.
 const PAUSE: Duration = Duration::from_millis(250);
@@ -77,10 +78,32 @@ pub(super) struct Requests {
     waiting: Duties,
     /// How many requests are being retried. Only the first is logged.
     repeated: AtomicUsize,
+    pub(super) latencies: Latencies,
+}
+
+/// One request to the device, which ends when this is dropped.
+pub(super) struct Request {
+    kind: &'static str,
+    duty: Duty,
+    latencies: Latencies,
+}
+
+impl Drop for Request {
+    fn drop(&mut self) {
+        self.latencies.add(self.kind, self.duty.age());
+    }
 }
 
 impl Requests {
-    pub(super) fn begin(&self) -> Duty {
+    pub(super) fn begin(&self, kind: &'static str) -> Request {
+        Request {
+            kind,
+            duty: self.wait(),
+            latencies: self.latencies.clone(),
+        }
+    }
+
+    fn wait(&self) -> Duty {
         self.waiting.begin("waiting for its disk")
     }
 
@@ -104,7 +127,7 @@ impl Requests {
             Err(error) if is_retryable(&error) => error,
             done => return done,
         };
-        let (_waiting, since) = (self.begin(), Instant::now());
+        let (_waiting, since) = (self.wait(), Instant::now());
         if self.repeated.fetch_add(1, Ordering::Relaxed) == 0 {
             warn(&first);
         }

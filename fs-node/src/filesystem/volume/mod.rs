@@ -42,6 +42,7 @@ pub(crate) use self::transfer::Transfer;
 pub(crate) use self::uncached::{Traffic, Uncached};
 use self::zeros::Piece;
 pub(crate) use self::zeros::ZEROED_BYTES_MIN;
+use crate::filesystem::latencies::Latencies;
 use crate::filesystem::store::reservations::Registration;
 use crate::filesystem::store::{
     FreezeBarriers, GuardedDevice, Store, VolumeError, read_block, write_blocks,
@@ -127,6 +128,10 @@ impl Volume {
     /// See [`GuardedDevice::oldest_request`].
     pub(crate) fn oldest_request(&self) -> Option<(&'static str, Duration)> {
         self.device.as_ref()?.oldest_request()
+    }
+
+    pub(crate) fn latencies(&self) -> Option<Latencies> {
+        Some(self.device.as_ref()?.latencies())
     }
 
     pub(crate) const fn barriers(&self) -> &FreezeBarriers {

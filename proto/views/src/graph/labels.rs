@@ -150,6 +150,18 @@ impl fmt::Display for Edge {
 }
 
 impl Edge {
+    /// Describes the task that is in the waiter's way, if one is.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn blocker(&self) -> Option<String> {
+        let task = self.holder.without_path();
+        match self.reason {
+            Reason::Holds => Some(format!("held by {task}")),
+            Reason::Queued if self.is_unopposed() => None,
+            Reason::Queued => Some(format!("queued behind {task}")),
+        }
+    }
+
     /// Returns whether the edge leads from a process to a command that it has started: between two `dlm lock`, or from
     /// or to a program with a file lock.
     #[doc(hidden)]

@@ -19,6 +19,7 @@ use crate::filesystem::mount::callers::caller::Caller;
 use crate::filesystem::mount::daemon::Daemon;
 use crate::filesystem::mount::inodes::{Inode, InodeState};
 use crate::filesystem::mount::reply::{EIO, Errno};
+use crate::filesystem::mount::reports::users;
 
 /// Whether some file has had [`Output::ZeroingProven`]. That is a fact about the kernel, so it outlasts a rejoin.
 static IS_ZEROING_PROVEN: AtomicBool = AtomicBool::new(false);
@@ -169,6 +170,20 @@ impl Daemon {
         self.step(inode, Input::Abandoned(job_of(request)));
     }
 
+    /// Starts a helper that waits for the kernel `to` do something with a file.
+    fn ask_kernel(
+        self: &Arc<Self>,
+        inode: Arc<Inode>,
+        to: &'static str,
+        work: impl FnOnce(&Arc<Self>, &Arc<Inode>) + Send + 'static,
+    ) {
+        self.spawn(&self.pools.helpers, move |daemon, _| {
+            daemon
+                .request_log
+                .await_kernel(inode.number, to, || work(daemon, &inode));
+        });
+    }
+
     /// Carries out an output, or starts a thread for it if that can block.
     fn carry_out(self: &Arc<Self>, inode: Arc<Inode>, output: Output) {
         let helpers = &self.pools.helpers;
@@ -179,7 +194,11 @@ impl Daemon {
                     call.spawn(move |call| call.read_correction((&inode, id), reply))
                 }
                 job => self.spawn(&self.pools.transfers, move |daemon, owner| {
-                    daemon.users.begin(owner, inode.state().thread);
+                    daemon.users.begin(
+                        owner,
+                        inode.state().thread,
+                        users::Purpose::File(inode.number),
+                    );
                     daemon.serve(owner, &inode, (id, job), &patches);
                 }),
             },
@@ -191,24 +210,27 @@ impl Daemon {
                 daemon.step(&inode, Input::RepairAwaited(id));
             }),
             Output::AwaitWriter(id) => {
-                self.spawn(helpers, move |daemon, _| daemon.await_writer(&inode, id))
+                self.ask_kernel(inode, "end an append", move |daemon, inode| {
+                    daemon.await_writer(inode, id)
+                })
             }
             Output::DropAttributes => self.kernel().drop_attributes(inode.number),
-            Output::Raise(size) => self.spawn(helpers, move |daemon, _| {
-                daemon.counters.invalidations.count("size");
-                daemon.kernel().raise_size(inode.number, size);
-                daemon.step(&inode, Input::Raised(size));
+            Output::Raise(size) => {
+                self.ask_kernel(inode, "raise the size", move |daemon, inode| {
+                    daemon.counters.invalidations.count("size");
+                    daemon.kernel().raise_size(inode.number, size);
+                    daemon.step(inode, Input::Raised(size));
+                })
+            }
+            Output::Probe => self.ask_kernel(inode, "tell the size", |daemon, inode| {
+                daemon.step(inode, Input::Probed(daemon.probe_size(inode)));
             }),
-            Output::Probe => self.spawn(helpers, move |daemon, _| {
-                daemon.step(&inode, Input::Probed(daemon.probe_size(&inode)));
-            }),
-            Output::Call(call) => self.spawn(helpers, move |daemon, _| {
-                daemon.counters.invalidations.count("size");
-                daemon.step(
-                    &inode,
-                    Input::CallEnded(call, daemon.make_call(&inode, call)),
-                );
-            }),
+            Output::Call(call) => {
+                self.ask_kernel(inode, "correct the size", move |daemon, inode| {
+                    daemon.counters.invalidations.count("size");
+                    daemon.step(inode, Input::CallEnded(call, daemon.make_call(inode, call)));
+                })
+            }
             Output::ZeroingProven => IS_ZEROING_PROVEN.store(true, Ordering::SeqCst),
             // tokio's timers count whole milliseconds, which is longer than most of these.
             Output::ArmTimer(timer, at) => self.spawn(helpers, move |daemon, _| {

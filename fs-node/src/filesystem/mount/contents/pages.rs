@@ -23,6 +23,7 @@ use crate::filesystem::mount::callers::own_calls::{self, touch};
 use crate::filesystem::mount::daemon::Daemon;
 use crate::filesystem::mount::inodes::{Inode, Stamp};
 use crate::filesystem::mount::kernels::last_page::patience;
+use crate::filesystem::mount::reports::users;
 use crate::filesystem::mount::threads::{ASLEEP_MAX, POLL_INTERVAL};
 use crate::filesystem::vfs::KernelCaches;
 
@@ -46,7 +47,11 @@ impl Daemon {
         }
         self.spawn(&self.pools.helpers, move |daemon, owner| {
             let (filesystem, number) = (&daemon.filesystem, inode.number);
-            daemon.users.begin(owner, inode.state().thread);
+            daemon.users.begin(
+                owner,
+                inode.state().thread,
+                users::Purpose::File(inode.number),
+            );
             let held = daemon.counters.waits.time("glock", || {
                 // Set the access time before the loan begins: that needs EX, which would recall a shared loan.
                 if is_access && let Ok(dinode) = filesystem.attributes(owner, number) {
@@ -185,11 +190,16 @@ impl Daemon {
         let duties = &self.filesystem.retirement.duties;
         let _duty = duties.begin("taking pages back from the kernel");
         let work = || {
+            let (log, number) = (&self.request_log, inode.number);
             for run in pages {
-                self.kernel().drop_pages(inode.number, run.clone());
+                log.await_kernel(number, "drop pages", || {
+                    self.kernel().drop_pages(number, run.clone())
+                });
             }
             self.step(inode, Input::Dropped(purpose));
-            self.await_leftover_write_backs(inode);
+            log.await_kernel(number, "end its write-backs", || {
+                self.await_leftover_write_backs(inode)
+            });
         };
         (self.counters.waits).time("invalidation", || self.dropping_pages(inode, work));
     }

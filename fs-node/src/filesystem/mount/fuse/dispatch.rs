@@ -3,6 +3,7 @@
 //! While the node has no lease (a *pause*), requests wait until they are *admitted*. A request from an *own call* (a
 //! system call of the daemon on its own mount) does not wait (`callers/own_calls.rs`).
 
+use std::cell::Cell;
 use std::sync::Arc;
 
 use fs_core::internal::mount_life::Admission;
@@ -23,6 +24,7 @@ use crate::filesystem::mount::daemon::{Current, Daemon};
 use crate::filesystem::mount::locks::{FileLocks, LockRequest};
 use crate::filesystem::mount::names::moved::Refused;
 use crate::filesystem::mount::reply::{EIO, Errno, Reply};
+use crate::filesystem::mount::reports::requests::Subject;
 
 pub(super) struct Requests(pub(super) Current);
 
@@ -33,6 +35,7 @@ pub(super) struct Arrival {
     /// The request's inode.
     pub(super) number: u64,
     kind: &'static str,
+    name: Cell<Option<Box<[u8]>>>,
     effect: Effect,
     refusal: Option<Errno>,
     /// What the request counts as if its inode is a stand-in.
@@ -78,6 +81,7 @@ impl Requests {
             },
             daemon,
             kind,
+            name: Cell::default(),
             effect: Effect::None,
             refusal: None,
             refused: Refused::Other,
@@ -113,9 +117,27 @@ impl Arrival {
     }
 
     pub(super) fn pending<T, R: Answer<T>>(&self, reply: R) -> Pending<R> {
-        let daemon = Arc::clone(&self.daemon);
-        daemon.counters.requests.count(self.kind);
-        Pending::new(daemon, self.caller, self.number, self.effect, reply)
+        Pending::new(
+            Arc::clone(&self.daemon),
+            self.subject(self.kind),
+            self.effect,
+            reply,
+        )
+    }
+
+    fn subject(&self, kind: &'static str) -> Subject {
+        Subject {
+            kind,
+            caller: self.caller,
+            inode: self.number,
+            name: self.name.take(),
+        }
+    }
+
+    /// Adds the name that the request has in its directory, for the reports.
+    pub(super) fn about(self, name: &[u8]) -> Self {
+        self.name.set(Some(name.into()));
+        self
     }
 
     /// Returns the function that answers the request. Also tells the name cache (`kernel_names`) that the calling
@@ -161,9 +183,8 @@ impl Arrival {
             false => kernel_size::Call::Unlocked,
         };
         if call.purpose == Purpose::CorrectSize(number, kind) && call.arrive() {
-            daemon.counters.requests.count("own");
             let pending =
-                Pending::new(Arc::clone(daemon), self.caller, number, Effect::None, reply);
+                Pending::new(Arc::clone(daemon), self.subject("own"), Effect::None, reply);
             let reply = Box::new(|result| pending.answer(result));
             self.queue_accepted(reply, move |call, reply| call.correct(kind, reply));
         } else if has_lock {

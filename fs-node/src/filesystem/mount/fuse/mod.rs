@@ -11,12 +11,13 @@ mod synchronous; // Reads the mount's options.
 mod waiters; // Tracks the requests that are not answered yet.
 
 use std::sync::{Arc, OnceLock};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use self::notify::Kernel;
 use self::waiters::Waiters;
 use super::daemon::Daemon;
 use super::kernels::Abilities;
+use super::reports::requests::Subject;
 
 /// A daemon's side of its connection to the kernel.
 #[derive(Default)]
@@ -34,6 +35,11 @@ impl Connection {
             abilities: self.abilities.clone(),
             waiters: Waiters::default(),
         }
+    }
+
+    /// Lists the unanswered requests, each with the time of its arrival.
+    pub(super) fn unanswered(&self) -> Vec<(Instant, Subject)> {
+        self.waiters.unanswered()
     }
 
     pub(super) fn longest_wait(&self) -> Duration {

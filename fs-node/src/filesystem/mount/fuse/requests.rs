@@ -100,7 +100,8 @@ impl fuser::Filesystem for Requests {
     }
 
     fn lookup(&self, request: &Request, parent: INodeNo, name: &OsStr, reply: ReplyEntry) {
-        let (name, req) = (owned(name), self.receive(request, "lookup", parent));
+        let name = owned(name);
+        let req = self.receive(request, "lookup", parent).about(&name);
         let own =
             (req.caller.is_own).then(|| req.daemon.look_up_own(req.caller, req.number, &name));
         if let Some(entry) = own.flatten() {
@@ -222,7 +223,7 @@ impl fuser::Filesystem for Requests {
             _ => Content::Regular,
         };
         let (name, new) = (owned(name), new(content, mode, owner));
-        let req = self.modify(request, "mknod", parent);
+        let req = self.modify(request, "mknod", parent).about(&name);
         req.serve(reply, move |call| call.make_child(Some(&name), &new, umask));
     }
 
@@ -237,7 +238,7 @@ impl fuser::Filesystem for Requests {
         reply: ReplyEntry,
     ) {
         let (name, new) = (owned(name), new(Content::Directory, mode, owner));
-        let req = self.modify(request, "mkdir", parent);
+        let req = self.modify(request, "mkdir", parent).about(&name);
         req.serve(reply, move |call| call.make_child(Some(&name), &new, umask));
     }
 
@@ -251,7 +252,7 @@ impl fuser::Filesystem for Requests {
         reply: ReplyEntry,
     ) {
         let (name, target) = (owned(name), owned(target.as_os_str()));
-        let req = self.modify(request, "symlink", parent);
+        let req = self.modify(request, "symlink", parent).about(&name);
         req.serve(reply, move |call| {
             call.make_child(Some(&name), &new(Content::Link(&target), 0o777, owner), 0)
         });
@@ -270,8 +271,9 @@ impl fuser::Filesystem for Requests {
         reply: ReplyCreate,
     ) {
         let (name, new) = (owned(name), new(Content::Regular, mode, owner));
+        let req = self.modify(request, "create", parent).about(&name);
         let create = move |call: Call, reply| call.create(Some(&name), &new, umask, flags, reply);
-        self.modify(request, "create", parent).begin(reply, create);
+        req.begin(reply, create);
     }
 
     fn tmpfile(
@@ -292,13 +294,13 @@ impl fuser::Filesystem for Requests {
 
     fn unlink(&self, request: &Request, parent: INodeNo, name: &OsStr, reply: ReplyEmpty) {
         let name = owned(name);
-        let req = self.modify(request, "unlink", parent);
+        let req = self.modify(request, "unlink", parent).about(&name);
         req.serve(reply, move |call| call.remove(&name, false));
     }
 
     fn rmdir(&self, request: &Request, parent: INodeNo, name: &OsStr, reply: ReplyEmpty) {
         let name = owned(name);
-        let req = self.modify(request, "rmdir", parent);
+        let req = self.modify(request, "rmdir", parent).about(&name);
         req.serve(reply, move |call| call.remove(&name, true));
     }
 
@@ -319,7 +321,7 @@ impl fuser::Filesystem for Requests {
             libc::RENAME_EXCHANGE => Ok(RenameMode::Exchange),
             _ => Err(Errno(libc::EINVAL)),
         };
-        let req = self.modify(request, "rename", old);
+        let req = self.modify(request, "rename", old).about(from.as_bytes());
         let (from, new, to) = (owned(from), number(&req.daemon, new), owned(to));
         req.serve(reply, move |call| {
             let whiteout = whiteout.map(|Owner { uid, gid }| (uid, gid));
@@ -336,7 +338,7 @@ impl fuser::Filesystem for Requests {
         reply: ReplyEntry,
     ) {
         let name = owned(name);
-        let req = self.modify(request, "link", parent);
+        let req = self.modify(request, "link", parent).about(&name);
         req.serve(reply, move |call| call.link(node.0, &name));
     }
 

@@ -20,6 +20,7 @@ use crate::filesystem::locked;
 use crate::filesystem::mount::callers::caller::{Caller, has_ended};
 use crate::filesystem::mount::daemon::Daemon;
 use crate::filesystem::mount::reply::{EIO, Errno};
+use crate::filesystem::mount::reports::requests::{Asked, Subject};
 
 const EINTR: Errno = Errno(libc::EINTR);
 
@@ -51,12 +52,25 @@ impl Effect {
 struct Waiter {
     /// `None` after an early answer.
     reply: Option<Box<dyn Refuse>>,
-    caller: Caller,
-    inode: u64,
+    subject: Subject,
+    /// The request for the log, if that was on at its arrival. Its program may be gone after the answer.
+    asked: Option<Box<Asked>>,
     effect: Effect,
     /// The largest size (`i_size`) that the kernel may have had for the file when the request was failed early.
     size_max: u64,
     since: Instant,
+}
+
+impl Waiter {
+    /// Takes the reply for an answer with this error or none, unless it has been answered.
+    fn take_reply(&mut self, daemon: &Daemon, error: Option<Errno>) -> Option<Box<dyn Refuse>> {
+        let (reply, took) = (self.reply.take()?, self.since.elapsed());
+        daemon.counters.latencies.add(self.subject.kind, took);
+        if let Some(asked) = self.asked.take() {
+            daemon.request_log.add(*asked, error, took);
+        }
+        Some(reply)
+    }
 }
 
 /// The unfinished requests, by the kernel's ids.
@@ -64,6 +78,14 @@ struct Waiter {
 pub(crate) struct Waiters(Mutex<HashMap<u64, Waiter>>);
 
 impl Waiters {
+    pub(super) fn unanswered(&self) -> Vec<(Instant, Subject)> {
+        let waiters = locked(&self.0);
+        let waiting = waiters.values().filter(|one| one.reply.is_some());
+        waiting
+            .map(|one| (one.since, one.subject.clone()))
+            .collect()
+    }
+
     /// Returns the age of the oldest unanswered request. A wait for another program's file lock does not count.
     pub(crate) fn longest_wait(&self) -> Duration {
         let waiters = locked(&self.0);
@@ -85,22 +107,20 @@ pub(super) struct Pending<R> {
 }
 
 impl<R: Refuse> Pending<R> {
-    pub(super) fn new(
-        daemon: Arc<Daemon>,
-        caller: Caller,
-        inode: u64,
-        effect: Effect,
-        reply: R,
-    ) -> Self {
+    pub(super) fn new(daemon: Arc<Daemon>, subject: Subject, effect: Effect, reply: R) -> Self {
+        daemon.counters.requests.count(subject.kind);
+        let id = subject.caller.request;
         let waiter = Waiter {
             reply: Some(Box::new(reply)),
-            caller,
-            inode,
+            asked: daemon
+                .request_log
+                .is_on()
+                .then(|| daemon.describe_request(&subject).into()),
+            subject,
             effect,
             size_max: 0,
             since: Instant::now(),
         };
-        let id = caller.request;
         locked(&daemon.connection.waiters.0).insert(id, waiter);
         match effect {
             Effect::WriteBack(bytes) => daemon.answer_write_back(id, bytes),
@@ -120,8 +140,8 @@ impl<R: Refuse> Pending<R> {
         let daemon = &self.daemon;
         let mut waiters = locked(&daemon.connection.waiters.0);
         let waiter = waiters.get_mut(&self.id).expect("a pending request");
-        let (reply, inode, effect) = (waiter.reply.take(), waiter.inode, waiter.effect);
-        let size_max = waiter.size_max;
+        let reply = waiter.take_reply(daemon, result.as_ref().err().copied());
+        let (inode, effect, size_max) = (waiter.subject.inode, waiter.effect, waiter.size_max);
         if reply.is_some() {
             waiters.remove(&self.id);
         }
@@ -151,7 +171,7 @@ impl<R: Refuse> Pending<R> {
 impl<R> Drop for Pending<R> {
     fn drop(&mut self) {
         let waiter = locked(&self.daemon.connection.waiters.0).remove(&self.id);
-        match waiter.map(|it| (it.reply, it.effect.early())) {
+        match waiter.map(|mut it| (it.take_reply(&self.daemon, Some(EIO)), it.effect.early())) {
             Some((Some(reply), _)) => reply.refuse(EIO),
             Some((None, Some(early))) => {
                 drop(self.daemon.life.step(life::Input::CarriedOut(early)))
@@ -166,7 +186,8 @@ impl Daemon {
     pub(crate) fn end_waits(self: &Arc<Self>, lease: Lease) {
         let waiters = locked(&self.connection.waiters.0);
         let waiting = waiters.values().filter(|one| one.reply.is_some());
-        let waiting = Vec::from_iter(waiting.map(|one| (one.caller, one.inode, one.effect)));
+        let waiting =
+            Vec::from_iter(waiting.map(|one| (one.subject.caller, one.subject.inode, one.effect)));
         drop(waiters);
         for (caller, inode, effect) in waiting {
             let errno = match effect {
@@ -199,7 +220,7 @@ impl Daemon {
     fn refuse_early(self: &Arc<Self>, caller: Caller, number: u64, errno: Errno) {
         let inode = self.inodes.get(number);
         let size_max = inode.as_ref().map_or(0, |it| it.state().file.size_max());
-        if let Some(reply) = self.take_early(caller.request, size_max) {
+        if let Some(reply) = self.take_early(caller.request, Some(errno), size_max) {
             self.life.cancel(caller.request);
             inode.inspect(|inode| self.abandon(inode, caller.request));
             reply.refuse(errno);
@@ -208,14 +229,14 @@ impl Daemon {
 
     /// Acknowledges a write-back now, if the mount is paused.
     fn answer_write_back(&self, id: u64, bytes: u32) {
-        if let Some(reply) = self.take_early(id, 0) {
+        if let Some(reply) = self.take_early(id, None, 0) {
             let reply = (reply as Box<dyn Any>).downcast::<ReplyWrite>();
             reply.expect("a write-back's reply").written(bytes);
         }
     }
 
     /// Takes the reply of an unanswered request, if the mount's machine lets it be answered early.
-    fn take_early(&self, id: u64, size_max: u64) -> Option<Box<dyn Refuse>> {
+    fn take_early(&self, id: u64, error: Option<Errno>, size_max: u64) -> Option<Box<dyn Refuse>> {
         let mut waiters = locked(&self.connection.waiters.0);
         let waiter = waiters.get_mut(&id).filter(|it| it.reply.is_some())?;
         if let Some(early) = waiter.effect.early()
@@ -224,6 +245,6 @@ impl Daemon {
             return None;
         }
         waiter.size_max = size_max;
-        waiter.reply.take()
+        waiter.take_reply(self, error)
     }
 }

@@ -120,11 +120,16 @@ impl Daemon {
         let (sender, events) = channel();
         self.spawn(&self.pools.helpers, move |daemon, _| {
             let _ = sender.send(OwnThread::current());
+            let drop_name = |name: &[u8]| {
+                daemon.request_log.await_kernel(number, "drop a name", || {
+                    daemon.kernel().drop_name(number, name)
+                })
+            };
             if names.is_empty() {
-                return daemon.kernel().drop_name(number, &NO_NAME);
+                return drop_name(&NO_NAME);
             }
             daemon.counters.invalidations.count("names");
-            (names.iter()).for_each(|name| daemon.kernel().drop_name(number, name));
+            names.iter().for_each(|name| drop_name(name));
         });
         let (thread, since) = (events.recv().unwrap_or_default(), Instant::now());
         let pause = || (since.elapsed() / 2).clamp(POLL_INTERVAL, PAUSE_MAX);

@@ -5,6 +5,7 @@ use std::sync::Mutex;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
+use crate::filesystem::latencies::Latencies;
 use crate::filesystem::locked;
 
 /// Event counts since the volume was mounted. A kind appears with its first event.
@@ -30,6 +31,7 @@ pub(crate) struct Counters {
     pub(crate) invalidations: Tally,
     pub(crate) waits: Tally,
     pub(crate) submitted: AtomicU64,
+    pub(crate) latencies: Latencies,
 }
 
 #[derive(Default)]

@@ -9,6 +9,7 @@ use dlm_locks::glocks::{Description, User};
 use dlm_locks::{GlockType, Owner};
 
 use super::processes;
+use super::requests::Subject;
 use crate::filesystem::locked;
 use crate::filesystem::mount::callers::caller::program_of;
 use crate::filesystem::mount::daemon::Daemon;
@@ -36,14 +37,39 @@ pub(crate) struct Users {
 #[derive(Clone)]
 struct Served {
     thread: u32,
+    purpose: Purpose,
     /// The inode that a lookup has found, which the kernel may not know yet.
     found: Option<(u64, Link)>,
 }
 
+/// Whom a task serves.
+#[derive(Clone, Copy)]
+pub(crate) enum Purpose {
+    Request(u64),
+    /// The requests that wait in this inode's machine.
+    File(u64),
+}
+
 impl Users {
-    pub(crate) fn begin(&self, owner: Owner, thread: u32) {
+    pub(crate) fn begin(&self, owner: Owner, thread: u32, purpose: Purpose) {
         let found = None;
-        locked(&self.tasks).insert(owner, Served { thread, found });
+        locked(&self.tasks).insert(
+            owner,
+            Served {
+                thread,
+                purpose,
+                found,
+            },
+        );
+    }
+
+    pub(super) fn works_for(&self, owner: Owner, subject: &Subject) -> bool {
+        locked(&self.tasks)
+            .get(&owner)
+            .is_some_and(|served| match served.purpose {
+                Purpose::Request(id) => id == subject.caller.request,
+                Purpose::File(number) => number == subject.inode,
+            })
     }
 
     /// Notes the name of an inode that a task is about to lock.

@@ -8,10 +8,10 @@ use std::sync::Arc;
 use super::GuardedDevice;
 use crate::filesystem::store::RawBuf;
 use crate::filesystem::store::aio::Submission;
-use crate::filesystem::store::duties::Duty;
 use crate::filesystem::store::freeze_barrier::BarrierGuard;
 use crate::filesystem::store::lease_timer::Permit;
 use crate::filesystem::store::reservations::KeyGuard;
+use crate::filesystem::store::temporary::Request;
 use crate::filesystem::store::unsettled::may_arrive;
 
 /// The right to make one transfer behind the superblock. It must last until that has ended.
@@ -20,7 +20,7 @@ pub(crate) struct Pass {
     offset: u64,
     buffer: RawBuf,
     write: Option<Write>,
-    _request: Duty,
+    _request: Request,
 }
 
 struct Write {
@@ -50,7 +50,7 @@ impl GuardedDevice {
             offset,
             buffer,
             write,
-            _request: self.requests.begin(),
+            _request: self.requests.begin(if writes { "write" } else { "read" }),
         })
     }
 
