@@ -13,6 +13,7 @@
 //! | `store/` | the shared device |
 //! | `budget.rs` | the memory that the caches may take |
 //! | `latencies.rs` | histograms for the metrics |
+//! | `stop_points.rs` | where tests hold threads |
 
 pub(crate) mod advisory;
 mod budget;
@@ -22,6 +23,7 @@ pub mod io;
 pub(crate) mod latencies;
 pub mod mount;
 pub mod node;
+mod stop_points;
 pub mod store;
 pub(crate) mod vfs;
 mod volume;

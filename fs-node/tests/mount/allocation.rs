@@ -10,7 +10,6 @@ use glockwork_testing::wait::until;
 use rustix::fs::{FallocateFlags, fallocate};
 use rustix::io::Errno;
 
-use crate::pause::waits_for_daemon;
 use crate::stage::{Mounted, Stage};
 
 const MIB: u64 = 1 << 20;
@@ -187,22 +186,22 @@ fn a_truncation_and_a_punch_let_other_nodes_in() {
 
 #[test]
 fn a_lookup_that_waits_for_a_file_does_not_block_its_directory() {
-    let Some(stage) = Stage::new().filter(|_| has_strace()) else {
+    let Some(stage) = Stage::new() else {
         return;
     };
     let [one, other] = stage.pair(&[]);
     stage.sh(&one.dir, "mkdir images");
-    let strace = stage.inject(one.pid(), "fallocate", "delay_exit=200s");
+    let stop = stage.stop_at(&one, &["before-zeroing"]);
     let mut program = start(&stage, "fallocate -l 8M one/images/image");
-    until("the file is busy", || has_traced(&stage, "fallocate("));
+    stop.await_arrival();
     let mut looker = start(&stage, "test -e other/images/image");
-    until("the lookup waits", || waits_for_daemon(&looker));
+    stage.await_request(&other, &["lookup", "images/image", "held by one"]);
     for number in 0..10 {
-        let script = format!("timeout -sKILL 90 touch images/{number}; sleep 0.1");
+        let script = format!("timeout -sKILL 90 touch images/{number}");
         stage.sh(&one.dir, &script);
     }
     assert!(looker.try_wait().unwrap().is_none());
-    drop(strace);
+    drop(stop);
     assert!(program.wait().unwrap().success() && looker.wait().unwrap().success());
     stage.finish([one, other]);
 }

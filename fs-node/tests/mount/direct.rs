@@ -131,16 +131,8 @@ fn cached_reads_overwrites_and_thin_writes_need_no_thread() {
     });
 }
 
-/// A test that gets a function that waits for a disturbed call, and one that ends the disturbance.
-type Disturbed = fn(&Site<'_>, &File, &dyn Fn(), &mut dyn FnMut());
-
-/// Runs `test` on a file of 16 written pages and 16 of a hole, while strace treats the daemon's `call` as `how` says.
-fn with_disturbed(call: &str, how: &str, test: Disturbed) {
-    let Some(stage) = Stage::new().filter(|_| has_strace()) else {
-        return;
-    };
-    let mounts = stage.pair(&["--async-direct-io"]);
-    let site = Site::new(&stage, &mounts, "site");
+/// Opens a file of 16 written pages and 16 of a hole.
+fn open_half_written(site: &Site<'_>) -> File {
     site.sh(
         0,
         "head -c 64K /dev/zero >file; truncate -s 128K file; sync file",
@@ -151,45 +143,53 @@ fn with_disturbed(call: &str, how: &str, test: Disturbed) {
         0,
         "dd if=/dev/zero of=file bs=4k count=1 conv=notrunc,fsync",
     );
-    let (file, mut strace) = (
-        open_direct(&site, 0),
-        Some(stage.inject(mounts[0].pid(), call, how)),
-    );
+    open_direct(site, 0)
+}
+
+/// Runs `test` on that file, while strace treats the daemon's `call` as `how` says. It gets a wait for that call.
+fn with_disturbed(call: &str, how: &str, test: fn(&Site<'_>, &File, &dyn Fn())) {
+    let Some(stage) = Stage::new().filter(|_| has_strace()) else {
+        return;
+    };
+    let mounts = stage.pair(&["--async-direct-io"]);
+    let site = Site::new(&stage, &mounts, "site");
+    let file = open_half_written(&site);
+    let strace = stage.inject(mounts[0].pid(), call, how);
     let trace = stage.path("trace");
     let await_call = || {
         until(call, || {
             fs::read_to_string(&trace).is_ok_and(|it| it.contains(call))
         })
     };
-    test(&site, &file, &await_call, &mut || strace = None);
+    test(&site, &file, &await_call);
     drop((file, strace));
     stage.finish(mounts);
 }
 
 #[test]
 fn a_submission_that_blocks_stops_no_other_request_and_keeps_its_glock() {
-    with_disturbed(
-        "io_submit",
-        "delay_enter=200s",
-        |site, file, await_call, release| {
-            thread::scope(|scope| {
-                scope.spawn(|| write_at_once(file, 0, 1));
-                await_call();
-                site.sh(0, "timeout -sKILL 90 test ! -e absent");
-                let reader = scope.spawn(|| fs::read(site.path(1, "file")).unwrap());
-                site.sh(1, "sleep 1");
-                assert!(!reader.is_finished());
-                release();
-                assert!(reader.join().unwrap().contains(&1));
-            });
-        },
-    );
+    let Some(stage) = Stage::new() else { return };
+    let mounts = stage.pair(&["--async-direct-io"]);
+    let site = Site::new(&stage, &mounts, "site");
+    let file = open_half_written(&site);
+    thread::scope(|scope| {
+        let stop = stage.stop_at(&mounts[0], &["before-submission"]);
+        scope.spawn(|| write_at_once(&file, 0, 1));
+        stop.await_arrival();
+        site.sh(0, "timeout -sKILL 90 test ! -e absent");
+        let reader = scope.spawn(|| fs::read(site.path(1, "file")).unwrap());
+        stage.await_request(&mounts[1], &["site/file", "held by one"]);
+        drop(stop);
+        assert!(reader.join().unwrap().contains(&1));
+    });
+    drop(file);
+    stage.finish(mounts);
 }
 
 #[test]
 fn direct_io_goes_on_if_the_kernel_refuses_aio() {
     for call in ["io_setup", "io_submit"] {
-        with_disturbed(call, "error=EAGAIN", |site, file, await_call, _| {
+        with_disturbed(call, "error=EAGAIN", |site, file, await_call| {
             [0, 16]
                 .into_iter()
                 .for_each(|first| write_at_once(file, first, 1));
@@ -204,7 +204,7 @@ fn direct_io_goes_on_if_the_kernel_refuses_aio() {
 fn a_batch_is_not_forgotten_if_the_request_that_was_waiting_has_gone() {
     // This is a `pollfd` that reports a request.
     let how = "poke_exit=@arg1=0000000001000100";
-    with_disturbed("ppoll", how, |site, file, await_call, _| {
+    with_disturbed("ppoll", how, |site, file, await_call| {
         [0, 16]
             .into_iter()
             .for_each(|page| write_page(file, page, 1));

@@ -9,7 +9,6 @@ use std::thread;
 use std::time::Duration;
 
 use fs_core::tenure::{BEAT_OFFSET, OWNER_OFFSET, Owner, SECTOR_BYTES};
-use glockwork_testing::needs::has_strace;
 use glockwork_testing::wait::until;
 use rustix::process::{Pid, Signal, kill_process};
 
@@ -244,12 +243,11 @@ fn missing_beats_allow_no_takeover_while_a_node_waits_for_its_disk() {
     let (Some(stage), Some(second), Some(third)) = (stage(), stage(), stage()) else {
         return;
     };
-    if !has_strace() {
-        return;
-    }
+
     let one = stage.mount("one", &[]);
     save(&stage, &one, "before");
-    let strace = stage.inject(one.pid(), "pwritev", "delay_enter=200s");
+    let stop = stage.stop_at(&one, &["before-beat"]);
+    stop.await_arrival();
     let hangs = |said: String| assert!(said.contains("device does not answer"), "{said}");
     let (stage, endpoints) = (&stage, second.endpoints());
     thread::scope(|scope| {
@@ -285,7 +283,7 @@ fn missing_beats_allow_no_takeover_while_a_node_waits_for_its_disk() {
     until("its session is over", || !sessions().contains(&name));
     kill_process(pid, Signal::CONT).unwrap();
     assert_eq!(replay.wait().unwrap().code(), Some(1));
-    drop(strace);
+    drop(stop);
     save(stage, &one, "after");
     assert_eq!(stage.sh(&one.dir, "cat *"), "after\nbefore\n");
     stage.finish([one]);

@@ -1,6 +1,6 @@
 //! Tests that a node writes to its device only while the lease of its lock session is valid, because other nodes replay
 //! its journal afterwards. The daemon checks the lease before each write, and a kernel *timer* kills it if a write is
-//! still pending when the lease ends. The tests delay the writes with strace.
+//! still pending when the lease ends. The tests hold the writes at stop points, or slow them with strace.
 
 use std::fs::{self, File};
 use std::os::unix::process::ExitStatusExt;
@@ -97,12 +97,12 @@ impl Scene {
 
     /// Lets the survivor overwrite all files, and then `one` run freely to its end. Checks that `one` has written
     /// nothing since the replay, and returns its exit status as a shell shows it.
-    fn finish(self, mut reader: Child, strace: Killed) -> i32 {
+    fn finish(self, mut reader: Child, hindrance: impl Sized) -> i32 {
         assert!(reader.wait().unwrap().success());
         let written = self.written();
         fill(&self.other, "new");
         run(self.stage.fs_node(&["umount"]).arg(&self.other.dir));
-        drop(strace);
+        drop(hindrance);
         self.signal(Signal::CONT);
         until("the daemon has withdrawn or ended", || {
             fs::metadata(self.one.path("absent"))
@@ -143,40 +143,37 @@ fn fill(mount: &Mounted, word: &str) {
     }
 }
 
-/// Stops the daemon after `writes` writes of a write-back that `delay` slows down, and returns its exit status.
-fn stop_in_write_back(is_init: bool, delay: &str, writes: usize) -> Option<i32> {
+/// Stops the daemon while a write-back is at this point, and returns its exit status.
+fn stop_in_write_back(is_init: bool, point: &str) -> Option<i32> {
     let scene = Scene::new(is_init)?;
-    let strace = scene.slow_down(delay);
-    let reader = scene.begin_write_back(writes);
+    let stop = scene.stage.stop_at(&scene.one, &[point]);
+    let reader = scene.begin_write_back(0);
+    stop.await_arrival();
     scene.signal(Signal::STOP);
-    Some(scene.finish(reader, strace))
+    Some(scene.finish(reader, stop))
 }
 
 #[test]
 fn a_daemon_that_is_stopped_in_a_write_back_writes_nothing_after_its_lease() {
-    stop_in_write_back(false, "delay_exit=200ms", 5);
+    stop_in_write_back(false, "after-write");
 }
 
 #[test]
 fn the_kernel_ends_a_daemon_that_is_held_between_its_check_and_its_write() {
-    if let Some(status) = stop_in_write_back(false, "delay_enter=200s", 1) {
+    if let Some(status) = stop_in_write_back(false, "before-write") {
         assert_eq!(status, 128 + libc::SIGKILL);
     }
 }
 
 #[test]
 fn the_kernel_ends_a_daemon_that_is_held_between_its_check_and_its_submission() {
-    for (is_init, how, block) in [
-        (false, "delay_enter=200s", 0),
-        (false, "delay_enter=200s", 9),
-        (true, "delay_exit=200s", 0),
-    ] {
+    for (is_init, block) in [(false, 0), (false, 9), (true, 0)] {
         let Some(scene) = Scene::new(is_init) else {
             return;
         };
         let stage = &scene.stage;
         stage.sh(&scene.one.dir, "truncate -s 1M in/0; sync in/0");
-        let strace = scene.delay("io_submit", how);
+        let stop = stage.stop_at(&scene.one, &["before-submission"]);
         let script = format!(
             "while dd if=/dev/zero of=one/in/0 bs=4k count=1 seek={block} oflag=direct conv=notrunc; do :; done"
         );
@@ -188,20 +185,17 @@ fn the_kernel_ends_a_daemon_that_is_held_between_its_check_and_its_submission() 
                 .spawn()
                 .unwrap(),
         );
-        until("the write is being submitted", || {
-            fs::read_to_string(stage.path("trace")).is_ok_and(|it| it.contains("io_submit("))
-        });
+        stop.await_arrival();
         scene.signal(Signal::STOP);
         let reader = scene.begin_write_back(0);
-        // That write has ended, so another thread may end its timer before the container's first process has exited.
-        let status = scene.finish(reader, strace);
-        assert!(status == 128 + libc::SIGKILL || is_init, "{status}");
+        let status = scene.finish(reader, stop);
+        assert_eq!(status, 128 + libc::SIGKILL);
     }
 }
 
 #[test]
 fn the_timer_also_ends_the_first_process_of_a_container() {
-    if let Some(status) = stop_in_write_back(true, "delay_exit=200s", 1) {
+    if let Some(status) = stop_in_write_back(true, "after-write") {
         assert_eq!(status, 128 + libc::SIGKILL);
     }
 }
@@ -240,10 +234,11 @@ fn a_write_may_outlast_several_leases_while_they_are_renewed() {
     let Some(scene) = Scene::new(false) else {
         return;
     };
-    let strace = scene.slow_down("delay_exit=200s");
-    let mut reader = scene.begin_write_back(1);
+    let stop = scene.stage.stop_at(&scene.one, &["after-write"]);
+    let mut reader = scene.begin_write_back(0);
+    stop.await_arrival();
     std::thread::sleep(std::time::Duration::from_secs(10));
-    drop(strace);
+    drop(stop);
     assert!(reader.wait().unwrap().success());
     scene.stage.finish([scene.one, scene.other]);
 }

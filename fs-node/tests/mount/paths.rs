@@ -507,9 +507,11 @@ fn use_moved(make: &str, keep: fn(&Stage, &Mounted) -> OwnedFd, work: impl FnOnc
     other.signal(Signal::STOP);
     thread::scope(|scope| {
         scope.spawn(|| left.next());
-        thread::sleep(Duration::from_millis(200));
+        stage.await_request(&one, &["readdir", "glock"]);
+        let stop = stage.stop_at(&one, &["stand-in"]);
         scope.spawn(|| work(&one.path("right/file")));
-        thread::sleep(Duration::from_millis(500));
+        stop.await_arrival();
+        drop(stop);
         other.signal(Signal::CONT);
     });
     drop((kept, left));

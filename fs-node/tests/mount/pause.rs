@@ -18,6 +18,7 @@ use rustix::fs::FlockOperation::{self, LockExclusive, NonBlockingLockExclusive};
 
 use crate::page::{PAGE_BYTES, Page};
 use crate::stage::{Mounted, Plan, Stage, appender, assert_eio, fails, is_mounted, run};
+use crate::stops::Stop;
 
 /// Copies a line from standard input, with `read` alone. Other programs ask for the attributes first, and would wait
 /// even if the page were cached.
@@ -222,23 +223,30 @@ fn a_paused_node_that_is_declared_dead_shows_nothing_that_another_has_changed() 
     stage.finish([other]);
 }
 
+/// Lets a held write go on, and returns once its system call has ended.
+fn release_into_pause(stage: &Stage, mount: &Mounted, write: Stop) {
+    let repetition = stage.stop_at(mount, &["write-revoked"]);
+    drop(write);
+    repetition.await_arrival();
+}
+
 #[test]
 fn a_write_that_hangs_in_the_outage_neither_ends_the_node_nor_begins_without_a_lease() {
-    let Some(stage) = stage().filter(|_| has_installed("strace", "strace")) else {
+    let Some(stage) = stage() else {
         return;
     };
     let one = stage.mount("one", &[]);
-    let strace = stage.inject(one.pid(), "pwritev", "delay_enter=200s");
+    let stop = stage.stop_at(&one, &["before-write"]);
     let mut writer = start_waiting(
         &stage,
         "dd if=/dev/zero of=one/file count=9 conv=fsync",
         Stdio::null(),
     );
+    stop.await_arrival();
     stage.crash_server(0, || {
         await_pause(&stage, &one);
         let before = fs::read(&stage.volume).unwrap();
-        drop(strace);
-        thread::sleep(Duration::from_secs(1));
+        release_into_pause(&stage, &one, stop);
         assert!(fs::read(&stage.volume).unwrap() == before);
     });
     assert!(writer.wait().unwrap().success());
@@ -248,22 +256,19 @@ fn a_write_that_hangs_in_the_outage_neither_ends_the_node_nor_begins_without_a_l
 
 #[test]
 fn a_submission_that_hangs_in_the_outage_writes_nothing_without_a_lease() {
-    let Some(stage) = stage().filter(|_| has_installed("strace", "strace")) else {
+    let Some(stage) = stage() else {
         return;
     };
     let one = stage.mount("one", &["--async-direct-io"]);
     stage.sh(&one.dir, "head -c 64k /dev/zero >file; sync file");
-    let strace = stage.inject(one.pid(), "io_submit", "delay_enter=200s");
+    let stop = stage.stop_at(&one, &["before-submission"]);
     let script = "yes | dd of=one/file bs=4k count=16 iflag=fullblock oflag=direct conv=notrunc";
     let mut writer = stage.command("sh").args(["-c", script]).spawn().unwrap();
-    until("the write is being submitted", || {
-        fs::read_to_string(stage.path("trace")).is_ok_and(|it| it.contains("io_submit("))
-    });
+    stop.await_arrival();
     stage.crash_server(0, || {
         await_pause(&stage, &one);
         let before = fs::read(&stage.volume).unwrap();
-        drop(strace);
-        thread::sleep(Duration::from_secs(1));
+        release_into_pause(&stage, &one, stop);
         assert!(fs::read(&stage.volume).unwrap() == before);
     });
     assert!(writer.wait().unwrap().success());
@@ -273,7 +278,7 @@ fn a_submission_that_hangs_in_the_outage_writes_nothing_without_a_lease() {
 
 #[test]
 fn a_hung_device_read_does_not_block_other_requests() {
-    let Some(stage) = stage().filter(|_| has_installed("strace", "strace")) else {
+    let Some(stage) = stage() else {
         return;
     };
     let first = stage.mount("first", &[]);
@@ -282,13 +287,14 @@ fn a_hung_device_read_does_not_block_other_requests() {
     let one = stage.mount("one", &[]);
     // The directory's glock is now cached, and its leaves are not.
     fs::metadata(one.path("many")).unwrap();
-    let strace = stage.inject(one.pid(), "preadv", "delay_enter=200s");
+    let stop = stage.stop_at(&one, &["before-read"]);
     let looker = start_waiting(&stage, "stat one/many/250", Stdio::null());
+    stop.await_arrival();
     // A pause can take dirty pages from the kernel only while the daemon reads its requests.
     run(stage
         .command("timeout")
         .args(["-sKILL", "90", "test", "!", "-e", "one/absent"]));
-    drop(strace);
+    drop(stop);
     assert!(looker.wait_with_output().unwrap().status.success());
     stage.finish([one]);
 }

@@ -18,6 +18,7 @@ use crate::pause::{await_log, lock, stage};
 use crate::python::Python;
 use crate::site::together;
 use crate::stage::{Mounted, Stage, appender, assert_eio, is_mounted, run, succeeds};
+use crate::stops::Stop;
 
 /// Cuts the node `one` off until the cluster has replayed its journal and forgotten its session.
 pub(crate) fn lose(stage: &Stage, meanwhile: impl FnOnce()) {
@@ -178,6 +179,9 @@ fn a_lock_whose_release_waits_in_the_pause_is_lost_too() {
             lose(&stage, || {
                 await_log(&one, "paused: ", count);
                 threads.spawn(|| holder.ask(release));
+                if !release.contains("close") {
+                    stage.await_request(&one, &["pause"]);
+                }
             });
         });
         await_log(&one, "joined again as", count);
@@ -187,6 +191,35 @@ fn a_lock_whose_release_waits_in_the_pause_is_lost_too() {
             "{take}, {release}"
         );
     }
+    stage.finish([one, other]);
+}
+
+/// The daemon's own threads stand still from before the outage, so the unlock is the first to meet the ended session.
+#[test]
+fn an_unlock_between_the_end_of_the_session_and_the_failure_hides_no_lost_lock() {
+    let Some(stage) = stage() else { return };
+    let [one, other] = stage.pair(&["--rejoin"]);
+    let mut holder = Python::start(&stage).expect("Python");
+    holder.run(&format!(
+        "file = open({:?}, 'w'); os.fsync(file)",
+        one.path("lock")
+    ));
+    holder.run("fcntl.flock(file, fcntl.LOCK_EX)");
+    let stops =
+        ["before-tick", "before-save", "before-failure"].map(|it| stage.stop_at(&one, &[it]));
+    stops[..2].iter().for_each(Stop::await_arrival);
+    lose(&stage, || {});
+    stops[2].await_arrival();
+    thread::scope(|threads| {
+        let unlock = threads.spawn(|| holder.ask("fcntl.flock(file, fcntl.LOCK_UN)"));
+        until("the unlock has arrived", || {
+            unlock.is_finished() || stage.await_request(&one, &[]).contains("flock")
+        });
+        drop(stops);
+    });
+    await_log(&one, "joined again as", 1);
+    assert_eq!(holder.ask("os.fsync(file)"), "ENOTCONN");
+    assert!(one.log().contains("an open file has lost its lock"));
     stage.finish([one, other]);
 }
 

@@ -436,9 +436,11 @@ fn end_between_injections(strace: Killed, pid: u32) {
 fn a_node_that_is_killed_in_a_write_needs_its_fence() {
     let Some(remote) = Remote::new() else { return };
     let one = remote.mount();
-    let held = remote.disturb_write(&one, "delay_exit=200s");
+    let stop = remote.stage.stop_at(&one, &["after-write"]);
+    let writer = Killed(remote.overwrite().spawn().unwrap());
+    stop.await_arrival();
     one.signal(Signal::KILL);
-    drop(held);
+    drop((stop, writer));
     one.wait();
     remote.needs_fence();
 }
@@ -461,18 +463,17 @@ fn a_node_whose_write_has_failed_or_timed_out_keeps_its_locks_until_its_fence() 
 fn a_node_that_is_killed_in_a_submitted_write_needs_its_fence() {
     let Some(remote) = Remote::new() else { return };
     let (stage, one) = (&remote.stage, remote.mount_with(&["--async-direct-io"]));
-    let strace = stage.inject(one.pid(), "io_getevents", "delay_enter=200s");
+    let stop = stage.stop_at(&one, &["before-reaping"]);
     let mut writer = Killed(remote.overwrite().spawn().unwrap());
     until("a write has reached the storage, and has no answer", || {
         if writer.0.try_wait().unwrap().is_some() {
             writer = Killed(remote.overwrite().spawn().unwrap());
         }
         let image = fs::read(remote.storage.path("image")).unwrap();
-        fs::read_to_string(stage.path("trace")).is_ok_and(|it| it.contains("io_getevents("))
-            && image.chunks(512).any(|it| it.starts_with(b"late\n"))
+        stop.is_reached() && image.chunks(512).any(|it| it.starts_with(b"late\n"))
     });
     one.signal(Signal::KILL);
-    drop((strace, writer));
+    drop((stop, writer));
     one.wait();
     remote.needs_fence();
 }

@@ -186,6 +186,7 @@ impl Stage {
         command
             .env("GLOCKWORK_ENDPOINTS", self.endpoints())
             .env("GLOCKWORK_SESSIONS", self.path("sessions"))
+            .env("GLOCKWORK_STOPS", self.dir.path())
             .current_dir(&self.dir)
             .stdin(Stdio::null())
             .process_group(self.watchdog.id().cast_signed());
@@ -297,6 +298,17 @@ impl Stage {
                 .args(inner.get_args());
             self.mount_by(name, command.env("GLOCKWORK_NODE_NAME", name))
         })
+    }
+
+    /// Waits until the list of a mount's unanswered requests has all these words, and returns it.
+    #[track_caller]
+    pub(crate) fn await_request(&self, mount: &Mounted, words: &[&str]) -> String {
+        let mut list = String::new();
+        until(&format!("a request has {words:?}"), || {
+            list = run(self.fs_node(&["requests"]).arg(&mount.dir));
+            words.iter().all(|it| list.contains(it))
+        });
+        list
     }
 
     /// Removes the mount that a dead daemon may have left on `dir`.

@@ -23,12 +23,12 @@ fn metric(http: &str, name: &str) -> f64 {
 
 #[test]
 fn every_view_answers_and_names_a_disk_that_hangs() {
-    let Some(stage) = Stage::small().filter(|_| has_installed("strace", "strace")) else {
+    let Some(stage) = Stage::small() else {
         return;
     };
     let http = &free_address();
     let one = stage.mount("one", &["--quota", "on", "--http-listen", http]);
-    let strace = stage.inject(one.pid(), "preadv,pwritev,fdatasync", "delay_enter=200s");
+    let stop = stage.stop_at(&one, &["before-read", "before-write", "before-beat"]);
     let mut writer = stage.command("sh");
     writer.args(["-c", "echo kept >one/file && sync one/file"]);
     let mut writer = writer.spawn().unwrap();
@@ -58,7 +58,8 @@ fn every_view_answers_and_names_a_disk_that_hangs() {
     );
     assert!(metric(http, &waited) >= 4.0);
 
-    drop(strace);
+    stage.await_request(&one, &["the disk has had a request"]);
+    drop(stop);
     assert!(writer.wait().unwrap().success());
     until("the hang is over", || {
         !said(&stage, "status").contains(&disk)

@@ -108,7 +108,7 @@ fn edges_of(node: &Node) -> Option<Vec<Edge>> {
         .ok()?;
     let servers = node.client().servers();
     let answer =
-        runtime.block_on(async { timeout(HOLDERS_WAIT_MAX, graph_part(&servers, &query)).await });
+        runtime.block_on(async { timeout(HOLDERS_WAIT_MAX, graph_part(servers, &query)).await });
     // A lookup of a server's name may still hang.
     runtime.shutdown_background();
     Some(answer.ok()?.ok()?.0.edges)

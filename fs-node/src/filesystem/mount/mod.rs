@@ -60,6 +60,7 @@ use self::threads::poll_until;
 use crate::filesystem::latencies::Latencies;
 use crate::filesystem::locked;
 use crate::filesystem::node::Node;
+use crate::filesystem::stop_points::stop_point;
 use crate::filesystem::vfs::KernelCaches;
 
 /// How often the mount checks the lease by its own clock, in case the session's thread hangs.
@@ -407,6 +408,7 @@ fn attach(daemon: &Arc<Daemon>) -> io::Result<()> {
 fn save_regularly(daemon: &Weak<Daemon>) {
     thread::sleep(SAVE);
     while let Some(daemon) = daemon.upgrade().filter(|it| it.check_serving().is_ok()) {
+        stop_point("before-save");
         daemon.save_stores();
         if daemon.abilities().prunes {
             let surplus = daemon.inodes.surplus(daemon.options.inodes_max);

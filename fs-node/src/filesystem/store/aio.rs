@@ -11,6 +11,7 @@ use std::{io, mem, ptr};
 
 use super::RawBuf;
 use crate::filesystem::locked;
+use crate::filesystem::stop_points::stop_point;
 
 /// From `linux/aio_abi.h`.
 const PREAD: u16 = 0;
@@ -100,6 +101,7 @@ impl<T> Aio<T> {
         }
         drop(slots);
         let list = Vec::from_iter(requests.iter_mut().map(ptr::from_mut));
+        stop_point("before-submission");
         // SAFETY: the kernel copies the requests. Each slot keeps its buffer until the request's event has been read.
         let sent =
             unsafe { libc::syscall(libc::SYS_io_submit, self.context, list.len(), list.as_ptr()) };
@@ -114,6 +116,7 @@ impl<T> Aio<T> {
 
     /// Waits up to `patience` for a transfer to end, and appends all that have ended, each with its byte count.
     pub(crate) fn wait(&self, patience: Duration, ended: &mut Vec<(T, io::Result<usize>)>) {
+        stop_point("before-reaping");
         let mut events = [Event::default(); 64];
         let timeout = libc::timespec {
             tv_sec: patience.as_secs().cast_signed(),

@@ -25,6 +25,7 @@ use super::tenure::Tenure;
 use super::unsettled::{Unsettled, may_arrive};
 use super::{DeviceFile, RawBuf, Store};
 use crate::filesystem::latencies::Latencies;
+use crate::filesystem::stop_points::stop_point;
 
 /// The device of a node. In a cluster, a write needs the session's lease and the cluster's tenure of the volume. While
 /// the node is *paused*, which means that it waits for the renewal of an expired lease, no write starts and no
@@ -247,13 +248,26 @@ impl Store for GuardedDevice {
     fn read(&self, offset: u64, bufs: &[RawBuf]) -> io::Result<usize> {
         let read = || {
             let _request = self.requests.begin("read");
+            stop_point("before-read");
             self.device.read(offset, bufs)
         };
         self.requests.repeat(|| self.under_lease(read()))
     }
 
     fn write(&self, offset: u64, bufs: &[RawBuf]) -> io::Result<usize> {
-        self.guard_write(offset, || self.device.write(offset, bufs))
+        let is_beat = offset < SUPERBLOCK_OFFSET;
+        self.guard_write(offset, || {
+            stop_point(if is_beat {
+                "before-beat"
+            } else {
+                "before-write"
+            });
+            let written = self.device.write(offset, bufs);
+            if !is_beat {
+                stop_point("after-write");
+            }
+            written
+        })
     }
 
     fn flush(&self) -> io::Result<()> {
@@ -274,6 +288,7 @@ impl Store for GuardedDevice {
     }
 
     fn zero(&self, offset: u64, len: u64) -> io::Result<()> {
+        stop_point("before-zeroing");
         self.take(Shortcut::Zero, offset, len)
     }
 }

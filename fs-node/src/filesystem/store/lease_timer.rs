@@ -20,6 +20,7 @@ use dlm_locks::{Client, Lease};
 use rustix::time::{ClockId, clock_gettime};
 
 use super::DeviceFile;
+use crate::filesystem::stop_points::stop_point;
 
 /// No write begins in the last `1 / PARTS` of a lease. Writes in progress can then finish, so that a node that is cut
 /// off is not killed.
@@ -247,7 +248,11 @@ pub(crate) fn has_time_for_a_write(lease: Lease) -> bool {
 impl Permit {
     /// Returns whether the device was barred during the write, which the caller must then repeat.
     pub(super) fn was_revoked(&self) -> bool {
-        self.timer.state().bars != self.bars
+        let was_revoked = self.timer.state().bars != self.bars;
+        if was_revoked {
+            stop_point("write-revoked");
+        }
+        was_revoked
     }
 }
 

@@ -13,6 +13,7 @@ use crate::filesystem::locked;
 use crate::filesystem::mount::daemon::Daemon;
 use crate::filesystem::mount::reply::{EIO, Errno};
 use crate::filesystem::mount::threads::poll_until;
+use crate::filesystem::stop_points::stop_point;
 use crate::filesystem::store::time_for_writes;
 
 /// How often a paused mount checks its lease and the waiting programs.
@@ -47,6 +48,7 @@ impl Daemon {
     /// Begins, continues or ends a pause, without blocking. Returns the longest time until the next call, or `None` if an
     /// unmount has to give up.
     pub(crate) fn follow_lease(self: &Arc<Self>, lease: Lease) -> Option<Duration> {
+        stop_point("before-tick");
         self.note_if_saved();
         self.life.step(if self.kernel().readers.has_ended() {
             Input::Closing
@@ -144,6 +146,7 @@ impl Daemon {
 
     /// Withdraws the node, and returns once the kernel has dropped its caches.
     pub(crate) fn fail(self: &Arc<Self>, why: &str) {
+        stop_point("before-failure");
         let _ = self.life.failure.set(why.to_owned());
         self.life.step(Input::Failed);
         self.filesystem.volume.withdraw(why);

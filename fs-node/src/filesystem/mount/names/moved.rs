@@ -40,6 +40,7 @@ use crate::filesystem::mount::daemon::Daemon;
 use crate::filesystem::mount::inodes::{Inode, InodeState};
 use crate::filesystem::mount::reply::{ENOENT, ESTALE, Errno};
 use crate::filesystem::mount::threads::{POLL_INTERVAL, poll_until};
+use crate::filesystem::stop_points::stop_point;
 
 /// How long the daemon delays a system call's second attempt, until a fetch or a sweep has got the kernel's locks. A
 /// limit is needed, because that call may hold those locks itself.
@@ -235,6 +236,7 @@ impl Call {
                 self.note_dir_lookup(number, name, Answer::StandIn);
             }
         }
+        stop_point("stand-in");
         daemon.entry(Some(dinode))
     }
 

@@ -14,6 +14,7 @@ use crate::filesystem::locked;
 use crate::filesystem::mount::callers::caller::{Caller, program_of};
 use crate::filesystem::mount::daemon::Daemon;
 use crate::filesystem::mount::reply::Errno;
+use crate::filesystem::stop_points::stop_point;
 
 /// How many of the oldest requests a listing has.
 const LISTED_REQUESTS_MAX: usize = 1024;
@@ -183,6 +184,7 @@ impl RequestLog {
     ) -> T {
         let call = (Instant::now(), inode, to);
         locked(&self.kernel_calls).push(call);
+        stop_point("before-kernel-call");
         let result = wait();
         let mut calls = locked(&self.kernel_calls);
         if let Some(at) = calls.iter().position(|&it| it == call) {

@@ -101,8 +101,8 @@ impl Pass {
             }
         }
         let permit = self.write.as_ref().and_then(|it| it.permit.as_ref());
-        result.as_ref().is_ok_and(|&bytes| bytes == self.buffer.len)
-            && !permit.is_some_and(Permit::was_revoked)
+        !permit.is_some_and(Permit::was_revoked)
+            && result.as_ref().is_ok_and(|&bytes| bytes == self.buffer.len)
             && device.lease.get().is_none_or(|lease| lease.is_valid())
     }
 }

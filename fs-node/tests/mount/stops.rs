@@ -1,0 +1,54 @@
+//! Holds a daemon's threads at its *stop points* (`filesystem/stop_points.rs`), which only a debug build has.
+
+use std::fs::{self, File};
+use std::path::PathBuf;
+use std::thread;
+
+use glockwork_testing::wait::until;
+
+use crate::stage::{Mounted, Stage};
+
+/// Dropping it lets the threads go on, and fails the test if none has arrived.
+#[must_use]
+pub(crate) struct Stop(Vec<PathBuf>);
+
+impl Stage {
+    /// Holds every thread that comes to one of these points from now on.
+    pub(crate) fn stop_at(&self, mount: &Mounted, points: &[&str]) -> Stop {
+        let path = |point| self.path(&format!("{}.{point}", mount.inner_pid()));
+        let paths = Vec::from_iter(points.iter().map(path));
+        for path in &paths {
+            File::create_new(path).expect("no other stop has this point");
+        }
+        Stop(paths)
+    }
+}
+
+impl Stop {
+    pub(crate) fn is_reached(&self) -> bool {
+        self.0
+            .iter()
+            .any(|path| fs::metadata(path).is_ok_and(|it| it.len() > 0))
+    }
+
+    #[track_caller]
+    pub(crate) fn await_arrival(&self) {
+        until(&format!("a thread comes to {:?}", self.0), || {
+            self.is_reached()
+        });
+    }
+}
+
+impl Drop for Stop {
+    fn drop(&mut self) {
+        let is_reached = self.is_reached();
+        for path in &self.0 {
+            let _ = fs::remove_file(path);
+        }
+        assert!(
+            is_reached || thread::panicking(),
+            "no thread has come to {:?}",
+            self.0
+        );
+    }
+}
