@@ -13,6 +13,7 @@ use glockwork_testing::wait::PATIENCE;
 use tokio::time::{sleep, timeout};
 
 async fn serve() -> (Server, String) {
+    glockwork_testing::starvation::watch();
     let any = SocketAddr::from(([127, 0, 0, 1], 0));
     let server = Server::start(any).await.unwrap();
     let endpoint = server.addr().to_string();

@@ -52,6 +52,7 @@ impl Cluster {
         make(&dir.path().join("volume"));
         let runtime = Runtime::new().expect("a runtime");
         let any = SocketAddr::from(([127, 0, 0, 1], 0));
+        glockwork_testing::starvation::watch();
         let server = runtime.block_on(Server::start(any)).expect("a lock server");
         let endpoint = server.addr().to_string();
         Self {

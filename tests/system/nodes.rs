@@ -39,7 +39,7 @@ async fn on_nodes(count: usize, arguments: &[&str], test: impl AsyncFnOnce(&Serv
         return;
     }
     within(PATIENCE * 2, "the test", async {
-        let servers = Servers::new(3, &[]).await;
+        let servers = Servers::as_shipped(3, &[]).await;
         let mut nodes = Nodes::start(&servers, count, arguments).await;
         test(&servers, &mut nodes).await;
     })
@@ -208,7 +208,7 @@ async fn quotas_are_set_and_listed_through_the_control_service() {
         }
 
         // A node without quota accounting refuses to list quotas.
-        let servers = Servers::new(3, &[]).await;
+        let servers = Servers::as_shipped(3, &[]).await;
         let mut nodes = Nodes::start(&servers, 1, &[]).await;
         let refused = nodes.handles(1).await[0].quotas().await.unwrap_err();
         assert!(refused.to_string().contains("--quota"), "{refused}");

@@ -120,7 +120,7 @@ async fn a_server_with_a_new_address_is_found_and_counts_for_the_majority() {
 #[tokio::test]
 async fn all_servers_move_at_once_and_serve() {
     run_alone(LIMIT, "all servers move", async {
-        let mut servers = Servers::new(3, &[]).await;
+        let mut servers = Servers::as_shipped(3, &[]).await;
         let before = token(&servers).await;
         for server in servers.numbers() {
             servers.kill(server).await;
@@ -137,7 +137,7 @@ async fn all_servers_move_at_once_and_serve() {
 async fn a_server_without_data_repeats_no_token_and_waits_for_its_former_clients() {
     const WAITS: &str = "may still hold locks";
     run_alone(LIMIT, "a restart in memory", async {
-        let mut servers = Servers::new(1, &[]).await;
+        let mut servers = Servers::as_shipped(1, &[]).await;
         let first = token(&servers).await;
         servers.kill(1).await;
         servers.restart(1);

@@ -12,6 +12,7 @@ use glockwork_testing::effort::is_long;
 use glockwork_testing::gfs2_utils::mkfs;
 use glockwork_testing::needs::has_gfs2_utils;
 use glockwork_testing::seeds;
+use glockwork_testing::servers::Leases;
 use rustix::process::Signal;
 use tests::cluster::has_userfaultfd;
 use tests::process::{Process, Servers, within};
@@ -55,7 +56,7 @@ struct Stage {
 impl Stage {
     async fn new(seed: u64) -> Self {
         // Use a short lease, because each death takes one.
-        let servers = Servers::new(1, &["--session-lease-ms=3000"]).await;
+        let servers = Servers::with(Leases::Of(3000), 1, &[]).await;
         // One journal per node, so that a restarted node gets its predecessor's.
         let options = format!("-p lock_dlm -t test:spool -J 8 -j {NODES}");
         mkfs(&servers.dir().join("volume"), MIB, &options);

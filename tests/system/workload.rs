@@ -21,7 +21,7 @@ async fn on_nodes(count: usize, test: impl AsyncFnOnce(&Servers, &mut Nodes)) {
         return;
     }
     within(PATIENCE * 3, "the test", async {
-        let servers = Servers::new(3, &["--allow-faults"]).await;
+        let servers = Servers::as_shipped(3, &["--allow-faults"]).await;
         let mut nodes = Nodes::start(&servers, count, &["--allow-faults"]).await;
         nodes.found(count, &[]).await;
         test(&servers, &mut nodes).await;

@@ -79,7 +79,8 @@ async fn ends_before_the_next_holder(fault: Fault, is_nested: bool) {
     assert!(work.has_ended(), "{fault:?}, nested: {is_nested}");
 }
 
-#[tokio::test]
+/// Each case has a server, which must not wait while another case starts its shells.
+#[tokio::test(flavor = "multi_thread", worker_threads = 10)]
 async fn the_next_holder_finds_no_descendant_of_the_command() {
     let to_dlm = [
         Signal::TERM,

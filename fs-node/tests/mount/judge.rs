@@ -44,8 +44,7 @@ fn no_acknowledged_byte_is_lost_whatever_strikes() {
         servers: SERVERS,
         size: "256m",
         session_lease_ms: LEASE_MS,
-        // With the default, a busy machine has little time left between failovers.
-        server_flags: &["--allow-faults", "--server-lease-ms", "1000"],
+        server_flags: &["--allow-faults"],
         watchdog_seconds: 900 + 30 * count as u64,
     };
     let Some(stage) = Stage::with(plan) else {

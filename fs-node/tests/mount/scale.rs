@@ -177,7 +177,7 @@ fn costs(volume: &str, file_mib: u32) -> Option<Vec<Cost>> {
     }
     let mut count = |grows, name, cost: Counts| costs.push((grows, name, [cost.waits, 0]));
     count(Grows::Never, "umount", disk.cost(|| other.unmount()));
-    one.kill();
+    stage.bury(one);
     // The search for the dead node's removed files runs beside all else, and an unmount cuts it short.
     let recover = || stage.mount("one", &["--wait", "90"]).unmount();
     count(

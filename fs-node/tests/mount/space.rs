@@ -94,7 +94,6 @@ fn the_locks_of_removed_files_are_released_on_all_nodes() {
 fn a_survivor_frees_a_dead_nodes_open_file_without_locking_all_groups() {
     let Some(stage) = Stage::with(Plan {
         size: "64g",
-        session_lease_ms: 5_000,
         ..Plan::default()
     }) else {
         return;
@@ -106,10 +105,8 @@ fn a_survivor_frees_a_dead_nodes_open_file_without_locking_all_groups() {
     fs::remove_file(other.path("file")).unwrap();
     File::open(other.path("")).unwrap().sync_all().unwrap();
     until("the file's blocks count as used", || blocks(&one).1 < empty);
-    other.kill();
+    stage.bury(other);
     drop(open);
-    // The node is only silent until its locks are needed.
-    stage.sh(&one.dir, "touch .");
     until("the file is freed", || blocks(&one).1 == empty);
     let groups = glocks(&stage, "rgrp 0x");
     assert!((1..8).contains(&groups), "{groups}");

@@ -17,6 +17,7 @@ use glockwork_testing::gfs2_utils::mentions_progress;
 use glockwork_testing::needs::{SmallDisk, has, has_gfs2_utils};
 use glockwork_testing::net::free_addresses;
 use glockwork_testing::programs::program;
+use glockwork_testing::servers::{LONG_LEASE_MS, Leases, server};
 use glockwork_testing::wait::until;
 use rustix::process::{Pid, Signal, kill_process};
 use tempfile::TempDir;
@@ -25,10 +26,12 @@ pub(crate) const LOCKSPACE: &str = "glockwork";
 
 /// A script that cleans up when its input closes or its time is over. It forces the unmounts, which frees tasks that
 /// are stuck in uninterruptible FUSE calls, and kills the stage's process group. A thread could not do that after a
-/// test has crashed.
+/// test has crashed. After a failure, it first prints the unanswered requests.
 const WATCHDOG: &str = r#"
-timeout --foreground "$1" cat || echo "the watchdog ends this test after $1 s" >&2
-cut -d' ' -f2 /proc/mounts | grep -F "$2/" | xargs -r umount -c -f -l
+mounts() { cut -d' ' -f2 /proc/mounts | grep -F "$1/"; }
+timeout --foreground "$1" cat || { echo "the watchdog ends this test after $1 s" >&2; touch "$2/has-failed"; }
+[ ! -e "$2/has-failed" ] || mounts "$2" | xargs -rt -P 4 -n 1 timeout --foreground -sKILL 15 "$3" requests >&2
+mounts "$2" | xargs -r umount -c -f -l
 kill -KILL 0"#;
 
 pub(crate) struct Plan {
@@ -45,8 +48,7 @@ impl Default for Plan {
         Self {
             servers: 1,
             size: "256m",
-            // A busy machine must not cost a node its session.
-            session_lease_ms: 30_000,
+            session_lease_ms: LONG_LEASE_MS,
             server_flags: &[],
             watchdog_seconds: 240,
         }
@@ -105,6 +107,7 @@ impl Stage {
         let watchdog = Command::new("sh")
             .args(["-c", WATCHDOG, "sh", &plan.watchdog_seconds.to_string()])
             .arg(dir.path())
+            .arg(program("fs-node"))
             .stdin(Stdio::piped())
             .process_group(0)
             .spawn();
@@ -353,6 +356,15 @@ impl Stage {
         Killed(strace.expect("strace starts"))
     }
 
+    /// Kills a node, and ends its session without a wait for the lease.
+    pub(crate) fn bury(&self, mount: Mounted) {
+        let name = mount.dir.file_name().expect("a name").to_owned();
+        mount.kill();
+        run(self.dlm(&["evict"]).arg(&name));
+        // The servers may have fenced it already.
+        succeeds(self.dlm(&["fence", "confirm"]).arg(&name));
+    }
+
     /// Kills a lock server, counted from 0, and starts it again after `meanwhile`.
     pub(crate) fn crash_server(&self, index: usize, meanwhile: impl FnOnce()) {
         let server = &mut self.servers.lock().unwrap()[index];
@@ -364,10 +376,11 @@ impl Stage {
 
     fn start_server(&self, index: usize) -> Child {
         let id = (index + 1).to_string();
-        let mut command = self.command(program("dlm-server"));
+        let mut command = server(Leases::Of(self.plan.session_lease_ms), |it| {
+            self.command(it)
+        });
         command
-            .args(["--listen", &self.addresses[index], "--session-lease-ms"])
-            .arg(self.plan.session_lease_ms.to_string())
+            .args(["--listen", &self.addresses[index]])
             .args(self.plan.server_flags)
             .env("STATE_DIRECTORY", self.dir.path());
         if self.addresses.len() > 1 {
@@ -400,6 +413,7 @@ impl Drop for Stage {
     fn drop(&mut self) {
         if thread::panicking() {
             self.show_logs();
+            let _ = File::create(self.path("has-failed"));
         }
         // `wait` closes the watchdog's input.
         let _ = self.watchdog.wait();

@@ -10,6 +10,7 @@ use std::time::{Duration, Instant};
 
 use glockwork_testing::net::free_addresses;
 use glockwork_testing::programs::program;
+use glockwork_testing::servers::{Leases, server};
 use serde_json::Value;
 use tempfile::TempDir;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -26,6 +27,7 @@ const ANSWER_WAIT: Duration = Duration::from_secs(15);
 pub struct ServersOptions {
     /// The number of servers. 1 starts a standalone server.
     pub count: usize,
+    pub leases: Leases,
     /// Extra command-line arguments for each server, such as `--allow-faults`.
     pub arguments: Vec<String>,
     /// Data directories that override the default, by server number.
@@ -38,6 +40,7 @@ impl ServersOptions {
         Self {
             count,
             arguments: arguments.iter().copied().map(String::from).collect(),
+            leases: Leases::AsShipped,
             elsewhere: BTreeMap::new(),
         }
     }
@@ -55,9 +58,22 @@ pub struct Servers {
 }
 
 impl Servers {
-    /// Works like [`Self::start`], with the default data directories.
+    /// Works like [`Self::start`], with long leases and the default data directories.
     pub async fn new(count: usize, arguments: &[&str]) -> Self {
-        Self::start(ServersOptions::new(count, arguments)).await
+        Self::with(Leases::LONG, count, arguments).await
+    }
+
+    /// Works like [`Self::new`], for a test of real time.
+    pub async fn as_shipped(count: usize, arguments: &[&str]) -> Self {
+        Self::with(Leases::AsShipped, count, arguments).await
+    }
+
+    pub async fn with(leases: Leases, count: usize, arguments: &[&str]) -> Self {
+        Self::start(ServersOptions {
+            leases,
+            ..ServersOptions::new(count, arguments)
+        })
+        .await
     }
 
     /// Starts the servers and waits until all are ready.
@@ -255,7 +271,7 @@ impl Servers {
         let elsewhere = self.options.elsewhere.get(&number).cloned();
         let data = elsewhere.unwrap_or_else(own);
         fs::create_dir_all(&data).expect("a directory for a server");
-        let mut command = Command::new(program("dlm-server"));
+        let mut command = Command::from(server(self.options.leases, std::process::Command::new));
         command.arg("--listen").arg(self.endpoint(number));
         if self.addresses.len() > 1 {
             command

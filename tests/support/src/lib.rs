@@ -14,6 +14,8 @@ pub mod net;
 pub mod programs;
 pub mod recorded;
 pub mod seeds;
+pub mod servers;
+pub mod starvation;
 pub mod wait;
 
 use std::path::{Path, PathBuf};

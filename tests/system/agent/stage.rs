@@ -12,6 +12,7 @@ use dlm_socket::{Call, Handle, Kind};
 use glockwork_testing::needs::has_program;
 use glockwork_testing::programs::program;
 use glockwork_testing::repository;
+use glockwork_testing::servers::Leases;
 use rustix::io::Errno;
 use serde_json::Value;
 use tests::process::{PATIENCE, Process, Servers, until, within};
@@ -67,10 +68,9 @@ impl Stage {
     }
 
     pub(crate) async fn with_flags(count: usize, lease_ms: u32, flags: &[&str]) -> Self {
-        let lease = lease_ms.to_string();
-        let arguments = [&["--allow-faults", "--session-lease-ms", &lease], flags].concat();
+        let arguments = [&["--allow-faults"], flags].concat();
         let stage = Self {
-            servers: Servers::new(count, &arguments).await,
+            servers: Servers::with(Leases::Of(lease_ms), count, &arguments).await,
             link: "plain",
         };
         // Some tests act as another user.

@@ -27,7 +27,7 @@ impl Crowd {
             // A busy machine alone can keep a server waiting for longer than the usual lease.
             arguments.extend(["--server-lease-ms", "1500"]);
         }
-        let mut servers = Servers::new(count, &arguments).await;
+        let mut servers = Servers::as_shipped(count, &arguments).await;
         let is_settled = |status: &serde_json::Value| {
             let mut all = status["cluster"]["servers"]
                 .as_array()

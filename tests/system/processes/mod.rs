@@ -55,7 +55,7 @@ async fn succeeds(process: &mut Process) {
 #[tokio::test]
 async fn a_holder_that_is_killed_gives_its_lock_to_those_that_wait() {
     within(LIMIT, "a killed holder", async {
-        let servers = Servers::new(1, &[]).await;
+        let servers = Servers::as_shipped(1, &[]).await;
         let witness = Witness::new(servers.dir().join("witness"));
         let mut victim = holder(&servers, &witness, "victim", false);
         until_granted(&witness, "victim").await;
@@ -76,7 +76,7 @@ async fn a_holder_that_is_killed_gives_its_lock_to_those_that_wait() {
 #[tokio::test]
 async fn a_server_is_stopped_goes_on_is_killed_and_comes_back() {
     within(LIMIT, "a server's life", async {
-        let mut servers = Servers::new(1, &[]).await;
+        let mut servers = Servers::as_shipped(1, &[]).await;
         let witness = Witness::new(servers.dir().join("witness"));
         servers.stop(1);
         let mut waits = holder(&servers, &witness, "waits", true);

@@ -33,7 +33,7 @@ fn job(servers: &Servers, name: &str, script: &str) -> Process {
 
 async fn configured(file: &Path, text: &str) -> Servers {
     fs::write(file, text).unwrap();
-    Servers::new(3, &["--allow-faults", "--config", file.to_str().unwrap()]).await
+    Servers::as_shipped(3, &["--allow-faults", "--config", file.to_str().unwrap()]).await
 }
 
 #[tokio::test]
@@ -110,7 +110,7 @@ async fn a_stored_session_without_a_lease_does_not_get_the_shorter_setting() {
                 .unwrap()
                 .success()
         );
-        let mut servers = Servers::new(1, &["--data", data.path().to_str().unwrap()]).await;
+        let mut servers = Servers::as_shipped(1, &["--data", data.path().to_str().unwrap()]).await;
         let left_us = |status: &Value| status["cluster"]["sessions"][0]["lease_left_us"].as_u64();
         servers
             .until(1, "counts the lease", |status| left_us(status).is_some())

@@ -39,7 +39,7 @@ impl Hosts {
             )
         };
         fs::write(&config, [1, 2, 3].map(table).concat()).unwrap();
-        let servers = Servers::new(3, &["--config", config.to_str().unwrap()]).await;
+        let servers = Servers::as_shipped(3, &["--config", config.to_str().unwrap()]).await;
         let mut nodes = Vec::new();
         for number in servers.numbers() {
             let options = ConnectOptions {

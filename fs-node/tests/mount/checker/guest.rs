@@ -19,7 +19,7 @@ use crate::ends::{MODES, compare};
 use crate::last_page::{append_and_mark, every_append_during_a_write_back};
 use crate::memory::go_through;
 use crate::site::Site;
-use crate::stage::{Mounted, Plan, Stage};
+use crate::stage::{Mounted, Stage};
 
 /// Set in the guest, where this same test binary runs again.
 const INSIDE: &str = "GLOCKWORK_TEST_INSIDE";
@@ -108,12 +108,7 @@ fn in_guest(test: &str, inside: fn()) {
 }
 
 fn stage(time: Duration) -> Stage {
-    let plan = Plan {
-        // An emulated server often renews the default lease too late.
-        server_flags: &["--server-lease-ms", "3000"],
-        ..plan(time)
-    };
-    Stage::with(plan).expect("FUSE")
+    Stage::with(plan(time)).expect("FUSE")
 }
 
 fn set_up(time: Duration) -> (Stage, [Mounted; 2]) {

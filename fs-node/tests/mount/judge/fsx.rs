@@ -47,7 +47,7 @@ fn what_fsx_has_synced_outlasts_a_power_cut() {
             .spawn()
             .unwrap();
         until("the disk has cached writes", || disk.unflushed().len() > 8);
-        one.kill();
+        stage.bury(one);
         cut.wait().unwrap();
         disk.drop_cache(eighths, &mut random);
         one = mount();

@@ -77,7 +77,7 @@ pub(super) async fn run(options: Options) -> bool {
     if options.data && options.servers == 1 {
         arguments.push(&directory);
     }
-    let servers = Servers::new(options.servers.into(), &arguments).await;
+    let servers = Servers::as_shipped(options.servers.into(), &arguments).await;
     let (bystander, _) = join(servers.endpoints(), 0, 0).await.expect("a session");
     let mut run = Run {
         options,
