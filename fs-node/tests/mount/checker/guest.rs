@@ -2,9 +2,9 @@
 //! invalidate its caches. With `GLOCKWORK_LONG=1` it runs for ten minutes, beside the kernel's NFS server and client. A
 //! *game* is one of the checker's random workloads, and a *stage* is a test cluster.
 
-use std::env;
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
+use std::{env, thread};
 
 use glockwork_testing::effort::is_long;
 use glockwork_testing::emulator::Emulator;
@@ -18,8 +18,8 @@ use crate::direct::read_past_a_store;
 use crate::ends::{MODES, compare};
 use crate::last_page::{append_and_mark, every_append_during_a_write_back};
 use crate::memory::go_through;
-use crate::site::Site;
-use crate::stage::{Mounted, Stage};
+use crate::site::{Site, together};
+use crate::stage::{Mounted, Stage, outcome};
 
 /// Set in the guest, where this same test binary runs again.
 const INSIDE: &str = "GLOCKWORK_TEST_INSIDE";
@@ -43,6 +43,39 @@ fn the_ends_of_files_are_right_on_an_old_kernel() {
         compare(&mounts[0].dir, &mounts[1].dir, &MODES);
         compare(&mounts[1].dir, &mounts[0].dir, &MODES[..1]);
         append_and_mark(&Site::new(&stage, &mounts, "site"), 100);
+        stage.finish(mounts);
+    });
+}
+
+/// `GLOCKWORK_SECONDS` sets its length. It prints the mounts' requests while one is slow.
+#[test]
+fn appends_beside_a_mapping_never_stall_on_an_old_kernel() {
+    in_guest("appends_beside", || {
+        let time = Duration::from_secs(number("GLOCKWORK_SECONDS").expect("the host sets it"));
+        let ((stage, mounts), since) = (set_up(time), Instant::now());
+        together::<2, _>(|thread, goes_on| match thread {
+            0 => {
+                for round in (0..u32::MAX).take_while(|_| since.elapsed() < time) {
+                    println!("round {round} begins after {:.0?}", since.elapsed());
+                    append_and_mark(&Site::new(&stage, &mounts, &round.to_string()), 100);
+                }
+            }
+            _ => {
+                while goes_on(true) {
+                    thread::sleep(Duration::from_secs(10));
+                    let lists = mounts
+                        .each_ref()
+                        .map(|it| outcome(stage.fs_node(&["requests"]).arg(&it.dir)).1)
+                        .concat();
+                    let mut ages = lists
+                        .lines()
+                        .filter_map(|line| line.split_whitespace().next()?.parse::<f64>().ok());
+                    if ages.any(|seconds| seconds > 5.0) {
+                        println!("{lists}");
+                    }
+                }
+            }
+        });
         stage.finish(mounts);
     });
 }
