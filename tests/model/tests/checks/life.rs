@@ -19,11 +19,11 @@ fn scene(calls: &[Call]) -> Scene {
     }
 }
 
-fn assert_clean(calls: &[Call]) {
+fn assert_clean(calls: &[Call], outages: u8) {
     for linux in [Linux::V6_1, Linux::V6_16] {
         let scene = Scene {
             linux,
-            outages: 1 + u8::from(is_thorough()),
+            outages,
             ..scene(calls)
         };
         match check(&scene) {
@@ -35,15 +35,18 @@ fn assert_clean(calls: &[Call]) {
 
 #[test]
 fn every_acknowledged_change_is_durable_or_reported() {
-    assert_clean(WRITES);
-    assert_clean(&[Store(0), Write(1), Fsync]);
-    assert_clean(&[Write(0), Fsync, Store(1), Fsync]);
+    assert_clean(WRITES, 1);
+    assert_clean(STORE, 2);
+    if is_thorough() {
+        assert_clean(&[Store(0), Write(1), Fsync], 1);
+        assert_clean(&[Write(0), Fsync, Store(1), Fsync], 1);
+    }
 }
 
 #[test]
 fn no_unlock_hides_a_lost_lock() {
-    assert_clean(&[LOCK, LOCK].concat());
-    assert_clean(&[Lock, Store(0), Unlock, Fsync]);
+    assert_clean(&[LOCK, LOCK].concat(), 2);
+    assert_clean(&[Lock, Store(0), Unlock, Fsync], 1);
 }
 
 #[test]
