@@ -343,6 +343,8 @@ fn a_large_removal_stops_nobody_during_a_freeze_and_outlasts_an_unmount() {
         assert!(freeze.try_wait().unwrap().is_none());
         kill_process(Pid::from_child(&freeze), Signal::TERM).unwrap();
         freeze.wait().unwrap();
+    });
+    disk.with_delay(Duration::from_secs(1), || {
         umount(&one.dir);
         await_log(&one, "only partly freed", 1);
     });
