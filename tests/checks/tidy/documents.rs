@@ -6,6 +6,12 @@ use glockwork_testing::repository;
 
 use super::{files, read, sources};
 
+const DESIGNS: [&str; 3] = [
+    "client/DESIGN.md",
+    "dlm-server/DESIGN.md",
+    "fs-node/DESIGN.md",
+];
+
 fn documents() -> Vec<String> {
     let mut all = ["docs", "deploy", "tests/data"]
         .map(|folder| files(folder, ".md"))
@@ -14,6 +20,7 @@ fn documents() -> Vec<String> {
     let names = top.map(|entry| entry.expect("an entry").file_name().display().to_string());
     all.extend(names.filter(|name| name.ends_with(".md")));
     all.push("tests/PROMISES.md".into());
+    all.extend(DESIGNS.map(String::from));
     all
 }
 
@@ -60,12 +67,36 @@ fn documents_link_to_what_exists() {
 }
 
 #[test]
-fn the_readme_links_to_every_page() {
-    let readme = read("README.md");
+fn the_readme_and_the_book_link_to_every_page() {
+    let (readme, book) = (read("README.md"), read("SUMMARY.md"));
     for page in files("docs", ".md") {
+        assert!(
+            book.contains(&format!("]({page})")),
+            "SUMMARY.md lacks {page}"
+        );
         assert!(
             page.starts_with("docs/reference/") || readme.contains(&format!("]({page}")),
             "README.md does not link to {page}"
+        );
+    }
+}
+
+#[test]
+fn the_protocol_lists_every_key_of_metadata() {
+    let (protocol, code) = (
+        read("PROTOCOL.md"),
+        String::from_iter(sources().iter().map(|it| read(it))),
+    );
+    let keys = Vec::from_iter(
+        code.split("KEY: &str = \"glockwork-")
+            .skip(1)
+            .filter_map(|it| it.split('"').next()),
+    );
+    assert!(keys.len() >= 13, "{keys:?}");
+    for key in keys {
+        assert!(
+            protocol.contains(&format!("| `glockwork-{key}` |")),
+            "{key}"
         );
     }
 }
@@ -100,7 +131,7 @@ fn messages_and_comments_name_pages_that_exist() {
 #[test]
 fn the_architecture_names_code_that_exists() {
     let (mut functions, mut missing) = (0, Vec::new());
-    let text = prose("ARCHITECTURE.md");
+    let text = prose("ARCHITECTURE.md") + &DESIGNS.map(prose).concat();
     for code in text.split('`').skip(1).step_by(2) {
         let (path, function) = code.split_once(':').unwrap_or((code, ""));
         if !path.contains('/') || !(path.ends_with(".rs") || path.ends_with('/')) {
