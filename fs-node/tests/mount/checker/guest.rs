@@ -62,11 +62,13 @@ fn appends_beside_a_mapping_never_stall_on_an_old_kernel() {
             }
             _ => {
                 while goes_on(true) {
-                    thread::sleep(Duration::from_secs(10));
+                    thread::sleep(Duration::from_secs(30));
                     let lists = mounts
                         .each_ref()
                         .map(|it| outcome(stage.fs_node(&["requests"]).arg(&it.dir)).1)
                         .concat();
+                    // The host gives up on a guest that prints nothing. The stage's watchdog ends a real stall.
+                    println!("{} lines of requests", lists.lines().count());
                     let mut ages = lists
                         .lines()
                         .filter_map(|line| line.split_whitespace().next()?.parse::<f64>().ok());

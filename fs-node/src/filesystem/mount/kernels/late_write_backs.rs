@@ -2,7 +2,7 @@
 
 use std::os::fd::BorrowedFd;
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use crate::filesystem::mount::callers::own_calls::{Purpose, await_write_backs};
 use crate::filesystem::mount::daemon::Daemon;
@@ -17,6 +17,7 @@ impl Daemon {
     /// its page, so the kernel can drop the page without waiting for it. A probe takes the kernel's lock on the file
     /// only if it finds a write-back. It can then hang, because the lock's holder may be waiting for this invalidation.
     /// A later probe that finds no write-back needs no lock, so the daemon starts more probes until one of them ends.
+    /// A probe that is only slow gets no successor, which would make a busy machine slower still.
     pub(crate) fn await_leftover_write_backs(self: &Arc<Self>, inode: &Inode) {
         let state = inode.state();
         let (bytes, may_be_dirty) = (state.file.size_max(), state.file.may_be_dirty());
@@ -30,11 +31,19 @@ impl Daemon {
             poll_until(|| !inode.state().file.is_saving());
             let probe = move |root: BorrowedFd<'_>| await_write_backs(root, inum, bytes);
             let (call, result) = self.call_self(Purpose::Other, probe);
-            probes.push(call);
-            if result.recv_timeout(patience).is_ok() || probes.iter().any(|call| call.has_ended()) {
-                return;
+            let since = Instant::now();
+            probes.push(Arc::clone(&call));
+            loop {
+                if result.recv_timeout(patience).is_ok()
+                    || probes.iter().any(|call| call.has_ended())
+                {
+                    return;
+                }
+                patience *= 2;
+                if call.is_stuck(since) {
+                    break;
+                }
             }
-            patience *= 2;
         }
     }
 }
