@@ -6,7 +6,9 @@ use std::io::Write;
 use std::os::unix::fs::FileExt;
 use std::sync::atomic::Ordering::SeqCst;
 use std::thread;
-use std::time::Duration;
+use std::time::{Duration, Instant};
+
+use glockwork_testing::wait::PATIENCE;
 
 use crate::page::{PAGE_BYTES, Page};
 use crate::site::{Site, together};
@@ -34,10 +36,17 @@ pub(crate) fn atomic_additions_all_count(site: &Site<'_>) {
     let [one, other] = together(|side, goes_on| {
         let page = Page::map(&site.path(side, "file"));
         let (mut added, mut turns, mut expected) = (0, 0, 0);
+        let mut last_turn = Instant::now();
         while goes_on(turns >= TURNS) {
             let found = page.word().fetch_add(1, SeqCst);
             assert!(found >= expected, "{expected} went back to {found}");
-            turns += u32::from(found > expected);
+            if found > expected {
+                (turns, last_turn) = (turns + 1, Instant::now());
+            }
+            assert!(
+                last_turn.elapsed() < PATIENCE,
+                "the other node's additions do not show"
+            );
             expected = found + 1;
             added += 1;
         }

@@ -89,7 +89,13 @@ fn no_write_is_lost() {
     let partial = paused(2, &[&[Write(1, 2, 7), Load(1)], &[Add(0)]], &[]);
     let several = paused(4, &[&[Write(0, 3, 7)], &[LoadAhead(0)]], &[]);
     let recalled = paused(2, &[&[Write(1, 2, 7)], &[Add(0)]], &[Load(1)]);
-    assert_all_clean(&[partial], &[without_a_loan, several], &[recalled]);
+    // The page's write-back waits through the pause, and must not land on top of the direct write.
+    let over_a_store = after(&[Add(0)], paused(2, &[&[WriteDirect(1, 2, 7, Df)]], &[]));
+    assert_all_clean(
+        &[partial, over_a_store],
+        &[without_a_loan, several],
+        &[recalled],
+    );
 }
 
 #[test]
