@@ -490,7 +490,7 @@ fn use_moved_file(work: impl FnOnce(&Path) + Send) {
 }
 
 /// Calls `work` with a file that another node has moved, while a listing has its old directory locked. The daemon
-/// cannot tell that listing from a rename, so it gives stand-ins. The command `make` creates the file, and the result
+/// cannot tell that listing from a rename, so its doubt lasts. The command `make` creates the file, and the result
 /// of `keep` keeps its inode in the kernel.
 fn use_moved(make: &str, keep: fn(&Stage, &Mounted) -> OwnedFd, work: impl FnOnce(&Path) + Send) {
     let Some(stage) = Stage::small() else { return };
@@ -508,7 +508,7 @@ fn use_moved(make: &str, keep: fn(&Stage, &Mounted) -> OwnedFd, work: impl FnOnc
     thread::scope(|scope| {
         scope.spawn(|| left.next());
         stage.await_request(&one, &["readdir", "glock"]);
-        let stop = stage.stop_at(&one, &["stand-in"]);
+        let stop = stage.stop_at(&one, &["lasting-doubt"]);
         scope.spawn(|| work(&one.path("right/file")));
         stop.await_arrival();
         drop(stop);

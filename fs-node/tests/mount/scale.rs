@@ -312,16 +312,11 @@ fn a_large_removal_keeps_no_small_one_waiting_and_gives_its_space_to_another_nod
 }
 
 #[test]
-fn a_large_removal_stops_nobody_during_a_freeze_and_outlasts_an_unmount() {
+fn a_freeze_that_waits_for_a_large_removal_stops_nobody() {
     let Some((disk, stage)) = far_stage("17g") else {
         return;
     };
     let [one, other] = stage.pair(FLAGS);
-    let free = |mount: &Mounted| {
-        rustix::fs::statvfs(&mount.dir)
-            .map(|it| it.f_bfree * it.f_frsize)
-            .unwrap()
-    };
     disk.while_near(|| {
         stage.sh(&one.dir, "fallocate -l 16g old; sync old");
         stage.sh(&other.dir, "mkdir spool; touch spool/small");
@@ -344,7 +339,29 @@ fn a_large_removal_stops_nobody_during_a_freeze_and_outlasts_an_unmount() {
         kill_process(Pid::from_child(&freeze), Signal::TERM).unwrap();
         freeze.wait().unwrap();
     });
-    disk.with_delay(Duration::from_secs(1), || {
+    disk.while_near(|| stage.finish([one, other]));
+}
+
+fn free(mount: &Mounted) -> u64 {
+    rustix::fs::statvfs(&mount.dir)
+        .map(|it| it.f_bfree * it.f_frsize)
+        .unwrap()
+}
+
+#[test]
+fn an_unmount_leaves_the_rest_of_a_large_removal_to_the_next_mount() {
+    let Some((disk, stage)) = far_stage("17g") else {
+        return;
+    };
+    let one = disk.while_near(|| {
+        let first = stage.mount("one", FLAGS);
+        stage.sh(&first.dir, "fallocate -l 16g old");
+        first.unmount();
+        stage.mount("one", FLAGS)
+    });
+    // The block map alone takes 128 waits.
+    disk.with_delay(Duration::from_millis(500), || {
+        fs::remove_file(one.path("old")).unwrap();
         umount(&one.dir);
         await_log(&one, "only partly freed", 1);
     });
@@ -352,7 +369,7 @@ fn a_large_removal_stops_nobody_during_a_freeze_and_outlasts_an_unmount() {
         assert!(one.wait().success());
         let one = stage.mount("one", FLAGS);
         until("the rest is freed", || free(&one) > 16 << 30);
-        stage.finish([one, other]);
+        stage.finish([one]);
     });
 }
 

@@ -8,6 +8,7 @@ use glockwork_testing::seeds;
 use glockwork_testing::wait::until;
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
+use rustix::process::Signal;
 
 use super::disk::Disk;
 use crate::stage::{Plan, Stage, run};
@@ -46,7 +47,17 @@ fn what_fsx_has_synced_outlasts_a_power_cut() {
             .stderr(Stdio::null())
             .spawn()
             .unwrap();
-        until("the disk has cached writes", || disk.unflushed().len() > 8);
+        until("fsx is at work", || {
+            fs::metadata(one.path("cut")).is_ok_and(|it| it.len() > 0)
+        });
+        until("the disk has cached writes", || {
+            one.signal(Signal::STOP);
+            let has_some = disk.unflushed().len() > 1;
+            if !has_some {
+                one.signal(Signal::CONT);
+            }
+            has_some
+        });
         stage.bury(one);
         cut.wait().unwrap();
         disk.drop_cache(eighths, &mut random);

@@ -181,7 +181,12 @@ impl Call {
         }
         let doubt = daemon.names().doubt((self.inode.number, name), number);
         if let Some(directory) = doubt {
-            return match waited.swept.contains(&directory) {
+            let lasts = waited.swept.contains(&directory);
+            if lasts {
+                stop_point("lasting-doubt");
+            }
+
+            return match lasts {
                 true if dinode.is_directory() => Lookup::StandIn,
                 true => match waited.is_outside_rename {
                     None => Lookup::Blocked(Obstacle::UnknownCall),
@@ -236,7 +241,6 @@ impl Call {
                 self.note_dir_lookup(number, name, Answer::StandIn);
             }
         }
-        stop_point("stand-in");
         daemon.entry(Some(dinode))
     }
 
