@@ -8,6 +8,7 @@ use std::process::Output;
 use std::time::Duration;
 
 use glockwork_testing::programs::program;
+use glockwork_testing::servers::Leases;
 use rustix::process::Signal;
 use serde_json::Value;
 use tests::cluster::has_userfaultfd;
@@ -21,7 +22,7 @@ async fn on_nodes(count: usize, test: impl AsyncFnOnce(&Servers, &mut Nodes)) {
         return;
     }
     within(PATIENCE * 3, "the test", async {
-        let servers = Servers::as_shipped(3, &["--allow-faults"]).await;
+        let servers = Servers::with(Leases::Of(5000), 3, &["--allow-faults"]).await;
         let mut nodes = Nodes::start(&servers, count, &["--allow-faults"]).await;
         nodes.found(count, &[]).await;
         test(&servers, &mut nodes).await;
