@@ -2,6 +2,7 @@
 //! nobody up. The cost is the waits for a far disk (`far.rs`), and the lock messages.
 
 use std::fs;
+use std::os::unix::fs::MetadataExt;
 use std::time::Duration;
 
 use glockwork_testing::needs::has_program;
@@ -267,6 +268,78 @@ fn a_long_operation_lets_others_work_and_ends_with_its_program() {
         sh("rm one/image");
         stage.finish(mounts);
     });
+}
+
+/// Starts a script, and kills it once it has waited for the disk so many times.
+fn kill_after(stage: &Stage, disk: &FarDisk, waits: u64, script: &str) {
+    let before = disk.counts();
+    let mut program = stage.command("sh").args(["-c", script]).spawn().unwrap();
+    until("the operation is under way", || {
+        (disk.counts() - before).waits > waits
+    });
+    assert!(program.try_wait().unwrap().is_none(), "{script}");
+    program.kill().unwrap();
+    program.wait().unwrap();
+}
+
+#[test]
+fn a_write_to_a_half_truncated_file_frees_only_its_gap() {
+    let Some((disk, stage)) = far_stage("18g") else {
+        return;
+    };
+    let [one, other] = stage.pair(FLAGS);
+    let sh = |script: &str| stage.sh(&stage.path(""), script);
+    let gib = || fs::metadata(other.path("log")).unwrap().blocks() >> 21;
+    disk.while_near(|| sh("fallocate -o 1m -l 16g one/log
+        for at in $(seq 2 20 900); do seq 99999 | dd of=one/log bs=1M seek=$at conv=notrunc; done
+        sync one/log; touch other/log; fstrim other; truncate -s 2097153 copy; printf 1 | dd of=copy bs=1M seek=2"));
+    disk.with_delay(Duration::from_millis(30), || {
+        kill_after(&stage, &disk, 15, "exec truncate -s 2097153 one/log");
+        sh("for file in copy other/log; do
+                seq 9999 >>$file
+                echo hole | dd of=$file conv=notrunc
+                echo gap | dd of=$file bs=1k seek=$((802 * 1024 + 1)) conv=notrunc
+            done");
+        assert!(gib() > 8, "{}", gib());
+        kill_after(
+            &stage,
+            &disk,
+            60,
+            "exec dd if=/dev/zero of=other/log bs=4k seek=4M count=1 conv=notrunc",
+        );
+        assert!(gib() > 4, "{}", gib());
+    });
+    disk.while_near(|| {
+        until("the rest is freed", || gib() == 0);
+        sh("truncate -s 900m copy one/log; cmp copy one/log");
+        stage.finish([one, other]);
+    });
+}
+
+#[test]
+fn a_search_for_space_ends_with_its_program() {
+    let Some((disk, stage)) = far_stage("32g") else {
+        return;
+    };
+    let one = disk.while_near(|| {
+        let first = stage.mount("one", &[]);
+        let bytes = free(&first) / 1000 * 997;
+        stage.sh(
+            &first.dir,
+            &format!("touch file; fallocate -l {bytes} filler; ! cat /dev/zero >rest"),
+        );
+        first.unmount();
+        stage.mount("one", &[])
+    });
+    let write = "exec dd if=/dev/zero of=one/file bs=64k count=9 conv=notrunc";
+    let before = disk.counts();
+    disk.with_delay(Duration::from_millis(500), || {
+        kill_after(&stage, &disk, 14, write)
+    });
+    let killed = disk.counts() - before;
+    // A whole search reads the headers of all 1,024 groups several times.
+    assert!((64..1024).contains(&killed.requests), "{killed:?}");
+    disk.while_near(|| stage.finish([one]));
 }
 
 #[test]

@@ -17,10 +17,9 @@ use std::sync::{Arc, Mutex};
 
 use dlm_locks::glocks::{GlockError, Holder};
 use dlm_locks::{GlockName, HolderFlags, Owner, State};
-use fs_core::gfs2::disk::DinodeFlags;
 use fs_core::gfs2::quota::{self, Pending, QuotaId};
 use fs_core::gfs2::space::Space;
-use fs_core::gfs2::{Changes, Error, Need, Progress, Transaction, file, inode};
+use fs_core::gfs2::{Changes, Error, Need, Progress, Transaction};
 use fs_core::internal::{Remap, Windows};
 
 pub(super) use self::room::Room;
@@ -145,21 +144,6 @@ impl Filesystem {
         then: impl FnOnce(&T),
     ) -> Result<T, IoError> {
         Change::new(self, owner, goal).run(data_of, operation, then)
-    }
-
-    /// Runs the next transaction of an unfinished truncation, if there is one. The caller holds the inode in EX.
-    pub(super) fn free_past_end(&self, owner: Owner, number: u64) -> Result<Progress, IoError> {
-        self.change(owner, number, |transaction| {
-            let mut dinode = inode(transaction, number)?;
-            if !dinode.flags.contains(DinodeFlags::TRUNCATING) {
-                return Ok(Progress::Done);
-            }
-            let (size, times) = (dinode.size, (dinode.modified, dinode.changed));
-            let progress = file::truncate(transaction, &mut dinode, size)?.progress;
-            // The contents changed with the first transaction.
-            (dinode.modified, dinode.changed) = times;
-            transaction.put_inode(&dinode).map(|()| progress)
-        })
     }
 }
 
@@ -377,7 +361,9 @@ impl<'a> Change<'a> {
         self.held.clear();
         self.source = None;
         self.quotas.clear();
-        while self.filesystem.free_past_end(self.owner, number)? == Progress::More {}
+        while self.filesystem.free_past_end(self.owner, number)? == Progress::More {
+            self.filesystem.check_caller(self.owner)?;
+        }
         Ok(())
     }
 

@@ -119,12 +119,6 @@ impl Filesystem {
         Ok(())
     }
 
-    /// Takes one step of the truncation that an open inode is in, if any.
-    pub(crate) fn resume_truncation(&self, owner: Owner, number: u64) -> Result<Progress, IoError> {
-        let _holder = self.hold(owner, number, State::Ex)?;
-        for_one_step(|| self.free_past_end(owner, number))
-    }
-
     /// Zeroes the rest of the block that contains `end`, which the kernel's gfs2 would expose if it grew the file.
     fn zero_rest(&self, owner: Owner, number: u64, end: u64) -> Result<(), IoError> {
         let block = 1 << self.block_shift();

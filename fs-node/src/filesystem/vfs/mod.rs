@@ -29,6 +29,7 @@ mod tail;
 mod through;
 mod times;
 mod trim;
+mod truncating;
 mod vital;
 mod write;
 
@@ -130,6 +131,14 @@ impl Filesystem {
         flags: HolderFlags,
     ) -> Result<Holder, GlockError> {
         self.glocks.lock(glock_request(name, state, flags, owner))
+    }
+
+    /// Fails if the task works for a program that has been killed.
+    fn check_caller(&self, owner: Owner) -> Result<(), IoError> {
+        match self.retirement.kernel() {
+            Some(kernel) if kernel.is_killed(owner) => Err(IoError::Interrupted),
+            _ => Ok(()),
+        }
     }
 
     /// Converts a filesystem error, and logs any damage. If a bitmap contradicts a block's use, the node *closes* that

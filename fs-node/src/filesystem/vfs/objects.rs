@@ -7,7 +7,7 @@ use std::sync::{Arc, OnceLock, Weak};
 
 use dlm_admin::internal::processes::Fact;
 use dlm_locks::glocks::{Description, Objects, User};
-use dlm_locks::{Client, GlockName, GlockType, State};
+use dlm_locks::{Client, GlockName, GlockType, Owner, State};
 
 use super::orphans::Wanted;
 use crate::filesystem::cache::{ALL, Cache};
@@ -47,6 +47,9 @@ pub(crate) trait KernelCaches: Send + Sync {
 
     /// Waits until the kernel has written back all earlier stores into mappings.
     fn save(self: Arc<Self>);
+
+    /// Returns whether a task serves a system call whose program has been killed.
+    fn is_killed(&self, owner: Owner) -> bool;
 
     /// See [`Objects::describe`].
     fn describe(&self, users: &[User], description: &mut Description);

@@ -129,7 +129,7 @@ impl Filesystem {
     fn truncate_further(&self, owner: Owner, number: u64, blocks: u64) -> Result<(), IoError> {
         let _holder = self.hold(owner, number, State::Ex)?;
         if self.block_state(owner, number)? == BlockState::Dinode
-            && self.inode(number)?.blocks == blocks
+            && self.inode(number)?.blocks >= blocks
             && for_one_step(|| self.free_past_end(owner, number))? == Progress::More
         {
             self.notice_truncation(&self.inode(number)?);

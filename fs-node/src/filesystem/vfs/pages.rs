@@ -9,6 +9,7 @@ use fs_core::gfs2::{Blocks, Error, Transaction, file, inode};
 use fs_core::limits::PAGE_BYTES;
 
 use super::Filesystem;
+use super::truncating::beside_truncation;
 use crate::filesystem::cache::CachedInode;
 use crate::filesystem::error::IoError;
 
@@ -115,7 +116,14 @@ pub(super) fn extend(
     let shift = transaction.geometry().block_shift();
     let mut dinode = inode(transaction, number)?;
     let blocks = bytes.start >> shift..bytes.end.div_ceil(1 << shift);
-    let placed = file::allocate(transaction, &mut dinode, blocks)?;
+    let allocate = |transaction: &mut Transaction<'_>, dinode: &mut Dinode| {
+        file::allocate(transaction, dinode, blocks)
+    };
+    // An unfinished truncation would free any new block that stays past the end.
+    let placed = match bytes.end <= size {
+        true => beside_truncation(transaction, &mut dinode, bytes.end, allocate)?,
+        false => allocate(transaction, &mut dinode)?,
+    };
     dinode.size = dinode
         .size
         .max(size.min(bytes.end).min(placed.end << shift));

@@ -34,7 +34,7 @@ impl Filesystem {
         let (shift, page) = (self.block_shift(), dinode.size as usize / PAGE_BYTES);
         // The device may not have the last block yet.
         cached.write_back(page..page + 1)?;
-        // An unfinished truncation frees the whole blocks before the file grows.
+        // The whole blocks that a truncation has left are freed before the file grows over them.
         let end = match dinode.flags.contains(DinodeFlags::TRUNCATING) {
             true => dinode.size,
             false => until,

@@ -10,6 +10,7 @@ use fs_core::limits::PAGE_BYTES;
 
 use super::Filesystem;
 use super::flags::check_writable;
+use super::truncating::beside_truncation;
 use crate::filesystem::cache::{CACHED_BYTES_MAX, CachedInode};
 use crate::filesystem::error::IoError;
 
@@ -148,6 +149,7 @@ impl Filesystem {
             return Ok(0);
         }
         let end = offset + data.len() as u64;
+        self.free_before(owner, dinode, end)?;
         if offset > dinode.size {
             // A store into a mapping of the last page may have left data beyond the end.
             cached.cut(dinode.size as usize);
@@ -192,7 +194,12 @@ impl Filesystem {
             let (number, since) = (cached.number(), cached.write_backs());
             let write = |transaction: &mut Transaction<'_>| {
                 let mut dinode = inode(transaction, number)?;
-                file::write(transaction, &mut dinode, at, &data[done..])
+                beside_truncation(
+                    transaction,
+                    &mut dinode,
+                    offset + data.len() as u64,
+                    |transaction, dinode| file::write(transaction, dinode, at, &data[done..]),
+                )
             };
             let update =
                 |&bytes: &usize| cached.update(at as usize, &data[done..done + bytes], since);

@@ -81,15 +81,10 @@ impl Caller {
 
     /// Returns whether the thread certainly has a fatal signal pending, or is closing its files as it exits.
     pub(crate) fn is_killed(self) -> bool {
-        /// Every signal that ends a process without a dump sets the bit of SIGKILL.
-        const KILL: u64 = 1 << (libc::SIGKILL - 1);
         Status::of(self.pid).is_some_and(|status| {
-            let pending = status.field("SigPnd");
-            let pending = pending.and_then(|mask| u64::from_str_radix(mask, 16).ok());
             // An exiting thread releases its memory before its files. Kernel threads never have any memory.
             let is_kernels = || status.field("PPid") == Some("2") && is_named(2, "kthreadd");
-            pending.is_some_and(|mask| mask & KILL != 0)
-                || status.field("VmSize").is_none() && !is_kernels()
+            status.has_fatal_signal() || status.field("VmSize").is_none() && !is_kernels()
         })
     }
 
@@ -176,6 +171,15 @@ impl Status {
     pub(crate) fn field(&self, name: &str) -> Option<&str> {
         let mut lines = self.0.lines();
         lines.find_map(|line| Some(line.strip_prefix(name)?.strip_prefix(':')?.trim()))
+    }
+
+    pub(crate) fn has_fatal_signal(&self) -> bool {
+        /// Every signal that ends a process without a dump sets the bit of SIGKILL.
+        const KILL: u64 = 1 << (libc::SIGKILL - 1);
+        let pending = self
+            .field("SigPnd")
+            .and_then(|mask| u64::from_str_radix(mask, 16).ok());
+        pending.is_some_and(|mask| mask & KILL != 0)
     }
 
     pub(crate) fn state(&self) -> Option<char> {

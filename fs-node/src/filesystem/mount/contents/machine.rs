@@ -20,6 +20,7 @@ use crate::filesystem::mount::daemon::Daemon;
 use crate::filesystem::mount::inodes::{Inode, InodeState};
 use crate::filesystem::mount::reply::{EIO, Errno};
 use crate::filesystem::mount::reports::users;
+use crate::filesystem::vfs::WriteKind;
 
 /// Whether some file has had [`Output::ZeroingProven`]. That is a fact about the kernel, so it outlasts a rejoin.
 static IS_ZEROING_PROVEN: AtomicBool = AtomicBool::new(false);
@@ -194,11 +195,13 @@ impl Daemon {
                     call.spawn(move |call| call.read_correction((&inode, id), reply))
                 }
                 job => self.spawn(&self.pools.transfers, move |daemon, owner| {
-                    daemon.users.begin(
-                        owner,
-                        inode.state().thread,
-                        users::Purpose::File(inode.number),
-                    );
+                    let (thread, purpose) = match &job {
+                        Job::Write(write, _) if write.kind != WriteKind::WriteBack => {
+                            (write.caller.pid, users::Purpose::Write(inode.number))
+                        }
+                        _ => (inode.state().thread, users::Purpose::File(inode.number)),
+                    };
+                    daemon.users.begin(owner, thread, purpose);
                     daemon.serve(owner, &inode, (id, job), &patches);
                 }),
             },

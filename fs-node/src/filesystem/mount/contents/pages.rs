@@ -217,6 +217,10 @@ impl KernelCaches for Daemon {
         self.describe_users(users, description);
     }
 
+    fn is_killed(&self, owner: Owner) -> bool {
+        self.users.is_killed(owner)
+    }
+
     fn save(self: Arc<Self>) {
         self.save_stores();
     }

@@ -11,7 +11,7 @@ use dlm_locks::{GlockType, Owner};
 use super::processes;
 use super::requests::Subject;
 use crate::filesystem::locked;
-use crate::filesystem::mount::callers::caller::program_of;
+use crate::filesystem::mount::callers::caller::{Status, program_of};
 use crate::filesystem::mount::daemon::Daemon;
 use crate::filesystem::mount::inodes::InodeState;
 use crate::filesystem::mount::locks::Requester;
@@ -48,6 +48,8 @@ pub(crate) enum Purpose {
     Request(u64),
     /// The requests that wait in this inode's machine.
     File(u64),
+    /// A program's write to this inode. Unlike a write-back, it may fail once its thread is killed.
+    Write(u64),
 }
 
 impl Users {
@@ -68,8 +70,18 @@ impl Users {
             .get(&owner)
             .is_some_and(|served| match served.purpose {
                 Purpose::Request(id) => id == subject.caller.request,
-                Purpose::File(number) => number == subject.inode,
+                Purpose::File(number) | Purpose::Write(number) => number == subject.inode,
             })
+    }
+
+    pub(crate) fn is_killed(&self, owner: Owner) -> bool {
+        let served = locked(&self.tasks)
+            .get(&owner)
+            .map(|it| (it.thread, it.purpose));
+        let Some((thread, Purpose::Request(_) | Purpose::Write(_))) = served else {
+            return false;
+        };
+        Status::of(thread).is_some_and(|it| it.has_fatal_signal())
     }
 
     /// Notes the name of an inode that a task is about to lock.

@@ -104,6 +104,9 @@ impl Change<'_> {
             if batch.is_empty() {
                 return Ok(false);
             }
+            if !is_blind {
+                self.filesystem.check_caller(self.owner)?;
+            }
             if pass == Pass::Ask {
                 self.fetch_all(&batch)?;
             }
