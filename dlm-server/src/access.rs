@@ -24,6 +24,7 @@ use x509_parser::prelude::{FromDer, GeneralName, X509Certificate};
 
 use crate::gate;
 
+pub(crate) use rule::Permit;
 pub use rule::{Grants, Pattern, Rule, SESSIONS_DEFAULT};
 
 /// The rules of a server.
@@ -37,6 +38,16 @@ pub enum Access {
         /// The rules for clients.
         rules: Vec<Rule>,
         /// The names of the cluster's servers.
+        servers: Vec<Pattern>,
+    },
+}
+
+/// An [`Access`] as a running server keeps it.
+#[derive(Debug)]
+pub(crate) enum Policy {
+    Everything,
+    ByCertificate {
+        rules: Vec<Permit>,
         servers: Vec<Pattern>,
     },
 }
@@ -100,10 +111,8 @@ struct Certified {
     server: bool,
 }
 
-impl Access {
-    /// Identifies the caller of a request or stream from the request's `extensions`. They contain a certificate only if
-    /// the request came over the server's TLS.
-    pub fn authorized(&self, extensions: &Extensions) -> Result<Caller, AccessError> {
+impl Policy {
+    pub(crate) fn authorized(&self, extensions: &Extensions) -> Result<Caller, AccessError> {
         if let Some(ours) = extensions.get::<ConnectInfo<gate::Caller>>() {
             return self.holder(ours.certificate.as_deref().map(AsRef::as_ref));
         }
@@ -119,11 +128,7 @@ impl Access {
         self.holder(first.map(|first| first.as_ref()))
     }
 
-    /// Returns the rights of the holder of this DER certificate.
-    ///
-    /// # Errors
-    /// [`AccessError::NoCertificate`] if rules apply and the certificate is missing or cannot be parsed.
-    pub fn holder(&self, certificate: Option<&[u8]>) -> Result<Caller, AccessError> {
+    pub(crate) fn holder(&self, certificate: Option<&[u8]>) -> Result<Caller, AccessError> {
         if matches!(self, Self::Everything) {
             return Ok(Caller(None));
         }
@@ -131,9 +136,7 @@ impl Access {
         Ok(self.caller(&names.ok_or(AccessError::NoCertificate)?))
     }
 
-    /// Returns the rights of a certificate with these names.
-    #[must_use]
-    pub fn caller(&self, names: &[String]) -> Caller {
+    pub(crate) fn caller(&self, names: &[String]) -> Caller {
         let Self::ByCertificate { rules, servers } = self else {
             return Caller(None);
         };
@@ -146,7 +149,7 @@ impl Access {
                 .flat_map(|rule| rule.lockspaces.clone())
                 .collect(),
             names: names.to_vec(),
-            grants: Grants::sum(matching_rules().map(Rule::grants)),
+            grants: Grants::sum(matching_rules().map(|rule| &rule.grants)),
             admin: matching_rules().any(|rule| rule.admin),
             server: servers.iter().any(matches),
         }))

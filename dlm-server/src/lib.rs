@@ -21,6 +21,8 @@ pub mod view;
 pub mod web;
 
 mod aside;
+mod carriers;
+mod config;
 mod rpc;
 mod stall;
 mod vital;

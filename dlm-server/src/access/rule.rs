@@ -12,9 +12,8 @@ pub const SESSIONS_DEFAULT: usize = SESSIONS_MAX / 4 * 3;
 #[derive(Clone, Debug, PartialEq)]
 pub struct Pattern {
     text: WildMatch,
-    /// If this pattern is a rule's `name`, that rule's extra rights. They are kept here because a new field in [`Rule`]
-    /// would break programs that construct one.
-    grants: Grants,
+    /// Only for `carriers.rs`.
+    pub(crate) carried: Grants,
 }
 
 impl Pattern {
@@ -23,7 +22,7 @@ impl Pattern {
     pub fn new(pattern: &str) -> Self {
         Self {
             text: WildMatch::new(pattern),
-            grants: Grants::default(),
+            carried: Grants::default(),
         }
     }
 
@@ -51,19 +50,13 @@ pub struct Rule {
     pub admin: bool,
 }
 
-impl Rule {
-    /// Returns the rule's extra rights.
-    #[must_use]
-    pub const fn grants(&self) -> &Grants {
-        &self.name.grants
-    }
-
-    /// Sets the rule's extra rights. Replacing [`name`](Self::name) afterwards discards them.
-    #[must_use]
-    pub fn with_grants(mut self, grants: Grants) -> Self {
-        self.name.grants = grants;
-        self
-    }
+/// A [`Rule`] as a running server keeps it.
+#[derive(Debug)]
+pub(crate) struct Permit {
+    pub(crate) name: Pattern,
+    pub(crate) lockspaces: Vec<Pattern>,
+    pub(crate) admin: bool,
+    pub(crate) grants: Grants,
 }
 
 /// The extra rights of a [`Rule`], beyond its public fields.

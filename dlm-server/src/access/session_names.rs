@@ -10,13 +10,13 @@ use std::net::IpAddr;
 use dlm_core::cluster::Name;
 use tonic::Status;
 
-use super::{Access, Caller, Certified, Pattern, any_matches};
+use super::{Caller, Certified, Pattern, Policy, any_matches};
 
 /// The maximum length of the certificate's name in the prefix. This leaves half of a session name's bytes for the
 /// requested name.
 const PREFIX_CHARS_MAX: usize = 31;
 
-impl Access {
+impl Policy {
     /// Returns the name under which the caller joins if it asks for `wanted`.
     pub(crate) fn session_name(
         &self,
@@ -30,7 +30,7 @@ impl Access {
         // A name is *reserved* if some rule lists it under `sessions`. A certificate *owns* the names that its rules
         // list there, its own names, and those with or without a domain unless that form is reserved.
         let is_reserved = |name: &str| {
-            let mut given = rules.iter().flat_map(|rule| &rule.grants().sessions);
+            let mut given = rules.iter().flat_map(|rule| &rule.grants.sessions);
             given.any(|one| names_specifically(&one.text(), name))
         };
         let is_own = |name: &str| {
@@ -126,7 +126,7 @@ fn is_offline(name: &str) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use super::super::{Grants, Rule};
+    use super::super::{Access, Grants, Rule};
     use super::*;
 
     fn joins(certificate: &str, wanted: &str, has_fence_command: bool) -> Option<String> {
@@ -145,7 +145,9 @@ mod tests {
             servers: vec![Pattern::new("dlm?.example")],
         };
         let caller = access.caller(&[certificate.into()]);
-        let name = access.session_name(&caller, &Name::lossy(wanted), has_fence_command);
+        let name = access
+            .unpack()
+            .session_name(&caller, &Name::lossy(wanted), has_fence_command);
         let name = name.ok()?;
         assert_eq!(caller.can_be_fenced(&name).is_ok(), name.as_str() == wanted);
         Some(name.into())

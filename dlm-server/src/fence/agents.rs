@@ -31,10 +31,6 @@ use super::options::{Checked, Metadata};
 use super::servers::{Servers, is_same_host, own_host};
 use super::{DeadSession, Ended, FenceCommand, outcome, run_program};
 
-/// The program name that marks a [`FenceCommand`] as carrying the `[[fence]]` tables, as JSON in its argument. They are
-/// passed this way because a new field in the settings would break programs that construct them.
-const TABLE: &str = "[[fence]]";
-
 /// How an agent's warning about an option begins. The option's line follows in quotes.
 const UNKNOWN_OPTION: &str = "Ignoring unknown option '";
 
@@ -143,52 +139,18 @@ pub struct Fencer {
 }
 
 impl Fencer {
-    /// Encodes the value for [`Settings::fence`](crate::settings::Settings::fence) that [`Self::of`] decodes.
-    pub(crate) fn setting(
-        machines: &[Machine],
-        command: Option<(PathBuf, Vec<String>)>,
+    pub(crate) fn new(
+        machines: Vec<Machine>,
+        command: Option<FenceCommand>,
         time_limit: Duration,
-    ) -> Option<FenceCommand> {
-        let (program, args) = match machines {
-            [] => command?,
-            _ => {
-                let table = serde_json::to_string(&(machines, command));
-                (
-                    TABLE.into(),
-                    vec![table.expect("the paths were UTF-8 text")],
-                )
-            }
-        };
-        Some(FenceCommand {
-            program,
-            args,
-            time_limit,
-        })
-    }
-
-    /// Creates the fencer for a server's [`Settings::fence`](crate::settings::Settings::fence).
-    #[must_use]
-    pub fn of(setting: &FenceCommand) -> Self {
-        let time_limit = setting.time_limit;
-        let table = setting
-            .args
-            .first()
-            .filter(|_| setting.program.as_os_str() == TABLE);
-        let (machines, command): (Vec<Machine>, _) = table
-            .and_then(|table| serde_json::from_str(table).ok())
-            .unwrap_or_else(|| {
-                (
-                    Vec::new(),
-                    Some((setting.program.clone(), setting.args.clone())),
-                )
-            });
+    ) -> Self {
         Self {
             machines: machines
                 .into_iter()
                 .map(|one| (one, Mutex::default()))
                 .collect(),
             turn: Mutex::default(),
-            command: Self::setting(&[], command, time_limit),
+            command,
             time_limit,
         }
     }
@@ -495,7 +457,7 @@ mod tests {
             ],
         });
         let command = command.map(|program| (program.into(), Vec::new()));
-        let setting = Fencer::setting(&machines, command, TIME_LIMIT).unwrap();
+        let setting = crate::carriers::pack_fence(&machines, command, TIME_LIMIT).unwrap();
         assert!(!format!("{setting:?} {machines:?}").contains("password"));
         (Fencer::of(&setting), dir)
     }

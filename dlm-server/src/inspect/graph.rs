@@ -27,7 +27,7 @@ use super::ask::{holders, others};
 use super::processes::{self, Processes};
 use super::programs::Notes;
 use super::{Look, nesting, pieces, summary, waits};
-use crate::access::{Access, Caller};
+use crate::access::{Caller, Policy};
 use crate::aside::compute;
 use crate::error::LookError;
 use crate::limits::{GRAPH_EDGES_MAX, SECOND_LOOK_AFTER};
@@ -55,7 +55,7 @@ impl Scope {
     pub(super) fn summary(lockspace: &str) -> Self {
         Self {
             lockspace: lockspace.to_owned(),
-            caller: Access::Everything.caller(&[]),
+            caller: Policy::Everything.caller(&[]),
             pattern: None,
             waited_for: false,
             summary: true,

@@ -22,7 +22,7 @@ use super::cycles::Cycles;
 use super::graph::Scope;
 use super::limiter::{Limiters, PageSender};
 use super::{Look, caches, glocks, graph, locks, pieces, resource, wait_list, watch};
-use crate::access::{Access, Caller};
+use crate::access::{Caller, Policy};
 use crate::error::LookError;
 use crate::limits::{GRAPH_BYTES_MAX, PATTERN_BYTES_MAX};
 use crate::machine::{Input, Ordered};
@@ -59,7 +59,7 @@ impl<L: Look> InspectService<L> {
 
     /// Creates a service with full rights for the web page, which does its own filtering.
     pub(crate) fn for_page(look: L) -> Self {
-        let caller = Some(Access::Everything.caller(&[]));
+        let caller = Some(Policy::Everything.caller(&[]));
         Self {
             caller,
             ..Self::new(look)

@@ -15,7 +15,7 @@ use tokio::time::sleep;
 use tracing::{info, warn};
 
 use super::context::ServiceContext;
-use crate::access::{Access, Pattern, Rule};
+use crate::access::{Pattern, Permit, Policy};
 use crate::error::LookError;
 use crate::fence::Machine;
 use crate::fence::servers::own_host;
@@ -53,9 +53,9 @@ impl ServiceContext {
         let fencer = self.fencer.as_deref();
         let command = fencer.and_then(|fencer| fencer.command());
         let machines = fencer.into_iter().flat_map(|fencer| fencer.machines());
-        let (rules, servers) = match &self.access {
-            Access::Everything => (&[][..], &[][..]),
-            Access::ByCertificate { rules, servers } => (&rules[..], &servers[..]),
+        let (rules, servers) = match &*self.access {
+            Policy::Everything => (&[][..], &[][..]),
+            Policy::ByCertificate { rules, servers } => (&rules[..], &servers[..]),
         };
         let settings = [
             ("fence-command", command.map_or("not set", |_| "set").into()),
@@ -122,8 +122,8 @@ fn machine(machine: &Machine) -> String {
     machine.name().to_owned() + &server.unwrap_or_default()
 }
 
-fn rule(rule: &Rule) -> String {
-    let (name, grants) = (rule.name.text(), rule.grants());
+fn rule(rule: &Permit) -> String {
+    let (name, grants) = (rule.name.text(), &rule.grants);
     let mut text = format!("{name} {} {:?}", rule.admin, grants.sessions_max);
     text += &patterns(&rule.lockspaces);
     for (_, list) in grants.lists() {

@@ -13,9 +13,9 @@ use tonic::transport::Channel;
 use tonic::{Request, Status};
 
 use crate::access::owners::Owners;
-use crate::access::{Access, Caller};
+use crate::access::{Caller, Policy};
+use crate::fence::Fencer;
 use crate::fence::reboots::Reboots;
-use crate::fence::{FenceCommand, Fencer};
 use crate::founding::{Decision, Founder, FoundingError, Introduction};
 use crate::gate;
 use crate::members::{Members, ServerIdentity};
@@ -31,7 +31,7 @@ pub(crate) struct ServiceContext {
     pub(crate) metrics: Metrics,
     /// The cluster's other servers and their addresses.
     pub(crate) others: watch::Sender<Others>,
-    pub(super) access: Access,
+    pub(super) access: Arc<Policy>,
     pub(crate) fencer: Option<Arc<Fencer>>,
     pub(super) reboots: Reboots,
     /// The servers that had a fence when they last answered.
@@ -89,8 +89,8 @@ impl ServiceContext {
     pub(crate) fn new(
         server: ServerId,
         channels: Channels,
-        access: Access,
-        fence: Option<&FenceCommand>,
+        access: Arc<Policy>,
+        fencer: Option<Arc<Fencer>>,
     ) -> Self {
         Self {
             server,
@@ -98,9 +98,9 @@ impl ServiceContext {
             channels,
             others: watch::Sender::default(),
             access,
-            fencer: fence.map(Fencer::of).map(Arc::new),
             reboots: Reboots::default(),
-            fencing_servers: watch::Sender::new(fence.iter().map(|_| server.0).collect()),
+            fencing_servers: watch::Sender::new(fencer.iter().map(|_| server.0).collect()),
+            fencer,
             narrow_links: watch::Sender::default(),
             failed_fences: watch::Sender::default(),
             shared_channels: Mutex::default(),

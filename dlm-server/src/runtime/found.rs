@@ -20,11 +20,11 @@ use tracing::{debug, error, info, warn};
 use super::channel::introduce;
 use super::disk::{Backend, OpenedStorage};
 use super::{in_memory, random};
+use crate::config::Config;
 use crate::error::ServeError;
 use crate::founding::{Decision, Founder, FoundingError, Plan};
 use crate::members::Members;
 use crate::rpc::ServiceContext;
-use crate::settings::Settings;
 use crate::storage::note::{self, FORMER_CLUSTERS};
 use crate::storage::{
     ClusterId, Draft, EngineStorage, Forced, Founding, Identity, StorageError, force_single_member,
@@ -36,31 +36,31 @@ const ASK_AGAIN: Duration = Duration::from_millis(300);
 
 /// Opens the server's storage. If there is none, founds or joins a cluster first.
 pub(super) async fn open_storage(
-    settings: &Settings,
+    config: &Config,
     bound: SocketAddr,
     context: &ServiceContext,
 ) -> Result<OpenedStorage, ServeError> {
-    let Some(dir) = &settings.data else {
-        if trusted(settings) != TrustedCluster::Any {
+    let Some(dir) = &config.data else {
+        if trusted(config) != TrustedCluster::Any {
             error!("this host has a cluster, and a server without --data would be a second one");
             return Err(FoundingError::NobodyToJoin.into());
         }
-        return Ok(in_memory::create_storage(settings, bound)?);
+        return Ok(in_memory::create_storage(config, bound)?);
     };
     if !Identity::is_kept_in(dir) {
-        found_or_join(dir, settings, context).await?;
+        found_or_join(dir, config, context).await?;
     }
     retired::check(dir)?;
     let (storage, stored) = EngineStorage::open(dir)?;
     let of = stored.identity.server;
-    if of != settings.server {
+    if of != config.server {
         return Err(ServeError::OtherServer {
             dir: dir.clone(),
             of,
-            started_as: settings.server,
+            started_as: config.server,
         });
     }
-    check_cluster(dir, stored.identity.cluster, settings)?;
+    check_cluster(dir, stored.identity.cluster, config)?;
     let storage = Backend {
         storage: Box::new(storage),
         name: dir.display().to_string(),
@@ -74,24 +74,24 @@ pub(super) async fn open_storage(
     })
 }
 
-fn trusted(settings: &Settings) -> TrustedCluster {
-    let tls = settings.tls.as_ref();
+fn trusted(config: &Config) -> TrustedCluster {
+    let tls = config.tls.as_ref();
     tls.map_or(TrustedCluster::Any, |tls| {
         tls.credentials().current().cluster()
     })
 }
 
 /// Returns the id of the host's cluster, if that is known and is not `cluster`.
-fn trusted_instead_of(cluster: ClusterId, settings: &Settings) -> Option<u128> {
-    match trusted(settings) {
+fn trusted_instead_of(cluster: ClusterId, config: &Config) -> Option<u128> {
+    match trusted(config) {
         TrustedCluster::Only(ours) if ours != cluster.0 => Some(ours),
         _ => None,
     }
 }
 
 /// Refuses the storage of another cluster, unless `force-single` has made that from the host's.
-fn check_cluster(dir: &Path, stored: ClusterId, settings: &Settings) -> Result<(), StorageError> {
-    let Some(ours) = trusted_instead_of(stored, settings) else {
+fn check_cluster(dir: &Path, stored: ClusterId, config: &Config) -> Result<(), StorageError> {
+    let Some(ours) = trusted_instead_of(stored, config) else {
         return Ok(());
     };
     if note::read(dir, FORMER_CLUSTERS)?.contains(&format!("{ours:032x}")) {
@@ -109,27 +109,27 @@ fn check_cluster(dir: &Path, stored: ClusterId, settings: &Settings) -> Result<(
 /// Exchanges introductions until the server has created its storage.
 async fn found_or_join(
     dir: &Path,
-    settings: &Settings,
+    config: &Config,
     context: &ServiceContext,
 ) -> Result<(), ServeError> {
-    let has_cluster = trusted(settings) != TrustedCluster::Any;
-    if has_cluster && settings.peers.keys().all(|one| *one == settings.server) {
+    let has_cluster = trusted(config) != TrustedCluster::Any;
+    if has_cluster && config.peers.keys().all(|one| *one == config.server) {
         error!(
             "only dlm cluster init founds this host's cluster; see \"All servers are lost\" in docs/recovery.md"
         );
         let dir = dir.to_owned();
         return Err(StorageError::NotCreated { dir }.into());
     }
-    let draft = Draft::find_or_draw(dir, settings.server, random::number().to_le_bytes())?;
+    let draft = Draft::find_or_draw(dir, config.server, random::number().to_le_bytes())?;
     let plan = Plan {
-        server: settings.server,
-        peers: settings.peers.keys().copied().collect(),
-        join: settings.join || has_cluster,
+        server: config.server,
+        peers: config.peers.keys().copied().collect(),
+        join: config.join || has_cluster,
     };
     context.start_founding(Founder::new(plan, draft.server_identity)?);
     let (mut logged, mut failures) = (None, BTreeMap::new());
     loop {
-        if ask_all(settings, context, &mut failures).await? {
+        if ask_all(config, context, &mut failures).await? {
             debug!("all peers answered");
         }
         let decision = context.decide(|decision| create(dir, decision))?;
@@ -165,7 +165,7 @@ fn create(dir: &Path, decision: &Decision) -> Result<Option<(Identity, Members)>
 /// Introduces the server to all peers, and returns whether all answered. `failures` holds the last failure logged for
 /// each peer, to avoid repeating it.
 async fn ask_all(
-    settings: &Settings,
+    config: &Config,
     context: &ServiceContext,
     failures: &mut BTreeMap<ServerId, String>,
 ) -> Result<bool, FoundingError> {
@@ -173,8 +173,8 @@ async fn ask_all(
         return Ok(false);
     };
     let mut asked = JoinSet::new();
-    for (&server, endpoint) in &settings.peers {
-        if server != settings.server {
+    for (&server, endpoint) in &config.peers {
+        if server != config.server {
             let (ours, channels) = (ours.clone(), context.channels.clone());
             let endpoint = endpoint.clone();
             asked.spawn(async move { (server, introduce(ours, &channels, &endpoint).await) });
@@ -182,7 +182,7 @@ async fn ask_all(
     }
     let mut all = true;
     while let Some(joined) = asked.join_next().await {
-        let is_foreign = |cluster| trusted_instead_of(cluster, settings).is_some();
+        let is_foreign = |cluster| trusted_instead_of(cluster, config).is_some();
         let joined = joined.map(|(server, reply)| match reply {
             Ok(theirs) if theirs.cluster.is_some_and(is_foreign) => (
                 server,
@@ -195,7 +195,7 @@ async fn ask_all(
             Ok((server, Err(why))) => {
                 all = false;
                 if failures.get(&server) != Some(&why) {
-                    warn!(server = server.0, endpoint = %settings.peers[&server], "no connection to server: {why}");
+                    warn!(server = server.0, endpoint = %config.peers[&server], "no connection to server: {why}");
                     failures.insert(server, why);
                 }
             }

@@ -7,25 +7,26 @@ use tokio::net::TcpListener;
 use tracing::info;
 
 use crate::aside;
+use crate::config::Config;
 use crate::error::ServeError;
 use crate::rpc::ServiceContext;
-use crate::settings::{Key, Settings};
+use crate::settings::Key;
 use crate::vital::Vital;
 use crate::web::{self, Site};
 
 /// Serves the page and the metrics until the task set `vital` is dropped. Returns the page's address.
 pub(super) async fn serve(
-    settings: &Settings,
+    config: &Config,
     context: &Arc<ServiceContext>,
     vital: &mut Vital,
 ) -> Result<Option<SocketAddr>, ServeError> {
     let metrics = || context.metrics.clone();
     let whole = Site::whole(Arc::clone(context), metrics());
     let ports = [
-        (Key::HttpListen, settings.http_listen, whole),
+        (Key::HttpListen, config.http_listen, whole),
         (
             Key::MetricsListen,
-            settings.metrics_listen,
+            config.metrics_listen,
             Site::Metrics(Arc::new(metrics())),
         ),
     ];

@@ -15,30 +15,30 @@ use tracing::{info, warn};
 
 use super::disk::{Backend, OpenedStorage, Promises};
 use super::random;
+use crate::config::Config;
 use crate::members::ServerIdentity;
-use crate::settings::Settings;
 use crate::storage::guarded::Guarded;
 use crate::storage::last_run::{self, Former, LastRun};
 use crate::storage::{ClusterId, Founding, Identity, MemoryStorage, StorageError};
 
 /// Founds a cluster of one, which starts granting once the leases of a previous run's clients have expired.
 pub(super) fn create_storage(
-    settings: &Settings,
+    config: &Config,
     bound: SocketAddr,
 ) -> Result<OpenedStorage, StorageError> {
     let dirs = last_run::directories();
     // With port 0 the kernel picks the port, so this run succeeds no earlier one.
-    let (guarded, taken_over) = match settings.listen.port() {
+    let (guarded, taken_over) = match config.listen.port() {
         0 => Default::default(),
         _ => Guarded::inherit(&dirs.readable, bound)?,
     };
-    let (run, former) = take_over(settings, bound, dirs.writable.as_deref())?;
+    let (run, former) = take_over(config, bound, dirs.writable.as_deref())?;
     let mut state = guarded
         .state(former.epoch)
         .map_err(|source| StorageError::io(format!("cannot take over {taken_over:?}"), source))?;
     // `Guarded` does not record the leases of its sessions, so assume a length that outlasts the old leases.
     let lease = SessionLease {
-        us: former.wait_us.max(settings.timing.session_lease_us),
+        us: former.wait_us.max(config.timing.session_lease_us),
         is_assumed: true,
     };
     for session in state.sessions().keys().copied().collect::<Vec<_>>() {
@@ -66,7 +66,7 @@ pub(super) fn create_storage(
     }
     let identity = Identity {
         cluster: ClusterId(random::number()),
-        server: settings.server,
+        server: config.server,
         server_identity: ServerIdentity(random::number().max(1)),
     };
     let mut storage = MemoryStorage::create(identity, Founding::First);
@@ -75,8 +75,7 @@ pub(super) fn create_storage(
     let storage = Backend {
         storage: Box::new(storage),
         name: "memory".into(),
-        promises: run
-            .map(|run| Promises::new(run, guarded, settings.timing, settings.fence.is_some())),
+        promises: run.map(|run| Promises::new(run, guarded, config.timing, config.fence.is_some())),
     };
     Ok(OpenedStorage {
         storage,
@@ -88,14 +87,11 @@ pub(super) fn create_storage(
 
 /// Reads what earlier runs at this address left in `dir`, and creates this run's file.
 fn take_over(
-    settings: &Settings,
+    config: &Config,
     bound: SocketAddr,
     dir: Option<&Path>,
 ) -> Result<(Option<LastRun>, Former), StorageError> {
-    let (lease_us, any_port) = (
-        settings.timing.session_lease_us,
-        settings.listen.port() == 0,
-    );
+    let (lease_us, any_port) = (config.timing.session_lease_us, config.listen.port() == 0);
     let Some(dir) = dir else {
         warn!(
             "this server has no writable directory, so it repeats the fencing tokens of earlier runs; give it \

@@ -16,7 +16,7 @@ use tokio::time::timeout;
 use tracing::warn;
 
 use super::Channels;
-use crate::settings::Settings;
+use crate::config::Config;
 use crate::settings::durations::{LEASE_MS_MAX, with_server_lease, with_session_lease};
 use crate::storage::Stored;
 
@@ -25,15 +25,15 @@ const ANSWER_WAIT_MAX: Duration = Duration::from_secs(1);
 
 /// Returns the durations with the older servers' leases, or `None` if no such server answers.
 pub(super) async fn timing(
-    settings: &Settings,
+    config: &Config,
     stored: &Stored,
     channels: &Channels,
 ) -> Option<Timing> {
     let nonces = last_nonces(stored);
     let mut asked = JoinSet::new();
-    for (&server, endpoint) in &settings.peers {
+    for (&server, endpoint) in &config.peers {
         let announced = nonces.get(&server).copied();
-        if server != settings.server
+        if server != config.server
             && announced.and_then(LeaseSettings::in_nonce).is_none()
             && let Ok(channel) = channels.lazy(server, endpoint)
         {
@@ -50,7 +50,7 @@ pub(super) async fn timing(
     let ms = |us: u64| us.div_ceil(1000).min(LEASE_MS_MAX);
     let leases_ms = older.map(|reply| (ms(reply.session_lease_us), ms(reply.server_lease_us)));
     let (session_ms, server_ms) = leases_ms.max()?;
-    let own = settings.timing;
+    let own = config.timing;
     let theirs = with_server_lease(with_session_lease(own, session_ms), server_ms);
     theirs.check().ok()?;
     if (session_ms, server_ms) != (ms(own.session_lease_us), ms(own.server_lease_us)) {

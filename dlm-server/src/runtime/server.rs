@@ -44,12 +44,13 @@ use super::spans::{Export, Spans};
 use super::troubles::TroubleReport;
 use super::{clock, http, older, random};
 use crate::aside::{self, Aside};
+use crate::config::Config;
 use crate::error::ServeError;
 use crate::gate::{Gated, Gates};
 use crate::inspect::{InspectService, break_deadlocks};
 use crate::limits::{PROBE_INTERVAL, PROBE_WAIT_MAX, STOP_WAIT_MAX};
 use crate::machine::{MachineConfig, ServerMachine};
-use crate::replica::{Config, Replica};
+use crate::replica::{self, Replica};
 use crate::rpc::{
     ClusterService, FaultService, FoundingService, LeaseService, LinkService, LockService,
     PeerService, RelayService, ReplaysService, RightsService, Running, ServiceContext,
@@ -118,24 +119,23 @@ impl Server {
     ) -> Result<Self, ServeError> {
         let failed = |source| ServeError::listen(settings.listen, source);
         let addr = listener.local_addr().map_err(failed)?;
-        if !addr.ip().is_loopback() && settings.tls.is_none() {
+        let config = &Config::new(settings, limits, addr);
+        if !addr.ip().is_loopback() && config.tls.is_none() {
             warn!(%addr, "clients are not authenticated: anyone who reaches this address can take locks");
         }
         aside::start().map_err(ServeError::Runtime)?;
         let mut vital = Vital::default();
-        let context = service_context(settings, &mut vital);
+        let context = service_context(config, &mut vital);
         let links = LinkService::new(Arc::clone(&context));
-        let (incoming, mut links_open) = incoming(listener, settings, &context, links.clone());
-        let export = Export::new(settings)?;
+        let (incoming, mut links_open) = incoming(listener, config, &context, links.clone());
+        let export = Export::new(config)?;
         let (announce, mut announced) = watch::channel(false);
         let (is_running, running) = watch::channel(false);
         let (health, router) = router(&context, links, running.clone()).await;
         let (stop, stopped) = oneshot::channel();
         let task = ServerTask {
             bound: addr,
-            endpoint: settings.advertised(addr),
-            settings: settings.clone(),
-            limits,
+            config: config.clone(),
             context: Arc::clone(&context),
             announce,
             is_running,
@@ -148,7 +148,7 @@ impl Server {
             let _ = closed.await;
         });
         let mut serving = tokio::spawn(serving);
-        let http_addr = http::serve(settings, &context, &mut vital).await?;
+        let http_addr = http::serve(config, &context, &mut vital).await?;
         let mut finished = tokio::spawn(async move {
             // After a failure, skip the graceful shutdown, so that the other servers take over at once.
             tokio::select! {
@@ -169,7 +169,7 @@ impl Server {
             }
             Ok(())
         });
-        if settings.peers.is_empty() {
+        if config.peers.is_empty() {
             tokio::select! {
                 ended = &mut finished => {
                     ended.map_err(|_| ServeError::Broken)??;
@@ -262,24 +262,24 @@ async fn break_deadlocks_while(mut wanted: watch::Receiver<bool>, context: Arc<S
     }
 }
 
-fn service_context(settings: &Settings, vital: &mut Vital) -> Arc<ServiceContext> {
-    for endpoint in settings.peers.values() {
+fn service_context(config: &Config, vital: &mut Vital) -> Arc<ServiceContext> {
+    for endpoint in config.peers.values() {
         address::note_zone(endpoint.as_str());
     }
-    let gates = if settings.faults {
-        let (gates, timer) = Gates::with_timer(settings.server);
+    let gates = if config.faults {
+        let (gates, timer) = Gates::with_timer(config.server);
         vital.spawn("ends injected faults", timer);
         gates
     } else {
         Gates::absent()
     };
-    let tls = settings.tls.clone();
+    let tls = config.tls.clone();
     let channels = Channels { tls, gates };
     Arc::new(ServiceContext::new(
-        settings.server,
+        config.server,
         channels,
-        settings.access.clone(),
-        settings.fence.as_ref(),
+        Arc::clone(&config.access),
+        config.fence.clone(),
     ))
 }
 
@@ -287,14 +287,14 @@ fn service_context(settings: &Settings, vital: &mut Vital) -> Arc<ServiceContext
 /// channel closes when the last plain link has ended.
 fn incoming(
     listener: TcpListener,
-    settings: &Settings,
+    config: &Config,
     context: &ServiceContext,
     links: LinkService,
 ) -> (Incoming<Gated<TcpStream>>, mpsc::Receiver<()>) {
     let (gates, (open, all_open)) = (context.channels.gates.clone(), mpsc::channel(1));
     let incoming = Incoming::new(
         Listener::new(listener, Port::Locks),
-        settings.tls.as_ref().map(Tls::credentials),
+        config.tls.as_ref().map(Tls::credentials),
         move |socket| gates.accepted(socket),
     );
     let incoming = incoming.with_links(move |connection| {
@@ -386,10 +386,8 @@ fn peer_hello(identity: Identity, endpoint: &Endpoint) -> PeerHello {
 
 /// The state of the task that runs a server from startup to shutdown.
 struct ServerTask {
-    settings: Settings,
-    limits: SessionLimits,
+    config: Config,
     bound: SocketAddr,
-    endpoint: Endpoint,
     context: Arc<ServiceContext>,
     announce: watch::Sender<bool>,
     is_running: watch::Sender<bool>,
@@ -406,44 +404,44 @@ impl ServerTask {
         mut vital: Vital,
     ) -> Result<(), ServeError> {
         let opened = tokio::select! {
-            opened = super::found::open_storage(&self.settings, self.bound, &self.context) => opened?,
+            opened = super::found::open_storage(&self.config, self.bound, &self.context) => opened?,
             failure = vital.failure() => return Err(failure),
             _ = &mut stopped => return Ok(()),
         };
-        let inherited = older::timing(&self.settings, &opened.stored, &self.context.channels).await;
+        let inherited = older::timing(&self.config, &opened.stored, &self.context.channels).await;
         let (identity, keeps_fences) = (opened.stored.identity, opened.keeps_fences);
         let (handle, receiver) = Handle::new();
         let (searches, wanted) = watch::channel(false);
         let server_loop = self.server_loop(opened, inherited, handle.clone(), searches)?;
-        if let Some(dir) = &self.settings.data {
+        if let Some(dir) = &self.config.data {
             self.context.load_fencing_servers(dir)?;
             self.context.load_owners(dir);
-            if self.settings.fence.is_none() {
+            if self.config.fence.is_none() {
                 let follow = Arc::clone(&self.context).follow_fences(handle.clone(), dir.clone());
                 vital.spawn("follows the other servers' fences", aside::run(follow));
             }
         }
         // A server that keeps no state waits only for the default lease after a restart, so it grants no longer one.
         let lease_us_max = if keeps_fences {
-            self.limits.lease_us_max
+            self.config.session_limits.lease_us_max
         } else {
             0
         };
         self.context.set_running(Running {
             identity,
             keeps_fences,
-            lease_us_max: lease_us_max.max(self.settings.timing.session_lease_us),
+            lease_us_max: lease_us_max.max(self.config.timing.session_lease_us),
             handle: handle.clone(),
         });
         report(&self.health, ServingStatus::Serving).await;
         self.is_running.send_replace(true);
         let search = break_deadlocks_while(wanted, Arc::clone(&self.context));
         vital.spawn("breaks deadlocks", aside::run(search));
-        if self.settings.tls.is_some() {
-            let follow = Arc::clone(&self.context).follow_owners(self.settings.data.clone());
+        if self.config.tls.is_some() {
+            let follow = Arc::clone(&self.context).follow_owners(self.config.data.clone());
             vital.spawn("counts sessions by certificate", follow);
         }
-        if !self.settings.peers.is_empty() {
+        if !self.config.peers.is_empty() {
             let compare = Arc::clone(&self.context).compare_settings();
             vital.spawn("compares the servers' settings", aside::run(compare));
         }
@@ -482,9 +480,9 @@ impl ServerTask {
         handle: Handle,
         searches: watch::Sender<bool>,
     ) -> Result<ServerLoop, ServeError> {
-        let (settings, endpoint, context) = (&self.settings, &self.endpoint, &self.context);
+        let (config, endpoint, context) = (&self.config, &self.config.endpoint, &self.context);
         let identity = opened.stored.identity;
-        let timing = inherited.unwrap_or(settings.timing);
+        let timing = inherited.unwrap_or(config.timing);
         let dial = Dial {
             ours: peer_hello(identity, endpoint),
             channels: context.channels.clone(),
@@ -493,15 +491,21 @@ impl ServerTask {
         let now = clock::now();
         let mut actions = Vec::new();
         let seed = random::number() as u64;
-        let replica = Replica::new(now, Config::of(&timing), opened.stored, seed, &mut actions)?;
-        let config = MachineConfig {
-            server: settings.server,
+        let replica = Replica::new(
+            now,
+            replica::Config::of(&timing),
+            opened.stored,
+            seed,
+            &mut actions,
+        )?;
+        let machine_config = MachineConfig {
+            server: config.server,
             nonce: random::number(),
             peer_endpoint: endpoint.clone(),
             endpoint: endpoint.clone(),
             timing,
-            limits: settings.limits,
-            fence_command: settings.fence.is_some(),
+            limits: config.limits,
+            fence_command: config.fence.is_some(),
             seed: random::number() as u64,
         };
         let on_written = {
@@ -510,25 +514,25 @@ impl ServerTask {
         };
         let disk = Disk::new(opened.storage, on_written).map_err(ServeError::Runtime)?;
         let mut first = Vec::new();
-        let mut machine = ServerMachine::new(now, config, replica, actions, &mut first);
+        let mut machine = ServerMachine::new(now, machine_config, replica, actions, &mut first);
         if inherited.is_some() {
             machine.inherits_leases();
         }
-        if settings.data.is_some() && settings.fence.is_none() {
+        if config.data.is_some() && config.fence.is_none() {
             machine.set_fence_rule(VOLUMES_NEED_A_FENCE);
         }
         let serves_from = now.plus(opened.wait_us);
         machine.serve_from(serves_from);
-        machine.limit_silence(self.limits.silence_us_max);
+        machine.limit_silence(self.config.session_limits.silence_us_max);
         let asker = Arc::clone(context);
         Ok(ServerLoop::new(LoopParts {
             machine,
             first,
             disk,
-            data: settings.data.clone(),
+            data: config.data.clone(),
             troubles: TroubleReport::new(context.metrics.clone(), self.health.clone()),
             inquire: Box::new(move |to, it| drop(tokio::spawn(Arc::clone(&asker).inquire(to, it)))),
-            peers: Peers::new(dial, settings.peers.clone()),
+            peers: Peers::new(dial, config.peers.clone()),
             metrics: context.metrics.clone(),
             spans: std::mem::take(&mut self.spans),
             fence: context

@@ -18,7 +18,7 @@ use opentelemetry_sdk::trace::{SdkTracer, SdkTracerProvider, Span};
 use tokio::task::spawn_blocking;
 use tracing::warn;
 
-use crate::settings::Settings;
+use crate::config::Config;
 
 /// The maximum number of open spans, one for each traced operation that is waiting. Beyond it, the span with the lowest
 /// session and operation id is ended, without a status.
@@ -39,8 +39,8 @@ impl Export {
     ///
     /// # Errors
     /// If the endpoint is invalid.
-    pub(super) fn new(settings: &Settings) -> Result<Option<Self>, ExporterBuildError> {
-        let Some(endpoint) = &settings.otlp_endpoint else {
+    pub(super) fn new(config: &Config) -> Result<Option<Self>, ExporterBuildError> {
+        let Some(endpoint) = &config.otlp_endpoint else {
             return Ok(None);
         };
         let exporter = SpanExporter::builder()
@@ -48,7 +48,7 @@ impl Export {
             .with_endpoint(endpoint)
             .with_timeout(EXPORT_WAIT_MAX)
             .build()?;
-        let server = i64::try_from(settings.server.0).unwrap_or(i64::MAX);
+        let server = i64::try_from(config.server.0).unwrap_or(i64::MAX);
         let ours = Resource::builder()
             .with_service_name("dlm-server")
             .with_attributes([

@@ -16,7 +16,8 @@ use super::file::{self, FileContents};
 use super::layer::{self, CONFIG_VARIABLE, Environment, Layer};
 use super::mistake::{Mistake, Mistakes, Source};
 use super::{Effective, Flags, Key, Settings, doubts, log_filter, value};
-use crate::fence::{FenceCommand, Fencer, Machine};
+use crate::carriers::pack_fence;
+use crate::fence::{FenceCommand, Machine};
 
 #[derive(Clone, Debug)]
 pub struct Loaded {
@@ -285,7 +286,7 @@ impl Resolver {
         let default_us = Timing::DEFAULT.fence_us_max;
         let time_limit =
             seconds.map_or_else(|| Duration::from_micros(default_us), Duration::from_secs);
-        Fencer::setting(machines, command, time_limit)
+        pack_fence(machines, command, time_limit)
     }
 
     fn timing(&mut self, fence: Option<&FenceCommand>) -> Timing {

@@ -17,7 +17,7 @@ use tonic::Code;
 use tonic::transport::{Channel, Server};
 
 use super::both_ways;
-use crate::access::Access;
+use crate::access::Policy;
 use crate::gate::Gates;
 use crate::rpc::{FaultService, ServiceContext};
 use crate::runtime::Channels;
@@ -54,7 +54,7 @@ impl Cluster {
                 tls: None,
                 gates: gates[at].clone(),
             };
-            let context = ServiceContext::new(me, channels, Access::Everything, None);
+            let context = ServiceContext::new(me, channels, Policy::Everything.into(), None);
             let others = numbered.filter(|(server, _)| *server != me).collect();
             context.others.send_replace(others);
             let service = FaultServer::new(FaultService(Arc::new(context)));
