@@ -15,7 +15,7 @@ use std::net::IpAddr;
 use dlm_core::call::Call;
 use dlm_core::cluster::Text;
 use glockwork_net::ConnectInfo;
-use glockwork_proto::internal::denial::{self, CERTIFICATE};
+use glockwork_proto::internal::carriers::denial::{self, CERTIFICATE};
 use thiserror::Error;
 use tonic::Status;
 use tonic::codegen::http::Extensions;

@@ -47,6 +47,19 @@ impl Note {
     const PROGRAM: u64 = 2 << 62;
     const PATH: u64 = 3 << 62;
 
+    /// Reverses [`Self::owner`].
+    pub(crate) const fn of(Owner(key): Owner) -> Option<Self> {
+        let (number, pieces) = (key % (1 << 62), Self::PIECES_MAX as u64);
+        match key - number {
+            Self::PROGRAM => Some(Self::Program(Owner(number))),
+            Self::PATH => Some(Self::Path {
+                inode: number / pieces,
+                piece: (number % pieces) as u8,
+            }),
+            _ => None,
+        }
+    }
+
     /// Returns the note's key in the task list, or `None` if its owner, inode or piece number is too large.
     #[must_use]
     pub fn owner(self) -> Option<Owner> {

@@ -14,7 +14,8 @@ use dlm_core::cluster::Endpoint;
 use glock_core::session::call::{Call, CallAnswer};
 use glockwork_net::{Dialer, Io};
 use glockwork_proto::cluster::Answer;
-use glockwork_proto::internal::{pausable, relay};
+use glockwork_proto::internal::carriers::keys::PAUSES_KEY;
+use glockwork_proto::internal::relay;
 use glockwork_proto::wire::call_asked::Kind;
 use glockwork_proto::wire::cluster_client::ClusterClient;
 use glockwork_proto::wire::lease_client::LeaseClient;
@@ -198,7 +199,7 @@ pub(crate) async fn call(
             if to.joiner.pauses {
                 request
                     .metadata_mut()
-                    .insert(pausable::KEY, MetadataValue::from_static("1"));
+                    .insert(PAUSES_KEY, MetadataValue::from_static("1"));
             }
             let answer = decode_reply(client.join(request).await, convert::join_reply)?;
             if let CallAnswer::Joined { lease_us, .. } = answer

@@ -6,7 +6,7 @@ use std::fmt;
 use dlm_core::cluster::{CommandRefusal, TextRefusal};
 use dlm_core::{Mode, Refusal};
 use glock_core::session::{ENDPOINTS_MAX, Loss};
-use glockwork_proto::internal::denial::{has_released_words, is_denial};
+use glockwork_proto::internal::carriers::denial::{has_released_words, is_denial};
 use thiserror::Error;
 use tonic::Status;
 

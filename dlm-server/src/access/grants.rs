@@ -1,7 +1,7 @@
 //! Checks the rights that the lock server's access rules give to a caller: to have sessions, to inspect ("look at") the
 //! cluster, to request a fence, and to give *orders*, which are administrative commands to a volume's filesystem nodes.
 
-use glockwork_proto::internal::denial::{self, CERTIFICATE};
+use glockwork_proto::internal::carriers::denial::{self, CERTIFICATE};
 use tonic::Status;
 
 use super::{Caller, Certified, Pattern, SESSIONS_DEFAULT, any_matches, covers};

@@ -9,9 +9,6 @@ use std::time::{Duration, Instant};
 
 use dlm_core::SessionId;
 
-/// The metadata that makes a call of `Eviction.Check` a report.
-pub(crate) const REBOOTED_KEY: &str = "glockwork-rebooted";
-
 /// How long a report counts, and how long a fence then waits. The machine repeats its report until the session is dead.
 pub(crate) const GRACE: Duration = Duration::from_secs(15);
 

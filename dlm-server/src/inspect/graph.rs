@@ -145,6 +145,7 @@ pub(super) struct Snapshot {
     pub(super) left_out: LeftOut,
     /// Which tasks hold or await the locks, as reported by the sessions that have a stream to this server.
     pub(super) reports: Vec<NodeReport>,
+    pub(super) notes: Notes,
     /// The sessions that did not answer.
     pub(super) silent: Vec<SessionId>,
     /// Dead sessions, which hold their locks until they are fenced.
@@ -189,7 +190,7 @@ impl Snapshot {
     /// Adds the waits of programs, which are only for display. Returns the tasks that may go on although they wait.
     fn add_programs(&mut self) -> BTreeSet<Task> {
         nesting::add(&mut self.graph, &self.reports, &self.names);
-        let mut processes = Processes::new(&self.reports);
+        let mut processes = Processes::new(&self.notes);
         if !processes.add_locks(&mut self.graph, &self.joined.resources, self.now) {
             self.left_out = LeftOut::Unsearched;
         }
@@ -246,6 +247,7 @@ pub(super) async fn take_snapshot<L: Look>(look: &L, scope: &Scope) -> Result<Sn
             joined: merge::join(resources),
             graph: Graph::default(),
             left_out,
+            notes: Notes::new(&reports),
             reports,
             silent,
             dead,
@@ -278,7 +280,7 @@ fn node_report((session, report): (SessionId, HoldersReport)) -> Option<NodeRepo
 /// single snapshot could show a cycle that never existed.
 pub(super) async fn confirmed<L: Look>(look: &L, scope: &Scope) -> Result<Snapshot, Status> {
     let (mut last, doubted) = confirmed_with_doubts(look, scope).await?;
-    compute(|| processes::name_tasks(&mut last.reports, &last.graph, &doubted));
+    compute(|| processes::name_tasks(&mut last.reports, &last.notes, &last.graph, &doubted));
     Ok(last)
 }
 
@@ -305,6 +307,7 @@ pub(super) async fn confirmed_with_doubts<L: Look>(
             &mut last.graph,
             &last.joined.resources,
             &last.reports,
+            &last.notes,
             &last.dead,
             last.now,
         ) {
@@ -327,7 +330,9 @@ pub(super) async fn paths<L: Look>(
     let members = members.await?.unwrap_or_default();
     let (reports, _) = holders(look, move |session| members.contains(session)).await?;
     let reports = reports.into_iter().filter_map(node_report);
-    Ok(compute(|| Notes::new(&Vec::from_iter(reports)).paths()))
+    Ok(compute(|| {
+        Notes::new(&Vec::from_iter(reports)).into_paths()
+    }))
 }
 
 /// Answers a client with the graph over all servers.
@@ -346,10 +351,9 @@ pub(super) async fn of_cluster<L: Look>(look: &L, scope: &Scope) -> Result<Reply
             now: snapshot.now,
             coverage: &snapshot.coverage,
         });
-        let notes = Notes::new(&snapshot.reports);
-        notes.add_programs(&mut reply);
+        snapshot.notes.add_programs(&mut reply);
         if scope.paths {
-            notes.add_paths(&mut reply);
+            snapshot.notes.add_paths(&mut reply);
         }
         Ok((reply, snapshot.left_out))
     })

@@ -12,9 +12,10 @@ use dlm_core::deadlock::{
     self, Edge, Graph, LockView, NodeReport, QUEUED_EDGES_PER_WAIT_MAX, Reason, ResourceView, Task,
 };
 use dlm_core::{Mode, Owner, SessionId, Tick};
+use glockwork_proto::internal::carriers::names;
+use glockwork_proto::internal::details::ProcessKind;
 use glockwork_proto::limits::NAME_BYTES_MAX;
 use glockwork_proto::render::Names;
-use glockwork_views::internal::processes::{DLM, Fact, MAY_CONTINUE, OTHER};
 
 use super::programs::Notes;
 use super::waits::{task_of, wait_of};
@@ -27,19 +28,19 @@ const GENERATIONS_MAX: usize = 64;
 type Process = (SessionId, u32);
 
 pub(super) struct Processes<'a> {
-    notes: Notes<'a>,
+    notes: &'a Notes,
     /// The sessions of each machine's mounts.
     machines: BTreeMap<&'a str, Vec<SessionId>>,
     /// The task that stands for a process, or for one of its threads.
-    vertices: BTreeMap<(Process, Option<&'a str>), Task>,
+    vertices: BTreeMap<(Process, Option<u32>), Task>,
 }
 
 impl<'a> Processes<'a> {
-    pub(super) fn new(reports: &'a [NodeReport]) -> Self {
-        let (notes, mut machines) = (Notes::new(reports), BTreeMap::<_, Vec<_>>::new());
-        for report in reports {
-            if let Some(machine) = notes.fact(report.session, Fact::Machine) {
-                machines.entry(machine).or_default().push(report.session);
+    pub(super) fn new(notes: &'a Notes) -> Self {
+        let mut machines = BTreeMap::<_, Vec<_>>::new();
+        for (&session, details) in &notes.0 {
+            if let Some(machine) = details.machine.as_deref() {
+                machines.entry(machine).or_default().push(session);
             }
         }
         Self {
@@ -50,52 +51,49 @@ impl<'a> Processes<'a> {
     }
 
     fn mounts_beside(&self, session: SessionId) -> Option<&Vec<SessionId>> {
-        self.machines.get(self.notes.fact(session, Fact::Machine)?)
+        self.machines
+            .get(self.notes.of(session)?.machine.as_deref()?)
     }
 
-    /// Returns the process behind the owner of a file lock, whose name is like `sqlite3[812]`.
+    /// Returns the process behind the owner of a file lock.
     fn process_of(&self, task: Task) -> Option<Process> {
-        let (_, id) = self
-            .notes
-            .program(task)?
-            .strip_suffix(']')?
-            .rsplit_once('[')?;
+        let id = self.notes.program(task)?.process?;
         let machine = self
             .mounts_beside(task.session)
             .map_or(task.session, |all| all[0]);
-        Some((machine, id.parse().ok()?))
+        Some((machine, id))
     }
 
     /// Returns the process of a `dlm lock`, whose session has a name like `host:812`, with a long host cut short.
     fn command_named(&self, name: &str) -> Option<Process> {
-        let (start, id) = name.rsplit_once(':')?;
-        let id = id.parse().ok()?;
+        let (start, id) = names::host_and_process(name)?;
         let is_host =
             |host: &str| host == start || name.len() == NAME_BYTES_MAX && host.starts_with(start);
         self.machines
             .values()
             .map(|all| (all[0], id))
             .find(|&process| {
-                self.notes.fact(process.0, Fact::Host).is_some_and(is_host)
-                    && self.state(process).0 == DLM
+                self.notes.host(process.0).is_some_and(is_host)
+                    && self.state(process).0 == ProcessKind::Dlm
             })
     }
 
     /// Returns a process's kind, and the child that it waits for.
-    fn state(&self, (machine, id): Process) -> (&'a str, Option<Process>) {
+    fn state(&self, (machine, id): Process) -> (ProcessKind, Option<Process>) {
         let mut mounts = self.mounts_beside(machine).into_iter().flatten();
-        let fact =
-            mounts.find_map(|&mount| self.notes.fact(mount, Fact::Process(id))?.split_once(' '));
-        let (kind, child) = fact.unwrap_or((OTHER, ""));
-        let child = child.parse().ok().filter(|&child| child != 0);
-        (kind, child.map(|child| (machine, child)))
+        let known = mounts.find_map(|&mount| self.notes.of(mount)?.processes.get(&id));
+        let process = known.copied().unwrap_or_default();
+        (process.kind, process.child.map(|child| (machine, child)))
     }
 
     fn vertex(&mut self, task: Task, by_thread: bool) -> Task {
         let Some(process) = self.process_of(task) else {
             return task;
         };
-        let thread = self.notes.fact(task.session, Fact::Thread(task.owner));
+        let thread = self
+            .notes
+            .of(task.session)
+            .and_then(|it| it.threads.get(&task.owner).copied());
         *self
             .vertices
             .entry((process, thread.filter(|_| by_thread)))
@@ -195,7 +193,7 @@ impl<'a> Processes<'a> {
                 if task.owner == Owner(0) && waits.contains_key(&task) {
                     break;
                 }
-                doubted.extend((kind == OTHER).then_some(task));
+                doubted.extend((kind == ProcessKind::Other).then_some(task));
                 if let Some(&wait) = child.and_then(|it| waits.get(self.vertices.get(&(it, None))?))
                 {
                     added.extend(thread.is_none().then(|| Edge {
@@ -234,8 +232,12 @@ pub(super) fn confirm(mut first: Graph, second: &Graph, doubted: &BTreeSet<Task>
 }
 
 /// Adds the names of the graph's programs to the reports, with a mark on the `doubted` tasks of cycles.
-pub(super) fn name_tasks(reports: &mut Vec<NodeReport>, graph: &Graph, doubted: &BTreeSet<Task>) {
-    let notes = Notes::new(reports);
+pub(super) fn name_tasks(
+    reports: &mut Vec<NodeReport>,
+    notes: &Notes,
+    graph: &Graph,
+    doubted: &BTreeSet<Task>,
+) {
     let tasks = BTreeSet::from_iter(graph.edges.iter().flat_map(|it| [it.waiter, it.holder]));
     let in_cycles = BTreeSet::from_iter(
         graph
@@ -245,12 +247,10 @@ pub(super) fn name_tasks(reports: &mut Vec<NodeReport>, graph: &Graph, doubted: 
             .map(|&it| graph.edges[it].waiter),
     );
     let named = Vec::from_iter(tasks.into_iter().filter_map(|task| {
+        let label = notes.program(task).map(|it| it.label.as_str());
         let name = match doubted.contains(&task) && in_cycles.contains(&task) {
-            true => format!(
-                "{}{MAY_CONTINUE}",
-                notes.program(task).unwrap_or("dlm lock")
-            ),
-            false => notes.program(task)?.into(),
+            true => names::doubted(label.unwrap_or("dlm lock")),
+            false => label?.into(),
         };
         Some(NodeReport {
             session: task.session,

@@ -1,65 +1,67 @@
-//! Adds program names and file paths to a wait-for graph, for display. Mounted filesystem nodes send them as *notes*
-//! ([`Note`]): extra entries in their reports of tasks.
+//! Adds the programs and paths that filesystem nodes have reported to a wait-for graph, for display.
 
 use std::collections::BTreeMap;
 
 use dlm_core::deadlock::{NodeReport, Task};
 use dlm_core::{Owner, ResourceName, SessionId};
-use glockwork_proto::holders::Note;
+use glockwork_proto::internal::carriers::names::add_path;
+use glockwork_proto::internal::carriers::notes;
+use glockwork_proto::internal::details::{Details, Program};
 use glockwork_proto::{convert, wire};
 use glockwork_views::graph::Object;
-use glockwork_views::internal::processes::Fact;
 
 /// The maximum number of paths in a reply, which then stays below the size limit of a graph.
 const PATHS_MAX: usize = 1 << 16;
 
-/// The notes of all sessions.
-pub(super) struct Notes<'a>(BTreeMap<(u64, Owner), &'a str>);
+/// What each session has reported.
+#[derive(Debug)]
+pub(super) struct Notes(pub(super) BTreeMap<SessionId, Details>);
 
-impl<'a> Notes<'a> {
-    pub(super) fn new(reports: &'a [NodeReport]) -> Self {
-        let of = |report: &'a NodeReport| {
-            let tasks = report.tasks.iter();
-            tasks.map(|(owner, text)| ((report.session.0, *owner), text.as_str()))
-        };
-        Self(reports.iter().flat_map(of).collect())
+impl Notes {
+    pub(super) fn new(reports: &[NodeReport]) -> Self {
+        Self(
+            reports
+                .iter()
+                .map(|it| (it.session, notes::unpack(&it.tasks)))
+                .collect(),
+        )
     }
 
-    fn get(&self, session: u64, note: Note) -> Option<&'a str> {
-        self.0.get(&(session, note.owner()?)).copied()
+    pub(super) fn of(&self, session: SessionId) -> Option<&Details> {
+        self.0.get(&session)
     }
 
-    /// Returns the name of the program, if the task is the owner of a mount's file locks.
-    pub(super) fn program(&self, task: Task) -> Option<&'a str> {
-        self.get(task.session.0, Note::Program(task.owner))
+    pub(super) fn host(&self, session: SessionId) -> Option<&str> {
+        self.of(session)?.host.as_deref()
     }
 
-    /// Returns the name that a session has given to a task of any kind.
-    pub(super) fn name(&self, task: Task) -> Option<&'a str> {
+    /// Returns the program, if the task is the owner of a mount's file locks.
+    pub(super) fn program(&self, task: Task) -> Option<&Program> {
+        self.of(task.session)?.programs.get(&task.owner)
+    }
+
+    /// Returns what a session has said of a task of any kind.
+    pub(super) fn task(&self, task: Task) -> Option<&Program> {
         self.program(task)
-            .or_else(|| self.0.get(&(task.session.0, task.owner)).copied())
-    }
-
-    pub(super) fn fact(&self, session: SessionId, fact: Fact) -> Option<&'a str> {
-        self.get(session.0, Note::Program(fact.owner()))
+            .or_else(|| self.of(task.session)?.tasks.get(&task.owner))
     }
 
     /// Lists all paths, each with its file's inode number as the owner.
-    pub(super) fn paths(&self) -> Vec<wire::Program> {
-        let (first, pieces) = (
-            Note::Path { inode: 0, piece: 0 }.owner(),
-            u64::from(Note::PIECES_MAX),
-        );
-        let path = |&(session, key): &(u64, Owner)| {
-            let owner = key.0.checked_sub(first?.0).filter(|it| it % pieces == 0)? / pieces;
-            let name = self.path_of(session, owner)?;
-            Some(wire::Program {
-                session,
-                owner,
-                name,
-            })
-        };
-        self.0.keys().filter_map(path).take(PATHS_MAX).collect()
+    pub(super) fn into_paths(self) -> Vec<wire::Program> {
+        let paths = self
+            .0
+            .into_iter()
+            .flat_map(|(SessionId(session), details)| {
+                details
+                    .paths
+                    .into_iter()
+                    .map(move |(owner, name)| wire::Program {
+                        session,
+                        owner,
+                        name,
+                    })
+            });
+        paths.take(PATHS_MAX).collect()
     }
 
     /// For each lock that a program holds without a glock, adds the program as its holder.
@@ -67,12 +69,13 @@ impl<'a> Notes<'a> {
         for resource in &mut reply.resources {
             let locks = resource.locks.iter_mut();
             for lock in locks.filter(|lock| lock.holders.is_empty()) {
-                let Some(name) = self.get(lock.session, Note::Program(Owner(lock.owner))) else {
+                let (session, owner) = (SessionId(lock.session), Owner(lock.owner));
+                let Some(program) = self.program(Task { session, owner }) else {
                     continue;
                 };
                 let wants = convert::mode(lock.requested).ok();
                 lock.holders.push(wire::GraphHolder {
-                    task: name.into(),
+                    task: program.label.clone(),
                     mode: wants.map_or(lock.granted, |_| lock.requested),
                     granted: wants.is_none(),
                     role: wire::Role::Operation.into(),
@@ -91,7 +94,7 @@ impl<'a> Notes<'a> {
             for lock in locks.filter(|lock| !lock.holders.is_empty()) {
                 if let Some(path) = self.path(lock.session, &resource.lockspace, &resource.name) {
                     for holder in &mut lock.holders {
-                        append(&mut holder.task, &path);
+                        add_path(&mut holder.task, path);
                     }
                 }
             }
@@ -124,12 +127,12 @@ impl<'a> Notes<'a> {
             .flat_map(|edge| [&mut edge.waiter, &mut edge.holder]);
         for task in ends.flatten() {
             if let Some(Some(path)) = paths.get(&(task.session, task.owner)) {
-                append(&mut task.name, path);
+                add_path(&mut task.name, path);
             }
         }
     }
 
-    fn path(&self, session: u64, lockspace: &str, resource: &[u8]) -> Option<String> {
+    fn path(&self, session: u64, lockspace: &str, resource: &[u8]) -> Option<&str> {
         let inode = Object {
             lockspace: lockspace.into(),
             name: ResourceName::new(resource).ok()?,
@@ -138,14 +141,10 @@ impl<'a> Notes<'a> {
         self.path_of(session, inode)
     }
 
-    pub(super) fn path_of(&self, session: u64, inode: u64) -> Option<String> {
-        let pieces =
-            (0..Note::PIECES_MAX).map_while(|piece| self.get(session, Note::Path { inode, piece }));
-        Some(String::from_iter(pieces)).filter(|path| !path.is_empty())
+    pub(super) fn path_of(&self, session: u64, inode: u64) -> Option<&str> {
+        self.of(SessionId(session))?
+            .paths
+            .get(&inode)
+            .map(String::as_str)
     }
-}
-
-fn append(task: &mut String, path: &str) {
-    let gap = if task.is_empty() { "" } else { " " };
-    *task += &format!("{gap}on {path}");
 }

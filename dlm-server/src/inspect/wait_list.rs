@@ -4,20 +4,19 @@ use std::cmp::Reverse;
 use std::collections::BTreeSet;
 
 use dlm_core::deadlock::{Edge, Reason, Task};
-use dlm_core::{Mode, SessionId};
+use dlm_core::{Mode, Owner, SessionId};
+use glockwork_proto::internal::carriers::names::host_and_process;
 use glockwork_proto::render::wire_mode;
 use glockwork_proto::wire::{
     CycleKind, Obstacle, Wait, WaitCycle, WaitParty, WaitsReply, WaitsRequest,
 };
 use glockwork_views::graph::part::LeftOut;
 use glockwork_views::graph::{self as view, Object};
-use glockwork_views::internal::processes::Fact;
 use glockwork_views::pattern::{fits, fits_object};
 use tonic::Status;
 
 use super::Look;
 use super::graph::{Scope, Snapshot, confirmed_with_doubts};
-use super::programs::Notes;
 use crate::access::Caller;
 use crate::aside::compute;
 
@@ -38,11 +37,9 @@ pub(super) async fn answer<L: Look>(
     };
     let (snapshot, doubted) = confirmed_with_doubts(look, &scope).await?;
     compute(|| {
-        let notes = Notes::new(&snapshot.reports);
         let list = List {
             snapshot: &snapshot,
             doubted,
-            notes,
         };
         let files = (!request.path.is_empty()).then(|| list.files_at(&request.path));
         if files.as_ref().is_some_and(BTreeSet::is_empty) {
@@ -60,7 +57,6 @@ struct List<'a> {
     snapshot: &'a Snapshot,
     /// The tasks that may go on although they wait.
     doubted: BTreeSet<Task>,
-    notes: Notes<'a>,
 }
 
 impl List<'_> {
@@ -72,8 +68,9 @@ impl List<'_> {
             let name = resource.name.clone();
             files.extend(Object { lockspace, name }.file().filter(|&(_, inode)| {
                 let locks = resource.locks.iter();
-                let mut paths = locks.filter_map(|it| self.notes.path_of(it.session.0, inode));
-                paths.any(|path| fits(pattern, &path))
+                let mut paths =
+                    locks.filter_map(|it| self.snapshot.notes.path_of(it.session.0, inode));
+                paths.any(|path| fits(pattern, path))
             }));
         }
         files
@@ -183,17 +180,18 @@ impl List<'_> {
         party.set_mode(wire_mode(mode));
         (party.session, party.session_name) = (task.session, task.session_name.clone());
         let (host, process) = host_and_process(&task.session_name).unwrap_or_default();
-        party.host = self
-            .notes
-            .fact(SessionId(task.session), Fact::Host)
-            .unwrap_or(host)
-            .into();
-        let (name, process) = program_and_process(&task.name).unwrap_or((&task.name, process));
-        (party.task, party.process) = (name.into(), process);
+        let (notes, session) = (&self.snapshot.notes, SessionId(task.session));
+        party.host = notes.host(session).unwrap_or(host).into();
+        let program = notes.task(Task {
+            session,
+            owner: Owner(task.owner),
+        });
+        party.task = program.map(|it| it.name.clone()).unwrap_or_default();
+        party.process = program.and_then(|it| it.process).unwrap_or(process);
         let path = object
             .inode()
-            .and_then(|inode| self.notes.path_of(task.session, inode));
-        party.path = path.unwrap_or_default();
+            .and_then(|inode| notes.path_of(task.session, inode));
+        party.path = path.unwrap_or_default().into();
         party
     }
 
@@ -209,7 +207,12 @@ impl List<'_> {
             session: task.session.0,
             session_name: self.snapshot.names.session(task.session),
             owner: task.owner.0,
-            name: self.notes.name(task).unwrap_or_default().into(),
+            name: self
+                .snapshot
+                .notes
+                .task(task)
+                .map(|it| it.label.clone())
+                .unwrap_or_default(),
         };
         view::Edge {
             waiter: task(edge.waiter),
@@ -223,16 +226,4 @@ impl List<'_> {
             waited_us: edge.waited_us,
         }
     }
-}
-
-/// Splits a session's default name, such as `one:812`.
-fn host_and_process(session: &str) -> Option<(&str, u32)> {
-    let (host, id) = session.rsplit_once(':')?;
-    Some((host, id.parse().ok()?))
-}
-
-/// Splits a task's name, such as `sqlite3[812]`.
-fn program_and_process(task: &str) -> Option<(&str, u32)> {
-    let (program, rest) = task.rsplit_once('[')?;
-    Some((program, rest.split_once(']')?.0.parse().ok()?))
 }

@@ -70,13 +70,14 @@ pub(super) fn add(
     graph: &mut Graph,
     resources: &[ResourceView],
     reports: &[NodeReport],
+    notes: &Notes,
     dead: &BTreeSet<SessionId>,
     now: Tick,
 ) -> bool {
     let shown = BTreeSet::from_iter(graph.edges.iter().map(identity));
     let is_new =
         |wait: &Edge| !dead.contains(&wait.waiter.session) && !shown.contains(&identity(wait));
-    let (notes, mut reported) = (Notes::new(reports), BTreeMap::<_, Vec<_>>::new());
+    let mut reported = BTreeMap::<_, Vec<_>>::new();
     for &NodeReport {
         session,
         ref glocks,
@@ -114,7 +115,7 @@ pub(super) fn add(
                 graph
                     .edges
                     .extend(obstacles.iter().map(|&(other, mode, reason)| Edge {
-                        holder: keeper(resource, other, &notes),
+                        holder: keeper(resource, other, notes),
                         holds: mode.unwrap_or(Mode::Nl),
                         reason,
                         ..wait.clone()
@@ -145,7 +146,7 @@ fn excluding(resource: &ResourceView, wants: Mode) -> Vec<&LockView> {
 }
 
 /// Returns the task that has a lock. A glock is its node's, whichever task asked for it last.
-fn keeper(resource: &ResourceView, lock: &LockView, notes: &Notes<'_>) -> Task {
+fn keeper(resource: &ResourceView, lock: &LockView, notes: &Notes) -> Task {
     let (lockspace, name, mut task) = (String::new(), resource.name.clone(), task_of(lock));
     if (Object { lockspace, name }).glock().is_some() && notes.program(task).is_none() {
         task.owner = Owner(0);
@@ -211,6 +212,7 @@ mod tests {
                 &mut graph,
                 &resources,
                 &reports,
+                &Notes::new(&reports),
                 &BTreeSet::new(),
                 Tick(7)
             ));

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use dlm_core::call::{Call, CallAnswer};
 use dlm_core::cluster::{ClusterOptions, CommandRefusal};
-use glockwork_proto::internal::denial::{self, ALLOWED, CANNOT_FENCE};
+use glockwork_proto::internal::carriers::denial::{self, ALLOWED, CANNOT_FENCE};
 use glockwork_proto::wire;
 use glockwork_proto::wire::rights_client::RightsClient;
 use tokio::task::JoinSet;

@@ -13,7 +13,7 @@ use glockwork_net::{Paced, Turns};
 use glockwork_proto::call::OtherCall;
 use glockwork_proto::cluster::{Alive, Answer};
 use glockwork_proto::fault_injection::Member;
-use glockwork_proto::internal::pausable;
+use glockwork_proto::internal::carriers::keys::{PAUSES_KEY, REBOOTED_KEY};
 use glockwork_proto::{Name, WireError, convert, render, wire};
 use glockwork_views::protection::{AGENTS_ALONE, AGENTS_KEY};
 use tokio::sync::watch;
@@ -25,7 +25,6 @@ use tonic::{Request, Response, Status, Streaming};
 
 use super::context::{Running, ServiceContext, invalid_argument};
 use crate::access::Caller;
-use crate::fence::reboots::REBOOTED_KEY;
 use crate::gate;
 use crate::inspect::purge;
 use crate::machine::internal::JoinTerms;
@@ -158,7 +157,7 @@ impl wire::cluster_server::Cluster for ClusterService {
         }
         let terms = JoinTerms {
             lease_us: request.get_ref().lease_us,
-            pauses: request.metadata().contains_key(pausable::KEY),
+            pauses: request.metadata().contains_key(PAUSES_KEY),
         };
         let asked = convert::call_join(request.into_inner());
         let answer = self.call_on_terms(&caller, asked, terms).await?;

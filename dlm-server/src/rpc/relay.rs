@@ -12,6 +12,7 @@ use std::task::{Context, Poll};
 use dlm_core::ServerId;
 use glockwork_net::ConnectInfo;
 use glockwork_proto::fault_injection::Member;
+use glockwork_proto::internal::carriers::keys::{CERTIFICATE_KEY, RELAY_KEY};
 use glockwork_proto::internal::relay;
 use hyper::{Request, Response};
 use tonic::Status;
@@ -24,10 +25,6 @@ use tonic::service::Routes;
 use super::context::ServiceContext;
 use crate::gate;
 use crate::runtime::reason;
-
-/// The metadata that relays add: the last one's number, and the client's certificate.
-const RELAY_KEY: &str = "glockwork-relay";
-const CERTIFICATE_KEY: &str = "glockwork-certificate-bin";
 
 /// The extension of a request that has come through this other server.
 #[derive(Clone, Copy, Debug)]

@@ -189,7 +189,7 @@ pub fn snapshot(bytes: &[u8]) -> Result<ClusterState, WireError> {
         state.restore_lease(session, lease);
     }
     state.restore_lease_readers(readers);
-    crate::internal::pausable::restore(&mut state, bytes);
+    crate::internal::carriers::pausable::restore(&mut state, bytes);
     for nonce in evicted {
         state.remember_eviction(nonce);
     }

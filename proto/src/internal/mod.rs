@@ -1,11 +1,9 @@
 //! What our servers and clients share beyond the released interface. It may change in any version.
 
-#[cfg(feature = "grpc")]
-pub mod denial;
-pub mod pausable;
+pub mod carriers;
+pub mod details;
 #[cfg(feature = "grpc")]
 pub mod relay;
-pub mod volumes;
 
 /// The name in the gRPC health service that a server reports as not serving while it lacks its lease, or cannot reach
 /// a running server. Its view of the cluster is then stale or partial.

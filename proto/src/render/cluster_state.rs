@@ -177,7 +177,7 @@ fn state(state: &ClusterState) -> wire::ClusterSnapshot {
 #[must_use]
 pub fn snapshot(of: &ClusterState) -> Vec<u8> {
     let mut bytes = state(of).encode_to_vec();
-    crate::internal::pausable::save(of, &mut bytes);
+    crate::internal::carriers::pausable::save(of, &mut bytes);
     bytes
 }
 

@@ -2,17 +2,18 @@
 //! lockspace that guards storage. With `fenced`, the end of a lease never counts as fencing. With `replayed`, a dead
 //! session's locks stay until another session has replayed its journal.
 
+use glockwork_proto::internal::carriers::keys;
 use glockwork_proto::wire;
 use serde::Serialize;
 
 /// The metadata key in a cluster status that shows that the server has fence agents.
-pub const AGENTS_KEY: &str = "glockwork-fence-agents";
+pub const AGENTS_KEY: &str = keys::AGENTS_KEY;
 /// The value of [`AGENTS_KEY`] if the server has agents but no fence command.
 pub const AGENTS_ALONE: &str = "alone";
 
 /// The metadata key in a cluster status that lists the servers that are known to have a fence, if there are any.
 #[doc(hidden)]
-pub const FENCING_SERVERS_KEY: &str = "glockwork-fencing-servers";
+pub const FENCING_SERVERS_KEY: &str = keys::FENCING_SERVERS_KEY;
 
 /// The length of value blocks in the lockspace of a volume that is fenced by persistent reservations on its disk. It
 /// differs from the default only so that the servers refuse the nodes of older releases, which would replay a journal

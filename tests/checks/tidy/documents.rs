@@ -92,7 +92,11 @@ fn the_protocol_lists_every_key_of_metadata() {
             .skip(1)
             .filter_map(|it| it.split('"').next()),
     );
-    assert!(keys.len() >= 13, "{keys:?}");
+    assert_eq!(
+        keys.len(),
+        13,
+        "a new fact needs a field, not a key: {keys:?}"
+    );
     for key in keys {
         assert!(
             protocol.contains(&format!("| `glockwork-{key}` |")),

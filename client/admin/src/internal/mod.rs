@@ -5,4 +5,5 @@ pub mod help;
 pub mod signals;
 pub mod volumes;
 
+pub use glockwork_proto::internal::details;
 pub use glockwork_views::internal::*;

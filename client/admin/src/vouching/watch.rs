@@ -8,6 +8,7 @@ use std::time::{Duration, Instant};
 use dlm_core::cluster::Endpoint;
 use dlm_locks::internal::{self, Attest};
 use dlm_locks::{Servers, SessionId};
+use glockwork_proto::internal::carriers::keys::REBOOTED_KEY;
 use glockwork_proto::internal::relay;
 use glockwork_proto::wire::CheckEvictionRequest;
 use glockwork_proto::wire::eviction_client::EvictionClient;
@@ -34,9 +35,6 @@ const EXPIRED: &str = "its lease ran out";
 /// Covers the margin and the drift by which a client's lease is shorter than the leader's (PROTOCOL.md, "The lease").
 const MARGIN: Duration = Duration::from_secs(1);
 const DRIFT_PARTS: u32 = 500;
-
-/// The metadata with which `Eviction.Check` asks the leader to let a fence wait for an attestation.
-const REBOOTED_KEY: &str = "glockwork-rebooted";
 
 pub(super) enum Fate {
     Renews,

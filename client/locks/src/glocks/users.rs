@@ -1,11 +1,11 @@
 //! Lets the user of a glock table name the programs and files behind its locks, for the servers' lock graph (who waits
-//! for whom). The names travel as task names under reserved owner ids (`Note`), so a long path is split into pieces.
+//! for whom).
 
 use dlm_core::Owner;
 use glock_core::GlockName;
 use glockwork_proto::Name;
-use glockwork_proto::holders::Note;
-use glockwork_proto::limits::NAME_BYTES_MAX;
+use glockwork_proto::internal::carriers::notes;
+use glockwork_proto::internal::details::Fact;
 
 /// A holder or waiter of a glock.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -31,33 +31,17 @@ impl Description {
 
     /// Names the program behind an owner whose locks are plain requests of the same session, not glocks.
     pub fn program(&mut self, owner: Owner, name: &str) {
-        self.note(Note::Program(owner), name);
+        self.add(Fact::Program(owner, name));
     }
 
     /// Sets the path of a file. A path of more than about 480 bytes is cut at the front.
     pub fn path(&mut self, inode: u64, path: &str) {
-        // A piece ends up to three bytes early, between two characters.
-        let room = (NAME_BYTES_MAX - 4) * usize::from(Note::PIECES_MAX);
-        let start = (path.len().saturating_sub(room)..).find(|&at| path.is_char_boundary(at));
-        let path = match start {
-            Some(start @ 1..) => format!("…{}", &path[start..]),
-            _ => path.to_owned(),
-        };
-        let mut pieces: Vec<String> = Vec::new();
-        for each in path.chars() {
-            match pieces.last_mut() {
-                Some(last) if last.len() + each.len_utf8() <= NAME_BYTES_MAX => last.push(each),
-                _ => pieces.push(each.into()),
-            }
-        }
-        for (piece, text) in (0..).zip(pieces) {
-            self.note(Note::Path { inode, piece }, &text);
-        }
+        self.add(Fact::Path(inode, path));
     }
 
-    fn note(&mut self, note: Note, text: &str) {
-        self.0
-            .extend(note.owner().map(|owner| (owner, Name::lossy(text))));
+    #[doc(hidden)]
+    pub fn add(&mut self, fact: Fact<'_>) {
+        notes::pack(fact, &mut self.0);
     }
 }
 

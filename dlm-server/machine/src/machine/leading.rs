@@ -3,7 +3,8 @@
 
 use dlm_core::cluster::{Command, Name};
 use dlm_core::{ServerId, SessionId, Tick};
-use glockwork_proto::internal::{REPLAY_OF, pausable};
+use glockwork_proto::internal::REPLAY_OF;
+use glockwork_proto::internal::carriers::pausable;
 
 use super::ServerMachine;
 use super::calls::ReplyTo;

@@ -5,7 +5,7 @@
 use dlm_core::LogIndex;
 use dlm_core::call::CallAnswer;
 use dlm_core::cluster::{ClusterState, Reply};
-use glockwork_proto::internal::{pausable, volumes};
+use glockwork_proto::internal::carriers::{pausable, volumes};
 
 use super::ServerMachine;
 use super::message::{Notice, Output, PeerMessage};

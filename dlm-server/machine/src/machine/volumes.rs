@@ -7,7 +7,7 @@
 use dlm_core::call::{CallAnswer, CallId};
 use dlm_core::cluster::{Command, Reply};
 use dlm_core::{ServerId, SessionId, Tick};
-use glockwork_proto::internal::volumes;
+use glockwork_proto::internal::carriers::volumes;
 use glockwork_proto::render;
 use glockwork_proto::wire::VolumeTable;
 

@@ -5,7 +5,7 @@ use std::fmt;
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, OnceLock, Weak};
 
-use dlm_admin::internal::processes::Fact;
+use dlm_admin::internal::details::Fact;
 use dlm_locks::glocks::{Description, Objects, User};
 use dlm_locks::{Client, GlockName, GlockType, Owner, State};
 
@@ -130,7 +130,7 @@ impl Objects for Hooks {
 
     fn describe(&self, users: &[User], description: &mut Description) {
         let host = rustix::system::uname();
-        description.program(Fact::Host.owner(), &host.nodename().to_string_lossy());
+        description.add(Fact::Host(&host.nodename().to_string_lossy()));
         if let Some(kernel) = self.retirement.kernel() {
             return kernel.describe(users, description);
         }

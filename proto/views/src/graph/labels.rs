@@ -5,8 +5,9 @@ use std::fmt;
 use dlm_core::deadlock::{Reason, Role};
 use dlm_core::{Mode, ResourceName};
 use glock_core::{GlockName, GlockType, State};
+use glockwork_proto::internal::details::FIRST_PROGRAM;
 
-use super::{Edge, Object, nesting, processes};
+use super::{Edge, Object, nesting};
 use crate::ranges::{Bytes, SUFFIX};
 
 const UNOPPOSED: &str = "with no lock in its way";
@@ -167,7 +168,7 @@ impl Edge {
     #[doc(hidden)]
     #[must_use]
     pub fn is_nested(&self) -> bool {
-        let has_program = self.waiter.owner.max(self.holder.owner) >= processes::FIRST_OWNER;
+        let has_program = self.waiter.owner.max(self.holder.owner) >= FIRST_PROGRAM.0;
         nesting::outer(&self.holder.name) == Some(self.waiter.session)
             || has_program && self.holds == Mode::Nl && !self.is_unopposed()
     }

@@ -7,6 +7,7 @@ use std::fmt;
 
 use dlm_core::deadlock::{Queue, Reason, Role};
 use dlm_core::{Mode, ResourceName};
+use glockwork_proto::internal::carriers::names;
 use serde::Serialize;
 
 use crate::Coverage;
@@ -16,7 +17,6 @@ pub mod filter;
 pub mod json;
 pub mod nesting;
 pub mod part;
-pub(crate) mod processes;
 pub mod svg;
 pub mod text;
 
@@ -55,7 +55,7 @@ impl GraphSnapshot {
     pub fn proven(&self) -> impl Iterator<Item = usize> {
         let speaks = |edge: &Edge| {
             !self.silent.contains(&edge.waiter.session_name)
-                && !processes::may_continue(&edge.waiter.name)
+                && !names::is_doubted(&edge.waiter.name)
         };
         (0..self.cycles.len()).filter(move |&cycle| self.cycle(cycle).all(speaks))
     }
@@ -112,7 +112,7 @@ impl Cycle {
     pub fn is_suspected(&self) -> bool {
         self.edges
             .iter()
-            .any(|edge| processes::may_continue(&edge.waiter.name))
+            .any(|edge| names::is_doubted(&edge.waiter.name))
     }
 
     /// Returns whether `other` is the same deadlock, ignoring wait times and the names of tasks, which may have paths.
@@ -224,7 +224,7 @@ impl Task {
     #[doc(hidden)]
     #[must_use]
     pub fn without_path(&self) -> Self {
-        let name = self.name.split(" on /").next().unwrap_or_default().into();
+        let name = names::without_path(&self.name).into();
         Self {
             name,
             ..self.clone()

@@ -1,26 +1,28 @@
 //! The gRPC metadata of `Inspect.Graph`, the call that returns the lock graph (holders, waiters and deadlocks). With it
 //! a client asks for a part of a large graph, and a server says what it omitted. Older servers and clients ignore it.
 
+use glockwork_proto::internal::carriers::keys;
+
 /// In a request: a pattern in UTF-8. The graph has only the resources whose names match it.
-pub const RESOURCE_KEY: &str = "glockwork-resource-bin";
+pub const RESOURCE_KEY: &str = keys::RESOURCE_KEY;
 
 /// In a request for one lockspace: a resource's name. The reply has only its locks, without names, tasks or edges.
-pub const ONE_RESOURCE_KEY: &str = "glockwork-one-resource-bin";
+pub const ONE_RESOURCE_KEY: &str = keys::ONE_RESOURCE_KEY;
 
 /// In a request, with any value: a large graph is cut down, and never refused.
-pub const SUMMARY_KEY: &str = "glockwork-summary";
+pub const SUMMARY_KEY: &str = keys::SUMMARY_KEY;
 
 /// In a request, with any value: the graph has only the resources with a waiter.
 #[doc(hidden)]
-pub const WAITED_FOR_KEY: &str = "glockwork-waited-for";
+pub const WAITED_FOR_KEY: &str = keys::WAITED_FOR_KEY;
 
 /// In a request of `Inspect.Programs`: a volume's lockspace. The reply has the files that its mounts are using, each
 /// with the inode number as the owner and the path as the name.
 #[doc(hidden)]
-pub const PATHS_KEY: &str = "glockwork-paths-bin";
+pub const PATHS_KEY: &str = keys::PATHS_KEY;
 
 /// In a reply: the [`LeftOut::name`].
-pub const LEFT_OUT_KEY: &str = "glockwork-left-out";
+pub const LEFT_OUT_KEY: &str = keys::LEFT_OUT_KEY;
 
 /// What a graph omits because of its size. Each variant includes those before it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]

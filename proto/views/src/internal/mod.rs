@@ -5,10 +5,6 @@ pub mod whole;
 pub use crate::ranges::SUFFIX as RANGES_SUFFIX;
 use crate::terminal::Stderr;
 
-pub mod processes {
-    pub use crate::graph::processes::*;
-}
-
 /// Warns that a benchmark's figures mean little, unless this is the build that we ship.
 pub fn warn_of_debug_build() {
     if cfg!(debug_assertions) {

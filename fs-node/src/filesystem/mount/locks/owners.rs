@@ -8,6 +8,7 @@ use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
+use dlm_admin::internal::details::FIRST_PROGRAM;
 use dlm_locks::Owner;
 use fs_core::internal::mount_life::LockOwner;
 use fs_core::ranges::Ranges;
@@ -27,7 +28,7 @@ pub(crate) type Conflict = (LockKind, u64, u64, u32);
 /// tasks. It has 53 bits, so that no JSON parser rounds it. It names the owner in the lock graph and in the search for
 /// deadlocks; mutual exclusion does not depend on it.
 pub(super) const fn number_of(owner: LockOwner) -> Owner {
-    const FIRST: u64 = 1 << 52;
+    const FIRST: u64 = FIRST_PROGRAM.0;
     let (LockOwner::Fcntl(number) | LockOwner::Flock(number)) = owner;
     Owner(FIRST + number % FIRST)
 }

@@ -5,7 +5,7 @@ use std::collections::{HashMap, HashSet};
 use std::fs;
 use std::iter::successors;
 
-use dlm_admin::internal::processes::{DLM, Fact, OTHER, SINGLE};
+use dlm_admin::internal::details::{Fact, Process, ProcessKind};
 use dlm_locks::glocks::Description;
 
 use crate::filesystem::mount::callers::caller::{Status, proc_file, program_of};
@@ -35,7 +35,7 @@ pub(crate) fn describe(
             (process, thread) = (heir, heir);
         }
         to.program(requester.owner, &search.process(process).name);
-        to.program(Fact::Thread(requester.owner).owner(), &thread.to_string());
+        to.add(Fact::Thread(requester.owner, thread));
         starts.push(process);
         if requester.is_asking {
             starts.extend(search.lock_commands_above(process));
@@ -54,14 +54,14 @@ struct Search {
     waiters: Vec<u32>,
     /// Each process that has asked for a lock, with that lock's inode.
     asked: HashSet<(u32, u64)>,
-    processes: HashMap<u32, Process>,
+    processes: HashMap<u32, Known>,
     open_files: HashMap<u32, Vec<u64>>,
     ancestors: HashSet<u32>,
     /// The heirs that are known only to have the file open.
     guessed: HashSet<u32>,
 }
 
-struct Process {
+struct Known {
     name: String,
     has_ended: bool,
 }
@@ -76,8 +76,8 @@ impl Search {
         }
     }
 
-    fn process(&mut self, id: u32) -> &Process {
-        self.processes.entry(id).or_insert_with(|| Process {
+    fn process(&mut self, id: u32) -> &Known {
+        self.processes.entry(id).or_insert_with(|| Known {
             name: program_of(id).unwrap_or_else(|| "?".into()),
             has_ended: process_of(id).is_none(),
         })
@@ -123,10 +123,13 @@ fn describe_children(starts: Vec<u32>, guessed: &HashSet<u32>, to: &mut Descript
     for mut id in starts {
         while described.len() < PROCESSES_MAX
             && described.insert(id)
-            && let Some((kind, child)) = state(id)
+            && let Some(mut process) = state(id)
         {
-            let kind = if guessed.contains(&id) { OTHER } else { kind };
-            to.program(Fact::Process(id).owner(), &format!("{kind} {child}"));
+            if guessed.contains(&id) {
+                process.kind = ProcessKind::Other;
+            }
+            to.add(Fact::Process(id, process));
+            let Some(child) = process.child else { break };
             id = child;
         }
     }
@@ -136,10 +139,11 @@ fn describe_machine(to: &mut Description) {
     if let Ok(boot) = fs::read_to_string("/proc/sys/kernel/random/boot_id")
         && let Ok(namespace) = fs::read_link("/proc/self/ns/pid")
     {
-        to.program(
-            Fact::Machine.owner(),
-            &format!("{} {}", boot.trim(), namespace.display()),
-        );
+        to.add(Fact::Machine(&format!(
+            "{} {}",
+            boot.trim(),
+            namespace.display()
+        )));
     }
 }
 
@@ -191,8 +195,7 @@ fn sleeps_in(thread: u32, functions: &[&str]) -> bool {
     proc_file(thread, "wchan").is_some_and(|name| functions.iter().any(|it| name.contains(it)))
 }
 
-/// Returns a process's kind, and the child that it seems to wait for, or 0.
-fn state(process: u32) -> Option<(&'static str, u32)> {
+fn state(process: u32) -> Option<Process> {
     let status = Status::of(process)?;
     let threads = match status.field("Threads")? {
         "1" => vec![process],
@@ -201,7 +204,10 @@ fn state(process: u32) -> Option<(&'static str, u32)> {
     let children = Vec::from_iter(threads.iter().copied().flat_map(children_of));
     if is_dlm(&status) {
         // Later children are adopted orphans.
-        return Some((DLM, children.first().copied().unwrap_or(0)));
+        return Some(Process {
+            kind: ProcessKind::Dlm,
+            child: children.first().copied(),
+        });
     }
     let awaits = !children.is_empty()
         && threads
@@ -215,5 +221,10 @@ fn state(process: u32) -> Option<(&'static str, u32)> {
     };
     let child = children.into_iter().rev().take(RELATIVES_MAX).find(works);
     let child = child.filter(|_| awaits || sleeps_in(process, &MAY_AWAIT));
-    Some((if is_single { SINGLE } else { OTHER }, child.unwrap_or(0)))
+    let kind = if is_single {
+        ProcessKind::Single
+    } else {
+        ProcessKind::Other
+    };
+    Some(Process { kind, child })
 }

@@ -5,7 +5,7 @@
 use tonic::metadata::MetadataValue;
 use tonic::{Code, Status};
 
-const KEY: &str = "glockwork-denial";
+use super::keys::DENIAL_KEY;
 
 pub const CERTIFICATE: &str = "the certificate of";
 pub const CANNOT_FENCE: &str = "the lock servers cannot fence";
@@ -16,14 +16,14 @@ pub const ALLOWED: &str = "the lock servers allow";
 pub fn status(message: String) -> Status {
     let mut status = Status::permission_denied(message);
     let mark = MetadataValue::from_static("1");
-    status.metadata_mut().insert(KEY, mark);
+    status.metadata_mut().insert(DENIAL_KEY, mark);
     status
 }
 
 #[must_use]
 pub fn is_denial(status: &Status) -> bool {
     status.code() == Code::PermissionDenied
-        && (status.metadata().contains_key(KEY) || has_released_words(status.message()))
+        && (status.metadata().contains_key(DENIAL_KEY) || has_released_words(status.message()))
 }
 
 #[must_use]

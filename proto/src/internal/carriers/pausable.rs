@@ -1,13 +1,10 @@
-//! How a session says that it pauses at the end of its lease, and how the log and its snapshots record that.
+//! How the log and its snapshots record that a session pauses at the end of its lease.
 
 use dlm_core::SessionId;
 use dlm_core::cluster::ClusterState;
 use prost::Message;
 
 use crate::wire::Pausable;
-
-/// The metadata of a `Join` whose session can pause.
-pub const KEY: &str = "glockwork-pauses";
 
 pub fn mark_entry(entry: &mut Vec<u8>) {
     let (joining, sessions) = (true, Vec::new());

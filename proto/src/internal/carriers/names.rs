@@ -1,0 +1,39 @@
+//! The facts in the names of tasks and sessions, as `Inspect.Graph` has them. `Waits.List` has a field for each.
+
+const MAY_CONTINUE: &str = " (may continue)";
+
+/// Names a task in a cycle whose locks a thread or a process outside the cycle may release.
+#[must_use]
+pub fn doubted(name: &str) -> String {
+    format!("{name}{MAY_CONTINUE}")
+}
+
+/// Returns whether [`doubted`] has made this name. The same words in its file's path do not count.
+#[must_use]
+pub fn is_doubted(name: &str) -> bool {
+    let before = name.split_once(MAY_CONTINUE);
+    before.is_some_and(|(before, _)| !before.contains("] on "))
+}
+
+pub fn add_path(name: &mut String, path: &str) {
+    let gap = if name.is_empty() { "" } else { " " };
+    *name += &format!("{gap}on {path}");
+}
+
+#[must_use]
+pub fn without_path(name: &str) -> &str {
+    name.split(" on /").next().unwrap_or_default()
+}
+
+/// Splits a session's default name, such as `one:812`.
+#[must_use]
+pub fn host_and_process(session: &str) -> Option<(&str, u32)> {
+    let (host, id) = session.rsplit_once(':')?;
+    Some((host, id.parse().ok()?))
+}
+
+/// Splits a task's name, such as `sqlite3[812]`.
+pub(super) fn program_and_process(task: &str) -> Option<(&str, u32)> {
+    let (program, rest) = task.rsplit_once('[')?;
+    Some((program, rest.split_once(']')?.0.parse().ok()?))
+}
