@@ -419,11 +419,11 @@ pub(crate) fn find_moved_directory_beside_rename(mount: fn(&Stage) -> [Mounted; 
     let inode = kept.metadata().unwrap().ino();
     let rename = |from, to| fs::rename(one.path(from), one.path(to)).unwrap();
     let pause = |ms| thread::sleep(Duration::from_millis(ms));
-    other.signal(Signal::STOP);
-    third.signal(Signal::STOP);
+    other.suspend();
+    third.suspend();
     let found = thread::scope(|scope| {
         scope.spawn(|| rename("from/file", "to/file"));
-        pause(200);
+        stage.await_request(&one, &["rename", "waits for glock"]);
         let found = scope.spawn(|| fs::metadata(one.path("right/dir")));
         pause(200);
         scope.spawn(|| stage.sh(&one.dir, "mv right/a right/b"));

@@ -478,6 +478,19 @@ impl Mounted {
         kill_process(daemon, signal).expect("a child");
     }
 
+    /// Sends SIGSTOP, and waits until every thread of the daemon has stopped.
+    pub(crate) fn suspend(&self) {
+        self.signal(Signal::STOP);
+        until("the daemon has stopped", || {
+            let threads = fs::read_dir(format!("/proc/{}/task", self.inner_pid())).unwrap();
+            let mut states = threads
+                .flatten()
+                .flat_map(|it| fs::read_to_string(it.path().join("status")));
+            // A thread in a call on its own mount stays in the state D.
+            states.all(|it| !it.contains("State:\tR") && !it.contains("State:\tS"))
+        });
+    }
+
     /// Waits until the daemon has ended.
     pub(crate) fn wait(mut self) -> ExitStatus {
         self.daemon.wait().expect("a child")

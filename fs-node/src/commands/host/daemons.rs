@@ -9,6 +9,7 @@
 
 use std::fs::File;
 use std::io::{self, Seek, SeekFrom, Write};
+use std::os::fd::AsRawFd;
 use std::os::linux::net::SocketAddrExt;
 use std::os::unix::fs::{FileExt, MetadataExt};
 use std::os::unix::net::{SocketAddr, UnixListener, UnixStream};
@@ -20,10 +21,11 @@ use anyhow::ensure;
 use dlm_admin::nodes::here::{self, LINE_BYTES, STATE_NAME};
 use dlm_admin::terminal::Stderr;
 use dlm_locks::Servers;
+use nix::sys::socket::getsockopt;
+use nix::sys::socket::sockopt::PeerCredentials;
 use rustix::fs::{FlockOperation, MemfdFlags, flock, memfd_create};
 use rustix::io::Errno;
 use rustix::mount::UnmountFlags;
-use rustix::net::sockopt::socket_peercred;
 
 use super::{directory, sentinel};
 
@@ -151,7 +153,7 @@ impl Daemon {
     /// Connects to the socket of [`Record::listen`].
     pub(crate) fn connect(&self) -> io::Result<UnixStream> {
         let stream = UnixStream::connect_addr(&socket_of(&self.record)?)?;
-        match socket_peercred(&stream)?.uid.as_raw() == self.record.metadata()?.uid() {
+        match peer_uid(&stream)? == self.record.metadata()?.uid() {
             true => Ok(stream),
             false => Err(io::Error::other("another user has taken its socket")),
         }
@@ -236,4 +238,9 @@ pub(crate) fn is_dead(at: &Path, identity: &str) -> bool {
             }
         }
     }
+}
+
+/// Returns the user at the other end. rustix cannot, if that process is outside this one's PID namespace.
+pub(crate) fn peer_uid(stream: &UnixStream) -> io::Result<u32> {
+    Ok(getsockopt(stream.as_raw_fd(), PeerCredentials)?.uid())
 }

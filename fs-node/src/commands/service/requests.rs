@@ -14,10 +14,11 @@ use fs_node::Node;
 use fs_node::internal::Wait;
 use fs_node::mount::Mount;
 use fs_node::node::Sharing;
-use rustix::net::sockopt::socket_peercred;
 use rustix::process::geteuid;
 use tokio::sync::Semaphore;
 use tokio::time::timeout;
+
+use crate::commands::host::daemons::peer_uid;
 
 pub(crate) const LIST: u8 = b'l';
 pub(crate) const FOLLOW: u8 = b'f';
@@ -39,7 +40,7 @@ pub(super) fn start(listener: UnixListener, mount: Mount) -> io::Result<()> {
                 thread::sleep(QUIET_MAX);
                 continue;
             };
-            if socket_peercred(&stream).is_ok_and(|it| it.uid.is_root() || it.uid == geteuid())
+            if peer_uid(&stream).is_ok_and(|uid| uid == 0 || uid == geteuid().as_raw())
                 && let Ok(place) = Arc::clone(&room).try_acquire_owned()
             {
                 let mount = mount.clone();
