@@ -2,6 +2,7 @@
 
 mod circles;
 mod documents;
+mod exhaustive;
 mod packages;
 
 use std::fs;
