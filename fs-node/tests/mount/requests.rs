@@ -4,13 +4,15 @@ use std::fs::{self, File};
 use std::io::{BufRead, BufReader};
 use std::os::unix::process::CommandExt;
 use std::process::Stdio;
+use std::thread;
 
 use glockwork_testing::child::Killed;
+use glockwork_testing::wait::until;
 use rustix::fs::FlockOperation::LockExclusive;
 
 use crate::costs::Meters;
 use crate::pause::{await_log, lock};
-use crate::stage::{Stage, fails, has_root, run};
+use crate::stage::{Stage, fails, has_root, run, succeeds};
 
 #[test]
 fn a_mount_names_the_lock_or_the_kernel_that_a_request_waits_for() {
@@ -121,5 +123,48 @@ fn the_log_has_the_requests_on_demand_and_no_other_user_gets_them() {
             .uid(user))
     });
     assert_eq!(bytes, ["1\n", "0\n"]);
+    stage.finish([one]);
+}
+
+#[test]
+fn a_mount_names_a_freeze_and_leaves_out_what_is_too_much() {
+    let Some(stage) = Stage::small() else { return };
+    let one = stage.mount("one", &[]);
+    fs::write(one.path("file"), "x").unwrap();
+    run(stage.fs_node(&["freeze"]).arg(&stage.volume));
+    let mut writer = stage.command("mkdir").arg("one/new").spawn().unwrap();
+    stage.await_request(&one, &["one/new", "the end of a freeze"]);
+    run(stage.fs_node(&["thaw"]).arg(&stage.volume));
+    assert!(writer.wait().unwrap().success());
+
+    let [held, wanted] = [(); 2].map(|()| File::open(one.path("file")).unwrap());
+    thread::scope(|scope| {
+        let held = held;
+        lock(&held, LockExclusive).unwrap();
+        for _ in 0..1030 {
+            scope.spawn(|| rustix::fs::flock(&wanted, LockExclusive));
+        }
+        stage.await_request(&one, &["6 younger requests are left out."]);
+    });
+    drop(wanted);
+    stage.finish([one]);
+}
+
+#[test]
+fn a_mount_turns_the_ninth_follower_away() {
+    let Some(stage) = Stage::small() else { return };
+    let one = stage.mount("one", &[]);
+    let follow = || stage.fs_node(&["requests", "--follow", "one"]);
+    let followers = [(); 8].map(|()| {
+        let mut follower = Killed(follow().stderr(Stdio::piped()).spawn().unwrap());
+        let mut notes = BufReader::new(follower.0.stderr.take().unwrap()).lines();
+        assert!(notes.next().unwrap().unwrap().contains("following"));
+        follower
+    });
+    fails(&mut follow(), 1, "only 8 of these commands");
+    drop(followers);
+    until("their places are free", || {
+        succeeds(&mut stage.fs_node(&["requests", "one"]))
+    });
     stage.finish([one]);
 }

@@ -304,3 +304,32 @@ const fn lock_wait(lock: String, Owner(owner): Owner) -> Wait {
         blockers: Vec::new(),
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_slow_follower_holds_nobody_up_and_learns_what_it_has_missed() {
+        let log = RequestLog::default();
+        let follower = log.follow();
+        let asked = Asked {
+            kind: "read".into(),
+            program: None,
+            uid: None,
+            path: "/a".into(),
+        };
+        let add = || log.add(asked.clone(), None, Duration::ZERO);
+        (0..FOLLOWER_LAG_MAX + 3).for_each(|_| add());
+        let missed = Vec::from_iter(
+            std::iter::from_fn(|| follower.next(Duration::ZERO)).map(|it| it.missed),
+        );
+        assert_eq!(
+            (missed.len(), missed.iter().sum::<u64>()),
+            (FOLLOWER_LAG_MAX, 3)
+        );
+        drop(follower);
+        add();
+        assert!(!log.is_on());
+    }
+}
