@@ -289,7 +289,7 @@ fn a_write_to_a_half_truncated_file_frees_only_its_gap() {
     };
     let [one, other] = stage.pair(FLAGS);
     let sh = |script: &str| stage.sh(&stage.path(""), script);
-    let gib = || fs::metadata(other.path("log")).unwrap().blocks() >> 21;
+    let gib = || fs::metadata(stage.path("other/log")).unwrap().blocks() >> 21;
     disk.while_near(|| sh("fallocate -o 1m -l 16g one/log
         for at in $(seq 2 20 900); do seq 99999 | dd of=one/log bs=1M seek=$at conv=notrunc; done
         sync one/log; touch other/log; fstrim other; truncate -s 2097153 copy; printf 1 | dd of=copy bs=1M seek=2"));
