@@ -45,8 +45,7 @@ fn append_during_write_back(mounts: &[Mounted; 2], name: &str, may_fail: bool, a
         mapping.store(0, &HEAD).unwrap();
         // After this, the kernel sends no other request before a write.
         file.write_all_at(&HEAD, 0).unwrap();
-        mounts[0].signal(Signal::STOP);
-        sleep(Duration::from_millis(20));
+        mounts[0].suspend();
         let mut written = thread::scope(|scope| {
             let writer = scope.spawn(|| append(&file, &record));
             let flusher = scope.spawn(|| {

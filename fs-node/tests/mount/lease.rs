@@ -63,11 +63,7 @@ impl Scene {
 
     /// Delays each device write of the daemon as strace's `how` says.
     fn slow_down(&self, how: &str) -> Killed {
-        self.delay("pwritev", how)
-    }
-
-    fn delay(&self, call: &str, how: &str) -> Killed {
-        self.stage.inject(self.pid, call, how)
+        self.stage.inject(self.pid, "pwritev", how)
     }
 
     /// Makes `one` write its inodes back, and returns once it has begun `writes` writes. The returned reader ends when
@@ -217,14 +213,12 @@ fn a_node_that_withdraws_releases_no_glock_that_it_has_not_written_back() {
         return;
     };
     // The daemon is slow to empty the kernel's caches, and only then ends its session.
-    let strace = scene.delay("writev", "delay_exit=100ms");
+    let stop = scene.stage.stop_at(&scene.one, &["after-withdrawal"]);
     run(&mut scene.stage.dlm(&["node", "withdraw", "one"]));
-    until("the node has withdrawn", || {
-        File::create(scene.one.path("probe")).is_err()
-    });
+    stop.await_arrival();
     let names = fs::read_dir(scene.other.path("in")).unwrap();
     assert_eq!(names.count(), FILES);
-    drop(strace);
+    drop(stop);
     scene.one.kill();
     scene.stage.finish([scene.other]);
 }

@@ -150,6 +150,7 @@ impl Daemon {
         let _ = self.life.failure.set(why.to_owned());
         self.life.step(Input::Failed);
         self.filesystem.volume.withdraw(why);
+        stop_point("after-withdrawal");
         self.locks.close();
         // The kernel drops a page only when its requests have ended. In a pause they wait until the session ends.
         if self.life.pause_length().is_some() {
