@@ -5,6 +5,7 @@
 //! must survive, and no reader may see stale data (`tests::spool`). After all nodes have left, `fsck.gfs2` must find no
 //! error. `GLOCKWORK_SEED` repeats a run, as far as thread scheduling allows; `GLOCKWORK_LONG` runs a hundred deaths.
 
+use std::os::unix::process::ExitStatusExt;
 use std::path::PathBuf;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
@@ -143,8 +144,19 @@ impl Stage {
             }
             self.supervise();
             if since.elapsed() > PATIENCE {
-                for child in &self.children {
-                    eprintln!("{}", child.process.log_tail());
+                for child in &mut self.children {
+                    eprintln!(
+                        "{}\nstatus: {:?}",
+                        child.process.log_tail(),
+                        child.process.ended()
+                    );
+                }
+                if let Some(graph) = self
+                    .servers
+                    .dlm(&self.servers.endpoints(), &["graph"])
+                    .await
+                {
+                    eprintln!("{}", String::from_utf8_lossy(&graph.stdout));
                 }
                 panic!("{what}: not within {PATIENCE:?}");
             }
@@ -156,7 +168,13 @@ impl Stage {
     /// `leaving`, tells each ready node to leave.
     fn supervise(&mut self) {
         for node in 0..self.children.len() {
-            if self.children[node].is_lost {
+            // The kernel kills a node whose write outlasts its lease, so that one reports nothing.
+            let status = self.children[node].process.ended();
+            if self.children[node].is_lost
+                || status.is_some_and(|it| it.signal() == Some(Signal::KILL.as_raw()))
+            {
+                self.board.set_alive(node, false);
+                self.read_reports();
                 self.children[node] = self.spawn(node, &[]);
             }
             let child = &mut self.children[node];
