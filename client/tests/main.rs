@@ -4,20 +4,37 @@ mod cluster;
 mod dlm;
 mod server;
 
-use std::net::SocketAddr;
+use std::path::Path;
 use std::time::Duration;
 
 use dlm_client::{Client, ConnectError, ConnectOptions, Lockspace, Mode, Servers};
-use dlm_server::embedded::Server;
+use dlm_server::embedded::{Cluster, Server, Settings};
+use glockwork_testing::server_settings;
+use glockwork_testing::servers::Leases;
 use glockwork_testing::wait::PATIENCE;
 use tokio::time::{sleep, timeout};
 
 async fn serve() -> (Server, String) {
-    glockwork_testing::starvation::watch();
-    let any = SocketAddr::from(([127, 0, 0, 1], 0));
-    let server = Server::start(any).await.unwrap();
+    serve_with(Leases::LONG).await
+}
+
+/// The leases of a test that waits for the end of a session's.
+const SHORT_LEASES: Leases = Leases::Of(5000);
+
+async fn serve_with(leases: Leases) -> (Server, String) {
+    let server = Server::start_with(&server_settings!(leases)).await.unwrap();
     let endpoint = server.addr().to_string();
     (server, endpoint)
+}
+
+/// Starts a cluster, and waits until it is ready.
+async fn serve_cluster(count: u64, dir: &Path, leases: Leases) -> Cluster {
+    let timing = server_settings!(leases).timing;
+    let cluster = Cluster::start_with(count, dir, |settings| Settings { timing, ..settings })
+        .await
+        .unwrap();
+    cluster.ready().await;
+    cluster
 }
 
 async fn connect(servers: Servers, name: &str) -> Result<Client, ConnectError> {

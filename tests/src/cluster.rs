@@ -1,7 +1,6 @@
 //! A test fixture in one process: a lock server on loopback, and any number of filesystem nodes that share one volume.
 
 use std::io::Write;
-use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::sync::mpsc::{Receiver, RecvTimeoutError, Sender, channel};
@@ -9,6 +8,7 @@ use std::time::Duration;
 
 use dlm_client::inspect::{self, ServerStatus};
 use dlm_client::{Client, ConnectOptions, HoldTime, Servers};
+use dlm_core::SessionId;
 use dlm_server::embedded::Server;
 use fs_node::{
     CACHE_PAGES_DEFAULT, Mapping, Node, NodeConfig, OnWithdraw, Policy, Protection, QuotaMode,
@@ -16,6 +16,7 @@ use fs_node::{
 };
 use glockwork_testing::needs::has;
 use glockwork_testing::programs::program;
+use glockwork_testing::server_settings;
 use tempfile::TempDir;
 use tokio::runtime::Runtime;
 
@@ -51,9 +52,9 @@ impl Cluster {
         let dir = tempfile::tempdir().expect("a temporary directory");
         make(&dir.path().join("volume"));
         let runtime = Runtime::new().expect("a runtime");
-        let any = SocketAddr::from(([127, 0, 0, 1], 0));
-        glockwork_testing::starvation::watch();
-        let server = runtime.block_on(Server::start(any)).expect("a lock server");
+        let server = runtime
+            .block_on(Server::start_with(&server_settings!()))
+            .expect("a lock server");
         let endpoint = server.addr().to_string();
         Self {
             dir,
@@ -150,6 +151,15 @@ impl Cluster {
     pub fn graph(&self) -> dlm_client::graph::GraphSnapshot {
         let graph = self.block_on(inspect::graph(&self.servers()));
         graph.expect("the lock graph")
+    }
+
+    /// Ends the session of a node that has withdrawn, without a wait for its lease.
+    pub fn bury(&self, SessionId(session): SessionId) {
+        let servers = self.servers();
+        // The session may be dead already.
+        let _ = self.block_on(inspect::evict(&servers, session));
+        self.block_on(inspect::confirm_unless_fenced(&servers, session))
+            .expect("a dead session");
     }
 
     /// Stops the lock server while the nodes run.

@@ -9,7 +9,8 @@ use dlm_client::{Client, Lockspace, Mode};
 use dlm_server::embedded::{Server, Settings};
 use glockwork_testing::child::Process;
 use glockwork_testing::net::free_address;
-use glockwork_testing::programs::program;
+use glockwork_testing::server_settings;
+use glockwork_testing::servers::{Leases, server};
 use glockwork_testing::wait::until;
 use rustix::process::Signal;
 use tests::browser::Browser;
@@ -36,7 +37,7 @@ impl Stage {
         let runtime = Runtime::new().expect("a runtime");
         let settings = Settings {
             http_listen: Some(SocketAddr::from(ANY)),
-            ..Settings::alone(SocketAddr::from(ANY))
+            ..server_settings!()
         };
         let server = runtime.block_on(Server::start_with(&settings));
         let server = server.expect("a lock server");
@@ -190,7 +191,7 @@ fn page_is_not_live_while_its_server_is_frozen() {
         return;
     };
     let (page, state) = (free_address().to_string(), tempfile::tempdir().unwrap());
-    let mut command = Command::new(program("dlm-server"));
+    let mut command = server(Leases::LONG, Command::new);
     command.args(["--listen", "127.0.0.1:0", "--http-listen", &page]);
     let server = Process::start(command.env("XDG_STATE_HOME", state.path()));
     until("the page is served", || TcpStream::connect(&page).is_ok());

@@ -6,10 +6,9 @@ use std::time::Duration;
 use dlm_client::{Client, ConnectError, ConnectOptions, Servers, inspect};
 use dlm_core::ServerId;
 use dlm_locks::internal::{Terms, connect, was_evicted};
-use dlm_server::embedded::Cluster;
 
 use super::mock::MockServer;
-use crate::within;
+use crate::{SHORT_LEASES, serve_cluster, within};
 
 async fn join(servers: &Servers, lease_s: u64) -> Result<Client, ConnectError> {
     let options = ConnectOptions {
@@ -26,8 +25,7 @@ async fn join(servers: &Servers, lease_s: u64) -> Result<Client, ConnectError> {
 #[tokio::test]
 async fn a_session_gets_a_longer_lease_within_the_limit() {
     let dir = tempfile::tempdir().unwrap();
-    let cluster = Cluster::start(3, dir.path()).await.unwrap();
-    cluster.ready().await;
+    let cluster = serve_cluster(3, dir.path(), SHORT_LEASES).await;
     let servers = Servers::parse(&cluster.endpoints()).unwrap();
     for (wanted_s, usable_s) in [(120, 119), (1, 4)] {
         let client = join(&servers, wanted_s).await.unwrap();
@@ -44,8 +42,7 @@ async fn a_session_gets_a_longer_lease_within_the_limit() {
 #[tokio::test]
 async fn a_purged_session_learns_of_its_eviction_from_any_leader() {
     let dir = tempfile::tempdir().unwrap();
-    let mut cluster = Cluster::start(3, dir.path()).await.unwrap();
-    cluster.ready().await;
+    let mut cluster = serve_cluster(3, dir.path(), SHORT_LEASES).await;
     let servers = Servers::parse(&cluster.endpoints()).unwrap();
     let evicted = join(&servers, 60).await.unwrap();
     let closed = join(&servers, 60).await.unwrap();
@@ -65,8 +62,7 @@ async fn a_purged_session_learns_of_its_eviction_from_any_leader() {
 #[tokio::test]
 async fn confirming_a_fence_fails_for_a_live_session_but_not_for_a_purged_one() {
     let dir = tempfile::tempdir().unwrap();
-    let cluster = Cluster::start(1, dir.path()).await.unwrap();
-    cluster.ready().await;
+    let cluster = serve_cluster(1, dir.path(), SHORT_LEASES).await;
     let servers = Servers::parse(&cluster.endpoints()).unwrap();
     let client = join(&servers, 60).await.unwrap();
     let confirm = || inspect::confirm_unless_fenced(&servers, client.id().0);

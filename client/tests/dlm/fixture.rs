@@ -2,12 +2,12 @@
 
 use std::fs;
 use std::io::Read;
-use std::net::SocketAddr;
 use std::process::{ExitStatus, Output, Stdio};
 use std::time::{Duration, Instant};
 
 use dlm_client::{Guard, Mode, Servers, inspect};
 use dlm_server::embedded::{Server, Settings};
+use glockwork_testing::server_settings;
 use glockwork_testing::wait::PATIENCE;
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
@@ -15,7 +15,7 @@ use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader, Lines};
 use tokio::process::{Child, ChildStdin, ChildStdout, Command};
 use tokio::time::sleep;
 
-use crate::{open, within};
+use crate::{SHORT_LEASES, open, within};
 
 pub(crate) fn dlm(endpoint: &str, arguments: &[&str]) -> Command {
     // Do not inherit the test's signal dispositions or its terminal. A shell's background job ignores SIGINT, and so
@@ -100,10 +100,9 @@ pub(crate) async fn fails(endpoint: &str, arguments: &[&str]) -> String {
 }
 
 pub(crate) async fn serve_allowing_faults() -> (Server, String) {
-    let any = SocketAddr::from(([127, 0, 0, 1], 0));
     let settings = Settings {
         faults: true,
-        ..Settings::alone(any)
+        ..server_settings!(SHORT_LEASES)
     };
     let server = Server::start_with(&settings).await.unwrap();
     let endpoint = server.addr().to_string();

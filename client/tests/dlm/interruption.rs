@@ -7,7 +7,7 @@ use dlm_client::inspect;
 use rustix::process::{Signal, kill_process};
 
 use super::fixture::{Held, pid_of, run, servers, spawn, succeeds, wait_for_counts};
-use crate::serve;
+use crate::{SHORT_LEASES, serve, serve_with};
 
 #[tokio::test]
 async fn interrupted_waiter_closes_its_session_before_it_exits() {
@@ -77,7 +77,7 @@ async fn unresponsive_server_makes_a_limited_wait_exit_with_75() {
 
 #[tokio::test]
 async fn waiter_with_a_timeout_exits_with_75_even_if_its_session_expires_first() {
-    let (server, endpoint) = serve().await;
+    let (server, endpoint) = serve_with(SHORT_LEASES).await;
     let _held = Held::start(&endpoint, &["lock", "job", "--"]).await;
     let arguments = ["lock", "job", "--timeout=6s", "--", "true"];
     let waiter = spawn(&endpoint, &arguments);

@@ -10,7 +10,7 @@ use tokio::time::sleep;
 
 use super::fixture::{is_alive, is_stopped, servers, wait_for_counts};
 use super::terminal::Terminal;
-use crate::{eventually, open, serve};
+use crate::{SHORT_LEASES, eventually, open, serve_with};
 
 const CTRL_C: &str = "\u{3}";
 const CTRL_D: &str = "\u{4}";
@@ -33,7 +33,7 @@ struct Shell {
 
 impl Shell {
     async fn start() -> Self {
-        let (_server, endpoint) = serve().await;
+        let (_server, endpoint) = serve_with(SHORT_LEASES).await;
         let script = r#"export run='echo "pid $$." >&2; exec sed -u s/^/read:/'
             HISTFILE= LC_ALL=C PS1='[status $?]' exec bash --norc --noediting -ib"#;
         let terminal = Terminal::run(&endpoint, script);

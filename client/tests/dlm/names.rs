@@ -2,10 +2,10 @@
 //! are not ASCII, and which sessions a host's name stands for.
 
 use dlm_client::{Mode, ResourceName, names};
-use dlm_server::embedded::{Server, Settings};
+use glockwork_testing::servers::Leases;
 
 use super::fixture::{dlm, run, spawn, succeeds, wait_for_counts};
-use crate::{open, serve};
+use crate::{open, serve, serve_with};
 
 #[tokio::test]
 async fn empty_lock_name_is_refused_and_an_empty_variable_counts_as_unset() {
@@ -113,12 +113,8 @@ async fn no_view_prints_bidi_control_characters() {
 
 #[tokio::test]
 async fn a_hosts_name_evicts_and_confirms_all_its_sessions_and_no_others() {
-    let mut settings = Settings::alone(([127, 0, 0, 1], 0).into());
     // The end of a lease would fence the evicted sessions.
-    settings.timing.session_lease_us = 60_000_000;
-    settings.timing.reassert_us_max = 70_000_000;
-    let server = Server::start_with(&settings).await.unwrap();
-    let endpoint = server.addr().to_string();
+    let (_server, endpoint) = serve_with(Leases::Of(60_000)).await;
     let mut sessions = Vec::new();
     for name in ["two", "two", "Two.example:7", "two2"] {
         sessions.push(open(&endpoint, name, "default").await);

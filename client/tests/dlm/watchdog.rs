@@ -10,7 +10,7 @@ use tokio::time::sleep;
 use super::fixture::{
     Held, document, is_alive, is_stopped, run, serve_allowing_faults, servers, succeeds,
 };
-use crate::{eventually, open, serve};
+use crate::{SHORT_LEASES, eventually, open, serve, serve_with};
 
 const LOCK: [&str; 3] = ["lock", "nightly", "--"];
 
@@ -22,7 +22,7 @@ async fn wait_until_ended(pids: &[Pid]) {
 
 #[tokio::test]
 async fn command_ends_if_the_server_stops() {
-    let (server, endpoint) = serve().await;
+    let (server, endpoint) = serve_with(SHORT_LEASES).await;
     let held = Held::start(&endpoint, &LOCK).await;
     let pids = held.pids();
     server.stop().await;
@@ -37,7 +37,7 @@ async fn command_ends_if_the_server_stops() {
 
 #[tokio::test]
 async fn a_command_that_ignores_term_is_killed() {
-    let (server, endpoint) = serve().await;
+    let (server, endpoint) = serve_with(SHORT_LEASES).await;
     let held = Held::start_ignoring_term(&endpoint, &LOCK).await;
     let pids = held.pids();
     server.stop().await;
@@ -81,7 +81,7 @@ async fn command_ends_if_dlm_is_killed() {
 /// The lock is still held when the command ends, because the server has not expired the stopped client yet.
 #[tokio::test]
 async fn command_of_a_stopped_dlm_ends_before_the_lock_expires() {
-    let (_server, endpoint) = serve().await;
+    let (_server, endpoint) = serve_with(SHORT_LEASES).await;
     let held = Held::start_ignoring_term(&endpoint, &LOCK).await;
     let [dlm, watchdog, commands @ ..] = &held.pids()[..] else {
         panic!("expected dlm, the watchdog and the command");
@@ -103,7 +103,7 @@ async fn command_of_a_stopped_dlm_ends_before_the_lock_expires() {
 
 #[tokio::test]
 async fn command_survives_a_brief_stop_of_dlm() {
-    let (_server, endpoint) = serve().await;
+    let (_server, endpoint) = serve_with(SHORT_LEASES).await;
     let held = Held::start(&endpoint, &LOCK).await;
     held.signal(Signal::STOP);
     sleep(Duration::from_millis(700)).await;

@@ -20,11 +20,12 @@ use dlm_server::storage::EngineStorage;
 use glockwork_proto::cluster::Answer;
 use glockwork_proto::wire::cluster_client::ClusterClient;
 use glockwork_proto::{render, wire};
+use glockwork_testing::server_settings;
 use tempfile::TempDir;
 use tokio::time::{sleep, timeout};
 use tonic::transport::Channel;
 
-use crate::raw::{ANY_PORT, PATIENCE, Raw, SessionCalls, connect, join_request};
+use crate::raw::{PATIENCE, Raw, SessionCalls, connect, join_request};
 
 /// Far longer than any step takes.
 const WAIT_MAX: Duration = Duration::from_secs(30);
@@ -221,7 +222,7 @@ async fn a_fourth_server_is_added_and_takes_its_share() {
         data: Some(dir.path().join("4")),
         peers: settings.peers.clone(),
         timing: settings.timing,
-        ..Settings::alone(ANY_PORT)
+        ..server_settings!()
     };
     let fourth = Server::start_with(&settings).await.expect("started");
     let mut first = client(&cluster, 1).await;

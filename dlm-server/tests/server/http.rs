@@ -6,6 +6,7 @@ use std::net::SocketAddr;
 use dlm_core::{Mode, Status};
 use dlm_server::embedded::{Server, Settings};
 use glockwork_testing::net::free_addresses;
+use glockwork_testing::server_settings;
 use serde_json::Value;
 use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader, Lines};
 use tokio::net::TcpStream;
@@ -16,7 +17,7 @@ use crate::raw::{ANY_PORT, PATIENCE, Raw, Received, deadlock};
 async fn serve_with_page() -> (Server, SocketAddr) {
     let settings = Settings {
         http_listen: Some(ANY_PORT),
-        ..Settings::alone(ANY_PORT)
+        ..server_settings!()
     };
     let server = Server::start_with(&settings).await.unwrap();
     let at = server.http_addr().expect("an HTTP port");
@@ -134,7 +135,7 @@ async fn unknown_paths_and_bad_requests_are_refused() {
 async fn the_metrics_port_serves_no_page() {
     let settings = Settings {
         metrics_listen: Some(free_addresses(1)[0]),
-        ..Settings::alone(ANY_PORT)
+        ..server_settings!()
     };
     let at = settings.metrics_listen.expect("given");
     let server = Server::start_with(&settings).await.unwrap();

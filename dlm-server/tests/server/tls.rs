@@ -18,6 +18,7 @@ use glockwork_proto::wire::founding_client::FoundingClient;
 use glockwork_proto::wire::inspect_client::InspectClient;
 use glockwork_proto::wire::lock_client::LockClient;
 use glockwork_proto::{convert, render, wire};
+use glockwork_testing::server_settings;
 use rcgen::{BasicConstraints, CertificateParams, CertifiedIssuer, DnType, IsCa, KeyPair};
 use tempfile::TempDir;
 use tokio::time::{sleep, timeout};
@@ -26,8 +27,8 @@ use tonic::{Code, Request, Status};
 
 use crate::cluster;
 use crate::raw::{
-    ANY_PORT, Link, PATIENCE, Raw, SessionCalls, first_frame, greet, hello, introduction,
-    join_request, nonce, peer_hello,
+    Link, PATIENCE, Raw, SessionCalls, first_frame, greet, hello, introduction, join_request,
+    nonce, peer_hello,
 };
 
 /// A certificate authority, and the files that it issued.
@@ -87,7 +88,7 @@ async fn serve() -> (Authority, Server) {
     let settings = Settings {
         tls: Some(authority.server(1)),
         access: access(),
-        ..Settings::alone(ANY_PORT)
+        ..server_settings!()
     };
     (authority, Server::start_with(&settings).await.unwrap())
 }
@@ -225,7 +226,7 @@ async fn only_an_operator_with_the_nonce_attests_for_another_certificate_after_a
         tls: Some(authority.server(1)),
         access: access(),
         data: Some(data.path().into()),
-        ..Settings::alone(ANY_PORT)
+        ..server_settings!()
     });
     let server = Server::start_with(&settings).await.unwrap();
     let mut ended = Vec::new();

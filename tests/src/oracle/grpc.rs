@@ -6,13 +6,13 @@
 
 use std::cell::Cell;
 use std::collections::BTreeMap;
-use std::net::{Ipv4Addr, SocketAddr};
 use std::time::Duration;
 
 use dlm_client::asts::{Ast, AstEvents, Asts, Ticket};
 use dlm_client::{Client, LockError, Lockspace, Value, ValueBlock};
 use dlm_core::{Input, OpId, Output};
 use dlm_server::embedded;
+use glockwork_testing::server_settings;
 use tokio::runtime::{Builder, Runtime};
 
 use super::device::{Device, LOCKSPACE, Locks, SESSION};
@@ -29,8 +29,7 @@ pub struct Server {
 impl Server {
     pub fn start() -> Result<Self, Box<dyn std::error::Error>> {
         let runtime = Builder::new_current_thread().enable_all().build()?;
-        let any = SocketAddr::from((Ipv4Addr::LOCALHOST, 0));
-        let server = runtime.block_on(embedded::Server::start(any))?;
+        let server = runtime.block_on(embedded::Server::start_with(&server_settings!()))?;
         Ok(Self {
             runtime,
             server,

@@ -1,5 +1,6 @@
-//! Prepares the lock servers that fixtures run as processes, with leases that a busy machine keeps.
+//! Prepares the lock servers of all fixtures, with leases that a busy machine keeps.
 
+use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::process::Command;
 
@@ -19,18 +20,44 @@ pub enum Leases {
 
 impl Leases {
     pub const LONG: Self = Self::Of(LONG_LEASE_MS);
+
+    /// Returns the environment from which a server takes these leases, and begins to watch for starvation.
+    #[must_use]
+    pub fn prepare(self) -> BTreeMap<String, String> {
+        starvation::watch();
+        let Self::Of(session_ms) = self else {
+            return BTreeMap::new();
+        };
+        let leases = [
+            ("SESSION", session_ms),
+            ("SERVER", (session_ms / 5).min(3000)),
+        ];
+        leases
+            .map(|(kind, ms)| (format!("DLM_SERVER_{kind}_LEASE_MS"), ms.to_string()))
+            .into()
+    }
 }
 
 /// Prepares a `dlm-server`. `command` gives it the fixture's surroundings.
 pub fn server(leases: Leases, command: impl FnOnce(PathBuf) -> Command) -> Command {
-    starvation::watch();
     let mut server = command(program("dlm-server"));
-    if let Leases::Of(session_ms) = leases {
-        server.env("DLM_SERVER_SESSION_LEASE_MS", session_ms.to_string());
-        server.env(
-            "DLM_SERVER_SERVER_LEASE_MS",
-            (session_ms / 5).min(3000).to_string(),
-        );
-    }
+    server.envs(leases.prepare());
     server
+}
+
+/// Makes the settings of a lone server in the test's own process, on a free port, by default with long leases. It is
+/// a macro because this package cannot import the server.
+#[macro_export]
+macro_rules! server_settings {
+    () => {
+        $crate::server_settings!($crate::servers::Leases::LONG)
+    };
+    ($leases:expr) => {{
+        use ::dlm_server::settings::{Flags, Settings};
+        let loaded = Settings::load(Flags::default(), &$leases.prepare());
+        Settings {
+            timing: loaded.expect("valid leases").settings.timing,
+            ..Settings::alone(([127, 0, 0, 1], 0).into())
+        }
+    }};
 }

@@ -44,7 +44,9 @@ impl Death {
             until("the stranger waits", || cluster.status().waiting == 1);
             let fails = victim.fail_store(StoreFault::Fail, None);
             fails.expect("faults are allowed");
+            let session = victim.session();
             victim.stop().expect_err("the victim cannot write");
+            cluster.bury(session);
             waits.join().expect("no panic").expect("the journal")
         });
         until("the survivor has tried both journals", || {

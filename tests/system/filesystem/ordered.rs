@@ -38,7 +38,9 @@ fn crash_before_it_commits(take_away: fn(&Task, u64)) {
     });
     fault(StoreFault::Fail);
     drop(task);
+    let session = victim.session();
     nodes.remove(0).stop().expect_err("the victim cannot write");
+    cluster.bury(session);
 
     let (reader, mut found) = (nodes[0].task("reads"), [0; BYTES]);
     let size = reader

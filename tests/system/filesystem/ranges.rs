@@ -298,7 +298,6 @@ fn ranges_locked_in_order_are_all_granted_without_conflicts() {
     });
 }
 
-/// This test takes as long as a session's lease.
 #[test]
 fn a_node_that_dies_leaves_its_locks_to_others() {
     let Some(cluster) = new_cluster(2) else {
@@ -326,6 +325,7 @@ fn a_node_that_dies_leaves_its_locks_to_others() {
         sleep(Duration::from_millis(1));
     }
     one.lock_range(file, 3..9, Shared, Fail).expect_err("lost");
+    cluster.bury(nodes[0].session());
     let taken = other.lock_range(read, 0..END, Exclusive, Wait);
     taken.expect("fenced");
     one.lock_range(read, 3..9, Shared, Fail).expect_err("lost");

@@ -13,6 +13,7 @@ use glockwork_proto::wire::cluster_client::ClusterClient;
 use glockwork_proto::wire::link_client::LinkClient;
 use glockwork_proto::wire::peer_client::PeerClient;
 use glockwork_proto::{convert, render, wire};
+use glockwork_testing::server_settings;
 pub(crate) use glockwork_testing::wait::PATIENCE;
 use tokio::sync::mpsc;
 use tokio::task::JoinHandle;
@@ -29,7 +30,7 @@ pub(crate) const ANY_PORT: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::LOC
 
 /// Starts a server on a free port.
 pub(crate) async fn serve() -> Server {
-    Server::start(ANY_PORT).await.unwrap()
+    Server::start_with(&server_settings!()).await.unwrap()
 }
 
 /// Connects to the server.

@@ -13,6 +13,7 @@ use std::time::{Duration, Instant};
 use std::{env, fs};
 
 use glockwork_testing::programs::program;
+use glockwork_testing::servers::{Leases, server};
 use glockwork_testing::wait::until;
 use rustix::process::{Pid, Signal, kill_process};
 
@@ -290,7 +291,7 @@ impl<'a> Cluster<'a> {
     fn command(&self, host: usize, unit: Unit) -> Command {
         let (name, id) = (name(host), (host + 1).to_string());
         if unit == Unit::Server {
-            let mut server = self.network.command(host, program("dlm-server"));
+            let mut server = server(Leases::AsShipped, |it| self.network.command(host, it));
             server.args([
                 "--config",
                 "settings",
