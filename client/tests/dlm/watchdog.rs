@@ -69,7 +69,7 @@ async fn command_is_gone_before_the_next_holder_gets_the_lock() {
 
 #[tokio::test]
 async fn command_ends_if_dlm_is_killed() {
-    let (_server, endpoint) = serve().await;
+    let (_server, endpoint) = serve_with(SHORT_LEASES).await;
     let held = Held::start(&endpoint, &LOCK).await;
     let pids = held.pids();
     held.signal(Signal::KILL);

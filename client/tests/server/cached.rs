@@ -7,7 +7,7 @@ use std::task::Poll;
 use dlm_client::{Access, CacheHooks, LockError, Lockspace, Mode};
 
 use super::fixture::{lockspace, server, two_sessions};
-use crate::{eventually, within};
+use crate::{SHORT_LEASES, eventually, serve_with, within};
 
 type Calls = Arc<Mutex<Vec<&'static str>>>;
 
@@ -141,7 +141,7 @@ async fn leaving_the_lockspace_writes_back_first() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn session_loss_drops_cached_data_without_write_back() {
-    let server = server().await;
+    let server = serve_with(SHORT_LEASES).await.0;
     let a = lockspace(&server, "a").await;
     let (hooks, calls) = hooks();
     let mine = a.cached_with("x", hooks).unwrap();

@@ -5,7 +5,7 @@ use dlm_client::{ConnectError, LockError, Mode, Servers, State};
 use glockwork_testing::net::free_address;
 
 use super::fixture::{FILE, Hooks, Node, client, lockspace, request, server, two_nodes};
-use crate::{connect, while_waiting, within};
+use crate::{SHORT_LEASES, connect, serve_with, while_waiting, within};
 
 #[tokio::test]
 async fn connect_error_names_the_unreachable_server_in_one_line() {
@@ -64,7 +64,7 @@ async fn the_end_of_a_session_releases_its_locks() {
 
 #[tokio::test]
 async fn losing_the_server_is_reported_to_holders_and_waiters() {
-    let server = server().await;
+    let server = serve_with(SHORT_LEASES).await.0;
     let endpoint = server.addr().to_string();
     let (a, b) = (lockspace(&server, "a").await, lockspace(&server, "b").await);
     let mut held = a.lock("x", Mode::Ex).await.unwrap();
@@ -90,7 +90,7 @@ async fn losing_the_server_is_reported_to_holders_and_waiters() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn glocks_that_lose_their_session_drop_the_cache_unwritten() {
-    let server = server().await;
+    let server = serve_with(SHORT_LEASES).await.0;
     let node = Node::start(&server, "a").await;
     let held = node.lock(State::Ex).await.unwrap();
     let waits = node.lock(State::Ex);
@@ -116,7 +116,7 @@ async fn glocks_that_lose_their_session_drop_the_cache_unwritten() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_hook_that_panics_ends_the_session() {
-    let server = server().await;
+    let server = serve_with(SHORT_LEASES).await.0;
     let hooks = Hooks {
         sync_panics: true,
         ..Hooks::default()

@@ -10,7 +10,7 @@ use tokio::runtime::{Builder, Runtime};
 use super::fixture::{
     Hooks, Node, PLAIN, client, lockspace, lockspace_of, request, server, servers,
 };
-use crate::within;
+use crate::{SHORT_LEASES, serve_with, within};
 
 fn runtime() -> Runtime {
     Builder::new_multi_thread()
@@ -62,7 +62,7 @@ impl Objects for Blocks {
 
 #[tokio::test]
 async fn session_end_is_reported_although_the_driver_hangs() {
-    let (server, runtime) = (server().await, runtime());
+    let (server, runtime) = (serve_with(SHORT_LEASES).await.0, runtime());
     let lockspace = lockspace_of(&runtime, &server, "a", ClusterOptions::default()).await;
     let (release, released) = mpsc::channel();
     let glocks = Glocks::new(
