@@ -12,7 +12,7 @@ use tokio::process::Command;
 
 use tests::process::Servers;
 
-const RELEASES: [&str; 4] = ["71cda8e", "4ddf87b", "0208ed0c", "c9c9d6fb"];
+const RELEASES: [&str; 5] = ["71cda8e", "4ddf87b", "0208ed0c", "c9c9d6fb", "471ada41"];
 
 /// Copies a release's files to a temporary directory.
 fn unpack(release: &str) -> TempDir {

@@ -457,10 +457,16 @@ mod tests {
 
     #[test]
     fn the_record_of_a_released_node_keeps_every_value() {
-        let text = include_str!("../../../../tests/data/released/c9c9d6fb/session");
-        let (content, is_over) = parse(text).unwrap();
-        assert_eq!((content.writer, is_over), (Writes::Uncounted, false));
-        assert_eq!(serde_json::to_string(&content).unwrap(), text.trim_end());
+        for (release, writes) in [("c9c9d6fb", Writes::Uncounted), ("471ada41", Writes::Local)] {
+            let path = format!(
+                "{}/../../tests/data/released/{release}/session",
+                env!("CARGO_MANIFEST_DIR")
+            );
+            let text = &fs::read_to_string(path).unwrap();
+            let (content, is_over) = parse(text).unwrap();
+            assert_eq!((content.writer, is_over), (writes, false));
+            assert_eq!(serde_json::to_string(&content).unwrap(), text.trim_end());
+        }
     }
 
     #[test]
