@@ -6,7 +6,6 @@ use std::fs::{self, File};
 use std::os::unix::fs::FileExt;
 use std::process::Command;
 use std::thread;
-use std::time::Duration;
 
 use fs_core::tenure::{BEAT_OFFSET, OWNER_OFFSET, Owner, SECTOR_BYTES};
 use glockwork_testing::wait::until;
@@ -274,12 +273,11 @@ fn missing_beats_allow_no_takeover_while_a_node_waits_for_its_disk() {
     let mut replay = third.fs_node(&["replay", "--no-cluster-check"]);
     let mut replay = replay.arg(stage.path("forced")).spawn().unwrap();
     let (pid, name) = (Pid::from_child(&replay), format!(":{} ", replay.id()));
-    until("the command has asked the node", || {
-        let is_asking = |line: &str| line.contains(&name) && line.contains(".nodes");
-        sessions().lines().any(is_asking)
-    });
-    thread::sleep(Duration::from_secs(1));
+    let asked = third.stop_process_at(replay.id(), &["after-challenge"]);
+    asked.await_arrival();
+    assert!(sessions().contains(&name));
     kill_process(pid, Signal::STOP).unwrap();
+    drop(asked);
     until("its session is over", || !sessions().contains(&name));
     kill_process(pid, Signal::CONT).unwrap();
     assert_eq!(replay.wait().unwrap().code(), Some(1));

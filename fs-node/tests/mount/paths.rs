@@ -14,11 +14,12 @@ use std::path::Path;
 use std::sync::atomic::AtomicUsize;
 use std::sync::atomic::Ordering::SeqCst;
 use std::thread;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use glockwork_testing::effort::is_long;
 use glockwork_testing::needs::has_installed;
 use glockwork_testing::net::free_address;
+use glockwork_testing::wait::until;
 use rustix::fs::{self as sys, AtFlags, Dir, FlockOperation, Mode, OFlags, inotify};
 use rustix::io::Errno;
 use rustix::process::Signal;
@@ -418,19 +419,26 @@ pub(crate) fn find_moved_directory_beside_rename(mount: fn(&Stage) -> [Mounted; 
     stage.sh(&third.dir, "ls -f right");
     let inode = kept.metadata().unwrap().ino();
     let rename = |from, to| fs::rename(one.path(from), one.path(to)).unwrap();
-    let pause = |ms| thread::sleep(Duration::from_millis(ms));
     other.suspend();
     third.suspend();
     let found = thread::scope(|scope| {
         scope.spawn(|| rename("from/file", "to/file"));
         stage.await_request(&one, &["rename", "waits for glock"]);
+        let (waiting, began) = (stage.stop_at(&one, &["awaiting-fetch"]), Instant::now());
         let found = scope.spawn(|| fs::metadata(one.path("right/dir")));
-        pause(200);
+        waiting.await_arrival();
         scope.spawn(|| stage.sh(&one.dir, "mv right/a right/b"));
-        pause(500);
+        if one.pid() == one.inner_pid() {
+            stage.await_request(&one, &["right/a", "held by third"]);
+        } else {
+            // The daemon cannot tell the two programs apart, so it delays the rename before that has any lock.
+            until("the rename waits too", || waiting.arrivals() == 2);
+        }
+        drop(waiting);
+        stage.stop_at(&one, &["awaiting-fetch"]).await_arrival();
         third.signal(Signal::CONT);
-        // In all, half of the wait that the manual promises.
-        pause(1800);
+        // This is half of the wait that the manual promises.
+        thread::sleep(Duration::from_millis(2500).saturating_sub(began.elapsed()));
         other.signal(Signal::CONT);
         found.join().unwrap()
     });

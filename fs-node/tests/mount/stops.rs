@@ -15,7 +15,12 @@ pub(crate) struct Stop(Vec<PathBuf>);
 impl Stage {
     /// Holds every thread that comes to one of these points from now on.
     pub(crate) fn stop_at(&self, mount: &Mounted, points: &[&str]) -> Stop {
-        let path = |point| self.path(&format!("{}.{point}", mount.inner_pid()));
+        self.stop_process_at(mount.inner_pid(), points)
+    }
+
+    /// Works like [`Self::stop_at`], for any command of `fs-node` that this stage has started.
+    pub(crate) fn stop_process_at(&self, pid: u32, points: &[&str]) -> Stop {
+        let path = |point| self.path(&format!("{pid}.{point}"));
         let paths = Vec::from_iter(points.iter().map(path));
         for path in &paths {
             File::create_new(path).expect("no other stop has this point");
@@ -25,10 +30,16 @@ impl Stage {
 }
 
 impl Stop {
-    pub(crate) fn is_reached(&self) -> bool {
+    pub(crate) fn arrivals(&self) -> u64 {
         self.0
             .iter()
-            .any(|path| fs::metadata(path).is_ok_and(|it| it.len() > 0))
+            .flat_map(fs::metadata)
+            .map(|it| it.len())
+            .sum()
+    }
+
+    pub(crate) fn is_reached(&self) -> bool {
+        self.arrivals() > 0
     }
 
     #[track_caller]

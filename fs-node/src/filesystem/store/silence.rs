@@ -21,6 +21,8 @@ use dlm_locks::{Client, ConnectOptions, LockError, Lockspace, Mode, RequestFlags
 use fs_core::tenure::Owner;
 use tokio::time::sleep;
 
+use crate::filesystem::stop_points::stop_point;
+
 /// The lock that every node holds in PR, in the lockspace that a volume's nodes use to signal each other. A node
 /// answers a blocking callback for it by writing a beat and then converting the lock.
 pub(crate) const RESOURCE: &str = "tenure";
@@ -236,6 +238,7 @@ impl<'a> Challenge<'a> {
             Err(LockError::TryFailed) => self.answers = answers,
             granted => drop(granted?),
         }
+        stop_point("after-challenge");
         Ok(false)
     }
 

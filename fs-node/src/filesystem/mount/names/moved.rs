@@ -326,6 +326,7 @@ impl Call {
                 return true;
             }
             may_hold_lock = may_hold_lock && self.daemon.probe(number) == Probe::Taken;
+            stop_point("awaiting-fetch");
             since.elapsed() > if may_hold_lock { LOCKED_MAX } else { RETRY_MAX }
         });
     }
