@@ -39,7 +39,7 @@ async fn namespace_workloads_lose_duplicate_and_leak_nothing() {
         return;
     }
     within(PATIENCE * 3, "the workloads", async {
-        let servers = Servers::as_shipped(3, &[]).await;
+        let servers = Servers::new(3, &[]).await;
         let mut nodes = Nodes::start(&servers, NODES, &[]).await;
         nodes.found(NODES, &[]).await;
         for group in ["append", "spool", "tree", "unlinked", "everything"] {
@@ -63,7 +63,7 @@ async fn killing_a_node_loses_no_change_that_others_have_seen() {
         return;
     }
     within(PATIENCE * 3, "the workload", async {
-        let servers = Servers::as_shipped(3, &[]).await;
+        let servers = Servers::new(3, &[]).await;
         let mut nodes = Nodes::start(&servers, NODES, &[]).await;
         let handles = nodes.handles(NODES).await;
         let killed = async {
@@ -75,6 +75,7 @@ async fn killing_a_node_loses_no_change_that_others_have_seen() {
             }
             sleep(Duration::from_secs(1)).await;
             nodes.process(2).kill().await;
+            servers.bury("node2").await;
             nodes.start_again(2);
         };
         let (output, ()) = tokio::join!(run_group(&servers, "everything", "12"), killed);

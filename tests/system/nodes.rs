@@ -39,7 +39,7 @@ async fn on_nodes(count: usize, arguments: &[&str], test: impl AsyncFnOnce(&Serv
         return;
     }
     within(PATIENCE * 2, "the test", async {
-        let servers = Servers::as_shipped(3, &[]).await;
+        let servers = Servers::new(3, &[]).await;
         let mut nodes = Nodes::start(&servers, count, arguments).await;
         test(&servers, &mut nodes).await;
     })
@@ -158,9 +158,10 @@ async fn stopping_a_workload_with_an_interrupt_ends_its_deadlock() {
 
 #[tokio::test]
 async fn a_node_that_is_killed_comes_back_under_its_name_when_it_is_fenced() {
-    on_nodes(2, &["--allow-faults"], async |_, nodes| {
+    on_nodes(2, &["--allow-faults"], async |servers, nodes| {
         let before: Vec<FoundNode> = nodes.found(2, &[]).await;
         nodes.process(2).kill().await;
+        servers.bury("node2").await;
         nodes.start_again(2);
         let after = nodes.found(2, &[before[1].session]).await;
         assert_eq!(after[0], before[0]);
@@ -208,7 +209,7 @@ async fn quotas_are_set_and_listed_through_the_control_service() {
         }
 
         // A node without quota accounting refuses to list quotas.
-        let servers = Servers::as_shipped(3, &[]).await;
+        let servers = Servers::new(3, &[]).await;
         let mut nodes = Nodes::start(&servers, 1, &[]).await;
         let refused = nodes.handles(1).await[0].quotas().await.unwrap_err();
         assert!(refused.to_string().contains("--quota"), "{refused}");

@@ -192,15 +192,14 @@ fn a_try_waits_for_the_fate_of_a_silent_holder_but_not_for_an_operator() {
 
 #[test]
 fn the_status_shows_the_progress_of_a_replay() {
-    let Some(stage) = Stage::small_short_lease() else {
+    let Some(stage) = Stage::small() else {
         return;
     };
     let [victim, survivor] = stage.pair(&["--allow-faults"]);
     fill_journal(&victim, 10);
     run(&mut stage.dlm(&["node", "store", "other", "slow", "--delay", "200ms"]));
     let dir = victim.dir.clone();
-    victim.kill();
-    run(&mut stage.dlm(&["evict", "one"]));
+    stage.bury(victim);
     until("the status has the progress", || {
         outcome(&mut stage.dlm(&["status"]))
             .1

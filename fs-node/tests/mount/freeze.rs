@@ -264,14 +264,14 @@ fn nodes_thaw_at_the_timeout_if_a_dead_freezer_is_never_fenced() {
 
 #[test]
 fn a_freeze_holds_while_one_node_dies_and_another_mounts() {
-    let Some(stage) = Stage::small_short_lease() else {
+    let Some(stage) = Stage::small() else {
         return;
     };
     let [one, other] = stage.pair(&[]);
     fs::write(one.path("file"), content(3)).unwrap();
     let freezer = begin(&stage, "200");
     let before = contents(&stage);
-    one.kill();
+    stage.bury(one);
     let third = thread::scope(|scope| {
         let mounting = scope.spawn(|| stage.mount("third", &[]));
         until("the mount says that it waits", || {

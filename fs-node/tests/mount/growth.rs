@@ -35,7 +35,7 @@ fn size_mib(dir: &Path) -> u64 {
 
 #[test]
 fn a_full_volume_grows_and_gets_a_journal_for_a_third_node() {
-    let Some(stage) = Stage::short_lease() else {
+    let Some(stage) = Stage::new() else {
         return;
     };
     make_volume(&stage, "2", 32);
@@ -75,7 +75,7 @@ fn a_full_volume_grows_and_gets_a_journal_for_a_third_node() {
         &third.dir,
         "mkdir new; seq 300000 > new/file; sync new/file new .",
     );
-    third.kill();
+    stage.bury(third);
     stage.sh(&other.dir, "seq 300000 | cmp - new/file; rm -r new full");
     stage.finish([other]);
     let said = run(stage

@@ -266,6 +266,17 @@ impl Servers {
         assert!(expected, "{arguments:?}: {said}");
     }
 
+    /// Ends the session of a node that the test has killed, without a wait for its lease.
+    pub async fn bury(&self, name: &str) {
+        let dlm = || self.dlm_command(&self.endpoints());
+        let evicted = dlm().args(["evict", name]).output().await;
+        let evicted = evicted.expect("dlm runs");
+        assert!(evicted.status.success(), "{evicted:?}");
+        // This fails if the servers have fenced it already.
+        let confirmed = dlm().args(["fence", "confirm", name]).output().await;
+        confirmed.expect("dlm runs");
+    }
+
     fn run(&mut self, number: usize) {
         let own = || self.dir.path().join(format!("server{number}"));
         let elsewhere = self.options.elsewhere.get(&number).cloned();
