@@ -15,6 +15,21 @@ pub fn is_doubted(name: &str) -> bool {
     before.is_some_and(|(before, _)| !before.contains("] on "))
 }
 
+/// Names the task of a session that runs within `session`. The id comes first, because a long name is truncated.
+#[must_use]
+pub fn nested(session: u64, session_name: &str) -> String {
+    format!("within session {session} ({session_name})")
+}
+
+/// Returns the outer session's number, if [`nested`] has made this name.
+#[must_use]
+pub fn outer_session(task_name: &str) -> Option<u64> {
+    let (number, _) = task_name
+        .strip_prefix("within session ")?
+        .split_once(" (")?;
+    number.parse().ok()
+}
+
 pub fn add_path(name: &mut String, path: &str) {
     let gap = if name.is_empty() { "" } else { " " };
     *name += &format!("{gap}on {path}");
