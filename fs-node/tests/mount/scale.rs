@@ -89,7 +89,7 @@ const OPERATIONS: &[(Grows, &str)] = &[
     (Grows::Never, "$NODE add-journals -J 8 one"),
     (
         Grows::Never,
-        "truncate -s +128m image; $NODE grow one | grep grown; df other",
+        "truncate -s +128m $VOLUME; $NODE grow one | grep grown; df other",
     ),
     (
         Grows::Never,
@@ -129,7 +129,7 @@ const OFFLINE: &[(Grows, &str)] = &[
     (Grows::Never, "$NODE add-journals -J 8 $VOLUME"),
     (
         Grows::Never,
-        "truncate -s +128m image; $NODE grow $VOLUME | grep grown",
+        "truncate -s +128m $VOLUME; $NODE grow $VOLUME | grep grown",
     ),
     (Grows::WithVolume, "$NODE quotacheck $VOLUME"),
 ];
