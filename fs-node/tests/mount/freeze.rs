@@ -210,6 +210,36 @@ fn a_freeze_blocks_writers_but_not_readers() {
 }
 
 #[test]
+fn a_freeze_and_an_allocation_wait_for_a_slow_removal_and_stop_nobody() {
+    let Some(stage) = Stage::small() else { return };
+    let [one, other] = stage.pair(&[]);
+    stage.sh(&one.dir, "fallocate -l 25m old; sync old");
+    stage.sh(&other.dir, "mkdir spool; touch spool/small");
+    let stop = stage.stop_at(&one, &["before-freeing"]);
+    fs::remove_file(one.path("old")).unwrap();
+    stop.await_arrival();
+    let freeze = |seconds| {
+        let mut freeze = on_volume(&stage, &["freeze", "--timeout", seconds]);
+        freeze.args(["--", "cp", "volume", "copy"]);
+        freeze
+    };
+    // This is longer than a node waits for a file that may be open.
+    fails(&mut freeze("8"), 1, "did not freeze");
+    thread::scope(|scope| {
+        scope.spawn(|| run(&mut freeze("200")));
+        until("the freeze waits for a node", || {
+            run(&mut stage.dlm(&["graph"])).contains("freeze save")
+        });
+        fs::remove_file(other.path("spool/small")).unwrap();
+        scope.spawn(|| stage.sh(&other.dir, "fallocate -l 25m new"));
+        stage.await_request(&other, &["] fallocate "]);
+        drop(stop);
+    });
+    gfs2_utils::check(&stage.path("copy"));
+    stage.finish([one, other]);
+}
+
+#[test]
 fn a_freeze_that_ends_early_fails_and_thaws() {
     let Some(stage) = Stage::small_short_lease() else {
         return;

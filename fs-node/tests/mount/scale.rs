@@ -7,7 +7,6 @@ use std::time::Duration;
 
 use glockwork_testing::needs::has_program;
 use glockwork_testing::wait::until;
-use rustix::process::{Pid, Signal, kill_process};
 
 use crate::costs::Meters;
 use crate::far::{Counts, FarDisk};
@@ -382,37 +381,6 @@ fn a_large_removal_keeps_no_small_one_waiting_and_gives_its_space_to_another_nod
         assert!(new.wait().unwrap().success());
         stage.finish([one, other]);
     });
-}
-
-#[test]
-fn a_freeze_that_waits_for_a_large_removal_stops_nobody() {
-    let Some((disk, stage)) = far_stage("17g") else {
-        return;
-    };
-    let [one, other] = stage.pair(FLAGS);
-    disk.while_near(|| {
-        stage.sh(&one.dir, "fallocate -l 16g old; sync old");
-        stage.sh(&other.dir, "mkdir spool; touch spool/small");
-    });
-    let before = free(&one);
-    disk.with_delay(Duration::from_millis(300), || {
-        fs::remove_file(one.path("old")).unwrap();
-        until("the freeing has begun", || free(&one) > before);
-        let mut freeze = stage.fs_node(&["freeze", "--timeout", "600"]);
-        let mut freeze = freeze
-            .arg(&stage.volume)
-            .args(["--", "true"])
-            .spawn()
-            .unwrap();
-        until("the freeze waits for a node", || {
-            run(&mut stage.dlm(&["graph"])).contains("freeze ")
-        });
-        fs::remove_file(other.path("spool/small")).unwrap();
-        assert!(freeze.try_wait().unwrap().is_none());
-        kill_process(Pid::from_child(&freeze), Signal::TERM).unwrap();
-        freeze.wait().unwrap();
-    });
-    disk.while_near(|| stage.finish([one, other]));
 }
 
 fn free(mount: &Mounted) -> u64 {

@@ -71,6 +71,8 @@ struct State {
     inodes: BTreeSet<u64>,
     /// Those that were there at the last [`Awaited::mark`], and that no task of this node uses.
     marked: BTreeSet<u64>,
+    /// Those that no node can have open, because this one is freeing them. A slow step is then no reason to give up.
+    begun: BTreeSet<u64>,
     /// Whether an inode is being freed, which on a busy device may take longer than [`PATIENCE`].
     is_busy: bool,
     /// A counter that grows whenever the freeing makes progress.
@@ -110,6 +112,18 @@ impl Awaited {
         self.changed.notify_all();
     }
 
+    /// Notes that this node has an inode's iopen glock in EX, until [`Self::end`].
+    pub(super) fn begin(&self, number: u64) {
+        let mut state = locked(&self.state);
+        if state.inodes.contains(&number) {
+            state.begun.insert(number);
+        }
+    }
+
+    pub(super) fn end(&self, number: u64) {
+        locked(&self.state).begun.remove(&number);
+    }
+
     /// Marks the inodes that are waiting to be freed now.
     pub(crate) fn mark(&self) {
         let mut state = locked(&self.state);
@@ -129,7 +143,10 @@ impl Awaited {
     /// Stops other nodes from waiting for inodes that are probably open.
     pub(crate) fn retract_if_stuck(&self) {
         let mut state = locked(&self.state);
-        if !state.is_busy && state.last.is_some_and(|last| last.elapsed() > PATIENCE) {
+        if !state.is_busy
+            && state.begun.is_empty()
+            && state.last.is_some_and(|last| last.elapsed() > PATIENCE)
+        {
             state.announcement = None;
         }
     }
@@ -158,10 +175,10 @@ impl Awaited {
         self.changed.notify_all();
     }
 
-    /// Waits for the next step, if any is expected, and returns whether there was one.
+    /// Waits for the next step, if any is expected, and returns whether the freeing goes on.
     pub(crate) fn wait_for_next(&self) -> bool {
         let mut seen = locked(&self.state).steps;
-        self.wait(&mut seen)
+        self.wait(&mut seen) || !locked(&self.state).begun.is_empty()
     }
 
     /// Waits for a step after the one `seen`, if any is expected, and returns whether there was one.

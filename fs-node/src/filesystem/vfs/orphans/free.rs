@@ -16,6 +16,7 @@ use fs_core::gfs2::{
 
 use crate::filesystem::error::IoError;
 use crate::filesystem::glock_request;
+use crate::filesystem::stop_points::stop_point;
 use crate::filesystem::vfs::inodes::iopen;
 use crate::filesystem::vfs::{Filesystem, for_one_step};
 
@@ -58,6 +59,7 @@ impl Filesystem {
             Ok(alone) => {
                 // The glock is then unlocked with one message, without a conversion to UN first.
                 self.glocks.free(iopen(number));
+                self.orphans.awaited.begin(number);
                 self.free(owner, number, formal, alone)
             }
             Err(GlockError::TryFailed) => Ok(Attempt::HeldElsewhere),
@@ -191,6 +193,7 @@ impl Filesystem {
             formal: deleted,
         } = freeing.inum;
         let change = || {
+            stop_point("before-freeing");
             self.change(owner, freeing.goal, |transaction| {
                 release(transaction, address)
             })

@@ -279,6 +279,7 @@ impl Sweeper {
                 tracing::warn!(inode = number, %error, "cannot free an unlinked inode");
             }
         }
+        filesystem.orphans.awaited.end(number);
         if !self.orphans.contains_key(&number) {
             filesystem.orphans.awaited.remove(number);
         }
