@@ -150,10 +150,15 @@ fn check_shortage(mount: fn(&Stage) -> [Mounted; 2]) {
     };
     let mounts = mount(&stage);
     let (mut series, start, mut refused) = (Series::on(&stage, &mounts), Instant::now(), 0);
+    let mut round_time = Duration::from_secs(6);
     while refused < 20 || start.elapsed() < time {
-        series.play(Game::Shortage, Duration::from_secs(6), false);
+        series.play(Game::Shortage, round_time, false);
         series.finish();
         refused += shortage::refused_writes(&stage.path("board"));
+        // Each round begins with empty files, so on a slow machine a short one never uses the room up.
+        if refused < 20 {
+            round_time *= 2;
+        }
     }
     stage.finish(mounts);
 }
