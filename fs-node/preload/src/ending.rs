@@ -7,11 +7,12 @@ use std::cell::Cell;
 use std::ffi::c_int;
 use std::io::{self, ErrorKind, Read, Write};
 use std::net::Shutdown;
+use std::os::fd::{AsRawFd, RawFd};
 use std::os::unix::fs::FileExt;
 use std::sync::atomic::{AtomicBool, AtomicI32, Ordering};
 use std::sync::{Mutex, Once, RwLock};
 use std::time::Duration;
-use std::{fs, ptr, thread};
+use std::{fs, iter, ptr, thread};
 
 use fs_node::{Outcome, Route};
 
@@ -235,11 +236,20 @@ fn stop() {
             // SAFETY: the handler makes only calls that are safe in one.
             unsafe { libc::signal(signal, on_fault as *const () as libc::sighandler_t) };
         }
+        // The node closes the connection for its goodbye only later, when the program may have closed all low numbers.
+        let _spared = spare_descriptors_below(supervisor.as_raw_fd());
         if let Err(error) = node.clone().stop() {
             fail(error);
         }
         let _ = writeln!(&*supervisor, "{:?}", *locked(&COUNTS));
     });
+}
+
+/// Takes every free number below `limit`.
+fn spare_descriptors_below(limit: RawFd) -> Vec<fs::File> {
+    iter::from_fn(|| fs::File::open("/dev/null").ok())
+        .take_while(|file| file.as_raw_fd() < limit)
+        .collect()
 }
 
 extern "C" fn on_fault(signal: c_int) {

@@ -114,6 +114,24 @@ async fn the_node_leaves_however_its_program_ends() {
     .await;
 }
 
+/// The node would close such a number a second time, when the program may have its own file there.
+#[tokio::test]
+async fn a_node_that_leaves_connects_under_no_number_that_its_program_closes() {
+    on_volume("strace", async |servers| {
+        compile_endings(servers).await;
+        let line = "strace -fz -o calls -e trace=socket ./endings closefrom";
+        run(servers, &Vec::from_iter(line.split(' ')), 7).await;
+        let calls = fs::read_to_string(servers.dir().join("calls")).unwrap();
+        let lowest = calls
+            .lines()
+            .filter(|call| call.contains("AF_INET"))
+            .filter_map(|call| call.rsplit_once("= ")?.1.parse::<u32>().ok())
+            .min();
+        assert!(lowest > Some(64), "{calls}");
+    })
+    .await;
+}
+
 /// Checks what `dlm graph` and grpcurl say of a deadlock on the file `stuck`.
 async fn check_commands(servers: &Servers, stuck: &str) {
     for (path, says) in [
