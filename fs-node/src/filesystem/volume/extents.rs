@@ -2,6 +2,9 @@
 //! *leaf* is an indirect block that points to data.
 //!
 //! A file's extents are valid under its glock (cluster lock), and go with it. A transaction drops those that it changes.
+//!
+//! A short request adds extents only if it has to read the device. Random writes into a hole have their leaves in the
+//! block cache anyway, and would pay for one more extent with each block.
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
@@ -149,6 +152,10 @@ const fn is_large(inode: &Dinode) -> bool {
 impl Volume {
     /// Works like [`file::extent`], but the result may have more than `count` blocks.
     pub(crate) fn extent(&self, inode: &Dinode, at: u64, count: u64) -> Result<Extent, Error> {
+        let is_short = count <= self.geometry().indirect_pointers() as u64;
+        if is_short && let Ok(extent) = self.cached_extent(inode, at, count) {
+            return Ok(extent);
+        }
         let found = is_large(inode).then(|| self.find_extent(inode, at, count));
         // Damage in a neighbouring leaf must not fail this request.
         found
@@ -163,9 +170,9 @@ impl Volume {
         at: u64,
         count: u64,
     ) -> Result<Extent, Error> {
-        let found = is_large(inode).then(|| self.learn(&CachedOnly(self), inode, at, 1));
-        found
-            .flatten()
+        let known = is_large(inode).then(|| locked(&self.extents.map).find(inode.inum.address, at));
+        known
+            .and_then(Result::ok)
             .map_or_else(|| file::extent(&CachedOnly(self), inode, at, count), Ok)
     }
 
@@ -188,18 +195,19 @@ impl Volume {
         let reading = &self.extents.reading;
         let _first =
             (leaves > 1).then(|| locked(&reading[(number + at / ahead) as usize % reading.len()]));
-        self.learn(&Leaves(self, RefCell::default()), inode, at, leaves)
+        self.learn(inode, at, leaves)
     }
 
     /// Returns the extent from `at` on. If that is unknown, caches those of this many leaves around it.
-    fn learn(&self, blocks: &dyn Blocks, inode: &Dinode, at: u64, leaves: u64) -> Option<Extent> {
+    fn learn(&self, inode: &Dinode, at: u64, leaves: u64) -> Option<Extent> {
         let number = inode.inum.address;
         let known = locked(&self.extents.map).find(number, at);
         let Err(gap) = known else { return known.ok() };
         let length = leaves * self.geometry().indirect_pointers() as u64;
         let first = at / length * length;
+        let blocks = Leaves(self, RefCell::default());
         let found = file::extents(
-            blocks,
+            &blocks,
             inode,
             gap.start.max(first)..gap.end.min(first + length),
         );
@@ -225,6 +233,13 @@ impl Volume {
     /// Drops what is cached about these blocks of a file.
     pub(crate) fn forget_extents(&self, inode: u64, blocks: &Range<u64>) {
         let mut map = locked(&self.extents.map);
+        // A hole goes whole, or each write would split it again.
+        if let Some(hole) = map.last_before(inode, blocks.end)
+            && hole.address.is_none()
+            && hole.blocks.end > blocks.start
+        {
+            map.remove(inode, &hole.blocks);
+        }
         map.remove(inode, blocks);
         map.shrink_to(BUDGET.extents());
     }
