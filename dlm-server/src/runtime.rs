@@ -23,6 +23,7 @@
 //! | `clock.rs`, `random.rs` | time and random numbers from the kernel |
 //! | `standing.rs` | warnings if the server takes no part in its cluster |
 //! | `crowding.rs` | a warning if the lease is too short for the number of sessions |
+//! | `lease_ends.rs` | the end of a lease on a test's demand |
 //! | `counting.rs` | metrics |
 //! | `following.rs`, `spans.rs` | metrics, logs and spans of locks, read from the history |
 
@@ -39,6 +40,7 @@ mod found;
 mod handle;
 mod http;
 mod in_memory;
+mod lease_ends;
 mod older;
 mod peers;
 mod random;

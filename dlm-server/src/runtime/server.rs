@@ -42,7 +42,7 @@ use super::peers::Peers;
 use super::server_loop::{LoopParts, ServerLoop};
 use super::spans::{Export, Spans};
 use super::troubles::TroubleReport;
-use super::{clock, http, older, random};
+use super::{clock, http, lease_ends, older, random};
 use crate::aside::{self, Aside};
 use crate::config::Config;
 use crate::error::ServeError;
@@ -435,6 +435,7 @@ impl ServerTask {
         });
         report(&self.health, ServingStatus::Serving).await;
         self.is_running.send_replace(true);
+        lease_ends::watch(&handle, &mut vital);
         let search = break_deadlocks_while(wanted, Arc::clone(&self.context));
         vital.spawn("breaks deadlocks", aside::run(search));
         if self.config.tls.is_some() {

@@ -10,6 +10,7 @@
 mod counter;
 mod processor;
 mod rtc;
+mod skip;
 
 use std::sync::atomic::{AtomicBool, Ordering};
 
@@ -51,11 +52,12 @@ pub fn holder_us() -> u64 {
 #[inline]
 pub fn holder_paused_us() -> u64 {
     // Keep this fast: taking a cached lock reads this clock, and costs only a hundred nanoseconds in all.
-    if ONLY_RTC.load(Ordering::Relaxed) {
+    let paused_us = if ONLY_RTC.load(Ordering::Relaxed) {
         rtc::paused_us()
     } else {
         both_paused_us()
-    }
+    };
+    paused_us + skip::skipped_us()
 }
 
 #[inline(never)]
@@ -70,5 +72,5 @@ fn both_paused_us() -> u64 {
 /// Returns whether [`holder_us`] can jump ahead of boot time on this machine. Kernel timers do not notice such a jump.
 #[must_use]
 pub fn can_jump() -> bool {
-    counter::is_watched() || rtc::is_watched()
+    counter::is_watched() || rtc::is_watched() || skip::is_watched()
 }

@@ -287,6 +287,17 @@ impl<R: Copy> Coordinator<R> {
         sessions.map(move |(&session, until)| (session, until.since(now)))
     }
 
+    /// Counts a session's lease as over, also if it is dead and the lease is its fence.
+    pub(super) fn end_lease(&mut self, now: Tick, session: SessionId) {
+        let now = self.counted_time(now);
+        let end = match self.sessions.get_mut(&session) {
+            Some(until) => until,
+            None => self.fence_after.entry(session).or_insert(now),
+        };
+        *end = now.min(*end);
+        self.sessions_safe_until = self.sessions_safe_until.min(now);
+    }
+
     /// Returns the renewals that a deposed leader leaves unanswered.
     pub(super) fn abandoned(self) -> impl Iterator<Item = Renewal<R>> {
         self.rounds.into_values().flatten().chain(self.arrived)

@@ -145,6 +145,21 @@ impl ServerMachine {
         })
     }
 
+    /// Ends the leases of the sessions with this name, if this server leads, and returns whether it does. **Only for
+    /// tests**, because the holders do not learn of it.
+    #[doc(hidden)]
+    pub fn end_leases_of(&mut self, now: Tick, name: &str) -> bool {
+        let Some(coordinator) = &mut self.coordinator else {
+            return false;
+        };
+        for (&session, known) in self.state.sessions() {
+            if known.name.as_str() == name {
+                coordinator.end_lease(now, session);
+            }
+        }
+        true
+    }
+
     /// Notes how many bytes a session has read and written for the journal of `dead`, if this server leads.
     #[doc(hidden)]
     pub fn note_replay_progress(

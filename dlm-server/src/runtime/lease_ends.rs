@@ -1,0 +1,37 @@
+//! Lets a test end a session's lease at the leader of a debug build, so that it need not wait for that. A release build
+//! cannot.
+//!
+//! `GLOCKWORK_LEASE_ENDS` names a directory. If a file appears there, the leader ends the leases of the sessions that
+//! have the file's name, and removes it. The test must have ended them at their holders first.
+
+use std::path::PathBuf;
+use std::time::Duration;
+use std::{env, fs};
+
+use tokio::time::sleep;
+
+use super::handle::Handle;
+use crate::vital::Vital;
+
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
+
+pub(super) fn watch(handle: &Handle, vital: &mut Vital) {
+    if cfg!(debug_assertions)
+        && let Some(dir) = env::var_os("GLOCKWORK_LEASE_ENDS")
+    {
+        vital.spawn("ends leases for a test", follow(dir.into(), handle.clone()));
+    }
+}
+
+async fn follow(dir: PathBuf, handle: Handle) {
+    loop {
+        sleep(POLL_INTERVAL).await;
+        for file in fs::read_dir(&dir).into_iter().flatten().flatten() {
+            let name = file.file_name().to_string_lossy().into_owned();
+            let told = handle.tell(move |machine, now| machine.end_leases_of(now, &name));
+            if told.await.is_ok_and(|is_leader| is_leader) {
+                let _ = fs::remove_file(file.path());
+            }
+        }
+    }
+}
