@@ -1,11 +1,12 @@
 //! Tests ordered data mode: a journal commit must not give a file a block before the block's data is written, because a
 //! crash would then expose the block's old contents.
 
-use std::thread::{scope, sleep};
+use std::thread::scope;
 use std::time::Duration;
 
 use fs_node::Policy::Ordered;
 use fs_node::{StoreFault, Task};
+use glockwork_testing::wait::until;
 use tests::cluster::{read_at, write_at};
 
 use super::{finish, new_cluster};
@@ -33,7 +34,7 @@ fn crash_before_it_commits(take_away: fn(&Task, u64)) {
     fault(StoreFault::Delay(DELAY));
     scope(|threads| {
         threads.spawn(|| victim.task("commits").sync(empty).expect("durable"));
-        sleep(DELAY / 2);
+        until("the commit writes", || !victim.disk_wait().1.is_zero());
         take_away(&task, files[1]);
     });
     fault(StoreFault::Fail);

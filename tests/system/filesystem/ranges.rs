@@ -12,6 +12,7 @@ use fs_node::IfHeld::{Fail, Wait};
 use fs_node::LockKind::{Exclusive, Shared};
 use fs_node::Policy::Ordered;
 use fs_node::{END, IoError, LockKind, Node, StoreFault, Task};
+use glockwork_testing::wait::until;
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
 
@@ -146,9 +147,11 @@ fn a_range_lock_deadlock_fails_one_of_the_two_waiters() {
         other
             .lock_range(files[0], 5..10, Shared, Fail)
             .expect("shared");
+        let messages = || nodes[1].counters().lock_messages;
+        let before = messages();
         scope(|threads| {
             threads.spawn(|| {
-                sleep(NOT_YET);
+                until("the request is sent", || messages() > before);
                 nodes[1].interrupt(true);
             });
             let waited = other.lock_range(files[0], 5..10, Exclusive, Wait);
