@@ -18,7 +18,7 @@ async fn serve() -> (Server, String) {
     serve_with(Leases::LONG).await
 }
 
-/// The leases of a test that waits for the end of a session's.
+/// The leases of a test of real time, which waits for the end of a session's.
 const SHORT_LEASES: Leases = Leases::Of(5000);
 
 async fn serve_with(leases: Leases) -> (Server, String) {
@@ -28,8 +28,8 @@ async fn serve_with(leases: Leases) -> (Server, String) {
 }
 
 /// Starts a cluster, and waits until it is ready.
-async fn serve_cluster(count: u64, dir: &Path, leases: Leases) -> Cluster {
-    let timing = server_settings!(leases).timing;
+async fn serve_cluster(count: u64, dir: &Path) -> Cluster {
+    let timing = server_settings!().timing;
     let cluster = Cluster::start_with(count, dir, |settings| Settings { timing, ..settings })
         .await
         .unwrap();

@@ -18,11 +18,15 @@ use tokio::time::sleep;
 
 /// Runs `test` with three lock servers and `count` nodes, all of which allow faults.
 async fn on_nodes(count: usize, test: impl AsyncFnOnce(&Servers, &mut Nodes)) {
+    on_nodes_with(Leases::LONG, count, test).await;
+}
+
+async fn on_nodes_with(leases: Leases, count: usize, test: impl AsyncFnOnce(&Servers, &mut Nodes)) {
     if !has_userfaultfd() {
         return;
     }
     within(PATIENCE * 3, "the test", async {
-        let servers = Servers::with(Leases::Of(5000), 3, &["--allow-faults"]).await;
+        let servers = Servers::with(leases, 3, &["--allow-faults"]).await;
         let mut nodes = Nodes::start(&servers, count, &["--allow-faults"]).await;
         nodes.found(count, &[]).await;
         test(&servers, &mut nodes).await;
@@ -187,7 +191,8 @@ async fn a_kept_deadlock_outlasts_its_run_until_an_interrupt_and_is_saved_with_i
 
 #[tokio::test]
 async fn workload_survives_a_killed_node_and_a_partitioned_server() {
-    on_nodes(3, async |servers, nodes| {
+    // The scenario's faults have to outlast the leases.
+    on_nodes_with(Leases::Of(5000), 3, async |servers, nodes| {
         let control = Control::new(servers.dir());
         let scenario = servers.dir().join("broken.toml");
         let text = r#"

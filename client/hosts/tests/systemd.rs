@@ -16,6 +16,7 @@ use dlm_server::embedded::Server;
 use dlm_server::settings::{Environment, Flags, Settings};
 use glockwork_hosts::volumes::{self, Candidate, Generations, Label, Storage};
 use glockwork_hosts::{Machine, PORT, Store, System, service};
+use glockwork_testing::servers::{LONG_LEASE_MS, Leases};
 use tokio::sync::oneshot;
 use tokio::time::{sleep, timeout};
 
@@ -186,11 +187,9 @@ impl Computer {
             ),
             ("LISTEN", format!("{address}:{DEFAULT_PORT}")),
             ("HTTP_LISTEN", format!("{address}:9170")),
-            ("SERVER_LEASE_MS", "700".into()),
         ];
-        let environment = Environment::from(
-            environment.map(|(name, value)| (format!("DLM_SERVER_{name}"), value)),
-        );
+        let own = environment.map(|(name, value)| (format!("DLM_SERVER_{name}"), value));
+        let environment = Environment::from_iter(Leases::LONG.prepare().into_iter().chain(own));
         let loaded = Settings::load(Flags::default(), &environment);
         loaded
             .map(|loaded| loaded.settings)
@@ -326,7 +325,8 @@ impl System for Computer {
     }
 
     fn patience(&self) -> Duration {
-        Duration::from_secs(20)
+        // The removal of a host that is off waits for its leases.
+        Duration::from_millis(LONG_LEASE_MS.into()) + Duration::from_secs(15)
     }
 
     fn say(&self, line: &str) {

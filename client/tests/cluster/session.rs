@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use dlm_client::{CommandRefusal, ConnectError, LockError, Lockspace, Mode, Servers, SessionId};
 use glockwork_testing::net::free_address;
+use glockwork_testing::servers::needs_real_time;
 
 use super::mock::{MockServer, connect};
 use crate::{assert_operations_share_frames, eventually, within};
@@ -44,6 +45,7 @@ async fn lock_is_requested_from_its_master_and_unlocked_on_drop() {
 #[tokio::test]
 async fn a_session_that_cannot_be_renewed_is_lost_by_its_own_clock() {
     let mock = MockServer::start().await;
+    needs_real_time();
     mock.lease_us.store(2_000_000, Ordering::SeqCst);
     let space = lockspace(&mock).await;
     let mut guard = within(space.lock("x", Mode::Ex)).await.unwrap();

@@ -8,7 +8,7 @@ use dlm_core::ServerId;
 use dlm_locks::internal::{Terms, connect, was_evicted};
 
 use super::mock::MockServer;
-use crate::{SHORT_LEASES, serve_cluster, within};
+use crate::{serve_cluster, within};
 
 async fn join(servers: &Servers, lease_s: u64) -> Result<Client, ConnectError> {
     let options = ConnectOptions {
@@ -25,9 +25,9 @@ async fn join(servers: &Servers, lease_s: u64) -> Result<Client, ConnectError> {
 #[tokio::test]
 async fn a_session_gets_a_longer_lease_within_the_limit() {
     let dir = tempfile::tempdir().unwrap();
-    let cluster = serve_cluster(3, dir.path(), SHORT_LEASES).await;
+    let cluster = serve_cluster(3, dir.path()).await;
     let servers = Servers::parse(&cluster.endpoints()).unwrap();
-    for (wanted_s, usable_s) in [(120, 119), (1, 4)] {
+    for (wanted_s, usable_s) in [(120, 119), (1, 29)] {
         let client = join(&servers, wanted_s).await.unwrap();
         assert_eq!(client.lease().unwrap().whole.as_secs(), usable_s);
     }
@@ -42,7 +42,7 @@ async fn a_session_gets_a_longer_lease_within_the_limit() {
 #[tokio::test]
 async fn a_purged_session_learns_of_its_eviction_from_any_leader() {
     let dir = tempfile::tempdir().unwrap();
-    let mut cluster = serve_cluster(3, dir.path(), SHORT_LEASES).await;
+    let mut cluster = serve_cluster(3, dir.path()).await;
     let servers = Servers::parse(&cluster.endpoints()).unwrap();
     let evicted = join(&servers, 60).await.unwrap();
     let closed = join(&servers, 60).await.unwrap();
@@ -62,7 +62,7 @@ async fn a_purged_session_learns_of_its_eviction_from_any_leader() {
 #[tokio::test]
 async fn confirming_a_fence_fails_for_a_live_session_but_not_for_a_purged_one() {
     let dir = tempfile::tempdir().unwrap();
-    let cluster = serve_cluster(1, dir.path(), SHORT_LEASES).await;
+    let cluster = serve_cluster(1, dir.path()).await;
     let servers = Servers::parse(&cluster.endpoints()).unwrap();
     let client = join(&servers, 60).await.unwrap();
     let confirm = || inspect::confirm_unless_fenced(&servers, client.id().0);

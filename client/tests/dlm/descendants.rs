@@ -14,7 +14,7 @@ use super::fixture::{
     Held, assert_contains, children, dlm, is_alive, serve_allowing_faults, succeeds,
 };
 use super::terminal::Terminal;
-use crate::{eventually, open, serve};
+use crate::{SHORT_LEASES, eventually, open, serve};
 
 const LOCK: [&str; 3] = ["lock", "nightly", "--"];
 
@@ -61,7 +61,7 @@ enum Fault {
 }
 
 async fn ends_before_the_next_holder(fault: Fault, is_nested: bool) {
-    let ((_server, endpoint), work) = (serve_allowing_faults().await, Work::new());
+    let ((_server, endpoint), work) = (serve_allowing_faults(SHORT_LEASES).await, Work::new());
     let inner = [env!("CARGO_BIN_EXE_dlm"), "lock", "inner", "--"];
     let lock = [&LOCK[..], if is_nested { &inner } else { &[] }].concat();
     let held = Held::run(&endpoint, &lock, &work.script()).await;

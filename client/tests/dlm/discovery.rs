@@ -6,14 +6,14 @@ use dlm_client::{Mode, Servers};
 use dlm_core::ServerId;
 use glockwork_proto::node::{NODE_AT, nodes_lockspace};
 
-use crate::{SHORT_LEASES, join, serve_cluster};
+use crate::{join, serve_cluster};
 
 const NODES: usize = 16;
 
 #[tokio::test(flavor = "multi_thread")]
 async fn no_node_is_missed_while_slots_recover() {
     let dir = tempfile::tempdir().unwrap();
-    let mut cluster = serve_cluster(3, dir.path(), SHORT_LEASES).await;
+    let mut cluster = serve_cluster(3, dir.path()).await;
     let endpoints = cluster.endpoints();
     let mut held = Vec::new();
     for number in 0..NODES {

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use dlm_client::Mode;
+use glockwork_testing::servers::Leases;
 use glockwork_testing::wait::PATIENCE;
 use tokio::time::timeout;
 
@@ -11,7 +12,7 @@ use crate::{join, open, serve};
 
 #[tokio::test]
 async fn a_partitioned_session_waits_until_its_link_is_healed() {
-    let (_server, endpoint) = serve_allowing_faults().await;
+    let (_server, endpoint) = serve_allowing_faults(Leases::LONG).await;
     let lockspace = open(&endpoint, "node1", "jobs").await;
     let cut = ["fault", "partition", "1,node1"];
     assert_eq!(
@@ -36,7 +37,7 @@ async fn a_partitioned_session_waits_until_its_link_is_healed() {
 
 #[tokio::test]
 async fn faults_are_injected_listed_and_healed() {
-    let (_server, endpoint) = serve_allowing_faults().await;
+    let (_server, endpoint) = serve_allowing_faults(Leases::LONG).await;
     let _session = join(&endpoint, "node1").await;
     let late = [
         "fault",
@@ -85,7 +86,7 @@ async fn faults_are_injected_listed_and_healed() {
 
 #[tokio::test]
 async fn a_fault_on_a_name_that_no_session_has_gets_a_warning() {
-    let (_server, endpoint) = serve_allowing_faults().await;
+    let (_server, endpoint) = serve_allowing_faults(Leases::LONG).await;
     let _session = join(&endpoint, "node1").await;
     for (link, is_unknown) in [("1,dlm2", true), ("Node1,1", true), ("1,node1", false)] {
         let output = run(&endpoint, &["fault", "partition", link]).await;

@@ -8,6 +8,7 @@ use std::time::{Duration, Instant};
 use dlm_client::{Guard, Mode, Servers, inspect};
 use dlm_server::embedded::{Server, Settings};
 use glockwork_testing::server_settings;
+use glockwork_testing::servers::Leases;
 use glockwork_testing::wait::PATIENCE;
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
@@ -15,7 +16,7 @@ use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader, Lines};
 use tokio::process::{Child, ChildStdin, ChildStdout, Command};
 use tokio::time::sleep;
 
-use crate::{SHORT_LEASES, open, within};
+use crate::{open, within};
 
 pub(crate) fn dlm(endpoint: &str, arguments: &[&str]) -> Command {
     // Do not inherit the test's signal dispositions or its terminal. A shell's background job ignores SIGINT, and so
@@ -99,10 +100,10 @@ pub(crate) async fn fails(endpoint: &str, arguments: &[&str]) -> String {
     said
 }
 
-pub(crate) async fn serve_allowing_faults() -> (Server, String) {
+pub(crate) async fn serve_allowing_faults(leases: Leases) -> (Server, String) {
     let settings = Settings {
         faults: true,
-        ..server_settings!(SHORT_LEASES)
+        ..server_settings!(leases)
     };
     let server = Server::start_with(&settings).await.unwrap();
     let endpoint = server.addr().to_string();

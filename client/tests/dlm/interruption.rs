@@ -46,7 +46,7 @@ async fn interrupted_benchmark_leaves_no_session() {
 
 #[tokio::test]
 async fn commands_exit_status_is_passed_on_after_the_server_has_stopped() {
-    let (server, endpoint) = serve_with(SHORT_LEASES).await;
+    let (server, endpoint) = serve().await;
     let mut held = Held::run(
         &endpoint,
         &["lock", "job", "--"],

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use dlm_client::inspect;
 use dlm_server::embedded::Server;
+use glockwork_testing::servers::Leases;
 use rustix::process::{Pid, Signal, kill_process};
 use tokio::time::sleep;
 
@@ -33,7 +34,11 @@ struct Shell {
 
 impl Shell {
     async fn start() -> Self {
-        let (_server, endpoint) = serve_with(SHORT_LEASES).await;
+        Self::with(Leases::LONG).await
+    }
+
+    async fn with(leases: Leases) -> Self {
+        let (_server, endpoint) = serve_with(leases).await;
         let script = r#"export run='echo "pid $$." >&2; exec sed -u s/^/read:/'
             HISTFILE= LC_ALL=C PS1='[status $?]' exec bash --norc --noediting -ib"#;
         let terminal = Terminal::run(&endpoint, script);
@@ -79,6 +84,16 @@ async fn job_stops_and_resumes_as_the_command_would_without_dlm() {
     }
 }
 
+/// Ends the sessions of killed commands, which would last for their lease.
+async fn bury_sessions(endpoint: &str) {
+    let servers = servers(endpoint);
+    for one in inspect::status(&servers).await.unwrap().sessions {
+        inspect::evict(&servers, one.session).await.unwrap();
+        let confirmed = inspect::confirm_unless_fenced(&servers, one.session);
+        confirmed.await.unwrap();
+    }
+}
+
 #[tokio::test]
 async fn a_stopped_job_ends_by_kill_or_hang_up() {
     for job in JOBS {
@@ -95,6 +110,9 @@ async fn a_stopped_job_ends_by_kill_or_hang_up() {
                 None => shell.terminal.hang_up().await,
             }
             eventually(&format!("{job} ends by {keys:?}"), || !is_alive(command)).await;
+            if keys == Some("kill -9 %1\n") {
+                bury_sessions(&shell.endpoint).await;
+            }
             wait_for_counts(&shell.endpoint, 0, 0).await;
         }
     }
@@ -102,7 +120,7 @@ async fn a_stopped_job_ends_by_kill_or_hang_up() {
 
 #[tokio::test]
 async fn a_stopped_job_keeps_its_lock_for_longer_than_a_lease() {
-    let mut shell = Shell::start().await;
+    let mut shell = Shell::with(SHORT_LEASES).await;
     shell.start_job(JOBS[0]).await;
     shell.interact(CTRL_Z, "[status 148]").await;
     sleep(Duration::from_millis(5500)).await;

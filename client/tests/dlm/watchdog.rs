@@ -51,7 +51,7 @@ async fn a_command_that_ignores_term_is_killed() {
 /// Only the client is cut off. The servers wait until its lease expires, then grant the lock to the next waiter.
 #[tokio::test]
 async fn command_is_gone_before_the_next_holder_gets_the_lock() {
-    let (_server, endpoint) = serve_allowing_faults().await;
+    let (_server, endpoint) = serve_allowing_faults(SHORT_LEASES).await;
     let held = Held::start_ignoring_term(&endpoint, &LOCK).await;
     let pids = held.pids();
     let listed = document(&endpoint, &["sessions", "--json"]).await;
@@ -103,7 +103,7 @@ async fn command_of_a_stopped_dlm_ends_before_the_lock_expires() {
 
 #[tokio::test]
 async fn command_survives_a_brief_stop_of_dlm() {
-    let (_server, endpoint) = serve_with(SHORT_LEASES).await;
+    let (_server, endpoint) = serve().await;
     let held = Held::start(&endpoint, &LOCK).await;
     held.signal(Signal::STOP);
     sleep(Duration::from_millis(700)).await;

@@ -11,6 +11,7 @@ use dlm_server::machine::EVENTS_KEPT_MAX;
 use glockwork_proto::OPERATIONS_PER_FRAME_MAX;
 use glockwork_proto::wire;
 use glockwork_proto::wire::inspect_client::InspectClient;
+use glockwork_testing::servers::needs_real_time;
 use tokio::time::{sleep, timeout};
 use tonic::Code;
 
@@ -221,6 +222,7 @@ const SHORT: Timing = Timing {
 };
 
 async fn serve_short() -> Server {
+    needs_real_time();
     SHORT.check().expect("a valid timing");
     let settings = Settings {
         timing: SHORT,

@@ -13,7 +13,7 @@ use glockwork_testing::programs::program;
 use glockwork_testing::wait::until;
 use rustix::process::Signal;
 
-use crate::stage::{Plan, Stage, appender, assert_eio, is_mounted, run};
+use crate::stage::{Stage, appender, assert_eio, is_mounted, run};
 
 /// Gives a script its own /dev and /sbin, and drops its copies of other tests' mounts, which would keep their daemons
 /// from ending. `fails STATUS TEXT COMMAND` expects an error, and `says FILE TEXT` waits for a text.
@@ -295,11 +295,11 @@ fn a_mount_evades_the_oom_killer_and_warns_of_request_timeouts() {
 
 #[test]
 fn a_mount_waits_for_its_predecessors_fence_and_logs_that() {
-    let Some(stage) = Stage::short_lease() else {
+    let Some(stage) = Stage::new() else {
         return;
     };
     let [one, other] = stage.pair(&["--fenced"]);
-    other.kill();
+    stage.kill_and_expire(other);
     // With the saved session file, the next mount could prove that the old daemon has ended, and need no fence.
     fs::remove_dir_all(stage.path("sessions")).unwrap();
     // `again` takes the last journal and waits for the dead node's name. `third` waits for a journal.
@@ -346,13 +346,7 @@ fn sigint_and_sigterm_unmount_and_keep_the_data_of_open_files() {
 
 #[test]
 fn a_failed_mount_stays_and_says_why() {
-    let plan = Plan {
-        session_lease_ms: 6000,
-        ..Plan::default()
-    };
-    let Some(stage) = Stage::with(plan) else {
-        return;
-    };
+    let Some(stage) = Stage::new() else { return };
     let (systemd, http) = (listen(&stage, "systemd"), &free_address());
     let mut command = stage.fs_node(&["mount", "--foreground", "--name=one"]);
     command.args(["--http-listen", http, "volume", "one"]);
@@ -375,6 +369,7 @@ fn a_failed_mount_stays_and_says_why() {
     let said = stage.fs_node(&["umount", "one"]).output().unwrap().stderr;
     assert!(String::from_utf8_lossy(&said).contains("a drill"));
     assert_eq!(one.wait().code(), Some(1));
+    stage.expire("one");
     stage.finish([stage.mount("one", &[])]);
 }
 

@@ -10,10 +10,10 @@ use std::path::Path;
 use std::time::Instant;
 use std::{env, thread};
 
+use glockwork_testing::servers::LONG_LEASE_MS;
 use glockwork_testing::wait::until;
 use rustix::fs::{FlockOperation, IFlags, fcntl_lock, flock, ioctl_setflags};
 use rustix::io::Errno;
-use rustix::process::Signal;
 
 use crate::far::FarDisk;
 use crate::stage::{Mounted, Plan, Stage, outcome, run};
@@ -57,7 +57,11 @@ fn fill_journal(mount: &Mounted, files: u64) {
 #[test]
 fn a_busy_hosts_image_opens_elsewhere_after_one_pass_over_its_journal() {
     let size = env::var("GLOCKWORK_VOLUME_SIZE").ok();
-    let (files, session_lease_ms) = size.as_ref().map_or((1500, 5_000), |_| (15_500, 20_000));
+    // A measurement has the lease of `fs-node add`, and waits for its end.
+    let (files, session_lease_ms) = match size {
+        Some(_) => (15_500, 20_000),
+        None => (1500, LONG_LEASE_MS),
+    };
     let plan = Plan {
         session_lease_ms,
         server_flags: &["--fence-command", "true"],
@@ -78,7 +82,10 @@ fn a_busy_hosts_image_opens_elsewhere_after_one_pass_over_its_journal() {
     disk.while_near(|| fill_journal(&victim, files));
 
     let (before, cut, dir) = (disk.counts(), Instant::now(), victim.dir.clone());
-    victim.kill();
+    match size {
+        Some(_) => victim.kill(),
+        None => stage.kill_and_expire(victim),
+    }
     let logged = |log: &str, words: &str| {
         until(words, || {
             fs::read_to_string(stage.path(log)).unwrap().contains(words)
@@ -165,7 +172,7 @@ fn try_all(files: &[File; 3]) -> [bool; 3] {
 #[test]
 fn a_try_waits_for_the_fate_of_a_silent_holder_but_not_for_an_operator() {
     for (flags, is_granted) in [(&[][..], true), (&["--fenced"], false)] {
-        let Some(stage) = Stage::small_short_lease() else {
+        let Some(stage) = Stage::small() else {
             return;
         };
         let [holder, other] = stage.pair(flags);
@@ -175,7 +182,7 @@ fn a_try_waits_for_the_fate_of_a_silent_holder_but_not_for_an_operator() {
         fcntl_lock(&held[2], FlockOperation::LockExclusive).unwrap();
         assert_eq!(try_all(&wanted), [false; 3]);
         let dir = holder.dir.clone();
-        holder.signal(Signal::KILL);
+        stage.kill_and_expire(holder);
         until("the holder is silent", || {
             outcome(&mut stage.dlm(&["status"])).1.contains("is silent")
         });
@@ -184,7 +191,7 @@ fn a_try_waits_for_the_fate_of_a_silent_holder_but_not_for_an_operator() {
             run(&mut stage.dlm(&["fence", "confirm", "one"]));
             assert_eq!(try_all(&wanted), [true; 3]);
         }
-        drop((held, wanted, holder.wait()));
+        drop((held, wanted));
         stage.detach(&dir);
         stage.finish([other]);
     }

@@ -28,7 +28,6 @@ fn a_dead_mount_gets_its_machine_powered_off_but_a_dead_dlm_lock_command_does_no
     // The first table's pattern also matches the session name of `dlm lock`, whose death must not power `one` off.
     fs::write(&config, tables.join("sessions = ['*:*']\n")).unwrap();
     let Some(stage) = Stage::with(Plan {
-        session_lease_ms: 5_000,
         server_flags: vec!["--config", config.clone().leak()].leak(),
         ..Plan::default()
     }) else {
@@ -61,13 +60,14 @@ fn a_dead_mount_gets_its_machine_powered_off_but_a_dead_dlm_lock_command_does_no
     until("the holder has the lock", || stage.path("held").exists());
     holder.kill().unwrap();
     holder.wait().unwrap();
+    stage.expire_command(&holder);
     run(&mut stage.dlm(&["lock", "job", "--", "true"]));
     let log = fs::read_to_string(stage.path("server1.log")).unwrap();
     assert!(log.contains("fencing"), "{log}");
     assert_eq!(power("one"), "on");
 
     stage.sh(&one.dir, "echo data >file; sync file");
-    one.kill();
+    stage.kill_and_expire(one);
     assert_eq!(fs::read(other.path("file")).unwrap(), b"data\n");
     assert_eq!([power("one"), power("other")], ["off", "on"]);
     assert_eq!(

@@ -161,7 +161,7 @@ fn a_frozen_volumes_copy_is_clean_and_complete() {
 
 #[test]
 fn a_mount_of_the_copy_frees_the_files_that_were_removed_but_open() {
-    let Some(stage) = Stage::small_short_lease() else {
+    let Some(stage) = Stage::small() else {
         return;
     };
     let one = stage.mount("one", &[]);
@@ -241,7 +241,7 @@ fn a_freeze_and_an_allocation_wait_for_a_slow_removal_and_stop_nobody() {
 
 #[test]
 fn a_freeze_that_ends_early_fails_and_thaws() {
-    let Some(stage) = Stage::small_short_lease() else {
+    let Some(stage) = Stage::small() else {
         return;
     };
     let one = stage.mount("one", &[]);
@@ -268,6 +268,7 @@ fn a_freeze_that_ends_early_fails_and_thaws() {
 
     let mut freezer = begin(&stage, "200");
     freezer.kill().unwrap();
+    stage.expire_command(&freezer);
     fails(&mut on_volume(&stage, &["thaw"]), 1, "do not trust");
     writes("killed");
     end(&stage, freezer);

@@ -44,6 +44,7 @@ fn no_acknowledged_byte_is_lost_whatever_strikes() {
         servers: SERVERS,
         size: "256m",
         session_lease_ms: LEASE_MS,
+        can_skip: false,
         server_flags: &["--allow-faults"],
         watchdog_seconds: 900 + 30 * count as u64,
     };

@@ -32,7 +32,10 @@ struct Scene {
 impl Scene {
     /// Mounts both. With `is_init`, the daemon of `one` is the first process of its container.
     fn new(is_init: bool) -> Option<Self> {
-        let stage = Stage::short_lease()?;
+        Self::on(Stage::short_lease()?, is_init)
+    }
+
+    fn on(stage: Stage, is_init: bool) -> Option<Self> {
         has_installed("strace", "strace").then_some(())?;
         let (device, other_device) = (stage.device()?, stage.device()?);
         let mut command = stage.command("unshare");
@@ -209,7 +212,7 @@ fn an_evicted_node_with_a_slow_device_writes_nothing_after_its_replay() {
 
 #[test]
 fn a_node_that_withdraws_releases_no_glock_that_it_has_not_written_back() {
-    let Some(scene) = Scene::new(false) else {
+    let Some(scene) = Stage::new().and_then(|stage| Scene::on(stage, false)) else {
         return;
     };
     // The daemon is slow to empty the kernel's caches, and only then ends its session.

@@ -20,7 +20,7 @@ use libc::{EAGAIN, EDEADLK, EINTR, EIO, ENOLCK};
 use rustix::process::Signal;
 
 use self::program::Program;
-use crate::stage::Stage;
+use crate::stage::{Mounted, Stage};
 
 /// The programs `one`, `far` and `near`. `one` and `near` share a mount, and `far` is on the other.
 type Three = [Program; 3];
@@ -331,9 +331,17 @@ fn tasks_of_the_library_and_programs_exclude_each_other() {
     stage.finish([mount]);
 }
 
+/// Stops a daemon, and ends its lease. It would resume a write that it is stopped in, so it must have nothing to save.
+fn stop_past_lease(stage: &Stage, mount: &Mounted) {
+    stage.sh(&mount.dir, "sync .");
+    mount.suspend();
+    stage.skip_lease(mount);
+    stage.expire(mount.name());
+}
+
 #[test]
 fn a_lost_session_fails_waits_and_frees_locks() {
-    let Some(stage) = Stage::short_lease() else {
+    let Some(stage) = Stage::skipping() else {
         return;
     };
     let [lost, other] = stage.pair(&[]);
@@ -342,7 +350,7 @@ fn a_lost_session_fails_waits_and_frees_locks() {
     far.does("set f w 1 1");
     one.begins("wait f w 1 1");
     until_waiting(&stage, 1);
-    lost.signal(Signal::STOP);
+    stop_past_lease(&stage, &lost);
     far.does("flock-wait f w");
     far.does("wait f w 0 0");
     lost.signal(Signal::CONT);
@@ -362,13 +370,13 @@ fn a_lost_session_fails_waits_and_frees_locks() {
 
 #[test]
 fn a_node_grants_no_lock_by_itself_after_its_lease() {
-    let Some(stage) = Stage::short_lease() else {
+    let Some(stage) = Stage::skipping() else {
         return;
     };
     let [lost, other] = stage.pair(&[]);
     let [mut one, mut far] = [&lost, &other].map(|mount| Program::on(&stage, mount));
     lock_by_delegation(&stage, &mut one, "10 10");
-    lost.signal(Signal::STOP);
+    stop_past_lease(&stage, &lost);
     far.does("wait f w 0 0");
     one.begins("set f r 0 1");
     lost.signal(Signal::CONT);

@@ -11,12 +11,7 @@ use glockwork_testing::wait::until;
 use rustix::process::Signal;
 
 use crate::page::{PAGE_BYTES, Page};
-use crate::stage::{Mounted, Plan, Stage, assert_eio, run, umount};
-
-/// Shortens the lease, because the survivor waits for its end.
-fn stage() -> Option<Stage> {
-    Stage::short_lease()
-}
+use crate::stage::{Mounted, Plan, Stage, assert_eio, outcome, run, umount};
 
 fn content(number: usize) -> Vec<u8> {
     vec![number as u8; 1 + number * 2_741 % 50_000]
@@ -37,7 +32,7 @@ fn save_files(mount: &Mounted, saved: &AtomicUsize) -> io::Result<()> {
 
 #[test]
 fn the_survivor_replays_the_synced_files_of_a_killed_daemon() {
-    let Some(stage) = stage() else { return };
+    let Some(stage) = Stage::new() else { return };
     let [one, other] = stage.pair(&[]);
     let mut orphan = File::create(one.path("orphan")).unwrap();
     orphan.write_all(&content(9)).unwrap();
@@ -52,6 +47,7 @@ fn the_survivor_replays_the_synced_files_of_a_killed_daemon() {
         one.signal(Signal::KILL);
     });
     one.wait();
+    stage.expire("one");
     drop(orphan);
     let check = |mount: &Mounted| {
         for number in 0..saved.load(SeqCst) {
@@ -69,7 +65,6 @@ fn the_survivor_replays_the_synced_files_of_a_killed_daemon() {
 #[test]
 fn a_volume_comes_back_after_its_server_and_all_its_nodes_have_died_together() {
     let Some(stage) = Stage::with(Plan {
-        session_lease_ms: 5_000,
         server_flags: &["--data", "server"],
         ..Plan::default()
     }) else {
@@ -80,7 +75,14 @@ fn a_volume_comes_back_after_its_server_and_all_its_nodes_have_died_together() {
     stage.crash_server(0, || one.crash());
     drop(one);
     // The node joins before the dead session's lease is over, so the lockspaces stay in use throughout.
-    let other = stage.mount("other", &["--wait", "60"]);
+    let other = thread::scope(|scope| {
+        let mounting = scope.spawn(|| stage.mount("other", &["--wait", "60"]));
+        until("the node has a session", || {
+            outcome(&mut stage.dlm(&["sessions"])).1.contains("other")
+        });
+        stage.expire("one");
+        mounting.join().unwrap()
+    });
     assert_eq!(fs::read(other.path("file")).unwrap(), b"synced\n");
     stage.finish([other]);
 }
@@ -127,7 +129,9 @@ impl Cached {
 
 #[test]
 fn an_evicted_node_has_no_page_left_when_the_other_writes() {
-    let Some(stage) = stage() else { return };
+    let Some(stage) = Stage::short_lease() else {
+        return;
+    };
     let [one, other] = stage.pair(&[]);
     let cached = Cached::on(&one);
     run(&mut stage.dlm(&["evict", "one"]));
@@ -142,10 +146,13 @@ fn an_evicted_node_has_no_page_left_when_the_other_writes() {
 
 #[test]
 fn a_node_without_lock_servers_drops_its_pages_by_itself() {
-    let Some(stage) = stage() else { return };
+    let Some(stage) = Stage::skipping() else {
+        return;
+    };
     let one = stage.mount("one", &["-o", "pause_max=1"]);
     let cached = Cached::on(&one);
     stage.crash_server(0, || {
+        stage.skip_lease(&one);
         until("the pages are gone", || cached.read().is_err());
         cached.check_that_all_fails(one);
     });

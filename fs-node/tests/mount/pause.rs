@@ -29,7 +29,7 @@ pub(crate) fn stage() -> Option<Stage> {
     has_installed("python3", "python3").then_some(())?;
     Stage::with(Plan {
         size: "64m",
-        session_lease_ms: 5_000,
+        can_skip: true,
         server_flags: &["--data", "server", "--allow-faults"],
         ..Plan::default()
     })
@@ -39,15 +39,37 @@ pub(crate) fn await_log(mount: &Mounted, words: &str, count: usize) {
     until(words, || mount.log().matches(words).count() >= count);
 }
 
-/// Waits until a mount has paused for the first time, and its kernel has lost its caches.
-pub(crate) fn await_pause(stage: &Stage, mount: &Mounted) {
-    await_log(mount, ": paused: ", 1);
+/// Ends the lease of a mount that is cut off, in two steps. In between, the mount saves its changes.
+fn save_and_pause(stage: &Stage, mount: &Mounted) {
+    let saved = stage.stop_at(mount, &["saved-for-pause"]);
+    stage.skip_half_lease(mount);
+    saved.await_arrival();
+    drop(saved);
+    pause(stage, mount);
+}
+
+/// Ends the lease of a mount that is cut off, in one step.
+fn pause(stage: &Stage, mount: &Mounted) {
+    stage.skip_lease(mount);
+    await_pause(stage, mount);
+}
+
+/// Waits until a mount has paused, and its kernel has lost its caches.
+fn await_pause(stage: &Stage, mount: &Mounted) {
     // The daemon drops the cached attributes last, after the pages.
     until("a stat of the root blocks", || {
         let mut stat = stage.command("timeout");
         stat.args(["1", "stat"]).arg(&mount.dir);
         stat.output().unwrap().status.code() == Some(124)
     });
+    await_log(mount, ": paused: ", 1);
+}
+
+/// Cuts a mount off from the server, and ends its lease at both.
+pub(crate) fn cut_off(stage: &Stage, mount: &Mounted) {
+    run(&mut stage.dlm(&["fault", "partition", &format!("1,{}", mount.name())]));
+    save_and_pause(stage, mount);
+    stage.expire(mount.name());
 }
 
 /// Starts a script, and returns when it waits for the daemon.
@@ -135,8 +157,8 @@ fn programs_wait_through_an_outage_and_see_no_error() {
         until("both append", || appended.load(SeqCst) > 10);
         let mut reader = None;
         stage.crash_server(0, || {
-            await_pause(&stage, &one);
-            await_pause(&stage, &other);
+            pause(&stage, &one);
+            pause(&stage, &other);
             let before = (fs::read(&stage.volume).unwrap(), appended.load(SeqCst));
             reader = Some(start_waiting(
                 &stage,
@@ -188,7 +210,7 @@ fn waiting_programs_can_be_killed_and_leave_nothing_behind() {
     stage.crash_server(0, || {
         // This program blocks even before the pause, because it needs the lock server.
         programs.push(start("touch one/late"));
-        await_pause(&stage, &one);
+        pause(&stage, &one);
         programs.push(start_waiting(&stage, "wc -l", read));
         programs.push(start("mkdir one/never"));
         programs.into_iter().for_each(kill);
@@ -203,9 +225,18 @@ fn waiting_programs_can_be_killed_and_leave_nothing_behind() {
     stage.finish([one, other]);
 }
 
+/// The node has to empty its kernel's caches between its own end of the lease and the leader's, so this takes real time.
 #[test]
 fn a_paused_node_that_is_declared_dead_shows_nothing_that_another_has_changed() {
-    let Some(stage) = stage() else { return };
+    let plan = Plan {
+        size: "64m",
+        session_lease_ms: 5_000,
+        server_flags: &["--allow-faults"],
+        ..Plan::default()
+    };
+    let Some(stage) = Stage::with(plan).filter(|_| has_installed("python3", "python3")) else {
+        return;
+    };
     let [one, other] = stage.pair(&[]);
     let mut storer = start_storer(&stage, &one, "file");
     let mut file = File::open(one.path("file")).unwrap();
@@ -223,11 +254,18 @@ fn a_paused_node_that_is_declared_dead_shows_nothing_that_another_has_changed() 
     stage.finish([other]);
 }
 
-/// Lets a held write go on, and returns once its system call has ended.
+/// Ends the lease while a write is held, lets that go on, and checks that its system call changes nothing.
 fn release_into_pause(stage: &Stage, mount: &Mounted, write: Stop) {
+    let barred = stage.stop_at(mount, &["after-barring"]);
+    stage.skip_lease(mount);
+    barred.await_arrival();
+    drop(barred);
+    await_pause(stage, mount);
+    let before = fs::read(&stage.volume).unwrap();
     let repetition = stage.stop_at(mount, &["write-revoked"]);
     drop(write);
     repetition.await_arrival();
+    assert!(fs::read(&stage.volume).unwrap() == before);
 }
 
 #[test]
@@ -243,12 +281,7 @@ fn a_write_that_hangs_in_the_outage_neither_ends_the_node_nor_begins_without_a_l
         Stdio::null(),
     );
     stop.await_arrival();
-    stage.crash_server(0, || {
-        await_pause(&stage, &one);
-        let before = fs::read(&stage.volume).unwrap();
-        release_into_pause(&stage, &one, stop);
-        assert!(fs::read(&stage.volume).unwrap() == before);
-    });
+    stage.crash_server(0, || release_into_pause(&stage, &one, stop));
     assert!(writer.wait().unwrap().success());
     assert_eq!(fs::read(one.path("file")).unwrap(), [0; 9 * 512]);
     stage.finish([one]);
@@ -265,12 +298,7 @@ fn a_submission_that_hangs_in_the_outage_writes_nothing_without_a_lease() {
     let script = "yes | dd of=one/file bs=4k count=16 iflag=fullblock oflag=direct conv=notrunc";
     let mut writer = stage.command("sh").args(["-c", script]).spawn().unwrap();
     stop.await_arrival();
-    stage.crash_server(0, || {
-        await_pause(&stage, &one);
-        let before = fs::read(&stage.volume).unwrap();
-        release_into_pause(&stage, &one, stop);
-        assert!(fs::read(&stage.volume).unwrap() == before);
-    });
+    stage.crash_server(0, || release_into_pause(&stage, &one, stop));
     assert!(writer.wait().unwrap().success());
     assert!(fs::read(one.path("file")).unwrap() == b"y\n".repeat(32 << 10));
     stage.finish([one]);
@@ -308,8 +336,8 @@ fn an_unmount_in_a_pause_ends_and_reports_unsaved_changes() {
     stage.crash_server(0, || {
         // The request of `cat` occupies one of the daemon's reading threads, even after `cat` has ended.
         let reader = start_waiting(&stage, "cat one/mapped", Stdio::null());
-        await_pause(&stage, &one);
-        await_pause(&stage, &other);
+        save_and_pause(&stage, &one);
+        pause(&stage, &other);
         kill(reader);
         kill(storer);
         // Without `-c`, umount(8) looks at the mount first.
@@ -321,6 +349,8 @@ fn an_unmount_in_a_pause_ends_and_reports_unsaved_changes() {
         assert!(one.wait().success());
         assert_eq!(other.wait().code(), Some(1));
     });
+    stage.expire("one");
+    stage.expire("other");
     let again = stage.mount("again", &["--wait", "60"]);
     assert_eq!(fs::read(again.path("unsynced")).unwrap(), b"saved in time");
     stage.finish([again]);
@@ -332,7 +362,7 @@ fn a_paused_node_withdraws_if_another_machine_has_mounted_its_volume_meanwhile()
     let one = stage.mount("one", &["--rejoin"]);
     stage.sh(&one.dir, "echo old >file; sync file");
     stage.crash_server(0, || {
-        await_pause(&stage, &one);
+        save_and_pause(&stage, &one);
         // This machine knows that the volume is in use. Another sees only its bytes.
         let afar = stage.path("afar");
         fs::copy(&stage.volume, &afar).unwrap();
@@ -364,7 +394,7 @@ fn a_silent_mount_outlasts_another_ones_housekeeping_and_dies_once_it_is_needed(
     // If it has published its own between those two calls, it has given them up again.
     free();
     let is_silent = || run(&mut stage.dlm(&["status"])).contains(") is silent");
-    run(&mut stage.dlm(&["fault", "partition", "1,one"]));
+    cut_off(&stage, &one);
     until("the status names the silent node", is_silent);
     own.write_all(&vec![1; 2 << 20]).unwrap();
     own.sync_all().unwrap();
@@ -380,7 +410,7 @@ fn a_silent_mount_outlasts_another_ones_housekeeping_and_dies_once_it_is_needed(
     run(&mut stage.dlm(&["fault", "heal"]));
     stage.sh(&one.dir, "echo more >>theirs; sync theirs");
 
-    run(&mut stage.dlm(&["fault", "partition", "1,one"]));
+    cut_off(&stage, &one);
     until("it is silent again", is_silent);
     assert_eq!(fs::read(other.path("theirs")).unwrap(), b"kept\nmore\n");
     assert!(!is_silent());

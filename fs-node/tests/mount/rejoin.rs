@@ -14,15 +14,15 @@ use glockwork_testing::needs::has_strace;
 use glockwork_testing::wait::until;
 use rustix::fs::FlockOperation::{LockExclusive, Unlock};
 
-use crate::pause::{await_log, lock, stage};
+use crate::pause::{await_log, cut_off, lock, stage};
 use crate::python::Python;
 use crate::site::together;
 use crate::stage::{Mounted, Stage, appender, assert_eio, is_mounted, run, succeeds};
 use crate::stops::Stop;
 
 /// Cuts the node `one` off until the cluster has replayed its journal and forgotten its session.
-pub(crate) fn lose(stage: &Stage, meanwhile: impl FnOnce()) {
-    run(&mut stage.dlm(&["fault", "partition", "1,one"]));
+fn lose(stage: &Stage, one: &Mounted, meanwhile: impl FnOnce()) {
+    cut_off(stage, one);
     meanwhile();
     await_purge(stage);
     run(&mut stage.dlm(&["fault", "heal"]));
@@ -53,17 +53,21 @@ pub(crate) fn await_purge(stage: &Stage) {
 #[test]
 fn cleaning_up_after_a_dead_node_ends_no_silent_one() {
     let Some(stage) = stage() else { return };
-    let [_one, _other] = stage.pair(&["--rejoin"]);
-    let _quiet = stage.mount("quiet", &[]);
+    let [one, other] = stage.pair(&["--rejoin"]);
+    let quiet = stage.mount("quiet", &[]);
     let is_silent = || {
         run(&mut stage.dlm(&["sessions"]))
             .lines()
             .any(|it| it.contains("quiet") && it.contains(" silent "))
     };
-    run(&mut stage.dlm(&["fault", "partition", "1,quiet"]));
+    cut_off(&stage, &quiet);
     until("it is silent", is_silent);
-    run(&mut stage.dlm(&["fault", "partition", "1,one"]));
+    let tried = stage.stop_at(&other, &["journals-tried"]);
+    cut_off(&stage, &one);
     await_purge(&stage);
+    tried.await_arrival();
+    drop(tried);
+    // The survivor repeats its tries, and the leader asks ten times a second whether anybody needs the silent node.
     sleep(Duration::from_secs(3));
     let has_lived = is_silent();
     run(&mut stage.dlm(&["fault", "heal"]));
@@ -91,7 +95,7 @@ fn after_a_rejoin_without_a_loss_only_open_files_that_were_removed_fail() {
     read.read_exact_at(&mut [0; 4], 0).unwrap();
     let mut log = appender(&one.path("log"));
     log.write_all(b"before\n").unwrap();
-    lose(&stage, || {
+    lose(&stage, &one, || {
         stage.sh(&other.dir, "echo newer >home/read; rm removed");
     });
     await_log(&one, ": joined again", 1);
@@ -110,7 +114,7 @@ fn after_a_rejoin_without_a_loss_only_open_files_that_were_removed_fail() {
     drop(removed);
 
     // The node that has rejoined can die and rejoin too.
-    lose(&stage, || {});
+    lose(&stage, &one, || {});
     await_log(&one, ": joined again", 2);
     log.write_all(b"again\n").unwrap();
     assert_eq!(
@@ -128,7 +132,7 @@ fn a_dead_mount_stays_out_until_programs_release_their_lost_locks() {
     let [one, other] = stage.pair(&["--rejoin"]);
     let held = File::create(one.path("lock")).unwrap();
     lock(&held, LockExclusive).unwrap();
-    lose(&stage, || {});
+    lose(&stage, &one, || {});
     await_log(
         &one,
         &format!("lost lock on {}", one.path("lock").display()),
@@ -154,7 +158,7 @@ fn lose_lock(stage: &Stage, one: &Mounted, meanwhile: impl FnOnce()) -> Python {
     let mut holder = Python::start(stage).expect("Python");
     holder.run(&format!("file = open({:?}, 'w')", one.path("lock")));
     holder.run("fcntl.flock(file, fcntl.LOCK_EX)");
-    lose(stage, || {});
+    lose(stage, one, || {});
     meanwhile();
     assert_eq!(holder.ask("fcntl.flock(file, fcntl.LOCK_UN)"), "EIO");
     holder
@@ -176,8 +180,7 @@ fn a_lock_whose_release_waits_in_the_pause_is_lost_too() {
         holder.run(&format!("file, kept = {open}, {open}; os.fsync(kept)"));
         holder.run(&format!("fcntl.{take}(file, fcntl.LOCK_EX)"));
         thread::scope(|threads| {
-            lose(&stage, || {
-                await_log(&one, "paused: ", count);
+            lose(&stage, &one, || {
                 threads.spawn(|| holder.ask(release));
                 if !release.contains("close") {
                     stage.await_request(&one, &["pause"]);
@@ -208,7 +211,11 @@ fn an_unlock_between_the_end_of_the_session_and_the_failure_hides_no_lost_lock()
     let stops =
         ["before-tick", "before-save", "before-failure"].map(|it| stage.stop_at(&one, &[it]));
     stops[..2].iter().for_each(Stop::await_arrival);
-    lose(&stage, || {});
+    run(&mut stage.dlm(&["fault", "partition", "1,one"]));
+    stage.skip_lease(&one);
+    stage.expire("one");
+    await_purge(&stage);
+    run(&mut stage.dlm(&["fault", "heal"]));
     stops[2].await_arrival();
     thread::scope(|threads| {
         let unlock = threads.spawn(|| holder.ask("fcntl.flock(file, fcntl.LOCK_UN)"));
@@ -287,7 +294,11 @@ fn a_mount_that_was_evicted_or_told_to_withdraw_stays_out() {
     let [one, other] = stage.pair(&["--rejoin"]);
     let third = stage.mount("third", &[]);
     // The node `one` learns of its eviction only after the cluster has forgotten its session.
-    lose(&stage, || drop(run(&mut stage.dlm(&["evict", "one"]))));
+    lose(&stage, &one, || {
+        run(&mut stage.dlm(&["evict", "one"]));
+        // An eviction starts the lease anew, since that is the fence.
+        stage.expire("one");
+    });
     run(&mut stage.dlm(&["node", "withdraw", "other"]));
     for mount in [one, other] {
         await_log(&mount, "until you unmount it", 1);

@@ -16,23 +16,25 @@ use glockwork_testing::child::{Killed, Process};
 use glockwork_testing::machine::{disguise, may_disguise};
 use glockwork_testing::needs::has_strace;
 use glockwork_testing::programs::program;
+use glockwork_testing::servers::LONG_LEASE_MS;
 use glockwork_testing::wait::until;
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
 
+use crate::pause::cut_off;
 use crate::stage::{Mounted, Plan, Stage, run, succeeds};
 
 const FENCED: &[&str] = &["--fenced"];
 
+/// The lease of the tests that take real time.
 const SHORT_LEASE_MS: u32 = 5_000;
-/// Leaves a busy machine the time to unmount.
-const LONG_LEASE_MS: u32 = 12_000;
 
 /// Starts a lock server that keeps its sessions through a crash.
 fn stage(session_lease_ms: u32) -> Option<Stage> {
     Stage::with(Plan {
         size: "64m",
         session_lease_ms,
+        can_skip: true,
         server_flags: &["--data", "data", "--allow-faults"],
         ..Plan::default()
     })
@@ -92,12 +94,12 @@ fn end(mut node: Process, signal: Signal) -> Option<i32> {
 
 #[test]
 fn a_successor_vouches_for_a_killed_node_and_no_other_node_does() {
-    let Some(stage) = stage(SHORT_LEASE_MS) else {
+    let Some(stage) = stage(LONG_LEASE_MS) else {
         return;
     };
     let one = stage.mount("one", FENCED);
     stage.sh(&one.dir, "echo kept >file; sync file");
-    one.kill();
+    stage.kill_and_expire(one);
     fs::create_dir(stage.path("other")).unwrap();
     let other = Process::start(&mut stage.mount_command("other", &stage.volume, FENCED));
     other.says("dlm fence confirm");
@@ -114,12 +116,13 @@ fn a_successor_vouches_for_a_killed_node_and_no_other_node_does() {
 
 #[test]
 fn a_machine_that_has_booted_vouches_and_its_clone_does_not() {
-    let Some(stage) = stage(SHORT_LEASE_MS).filter(|_| may_disguise()) else {
+    let Some(stage) = stage(LONG_LEASE_MS).filter(|_| may_disguise()) else {
         return;
     };
     let original = boot(&stage, 1, 1, "disk");
     original.says("has joined");
     end(original, Signal::KILL);
+    stage.expire("one");
     // The clone's disk is the same down to the inodes.
     let clone = boot(&stage, 2, 2, "disk");
     clone.says("dlm fence confirm");
@@ -132,7 +135,7 @@ fn a_machine_that_has_booted_vouches_and_its_clone_does_not() {
 
 #[test]
 fn the_vouch_command_needs_no_volume() {
-    let Some(stage) = stage(SHORT_LEASE_MS).filter(|_| may_disguise()) else {
+    let Some(stage) = stage(LONG_LEASE_MS).filter(|_| may_disguise()) else {
         return;
     };
     let vouch = |hardware, wait| vouch_after_boot(&stage, hardware, "disk", wait);
@@ -148,6 +151,7 @@ fn the_vouch_command_needs_no_volume() {
         assert_eq!(vouch(1, "0").output().unwrap().status.code(), Some(1));
         booted = vouch(1, "forever").spawn().ok();
     });
+    stage.expire("one");
     assert!(booted.unwrap().wait().unwrap().success());
     assert_eq!(records(&stage.path("disk")), [] as [PathBuf; 0]);
     let other = stage.mount("other", FENCED);
@@ -319,7 +323,7 @@ const OVERWRITE: &str =
 
 impl Remote {
     fn new() -> Option<Self> {
-        let stage = stage(SHORT_LEASE_MS).filter(|_| has_strace())?;
+        let stage = stage(LONG_LEASE_MS).filter(|_| has_strace())?;
         let storage = stage.mount("storage", &["--alone"]);
         let mut mkfs = stage.fs_node(&["mkfs", "-q", "-j", "2", "-J", "8", "-t", "test:remote"]);
         run(mkfs.args(["storage/image", "32m"]));
@@ -369,8 +373,8 @@ impl Remote {
         assert!(writer.0.wait().unwrap().success());
     }
 
-    fn cut_off_until_dead(&self) {
-        run(&mut self.stage.dlm(&["fault", "partition", "1,one"]));
+    fn cut_off_until_dead(&self, one: &Mounted) {
+        cut_off(&self.stage, one);
         until("the node is dead", || {
             crate::rejoin::need_one(&self.stage);
             session_of_one(&self.stage)["state"] == "dead"
@@ -381,6 +385,7 @@ impl Remote {
     /// Checks that neither the machine nor its next node vouches for `one`, and that a confirmation lets that node in.
     fn needs_fence(self) {
         let stage = &self.stage;
+        stage.expire("one");
         let said = run(&mut stage.fs_node(&["vouch", "--wait", "60"]));
         assert!(said.contains("needs its fence"), "{said}");
         let image = self.storage.path("image");
@@ -514,7 +519,7 @@ fn a_mount_that_has_repeated_a_write_rejoins_only_after_its_fence() {
     let one = remote.mount();
     remote.fail_over(&one);
     remote.stage.sh(&one.dir, "sync file");
-    remote.cut_off_until_dead();
+    remote.cut_off_until_dead(&one);
     let has_rejoined = || one.log().contains("joined again as");
     until("the mount waits", || {
         has_rejoined() || one.log().contains("dlm fence confirm")
@@ -533,7 +538,7 @@ fn a_node_whose_writes_are_settled_rejoins_and_restarts_without_a_fence() {
     drop(strace);
     assert!(writer.0.wait().unwrap().success());
     remote.stage.sh(&one.dir, "sync file");
-    remote.cut_off_until_dead();
+    remote.cut_off_until_dead(&one);
     until("the mount has rejoined", || {
         one.log().contains("joined again as")
     });

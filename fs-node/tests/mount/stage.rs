@@ -14,6 +14,7 @@ use dlm_locks::{HoldTime, Servers};
 use fs_node::{CACHE_PAGES_DEFAULT, NodeConfig, OnWithdraw, Policy, QuotaMode};
 use glockwork_testing::child::Killed;
 use glockwork_testing::gfs2_utils::mentions_progress;
+use glockwork_testing::lease_faults::LeaseFaults;
 use glockwork_testing::needs::{SmallDisk, has, has_gfs2_utils};
 use glockwork_testing::net::free_addresses;
 use glockwork_testing::programs::program;
@@ -39,6 +40,8 @@ pub(crate) struct Plan {
     /// The volume's size, as `mkfs` takes it.
     pub(crate) size: &'static str,
     pub(crate) session_lease_ms: u32,
+    /// Whether the mounts' clocks can skip. Each reading then takes a system call.
+    pub(crate) can_skip: bool,
     pub(crate) server_flags: &'static [&'static str],
     pub(crate) watchdog_seconds: u64,
 }
@@ -49,6 +52,7 @@ impl Default for Plan {
             servers: 1,
             size: "256m",
             session_lease_ms: LONG_LEASE_MS,
+            can_skip: false,
             server_flags: &[],
             watchdog_seconds: 240,
         }
@@ -58,6 +62,7 @@ impl Default for Plan {
 pub(crate) struct Stage {
     pub(crate) volume: PathBuf,
     plan: Plan,
+    leases: LeaseFaults,
     addresses: Vec<String>,
     servers: Mutex<Vec<Child>>,
     /// The disks that [`Self::device`] has not returned yet.
@@ -80,18 +85,18 @@ impl Stage {
         })
     }
 
-    /// Works like [`Self::new`], for a test that waits for the end of a session's lease.
-    pub(crate) fn short_lease() -> Option<Self> {
+    /// Works like [`Self::small`], for a test that ends the lease of a living mount.
+    pub(crate) fn skipping() -> Option<Self> {
         Self::with(Plan {
-            session_lease_ms: 5_000,
+            size: "64m",
+            can_skip: true,
             ..Plan::default()
         })
     }
 
-    /// Combines [`Self::small`] and [`Self::short_lease`].
-    pub(crate) fn small_short_lease() -> Option<Self> {
+    /// Works like [`Self::new`], for a test of real time, which waits for the end of a session's lease.
+    pub(crate) fn short_lease() -> Option<Self> {
         Self::with(Plan {
-            size: "64m",
             session_lease_ms: 5_000,
             ..Plan::default()
         })
@@ -119,6 +124,7 @@ impl Stage {
             addresses: addresses.iter().map(ToString::to_string).collect(),
             servers: Mutex::default(),
             watchdog: watchdog.expect("a shell"),
+            leases: LeaseFaults::new(dir.path()),
             plan,
             dir,
         };
@@ -266,6 +272,9 @@ impl Stage {
         if !is_mounted(&dir) {
             fs::create_dir_all(&dir).expect("a mount point");
         }
+        if self.plan.can_skip {
+            self.leases.prepare_holder(name, command);
+        }
         let log = self.path(&format!("{name}.log"));
         let mut daemon = start(command, &log);
         let mut ended = None;
@@ -356,9 +365,43 @@ impl Stage {
         Killed(strace.expect("strace starts"))
     }
 
-    /// Kills a node, and ends its session without a wait for the lease.
+    /// Takes half a lease from a mount. It must be cut off from the servers, or it would get a new one.
+    pub(crate) fn skip_half_lease(&self, mount: &Mounted) {
+        assert!(self.plan.can_skip, "the plan needs `can_skip`");
+        (self.leases).skip(mount.name(), self.plan.session_lease_ms / 2);
+    }
+
+    /// Works like [`Self::skip_half_lease`], with a whole one.
+    pub(crate) fn skip_lease(&self, mount: &Mounted) {
+        self.skip_half_lease(mount);
+        self.skip_half_lease(mount);
+    }
+
+    /// Ends the lease of the session `name` at the leader. Its holder must have ended, or skipped its lease.
+    #[track_caller]
+    pub(crate) fn expire(&self, name: &str) {
+        self.leases.expire(name);
+    }
+
+    /// Works like [`Self::expire`], for a command whose session has the default name.
+    #[track_caller]
+    pub(crate) fn expire_command(&self, command: &Child) {
+        let system = rustix::system::uname();
+        let host = system.nodename().to_string_lossy();
+        self.expire(&format!("{host}:{}", command.id()));
+    }
+
+    /// Kills a node, and ends its lease.
+    #[track_caller]
+    pub(crate) fn kill_and_expire(&self, mount: Mounted) {
+        let name = mount.name().to_owned();
+        mount.kill();
+        self.expire(&name);
+    }
+
+    /// Kills a node, evicts its session, and confirms its fence.
     pub(crate) fn bury(&self, mount: Mounted) {
-        let name = mount.dir.file_name().expect("a name").to_owned();
+        let name = mount.name().to_owned();
         mount.kill();
         run(self.dlm(&["evict"]).arg(&name));
         // The servers may have fenced it already.
@@ -383,6 +426,7 @@ impl Stage {
             .args(["--listen", &self.addresses[index]])
             .args(self.plan.server_flags)
             .env("STATE_DIRECTORY", self.dir.path());
+        self.leases.prepare_server(&mut command);
         if self.addresses.len() > 1 {
             command.args(["--id", &id, "--data"]);
             command.arg(self.path(&format!("server{id}")));
@@ -452,6 +496,12 @@ pub(crate) struct Mounted {
 }
 
 impl Mounted {
+    /// Returns the name of its directory, which is usually that of its node.
+    pub(crate) fn name(&self) -> &str {
+        let name = self.dir.file_name().and_then(OsStr::to_str);
+        name.expect("a name")
+    }
+
     pub(crate) fn path(&self, name: impl AsRef<Path>) -> PathBuf {
         self.dir.join(name)
     }

@@ -29,10 +29,7 @@ fn durable_block(stage: &Stage, path: &Path) -> u64 {
 /// Changes a file's first word twice, so that the second change meets a page that was written back. Kills the daemon
 /// once the device has the second change, and reads the file on a new mount. `stores` uses a mapping.
 fn survives(flags: &[&str], stores: bool) {
-    // The next mount waits for the end of the lease.
-    let Some(stage) = Stage::small_short_lease() else {
-        return;
-    };
+    let Some(stage) = Stage::small() else { return };
     let one = stage.mount("one", flags);
     let path = one.path("file");
     let at = durable_block(&stage, &path);
@@ -51,7 +48,7 @@ fn survives(flags: &[&str], stores: bool) {
             found == word.to_ne_bytes()
         });
     }
-    one.kill();
+    stage.kill_and_expire(one);
     drop((page, file));
     let next = stage.mount("one", flags);
     assert_eq!(

@@ -97,7 +97,7 @@ fn a_failed_flush_of_a_file_is_not_repeated() {
 
 #[test]
 fn the_status_shows_a_paused_mount_although_no_server_answers() {
-    let Some(stage) = Stage::short_lease() else {
+    let Some(stage) = Stage::skipping() else {
         return;
     };
     let http = &free_address();
@@ -108,6 +108,7 @@ fn the_status_shows_a_paused_mount_although_no_server_answers() {
             .any(|line| line.contains(&at) && line.contains("paused"))
     };
     stage.crash_server(0, || {
+        stage.skip_lease(&one);
         until("the status shows the pause", || shows("status"));
         assert!(shows("status --json"));
         let json = stage.dlm(&["status", "--json"]).output().unwrap();
@@ -125,7 +126,7 @@ fn the_status_shows_a_paused_mount_although_no_server_answers() {
 
 #[test]
 fn the_status_shows_a_failed_mount_here_and_to_the_cluster() {
-    let Some(stage) = Stage::short_lease() else {
+    let Some(stage) = Stage::small() else {
         return;
     };
     let _one = stage.mount("one", &[]);
@@ -142,7 +143,6 @@ fn the_web_page_begins_with_the_servers_and_the_mounts() {
     let http: &str = free_address().leak();
     let plan = Plan {
         server_flags: vec!["--http-listen", http].leak(),
-        session_lease_ms: 5000,
         ..Plan::default()
     };
     let Some(stage) = Stage::with(plan) else {

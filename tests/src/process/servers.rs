@@ -8,6 +8,7 @@ use std::path::PathBuf;
 use std::process::Output;
 use std::time::{Duration, Instant};
 
+use glockwork_testing::lease_faults::LeaseFaults;
 use glockwork_testing::net::free_addresses;
 use glockwork_testing::programs::program;
 use glockwork_testing::servers::{Leases, server};
@@ -103,6 +104,11 @@ impl Servers {
             servers.until(number, "knows all servers", knows_all).await;
         }
         servers
+    }
+
+    #[must_use]
+    pub fn lease_faults(&self) -> LeaseFaults {
+        LeaseFaults::new(self.dir.path())
     }
 
     pub fn numbers(&self) -> impl Iterator<Item = usize> + use<> {
@@ -283,6 +289,10 @@ impl Servers {
         let data = elsewhere.unwrap_or_else(own);
         fs::create_dir_all(&data).expect("a directory for a server");
         let mut command = Command::from(server(self.options.leases, std::process::Command::new));
+        // The measurements of failovers need servers that do not poll.
+        if !matches!(self.options.leases, Leases::AsShipped) {
+            self.lease_faults().prepare_server(command.as_std_mut());
+        }
         command.arg("--listen").arg(self.endpoint(number));
         if self.addresses.len() > 1 {
             command

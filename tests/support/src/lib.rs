@@ -8,6 +8,7 @@ pub mod child;
 pub mod effort;
 pub mod emulator;
 pub mod gfs2_utils;
+pub mod lease_faults;
 pub mod machine;
 pub mod needs;
 pub mod net;

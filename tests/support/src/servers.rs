@@ -1,13 +1,14 @@
 //! Prepares the lock servers of all fixtures, with leases that a busy machine keeps.
 
 use std::collections::BTreeMap;
+use std::env;
 use std::path::PathBuf;
 use std::process::Command;
 
 use crate::programs::program;
 use crate::starvation;
 
-/// The session lease of a test that does not wait for its end.
+/// The session lease of all tests but those of real time.
 pub const LONG_LEASE_MS: u32 = 30_000;
 
 #[derive(Clone, Copy, Debug)]
@@ -25,6 +26,9 @@ impl Leases {
     #[must_use]
     pub fn prepare(self) -> BTreeMap<String, String> {
         starvation::watch();
+        if !matches!(self, Self::Of(LONG_LEASE_MS..)) {
+            needs_real_time();
+        }
         let Self::Of(session_ms) = self else {
             return BTreeMap::new();
         };
@@ -35,6 +39,17 @@ impl Leases {
         leases
             .map(|(kind, ms)| (format!("DLM_SERVER_{kind}_LEASE_MS"), ms.to_string()))
             .into()
+    }
+}
+
+/// Fails a test that has a short lease, unless nextest keeps other tests from starving it.
+pub fn needs_real_time() {
+    if let Ok(group) = env::var("NEXTEST_TEST_GROUP") {
+        assert!(
+            group == "real-time",
+            "this test has a short lease: take a long one and end it with `LeaseFaults`, or add the test to the group \
+             real-time in .config/nextest.toml"
+        );
     }
 }
 

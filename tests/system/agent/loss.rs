@@ -10,13 +10,11 @@ use dlm_socket::{Call, Kind};
 use rustix::io::Errno;
 use tests::process::until;
 
-use super::stage::{
-    LONG_LEASE_MS, SHORT_LEASE_MS, Stage, output, request, run, text, try_lock, unlock, wait_for,
-};
+use super::stage::{LONG_LEASE_MS, Stage, output, request, run, text, try_lock, unlock, wait_for};
 
 #[tokio::test]
 async fn a_machine_that_is_cut_off_stops_its_writing_and_keeps_its_locks_until_its_fence() {
-    let stage = Stage::new(1, SHORT_LEASE_MS).await;
+    let stage = Stage::new(1, LONG_LEASE_MS).await;
     let (watchdog, stopped) = (stage.path("watchdog"), stage.path("stopped"));
     fs::write(&watchdog, "").unwrap();
     let command = format!("echo $GLOCKWORK_LOCKSPACES >{}", stopped.display());
@@ -40,6 +38,7 @@ async fn a_machine_that_is_cut_off_stops_its_writing_and_keeps_its_locks_until_i
     try_lock(&here, "volume").unwrap();
 
     stage.cut("one").await;
+    stage.end_lease("one");
     until("the command has run", async || {
         fs::read_to_string(&stopped).is_ok_and(|it| it == "disk\n")
     })
@@ -83,12 +82,13 @@ async fn a_machine_that_is_cut_off_stops_its_writing_and_keeps_its_locks_until_i
 
 #[tokio::test]
 async fn agent_restarted_after_its_session_died_reports_lost_locks() {
-    let stage = Stage::new(1, SHORT_LEASE_MS).await;
+    let stage = Stage::new(1, LONG_LEASE_MS).await;
     let mut agent = stage.agent("one", &[]).await;
     let handle = agent.open(Kind::Create, "disk").unwrap();
     try_lock(&handle, "volume").unwrap();
     assert!(agent.process.terminate().await.success());
     agent.until_it_says("the session stays", 1).await;
+    stage.end_lease("one");
     stage.until_dead("one").await;
     agent.start_again().await;
     agent.until_it_says("the locks in disk are lost", 1).await;
@@ -98,7 +98,7 @@ async fn agent_restarted_after_its_session_died_reports_lost_locks() {
 
 #[tokio::test]
 async fn a_machine_without_locks_needs_no_fence() {
-    let stage = Stage::new(1, SHORT_LEASE_MS).await;
+    let stage = Stage::new(1, LONG_LEASE_MS).await;
     let mut agent = stage.agent("one", &[]).await;
     let handle = agent.open(Kind::Create, "disk").unwrap();
     assert!(agent.process.terminate().await.success());
@@ -111,6 +111,7 @@ async fn a_machine_without_locks_needs_no_fence() {
     agent.start_again().await;
     wait_for(&handle, request("a", Mode::Nl, RequestFlags::empty())).unwrap();
     agent.process.kill().await;
+    stage.end_lease("one");
     stage.until_dead("one").await;
     agent.start_again().await;
     // The new session attests that the old one has stopped, so no fence is needed.
@@ -119,7 +120,7 @@ async fn a_machine_without_locks_needs_no_fence() {
 
 #[tokio::test]
 async fn locks_in_nl_outlast_the_session_but_not_their_values() {
-    let stage = Stage::new(1, SHORT_LEASE_MS).await;
+    let stage = Stage::new(1, LONG_LEASE_MS).await;
     let agent = stage.agent("one", &[]).await;
     let handle = agent.open(Kind::Create, "disk").unwrap();
     let lock = wait_for(&handle, request("a", Mode::Ex, RequestFlags::VALBLK)).unwrap();
@@ -131,6 +132,7 @@ async fn locks_in_nl_outlast_the_session_but_not_their_values() {
     };
     wait_for(&handle, convert(Mode::Nl)).unwrap();
     stage.cut("one").await;
+    stage.end_lease("one");
     stage.until_dead("one").await;
     stage.heal().await;
     stage.until_dlm_says("status", "1 live, 0 dead").await;
@@ -143,16 +145,18 @@ async fn locks_in_nl_outlast_the_session_but_not_their_values() {
 
 #[tokio::test]
 async fn a_silent_agent_keeps_its_locks_until_its_fence_is_confirmed() {
-    let stage = Stage::with_flags(1, SHORT_LEASE_MS, &[]).await;
+    let stage = Stage::with_flags(1, LONG_LEASE_MS, &[]).await;
     let mut agent = stage.agent("one", &[]).await;
     let handle = agent.open(Kind::Create, "disk").unwrap();
     try_lock(&handle, "volume").unwrap();
     stage.cut("one").await;
+    stage.end_lease("one");
     stage.until_dlm_says("sessions", "silent").await;
     stage.heal().await;
     stage.until_dlm_says("sessions", "live").await;
     assert_eq!(try_lock(&handle, "volume"), Err(Errno::AGAIN));
     agent.process.kill().await;
+    stage.end_lease("one");
     stage.until_dlm_says("sessions", "silent").await;
     run(&mut stage.dlm("fence confirm one")).await;
     stage.until_dlm_says("sessions", "No session").await;
@@ -160,11 +164,12 @@ async fn a_silent_agent_keeps_its_locks_until_its_fence_is_confirmed() {
 
 #[tokio::test]
 async fn fence_confirm_by_name_picks_the_dead_session_of_that_name() {
-    let stage = Stage::new(1, SHORT_LEASE_MS).await;
+    let stage = Stage::new(1, LONG_LEASE_MS).await;
     let mut agent = stage.agent("one", &[]).await;
     let handle = agent.open(Kind::Create, "disk").unwrap();
     try_lock(&handle, "volume").unwrap();
     agent.process.kill().await;
+    stage.end_lease("one");
     stage.until_dead("one").await;
     agent.start_again().await;
     run(&mut stage.dlm("fence confirm one")).await;

@@ -10,14 +10,10 @@ use std::fs::{self, File};
 use glockwork_testing::needs::has_program;
 use glockwork_testing::programs::program;
 use glockwork_testing::repository;
-use rustix::process::Signal;
 use tests::process::{PATIENCE, Process, until, within};
 use tokio::process::Command;
 
-use super::stage::{Agent, Stage, output, run, text};
-
-/// Long enough for an agent's restart on a busy machine.
-const LEASE_MS: u32 = 5000;
+use super::stage::{Agent, LONG_LEASE_MS, Stage, output, run, text};
 
 /// Gives the host its own `/run`, and the agent's files in place of configfs. It first unmounts the copies of other
 /// tests' mounts, which would keep their daemons from ending.
@@ -127,7 +123,7 @@ async fn shared_volume_group(servers: usize) -> Option<(Stage, [Host; 2], Loop)>
     ) {
         return None;
     }
-    let stage = Stage::new(servers, LEASE_MS).await;
+    let stage = Stage::new(servers, LONG_LEASE_MS).await;
     File::create(stage.path("disk"))
         .unwrap()
         .set_len(64 << 20)
@@ -211,6 +207,7 @@ async fn no_failure_lets_both_hosts_activate_a_volume() {
     two.must_run(&stage, ACTIVATE).await;
     // The active host is cut off. Its lock outlasts its session.
     stage.cut("two").await;
+    stage.end_lease("two");
     one.assert_locked_out(&stage).await;
     stage.until_dead("two").await;
     one.assert_locked_out(&stage).await;
@@ -232,7 +229,8 @@ async fn no_failure_lets_both_hosts_activate_a_volume() {
             .contains("locked by other host")
     })
     .await;
-    one.agent.process.signal(Signal::KILL);
+    one.agent.process.kill().await;
+    stage.end_lease("one");
     stage.until_dead("one").await;
     two.assert_locked_out(&stage).await;
     stage.fence("one").await;

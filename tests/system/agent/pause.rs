@@ -13,11 +13,12 @@ use rustix::io::Errno;
 use tests::process::until;
 use tokio::process::Command;
 
-use super::stage::{SHORT_LEASE_MS, Stage, output, run, try_lock};
+use super::stage::{LONG_LEASE_MS, Stage, output, run, try_lock};
 
 #[tokio::test]
 async fn libdlm_keeps_its_locks_through_an_outage_but_a_hold_stream_ends_with_the_lease() {
-    let mut stage = Stage::new(3, SHORT_LEASE_MS).await;
+    // A stream's timer does not follow a skip of the clock.
+    let mut stage = Stage::new(3, 3000).await;
     let watchdog = stage.path("watchdog");
     fs::write(&watchdog, "").unwrap();
     let agent = stage
@@ -64,7 +65,7 @@ async fn only_a_later_boot_of_the_same_machine_counts_as_a_fence_for_a_dead_agen
     if !may_disguise() {
         return;
     }
-    let stage = Stage::new(1, SHORT_LEASE_MS).await;
+    let stage = Stage::new(1, LONG_LEASE_MS).await;
     let boot = async |hardware, boot, run: &str| {
         let mut command = Command::new("unshare");
         disguise(command.as_std_mut(), hardware, boot).arg(program("dlm"));
@@ -91,6 +92,7 @@ async fn only_a_later_boot_of_the_same_machine_counts_as_a_fence_for_a_dead_agen
     let handle = Handle::open(&stage.path("first"), creating).unwrap();
     try_lock(&handle, "volume").unwrap();
     first.kill().await;
+    stage.end_lease("one");
     stage.until_dead("one").await;
     // Within the same boot, the kernel may still be writing.
     for (hardware, nth, run) in [(1, 1, "same"), (2, 2, "clone")] {

@@ -12,16 +12,12 @@ use dlm_socket::{Call, Handle, Kind};
 use glockwork_testing::needs::has_program;
 use glockwork_testing::programs::program;
 use glockwork_testing::repository;
+pub(crate) use glockwork_testing::servers::LONG_LEASE_MS;
 use glockwork_testing::servers::Leases;
 use rustix::io::Errno;
 use serde_json::Value;
 use tests::process::{PATIENCE, Process, Servers, until, within};
 use tokio::process::Command;
-
-/// For tests that wait for a lease to end.
-pub(crate) const SHORT_LEASE_MS: u32 = 3000;
-/// For tests in which a busy machine must not cost an agent its session.
-pub(crate) const LONG_LEASE_MS: u32 = 30_000;
 
 pub(crate) struct Stage {
     pub(crate) servers: Servers,
@@ -109,6 +105,7 @@ impl Stage {
         let directory = self.path(name);
         let mut command = self.dlm(&format!("agent --name {name}"));
         command.env("GLOCKWORK_AGENT", &directory).args(flags);
+        (self.servers.lease_faults()).prepare_holder(name, command.as_std_mut());
         let process = Process::start(name, &mut command, &directory.with_extension("log"));
         let agent = Agent {
             process: process.unwrap(),
@@ -171,6 +168,13 @@ impl Stage {
 
     pub(crate) async fn heal(&self) {
         run(&mut self.dlm("fault heal")).await;
+    }
+
+    /// Ends the long lease of an agent that is cut off or has ended, first by its own clock and then at the leader.
+    pub(crate) fn end_lease(&self, name: &str) {
+        let faults = self.servers.lease_faults();
+        faults.skip(name, LONG_LEASE_MS);
+        faults.expire(name);
     }
 
     /// Waits until the cluster has declared a session dead, and returns its number.

@@ -5,6 +5,7 @@ use std::fs;
 
 use dlm_client::{Client, ClusterOptions, Guard, Mode};
 use glockwork_testing::needs::has_program;
+use glockwork_testing::servers::Leases;
 use tests::cluster::connect;
 use tests::process::Process;
 
@@ -15,10 +16,13 @@ const FENCED: (bool, bool) = (true, false);
 /// The options of a filesystem's lockspace. A dead holder's locks stay until another node has replayed its journal.
 const VOLUME: (bool, bool) = (false, true);
 
+/// A restarted server waits for a lease, in real time.
+const LEASES: Leases = Leases::Of(3000);
+
 async fn start(site: &Site, at: &str, more: &str) -> Process {
     let state = site.path("state");
     let mut server = site.start(&format!(
-        "STATE_DIRECTORY={} dlm-server --listen {at} --session-lease-ms 3000 {more}",
+        "STATE_DIRECTORY={} dlm-server --listen {at} {more}",
         state.display()
     ));
     word_after(&mut server, "serving on ").await;
@@ -46,7 +50,7 @@ fn try_lock(at: &str, lockspace: &str) -> String {
 
 #[tokio::test]
 async fn a_fenced_lockspace_stays_closed_through_restarts_until_the_confirmation() {
-    let (site, [at]) = (Site::new(), free("127.0.71.11"));
+    let (site, [at]) = (Site::with(LEASES), free("127.0.71.11"));
     let mut server = start(&site, &at, "").await;
     let _held = (
         hold(&at, "lvm", FENCED).await,
@@ -72,7 +76,7 @@ async fn a_fenced_lockspace_stays_closed_through_restarts_until_the_confirmation
 
 #[tokio::test]
 async fn a_restarted_server_fences_the_former_nodes_of_a_volume_and_has_them_replayed() {
-    let (site, [at]) = (Site::new(), free("127.0.71.12"));
+    let (site, [at]) = (Site::with(LEASES), free("127.0.71.12"));
     site.write("fence", "echo $1 $2 >> asked; test -e off");
     site.write("fence.toml", "fence-command = \"sh fence\"");
     let mut server = start(&site, &at, "--config fence.toml").await;
@@ -96,7 +100,7 @@ async fn a_restarted_server_fences_the_former_nodes_of_a_volume_and_has_them_rep
 
 #[tokio::test]
 async fn a_server_does_not_start_if_its_list_of_sessions_is_damaged() {
-    let (site, [at]) = (Site::new(), free("127.0.71.13"));
+    let (site, [at]) = (Site::with(LEASES), free("127.0.71.13"));
     let mut server = start(&site, &at, "").await;
     let _held = hold(&at, "lvm", FENCED).await;
     server.kill().await;

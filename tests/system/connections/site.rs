@@ -2,6 +2,7 @@
 //! and runs our programs.
 
 use std::cell::Cell;
+use std::collections::BTreeMap;
 use std::fs;
 use std::net::TcpListener;
 use std::path::PathBuf;
@@ -9,6 +10,7 @@ use std::time::{Duration, Instant, SystemTime};
 
 use dlm_client::Tls;
 use glockwork_testing::programs::program;
+use glockwork_testing::servers::Leases;
 use rcgen::{BasicConstraints, CertificateParams, CertifiedIssuer, DnType, IsCa, KeyPair};
 use tempfile::TempDir;
 use tests::process::{PATIENCE, Process};
@@ -64,13 +66,20 @@ pub(crate) fn member(id: usize, all: &[String]) -> String {
 pub(crate) struct Site {
     dir: TempDir,
     started: Cell<usize>,
+    /// The variables from which the servers take their leases.
+    leases: BTreeMap<String, String>,
 }
 
 impl Site {
     pub(crate) fn new() -> Self {
+        Self::with(Leases::LONG)
+    }
+
+    pub(crate) fn with(leases: Leases) -> Self {
         let site = Self {
             dir: TempDir::new_in(env!("CARGO_TARGET_TMPDIR")).unwrap(),
             started: Cell::new(0),
+            leases: leases.prepare(),
         };
         site.write("rules.toml", RULES);
         site
@@ -123,6 +132,7 @@ impl Site {
         command
             .arg("--default-signal")
             .args(words)
+            .envs(&self.leases)
             .current_dir(&self.dir)
             .kill_on_drop(true);
         command

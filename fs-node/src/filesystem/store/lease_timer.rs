@@ -120,6 +120,7 @@ impl LeaseTimer {
             if usable.is_none() && !has_fired && this.set_barred(true) {
                 (state.is_barred, state.bars) = (true, state.bars + 1);
                 state.set(Duration::ZERO);
+                stop_point("after-barring");
             } else if let Some(lease) = lease {
                 state.set(lease.ends);
             }

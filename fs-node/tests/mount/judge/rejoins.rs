@@ -16,7 +16,7 @@ use rand::{Rng, SeedableRng};
 use rustix::process::Signal;
 
 use crate::python::Python;
-use crate::rejoin::{await_purge, lose};
+use crate::rejoin::await_purge;
 use crate::stage::{Mounted, Plan, Stage, has_root, run};
 
 const FLAGS: [&str; 2] = ["--rejoin", "--allow-faults"];
@@ -56,19 +56,22 @@ impl<'a> Victim<'a> {
 
     /// Runs `meanwhile` once the fault has begun, and ends the fault when the cluster has forgotten the node's session.
     pub(super) fn strike(&self, fault: Fault, meanwhile: impl FnOnce()) {
+        let dlm = |line: &str| drop(run(self.stage.dlm(&[]).args(line.split(' '))));
         match fault {
-            Fault::Cut => return lose(self.stage, meanwhile),
+            Fault::Cut => dlm("fault partition 1,one"),
             Fault::CutWithHungDisk => {
-                let stall = ["node", "store", "one", "stall", "--for", "7s"];
-                run(&mut self.stage.dlm(&stall));
-                return lose(self.stage, meanwhile);
+                dlm("node store one stall --for 7s");
+                dlm("fault partition 1,one");
             }
             Fault::StoppedDaemon => self.mount.signal(Signal::STOP),
             Fault::KilledDaemon => self.mount.signal(Signal::KILL),
         }
         meanwhile();
         await_purge(self.stage);
-        self.mount.signal(Signal::CONT);
+        match fault {
+            Fault::Cut | Fault::CutWithHungDisk => dlm("fault heal"),
+            Fault::StoppedDaemon | Fault::KilledDaemon => self.mount.signal(Signal::CONT),
+        }
     }
 
     /// Waits for the rejoin, or restarts a dead daemon as systemd would. The lease's timer may kill a stopped one.

@@ -105,6 +105,7 @@ impl Daemon {
             Chore::Save => {
                 let _ = self.save_changes();
                 self.save_stores();
+                stop_point("saved-for-pause");
             }
             Chore::DropAttributes => {
                 for inode in self.inodes.all() {

@@ -9,6 +9,7 @@ use std::time::{Duration, Instant};
 
 use super::queues::USERS_CHECK_EVERY;
 use crate::filesystem::error::IoError;
+use crate::filesystem::stop_points::stop_point;
 use crate::filesystem::vfs::Filesystem;
 
 /// The pause between attempts doubles from `PAUSE_FIRST` up to `PAUSE_MAX`, which makes about a minute in all. After
@@ -70,6 +71,7 @@ impl Inheritance {
                     false
                 }
             });
+        stop_point("journals-tried");
         if self.pause > pause_max {
             self.journals.clear();
             return;
