@@ -3,7 +3,7 @@
 
 use std::cell::Cell;
 use std::iter::repeat_n;
-use std::process::Stdio;
+use std::process::{Output, Stdio};
 use std::time::{Duration, Instant};
 
 use dlm_client::{LockError, LockspaceOptions, Mode, inspect};
@@ -68,6 +68,14 @@ async fn time_locks(crowd: &Crowd, continues: impl Fn(usize) -> bool) -> String 
     )
 }
 
+/// Checks the end of a query that ran beside others. A server inspects at a low priority, so on a busy machine it has
+/// to keep its locks going, and may let the query time out. A long run has the machine to itself.
+fn assert_answered_or_late(query: &str, output: &Output) {
+    let said = String::from_utf8_lossy(&output.stderr);
+    let is_late = !is_long() && said.trim_end().ends_with("is it overloaded?");
+    assert!(output.status.success() || is_late, "{query}: {said}");
+}
+
 /// Keeps a watch and a page open, and repeats the commands of each of the `lists` until all have run and
 /// `dlm lock` has been timed often enough.
 async fn time_under_queries(crowd: &Crowd, rounds: usize, lists: [&[&str]; 3]) -> String {
@@ -76,6 +84,7 @@ async fn time_under_queries(crowd: &Crowd, rounds: usize, lists: [&[&str]; 3]) -
         command
             .args(line.split(' '))
             .stdout(Stdio::null())
+            .stderr(Stdio::piped())
             .spawn()
             .unwrap()
     };
@@ -92,7 +101,7 @@ async fn time_under_queries(crowd: &Crowd, rounds: usize, lists: [&[&str]; 3]) -
             if query.starts_with('/') {
                 crowd.get(1, query).await;
             } else {
-                assert!(dlm(query).wait().await.unwrap().success(), "{query}");
+                assert_answered_or_late(query, &dlm(query).wait_with_output().await.unwrap());
             }
             tried.set(tried.get() + usize::from(done == queries.len()));
         }
