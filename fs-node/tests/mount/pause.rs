@@ -56,13 +56,13 @@ fn pause(stage: &Stage, mount: &Mounted) {
 
 /// Waits until a mount has paused, and its kernel has lost its caches.
 fn await_pause(stage: &Stage, mount: &Mounted) {
+    await_log(mount, ": paused: ", 1);
     // The daemon drops the cached attributes last, after the pages.
     until("a stat of the root blocks", || {
         let mut stat = stage.command("timeout");
         stat.args(["1", "stat"]).arg(&mount.dir);
         stat.output().unwrap().status.code() == Some(124)
     });
-    await_log(mount, ": paused: ", 1);
 }
 
 /// Cuts a mount off from the server, and ends its lease at both.
