@@ -84,14 +84,15 @@ async fn job_stops_and_resumes_as_the_command_would_without_dlm() {
     }
 }
 
-/// Ends the sessions of killed commands, which would last for their lease.
-async fn bury_sessions(endpoint: &str) {
+/// Ends the session of a killed job, which would last for its lease. A nested command is not in the job's process
+/// group, so it survives, and leaves by itself.
+async fn bury_first_session(endpoint: &str) {
     let servers = servers(endpoint);
-    for one in inspect::status(&servers).await.unwrap().sessions {
-        inspect::evict(&servers, one.session).await.unwrap();
-        let confirmed = inspect::confirm_unless_fenced(&servers, one.session);
-        confirmed.await.unwrap();
-    }
+    let sessions = inspect::status(&servers).await.unwrap().sessions;
+    let first = sessions.iter().map(|one| one.session).min().unwrap();
+    inspect::evict(&servers, first).await.unwrap();
+    let confirmed = inspect::confirm_unless_fenced(&servers, first);
+    confirmed.await.unwrap();
 }
 
 #[tokio::test]
@@ -111,7 +112,7 @@ async fn a_stopped_job_ends_by_kill_or_hang_up() {
             }
             eventually(&format!("{job} ends by {keys:?}"), || !is_alive(command)).await;
             if keys == Some("kill -9 %1\n") {
-                bury_sessions(&shell.endpoint).await;
+                bury_first_session(&shell.endpoint).await;
             }
             wait_for_counts(&shell.endpoint, 0, 0).await;
         }
