@@ -275,15 +275,13 @@ fn a_write_that_hangs_in_the_outage_neither_ends_the_node_nor_begins_without_a_l
     };
     let one = stage.mount("one", &[]);
     let stop = stage.stop_at(&one, &["before-write"]);
-    let mut writer = start_waiting(
-        &stage,
-        "dd if=/dev/zero of=one/file count=9 conv=fsync",
-        Stdio::null(),
-    );
+    // Zeros would not change a new volume.
+    fs::write(stage.path("source"), [1; 9 * 512]).unwrap();
+    let mut writer = start_waiting(&stage, "dd if=source of=one/file conv=fsync", Stdio::null());
     stop.await_arrival();
     stage.crash_server(0, || release_into_pause(&stage, &one, stop));
     assert!(writer.wait().unwrap().success());
-    assert_eq!(fs::read(one.path("file")).unwrap(), [0; 9 * 512]);
+    assert_eq!(fs::read(one.path("file")).unwrap(), [1; 9 * 512]);
     stage.finish([one]);
 }
 
