@@ -17,6 +17,7 @@ use glockwork_testing::wait::until;
 use rustix::fs::FlockOperation::{self, LockExclusive, NonBlockingLockExclusive};
 
 use crate::page::{PAGE_BYTES, Page};
+use crate::python::Python;
 use crate::stage::{Mounted, Plan, Stage, appender, assert_eio, fails, is_mounted, run};
 use crate::stops::Stop;
 
@@ -190,6 +191,31 @@ fn programs_wait_through_an_outage_and_see_no_error() {
     drop(rival);
     await_log(&one, ": resumed after ", 1);
     drop(cached);
+    stage.finish([one, other]);
+}
+
+/// A load asks for no attributes, and nothing else steps the machine of a file that is only read.
+#[test]
+fn a_paused_mount_shows_no_clean_mapped_page() {
+    const IS_MAPPED: &str =
+        "open('/proc/self/smaps').read().split(file.name)[1].split('Rss:')[1].split()[0] != '0'";
+    let Some(stage) = stage() else { return };
+    let [one, other] = stage.pair(&[]);
+    fs::write(other.path("file"), [1; PAGE_BYTES]).unwrap();
+    let mut loader = Python::start(&stage).expect("Python");
+    loader.run(&format!("import mmap; file = open({:?})", one.path("file")));
+    loader.run("page = mmap.mmap(file.fileno(), 0, prot=mmap.PROT_READ)");
+    assert_eq!(loader.ask(&format!("page[0], {IS_MAPPED}")), "(1, True)");
+    thread::scope(|scope| {
+        stage.crash_server(0, || {
+            pause(&stage, &one);
+            // The pages may go later than the attributes.
+            until("the page is unmapped", || loader.ask(IS_MAPPED) == "False");
+            scope.spawn(|| assert_eq!(loader.ask("page[0]"), "1"));
+            stage.await_request(&one, &["] read ", "pause"]);
+        });
+    });
+    drop(loader);
     stage.finish([one, other]);
 }
 
