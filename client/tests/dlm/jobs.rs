@@ -84,17 +84,6 @@ async fn job_stops_and_resumes_as_the_command_would_without_dlm() {
     }
 }
 
-/// Ends the session of a killed job, which would last for its lease. A nested command is not in the job's process
-/// group, so it survives, and leaves by itself.
-async fn bury_first_session(endpoint: &str) {
-    let servers = servers(endpoint);
-    let sessions = inspect::status(&servers).await.unwrap().sessions;
-    let first = sessions.iter().map(|one| one.session).min().unwrap();
-    inspect::evict(&servers, first).await.unwrap();
-    let confirmed = inspect::confirm_unless_fenced(&servers, first);
-    confirmed.await.unwrap();
-}
-
 #[tokio::test]
 async fn a_stopped_job_ends_by_kill_or_hang_up() {
     for job in JOBS {
@@ -111,9 +100,6 @@ async fn a_stopped_job_ends_by_kill_or_hang_up() {
                 None => shell.terminal.hang_up().await,
             }
             eventually(&format!("{job} ends by {keys:?}"), || !is_alive(command)).await;
-            if keys == Some("kill -9 %1\n") {
-                bury_first_session(&shell.endpoint).await;
-            }
             wait_for_counts(&shell.endpoint, 0, 0).await;
         }
     }
