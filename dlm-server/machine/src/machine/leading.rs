@@ -146,10 +146,10 @@ impl ServerMachine {
     }
 
     /// Ends the leases of the sessions with this name, if this server leads, and returns whether it does. **Only for
-    /// tests**, because the holders do not learn of it.
+    /// tests**, because the holders do not learn of it. A release build does nothing, and returns false.
     #[doc(hidden)]
     pub fn end_leases_of(&mut self, now: Tick, name: &str) -> bool {
-        let Some(coordinator) = &mut self.coordinator else {
+        let Some(coordinator) = self.coordinator.as_mut().filter(|_| cfg!(debug_assertions)) else {
             return false;
         };
         for (&session, known) in self.state.sessions() {
