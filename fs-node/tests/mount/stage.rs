@@ -275,6 +275,9 @@ impl Stage {
         if self.plan.can_skip {
             self.leases.prepare_holder(name, command);
         }
+        if self.plan.session_lease_ms >= LONG_LEASE_MS {
+            self.leases.prepare_bidder(command);
+        }
         let log = self.path(&format!("{name}.log"));
         let mut daemon = start(command, &log);
         let mut ended = None;
@@ -377,9 +380,11 @@ impl Stage {
         self.skip_half_lease(mount);
     }
 
-    /// Ends the lease of the session `name` at the leader. Its holder must have ended, or skipped its lease.
+    /// Ends the lease of the session `name` at the leader and on the volume. Its holder must have ended, or skipped its
+    /// lease.
     #[track_caller]
     pub(crate) fn expire(&self, name: &str) {
+        self.leases.end_tenure();
         self.leases.expire(name);
     }
 
@@ -403,6 +408,7 @@ impl Stage {
     pub(crate) fn bury(&self, mount: Mounted) {
         let name = mount.name().to_owned();
         mount.kill();
+        self.leases.end_tenure();
         run(self.dlm(&["evict"]).arg(&name));
         // The servers may have fenced it already.
         succeeds(self.dlm(&["fence", "confirm"]).arg(&name));

@@ -30,6 +30,11 @@ impl LeaseFaults {
         holder.env("GLOCKWORK_SKIP", self.clock(name));
     }
 
+    /// Lets [`Self::end_tenure`] reach a filesystem node.
+    pub fn prepare_bidder(&self, node: &mut Command) {
+        node.env("GLOCKWORK_TENURE_END", self.tenure_end());
+    }
+
     /// Moves a holder's clock forward. Its lease loses that time, unless it is renewed.
     pub fn skip(&self, name: &str, ms: u32) {
         let mut options = File::options();
@@ -45,6 +50,16 @@ impl LeaseFaults {
         let order = self.ends().join(name);
         File::create(&order).expect("a file");
         until("the leader has ended the lease", || !order.exists());
+    }
+
+    /// Ends the lease that a node has on its volume. From now on, a first node takes the volume without watching the
+    /// beats for a lease, so no other cluster may use it.
+    pub fn end_tenure(&self) {
+        File::create(self.tenure_end()).expect("a file");
+    }
+
+    fn tenure_end(&self) -> PathBuf {
+        self.0.join("tenure")
     }
 
     fn ends(&self) -> PathBuf {

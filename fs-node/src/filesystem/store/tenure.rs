@@ -9,7 +9,7 @@ use std::path::Path;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Mutex, OnceLock};
 use std::time::Duration;
-use std::{io, thread};
+use std::{env, io, thread};
 
 use dlm_locks::{Servers, SessionId};
 use fs_core::gfs2::Block;
@@ -184,8 +184,15 @@ pub(crate) fn run_bid(
                 Input::Written
             }
         };
-        output = bid.step(now_us(), input);
+        let is_over = output == Output::WatchBeat && has_test_ended_tenure();
+        output = bid.step(if is_over { u64::MAX } else { now_us() }, input);
     }
+}
+
+/// Lets a test spare a debug build the watch of a whole lease, by creating the file `GLOCKWORK_TENURE_END`.
+fn has_test_ended_tenure() -> bool {
+    cfg!(debug_assertions)
+        && env::var_os("GLOCKWORK_TENURE_END").is_some_and(|file| Path::new(&file).exists())
 }
 
 /// Returns the cluster whose nodes write to the volume at `path`, if any. Blocks for one lease if they crashed.
