@@ -147,8 +147,19 @@ async fn the_lock_graph_sees_the_tasks_behind_a_glock() {
     let uri = format!("http://{}", server.addr());
     let mut inspect =
         InspectClient::new(Endpoint::from_shared(uri).unwrap().connect().await.unwrap());
-    let graph = while_waiting(&mut wants, inspect.graph(GraphRequest::default())).await;
-    let graph = graph.unwrap().into_inner();
+    // A first request that has waited for 20 ms is replaced by a conversion. In between, no server has the wait, and
+    // its edge names no obstacle.
+    let has_obstacle = async {
+        loop {
+            let graph = inspect.graph(GraphRequest::default()).await;
+            let graph = graph.unwrap().into_inner();
+            let mut holders = graph.edges.iter().flat_map(|edge| &edge.holder);
+            if holders.any(|task| task.session_name != "b") {
+                return graph;
+            }
+        }
+    };
+    let graph = while_waiting(&mut wants, within(has_obstacle)).await;
     let [edge] = &graph.edges[..] else {
         panic!("{graph:?}")
     };
