@@ -15,6 +15,7 @@ use fs_node::{Node, NodeConfig};
 use glockwork_testing::child::{Killed, Process};
 use glockwork_testing::machine::{disguise, may_disguise};
 use glockwork_testing::needs::has_strace;
+use glockwork_testing::net::free_address;
 use glockwork_testing::programs::program;
 use glockwork_testing::servers::LONG_LEASE_MS;
 use glockwork_testing::wait::until;
@@ -23,6 +24,7 @@ use serde_json::Value;
 
 use crate::pause::cut_off;
 use crate::stage::{Mounted, Plan, Stage, run, succeeds};
+use crate::views::metric;
 
 const FENCED: &[&str] = &["--fenced"];
 
@@ -467,15 +469,19 @@ fn a_node_whose_write_has_failed_or_timed_out_keeps_its_locks_until_its_fence() 
 #[test]
 fn a_node_that_is_killed_in_a_submitted_write_needs_its_fence() {
     let Some(remote) = Remote::new() else { return };
-    let (stage, one) = (&remote.stage, remote.mount_with(&["--async-direct-io"]));
-    let stop = stage.stop_at(&one, &["before-reaping"]);
+    let http = &free_address();
+    let one = remote.mount_with(&["--async-direct-io", "--http-listen", http]);
+    let stop = remote.stage.stop_at(&one, &["before-reaping"]);
     let mut writer = Killed(remote.overwrite().spawn().unwrap());
     until("a write has reached the storage, and has no answer", || {
         if writer.0.try_wait().unwrap().is_some() {
             writer = Killed(remote.overwrite().spawn().unwrap());
         }
         let image = fs::read(remote.storage.path("image")).unwrap();
-        stop.is_reached() && image.chunks(512).any(|it| it.starts_with(b"late\n"))
+        // The reaper also comes to the stop if a thread has taken the write, and settled it.
+        stop.is_reached()
+            && metric(http, "glockwork_node_mount_submitted_total") > 0.0
+            && image.chunks(512).any(|it| it.starts_with(b"late\n"))
     });
     one.signal(Signal::KILL);
     drop((stop, writer));

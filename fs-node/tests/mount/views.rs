@@ -14,7 +14,7 @@ fn said(stage: &Stage, line: &str) -> String {
     outcome(&mut stage.dlm(&Vec::from_iter(line.split(' ')))).1
 }
 
-fn metric(http: &str, name: &str) -> f64 {
+pub(crate) fn metric(http: &str, name: &str) -> f64 {
     let text = get(http, "/metrics").unwrap();
     let line = text.lines().find(|line| line.starts_with(name));
     let (_, value) = line.and_then(|line| line.rsplit_once(' ')).expect(name);
