@@ -293,8 +293,7 @@ mod tests {
     #[test]
     fn on_a_slow_device_a_node_goes_on_writing_and_a_bidder_waits_for_it() {
         let file =
-            tempfile::NamedTempFile::new_in(std::env::current_exe().unwrap().parent().unwrap())
-                .unwrap();
+            tempfile::NamedTempFile::new_in(env::current_exe().unwrap().parent().unwrap()).unwrap();
         file.as_file().set_len(2 * SUPERBLOCK_OFFSET).unwrap();
         let device = std::sync::Arc::new(DeviceFile::open(file.path()).unwrap());
         let owner = Owner {
