@@ -1,8 +1,9 @@
 //! Runs the test workloads of `contents.rs`, `names.rs` and `programs.rs` on two mounts of one volume: each alone, and
 //! several at once while lock servers die. A *stage* is a test cluster. A *site* is a directory on both mounts.
 
+use std::fs::{self, File};
 use std::time::{Duration, Instant};
-use std::{fs, thread};
+use std::{io, thread};
 
 use glockwork_testing::effort::is_long;
 
@@ -48,6 +49,24 @@ workloads! {
 #[test]
 fn changes_show_at_once_without_the_name_cache() {
     on_two_mounts_with(&["--no-name-cache"], names::changes_show_at_once);
+}
+
+/// A node frees in the background, so a program that uses the file at once can be done before the first attempt.
+#[test]
+fn an_open_file_outlasts_all_attempts_of_its_remover_to_free_it() {
+    let Some(stage) = Stage::new() else { return };
+    let [one, other] = stage.pair(&[]);
+    let text = "old ".repeat(5_000);
+    for removal in ["rm file", "touch new; mv new file"] {
+        fs::write(one.path("file"), &text).unwrap();
+        let file = File::open(other.path("file")).unwrap();
+        let given_up = stage.stop_at(&one, &["orphan-left-to-others"]);
+        stage.sh(&one.dir, removal);
+        given_up.await_arrival();
+        drop(given_up);
+        assert!(io::read_to_string(file).unwrap() == text, "{removal}");
+    }
+    stage.finish([one, other]);
 }
 
 #[test]

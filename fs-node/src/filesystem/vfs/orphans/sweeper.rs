@@ -13,6 +13,7 @@ use super::free::{Attempt, Freeing};
 use super::inheritance::Inheritance;
 use super::queues::{BACKLOG_MAX, DOUBTFUL_MAX, USERS_CHECK_EVERY, Work, next};
 use crate::filesystem::error::IoError;
+use crate::filesystem::stop_points::stop_point;
 use crate::filesystem::vfs::Filesystem;
 use crate::filesystem::volume::GROUPS_AT_ONCE;
 
@@ -273,7 +274,10 @@ impl Sweeper {
                 orphan.refusals += 1;
                 self.plan(number, orphan, pause);
             }
-            Ok(_) => filesystem.orphans.doubt(number),
+            Ok(_) => {
+                filesystem.orphans.doubt(number);
+                stop_point("orphan-left-to-others");
+            }
             Err(error) => {
                 filesystem.orphans.doubt(number);
                 tracing::warn!(inode = number, %error, "cannot free an unlinked inode");
