@@ -92,19 +92,8 @@ impl Site for Containers {
                 .fold("dlm cluster address".into(), |line, (host, at)| {
                     format!("{line} {host}={at}")
                 }),
-            Command::Add(Wanted {
-                device,
-                directory,
-                fence,
-                replaces,
-                ..
-            }) => {
-                format!(
-                    "fs-node add --create -j 4 --fence {:?} {} {device} {directory}",
-                    fence.unwrap(),
-                    if *replaces { "--replace" } else { "" }
-                )
-            }
+            Command::Add(wanted) => add_line(wanted),
+            Command::Replace(wanted) => add_line(wanted) + " --replace",
             Command::RemoveVolume(directory) => format!("fs-node remove {directory}"),
             Command::Status => "dlm status --json".into(),
             Command::TryLock => "dlm lock --try walk -- true".into(),
@@ -268,4 +257,9 @@ impl Site for Containers {
     fn fence(&self) -> Fence {
         Fence::Manual
     }
+}
+
+fn add_line(wanted: &Wanted) -> String {
+    let (fence, device, directory) = (wanted.fence.unwrap(), &wanted.device, &wanted.directory);
+    format!("fs-node add --create -j 4 --fence {fence:?} {device} {directory}")
 }

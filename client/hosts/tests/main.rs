@@ -2,6 +2,7 @@
 
 mod containers;
 mod mishaps;
+mod released;
 mod site;
 mod systemd;
 mod threads;

@@ -35,16 +35,13 @@ fn has_its_volume(site: &Threads, machine: usize, disk: &str) {
 }
 
 /// Checks that the mount of /srv/a does not start, for this reason.
-fn waits(site: &Threads, machine: usize, why: &str) {
+pub(crate) fn waits(site: &Threads, machine: usize, why: &str) {
     until(why, || site.computers[machine].state().said.contains(why));
     assert_eq!(site.disk_on(machine, "/srv/a"), None);
 }
 
 fn replacement(site: &Threads, disk: &str) -> Command {
-    Command::Add(Wanted {
-        replaces: true,
-        ..site.wanted(disk, "/srv/a")
-    })
+    Command::Replace(site.wanted(disk, "/srv/a"))
 }
 
 /// Makes three hosts, of which the first two have the volume. The second is off, and the first has stopped its mount.

@@ -22,6 +22,7 @@ pub(crate) enum Command {
     Reset,
     Address(Vec<(String, String)>),
     Add(Wanted),
+    Replace(Wanted),
     RemoveVolume(String),
     /// Prints the verdict of `dlm status` as JSON.
     Status,
@@ -127,7 +128,6 @@ pub(crate) trait Site: Sync {
             create: Some(4),
             fence: Some(self.fence()),
             options: Vec::new(),
-            replaces: false,
         }
     }
 

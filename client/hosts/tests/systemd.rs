@@ -198,7 +198,8 @@ impl Computer {
 
     async fn mount(&self, unit: &str, instance: &str) -> Result<()> {
         let servers = self.store().servers()?;
-        let prepared = volumes::prepare(&self.store(), Some(&servers), &Files, instance).await?;
+        let prepared =
+            volumes::prepare_with_servers(&self.store(), &servers, &Files, instance).await?;
         ensure!(prepared.is_ok(), "{prepared:?}");
         let text =
             fs::read_to_string(self.place(&format!("run/glockwork-mounts/{instance}.conf")))?;
@@ -385,8 +386,8 @@ impl Storage for Files {
         })
     }
 
-    fn generation(&self, device: &Path, id: u64) -> Result<u64> {
-        Ok(Disk(device.into()).read(id)?)
+    fn generation(&self, device: &Path, id: u64) -> Result<Option<u64>> {
+        Ok(Some(Disk(device.into()).read(id)?))
     }
 
     fn create(&self, device: &Path, _: usize, _: &Client) -> Result<()> {

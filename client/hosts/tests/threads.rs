@@ -108,6 +108,9 @@ async fn execute(computer: &Computer, command: &Command) -> Result<String> {
         Command::Reset => hosts::reset(store),
         Command::Address(wanted) => hosts::change_addresses(store, wanted).await,
         Command::Add(wanted) => volumes::add(store, &store.servers()?, &Files, wanted).await,
+        Command::Replace(wanted) => {
+            volumes::replace(store, &store.servers()?, &Files, wanted).await
+        }
         Command::RemoveVolume(directory) => volumes::remove(store, Some(directory)).await,
         Command::Status => {
             let servers = store.servers()?;

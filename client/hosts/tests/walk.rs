@@ -517,7 +517,7 @@ impl<'a> Walk<'a> {
             self.site.cut_power(absent);
         }
         self.disks.swap(volume, SPARE);
-        let mut wanted = self.wanted(host, volume);
+        let wanted = self.wanted(host, volume);
         if is_old {
             self.site.refuses(
                 host,
@@ -526,8 +526,11 @@ impl<'a> Walk<'a> {
                 &[host],
             );
         }
-        wanted.replaces = is_old || self.random.random();
-        self.carry_out(&[(host, Command::Add(wanted))]);
+        let command = match is_old || self.random.random() {
+            true => Command::Replace(wanted),
+            false => Command::Add(wanted),
+        };
+        self.carry_out(&[(host, command)]);
         self.check_and_write(host, volume);
         // The others come first, so that no running mount keeps them from the old disk.
         self.site.set_mounted(host, VOLUMES[volume], false);

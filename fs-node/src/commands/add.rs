@@ -47,9 +47,11 @@ pub(crate) fn add(args: &AddArgs) -> Result<ExitCode> {
             FenceChoice::Lease => Fence::Lease,
         }),
         options: args.options.clone(),
-        replaces: args.replace,
     };
-    run(volumes::add(&store, &servers, &Gfs2, &wanted))
+    match args.replace {
+        true => run(volumes::replace(&store, &servers, &Gfs2, &wanted)),
+        false => run(volumes::add(&store, &servers, &Gfs2, &wanted)),
+    }
 }
 
 pub(crate) fn remove(args: &RemoveArgs) -> Result<ExitCode> {
@@ -84,10 +86,13 @@ pub(crate) fn prepare(instance: Option<&str>) -> Result<ExitCode> {
     };
     run(async {
         loop {
-            let servers = find_cluster().ok().map(|(_, servers)| servers);
-            let Err(NotReady(why)) =
-                volumes::prepare(&store, servers.as_ref(), &Gfs2, instance).await?
-            else {
+            let prepared = match find_cluster() {
+                Ok((_, servers)) => {
+                    volumes::prepare_with_servers(&store, &servers, &Gfs2, instance).await?
+                }
+                Err(_) => volumes::prepare(&store, &Gfs2, instance)?,
+            };
+            let Err(NotReady(why)) = prepared else {
                 return Ok(String::new());
             };
             if why != said {
@@ -116,8 +121,8 @@ impl Storage for Gfs2 {
         })
     }
 
-    fn generation(&self, path: &Path, id: u64) -> Result<u64> {
-        Ok(generation_on(path, id)?)
+    fn generation(&self, path: &Path, id: u64) -> Result<Option<u64>> {
+        Ok(Some(generation_on(path, id)?))
     }
 
     fn create(&self, path: &Path, journals: usize, client: &Client) -> Result<()> {

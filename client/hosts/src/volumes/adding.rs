@@ -35,8 +35,6 @@ pub struct Wanted {
     /// If the disk has no volume, make one with this many journals.
     pub create: Option<usize>,
     pub fence: Option<Fence>,
-    /// Whether the disk takes the place of the directory's, even if it is an old copy or has another volume.
-    pub replaces: bool,
     /// Lists of options to add.
     pub options: Vec<String>,
 }
@@ -60,6 +58,7 @@ struct Addition<'a> {
     unit: Unit<'a>,
     storage: &'a dyn Storage,
     wanted: &'a Wanted,
+    replaces: bool,
     /// False on a machine whose `client.conf` was written by hand. That has no roster.
     is_host: bool,
     /// `None` until the command changes a file.
@@ -75,6 +74,26 @@ pub async fn add(
     storage: &dyn Storage,
     wanted: &Wanted,
 ) -> Result<String> {
+    add_or_replace(store, servers, storage, wanted, false).await
+}
+
+/// Works like [`add`], but the disk takes the place of the directory's even if it is an old copy or has another volume.
+pub async fn replace(
+    store: &Store,
+    servers: &Servers,
+    storage: &dyn Storage,
+    wanted: &Wanted,
+) -> Result<String> {
+    add_or_replace(store, servers, storage, wanted, true).await
+}
+
+async fn add_or_replace(
+    store: &Store,
+    servers: &Servers,
+    storage: &dyn Storage,
+    wanted: &Wanted,
+    replaces: bool,
+) -> Result<String> {
     let (unit, is_host) = (Unit::of(store, &wanted.directory), store.find()?.is_some());
     if is_host {
         store.member()?;
@@ -85,6 +104,7 @@ pub async fn add(
         unit,
         storage,
         wanted,
+        replaces,
         is_host,
         before: None,
         former: None,
@@ -138,7 +158,7 @@ impl Addition<'_> {
         }
         let records = turn::retry(store, async || Ok(Records::read(turn.servers).await?)).await?;
         ensure!(
-            records.are_kept || !self.wanted.replaces,
+            records.are_kept || !self.replaces,
             "--replace needs lock servers of 0.1.3; upgrade all hosts first"
         );
         let cluster = Cluster {
@@ -345,7 +365,7 @@ impl Addition<'_> {
         let has = uuid.map_or("none", |_| "another");
         let ways = "choose another directory, or add --replace to give all hosts this disk instead";
         match (own, cluster.host_on(directory)) {
-            _ if self.wanted.replaces => record.map_or(Ok(()), |it| {
+            _ if self.replaces => record.map_or(Ok(()), |it| {
                 check_unmounted(it, &cluster.overview, &self.unit.name())
             }),
             (Some(own), _) if own.volume.uuid == belongs => bail!(
@@ -395,7 +415,7 @@ impl Addition<'_> {
         own: &Record,
         cluster: &Cluster,
     ) -> Result<Option<u64>> {
-        let (candidate, replaces) = (own.candidate(), self.wanted.replaces);
+        let (candidate, replaces) = (own.candidate(), self.replaces);
         let unmounted = |record| check_unmounted(record, &cluster.overview, &self.unit.name());
         // The UUID fits, but another lockspace makes it another volume.
         if let (Err(why), Some(_)) = (
@@ -409,10 +429,8 @@ impl Addition<'_> {
             return Ok(None);
         };
         let on_disk = self.storage.generation(&disk.path, record.id)?;
-        match (
-            candidate.next_generation(record, on_disk),
-            unmounted(record),
-        ) {
+        let next = on_disk.map(|on_disk| candidate.next_generation(record, on_disk));
+        match (next.transpose(), unmounted(record)) {
             (_, Ok(())) if replaces => Ok(Some(claim_for(record))),
             (Err(_), Err(mounted)) if replaces => Err(mounted),
             (next, _) => next.map(|_| None).map_err(Error::msg),

@@ -36,8 +36,10 @@ pub struct Label {
 /// The work on a disk's contents, which is the filesystem's.
 pub trait Storage {
     fn label(&self, device: &Path) -> Result<Label>;
-    /// See [`Generations::read`](super::Generations::read).
-    fn generation(&self, device: &Path, id: u64) -> Result<u64>;
+    /// Reads as [`Generations::read`](super::Generations::read) does. With `None`, only the mount refuses an old copy.
+    fn generation(&self, _device: &Path, _id: u64) -> Result<Option<u64>> {
+        Ok(None)
+    }
     /// Makes a volume unless the disk has other data, and only while the session has its lease.
     fn create(&self, device: &Path, journals: usize, client: &Client) -> Result<()>;
     fn has_reservations(&self, device: &Path) -> Result<bool>;

@@ -13,11 +13,11 @@ mod rules;
 mod settings;
 mod unit;
 
-pub use adding::{Wanted, add};
+pub use adding::{Wanted, add, replace};
 pub use disks::{Label, Storage};
 pub use fence::Fence;
 pub(crate) use fence::guard_of;
-pub use preparing::{NotReady, prepare, record_mounted};
+pub use preparing::{NotReady, prepare, prepare_with_servers, record_mounted};
 pub use records::{Generations, RecordError};
 pub use removing::remove;
 pub(crate) use removing::remove_here;

@@ -25,20 +25,49 @@ const LIST_WAIT_MAX: Duration = Duration::from_secs(3);
 pub struct NotReady(pub String);
 
 /// Writes the values for the next start of a unit's instance. It needs no server, because the mount checks its disk.
-pub async fn prepare(
+pub fn prepare(
     store: &Store,
-    servers: Option<&Servers>,
     storage: &dyn Storage,
     instance: &str,
 ) -> Result<Result<(), NotReady>> {
+    write_values(&covered_unit(store, instance)?, storage, Vec::new())
+}
+
+/// Works like [`prepare`]. If the servers answer, it also passes over an old copy, and follows a moved volume.
+pub async fn prepare_with_servers(
+    store: &Store,
+    servers: &Servers,
+    storage: &dyn Storage,
+    instance: &str,
+) -> Result<Result<(), NotReady>> {
+    let unit = covered_unit(store, instance)?;
+    let mut records = Vec::new();
+    if unit.is_added()
+        && let Ok(Ok(table)) = timeout(LIST_WAIT_MAX, list(servers)).await
+    {
+        records = table.records;
+    }
+    write_values(&unit, storage, records)
+}
+
+/// Covers a unit's directory if needed. This comes first, because the boot goes on while the mount waits or fails.
+fn covered_unit<'a>(store: &'a Store, instance: &str) -> Result<Unit<'a>> {
     let unit = Unit {
         store,
         instance: instance.into(),
     };
-    // This comes first, because the boot goes on while the mount waits or fails.
     if unit.needs_cover() {
         cover(&unit)?;
     }
+    Ok(unit)
+}
+
+fn write_values(
+    unit: &Unit<'_>,
+    storage: &dyn Storage,
+    mut records: Vec<VolumeRecord>,
+) -> Result<Result<(), NotReady>> {
+    let store = unit.store;
     // A drop-in may name another file.
     let mut settings = unit.settings()?.unwrap_or_default();
     if unit.is_added() {
@@ -55,13 +84,12 @@ pub async fn prepare(
             .unwrap_or_default();
         unit.path_in(Some(&settings), "VOLUME")?;
         unit.path_in(Some(&settings), "DIRECTORY")?;
-        let listing = async { timeout(LIST_WAIT_MAX, list(servers?)).await.ok()?.ok() };
-        let (mut records, noted) = (listing.await.unwrap_or_default().records, unit.record()?);
+        let noted = unit.record()?;
         // 0.1.1 has left no note.
         if noted.is_none() {
             records = with_older_hosts(records, &roster)?;
         }
-        let record = match find(&unit, &settings, storage, noted.as_ref(), &records) {
+        let record = match find(unit, &settings, storage, noted.as_ref(), &records) {
             Ok(record) => record,
             Err(why) => return Ok(Err(NotReady(format!("{why:#}")))),
         };
@@ -172,8 +200,9 @@ fn find(
             "{named} has another volume than {} had; correct VOLUME, or run fs-node add --replace",
             found.directory
         );
-        if let Some(record) = candidate.record(records).map_err(Error::msg)? {
-            let on_disk = storage.generation(&disk.path, record.id)?;
+        if let Some(record) = candidate.record(records).map_err(Error::msg)?
+            && let Some(on_disk) = storage.generation(&disk.path, record.id)?
+        {
             candidate
                 .next_generation(record, on_disk)
                 .map_err(Error::msg)?;
