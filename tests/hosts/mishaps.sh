@@ -175,7 +175,10 @@ journal_is_missing() {
     dd if="$work/before" of="$work/disk" bs=64k skip=1 seek=1 conv=notrunc,sparse,fsync status=none
     on "$1" "dlm evict $1; dlm fence confirm $1"
     logs "$2" "$mount_unit" 'cannot be replayed.*see the same volume'
-    on "$2" "systemctl restart $mount_unit"
+    on "$2" "systemctl restart --no-block $mount_unit"
+    # The disk has also lost its last generation.
+    logs "$2" "$mount_unit" 'is an old copy'
+    on "$2" 'fs-node add --replace /dev/mapper/shared /srv/data'
     logs "$2" "$mount_unit" "journal of $1 is not replayed"
     on "$1" "systemctl kill --signal KILL $mount_unit"
     on three "systemctl start $mount_unit"
