@@ -130,17 +130,18 @@ impl Stage {
         };
         let servers = (0..stage.plan.servers).map(|index| stage.start_server(index));
         stage.servers.lock().unwrap().extend(servers);
+        // If a disk has an earlier volume, mkfs asks the servers who has that mounted.
+        for address in &stage.addresses {
+            until("a lock server serves", || {
+                succeeds(&mut stage.dlm(&["health", address]))
+            });
+        }
         let mut mkfs = stage.fs_node(&["mkfs", "-q", "-j", "3", "-J", "8", "-r", "32", "-t"]);
         mkfs.arg(format!("test:{LOCKSPACE}"));
         mkfs.args(disk.is_some().then_some("-O"));
         run(mkfs.arg(&stage.volume).arg(stage.plan.size));
         if let Some(disk) = disk {
             run(stage.fs_node(&["reservations", "--on"]).arg(disk));
-        }
-        for address in &stage.addresses {
-            until("a lock server serves", || {
-                succeeds(&mut stage.dlm(&["health", address]))
-            });
         }
         Some(stage)
     }
