@@ -9,6 +9,7 @@ use std::{env, thread};
 use dlm_locks::Mode;
 use glockwork_testing::emulator::Emulator;
 use glockwork_testing::programs::program;
+use glockwork_testing::servers::LONG_LEASE_MS;
 
 use super::{INSIDE, new_cluster};
 
@@ -16,7 +17,7 @@ use super::{INSIDE, new_cluster};
 const PAUSE_NOW: &str = "the guest holds a lock";
 
 /// How long the guest stays suspended: longer than a lease.
-const PAUSE: Duration = Duration::from_secs(7);
+const PAUSE: Duration = Duration::from_millis(LONG_LEASE_MS as u64 + 2_000);
 
 #[test]
 fn nodes_work_on_linux_6_1_and_a_pause_ends_a_lease() {
