@@ -48,6 +48,7 @@
 mod config;
 mod error;
 mod holder;
+mod hooks;
 mod report;
 mod shard;
 mod sweep;

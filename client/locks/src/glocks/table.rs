@@ -1,13 +1,11 @@
 //! A lockspace's table of *glocks*, the cluster locks that this node caches. Each glock is a state machine. The table
-//! steps it under the mutex of its shard, and executes its outputs. A *holder* is one task's request for a glock. A
-//! *hook* is a method of `Objects` that writes back, drops or reads in the data that is cached under a glock.
+//! steps it under the mutex of its shard, and executes its outputs. A *holder* is one task's request for a glock.
 //!
 //! Messages to the servers are queued for the session's event loop under the shard's mutex, so they leave in the order
-//! of the steps. Tasks are woken and hooks are started after the mutex is released.
+//! of the steps. Tasks are woken and hooks (`hooks.rs`) are started after the mutex is released.
 
 use std::any::Any;
 use std::collections::BTreeMap;
-use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
 use std::time::Instant;
@@ -26,6 +24,7 @@ use tokio::sync::{mpsc, oneshot};
 
 use super::config::{GlockConfig, Objects};
 use super::error::{GlockError, from_failure};
+use super::hooks::Hook;
 use super::shard::{
     Entry, GlockCounters, GrantResult, HolderLabel, HolderRequest, HolderSlot, Shard,
 };
@@ -41,19 +40,12 @@ pub(super) const SHARDS: usize = 64;
 #[derive(Default)]
 pub(super) struct Effects {
     answers: Vec<(oneshot::Sender<GrantResult>, GrantResult)>,
-    hooks: Vec<(GlockName, Hook)>,
+    pub(super) hooks: Vec<(GlockName, Hook)>,
     /// The result for the holder that this step enqueues. Its task gets it as a return value, not through `answers`.
     new_holder: Option<GrantResult>,
     recalled: Vec<GlockName>,
     freed: Vec<GlockName>,
     emptied: bool,
-}
-
-#[derive(Clone, Copy)]
-pub(super) enum Hook {
-    Sync,
-    Invalidate(State),
-    Instantiate,
 }
 
 pub(super) enum Enqueued {
@@ -338,7 +330,7 @@ impl GlockTable {
 
     /// Like [`Self::step_locked`]. `now` must have been read after locking, so that a machine's time never goes back.
     /// `io` is the error of a failed instantiate hook.
-    fn step_at(
+    pub(super) fn step_at(
         self: &Arc<Self>,
         now: Tick,
         shard: &mut Shard,
@@ -490,70 +482,6 @@ impl GlockTable {
         if effects.emptied {
             self.emptied();
         }
-    }
-
-    /// Starts a hook on a thread that may block. Its result is the glock's next input.
-    fn spawn_hook(self: &Arc<Self>, name: GlockName, hook: Hook) {
-        let inner = Arc::clone(self);
-        self.runtime.spawn_blocking(move || {
-            let mut next = Some(hook);
-            while let Some(hook) = next {
-                next = inner.run_hook(name, hook);
-            }
-        });
-    }
-
-    /// Runs a hook, and returns the glock's next one.
-    fn run_hook(self: &Arc<Self>, name: GlockName, hook: Hook) -> Option<Hook> {
-        let objects = &*self.objects;
-        let run = || match hook {
-            Hook::Sync => {
-                objects.sync(name);
-                (Input::HookDone, None)
-            }
-            Hook::Invalidate(to) => {
-                objects.invalidate(name, to);
-                (Input::HookDone, None)
-            }
-            Hook::Instantiate => {
-                let done = objects.instantiate(name);
-                (Input::Instantiated { ok: done.is_ok() }, done.err())
-            }
-        };
-        let run_and_step = || {
-            let (input, error) = run();
-            let mut effects = Effects::default();
-            let (mut shard, io) = (self.shard(name), error.as_deref());
-            self.step_at(clock::now(), &mut shard, name, input, io, &mut effects);
-            drop(shard);
-            let next = effects.hooks.pop();
-            self.finish(effects);
-            next
-        };
-        // Unwind safety does not matter, because a panic ends the session.
-        match catch_unwind(AssertUnwindSafe(run_and_step)) {
-            Ok(next) => next.map(|(_, hook)| hook),
-            Err(_) => {
-                self.abort_after_panic(name);
-                None
-            }
-        }
-    }
-
-    fn call_wanted(self: &Arc<Self>, name: GlockName, to: State) {
-        let call = || self.objects.wanted(name, to);
-        if catch_unwind(AssertUnwindSafe(call)).is_err() {
-            self.abort_after_panic(name);
-        }
-    }
-
-    /// Aborts the session after a hook has panicked. Data may still be dirty, so no lock may be released.
-    fn abort_after_panic(self: &Arc<Self>, name: GlockName) {
-        let why = format!("a hook of glock {name} panicked");
-        tracing::error!(target: "dlm_client::glocks::hooks", %name, "{why}; the session ends");
-        self.session.send(Command::Abort { why });
-        self.step(name, Input::SessionLost);
-        self.step(name, Input::HookDone);
     }
 
     /// Returns the value block that this node has set and not yet stored, to send with the glock's next message.
