@@ -1,8 +1,13 @@
 //! Runs the *hooks* of a glock table: the methods of `Objects` that write back, drop or read in the data that is cached
 //! under a glock. They may block, so they run on the runtime's blocking threads.
+//!
+//! A hook that a task or another node waits for gets a thread at once. Unused glocks are freed by the thousand, and a
+//! thread for each would take more memory than they do. So their hooks are *deferred*: they queue for a few threads.
+//! A request for such a glock starts its hook at once, so that it never waits behind the hook of another glock.
 
+use std::collections::VecDeque;
 use std::panic::{AssertUnwindSafe, catch_unwind};
-use std::sync::Arc;
+use std::sync::{Arc, MutexGuard, PoisonError};
 
 use glock_core::{GlockName, Input, State};
 
@@ -11,6 +16,9 @@ use super::table::Effects;
 use crate::clock;
 use crate::command::Command;
 
+/// How many threads run deferred hooks. There are several, so that their writes overlap on a distant disk.
+const DEFERRED_THREADS_MAX: usize = 16;
+
 #[derive(Clone, Copy)]
 pub(super) enum Hook {
     Sync,
@@ -18,16 +26,56 @@ pub(super) enum Hook {
     Instantiate,
 }
 
+#[derive(Default)]
+pub(super) struct Deferred {
+    /// The hooks are in these glocks' entries, unless a request has started them since.
+    names: VecDeque<GlockName>,
+    threads: usize,
+}
+
 impl GlockTable {
     /// Starts a hook on a thread that may block. Its result is the glock's next input.
     pub(super) fn spawn_hook(self: &Arc<Self>, name: GlockName, hook: Hook) {
         let inner = Arc::clone(self);
-        self.runtime.spawn_blocking(move || {
-            let mut next = Some(hook);
-            while let Some(hook) = next {
-                next = inner.run_hook(name, hook);
-            }
-        });
+        self.runtime
+            .spawn_blocking(move || inner.run_hooks(name, Some(hook)));
+    }
+
+    /// Queues a glock whose entry has a deferred hook.
+    pub(super) fn defer(self: &Arc<Self>, name: GlockName) {
+        let mut deferred = self.deferred();
+        deferred.names.push_back(name);
+        if deferred.threads < DEFERRED_THREADS_MAX {
+            deferred.threads += 1;
+            drop(deferred);
+            let inner = Arc::clone(self);
+            self.runtime.spawn_blocking(move || inner.run_deferred());
+        }
+    }
+
+    fn run_deferred(self: &Arc<Self>) {
+        loop {
+            let mut deferred = self.deferred();
+            let Some(name) = deferred.names.pop_front() else {
+                deferred.threads -= 1;
+                return;
+            };
+            drop(deferred);
+            let hook = (self.shard(name).glocks.get_mut(&name)).and_then(|it| it.deferred.take());
+            self.run_hooks(name, hook);
+        }
+    }
+
+    fn deferred(&self) -> MutexGuard<'_, Deferred> {
+        // Nothing panics under this mutex.
+        self.deferred.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Runs a hook, and those that follow from it.
+    fn run_hooks(self: &Arc<Self>, name: GlockName, mut next: Option<Hook>) {
+        while let Some(hook) = next {
+            next = self.run_hook(name, hook);
+        }
     }
 
     /// Runs a hook, and returns the glock's next one.

@@ -120,6 +120,7 @@ impl Glocks {
             timers,
             tasks: Mutex::default(),
             kept: turns::KeptGlocks::default(),
+            deferred: Mutex::default(),
             interrupted: AtomicBool::new(false),
             closed: AtomicBool::new(false),
             kept_per_shard: AtomicUsize::new(usize::MAX),
@@ -299,6 +300,8 @@ impl Glocks {
     }
 
     /// Demotes a glock like [`Glocks::demote`], then unlocks it. A new request in the meantime revokes that.
+    ///
+    /// As long as nobody waits for the glock, its hooks queue for a few threads that all such glocks share.
     pub fn free(&self, name: GlockName) {
         self.inner.step(name, Input::Free);
     }

@@ -15,6 +15,7 @@ use glockwork_proto::trace::TraceContext;
 use tokio::sync::oneshot;
 
 use super::error::GlockError;
+use super::hooks::Hook;
 use crate::session::Session;
 
 /// How many holder ids a shard reserves at once from the counter that all shards share.
@@ -65,6 +66,10 @@ pub(super) struct Entry {
     pub(super) last_holder: HolderId,
     /// The last holder that [`super::Glocks::age_unused`] has seen, and how many calls have seen it since.
     pub(super) aged: (HolderId, u32),
+    /// Whether the glock is being freed, and no task or node has asked for it since.
+    pub(super) is_unwanted: bool,
+    /// The hook that the machine has asked for, while it waits for a thread.
+    pub(super) deferred: Option<Hook>,
 }
 
 /// A holder in the queue.

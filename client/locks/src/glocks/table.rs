@@ -24,7 +24,7 @@ use tokio::sync::{mpsc, oneshot};
 
 use super::config::{GlockConfig, Objects};
 use super::error::{GlockError, from_failure};
-use super::hooks::Hook;
+use super::hooks::{Deferred, Hook};
 use super::shard::{
     Entry, GlockCounters, GrantResult, HolderLabel, HolderRequest, HolderSlot, Shard,
 };
@@ -41,6 +41,7 @@ pub(super) const SHARDS: usize = 64;
 pub(super) struct Effects {
     answers: Vec<(oneshot::Sender<GrantResult>, GrantResult)>,
     pub(super) hooks: Vec<(GlockName, Hook)>,
+    deferred: Vec<GlockName>,
     /// The result for the holder that this step enqueues. Its task gets it as a return value, not through `answers`.
     new_holder: Option<GrantResult>,
     recalled: Vec<GlockName>,
@@ -66,6 +67,7 @@ pub(crate) struct GlockTable {
     pub(super) tasks: Mutex<BTreeMap<Owner, String>>,
     /// The glocks that the node keeps together for operations that need several.
     pub(super) kept: KeptGlocks,
+    pub(super) deferred: Mutex<Deferred>,
     pub(super) interrupted: AtomicBool,
     pub(super) closed: AtomicBool,
     /// Each shard's share of [`super::Glocks::shrink_above`].
@@ -239,6 +241,8 @@ impl GlockTable {
                 slots: Vec::with_capacity(1),
                 last_holder: id,
                 aged: (id, 0),
+                is_unwanted: false,
+                deferred: None,
             })
         });
         entry.last_holder = id;
@@ -351,7 +355,20 @@ impl GlockTable {
         if let Input::Dequeue { holder, .. } = input {
             entry.take_slot(holder);
         }
+        entry.is_unwanted = match input {
+            // With a demand, another node may be waiting already for the minimum hold time to pass.
+            Input::Free if entry.slots.is_empty() && entry.glock.demand().is_none() => true,
+            // The end of a loan comes as a timer.
+            Input::Free | Input::Timer => entry.is_unwanted,
+            _ => false,
+        };
         entry.glock.step(now, input, outputs);
+        match entry.deferred.take_if(|_| !entry.is_unwanted) {
+            // Nothing may be written any more. The machine goes on to invalidate everything.
+            Some(_) if entry.glock.is_lost() => entry.glock.step(now, Input::HookDone, outputs),
+            Some(hook) => effects.hooks.push((name, hook)),
+            None => {}
+        }
         let mut at = 0;
         while let Some(&output) = outputs.get(at) {
             at += 1;
@@ -378,8 +395,8 @@ impl GlockTable {
                 Output::Sync | Output::Invalidate { .. } if !self.objects.caches(name) => {
                     entry.glock.step(now, Input::HookDone, outputs);
                 }
-                Output::Sync => effects.hooks.push((name, Hook::Sync)),
-                Output::Invalidate { to } => effects.hooks.push((name, Hook::Invalidate(to))),
+                Output::Sync => effects.start(entry, Hook::Sync),
+                Output::Invalidate { to } => effects.start(entry, Hook::Invalidate(to)),
                 Output::Instantiate if self.config.instantiate => {
                     effects.hooks.push((name, Hook::Instantiate));
                 }
@@ -473,6 +490,9 @@ impl GlockTable {
         for (name, hook) in effects.hooks {
             self.spawn_hook(name, hook);
         }
+        for name in effects.deferred {
+            self.defer(name);
+        }
         for name in effects.recalled {
             self.objects.recall(name);
         }
@@ -514,6 +534,16 @@ impl GlockTable {
 }
 
 impl Effects {
+    fn start(&mut self, entry: &mut Entry, hook: Hook) {
+        let name = entry.glock.name();
+        if entry.is_unwanted {
+            entry.deferred = Some(hook);
+            self.deferred.push(name);
+        } else {
+            self.hooks.push((name, hook));
+        }
+    }
+
     /// Records the result for a waiting task, or for the holder being enqueued.
     fn answer(&mut self, waiting: Option<oneshot::Sender<GrantResult>>, answer: GrantResult) {
         match waiting {
