@@ -11,6 +11,9 @@ use tokio::runtime::{Builder, Handle, Runtime};
 /// The maximum number of threads in a pool. Further work queues, bounded by the programs that wait for it.
 const THREADS_MAX: usize = 512;
 
+/// The limit for `recalls`. Its jobs do not block, and come by the hundred when the node evicts glocks.
+const RECALLERS_MAX: usize = 8;
+
 /// The limit for `helpers`. A job there may block on a program's kernel lock, so the job that frees it must not queue.
 const HELPERS_MAX: usize = 1 << 15;
 
@@ -66,7 +69,7 @@ impl Pools {
             requests: Pool::new("mount-request", THREADS_MAX)?,
             transfers: Pool::new("mount-transfer", THREADS_MAX)?,
             invalidations: Pool::new("mount-inval", THREADS_MAX)?,
-            recalls: Pool::new("mount-recall", THREADS_MAX)?,
+            recalls: Pool::new("mount-recall", RECALLERS_MAX)?,
             freeing: Pool::new("mount-free", 1)?,
             helpers: Pool::new("mount-helper", HELPERS_MAX)?,
         })
