@@ -26,6 +26,7 @@ pub fn userfaultfd_available() -> Result<(), cache::OpenError> {
 /// What our own packages share beyond the released interface. It may change in any version.
 #[doc(hidden)]
 pub mod internal {
+    pub use crate::filesystem::heap::limit_arenas;
     pub use crate::filesystem::latencies::Latencies;
     pub use crate::filesystem::mount::reports::requests::{
         Answered, Asked, Follower, KernelCall, Listing, Unanswered, Wait,

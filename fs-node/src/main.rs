@@ -128,6 +128,9 @@ fn run(command: Command) -> anyhow::Result<ExitCode> {
     let detaches =
         matches!(&command, Command::Mount(args) if !args.foreground && !args.fake && !args.remount);
     let stays = matches!(&command, Command::Freeze(args) if args.command.is_empty());
+    if matches!(command, Command::Mount(_) | Command::Run(_)) {
+        fs_node::internal::limit_arenas();
+    }
     let caller = (detaches || stays).then(Caller::fork).transpose()?;
     let _exporting = start_tracing(&command, detaches)?;
     glockwork_net::files::raise_limit();

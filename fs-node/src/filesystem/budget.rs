@@ -77,6 +77,12 @@ impl Budget {
         self.share_of(1 << 20)
     }
 
+    /// Returns how many arenas the allocator may have: one for each 256 MiB, or `None` for as many as it likes.
+    #[cfg(target_env = "gnu")]
+    pub(super) fn arenas(self) -> Option<i32> {
+        (self.bytes < FULL_BYTES).then(|| self.share_of(8).max(1) as i32)
+    }
+
     /// Returns how many bytes a mount's requests of one kind may have under way: a sixteenth of the budget.
     pub(super) const fn request_bytes(self) -> usize {
         (self.bytes / 16) as usize

@@ -11,6 +11,7 @@
 //! | `volume/` | the volume's blocks and the node's journal |
 //! | `error.rs` | the errors of I/O |
 //! | `store/` | the shared device |
+//! | `heap.rs` | the allocator's free memory |
 //! | `budget.rs` | the memory that the caches may take |
 //! | `latencies.rs` | histograms for the metrics |
 //! | `stop_points.rs` | where tests hold threads |
@@ -19,6 +20,7 @@ pub(crate) mod advisory;
 mod budget;
 pub mod cache;
 mod error;
+pub(crate) mod heap;
 pub mod io;
 pub(crate) mod latencies;
 pub mod mount;

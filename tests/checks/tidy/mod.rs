@@ -31,6 +31,7 @@ const UNSAFE: &[&str] = &[
     "fs-node/src/filesystem/cache/access.rs",
     "fs-node/src/filesystem/cache/memfd.rs",
     "fs-node/src/filesystem/cache/userfaultfd.rs",
+    "fs-node/src/filesystem/heap.rs",
     "fs-node/src/laboratory/demo/child.rs",
     "fs-node/src/filesystem/mount/fuse/notify.rs",
     "fs-node/src/filesystem/mount/growth.rs",

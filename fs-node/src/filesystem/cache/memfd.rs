@@ -431,12 +431,3 @@ fn map(backing: &Backing, offset: usize, len: usize, flags: i32, access: i32) ->
     unsafe { libc::madvise(addr, len, libc::MADV_DONTFORK) };
     Ok(addr as usize)
 }
-
-/// Gives the heap's free pages to the kernel. By itself, glibc returns only those at the end of an arena.
-pub(crate) fn return_free_memory() {
-    // SAFETY: the call takes no pointer, and any thread may make it at any time.
-    #[cfg(target_env = "gnu")]
-    unsafe {
-        libc::malloc_trim(0);
-    }
-}

@@ -24,7 +24,7 @@ pub use bare::{BareFaults, BareMapping};
 pub(crate) use inode::{AHEAD, ALL, CachedInode};
 pub use mapping::Mapping;
 pub(crate) use mapping::{Pager, Vma};
-pub(crate) use memfd::{Memory, return_free_memory, zero_user};
+pub(crate) use memfd::{Memory, zero_user};
 pub use memfd::{Protection, Share};
 pub use userfaultfd::OpenError;
 pub(crate) use userfaultfd::{AbortOnPanic, Fault, Userfaultfd, thread_number};

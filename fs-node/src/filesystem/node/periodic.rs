@@ -8,8 +8,8 @@ use std::time::{Duration, Instant};
 use dlm_locks::{GlockType, State};
 use fs_core::gfs2::Blocks;
 
-use crate::filesystem::cache::return_free_memory;
 use crate::filesystem::error::IoError;
+use crate::filesystem::heap::return_free_memory;
 use crate::filesystem::vfs::{Filesystem, VitalThread};
 
 /// How often each thread checks for due work, such as a journal that is filling up.

@@ -1,0 +1,24 @@
+//! Keeps glibc's allocator from holding on to memory that the node has freed.
+
+/// Limits the allocator's arenas if memory is short, unless the user has chosen a limit. Memory that is freed in one
+/// arena is of no use to the threads of another, so a cache that several threads fill in turn takes its size in each.
+///
+/// This holds for the whole process, so it is the program's job. Call it before the first thread starts.
+pub fn limit_arenas() {
+    #[cfg(target_env = "gnu")]
+    if let Some(count) = super::budget::BUDGET.arenas()
+        && std::env::var_os("MALLOC_ARENA_MAX").is_none()
+    {
+        // SAFETY: the call takes no pointer, and changes only how many arenas glibc creates from now on.
+        unsafe { libc::mallopt(libc::M_ARENA_MAX, count) };
+    }
+}
+
+/// Gives the heap's free pages to the kernel. By itself, glibc returns only those at the end of an arena.
+pub(crate) fn return_free_memory() {
+    // SAFETY: the call takes no pointer, and any thread may make it at any time.
+    #[cfg(target_env = "gnu")]
+    unsafe {
+        libc::malloc_trim(0);
+    }
+}
