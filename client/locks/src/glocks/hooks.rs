@@ -9,9 +9,11 @@ use std::collections::VecDeque;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::{Arc, MutexGuard, PoisonError};
 
-use glock_core::{GlockName, Input, State};
+use dlm_core::Tick;
+use glock_core::{GlockName, Input, Output, State};
 
 use super::GlockTable;
+use super::shard::Entry;
 use super::table::Effects;
 use crate::clock;
 use crate::command::Command;
@@ -31,6 +33,32 @@ pub(super) struct Deferred {
     /// The hooks are in these glocks' entries, unless a request has started them since.
     names: VecDeque<GlockName>,
     threads: usize,
+}
+
+impl Entry {
+    /// Steps the machine, and starts a deferred hook if somebody now waits for it.
+    pub(super) fn step(
+        &mut self,
+        now: Tick,
+        input: Input,
+        outputs: &mut Vec<Output>,
+        effects: &mut Effects,
+    ) {
+        self.is_unwanted = match input {
+            // With a demand, another node may be waiting already for the minimum hold time to pass.
+            Input::Free if self.slots.is_empty() && self.glock.demand().is_none() => true,
+            // The end of a loan comes as a timer.
+            Input::Free | Input::Timer => self.is_unwanted,
+            _ => false,
+        };
+        self.glock.step(now, input, outputs);
+        match self.deferred.take_if(|_| !self.is_unwanted) {
+            // Nothing may be written any more. The machine goes on to invalidate everything.
+            Some(_) if self.glock.is_lost() => self.glock.step(now, Input::HookDone, outputs),
+            Some(hook) => effects.hooks.push((self.glock.name(), hook)),
+            None => {}
+        }
+    }
 }
 
 impl GlockTable {

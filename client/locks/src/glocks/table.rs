@@ -355,20 +355,7 @@ impl GlockTable {
         if let Input::Dequeue { holder, .. } = input {
             entry.take_slot(holder);
         }
-        entry.is_unwanted = match input {
-            // With a demand, another node may be waiting already for the minimum hold time to pass.
-            Input::Free if entry.slots.is_empty() && entry.glock.demand().is_none() => true,
-            // The end of a loan comes as a timer.
-            Input::Free | Input::Timer => entry.is_unwanted,
-            _ => false,
-        };
-        entry.glock.step(now, input, outputs);
-        match entry.deferred.take_if(|_| !entry.is_unwanted) {
-            // Nothing may be written any more. The machine goes on to invalidate everything.
-            Some(_) if entry.glock.is_lost() => entry.glock.step(now, Input::HookDone, outputs),
-            Some(hook) => effects.hooks.push((name, hook)),
-            None => {}
-        }
+        entry.step(now, input, outputs, effects);
         let mut at = 0;
         while let Some(&output) = outputs.get(at) {
             at += 1;
