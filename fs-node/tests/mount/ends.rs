@@ -31,15 +31,17 @@ const HANDLES: [(OFlags, Option<OFlags>); 8] = [
     (OFlags::APPEND, Some(OFlags::empty())),
 ];
 
-/// Offsets from the end, and lengths. The third read looks like io_uring's repetition of the second.
+/// Offsets from the end, and lengths.
 const PLACES: [(i64, usize); 6] = [
     (-300, 100),
     (-7, 64),
-    (-7, 57),
+    LOOKALIKE,
     (-4500, 9000),
     (0, 64),
     (100, 64),
 ];
+/// This read looks like io_uring's repetition of the one before it.
+const LOOKALIKE: (i64, usize) = (-7, 57);
 /// Reads that the kernel splits.
 const LONG_PLACES: [(i64, usize); 2] = [(-7, 1_200_000), (-1_050_000, 1_200_000)];
 
@@ -95,13 +97,15 @@ impl Subject {
 /// Compares the directory `dir` of a mount with a local one. `witness` is the same directory on another node.
 pub(crate) fn compare(dir: &Path, witness: &Path, modes: &[OFlags]) {
     let (local, mut differences) = (tempfile::tempdir().unwrap(), Vec::new());
+    let advances = advances_offsets(dir);
     for &mode in modes {
         for (flags, later) in HANDLES {
             let flags = flags | mode;
             println!("{flags:?}, then {later:?}");
             // Local filesystems differ in the alignment that direct I/O needs. A mount needs none.
             let model = Subject::new(local.path(), flags - OFlags::DIRECT - OFlags::DSYNC, later);
-            let mut found = compare_handle([model, Subject::new(dir, flags, later)], flags);
+            let mut found =
+                compare_handle([model, Subject::new(dir, flags, later)], flags, advances);
             let [wanted, seen] =
                 [local.path(), witness].map(|it| fs::read(it.join("ends")).unwrap());
             found.extend((seen != wanted).then(|| "the files differ".into()));
@@ -115,7 +119,14 @@ pub(crate) fn compare(dir: &Path, witness: &Path, modes: &[OFlags]) {
     assert!(differences.is_empty(), "{}", differences.join("\n"));
 }
 
-fn compare_handle(mut subjects: [Subject; 2], flags: OFlags) -> Vec<String> {
+/// Returns whether the kernel advances the offset of io_uring's calls that bypass its cache. Its version does not tell.
+fn advances_offsets(dir: &Path) -> bool {
+    let mut subject = Subject::new(dir, OFlags::RDWR | OFlags::APPEND | OFlags::DIRECT, None);
+    let way = Way::available().find(|&it| it == Way::RingAtPosition);
+    way.is_some_and(|way| subject.call(way, false, 0, 100).0.position == 100)
+}
+
+fn compare_handle(mut subjects: [Subject; 2], flags: OFlags, advances: bool) -> Vec<String> {
     let (mut size, mut differences) = (SIZE, Vec::new());
     for (way, writes) in Way::available().flat_map(|it| [(it, false), (it, true)]) {
         let long = LONG_PLACES
@@ -123,11 +134,18 @@ fn compare_handle(mut subjects: [Subject; 2], flags: OFlags) -> Vec<String> {
             .filter(|_| !writes && way.reads_any_length());
         for &(from_end, len) in PLACES.iter().chain(long) {
             let at = size.saturating_add_signed(from_end);
-            let [(wanted, right), (mut found, bytes)] =
+            let [(wanted, right), (mut found, mut bytes)] =
                 subjects.each_mut().map(|it| it.call(way, writes, at, len));
             size = wanted.size;
-            // The manual names these two exceptions.
-            if way == Way::RingAtPosition && flags.intersects(OFlags::APPEND | OFlags::DIRECT) {
+            // The manual names these three exceptions.
+            let is_lookalike = way >= Way::Ring && !writes && (from_end, len) == LOOKALIKE;
+            if advances && is_lookalike && found.result == Err(Some(libc::EINTR)) {
+                (found, bytes) = subjects[1].call(way, writes, at, len);
+            }
+            if !advances
+                && way == Way::RingAtPosition
+                && flags.intersects(OFlags::APPEND | OFlags::DIRECT)
+            {
                 found.position = wanted.position;
             }
             if way == Way::Mapping
