@@ -12,6 +12,7 @@ use crate::costs::Meters;
 use crate::far::{Counts, FarDisk};
 use crate::pause::await_log;
 use crate::stage::{Mounted, Plan, Stage, run, umount};
+use crate::stops::Stop;
 
 const FLAGS: &[&str] = &["--async-direct-io"];
 
@@ -288,29 +289,48 @@ fn a_write_to_a_half_truncated_file_frees_only_its_gap() {
     };
     let [one, other] = stage.pair(FLAGS);
     let sh = |script: &str| stage.sh(&stage.path(""), script);
-    let gib = || fs::metadata(stage.path("other/log")).unwrap().blocks() >> 21;
+    let mib = || fs::metadata(stage.path("other/log")).unwrap().blocks() >> 11;
     disk.while_near(|| sh("fallocate -o 1m -l 16g one/log
-        for at in $(seq 2 20 900); do seq 99999 | dd of=one/log bs=1M seek=$at conv=notrunc; done
+        for at in $(seq 2 40 2000); do seq 99999 | dd of=one/log bs=1M seek=$at conv=notrunc; done
         sync one/log; touch other/log; fstrim other; truncate -s 2097153 copy; printf 1 | dd of=copy bs=1M seek=2"));
-    disk.with_delay(Duration::from_millis(30), || {
-        kill_after(&stage, &disk, 15, "exec truncate -s 2097153 one/log");
-        sh("for file in copy other/log; do
+    let write_at = |mib: u64| {
+        sh(&format!(
+            "for file in copy other/log; do
                 seq 9999 >>$file
                 echo hole | dd of=$file conv=notrunc
-                echo gap | dd of=$file bs=1k seek=$((802 * 1024 + 1)) conv=notrunc
-            done");
-        assert!(gib() > 8, "{}", gib());
+                echo gap | dd of=$file bs=1k seek=$(({mib} * 1024 + 1)) conv=notrunc
+            done"
+        ))
+    };
+    // Otherwise the nodes would free the rest in the background, and the writes' share could not be told from that.
+    let stops = [&one, &other].map(|it| stage.stop_at(it, &["before-truncating"]));
+    let whole = mib();
+    let end = disk.with_delay(Duration::from_millis(30), || {
+        kill_after(&stage, &disk, 15, "exec truncate -s 2097153 one/log");
+        // A truncation frees the lowest offsets first, so this gap has 200 MiB of old blocks.
+        let left = mib();
+        let end = whole - left + 200;
+        write_at(end);
+        let freed = left - mib();
+        assert!((150..250).contains(&freed), "{freed} of {left} MiB");
         kill_after(
             &stage,
             &disk,
             60,
             "exec dd if=/dev/zero of=other/log bs=4k seek=4M count=1 conv=notrunc",
         );
-        assert!(gib() > 4, "{}", gib());
+        assert!(mib() > 4 << 10, "{} MiB", mib());
+        end
     });
+    stops.iter().for_each(Stop::await_arrival);
+    drop(stops);
+    write_at(end + 50);
     disk.while_near(|| {
-        until("the rest is freed", || gib() == 0);
-        sh("truncate -s 900m copy one/log; cmp copy one/log");
+        until("the rest is freed", || mib() < 9);
+        sh(&format!(
+            "truncate -s {}m copy one/log; cmp copy one/log",
+            end + 100
+        ));
         stage.finish([one, other]);
     });
 }

@@ -114,6 +114,7 @@ impl Sweeper {
                 }
                 Work::Inherit => on_duty(&filesystem, || self.inherit(&filesystem)),
                 Work::Truncate { number, blocks } => on_duty(&filesystem, || {
+                    stop_point("before-truncating");
                     if let Err(error) = filesystem.truncate_further(self.owner, number, blocks) {
                         tracing::debug!(inode = number, %error, "cannot finish a truncation");
                     }
