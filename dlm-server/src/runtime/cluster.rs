@@ -13,6 +13,7 @@ use super::Server;
 use crate::error::ServeError;
 use crate::settings::Settings;
 use crate::settings::durations::SessionLimits;
+use crate::storage::Identity;
 
 /// A cluster of servers on loopback, numbered from 1.
 #[derive(Debug)]
@@ -118,9 +119,18 @@ impl Cluster {
     /// Restarts a stopped server with the same address and data directory.
     ///
     /// # Errors
-    /// As [`Server::start_with`].
+    /// As [`Server::start_with`], and if the server cannot open its storage.
     pub async fn start_server(&mut self, server: ServerId) -> Result<(), ServeError> {
-        let started = Server::start_with(&self.settings(server)).await?;
+        let settings = self.settings(server);
+        let mut started = Server::start_with(&settings).await?;
+        // Without a storage, the server first has to meet its peers, which the caller may start later.
+        if settings.data.as_deref().is_some_and(Identity::is_kept_in) {
+            let running = started.running();
+            tokio::select! {
+                ended = started.ended() => ended?,
+                () = running => {}
+            }
+        }
         self.servers.insert(server, started);
         Ok(())
     }

@@ -7,6 +7,7 @@ use std::{io, iter, thread};
 
 use dlm_core::cluster::{ClusterState, Timing};
 use dlm_core::{LogIndex, Tick};
+use tokio::sync::oneshot;
 use tracing::warn;
 
 use crate::storage::guarded::Guarded;
@@ -120,12 +121,13 @@ const SILENT_SECONDS_LOGGED: u32 = 4;
 const SILENT_SECONDS_MAX: u32 = 300;
 
 impl Disk {
-    /// Starts the thread. It closes the storage once this is dropped and all writes are done.
+    /// Starts the thread. It closes the storage once this is dropped and all writes are done, and then drops `open`.
     ///
     /// `on_written` gets the number of the last finished write, or a final error. It returns whether the event loop
     /// still runs.
     pub(super) fn new(
         backend: Backend,
+        open: oneshot::Sender<()>,
         on_written: impl Fn(Result<u64, StorageError>) -> bool + Send + 'static,
     ) -> io::Result<Self> {
         let Backend {
@@ -150,9 +152,11 @@ impl Disk {
                     .unwrap_or_else(|_| Err(failure(&name, "the thread that writes it panicked")));
                 let failed = written.is_err();
                 if !on_written(written) || failed {
-                    return;
+                    break;
                 }
             }
+            drop(storage);
+            drop(open);
         })?;
         Ok(disk)
     }
@@ -218,6 +222,10 @@ fn write_all(storage: &mut dyn Storage, mut group: Vec<Write>) -> Result<u64, St
 
 #[cfg(test)]
 mod tests {
+    use std::sync::{Arc, Barrier};
+
+    use tokio::sync::oneshot::error::TryRecvError;
+
     use super::*;
 
     /// Each write's number, and whether it was synced.
@@ -239,19 +247,51 @@ mod tests {
         }
     }
 
-    fn disk(
-        storage: impl Storage + Send + 'static,
-    ) -> (Disk, mpsc::Receiver<Result<u64, StorageError>>) {
+    type Results = mpsc::Receiver<Result<u64, StorageError>>;
+
+    fn disk(storage: impl Storage + Send + 'static) -> (Disk, Results, oneshot::Receiver<()>) {
         let backend = Backend {
             storage: Box::new(storage),
             name: "/data".into(),
             promises: None,
         };
         let (on_written, results) = mpsc::channel();
-        (
-            Disk::new(backend, move |result| on_written.send(result).is_ok()).unwrap(),
-            results,
-        )
+        let (open, closed) = oneshot::channel();
+        let disk = Disk::new(backend, open, move |result| on_written.send(result).is_ok());
+        (disk.unwrap(), results, closed)
+    }
+
+    #[test]
+    fn the_storage_counts_as_closed_only_after_its_last_write_and_its_drop() {
+        /// Meets the test twice in each call, so that the test can look in between.
+        struct Slow(Arc<Barrier>);
+        impl Slow {
+            fn pause(&self) {
+                self.0.wait();
+                self.0.wait();
+            }
+        }
+        impl Storage for Slow {
+            fn write(&mut self, _: &Write) -> Result<(), StorageError> {
+                self.pause();
+                Ok(())
+            }
+        }
+        impl Drop for Slow {
+            fn drop(&mut self) {
+                self.pause();
+            }
+        }
+        let barrier = Arc::new(Barrier::new(2));
+        let (mut disk, _results, mut closed) = disk(Slow(Arc::clone(&barrier)));
+        disk.write(write(1, true));
+        drop(disk);
+        for call in ["write", "drop"] {
+            barrier.wait();
+            assert_eq!(closed.try_recv(), Err(TryRecvError::Empty), "{call}");
+            barrier.wait();
+        }
+        closed.blocking_recv().unwrap_err();
     }
 
     #[test]
@@ -262,7 +302,7 @@ mod tests {
                 panic!("a bug")
             }
         }
-        let (mut disk, results) = disk(Panics);
+        let (mut disk, results, _) = disk(Panics);
         disk.write(write(1, true));
         let error = results.recv().unwrap().unwrap_err().to_string();
         assert!(
@@ -273,7 +313,7 @@ mod tests {
 
     #[test]
     fn the_disk_times_out_only_with_a_pending_write() {
-        let (mut disk, _results) = disk(Written::default());
+        let (mut disk, _results, _) = disk(Written::default());
         let wait = |disk: &mut Disk| (0..SILENT_SECONDS_MAX).try_for_each(|_| disk.count_second());
         disk.write(write(1, true));
         disk.written(1);

@@ -72,6 +72,8 @@ pub struct Server {
     health: HealthReporter,
     stop: oneshot::Sender<()>,
     finished: JoinHandle<Result<(), ServeError>>,
+    /// Ends when the disk's thread, which outlives the loop by its last write, has closed the storage.
+    storage_closed: oneshot::Receiver<()>,
 }
 
 impl Server {
@@ -132,7 +134,8 @@ impl Server {
         let (announce, mut announced) = watch::channel(false);
         let (is_running, running) = watch::channel(false);
         let (health, router) = router(&context, links, running.clone()).await;
-        let (stop, stopped) = oneshot::channel();
+        let ((stop, stopped), (storage_open, storage_closed)) =
+            (oneshot::channel(), oneshot::channel());
         let task = ServerTask {
             bound: addr,
             config: config.clone(),
@@ -152,7 +155,7 @@ impl Server {
         let mut finished = tokio::spawn(async move {
             // After a failure, skip the graceful shutdown, so that the other servers take over at once.
             tokio::select! {
-                ended = task.run(stopped, vital) => ended?,
+                ended = task.run(stopped, storage_open, vital) => ended?,
                 ended = &mut serving => {
                     ended.map_err(|_| ServeError::Broken)??;
                     return Err(ServeError::Broken);
@@ -186,6 +189,7 @@ impl Server {
             health,
             stop,
             finished,
+            storage_closed,
         })
     }
 
@@ -223,11 +227,20 @@ impl Server {
 
     /// Stops the server: streams end, then connections close. A connection that is still open after [`STOP_WAIT_MAX`]
     /// is left to its client. Its slots (shards of the lock table) move to the other servers, if there are any.
+    ///
+    /// The data directory is then free for the next start, unless a write to it outlasts twice that time.
     pub async fn stop(self) {
         report(&self.health, ServingStatus::NotServing).await;
         // This fails only if the server has already ended.
         let _ = self.stop.send(());
-        let _ = timeout(2 * STOP_WAIT_MAX, self.finished).await;
+        let _ = timeout(2 * STOP_WAIT_MAX, async {
+            // `ended` may have taken the result, and a second poll would panic.
+            if !self.finished.is_finished() {
+                let _ = self.finished.await;
+            }
+            self.storage_closed.await
+        })
+        .await;
     }
 }
 
@@ -401,6 +414,7 @@ impl ServerTask {
     async fn run(
         mut self,
         mut stopped: oneshot::Receiver<()>,
+        storage_open: oneshot::Sender<()>,
         mut vital: Vital,
     ) -> Result<(), ServeError> {
         let opened = tokio::select! {
@@ -412,7 +426,8 @@ impl ServerTask {
         let (identity, keeps_fences) = (opened.stored.identity, opened.keeps_fences);
         let (handle, receiver) = Handle::new();
         let (searches, wanted) = watch::channel(false);
-        let server_loop = self.server_loop(opened, inherited, handle.clone(), searches)?;
+        let server_loop =
+            self.server_loop(opened, storage_open, inherited, handle.clone(), searches)?;
         if let Some(dir) = &self.config.data {
             self.context.load_fencing_servers(dir)?;
             self.context.load_owners(dir);
@@ -477,6 +492,7 @@ impl ServerTask {
     fn server_loop(
         &mut self,
         opened: OpenedStorage,
+        storage_open: oneshot::Sender<()>,
         inherited: Option<Timing>,
         handle: Handle,
         searches: watch::Sender<bool>,
@@ -513,7 +529,8 @@ impl ServerTask {
             let handle = handle.clone();
             move |written| handle.written(written)
         };
-        let disk = Disk::new(opened.storage, on_written).map_err(ServeError::Runtime)?;
+        let disk =
+            Disk::new(opened.storage, storage_open, on_written).map_err(ServeError::Runtime)?;
         let mut first = Vec::new();
         let mut machine = ServerMachine::new(now, machine_config, replica, actions, &mut first);
         if inherited.is_some() {

@@ -157,6 +157,22 @@ async fn a_stopped_cluster_restarts_but_a_wiped_server_cannot_rejoin() {
     );
     let text = error.to_string();
     assert!(text.contains("dlm server remove 3"), "{text}");
+    wiped.stop().await;
+    cluster.stop().await;
+}
+
+#[tokio::test]
+async fn a_stop_frees_the_storage_and_a_restart_fails_if_that_is_in_use() {
+    let (dir, mut cluster) = start(identity).await;
+    for server in [1, 2, 3].map(ServerId) {
+        cluster.stop_server(server).await;
+        let in_use = EngineStorage::open(&dir.path().join(server.0.to_string())).unwrap();
+        let error = cluster.start_server(server).await.unwrap_err();
+        assert!(error.to_string().contains("stop it first"), "{error}");
+        drop(in_use);
+        cluster.start_server(server).await.unwrap();
+    }
+    timeout(WAIT_MAX, cluster.ready()).await.expect("ready");
     cluster.stop().await;
 }
 
@@ -170,9 +186,7 @@ async fn a_server_whose_data_has_gone_back_stops_and_does_not_start_again() {
         dir.path().join("copy"),
     );
     cluster.stop_server(victim).await;
-    // Its disk's thread may still have the storage open.
     let mut calls = client(&cluster, leader).await;
-    until(&mut calls, |_| EngineStorage::open(&data).is_ok()).await;
     assert!(
         Command::new("cp")
             .arg("-r")
