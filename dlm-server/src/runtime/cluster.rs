@@ -125,11 +125,7 @@ impl Cluster {
         let mut started = Server::start_with(&settings).await?;
         // Without a storage, the server first has to meet its peers, which the caller may start later.
         if settings.data.as_deref().is_some_and(Identity::is_kept_in) {
-            let running = started.running();
-            tokio::select! {
-                ended = started.ended() => ended?,
-                () = running => {}
-            }
+            started.unless_ended(started.running()).await?;
         }
         self.servers.insert(server, started);
         Ok(())

@@ -131,11 +131,11 @@ impl Server {
         let links = LinkService::new(Arc::clone(&context));
         let (incoming, mut links_open) = incoming(listener, config, &context, links.clone());
         let export = Export::new(config)?;
-        let (announce, mut announced) = watch::channel(false);
+        let (announce, announced) = watch::channel(false);
         let (is_running, running) = watch::channel(false);
         let (health, router) = router(&context, links, running.clone()).await;
-        let ((stop, stopped), (storage_open, storage_closed)) =
-            (oneshot::channel(), oneshot::channel());
+        let (stop, stopped) = oneshot::channel();
+        let (storage_open, storage_closed) = oneshot::channel();
         let task = ServerTask {
             bound: addr,
             config: config.clone(),
@@ -152,7 +152,7 @@ impl Server {
         });
         let mut serving = tokio::spawn(serving);
         let http_addr = http::serve(config, &context, &mut vital).await?;
-        let mut finished = tokio::spawn(async move {
+        let finished = tokio::spawn(async move {
             // After a failure, skip the graceful shutdown, so that the other servers take over at once.
             tokio::select! {
                 ended = task.run(stopped, storage_open, vital) => ended?,
@@ -172,16 +172,7 @@ impl Server {
             }
             Ok(())
         });
-        if config.peers.is_empty() {
-            tokio::select! {
-                ended = &mut finished => {
-                    ended.map_err(|_| ServeError::Broken)??;
-                    return Err(ServeError::Broken);
-                }
-                _ = announced.wait_for(|announced| *announced) => {}
-            }
-        }
-        Ok(Self {
+        let mut server = Self {
             addr,
             http_addr,
             announced,
@@ -190,7 +181,22 @@ impl Server {
             stop,
             finished,
             storage_closed,
-        })
+        };
+        if config.peers.is_empty() {
+            server.unless_ended(server.announcement()).await?;
+        }
+        Ok(server)
+    }
+
+    /// Waits for a step of the startup, and fails if the server ends first.
+    pub(super) async fn unless_ended(
+        &mut self,
+        step: impl Future<Output = ()>,
+    ) -> Result<(), ServeError> {
+        tokio::select! {
+            ended = self.ended() => ended.and(Err(ServeError::Broken)),
+            () = step => Ok(()),
+        }
     }
 
     /// Returns the address that the server listens on.

@@ -177,6 +177,23 @@ async fn a_stop_frees_the_storage_and_a_restart_fails_if_that_is_in_use() {
 }
 
 #[tokio::test]
+async fn the_start_of_a_single_server_reports_a_storage_that_is_in_use() {
+    let dir = tempfile::tempdir().unwrap();
+    let settings = Settings {
+        data: Some(dir.path().to_owned()),
+        ..server_settings!()
+    };
+    let first = Server::start_with(&settings).await.unwrap();
+    // `select!` polls its branches in a random order.
+    for _ in 0..20 {
+        let error = Server::start_with(&settings).await.unwrap_err();
+        assert!(error.to_string().contains("stop it first"), "{error}");
+    }
+    first.stop().await;
+    Server::start_with(&settings).await.unwrap().stop().await;
+}
+
+#[tokio::test]
 async fn a_server_whose_data_has_gone_back_stops_and_does_not_start_again() {
     let (dir, mut cluster) = start(long_timeouts).await;
     let leader = status(&mut client(&cluster, 1).await).await.leader;
