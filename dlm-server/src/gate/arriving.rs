@@ -6,13 +6,13 @@ use std::pin::{Pin, pin};
 use std::task::{Context, Poll, ready};
 
 use tokio::io::{AsyncRead, ReadBuf};
-use tokio::time::{Sleep, sleep_until};
 use tokio_stream::Stream;
 use tokio_stream::wrappers::WatchStream;
 
 use super::delay_queue::DelayQueue;
 use super::link::Link;
 use super::table::{Faults, Passage};
+use super::timer::Timer;
 
 /// The size of a read whose bytes are delayed or dropped.
 const CHUNK_BYTES: usize = 16 << 10;
@@ -26,7 +26,7 @@ pub(super) struct Arriving {
     delayed: DelayQueue,
     /// The socket's end of file or error, which is delivered after the delayed bytes.
     end: Option<io::Result<()>>,
-    timer: Option<Pin<Box<Sleep>>>,
+    timer: Timer,
 }
 
 impl Arriving {
@@ -35,7 +35,7 @@ impl Arriving {
             changes: link.changes(),
             delayed: DelayQueue::default(),
             end: None,
-            timer: None,
+            timer: Timer::default(),
         }
     }
 
@@ -108,11 +108,7 @@ impl Arriving {
                     Some(Err(error)) => Poll::Ready(Err(error)),
                 };
             };
-            let timer = self.timer.get_or_insert_with(|| Box::pin(sleep_until(due)));
-            if timer.deadline() != due {
-                timer.as_mut().reset(due);
-            }
-            ready!(timer.as_mut().poll(context));
+            ready!(self.timer.poll_until(due, context));
             let count = bytes.len().min(buffer.remaining());
             buffer.put_slice(&bytes[..count]);
             self.delayed.advance(count);

@@ -25,6 +25,7 @@ mod outgoing;
 mod table;
 #[cfg(test)]
 mod tests;
+mod timer;
 
 use std::sync::{Arc, Weak};
 use std::time::Duration;

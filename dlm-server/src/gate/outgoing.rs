@@ -9,13 +9,13 @@ use std::task::{Context, Poll, Waker};
 
 use tokio::io::{AsyncWrite, WriteHalf};
 use tokio::sync::OwnedSemaphorePermit;
-use tokio::time::{Sleep, sleep_until};
 use tokio_stream::Stream;
 use tokio_stream::wrappers::WatchStream;
 
 use super::delay_queue::DelayQueue;
 use super::link::Link;
 use super::table::{Faults, Passage};
+use super::timer::Timer;
 
 #[derive(Debug)]
 pub(super) struct Outgoing<S> {
@@ -150,11 +150,7 @@ impl<S: AsyncWrite + Unpin> Outgoing<S> {
     }
 
     /// Writes the bytes that are due. Returns `Ready` when the pump is no longer needed.
-    fn poll_pump(
-        &mut self,
-        context: &mut Context<'_>,
-        timer: &mut Option<Pin<Box<Sleep>>>,
-    ) -> Poll<()> {
+    fn poll_pump(&mut self, context: &mut Context<'_>, timer: &mut Timer) -> Poll<()> {
         loop {
             if matches!(self.lifetime, Lifetime::Done) || self.failure().is_some() {
                 self.delayed.discard();
@@ -174,11 +170,7 @@ impl<S: AsyncWrite + Unpin> Outgoing<S> {
             let Some((due, bytes)) = self.delayed.front() else {
                 return self.poll_end(context);
             };
-            let timer = timer.get_or_insert_with(|| Box::pin(sleep_until(due)));
-            if timer.deadline() != due {
-                timer.as_mut().reset(due);
-            }
-            if timer.as_mut().poll(context).is_pending() {
+            if timer.poll_until(due, context).is_pending() {
                 return self.wait(context);
             }
             match Pin::new(&mut self.socket).poll_write(context, bytes) {
@@ -230,7 +222,7 @@ pub(super) async fn pump<S: AsyncWrite + Unpin>(
     outgoing: Arc<Mutex<Outgoing<S>>>,
     mut changes: WatchStream<Faults>,
 ) {
-    let mut timer = None;
+    let mut timer = Timer::default();
     poll_fn(|context| {
         loop {
             match Pin::new(&mut changes).poll_next(context) {
