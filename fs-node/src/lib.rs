@@ -27,11 +27,16 @@ pub fn userfaultfd_available() -> Result<(), cache::OpenError> {
 #[doc(hidden)]
 pub mod internal {
     pub use crate::filesystem::heap::limit_arenas;
+    pub use crate::filesystem::io::retries::{
+        LIVELOCK_RETRIES, LIVELOCK_TIME, Retries, RetryCounts, RetrySeries,
+    };
     pub use crate::filesystem::latencies::Latencies;
     pub use crate::filesystem::mount::reports::requests::{
         Answered, Asked, Follower, KernelCall, Listing, Unanswered, Wait,
     };
 
-    pub use crate::filesystem::node::laboratory::{set_hold_rule, set_path, skip_write_backs};
+    pub use crate::filesystem::node::laboratory::{
+        drop_glocks, retries, set_hold_rule, set_path, skip_write_backs,
+    };
     pub use crate::filesystem::node::start::FailedStart;
 }

@@ -169,7 +169,7 @@ fn run(command: Command) -> anyhow::Result<ExitCode> {
         Command::Manual(args) => print(&glockwork_manual::manual(Cli::command(), &[], &args)?),
         Command::Sentinel => Ok(sentinel::run().map(|()| ExitCode::SUCCESS)?),
         Command::LockServer(args) => {
-            demo::child::serve_locks(args.listen)?;
+            demo::child::serve_locks(args.listen, args.allow_faults)?;
             Ok(ExitCode::SUCCESS)
         }
     }

@@ -42,11 +42,11 @@ impl Image {
         [out, errors]
     }
 
-    fn demo(&self, user: &str, flags: &str, code: i32) -> Vec<Value> {
+    fn demo(&self, user: &str, flags: &str, code: i32) -> Value {
         let [out, errors] = self.run(user, &format!("fs-node demo --json {flags}"), code);
         let report: Value = serde_json::from_str(&out).expect(&errors);
         assert_eq!(report["page_faults"], "page protection");
-        report["policies"].as_array().unwrap().clone()
+        report
     }
 }
 
@@ -63,7 +63,10 @@ fn the_demo_and_the_workloads_need_no_userfaultfd_and_find_a_lost_write() {
     }
     let image = Image::make();
     for user in ["root", "glockwork"] {
-        let runs = image.demo(user, "", 0);
+        let report = image.demo(user, "", 0);
+        assert_eq!(report["parts"][0]["outcome"], "deadlock", "{report}");
+        assert_eq!(report["parts"][1]["outcome"], "livelock", "{report}");
+        let runs = report["policies"].as_array().unwrap();
         assert_eq!(runs.len(), 4);
         for run in runs {
             assert_eq!(run["data_errors"], 0, "{run}");
@@ -71,8 +74,8 @@ fn the_demo_and_the_workloads_need_no_userfaultfd_and_find_a_lost_write() {
             assert!(run["deadlocked"] == true || run["ops"] != 0, "{run}");
         }
     }
-    let runs = image.demo("root", "--policy ordered --seconds 1 --skip-write-backs", 1);
-    assert_ne!(runs[0]["data_errors"], 0);
+    let report = image.demo("root", "--policy ordered --seconds 1 --skip-write-backs", 1);
+    assert_ne!(report["policies"][0]["data_errors"], 0);
 
     let [out, errors] = image.run("glockwork", WORKLOADS, 0);
     assert_eq!(out.matches("The run was clean.").count(), 4, "{out}");

@@ -6,8 +6,10 @@
 use std::thread::sleep;
 use std::time::Duration;
 
+use dlm_client::internal::HoldRule;
 use fs_core::limits::PAGE_BYTES;
 use fs_node::gfs2::Error;
+use fs_node::internal::set_hold_rule;
 use fs_node::{
     AlignedBuf, IoError, Mapping, Node, Outcome, Policy, Protection, Share, Task, UserBuf,
 };
@@ -23,17 +25,21 @@ fn map(node: &Node, inode: u64, share: Share) -> Mapping {
     cluster::map(node, inode, FILE_BYTES, share)
 }
 
-/// Runs `test` with a node under each policy of `policies`.
+/// Runs `test` with a node under each policy of `policies`, and under each hold rule. gfs2's rule has its own fallback.
 fn under(policies: &[Policy], test: impl Fn(&Node, &Task)) {
     if !has_userfaultfd() {
         return;
     }
     for &policy in policies {
-        let cluster = Cluster::new(4, FILE_BYTES as u64);
-        let _watchdog = Watchdog::start(cluster.endpoint(), policy.name(), LIMIT);
-        let node = cluster.node("node1", policy);
-        test(&node, &node.task("task"));
-        node.stop().expect("stopping a node");
+        for &rule in HoldRule::ALL {
+            let cluster = Cluster::new(4, FILE_BYTES as u64);
+            let _watchdog = Watchdog::start(cluster.endpoint(), policy.name(), LIMIT);
+            println!("{policy}, hold rule {}", rule.name());
+            let node = cluster.node("node1", policy);
+            set_hold_rule(&node, rule);
+            test(&node, &node.task("task"));
+            node.stop().expect("stopping a node");
+        }
     }
 }
 
@@ -330,5 +336,67 @@ fn buffered_io_on_its_own_mapping() {
         );
         assert_complete(task.read(file(1), 10, &[mapping.buf(5 * PAGE_BYTES, 8)]), 8);
         assert_eq!(mapping.load_u64(5 * PAGE_BYTES), before[4]);
+    });
+}
+
+/// On a slow link, each acquisition of a contended glock costs two round trips. So an I/O that copies through a bounce
+/// buffer must take each glock a fixed number of times, and not once for each of its 16 pages.
+#[test]
+fn an_io_through_a_bounce_buffer_does_not_take_glocks_for_each_page() {
+    under(&[Policy::Ordered], |node, task| {
+        let (own, other) = (
+            map(node, file(1), Share::Shared),
+            map(node, file(2), Share::Shared),
+        );
+        let expected = number_pages(node, &other);
+        let (own_buffer, buffer) = ([own.buf(0, FILE_BYTES)], [other.buf(0, FILE_BYTES)]);
+        let hole = 4 * FILE_BYTES as u64;
+        let check = |name: &str, io: &dyn Fn() -> Result<Outcome, IoError>| {
+            let before = node.glock_counters().granted;
+            assert_complete(io(), FILE_BYTES);
+            let grants = node.glock_counters().granted - before;
+            assert!(grants < PAGES as u64, "{name} took glocks {grants} times");
+        };
+        check("a buffered write", &|| task.write(file(1), 0, &buffer));
+        check("a buffered read", &|| task.read(file(1), 0, &buffer));
+        check("an append", &|| task.append(file(1), &buffer));
+        check("a direct write into a hole", &|| {
+            task.direct_write(file(1), hole, &buffer)
+        });
+        check("a bounced direct write", &|| {
+            task.direct_write(file(1), 0, &own_buffer)
+        });
+        check("a bounced direct read", &|| {
+            task.direct_read(file(1), 0, &own_buffer)
+        });
+        for offset in [0, FILE_BYTES as u64, hole] {
+            let third = map(node, file(3), Share::Shared);
+            third.store_u64(PAGE_BYTES, 0);
+            assert_complete(
+                task.read(file(1), offset, &[third.buf(0, FILE_BYTES)]),
+                FILE_BYTES,
+            );
+            assert_eq!(words(&third), expected, "at {offset}");
+        }
+    });
+}
+
+/// A chunk is copied as a whole, but the pages before an unavailable one must still be transferred.
+#[test]
+fn a_buffer_that_ends_past_eof_gives_a_short_count_on_every_path() {
+    under(&DEADLOCK_FREE, |node, task| {
+        let too_long = cluster::map(node, file(2), FILE_BYTES + PAGE_BYTES, Share::Shared);
+        let expected = number_pages(node, &too_long)[PAGES - 2..].to_vec();
+        let buffer = [too_long.buf(FILE_BYTES - 2 * PAGE_BYTES, 3 * PAGE_BYTES)];
+        assert_complete(task.write(file(1), 0, &buffer), 2 * PAGE_BYTES);
+        assert_complete(task.read(file(1), 0, &buffer), 2 * PAGE_BYTES);
+        // The buffer is a mapping of the target, so the policies bounce it or fall back.
+        assert_complete(task.direct_write(file(2), 0, &buffer), 2 * PAGE_BYTES);
+        assert_eq!(words(&too_long)[..2], expected);
+        assert_eq!(words(&map(node, file(1), Share::Shared))[..2], expected);
+        assert!(
+            task.write(file(1), 0, &[too_long.buf(FILE_BYTES, PAGE_BYTES)])
+                .is_err()
+        );
     });
 }

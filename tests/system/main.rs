@@ -20,6 +20,7 @@ mod packages;
 mod processes;
 mod real_machines;
 mod rings;
+mod slow_link;
 mod smoke;
 mod survive;
 mod traces;

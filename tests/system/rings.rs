@@ -75,6 +75,11 @@ fn the_block_policy_deadlocks_and_the_graph_shows_a_true_cycle() {
         let ring = Ring::start(&members, files, u64::MAX, None);
         let graph = wait_for_cycle(&cluster);
         check_cycles(&graph, files);
+        let text = dlm_client::graph::text::render(&graph);
+        assert!(
+            text.contains(" in DF for a direct ") && text.contains("its page fault needs inode"),
+            "{text}"
+        );
         // Confirm that it is a deadlock and not just slow: a task must still be waiting.
         ring.stop();
         members.iter().for_each(|node| node.interrupt(true));

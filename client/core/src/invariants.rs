@@ -13,7 +13,7 @@
 //! | waiter-not-lost | a waiter is blocked by work in progress, a holder, a recalled loan, or a page in use | liveness |
 //! | demand-not-lost | a demand waits for work in progress, a holder, a recalled loan, or the armed timer | liveness of other nodes |
 //! | try-waits-for-nobody | no try waits for a holder, or a request that may queue | deadlock freedom of lock cycles |
-//! | message-has-a-waiter | a request that may queue serves the first waiter or is being cancelled | no needless lock |
+//! | message-has-a-waiter | a request that may queue serves the first waiter, is being cancelled, or is a demotion under gfs2's rule | no needless lock |
 //! | linked-unless-unlocked | without a lock at the lock manager the state is UN | exclusion between nodes |
 //! | value-stored | a value that was set under EX is stored before EX is left | readers of values |
 //! | one-hold-each | no task is queued twice, except to serve its page faults | deadlock freedom within a glock |
@@ -171,6 +171,7 @@ fn message_has_a_waiter(glock: &Glock) -> bool {
     let for_first = |first: &Holder| first.state == asking.change.to && !first.is_try();
     !asking.may_wait
         || asking.cancelled
+        || glock.queues_demotion(asking.change)
         || (asking.change.why == Why::Promote && glock.queue.first_waiter().is_some_and(for_first))
 }
 

@@ -192,6 +192,11 @@ pub(super) fn graph(fetched: GraphResult) -> String {
         let title = format!("{kind} of {}", counted(lines.len(), "task", "tasks"));
         html.push_str(&paragraph("summary deadlock", &title));
         html.push_str(&list("deadlock", lines));
+        let explanation = text::explain(&graph, cycle);
+        if !explanation.is_empty() {
+            html.push_str(&paragraph("summary", text::EXPLANATION_TITLE));
+            html.push_str(&list("explanation", explanation));
+        }
     }
     if graph.cycles.is_empty() {
         let waits = counted(graph.edges.len(), "wait", "waits");

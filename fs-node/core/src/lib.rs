@@ -41,6 +41,7 @@ pub mod fault {
 /// What our own packages share beyond the released interface. It may change in any version.
 #[doc(hidden)]
 pub mod internal {
+    pub use crate::direct_io::buffered_write::{BufferedStep, BufferedWrite};
     pub use crate::gfs2::placement::{Remap, Windows};
 
     pub mod mount_life {

@@ -14,7 +14,7 @@ use std::sync::{Mutex, Once, RwLock};
 use std::time::Duration;
 use std::{fs, iter, ptr, thread};
 
-use fs_node::{Outcome, Route};
+use fs_node::{Node, Outcome, Route};
 
 use crate::process::{
     Errno, IN_NODE, STARTED, exit, fail, in_node, is_forked, locked, may_have_files, say,
@@ -241,8 +241,18 @@ fn stop() {
         if let Err(error) = node.clone().stop() {
             fail(error);
         }
-        let _ = writeln!(&*supervisor, "{:?}", *locked(&COUNTS));
+        let _ = writeln!(&*supervisor, "{:?}", final_counts(node));
     });
+}
+
+/// Returns [`COUNTS`], followed by the retries and milliseconds of the longest series of retries without progress.
+fn final_counts(node: &Node) -> Vec<u64> {
+    let live = fs_node::internal::retries(node).counts();
+    let mut counts = locked(&COUNTS).to_vec();
+    // An interrupted I/O has no outcome, but its retries count too.
+    counts[1] = counts[1].max(live.retries);
+    counts.extend([live.longest.retries, live.longest.length.as_millis() as u64]);
+    counts
 }
 
 /// Takes every free number below `limit`.

@@ -20,10 +20,12 @@ use glockwork_volume::replay::Replay;
 
 use super::examples;
 use crate::laboratory::bench::BenchArgs;
+use crate::laboratory::link_delay::LinkDelay;
 use crate::laboratory::nodes::RuleArgs;
 use crate::laboratory::workload::layout::{
     FILES_MAX, IO_PAGES_MAX, NODES_MAX, PAGE_BYTES, TASKS_MAX,
 };
+use dlm_locks::internal::HoldRule;
 
 pub(crate) const GROUPS: [Group; 3] = [
     (
@@ -240,25 +242,25 @@ pub(crate) struct GrowthArgs {
 /// Flags of `demo`.
 #[derive(Debug, Args)]
 pub(crate) struct DemoArgs {
-    /// Run this many nodes, each in its own process
+    /// Run the stress test on this many nodes, each in its own process
     #[arg(long, default_value_t = 3, value_name = "N", value_parser = count::<2, NODES_MAX>)]
     pub(crate) nodes: usize,
-    /// Duration of each policy's main run, in seconds
-    #[arg(long, default_value_t = 3, value_name = "S", value_parser = seconds(1..=86_400_u64))]
-    pub(crate) seconds: u64,
+    /// Duration of each part and of each policy's stress test, in seconds [default: 3 and 1]
+    #[arg(long, value_name = "S", value_parser = seconds(1..=86_400_u64))]
+    pub(crate) seconds: Option<u64>,
     /// Run these policies: block, nofault, try-cycle, ordered [default: all]
     #[arg(long, value_name = "POLICY", value_delimiter = ',')]
     pub(crate) policy: Vec<Policy>,
     /// Seed of all random choices
     #[arg(long, default_value_t = 1)]
     pub(crate) seed: u64,
-    /// Files on the volume [default: twice the nodes, at least 6]
+    /// Files in the stress test [default: twice the nodes, at least 6]
     #[arg(long, value_name = "N", value_parser = count::<2, FILES_MAX>)]
     pub(crate) files: Option<usize>,
-    /// Bytes in one I/O: whole pages, such as 32k
+    /// Bytes in one I/O of the stress test: whole pages, such as 32k
     #[arg(long, default_value = "32k", value_name = "BYTES", value_parser = io_bytes)]
     pub(crate) io_size: usize,
-    /// Tasks on each node
+    /// Tasks on each node in the stress test
     #[arg(long, default_value_t = 2, value_name = "N", value_parser = count::<1, TASKS_MAX>)]
     pub(crate) tasks: usize,
     /// Use the unmounted gfs2 volume in this file or block device; it needs a journal for each node. The workload
@@ -274,8 +276,17 @@ pub(crate) struct DemoArgs {
     /// Use a fixed minimum hold time for glocks [default: adaptive, starting at 2 ms]
     #[arg(long, value_name = "MS", value_parser = milliseconds(0..=10_000))]
     pub(crate) hold_ms: Option<u64>,
-    #[command(flatten)]
-    pub(crate) rule: RuleArgs,
+    /// Use this hold rule for the whole demo: turns for Glockwork's time slices, or gfs2 to behave like the kernel
+    /// [default: gfs2 in the first four parts, then turns]
+    #[arg(long, env = "GLOCKWORK_HOLD_RULE", value_name = "RULE")]
+    pub(crate) hold_rule: Option<HoldRule>,
+    /// Delay each message between a node and the lock server by this many milliseconds in each direction, in the
+    /// whole demo [default: 5, but none in the first part and in the stress test]
+    #[arg(long = "delay-ms", value_name = "MS")]
+    pub(crate) delay: Option<LinkDelay>,
+    /// Also print wide tables with all counters
+    #[arg(long)]
+    pub(crate) counters: bool,
     /// Lose dirty pages at each demotion, to see the checks fail
     #[arg(long, hide = true, conflicts_with = "volume")]
     pub(crate) skip_write_backs: bool,
@@ -683,6 +694,9 @@ pub(crate) struct LockServerArgs {
     /// Where to listen
     #[arg(long, value_name = "ADDRESS")]
     pub(crate) listen: SocketAddr,
+    /// Allow injected network faults, such as a link delay
+    #[arg(long)]
+    pub(crate) allow_faults: bool,
 }
 
 /// Checks that others can connect to `text`.

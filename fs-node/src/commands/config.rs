@@ -72,14 +72,16 @@ pub(crate) fn demo(args: DemoArgs) -> Result<DemoConfig, ConfigError> {
         .filter(|policy| asked.is_empty() || asked.contains(policy));
     Ok(DemoConfig {
         layout,
-        length: Duration::from_secs(args.seconds),
+        length: args.seconds.map(Duration::from_secs),
         policies: policies.collect(),
         seed: args.seed,
         volume: args.volume,
         svg: args.svg,
         json: args.json,
         hold_ms: args.hold_ms,
-        hold_rule: args.rule.hold_rule,
+        hold_rule: args.hold_rule,
+        delay: args.delay,
+        counters: args.counters,
         skips_write_backs: args.skip_write_backs,
     })
 }
@@ -243,6 +245,7 @@ mod tests {
             (&["--files", "2"], "--files 3 or more"),
             (&["--tasks", "0"], "1..=32"),
             (&["--seconds", "0"], "from 1 to 86400"),
+            (&["--delay-ms", "101"], "from 0 to 100"),
             (
                 &["--io-size", "4m", "--tasks", "32", "--files", "64"],
                 "smaller --io-size",

@@ -9,7 +9,8 @@ Examples:
 pub(super) const DEMO: &str = "\
 Examples:
   fs-node demo
-  fs-node demo --nodes 4 --policy block,ordered --seconds 10";
+  fs-node demo --delay-ms 0   # on a fast link, today's gfs2 does not livelock
+  fs-node demo --nodes 4 --policy block,ordered --seconds 10 --counters";
 
 pub(super) const MKFS: &str = "\
 Examples:

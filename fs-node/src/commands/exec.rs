@@ -14,6 +14,7 @@ use std::{env, fs};
 
 use anyhow::{anyhow, bail, ensure};
 use dlm_admin::terminal::Stderr;
+use fs_node::internal::RetrySeries;
 use glockwork_volume::{Access, Device};
 use rustix::process::{Pid, Signal, geteuid, kill_process};
 use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
@@ -43,7 +44,8 @@ enum Ending {
     NotJoined,
     Crashed,
     /// With its I/Os under the policy, retries, lock cycles, the most cycles in one I/O, fallbacks, bounced I/Os and
-    /// buffered ones. An older library lacks the last two.
+    /// buffered ones, then the retries and milliseconds of its longest series of retries without progress. An older
+    /// library lacks the last two or four.
     Left(Vec<u64>),
 }
 
@@ -172,6 +174,13 @@ fn report(args: &ExecArgs, endings: &[Ending], code: u8) -> anyhow::Result<()> {
             Stderr::line(format_args!(
                 "fs-node: a direct write into a hole or past the end is buffered, and runs no policy; preallocate the file with fallocate"
             ));
+        }
+        for (retries, ms) in column(7).zip(column(8)) {
+            let length = Duration::from_millis(ms);
+            let series = RetrySeries { retries, length };
+            if series.is_livelock() {
+                Stderr::line(format_args!("fs-node: livelock: {series}"));
+            }
         }
         if ios + buffered > 0 && column(6).next().is_some() {
             let direct = ios.saturating_sub(bounced + fallbacks);

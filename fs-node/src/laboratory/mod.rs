@@ -7,12 +7,16 @@
 //! | module | job |
 //! |---|---|
 //! | `bench/` | measures a node's overhead |
-//! | `demo/` | runs a cluster on this machine, and shows the deadlock |
+//! | `demo/` | runs a cluster on this machine, and shows the deadlock and the livelock |
 //! | `workload/` | the operations that a node's tasks run, and the checks of their data |
+//! | `link_delay.rs` | slows the link to the lock server |
+//! | `outcome.rs` | tells progress from starvation and livelock |
 //! | `columns.rs` | aligns the columns of a table |
 
 pub(crate) mod bench;
 mod columns;
 pub(crate) mod demo;
+pub(crate) mod link_delay;
 pub(crate) mod nodes;
+mod outcome;
 pub(crate) mod workload;

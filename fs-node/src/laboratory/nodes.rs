@@ -7,7 +7,8 @@ use fs_node::{Node, NodeConfig, NodeError};
 
 #[derive(Clone, Copy, Debug, Args)]
 pub(crate) struct RuleArgs {
-    /// Hold glocks by this rule: turns, or gfs2 for the kernel's rule and its hold time of 200 ms
+    /// Hold glocks by this rule: turns for Glockwork's time slices, or gfs2 to behave like the kernel, which can
+    /// livelock under the policy nofault
     #[arg(
         long,
         env = "GLOCKWORK_HOLD_RULE",

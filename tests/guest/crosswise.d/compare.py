@@ -22,10 +22,12 @@ from pathlib import Path
 
 from guests import GuestError, WriterReport, mounted_cluster, write_crosswise
 
-DEFAULT_DELAYS = ["0:0", "5:1"]
+DEFAULT_DELAYS = ["0:0", "5:0.5"]
 # These thresholds are the same as those of `fs-node bench cross`.
 STALL_MIN_S = 1
-STARVATION_SHARE = 0.25
+STARVATION_SHARE = 0.1
+STARVATION_SHARE_AFTER_WAIT = 0.25
+STARVATION_WAIT_S = 1
 STOP_SIGNALS = (signal.SIGINT, signal.SIGTERM, signal.SIGHUP)
 
 
@@ -38,7 +40,7 @@ class Result:
     """One measurement of the kernel or of Glockwork, and one row of the table."""
 
     system: str
-    delay_ms: int
+    delay_ms: float
     writes_per_second: float
     # None if neither node completed a write.
     share: float | None
@@ -89,21 +91,21 @@ def stalled_seconds(reports: Sequence[WriterReport], seconds: int) -> float:
     return sum(stalls) / intervals_per_second
 
 
-def kernel_result(reports: Sequence[WriterReport], delay_ms: int, seconds: int) -> Result:
+def kernel_result(reports: Sequence[WriterReport], delay_ms: float, seconds: int) -> Result:
     slower, faster = sorted(sum(report.completed) for report in reports)
     share = slower / faster if faster else None
+    longest = max(reports, key=lambda report: report.longest_s)
     if share is None or stalled_seconds(reports, seconds) >= seconds / 2:
         outcome = "livelock"
-    elif share < STARVATION_SHARE:
+    elif share < (STARVATION_SHARE_AFTER_WAIT if longest.longest_s >= STARVATION_WAIT_S else STARVATION_SHARE):
         outcome = "starvation"
     else:
         outcome = "progress"
-    longest = max(reports, key=lambda report: report.longest_s)
     rate = (slower + faster) / seconds
     return Result("kernel", delay_ms, rate, share, longest.longest_s, longest.longest_unfinished, outcome)
 
 
-def measure_kernel(kernel: Path, scratch: Path, delays_ms: Sequence[int], seconds: int) -> list[Result]:
+def measure_kernel(kernel: Path, scratch: Path, delays_ms: Sequence[float], seconds: int) -> list[Result]:
     """Measures all delays in one boot of the guests."""
     make_images = [str(Path(__file__).with_name("make-images")), str(kernel), str(scratch)]
     run_program(make_images, scratch, 180, f"check that {scratch.parent} has 600 MiB free, and that cc works")
@@ -121,8 +123,8 @@ def measure_kernel(kernel: Path, scratch: Path, delays_ms: Sequence[int], second
     return results
 
 
-def measure_glockwork(fs_node: str, scratch: Path, delay_ms: int, seconds: int) -> Result:
-    arguments = f"bench cross --hold-rule gfs2 --delay-ms {delay_ms} --rounds 1 --turn-ms {seconds * 1000} --json"
+def measure_glockwork(fs_node: str, scratch: Path, delay_ms: float, seconds: int) -> Result:
+    arguments = f"bench cross --hold-rule gfs2 --delay-ms {delay_ms:g} --rounds 1 --turn-ms {seconds * 1000} --json"
     advice = f"run '{fs_node} {arguments}' to investigate"
     # The benchmark measures three policies, each with a single-node baseline.
     output = run_program([fs_node, *arguments.split()], scratch, 120 + 10 * seconds, advice)
@@ -147,7 +149,7 @@ def print_table(results: Sequence[Result]) -> None:
         rate = f"{result.writes_per_second:.{decimals}f}"
         share = "-" if result.share is None else f"{result.share:.2f}"
         longest = f"{'> ' if result.longest_unfinished else ''}{result.longest_s:.3f} s"
-        print(layout.format(result.system, f"{result.delay_ms} ms", rate, share, longest, result.outcome))
+        print(layout.format(result.system, f"{result.delay_ms:g} ms", rate, share, longest, result.outcome))
     if any(result.longest_unfinished for result in results):
         print("\n'>' marks a write that was still in progress when the run ended.")
 
@@ -160,14 +162,14 @@ def check_default_results(results: Sequence[Result]) -> None:
         if has_livelock and result.delay_ms == 0:
             problems.append(f"{result.system}: livelock without a delay")
         if not has_livelock and result.delay_ms > 0:
-            problems.append(f"{result.system}: no livelock at {result.delay_ms} ms")
+            problems.append(f"{result.system}: no livelock at {result.delay_ms:g} ms")
     if problems:
         advice = "repeat the run on an idle host, and if the outcome stays, find out which change caused it"
         raise Failure(f"unexpected outcome ({', '.join(problems)}); {advice}")
 
 
 def compare(kernel: Path, fs_node: str, seconds: int, given_delays: Sequence[str]) -> None:
-    delays = [[int(delay_ms) for delay_ms in pair.split(":")] for pair in given_delays or DEFAULT_DELAYS]
+    delays = [[float(delay_ms) for delay_ms in pair.split(":")] for pair in given_delays or DEFAULT_DELAYS]
     with tempfile.TemporaryDirectory(prefix="crosswise-") as directory:
         scratch = Path(directory)
         run_program(["ip", "link", "set", "lo", "up"], scratch, 60, "run this with the capability CAP_NET_ADMIN")

@@ -127,7 +127,7 @@ def mounted_cluster(kernel: Path, images: Path) -> Iterator[list[Guest]]:
         yield guests
 
 
-def write_crosswise(guests: Sequence[Guest], name: str, delay_ms: int, seconds: int) -> list[WriterReport]:
+def write_crosswise(guests: Sequence[Guest], name: str, delay_ms: float, seconds: int) -> list[WriterReport]:
     """Runs one measurement on two new files whose names start with `name`, and returns both writers' reports."""
     first, second, master = guests
     writers = [first, second]
@@ -140,7 +140,7 @@ def write_crosswise(guests: Sequence[Guest], name: str, delay_ms: int, seconds: 
     first.run(f"prepare_writer {first_file} {second_file} {seconds}")
     second.run(f"prepare_writer {second_file} {first_file} {seconds}")
 
-    run_on_all(guests, f"set_delay {delay_ms}")
+    run_on_all(guests, f"set_delay {delay_ms:g}")
     run_on_all(writers, "start_writer")
     # A livelocked write can last for minutes. Removing the delay lets it complete. The extra half second ensures that
     # the delay is in effect until both writers' runs have ended.

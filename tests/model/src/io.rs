@@ -13,6 +13,7 @@
 
 use fs_core::direct_io::{Access, Action, Direction, Event, LockSet, Policy, Why};
 use fs_core::limits::PAGE_BYTES;
+use glock_core::glock::HoldRule;
 use glock_core::{HolderFlags, Input, Release};
 
 use crate::setup::{Lock, Sabotage, Work, key_of};
@@ -68,6 +69,8 @@ impl<'a> Successor<'a> {
             Step::Do(action) => self.act(task, action),
             Step::CopyOut(from) => self.copy_out(task, from),
             Step::Route => self.route(task),
+            Step::Buffered(write, step) => self.buffered_step(task, write, step),
+            Step::CopyPresentPages { write, pages } => self.copy_present_pages(task, write, pages),
             other => unreachable!("{other:?} is no step of a direct I/O"),
         }
     }
@@ -75,12 +78,17 @@ impl<'a> Successor<'a> {
     /// Begins a pass. A write first copies its bounced pages into the bounce buffer, with no other lock held.
     fn pass(&mut self, task: usize) {
         let work = self.direct(task);
-        let lock_set = LockSet::new(
-            self.setup.policy_of(task),
-            work.direction,
-            key_of(work.target),
-        )
-        .with_rounds_max(self.setup.rounds_max);
+        let policy = self.setup.policy_of(task);
+        let maps_target = work.buffer.iter().any(|&(lock, _)| lock == work.target);
+        let is_nofault_read = policy == Policy::Nofault && work.direction == Direction::Read;
+        let is_unlimited = self.setup.rule == HoldRule::Gfs2 && is_nofault_read && !maps_target;
+        let rounds_max = if is_unlimited {
+            None
+        } else {
+            self.setup.rounds_max
+        };
+        let lock_set =
+            LockSet::new(policy, work.direction, key_of(work.target)).with_rounds_max(rounds_max);
         let io = self.io(task);
         io.lock_set = Some(lock_set);
         (io.at, io.cycles) = (io.done, 0);
@@ -277,7 +285,7 @@ impl<'a> Successor<'a> {
         let indexes: Vec<usize> = held
             .map(|(lock, _)| self.site_index(task, lock as Lock))
             .collect();
-        if indexes.len() > 1 {
+        if indexes.len() > 1 && self.setup.rule == HoldRule::Turns {
             let ends = indexes
                 .iter()
                 .map(|&index| self.state.sites[index].useful_until());
@@ -345,9 +353,10 @@ impl Successor<'_> {
 
     /// Ends the I/O after a pass, or continues it on the path that the lock set chose.
     pub(crate) fn route(&mut self, task: usize) {
-        let work = self.direct(task);
+        let (work, rule) = (self.direct(task), self.setup.rule);
         let io = self.io(task);
         match io.fallback.take() {
+            Some(Why::Buffered) if rule == HoldRule::Gfs2 => self.begin_buffered_write(task),
             None => self.task(task).io = None,
             Some(Why::SameMapping) => {
                 // The pages that are mapped from the target itself use the bounce buffer in the next pass.

@@ -11,6 +11,7 @@
 //!
 //! ```console
 //! $ cargo run -p glockwork-model -- cross --policy block       # prints how two reads deadlock
+//! $ cargo run -p glockwork-model -- cross-write --policy nofault --hold-rule gfs2     # the kernel's livelock
 //! $ cargo run -p glockwork-model -- meet --policy try-cycle --unbounded
 //! $ cargo run -p glockwork-model -- weak --sabotage converts
 //! $ cargo run -p glockwork-model -- ring --serve localhost:3000     # to walk through the states
@@ -18,7 +19,8 @@
 //!
 //! [`setup`] defines a world's parameters, and [`catalogue`] lists the named worlds. [`world`] defines the states and
 //! actions. `task.rs` defines a task's steps, and `successor.rs` executes them. `io.rs` models the node's
-//! direct I/O. `site.rs` is a node's side of a lock, and `master.rs` the lock manager's. [`trace`] prints executions.
+//! direct I/O, and `gfs2_fallback.rs` the kernel's buffered fallback. `site.rs` is a node's side of a lock, and
+//! `master.rs` the lock manager's. [`trace`] prints executions.
 //!
 //! [`mount`] is a second model, of the kernel's pages, names and sizes above a FUSE mount.
 //!
@@ -35,6 +37,7 @@
 
 pub mod catalogue;
 pub mod check;
+mod gfs2_fallback;
 mod graph;
 mod io;
 pub mod livelock;

@@ -4,6 +4,7 @@
 use std::process::ExitCode;
 
 use fs_core::direct_io::Policy;
+use glock_core::glock::HoldRule;
 use glockwork_model::catalogue::{self, CATALOGUE};
 use glockwork_model::check::check;
 use glockwork_model::properties::NO_DEADLOCK;
@@ -22,6 +23,7 @@ Options:
   --beside POLICY   another policy for all nodes but the first
   --pairs           answer for every pair of policies whether the world can deadlock
   --nodes N         the number of nodes that run the tasks, 1 to 3 (default: 2)
+  --hold-rule RULE  turns (the default), or gfs2 for nodes that behave like the kernel
   --unbounded       without the bounds on rounds that nofault and try-cycle have here
   --slow            a page may take longer to read than the minimum hold time
   --no-hold-time    without a minimum hold time
@@ -40,6 +42,7 @@ struct Options {
     policy: Policy,
     beside: Option<Policy>,
     pairs: bool,
+    rule: HoldRule,
     nodes: u8,
     change: Vec<fn(&mut Setup)>,
     sabotage: Option<Sabotage>,
@@ -71,6 +74,7 @@ fn parse(mut arguments: impl Iterator<Item = String>) -> Result<Options, String>
         policy: Policy::Ordered,
         beside: None,
         pairs: false,
+        rule: HoldRule::Turns,
         nodes: 2,
         change: Vec::new(),
         sabotage: None,
@@ -88,6 +92,7 @@ fn parse(mut arguments: impl Iterator<Item = String>) -> Result<Options, String>
             "--beside" => {
                 options.beside = Some(value()?.parse().map_err(|error| format!("{error}"))?)
             }
+            "--hold-rule" => options.rule = value()?.parse()?,
             "--pairs" => options.pairs = true,
             "--nodes" => {
                 let nodes = value()?.parse().ok();
@@ -124,6 +129,7 @@ fn world(options: &Options, first: Policy, others: Policy) -> World {
         change(&mut setup);
     }
     setup.sabotage = options.sabotage;
+    setup.rule = options.rule;
     World::new(setup)
 }
 

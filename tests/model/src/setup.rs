@@ -5,6 +5,7 @@ use std::fmt;
 
 use fs_core::direct_io::{Access, Direction, Policy};
 use fs_core::order::Key;
+use glock_core::glock::HoldRule;
 use glock_core::{GlockName, GlockType};
 
 pub const NODES_MAX: usize = 3;
@@ -77,6 +78,8 @@ pub struct Setup {
     pub rounds_max: Option<u32>,
     /// Whether a node keeps the lock of a faulted-in page for a minimum hold time.
     pub hold_time: bool,
+    /// With [`HoldRule::Gfs2`], the nodes behave like Linux's gfs2, as they do with `--hold-rule gfs2`.
+    pub rule: HoldRule,
     /// Whether a page may take longer to read than the minimum hold time.
     pub slow: bool,
     pub nodes: u8,
@@ -108,6 +111,7 @@ impl Setup {
             // A small bound is enough: the real bounds are large only so that they are rarely reached.
             rounds_max: Some(2),
             hold_time: true,
+            rule: HoldRule::Turns,
             slow: false,
             nodes,
             files,

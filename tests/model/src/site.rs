@@ -13,7 +13,7 @@ use std::collections::VecDeque;
 
 use dlm_core::{Owner, Tick, Token};
 use fs_core::direct_io::Access;
-use glock_core::glock::{Phase, Transition};
+use glock_core::glock::{HoldRule, Phase, Transition};
 use glock_core::invariants;
 use glock_core::{
     Demand, Failure, Glock, GlockName, HoldTime, HolderId, Input, Message, Output, State,
@@ -66,6 +66,11 @@ impl Site {
             from_master: VecDeque::new(),
             violation: None,
         }
+    }
+
+    pub(crate) fn with_rule(mut self, rule: HoldRule) -> Self {
+        self.glock = self.glock.with_rule(rule);
+        self
     }
 
     /// Passes one input to the glock.

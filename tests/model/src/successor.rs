@@ -273,6 +273,7 @@ fn is_observable(setup: &Setup, state: &ClusterState, task: usize, step: Step) -
         | Step::Unlock { .. }
         | Step::Access { .. }
         | Step::Begin
+        | Step::CopyPresentPages { .. }
         | Step::Do(Action::Lock(_) | Action::Try(..) | Action::Unlock { .. }) => true,
         Step::Page { .. } => setup.slow,
         Step::Walk => depends_on_cache(setup, &state.tasks[task], task),

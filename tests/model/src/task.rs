@@ -2,7 +2,9 @@
 //! pages of its buffer to pin them. Its *lock set* decides which locks it takes. The model does not imitate the lock
 //! set, but runs the filesystem's own `LockSet` state machine.
 
-use fs_core::direct_io::{Access, Action, Event, LockSet, Why};
+use fs_core::direct_io::{Access, Action, Direction, Event, LockSet, Why};
+use fs_core::internal::{BufferedStep, BufferedWrite};
+use glock_core::glock::HoldRule;
 use glock_core::{HolderFlags, Release, State};
 
 use crate::setup::{LOCKS_MAX, Lock, Order, Work};
@@ -76,6 +78,13 @@ pub(crate) enum Step {
     CopyOut(u8),
     /// Ends the pass, and chooses the path for the rest of the I/O, if any.
     Route,
+    /// Carries out a step of gfs2's buffered fallback.
+    Buffered(BufferedWrite, BufferedStep),
+    /// In gfs2's buffered fallback, copies those of the next `pages` that are still cached. The target's lock is held.
+    CopyPresentPages {
+        write: BufferedWrite,
+        pages: u8,
+    },
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
@@ -100,12 +109,19 @@ pub(crate) struct Task {
 }
 
 impl Task {
-    pub(crate) fn new(work: &Work) -> Self {
+    pub(crate) fn new(work: &Work, rule: HoldRule) -> Self {
         let mut task = Self::default();
         match work {
-            Work::Direct { .. } => {
+            &Work::Direct {
+                direction, target, ..
+            } => {
                 task.io = Some(Box::default());
                 task.then(&[Step::Pass]);
+                if rule == HoldRule::Gfs2 && direction == Direction::Write {
+                    // gfs2 first updates the modification time, under EX.
+                    let (lock, release) = (target, Release::Normal);
+                    task.then(&[exclusive(lock), Step::Unlock { lock, release }]);
+                }
             }
             &Work::Touch { lock, access } => task.then(&[Step::Access {
                 lock,

@@ -164,6 +164,14 @@ impl World {
             }
             Step::Begin => "opens a transaction".to_owned(),
             Step::Walk => "checks whether the next page is present".to_owned(),
+            Step::CopyPresentPages { .. } => {
+                let done = |task: &Task| task.io.as_ref().map(|io| io.done);
+                if done(task) == done(after) {
+                    "finds that the page of its buffer is gone, so its buffered write copies nothing".to_owned()
+                } else {
+                    "copies from its buffer in a buffered write".to_owned()
+                }
+            }
             Step::Notify(Event::End) => "ends its I/O".to_owned(),
             other => format!("continues ({other:?})"),
         }

@@ -80,9 +80,11 @@ impl World {
     pub(crate) fn start(&self) -> ClusterState {
         let setup = &self.setup;
         let has_hold_time = |lock| setup.hold_time && lock < setup.files;
-        let site = |lock| Shared::new(Site::new(setup.name(lock), has_hold_time(lock)));
+        let site = |lock| {
+            Shared::new(Site::new(setup.name(lock), has_hold_time(lock)).with_rule(setup.rule))
+        };
         let locks = || 0..setup.locks();
-        let task = |plan: &Plan| Shared::new(Task::new(&plan.work));
+        let task = |plan: &Plan| Shared::new(Task::new(&plan.work, setup.rule));
         ClusterState {
             masters: locks().map(|_| Master::NEW).collect(),
             sites: (0..setup.nodes).flat_map(|_| locks().map(site)).collect(),
@@ -97,7 +99,7 @@ impl World {
         (node, lock, access): (u8, Lock, Access),
     ) -> ClusterState {
         let work = Work::Touch { lock, access };
-        let task = Shared::new(Task::new(&work));
+        let task = Shared::new(Task::new(&work, self.setup.rule));
         let alone = self.with_setup(Setup {
             tasks: vec![Plan { node, work }],
             sabotage: None,

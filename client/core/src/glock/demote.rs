@@ -15,9 +15,9 @@ use super::state::State;
 use super::transition::{GlockPhase, Why};
 use super::{Glock, Outputs};
 
-/// How many times the deadline may be extended for glocks that are kept together and stay in use. Passing them to
-/// another node costs about 3 ms, mostly to refill the cache. Four `hold.together` periods are about twenty times as
-/// long, so the handover takes only a small share of the time.
+/// How many times the deadline may be extended for glocks that are kept together and stay in use. One `hold.together`
+/// period is at least as long as a hand-over to another node. With the extensions, a node works for several periods
+/// between two hand-overs, so the hand-overs take only a small part of the time.
 const EXTENSIONS_MAX: u8 = 4;
 
 /// A pending request to demote the glock.
@@ -73,7 +73,7 @@ impl Glock {
             Due::At(self.changed_at.plus(self.hold.now))
         };
         self.add_demand(Demand {
-            to: State::demote_for(wanted),
+            to: self.demanded_state(wanted),
             since: now,
             due,
         });
@@ -99,6 +99,29 @@ impl Glock {
                 Due::AfterReply => now,
             },
             _ => now.plus(self.hold.together),
+        }
+    }
+
+    /// Changes [`HoldTime::together`](super::HoldTime::together) for later operations. Deadlines that are already set
+    /// stay as they are.
+    #[doc(hidden)]
+    pub const fn set_time_slice(&mut self, micros: u64) {
+        self.hold.together = micros;
+    }
+
+    /// Returns whether the node is demoting a glock that it has kept for an operation on several glocks.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn is_handing_over(&self) -> bool {
+        if !self.was_kept {
+            return false;
+        }
+        match self.phase {
+            GlockPhase::Syncing(change) | GlockPhase::Invalidating(change) => {
+                change.why == Why::Demote
+            }
+            GlockPhase::Asking(asking) => asking.change.why == Why::Demote,
+            _ => false,
         }
     }
 
@@ -233,6 +256,9 @@ impl Glock {
     /// Returns the state to demote to. A kept glock goes to UN if no cached page would remain anyway. A shared state
     /// would save little, and block the other node's next conversion, which would end its turn after one operation.
     fn demotion_for(&self, demand: Demand) -> State {
+        if self.rule == HoldRule::Gfs2 {
+            return demand.to;
+        }
         match (self.kept, self.state, demand.to) {
             (Some(_), State::Df, _) | (Some(_), _, State::Df) => State::Un,
             (_, _, to) => to,

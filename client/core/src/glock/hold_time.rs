@@ -12,7 +12,8 @@ pub enum HoldRule {
     Turns,
     /// For comparison, as in `fs/gfs2/glock.c` of Linux 6.1 and 6.12: a demotion is delayed if its callback finds a
     /// holder or a waiter. The hold time counts from the lock manager's last reply, so each further reply postpones it.
-    /// No release shortens or extends it, and nothing is kept together.
+    /// No release shortens or extends it, and nothing is kept together. A demotion between SH and DF is queued at the
+    /// lock master.
     Gfs2,
 }
 
@@ -66,10 +67,11 @@ pub struct HoldTime {
     /// Subtracted when the lock manager replies with a state other than the requested one: another node has a
     /// conflicting lock, and keeping ours longer makes the conflict worse.
     pub decrease: u64,
-    /// How long to keep glocks that one operation needs together ([`super::Glock::useful_until`]). It does not adapt,
-    /// because the contention on one of them is no guide to the others. Each glock that moves costs a round of
-    /// messages, a write-back and a refill of the cache, so a set must stay longer to be worth moving; other nodes wait
-    /// meanwhile. If the glocks are still in use near the end of this time, it restarts, up to four times.
+    /// The *time slice*: how long to keep glocks that one operation needs together ([`super::Glock::useful_until`]).
+    /// Each glock that moves costs a round of messages, a write-back and a refill of the cache, so a set must stay
+    /// longer to be worth moving; other nodes wait meanwhile. If the glocks are still in use near the end of this time,
+    /// it restarts, up to four times. The glock does not adapt it. A glock table lengthens it if hand-overs are slow,
+    /// unless `min` equals `max`.
     pub together: u64,
 }
 

@@ -13,7 +13,7 @@
 //! - If the caller expects another operation to follow, it can delay a demotion briefly ([`Glock::linger`]).
 //! - A holder that backs off to avoid a deadlock ([`Release::Yield`]) ends these delays.
 //! - A demotion never waits at the lock manager. If one between SH and DF cannot be granted at once, the glock goes to
-//!   UN instead (`plan.rs`).
+//!   UN instead (`plan.rs`). [`HoldRule::Gfs2`] queues such a demotion, as gfs2 does (`queued_demotion.rs`).
 //! - A trylock waits for the *hooks* that sync, invalidate or read the cached data, and for the lock manager's
 //!   immediate replies, but never for another task. So it also fails while a due demotion waits for holders.
 //! - A second holder from the same task is an error, whereas gfs2 crashes the kernel.
@@ -41,6 +41,7 @@ pub mod name;
 mod newcomer;
 mod plan;
 mod promote;
+mod queued_demotion;
 mod quick;
 pub mod state;
 #[cfg(test)]
@@ -181,11 +182,13 @@ impl Glock {
             }
             Input::Demote => {
                 self.demand_now(now);
+                self.cancel_queued_demotion(out);
                 self.run(now, out);
             }
             Input::Free => {
                 self.wants_unlock = true;
                 self.demand_now(now);
+                self.cancel_queued_demotion(out);
                 self.run(now, out);
             }
             Input::SessionLost => self.session_lost(out),

@@ -72,7 +72,7 @@ pub(crate) fn promote_flags(
 /// Returns the flags of the message that demotes to `to`.
 ///
 /// A demotion never waits. Nearly all are downward and granted at once. One between SH and DF that cannot be granted at
-/// once goes to UN instead. gfs2 lets it wait at the master, which makes local tries wait for other nodes' holders.
+/// once goes to UN instead. `queued_demotion.rs` has gfs2's way, which lets it wait at the master.
 pub(crate) fn demote_flags(from: State, to: State) -> RequestFlags {
     if from.mode().is_down_to(to.mode()) {
         RequestFlags::empty()

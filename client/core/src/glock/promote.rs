@@ -57,7 +57,9 @@ impl Glock {
         if self.queue.holders.len() >= HOLDERS_PER_GLOCK_MAX {
             return Err(Failure::QueueLength);
         }
-        let blocked = !self.queue.shares_with_granted(holder) || self.queue.any_blocking_waiter();
+        let blocked = !self.queue.shares_with_granted(holder)
+            || self.queue.any_blocking_waiter()
+            || self.has_queued_demotion();
         if holder.is_try() && blocked {
             return Err(Failure::TryFailed);
         }

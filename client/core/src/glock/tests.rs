@@ -6,6 +6,7 @@ mod failure;
 mod grants;
 mod loans;
 mod newcomer;
+mod queued_demotion;
 mod quick;
 mod tries;
 mod values;

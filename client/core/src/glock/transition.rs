@@ -7,6 +7,7 @@
 use dlm_core::{Mode, Owner, RequestFlags, Status, Tick, Token};
 
 use super::event::{Failure, Message, Output};
+use super::hold_time::HoldRule;
 use super::lost::Lost;
 use super::plan::{demote_flags, plan, promote_flags};
 use super::state::State;
@@ -124,6 +125,10 @@ impl Glock {
     }
 
     fn send_request(&mut self, change: Transition, out: &mut Outputs) {
+        if self.queues_demotion(change) && self.wants_unlock {
+            // The node began to free the glock while a hook ran, and must not wait for other nodes' tasks.
+            return self.start(State::Un, Why::Demote, out);
+        }
         let (mode, from) = (change.to.mode(), self.state);
         let (flags, owner, may_wait) = match self.queue.first_waiter() {
             Some(first) if change.why == Why::Promote => {
@@ -135,6 +140,10 @@ impl Glock {
                 }
                 let downward = self.linked && from.mode().is_down_to(mode);
                 (flags, first.owner, !first.is_try() && !downward)
+            }
+            _ if self.queues_demotion(change) => {
+                self.fail_tries(out);
+                (RequestFlags::QUECVT, Owner(0), true)
             }
             _ => (demote_flags(from, change.to), Owner(0), false),
         };
@@ -216,10 +225,19 @@ impl Glock {
         self.fix_due_after_reply(now);
         if let Status::Refused(refusal) = status {
             self.refused(now, change, Failure::Refused(refusal), out);
+        } else if let Some(demanded) = self.state_to_request_again(change)
+            && state == State::Un
+        {
+            self.hold.shorten();
+            self.start(demanded, Why::Demote, out);
         } else if state == change.to {
             if change.why == Why::Promote {
                 // Grant first, so that the lock is used before a demotion can take it away.
                 self.grant(now, out);
+            }
+            if change.why == Why::Retry && self.rule == HoldRule::Gfs2 {
+                // gfs2 compares the reply with the state that the waiter needs, so the step through UN counts too.
+                self.hold.shorten();
             }
             self.run(now, out);
         } else {
@@ -268,6 +286,8 @@ impl Glock {
             Why::Promote if self.state == State::Un => self.run(now, out),
             Why::Promote if self.loan.is_some() => self.recall_for_retry(now, out),
             Why::Promote => self.start(State::Un, Why::Retry, out),
+            // A queued demotion that started from UN was cancelled. UN satisfies every demand.
+            Why::Demote if self.state == State::Un => self.run(now, out),
             Why::Demote if change.to != State::Un => self.start(State::Un, Why::Demote, out),
             // A demotion to UN is always granted. A lock manager that denies it cannot be trusted.
             Why::Demote | Why::Retry => self.session_lost(out),

@@ -3,6 +3,7 @@
 
 mod world;
 
+use glock_core::glock::HoldRule;
 use glock_core::{Failure, HolderFlags, Input, Release, State};
 use proptest::prelude::*;
 
@@ -131,9 +132,9 @@ fn settle(world: &mut World) {
     }
 }
 
-fn run(actions: Vec<Action>) {
-    let mut world = World::new();
-    for action in actions {
+fn run(rule: HoldRule, actions: &[Action]) {
+    let mut world = World::new(rule);
+    for &action in actions {
         act(&mut world, action);
     }
     let tasks = world.tasks.len();
@@ -174,7 +175,9 @@ proptest! {
     fn nodes_exclude_each_other_and_everyone_is_served(
         actions in prop::collection::vec(action(), 1..200)
     ) {
-        run(actions);
+        for &rule in HoldRule::ALL {
+            run(rule, &actions);
+        }
     }
 }
 
@@ -182,7 +185,7 @@ proptest! {
 #[test]
 fn a_stream_of_local_holders_does_not_starve_another_node() {
     for flags in [HolderFlags::empty(), HolderFlags::FAULT] {
-        let mut world = World::new();
+        let mut world = World::new(HoldRule::Turns);
         world.enqueue(0, 0, State::Sh, flags);
         world.settle();
         world.enqueue(1, 0, State::Ex, flags);
@@ -212,7 +215,7 @@ fn a_stream_of_local_holders_does_not_starve_another_node() {
 /// Two nodes upgrade from SH at once. One conversion is refused, that node gives up SH, and both get EX in turn.
 #[test]
 fn two_upgrades_at_once_are_both_served() {
-    let mut world = World::new();
+    let mut world = World::new(HoldRule::Turns);
     for node in 0..2 {
         world.enqueue(node, 0, State::Sh, HolderFlags::empty());
     }
@@ -230,4 +233,25 @@ fn two_upgrades_at_once_are_both_served() {
         world.release(holds[0], Release::Normal);
     }
     assert_eq!(world.tasks_in(Phase::Waits), []);
+}
+
+/// Under gfs2's rule, a demoted node requests the demanded state although none of its tasks wants it. Such requests for
+/// SH and DF must not keep causing each other once all tasks are done.
+#[test]
+fn idle_nodes_stop_passing_sh_and_df_around() {
+    let enqueue = |node, state| Action::Enqueue {
+        node,
+        glock: 0,
+        state,
+        flags: HolderFlags::empty(),
+    };
+    let actions = [
+        enqueue(1, State::Sh),
+        enqueue(0, State::Sh),
+        Action::Demote { node: 0, glock: 0 },
+        Action::Settle,
+        enqueue(0, State::Sh),
+        enqueue(2, State::Df),
+    ];
+    run(HoldRule::Gfs2, &actions);
 }

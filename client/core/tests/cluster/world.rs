@@ -11,7 +11,7 @@ use dlm_core::{
     Input as TableInput, Limits, LockId, LockTable, LockspaceId, OpId, Output as TableOutput,
     Owner, RequestFlags, SessionId, StatusFlags, Tick, ValueBlock,
 };
-use glock_core::glock::HoldTime;
+use glock_core::glock::{HoldRule, HoldTime};
 use glock_core::{
     Failure, Glock, GlockName, GlockValue, HolderFlags, HolderId, Input, Message, Output, Release,
     State, VALUE_BYTES, invariants,
@@ -77,7 +77,7 @@ pub(crate) struct World {
 }
 
 impl World {
-    pub(crate) fn new() -> Self {
+    pub(crate) fn new(rule: HoldRule) -> Self {
         let mut table = LockTable::new(Limits::DEFAULT, 1);
         let mut nodes = Vec::new();
         for node in 0..NODES {
@@ -92,7 +92,7 @@ impl World {
                 lockspace: SPACE,
             };
             table.step(Tick(0), open, &mut Vec::new());
-            let glock = |number| Glock::new(GlockName::inode(number as u64), HOLD);
+            let glock = |number| Glock::new(GlockName::inode(number as u64), HOLD).with_rule(rule);
             nodes.push(Node {
                 glocks: (0..GLOCKS).map(glock).collect(),
                 locks: [LockId(0); GLOCKS],

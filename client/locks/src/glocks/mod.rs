@@ -53,6 +53,7 @@ mod report;
 mod shard;
 mod sweep;
 mod table;
+mod time_slice;
 mod timer;
 mod turns;
 mod users;

@@ -170,10 +170,17 @@ impl GlockTable {
             .unwrap_or_else(PoisonError::into_inner)
     }
 
+    pub(super) fn time_slice_us(&self) -> u64 {
+        self.kept.slice().micros(self.config.hold)
+    }
+
+    /// Returns the time until which an operation on several glocks can count on this one, with the current time slice.
     pub(super) fn useful_until(&self, name: GlockName) -> Option<Tick> {
-        let shard = self.shard(name);
-        let entry = shard.glocks.get(&name);
-        entry.map(|entry| entry.glock.useful_until(clock::now()))
+        let slice_us = self.kept.slice().micros(self.config.hold_of(name));
+        let mut shard = self.shard(name);
+        let glock = &mut shard.glocks.get_mut(&name)?.glock;
+        glock.set_time_slice(slice_us);
+        Some(glock.useful_until(clock::now()))
     }
 
     /// Steps one glock. Does nothing if it is not in the table.
@@ -355,6 +362,7 @@ impl GlockTable {
         if let Input::Dequeue { holder, .. } = input {
             entry.take_slot(holder);
         }
+        let was_handing_over = entry.glock.is_handing_over();
         entry.step(now, input, outputs, effects);
         let mut at = 0;
         while let Some(&output) = outputs.get(at) {
@@ -401,6 +409,7 @@ impl GlockTable {
         }
         outputs.clear();
         self.check(entry);
+        self.time_hand_over(now, &entry.glock, was_handing_over);
         if entry.glock.take_recall() {
             effects.recalled.push(name);
         }
@@ -408,6 +417,15 @@ impl GlockTable {
             glocks.remove(&name);
             effects.freed.push(name);
             effects.emptied |= glocks.is_empty();
+        }
+    }
+
+    /// Measures the demotions from which the time slice is derived.
+    fn time_hand_over(&self, now: Tick, glock: &Glock, was_handing_over: bool) {
+        match (was_handing_over, glock.is_handing_over()) {
+            (false, true) => self.kept.slice().demotion_began(glock.name(), now),
+            (true, false) => self.kept.slice().demotion_ended(glock.name(), now),
+            _ => {}
         }
     }
 

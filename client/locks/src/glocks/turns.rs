@@ -10,6 +10,8 @@
 //! Between nodes that all use their turns, those soon have their full length. A turn begins with its first glock,
 //! because a program may store into its buffer before it needs the others.
 //!
+//! A turn consists of a few time slices. `time_slice.rs` lengthens the slices if the lock server is far away.
+//!
 //! This file and `table.rs` import each other, since the table owns the state.
 
 use std::collections::BTreeMap;
@@ -19,19 +21,26 @@ use dlm_core::Tick;
 use glock_core::glock::HoldRule;
 use glock_core::{Glock, GlockName, Input, State};
 
+use super::time_slice::TimeSlice;
 use super::{Glocks, Holder};
 use crate::clock;
 
 /// Above this many kept glocks, the expired ones are forgotten.
 const KEPT_MAX: usize = 256;
 
-/// The longest turn, in units of `HoldTime::together`: the first period and its extensions.
+/// The longest turn, in time slices: the first slice and its extensions.
 const TURN_PERIODS: u64 = 5;
+
+/// The longest turn, in time slices that have grown for a slow link. The hand-overs then take about a quarter of the
+/// time. Longer turns would gain little, and the other nodes would wait longer.
+const SLOW_TURN_PERIODS: u64 = 3;
 
 #[derive(Default)]
 pub(super) struct KeptGlocks {
     names: Mutex<Names>,
     rule: OnceLock<HoldRule>,
+    /// No other mutex is locked while this one is held.
+    slice: Mutex<TimeSlice>,
 }
 
 #[derive(Default)]
@@ -65,6 +74,10 @@ impl KeptGlocks {
         self.rule.get().copied().unwrap_or_default()
     }
 
+    pub(super) fn slice(&self) -> MutexGuard<'_, TimeSlice> {
+        self.slice.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
     fn lock(&self) -> MutexGuard<'_, Names> {
         self.names.lock().unwrap_or_else(PoisonError::into_inner)
     }
@@ -77,6 +90,12 @@ impl Glocks {
         self.inner.kept.rule.get_or_init(|| rule);
     }
 
+    #[doc(hidden)]
+    #[must_use]
+    pub fn hold_rule(&self) -> HoldRule {
+        self.inner.kept.rule()
+    }
+
     /// Keeps the glocks of one operation together: for the minimum hold time, until the first must be demoted, or until
     /// a task blocks on a lower glock. Call it when the operation holds them all, and also if it has let go of the
     /// others to wait for one. Nodes then pass the whole set to each other, and each completes several operations
@@ -86,6 +105,7 @@ impl Glocks {
         if table.kept.rule() != HoldRule::Turns {
             return;
         }
+        table.kept.slice().operation_holds(holders.clone().count());
         let ends = holders.clone().filter_map(|it| table.useful_until(it.name));
         let Some(until) = ends.min() else { return };
         let until = table
@@ -107,7 +127,8 @@ impl Glocks {
     }
 
     fn turn_us_max(&self) -> u64 {
-        self.inner.config.hold.together.saturating_mul(TURN_PERIODS)
+        let fast_link_us = self.inner.config.hold.together.saturating_mul(TURN_PERIODS);
+        fast_link_us.max(self.inner.time_slice_us().saturating_mul(SLOW_TURN_PERIODS))
     }
 
     /// Runs a task's `wait` for a glock. If the glock is not cached, or on its way to another node, this node keeps no
@@ -152,7 +173,7 @@ impl Glocks {
         if began.since(was_kept_until) < turn_us_max
             && !names.awaited.iter().any(|it| is_below(*it, name))
         {
-            let until = names.limit(now, now.plus(table.config.hold.together), turn_us_max);
+            let until = names.limit(now, now.plus(table.time_slice_us()), turn_us_max);
             names.kept.insert(name, until);
             drop(names);
             table.step(name, Input::Keep { until });

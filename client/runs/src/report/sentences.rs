@@ -6,6 +6,7 @@ use glockwork_proto::node::Policy;
 use super::events::names;
 use crate::event::Event;
 use crate::humanize::{counted, span};
+use crate::node::NodeRun;
 use crate::run::Run;
 
 /// Summarizes one run: the policy's results, lost statistics, excused errors, and the verdict.
@@ -74,6 +75,17 @@ fn excused(run: &Run) -> Vec<String> {
             "{} on nodes that an injected fault affected, which excuses them.",
             counted(verdict.io_errors_excused, "I/O error")
         ));
+        // An excused error may be a livelock that an injected delay has caused, which the user wants to see.
+        let is_excused = |node: &&NodeRun| {
+            !verdict
+                .faults
+                .iter()
+                .any(|it| it.node.as_ref() == Some(&node.name))
+        };
+        for node in run.nodes.iter().filter(is_excused) {
+            let first = node.summary.io_errors.first.first();
+            sentences.extend(first.map(|error| format!("The first on {}: {error}", node.name)));
+        }
     }
     sentences
 }

@@ -31,6 +31,7 @@
 
 mod action;
 mod block;
+pub(crate) mod buffered_write;
 pub mod invariants;
 mod lock_set;
 mod nofault;

@@ -13,6 +13,9 @@
 //! The next window is a single page. If that fails too, a write falls back to buffered I/O, as in gfs2. A read falls
 //! back to a bounce buffer after a limited number of failed rounds, whereas gfs2 retries forever.
 //!
+//! Glockwork's buffered I/O copies through private memory, so it always ends. gfs2's can livelock
+//! (`buffered_write.rs`).
+//!
 //! `LockSet`, the state machine of one I/O, calls these functions. They do no I/O themselves, but append actions to
 //! `out`, which the owner of the `LockSet` carries out.
 

@@ -304,6 +304,7 @@ impl Runs {
             reads_percent: workload.reads_percent,
             bounded: Plan::bounds(policy),
             turns: Some(workload.run),
+            crosswise: false,
         };
         Ok((plan, policy))
     }
@@ -324,7 +325,16 @@ fn failed(error: NodeError) -> OrderError {
     OrderError::Failed(error.to_string())
 }
 
-fn workload_result(result: CrewResult, progress: &Progress) -> WorkloadResult {
+fn workload_result(mut result: CrewResult, progress: &Progress) -> WorkloadResult {
+    let series = result.longest_series;
+    if series.is_livelock() {
+        // The run's report must not call a node healthy whose I/O could have retried for ever. This error comes first,
+        // because the report quotes only the first.
+        let mut errors = Errors::default();
+        errors.note(|| format!("livelock: {series}."));
+        errors.merge(&result.tally.io_errors);
+        result.tally.io_errors = errors;
+    }
     let (stall, ledgers) = (progress.stall(), result.ledgers.into_iter());
     WorkloadResult {
         tally: result.tally,

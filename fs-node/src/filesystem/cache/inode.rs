@@ -307,6 +307,17 @@ impl CachedInode {
         Ok(())
     }
 
+    /// Works like [`Self::copy_out`], but returns false instead of reading a missing page. The caller needs no glock:
+    /// as for a load from a mapping, a page is resident only while the node has the glock.
+    pub(crate) fn copy_out_if_resident(&self, offset: usize, to: &mut [u8]) -> bool {
+        let inner = self.lock();
+        let is_resident = inner.pages.is_resident(offset / PAGE_BYTES);
+        if is_resident {
+            self.memory.copy_to(offset, to);
+        }
+        is_resident
+    }
+
     /// Copies into a single page, which must already have its blocks.
     pub(crate) fn copy_in(&self, offset: usize, from: &[u8]) -> io::Result<()> {
         let inner = self.page(offset / PAGE_BYTES, Access::Write, 0)?;

@@ -1,17 +1,21 @@
 //! Bounce buffers for file I/O. The node copies between them and the caller's memory while it holds no glock, because
 //! that memory may be a mapped file whose page faults need a glock.
+//!
+//! A copy takes a mapped file's glock once for all consecutive pages of that file. If it took the glock for each page,
+//! another node could take it away in between, and every page would cost two round trips to the lock server.
 
 use std::ffi::CStr;
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, Mutex};
 
-use dlm_locks::HolderFlags;
+use dlm_locks::glocks::Holder;
+use dlm_locks::{GlockName, HolderFlags};
 use fs_core::direct_io::Access;
 use fs_core::limits::PAGE_BYTES;
 
-use super::pieces::{MemoryKind, Piece};
+use super::pieces::{self, MemoryKind, Piece};
 use super::{IoContext, IoError};
-use crate::filesystem::cache::{CachedInode, Memory, Share, Vma, page_of};
+use crate::filesystem::cache::{Memory, Share, page_of};
 use crate::filesystem::locked;
 
 const NAME: &CStr = c"glockwork-bounce";
@@ -54,59 +58,63 @@ impl Bounce {
         })
     }
 
-    /// Copies a piece of user memory into this buffer at offset `to`. Returns the bytes copied.
+    /// Copies `pieces` of user memory into this buffer, one after the other from offset `to`. Returns the bytes copied,
+    /// which are fewer than the pieces have if a page is unavailable.
     ///
     /// # Errors
-    /// If the page cannot be locked or read.
+    /// If the first page cannot be locked or read.
     pub(super) fn copy_in(
         &self,
         task: &IoContext<'_>,
-        piece: &Piece,
+        pieces: &[Piece],
         to: usize,
     ) -> Result<usize, IoError> {
-        let mut block = vec![0; piece.len];
-        match &piece.kind {
-            MemoryKind::Plain => {
-                let fetched = self.memory.fetch_user(to, piece.addr, piece.len);
-                return Ok(fetched.unwrap_or(0));
+        let mut block = Vec::new();
+        for_each_piece(task, pieces, Access::Read, |piece, done| {
+            let MemoryKind::Mapped(vma) = &piece.kind else {
+                return Ok(self
+                    .memory
+                    .fetch_user(to + done, piece.addr, piece.len)
+                    .unwrap_or(0));
+            };
+            block.resize(piece.len, 0);
+            match vma.share() {
+                Share::Private => vma.copy_to(piece.addr - vma.addr(), &mut block)?,
+                Share::Shared => vma
+                    .cached()
+                    .copy_out(vma.offset_at(piece.addr), &mut block, 0)?,
             }
-            MemoryKind::Mapped(vma) if vma.share() == Share::Private => {
-                vma.copy_to(piece.addr - vma.addr(), &mut block)?;
-            }
-            MemoryKind::Mapped(vma) => {
-                let inode = hold(task, vma, piece, Access::Read)?;
-                inode.inode.copy_out(inode.offset, &mut block, 0)?;
-            }
-        }
-        self.memory.copy_from(to, &block);
-        Ok(piece.len)
+            self.memory.copy_from(to + done, &block);
+            Ok(piece.len)
+        })
     }
 
-    /// Copies from offset `from` of this buffer to a piece of user memory. Returns the bytes copied.
+    /// Copies from the start of this buffer to `pieces` of user memory, one after the other. Returns the bytes copied,
+    /// which are fewer than the pieces have if a page is unavailable.
     ///
     /// # Errors
-    /// If the page cannot be locked or read.
+    /// If the first page cannot be locked or read.
     pub(super) fn copy_out(
         &self,
         task: &IoContext<'_>,
-        piece: &Piece,
-        from: usize,
+        pieces: &[Piece],
     ) -> Result<usize, IoError> {
-        if let MemoryKind::Plain = piece.kind {
-            let stored = self.memory.store_user(from, piece.addr, piece.len);
-            return Ok(stored.unwrap_or(0));
-        }
-        let mut block = vec![0; piece.len];
-        self.memory.copy_to(from, &mut block);
-        match &piece.kind {
-            MemoryKind::Mapped(vma) if vma.share() == Share::Shared => {
-                let inode = hold(task, vma, piece, Access::Write)?;
-                inode.inode.copy_in(inode.offset, &block)?;
+        let mut block = Vec::new();
+        for_each_piece(task, pieces, Access::Write, |piece, done| {
+            let MemoryKind::Mapped(vma) = &piece.kind else {
+                return Ok(self
+                    .memory
+                    .store_user(done, piece.addr, piece.len)
+                    .unwrap_or(0));
+            };
+            block.resize(piece.len, 0);
+            self.memory.copy_to(done, &mut block);
+            match vma.share() {
+                Share::Private => vma.copy_from(piece.addr - vma.addr(), &block)?,
+                Share::Shared => vma.cached().copy_in(vma.offset_at(piece.addr), &block)?,
             }
-            MemoryKind::Mapped(vma) => vma.copy_from(piece.addr - vma.addr(), &block)?,
-            MemoryKind::Plain => unreachable!("handled above"),
-        }
-        Ok(piece.len)
+            Ok(piece.len)
+        })
     }
 }
 
@@ -119,32 +127,57 @@ impl Drop for Bounce {
     }
 }
 
-/// A page, and the hold on the glock that protects it.
-struct LockedPage<'a> {
-    inode: &'a CachedInode,
-    offset: usize,
-    _holder: dlm_locks::glocks::Holder,
+/// Calls `copy` with each piece and the number of bytes before it, until a piece is short or fails. Returns the bytes
+/// copied, and fails only if there were none. A piece in a shared mapping is cached and locked during its call.
+fn for_each_piece(
+    task: &IoContext<'_>,
+    pieces: &[Piece],
+    access: Access,
+    mut copy: impl FnMut(&Piece, usize) -> Result<usize, IoError>,
+) -> Result<usize, IoError> {
+    let mut holder = None;
+    let mut done = 0;
+    for (index, piece) in pieces.iter().enumerate() {
+        let prepared = prepare_first(task, &pieces[index..], access, &mut holder);
+        match prepared.and_then(|()| copy(piece, done)) {
+            Ok(bytes) if bytes == piece.len => done += bytes,
+            Ok(bytes) => return Ok(done + bytes),
+            Err(error) if done == 0 => return Err(error),
+            Err(_) => break,
+        }
+    }
+    Ok(done)
 }
 
-/// Locks and prepares the page that `piece` lies in, as a page fault would.
-fn hold<'a>(
+/// Locks and reads the page of `pieces[0]` as a page fault would, if it lies in a shared mapping. `holder` is the glock
+/// from the previous piece. It stays held only if this piece needs the same glock, so the task never waits under it.
+fn prepare_first(
     task: &IoContext<'_>,
-    vma: &'a Vma,
-    piece: &Piece,
+    pieces: &[Piece],
     access: Access,
-) -> Result<LockedPage<'a>, IoError> {
-    let (filesystem, flags) = (task.filesystem, HolderFlags::empty());
-    let holder = filesystem.hold_for_fault(task.owner, vma.inode(), access.state(), flags)?;
-    let offset = vma.offset_at(piece.addr);
-    debug_assert_eq!(page_of(offset), page_of(offset + piece.len - 1));
-    filesystem.prepare_page(task.owner, vma.cached(), page_of(offset), access)?;
+    holder: &mut Option<Holder>,
+) -> Result<(), IoError> {
+    let (filesystem, piece) = (task.filesystem, &pieces[0]);
+    let Some(vma) = piece.shared() else {
+        *holder = None;
+        return Ok(());
+    };
+    holder.take_if(|held| held.name() != GlockName::inode(vma.inode()));
+    if holder.is_none() {
+        let flags = HolderFlags::empty();
+        *holder =
+            Some(filesystem.hold_for_fault(task.owner, vma.inode(), access.state(), flags)?);
+    }
+    let (inode, index) = (vma.cached(), page_of(vma.offset_at(piece.addr)));
+    debug_assert_eq!(index, page_of(vma.offset_at(piece.addr) + piece.len - 1));
+    let file_pages = filesystem.prepare_page(task.owner, inode, index, access)?;
+    if !inode.is_resident(index) {
+        let ahead = pieces::following(pieces, usize::MAX).min(file_pages - index - 1);
+        inode.fault_in(index, Access::Read, ahead)?;
+    }
     let faults = &filesystem.cache.counters.faults;
     faults.fetch_add(1, Ordering::Relaxed);
-    Ok(LockedPage {
-        inode: vma.cached(),
-        offset,
-        _holder: holder,
-    })
+    Ok(())
 }
 
 #[cfg(test)]

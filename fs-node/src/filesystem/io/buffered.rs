@@ -3,6 +3,9 @@
 //! User memory is touched with no lock held, before the glock is taken or after it is released, so that
 //! the buffer may lie in any mapping, even a mapping of the same file. A *piece* is a part of the buffer that lies in
 //! one kind of memory.
+//!
+//! The data moves in *chunks* of up to [`CHUNK_BYTES`], however many pieces a chunk has. A write copies a whole chunk
+//! into a bounce buffer, and then takes the file's glock once. A read does the reverse.
 
 use dlm_locks::State;
 use fs_core::direct_io::{Access, Direction};
@@ -74,39 +77,10 @@ fn read_dinode(task: &IoContext<'_>, number: u64) -> Result<Dinode, IoError> {
 
 /// Appends `pieces`. Each part of up to [`CHUNK_BYTES`] is atomic with respect to other appends.
 fn append(task: &IoContext<'_>, inode: &CachedInode, pieces: &[Piece]) -> Result<usize, IoError> {
-    let allowed = pieces::allowed(pieces, Access::Read);
-    let parts: Vec<Piece> = pieces.iter().flat_map(split).collect();
-    let mut parts = parts
-        .into_iter()
-        .take_while(|part| part.end() <= allowed)
-        .peekable();
-    let mut done = 0;
-    while parts.peek().is_some() {
-        let mut data = Vec::new();
-        let mut short = false;
-        while let Some(part) = parts.next_if(|part| !short && data.len() + part.len <= CHUNK_BYTES)
-        {
-            let bounce = Bounce::chunk()?;
-            let bytes = bounce.copy_in(task, &part, 0)?;
-            let at = data.len();
-            data.resize(at + bytes, 0);
-            bounce.memory.copy_to(0, &mut data[at..]);
-            short = bytes < part.len;
-        }
-        if data.is_empty() {
-            break;
-        }
-        let filesystem = task.filesystem;
-        let written = filesystem.write_bytes(task.owner, inode, WritePosition::End, &data)?;
-        done += written;
-        if short || written < data.len() {
-            break;
-        }
-    }
-    match done {
-        0 if !pieces.is_empty() => Err(IoError::Fault),
-        done => Ok(done),
-    }
+    let write = |chunk: &[Piece], bounce: &Bounce| {
+        write_chunk(task, inode, WritePosition::End, chunk, bounce)
+    };
+    for_each_chunk(pieces, Access::Read, write)
 }
 
 /// Transfers each piece at file offset `offset + piece.at`, and returns the position reached in the I/O. Fails with
@@ -118,66 +92,81 @@ pub(super) fn move_pieces(
     offset: usize,
     pieces: &[Piece],
 ) -> Result<usize, IoError> {
+    for_each_chunk(pieces, direction.access(), |chunk, bounce| {
+        let place = offset + chunk[0].at;
+        match direction {
+            Direction::Read => read_chunk(task, inode, place, chunk, bounce),
+            Direction::Write => {
+                write_chunk(task, inode, WritePosition::At(place as u64), chunk, bounce)
+            }
+        }
+    })
+}
+
+/// Calls `transfer` with the pieces of each chunk, until it returns a short count or fails. Returns the position
+/// reached in the I/O, and fails only if no byte was transferred.
+fn for_each_chunk(
+    pieces: &[Piece],
+    access: Access,
+    transfer: impl Fn(&[Piece], &Bounce) -> Result<usize, IoError>,
+) -> Result<usize, IoError> {
     let Some(first) = pieces.first() else {
         return Ok(0);
     };
-    let access = direction.access();
-    let allowed = pieces::allowed(pieces, access);
-    let mut done = first.at;
+    let end = pieces::allowed(pieces, access);
+    if end == first.at {
+        return Err(IoError::Fault);
+    }
     let bounce = Bounce::chunk()?;
-    for piece in pieces
-        .iter()
-        .flat_map(split)
-        .take_while(|piece| piece.end() <= allowed)
-    {
-        let result = match direction {
-            Direction::Read => {
-                let place = offset + piece.at;
-                match from_cache(task, inode, place, &bounce, piece.len) {
-                    // The file was truncated meanwhile and ends here.
-                    Ok(0) => return Ok(done),
-                    Ok(len) => bounce.copy_out(
-                        task,
-                        &Piece {
-                            len,
-                            ..piece.clone()
-                        },
-                        0,
-                    ),
-                    Err(error) => Err(error),
-                }
-            }
-            Direction::Write => bounce
-                .copy_in(task, &piece, 0)
-                .and_then(|bytes| to_cache(task, inode, offset + piece.at, &bounce, bytes)),
-        };
-        match result {
-            Ok(bytes) => {
-                done += bytes;
-                if bytes < piece.len {
-                    break;
-                }
-            }
+    let mut done = first.at;
+    while done < end {
+        let chunk_end = end.min(done + CHUNK_BYTES);
+        match transfer(&pieces::within(pieces, done..chunk_end), &bounce) {
+            Ok(bytes) => done += bytes,
             Err(error) if done == first.at => return Err(error),
             Err(_) => break,
         }
+        if done < chunk_end {
+            break;
+        }
     }
-    if done == first.at {
-        Err(IoError::Fault)
-    } else {
-        Ok(done)
+    Ok(done)
+}
+
+/// Reads one chunk from `offset`. Returns 0 at EOF, which a concurrent truncation can have moved.
+fn read_chunk(
+    task: &IoContext<'_>,
+    inode: &CachedInode,
+    offset: usize,
+    chunk: &[Piece],
+    bounce: &Bounce,
+) -> Result<usize, IoError> {
+    let wanted = chunk.iter().map(|piece| piece.len).sum();
+    let read = from_cache(task, inode, offset, bounce, wanted)?;
+    if read == 0 {
+        return Ok(0);
+    }
+    let filled = pieces::within(chunk, chunk[0].at..chunk[0].at + read);
+    match bounce.copy_out(task, &filled)? {
+        0 => Err(IoError::Fault),
+        copied => Ok(copied),
     }
 }
 
-/// Splits a piece into parts that fit the bounce memory.
-fn split(piece: &Piece) -> impl Iterator<Item = Piece> {
-    let piece = piece.clone();
-    (0..piece.len).step_by(CHUNK_BYTES).map(move |from| Piece {
-        addr: piece.addr + from,
-        len: CHUNK_BYTES.min(piece.len - from),
-        at: piece.at + from,
-        ..piece.clone()
-    })
+/// Writes one chunk, or the part of it before the first unavailable page.
+fn write_chunk(
+    task: &IoContext<'_>,
+    inode: &CachedInode,
+    place: WritePosition,
+    chunk: &[Piece],
+    bounce: &Bounce,
+) -> Result<usize, IoError> {
+    let mut data = vec![0; bounce.copy_in(task, chunk, 0)?];
+    if data.is_empty() {
+        return Err(IoError::Fault);
+    }
+    bounce.memory.copy_to(0, &mut data);
+    task.filesystem.write_bytes(task.owner, inode, place, &data)
 }
 
 /// Copies from the page cache into `bounce`. Returns a short count at the end of the file.
@@ -209,17 +198,4 @@ fn from_cache(
         bounce.memory.copy_from(from - offset, &block[..len]);
     }
     Ok(len)
-}
-
-fn to_cache(
-    task: &IoContext<'_>,
-    inode: &CachedInode,
-    offset: usize,
-    bounce: &Bounce,
-    len: usize,
-) -> Result<usize, IoError> {
-    let mut data = vec![0; len];
-    bounce.memory.copy_to(0, &mut data);
-    let place = WritePosition::At(offset as u64);
-    task.filesystem.write_bytes(task.owner, inode, place, &data)
 }

@@ -7,21 +7,29 @@
 //!
 //! If the policy gives up, the I/O goes on through *bounce memory* (a temporary buffer) or through the page cache.
 
+mod fault_in;
+mod gfs2_fallback;
 mod pass;
 mod steps;
 
 use dlm_locks::{HolderFlags, State};
 use fs_core::direct_io::{Direction, Why};
+use fs_core::gfs2::disk::Time;
 
 use super::buffered;
 use super::pieces::{self, Piece};
 use super::{IoContext, IoError, Outcome, UserBuf};
 use crate::filesystem::cache::CachedInode;
+use crate::filesystem::vfs::check_writable;
+use gfs2_fallback::Ending;
 use pass::{Exit, Pass};
 
 /// The maximum number of bytes in one *pass*, which locks, transfers and unlocks. This bounds the bounce memory of a
 /// long I/O.
 const PASS_BYTES_MAX: usize = 16 << 20;
+
+/// The resolution of file times in Debian's kernel, which has 250 ticks per second.
+const KERNEL_TICK_NS: u32 = 4_000_000;
 
 /// Reads or writes `bufs` at `offset` of inode `number`, pass by pass. An error after some bytes gives a short count.
 pub(crate) fn direct_io(
@@ -39,6 +47,9 @@ pub(crate) fn direct_io(
         return Err(IoError::Unaligned { align });
     }
     steps::note("began", number, State::Df);
+    if direction == Direction::Write && task.imitates_gfs2() && buffered::bytes(bufs) > 0 {
+        update_time_like_gfs2(task, &inode, offset)?;
+    }
     let mut available = length(task, direction, number, offset, bufs)?;
     // The device transfers only whole sectors, and the aligned buffer has room for them.
     let total = available.next_multiple_of(align);
@@ -84,7 +95,7 @@ pub(crate) fn direct_io(
             Err(_) => break,
         }
     }
-    if direction == Direction::Write && outcome.bytes > 0 {
+    if direction == Direction::Write && outcome.bytes > 0 && !task.imitates_gfs2() {
         inode.touch(crate::filesystem::volume::now());
     }
     steps::note("done", number, State::Df);
@@ -94,6 +105,29 @@ pub(crate) fn direct_io(
     }
     outcome.bytes = outcome.bytes.min(available);
     Ok(outcome)
+}
+
+/// Updates the modification time before a write, as `gfs2_file_write_iter` does.
+///
+/// Glockwork normally remembers the time and stores it later, so its direct writes need only DF. gfs2 takes the glock
+/// in EX for the update whenever the kernel's clock has ticked since the last write. A node that writes continuously
+/// therefore has its file's glock in EX, which changes the callbacks and demotions of both nodes.
+fn update_time_like_gfs2(
+    task: &IoContext<'_>,
+    inode: &CachedInode,
+    offset: u64,
+) -> Result<(), IoError> {
+    let now = crate::filesystem::volume::now();
+    let tick = |time: Time| (time.seconds, time.nanoseconds / KERNEL_TICK_NS);
+    if inode.pending_time().map(tick) == Some(tick(now)) {
+        return Ok(());
+    }
+    let filesystem = task.filesystem;
+    filesystem.volume.writable()?;
+    let _holder = filesystem.hold(task.owner, inode.number(), State::Ex)?;
+    check_writable(&filesystem.regular(inode.number())?, offset)?;
+    inode.touch(now);
+    Ok(())
 }
 
 /// Returns the bytes to transfer: the buffers' length, or less if a read reaches the end of the file. The size is valid
@@ -141,6 +175,18 @@ fn fall_back(
             outcome.bounced = true;
             bounce(pieces, |piece| piece.shared().is_some());
         }
+        Why::Buffered if task.imitates_gfs2() => {
+            outcome.fallback = true;
+            match gfs2_fallback::write(task, inode, offset, pieces, outcome) {
+                Ok(Ending::Limited) => {
+                    finish_buffered(task, direction, inode, offset, pieces, outcome)?
+                }
+                Ok(Ending::Finished) if outcome.bytes == 0 => return Err(IoError::Fault),
+                Err(error) if outcome.bytes == 0 => return Err(error),
+                Ok(Ending::Finished) | Err(_) => {}
+            }
+            return Ok(true);
+        }
         Why::Buffered | Why::Exclusive => {
             outcome.fallback |= why == Why::Buffered;
             outcome.buffered |= why == Why::Exclusive;
@@ -161,7 +207,7 @@ fn finish_buffered(
     pieces: &[Piece],
     outcome: &mut Outcome,
 ) -> Result<(), IoError> {
-    let rest = rest(pieces, outcome.bytes);
+    let rest = pieces::within(pieces, outcome.bytes..usize::MAX);
     let from = outcome.bytes;
     match buffered::move_pieces(task, direction, inode, offset, &rest) {
         Ok(done) => outcome.bytes = done,
@@ -178,20 +224,4 @@ fn bounce(pieces: &mut [Piece], which: impl Fn(&Piece) -> bool) {
     for piece in pieces {
         piece.bounced |= which(piece);
     }
-}
-
-/// Returns `pieces` without their first `done` bytes.
-fn rest(pieces: &[Piece], done: usize) -> Vec<Piece> {
-    let mut rest: Vec<Piece> = pieces
-        .iter()
-        .filter(|piece| piece.end() > done)
-        .cloned()
-        .collect();
-    if let Some(first) = rest.first_mut() {
-        let skip = done.saturating_sub(first.at);
-        first.addr += skip;
-        first.at += skip;
-        first.len -= skip;
-    }
-    rest
 }

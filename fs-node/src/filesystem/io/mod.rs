@@ -7,14 +7,17 @@ mod direct;
 mod page_fault;
 mod pieces;
 mod read_ahead;
+pub(crate) mod retries;
 
 use dlm_locks::Owner;
+use dlm_locks::internal::HoldRule;
 use fs_core::direct_io::Policy;
 
 pub(crate) use buffered::{buffered_read, buffered_write};
 pub(crate) use direct::direct_io;
 pub(crate) use page_fault::PageFaultHandler;
 pub(crate) use read_ahead::ReadAhead;
+use retries::Retries;
 
 pub use crate::filesystem::cache::mapping::UserBuf;
 pub use crate::filesystem::error::IoError;
@@ -24,8 +27,16 @@ use crate::filesystem::vfs::Filesystem;
 pub(crate) struct IoContext<'a> {
     pub(crate) filesystem: &'a Filesystem,
     pub(crate) read_ahead: &'a ReadAhead,
+    pub(crate) retries: &'a Retries,
     pub(crate) owner: Owner,
     pub(crate) policy: Policy,
+}
+
+impl IoContext<'_> {
+    /// Returns whether the node imitates Linux's gfs2, which `--hold-rule gfs2` asks for.
+    fn imitates_gfs2(&self) -> bool {
+        self.filesystem.glocks.hold_rule() == HoldRule::Gfs2
+    }
 }
 
 /// The result and statistics of an I/O.

@@ -1,6 +1,7 @@
 //! Splits the buffer of a read or write into *pieces* by the kind of memory behind it: plain memory, or a mapped file
 //! of the volume, whose pages need a glock. The node knows its own mappings, so this touches no page.
 
+use std::ops::Range;
 use std::sync::Arc;
 
 use fs_core::direct_io::Access;
@@ -12,6 +13,9 @@ use crate::filesystem::cache::{Cache, Share, Vma};
 /// The maximum length of a piece in a private mapping. Such a piece is *bounced*: copied whole through a buffer of the
 /// node, whose size is limited.
 const PRIVATE_BYTES: usize = 1 << 20;
+
+/// The most pages that are read together with a missing page of a buffer: 1 MiB.
+const FOLLOWING_MAX: usize = 256;
 
 /// The memory behind a piece of a buffer.
 #[derive(Clone, Debug)]
@@ -101,4 +105,41 @@ pub(super) fn cut(cache: &Cache, bufs: &[UserBuf], total: usize) -> Vec<Piece> {
 pub(super) fn allowed(pieces: &[Piece], access: Access) -> usize {
     let bad = pieces.iter().find(|piece| !piece.allows(access));
     bad.map_or_else(|| pieces.last().map_or(0, Piece::end), |piece| piece.at)
+}
+
+/// Counts the pieces after `pieces[0]` that continue its shared mapping and start before byte `end` of the I/O, so that
+/// one read from the volume fetches all their pages.
+pub(super) fn following(pieces: &[Piece], end: usize) -> usize {
+    let mapping = |piece: &Piece| piece.shared().map(Arc::as_ptr);
+    let continues = |pair: &&[Piece]| {
+        let (piece, next) = (&pair[0], &pair[1]);
+        let is_adjacent = next.addr == piece.addr + piece.len;
+        is_adjacent
+            && next.at < end
+            && next.bounced == piece.bounced
+            && mapping(next) == mapping(piece)
+    };
+    pieces
+        .windows(2)
+        .take(FOLLOWING_MAX)
+        .take_while(continues)
+        .count()
+}
+
+/// Returns the parts of `pieces` that lie in the bytes `range` of the I/O.
+pub(super) fn within(pieces: &[Piece], range: Range<usize>) -> Vec<Piece> {
+    let first = pieces.partition_point(|piece| piece.end() <= range.start);
+    let clip = |piece: &Piece| {
+        let (from, to) = (piece.at.max(range.start), piece.end().min(range.end));
+        Piece {
+            addr: piece.addr + (from - piece.at),
+            len: to - from,
+            at: from,
+            ..piece.clone()
+        }
+    };
+    let overlapping = pieces[first..]
+        .iter()
+        .take_while(|piece| piece.at < range.end);
+    overlapping.map(clip).collect()
 }

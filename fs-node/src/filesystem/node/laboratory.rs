@@ -1,11 +1,17 @@
 //! What the demo, the benchmarks and `fs-node exec` need of a node beyond its released interface.
 
 use std::sync::atomic::Ordering;
+use std::thread;
+use std::time::{Duration, Instant};
 
 use dlm_locks::internal::HoldRule;
+use dlm_locks::{GlockName, State};
 
 use super::{Node, Open};
+use crate::filesystem::io::retries::Retries;
 use crate::filesystem::locked;
+
+const DROP_WAIT_MAX: Duration = Duration::from_secs(2);
 
 /// Makes demotions skip their write-back, which loses data. It proves that a workload's checks find that.
 pub fn skip_write_backs(node: &Node) {
@@ -21,4 +27,24 @@ pub fn set_hold_rule(node: &Node, rule: HoldRule) {
 /// Gives an open file a path in the lock graph.
 pub fn set_path(file: &Open, path: String) {
     *locked(&file.inode.path) = Some(path);
+}
+
+/// Returns the live retry counts of the node's direct I/Os.
+#[must_use]
+pub fn retries(node: &Node) -> &Retries {
+    &node.inner.retries
+}
+
+/// Gives up the glocks of `inodes`, so that a measurement starts with nothing cached and with the initial hold times.
+/// Waits until they are in UN, but for at most two seconds, because a task that holds one of them delays its demotion.
+pub fn drop_glocks(node: &Node, inodes: &[u64]) {
+    let glocks = &node.inner.filesystem.glocks;
+    inodes
+        .iter()
+        .for_each(|&inode| glocks.free(GlockName::inode(inode)));
+    let is_cached = |&inode: &u64| glocks.cached(GlockName::inode(inode)) != State::Un;
+    let began = Instant::now();
+    while inodes.iter().any(is_cached) && began.elapsed() < DROP_WAIT_MAX {
+        thread::sleep(Duration::from_millis(1));
+    }
 }

@@ -56,6 +56,7 @@ use self::recover::Recovery;
 use self::vouching::Vouching;
 use crate::filesystem::advisory::RangeLocks;
 use crate::filesystem::cache::{Mapping, Protection, Share};
+use crate::filesystem::io::retries::Retries;
 use crate::filesystem::io::{PageFaultHandler, ReadAhead};
 use crate::filesystem::latencies::Latencies;
 use crate::filesystem::store::{FaultyStore, StoreFault, has_time_for_a_write};
@@ -125,6 +126,7 @@ pub(crate) struct Inner {
     writers: Option<Writers>,
     sharing: Sharing,
     read_ahead: ReadAhead,
+    retries: Retries,
     policy: AtomicU8,
     /// The session's lock messages before the node was ready.
     messages_before: AtomicU64,

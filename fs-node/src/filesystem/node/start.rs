@@ -26,6 +26,7 @@ use super::{
 };
 use crate::filesystem::advisory::RangeLocks;
 use crate::filesystem::cache::{Cache, Userfaultfd};
+use crate::filesystem::io::retries::Retries;
 use crate::filesystem::io::{PageFaultHandler, ReadAhead};
 use crate::filesystem::store::{
     DeviceFile, Duties, FaultyStore, GuardedDevice, Store, exclusion, lone_session, reservations,
@@ -324,6 +325,7 @@ fn join(
         writers,
         sharing,
         read_ahead,
+        retries: Retries::default(),
         policy: AtomicU8::new(config.policy as u8),
         messages_before: AtomicU64::new(0),
         runtime: None,

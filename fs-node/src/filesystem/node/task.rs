@@ -95,6 +95,7 @@ impl Task {
         IoContext {
             filesystem: &self.inner.filesystem,
             read_ahead: &self.inner.read_ahead,
+            retries: &self.inner.retries,
             owner: self.owner,
             policy: self.inner.policy(),
         }

@@ -61,6 +61,17 @@ impl Filesystem {
         data: &[u8],
     ) -> Result<usize, IoError> {
         let _holder = self.hold(owner, cached.number(), State::Ex)?;
+        self.write_under_lock(owner, cached, place, data)
+    }
+
+    /// Works like [`Self::write_bytes`], for a caller that already holds the file's glock in EX.
+    pub(crate) fn write_under_lock(
+        &self,
+        owner: Owner,
+        cached: &CachedInode,
+        place: WritePosition,
+        data: &[u8],
+    ) -> Result<usize, IoError> {
         let dinode = self.regular(cached.number())?;
         let offset = place.check(&dinode, data.len())?;
         self.write_at(

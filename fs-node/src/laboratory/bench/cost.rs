@@ -7,9 +7,9 @@ use std::time::Duration;
 
 use fs_node::{AlignedBuf, IoError, Node, Policy, Protection, Share, UserBuf};
 
-use super::BenchError;
 use super::fixture::Fixture;
-use super::tally::{Case, Turn, run_concurrently};
+use super::tally::{Case, Turn};
+use super::{BenchError, contention};
 use crate::laboratory::demo::deadlock;
 
 const BYTES: usize = 32 << 10;
@@ -81,18 +81,17 @@ fn turn(
             .sum::<u64>()
     };
     let before = messages();
-    let (tallies, deadlocked) = thread::scope(|threads| {
+    let (turn, deadlocked) = thread::scope(|threads| {
         let (running, ended) = channel();
         let watcher = threads.spawn(move || break_deadlock(nodes, duration, &ended));
-        let tallies = run_concurrently(nodes.len(), duration, writer);
+        let turn = contention::run(nodes, duration, writer);
         drop(running);
-        (tallies, watcher.join())
+        (turn, watcher.join())
     });
     Ok(Turn {
-        nodes: tallies?,
         lock_messages: Some(messages() - before),
         deadlocked: deadlocked.map_err(|_| BenchError::Panicked)?,
-        ..Turn::default()
+        ..turn?
     })
 }
 

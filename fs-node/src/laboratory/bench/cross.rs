@@ -6,11 +6,12 @@
 use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};
 use std::time::Duration;
 
+use fs_node::internal::drop_glocks;
 use fs_node::{Node, Policy, Protection, Route, Share};
 
-use super::BenchError;
 use super::fixture::Fixture;
 use super::tally::{Case, Turn, run_concurrently};
+use super::{BenchError, contention};
 
 /// The sizes of each file and of each write.
 const FILE_BYTES: usize = 1 << 20;
@@ -43,11 +44,20 @@ fn turn(
     }
     let fallbacks = &AtomicU64::new(0);
     let cycles_max = &AtomicU32::new(0);
+    // The files are mapped before the measurement, because `map` takes their glocks.
+    let map = |index: usize| {
+        nodes[index].map(
+            files[1 - index],
+            0,
+            FILE_BYTES,
+            Share::Shared,
+            Protection::ReadWrite,
+        )
+    };
+    let buffers = [map(0)?, map(1)?];
     let writer = |node_index: usize| {
-        let (own, other) = (files[node_index], files[1 - node_index]);
-        let (share, protection) = (Share::Shared, Protection::ReadWrite);
+        let (own, buffer) = (files[node_index], &buffers[node_index]);
         let task = nodes[node_index].task("writer");
-        let buffer = nodes[node_index].map(other, 0, FILE_BYTES, share, protection)?;
         Ok(move |done: usize| {
             let offset = done * WRITE_BYTES % FILE_BYTES;
             let from = [buffer.buf(offset, WRITE_BYTES)];
@@ -63,12 +73,13 @@ fn turn(
     };
     let alone = run_concurrently(1, duration / 2, writer)?;
     fallbacks.store(0, Ordering::Relaxed);
-    let both = run_concurrently(2, duration, writer)?;
+    // A node that started with both glocks would write for one hold time before the contention begins.
+    nodes.iter().for_each(|node| drop_glocks(node, &files));
+    let both = contention::run(nodes, duration, writer)?;
     Ok(Turn {
-        nodes: both,
         floor: alone.into_iter().next(),
         fallbacks: Some(fallbacks.load(Ordering::Relaxed)),
         lock_cycles_max: Some(cycles_max.load(Ordering::Relaxed)),
-        ..Turn::default()
+        ..both
     })
 }

@@ -6,6 +6,7 @@ use fs_node::{IoError, NodeError, VolumeError};
 
 use crate::laboratory::demo::DemoError;
 use crate::laboratory::demo::volume::PrepareError;
+use crate::laboratory::link_delay::DelayError;
 
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum BenchError {
@@ -13,6 +14,8 @@ pub(crate) enum BenchError {
     Prepare(#[from] PrepareError),
     #[error(transparent)]
     Server(#[from] DemoError),
+    #[error(transparent)]
+    Delay(#[from] DelayError),
     #[error(transparent)]
     Node(#[from] NodeError),
     #[error("an operation failed: {0}")]

@@ -4,6 +4,7 @@
 //! in short time slices, called *turns*, and only results from the same run are compared.
 
 mod cached;
+mod contention;
 mod cost;
 mod cross;
 mod direct;
@@ -30,6 +31,7 @@ use crate::laboratory::demo::cluster::Cluster;
 use crate::laboratory::demo::process::interruption;
 use crate::laboratory::demo::progress::Display;
 use crate::laboratory::demo::volume::Volume;
+use crate::laboratory::link_delay::LinkDelay;
 use crate::laboratory::nodes::RuleArgs;
 
 pub(crate) const HELP: &str = "\
@@ -38,12 +40,18 @@ Examples:
   fs-node bench fault --rounds 20        # only page faults, for longer
   fs-node bench cost                     # what each policy costs
   fs-node bench cross scaling --json
+  fs-node bench cross --hold-rule gfs2 --delay-ms 5   # the kernel's livelock on a slow link
 
 The benchmark starts its own lock server and nodes on a volume in a temporary directory, and removes them afterwards. \
 \"times the floor\" is a scenario's time divided by that of the same work without a node, measured in the same turns.";
 
 /// Room on the volume for the files of all scenarios.
 const FILES_BYTES: u64 = 64 << 20;
+
+/// The default durations of a turn. On a slow link, a node keeps its glocks for several hundred milliseconds, and a
+/// turn needs several hand-overs.
+const TURN_MS: u64 = 250;
+const TURN_MS_WITH_DELAY: u64 = 4000;
 
 /// Flags of `bench`.
 #[derive(Debug, Args)]
@@ -54,9 +62,12 @@ pub(crate) struct BenchArgs {
     /// Run this many rounds; each scenario has one turn per round
     #[arg(long, value_name = "N", default_value_t = 5, value_parser = clap::value_parser!(u64).range(1..=1000))]
     rounds: u64,
-    /// Duration of each turn, in milliseconds
-    #[arg(long, value_name = "MS", default_value_t = 250, value_parser = milliseconds(1..=3_600_000))]
-    turn_ms: u64,
+    /// Duration of each turn, in milliseconds [default: 250, or 4000 with a delay]
+    #[arg(long, value_name = "MS", value_parser = milliseconds(1..=3_600_000))]
+    turn_ms: Option<u64>,
+    /// Delay each message between a node and the lock server by this many milliseconds, in each direction
+    #[arg(long = "delay-ms", value_name = "MS", default_value = "0")]
+    delay: LinkDelay,
     #[command(flatten)]
     rule: RuleArgs,
     /// Print one JSON document
@@ -119,13 +130,20 @@ pub(crate) async fn run(args: BenchArgs) -> Result<BenchOutcome, BenchError> {
     let scenarios: Vec<Scenario> = scenarios.filter(is_wanted).collect();
     let nodes = scenarios.iter().map(|one| one.nodes()).max().unwrap_or(1);
     let volume = Volume::prepare(None, nodes, FILES_BYTES)?;
-    let cluster = Cluster::start().await?;
+    let has_delay = !args.delay.is_none();
+    let default_turn_ms = if has_delay {
+        TURN_MS_WITH_DELAY
+    } else {
+        TURN_MS
+    };
+    let cluster = Cluster::start(has_delay).await?;
     let job = Job {
         scenarios,
         nodes,
         rounds: args.rounds,
         rule: args.rule.hold_rule,
-        duration: Duration::from_millis(args.turn_ms),
+        delay: args.delay,
+        duration: Duration::from_millis(args.turn_ms.unwrap_or(default_turn_ms)),
         volume: volume.path().into(),
         endpoint: cluster.endpoint().into(),
     };
@@ -168,6 +186,7 @@ struct Job {
     nodes: usize,
     rounds: u64,
     rule: HoldRule,
+    delay: LinkDelay,
     duration: Duration,
     volume: PathBuf,
     endpoint: String,
@@ -177,7 +196,7 @@ impl Job {
     fn run(self) -> Result<Report, BenchError> {
         let mut display = Display::new(true);
         display.show_progress("starting the nodes");
-        let fixture = Fixture::start(self.volume, &self.endpoint, self.nodes, self.rule)?;
+        let fixture = Fixture::start(self.volume.clone(), &self.endpoint, self.nodes, self.rule)?;
         let mut cases = Vec::new();
         for &scenario in &self.scenarios {
             let own_cases = match scenario {
@@ -194,7 +213,8 @@ impl Job {
         let rows = cases
             .iter()
             .map(|(one, case)| (one.name(), case.what.clone()));
-        let mut report = Report::new(rows);
+        let mut report = Report::new(rows, self.rule, self.delay);
+        self.set_delay(self.delay)?;
         for round in 1..=self.rounds {
             for (at, (scenario, case)) in cases.iter_mut().enumerate() {
                 let (name, what) = (scenario.name(), &case.what);
@@ -202,9 +222,22 @@ impl Job {
                 report.add(at, (case.turn)(self.duration)?);
             }
         }
+        self.set_delay(LinkDelay::NONE)?;
         // Tasks and mappings must be dropped before their node.
         drop(cases);
         fixture.stop()?;
         Ok(report)
+    }
+
+    /// Sets the link delay, if the user has asked for one. The nodes start and stop without it, which saves time.
+    fn set_delay(&self, delay: LinkDelay) -> Result<(), BenchError> {
+        if self.delay.is_none() {
+            return Ok(());
+        }
+        let runtime = tokio::runtime::Builder::new_current_thread()
+            .enable_all()
+            .build();
+        let runtime = runtime.map_err(BenchError::system("starting a runtime"))?;
+        Ok(runtime.block_on(delay.apply(&self.endpoint))?)
     }
 }

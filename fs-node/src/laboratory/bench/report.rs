@@ -5,10 +5,13 @@
 use std::fmt;
 use std::num::NonZero;
 
+use dlm_locks::internal::HoldRule;
 use serde::{Serialize, Serializer};
 
 use super::tally::{Tally, Turn};
 use crate::laboratory::columns::align;
+use crate::laboratory::link_delay::LinkDelay;
+use crate::laboratory::outcome::RunOutcome;
 
 /// All turns of all cases.
 #[derive(Debug, Serialize)]
@@ -16,6 +19,10 @@ pub(super) struct Report {
     /// The number of processors on the host.
     processors: usize,
     rows: Vec<Row>,
+    hold_rule: &'static str,
+    /// The one-way delay between the nodes and the lock server.
+    #[serde(rename = "delay_ms")]
+    delay: LinkDelay,
 }
 
 /// A case, and its turns.
@@ -73,11 +80,26 @@ struct Summary<'a> {
     lock_messages_per_op: Option<f64>,
     /// How many turns ended in a deadlock. If any did, the times mean nothing.
     deadlocks: usize,
+    /// How many turns were a livelock.
+    livelocks: usize,
+    /// The median outcome of the turns, if two nodes contended for each other's glocks.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    outcome: Option<RunOutcome>,
+    /// The retries of all turns.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    retries: Option<u64>,
+    /// How long a page fault that read from the volume held its glock: the median over the turns' means.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    page_fault_us: Option<f64>,
 }
 
 impl Report {
     /// Creates an empty report. Each row is a scenario's name and a case's label.
-    pub(super) fn new(rows: impl Iterator<Item = (String, String)>) -> Self {
+    pub(super) fn new(
+        rows: impl Iterator<Item = (String, String)>,
+        rule: HoldRule,
+        delay: LinkDelay,
+    ) -> Self {
         let row = |(scenario, what)| Row {
             scenario,
             what,
@@ -86,6 +108,8 @@ impl Report {
         Self {
             processors: std::thread::available_parallelism().map_or(1, NonZero::get),
             rows: rows.map(row).collect(),
+            hold_rule: rule.name(),
+            delay,
         }
     }
 
@@ -112,6 +136,10 @@ impl Row {
         latencies.sort_unstable();
         let us = |part: f64| quantile(&latencies, part).map_or(0.0, |ns| f64::from(ns) / 1000.0);
         let floors = turns().filter_map(|turn| turn.floor.as_ref());
+        let contentions = || turns().filter_map(|turn| turn.contention);
+        let mut outcomes: Vec<RunOutcome> = turns().filter_map(Turn::outcome).collect();
+        outcomes.sort_unstable();
+        let page_fault_times = contentions().filter_map(|it| it.page_fault_time);
         Summary {
             scenario: &self.scenario,
             what: &self.what,
@@ -134,6 +162,15 @@ impl Row {
                 turns().filter_map(|it| it.per_operation(it.lock_messages)),
             ),
             deadlocks: turns().filter(|turn| turn.deadlocked).count(),
+            livelocks: outcomes
+                .iter()
+                .filter(|&&it| it == RunOutcome::Livelock)
+                .count(),
+            outcome: quantile(&outcomes, 0.5),
+            retries: contentions()
+                .map(|it| it.retries)
+                .reduce(u64::saturating_add),
+            page_fault_us: median_of(page_fault_times.map(|time| time.as_secs_f64() * 1e6)),
         }
     }
 }
@@ -163,12 +200,21 @@ impl fmt::Display for Report {
             rows.partition(|row| row.lock_messages_per_op.is_some());
         let is_multi_node = |row: &&Summary<'_>| row.nodes > 1 || row.floor_us.is_none();
         let (several, one): (Vec<_>, Vec<_>) = all.iter().partition(is_multi_node);
-        writeln!(f, "{} processors", self.processors)?;
+        let delay = self.delay.describe();
+        writeln!(
+            f,
+            "{} processors\nhold rule {}, {delay}",
+            self.processors, self.hold_rule
+        )?;
         if !one.is_empty() {
             write!(f, "\n{}", single_node_table(&one))?;
         }
         if !several.is_empty() {
             write!(f, "\n{}", multi_node_table(&several))?;
+        }
+        let crosswise: Vec<_> = all.iter().filter(|row| row.outcome.is_some()).collect();
+        if !crosswise.is_empty() {
+            write!(f, "\n{}", outcome_table(&crosswise))?;
         }
         if !costs.is_empty() {
             write!(f, "\n{}", cost_table(&costs))?;
@@ -245,6 +291,31 @@ fn multi_node_table(rows: &[&Summary<'_>]) -> String {
     table(heads, rows.iter().map(line))
 }
 
+/// Formats the table that says whether crosswise writes made progress under each policy.
+fn outcome_table(rows: &[&Summary<'_>]) -> String {
+    let heads = [
+        "POLICY",
+        "OUTCOME",
+        "MEDIAN SHARE",
+        "RETRIES",
+        "MOST CYCLES",
+        "FALLBACKS",
+        "LIVELOCKED TURNS",
+    ];
+    let line = |row: &&Summary<'_>| {
+        [
+            row.what.to_owned(),
+            row.outcome.unwrap_or_default().to_string(),
+            format!("{:.2}", row.median_share.unwrap_or_default()),
+            row.retries.unwrap_or_default().to_string(),
+            row.lock_cycles_max.unwrap_or_default().to_string(),
+            row.fallbacks.unwrap_or_default().to_string(),
+            row.livelocks.to_string(),
+        ]
+    };
+    table(heads, rows.iter().map(line))
+}
+
 /// Formats the table of the policies' costs. With two nodes, the time is that for one write of either.
 fn cost_table(rows: &[Summary<'_>]) -> String {
     let heads = [
@@ -259,6 +330,10 @@ fn cost_table(rows: &[Summary<'_>]) -> String {
         let (buffer, policy) = row.what.split_once(' ').unwrap_or_default();
         if row.deadlocks > 0 {
             return [buffer, policy, "deadlock", "-", "-", "-"].map(str::to_owned);
+        }
+        if row.outcome == Some(RunOutcome::Livelock) {
+            let livelock = format!("livelock, {} retries", row.retries.unwrap_or_default());
+            return [buffer, policy, &livelock, "-", "-", "-"].map(str::to_owned);
         }
         [
             buffer.to_owned(),

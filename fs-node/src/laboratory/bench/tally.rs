@@ -7,6 +7,7 @@ use std::thread::{scope, sleep};
 use std::time::{Duration, Instant};
 
 use super::BenchError;
+use crate::laboratory::outcome::RunOutcome;
 
 /// A benchmark case, measured in turns.
 pub(super) struct Case {
@@ -87,6 +88,18 @@ pub(super) struct Turn {
     /// The most lock cycles in one operation, if the case counts them.
     pub(super) lock_cycles_max: Option<u32>,
     pub(super) deadlocked: bool,
+    /// Set if two nodes contended for each other's glocks.
+    pub(super) contention: Option<Contention>,
+}
+
+/// How a turn went in which two nodes contended for each other's glocks.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Contention {
+    pub(super) outcome: RunOutcome,
+    /// The retries of both nodes.
+    pub(super) retries: u64,
+    /// The mean time for which a page fault that read from the volume held its glock, if the policy took any.
+    pub(super) page_fault_time: Option<Duration>,
 }
 
 impl Turn {
@@ -112,6 +125,13 @@ impl Turn {
         })
     }
 
+    pub(super) fn outcome(&self) -> Option<RunOutcome> {
+        if self.deadlocked {
+            return Some(RunOutcome::Deadlock);
+        }
+        self.contention.map(|contention| contention.outcome)
+    }
+
     /// Returns the operations per second of all nodes together.
     pub(super) fn rate(&self) -> f64 {
         self.nodes.iter().map(Tally::rate).sum()
@@ -123,7 +143,8 @@ impl Turn {
         Some(match &self.nodes[..] {
             // Compare medians: other load on the machine makes a few operations take a hundred times as long.
             [one] => one.median_us() / floor.median_us().max(f64::EPSILON),
-            _ => floor.rate() / self.rate().max(f64::EPSILON),
+            _ if self.rate() == 0.0 => return None,
+            _ => floor.rate() / self.rate(),
         })
     }
 
@@ -155,6 +176,19 @@ pub(super) fn run_concurrently<Work>(
 where
     Work: FnMut(usize) -> Result<(), BenchError>,
 {
+    run_concurrently_then(count, duration, make_operation, || ())
+}
+
+/// Works like [`run_concurrently`], and calls `at_deadline` before it waits for the threads' last operations.
+pub(super) fn run_concurrently_then<Work>(
+    count: usize,
+    duration: Duration,
+    make_operation: impl Fn(usize) -> Result<Work, BenchError> + Sync,
+    at_deadline: impl FnOnce(),
+) -> Result<Vec<Tally>, BenchError>
+where
+    Work: FnMut(usize) -> Result<(), BenchError>,
+{
     let stop = AtomicBool::new(false);
     let run_thread = |number| {
         let mut work = make_operation(number)?;
@@ -173,6 +207,7 @@ where
         let workers: Vec<_> = (0..count).map(spawn).collect();
         sleep(duration);
         stop.store(true, Ordering::Relaxed);
+        at_deadline();
         let tallies = workers.into_iter();
         tallies
             .map(|worker| worker.join().unwrap_or(Err(BenchError::Panicked)))

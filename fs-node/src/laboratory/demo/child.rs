@@ -12,19 +12,17 @@ use std::thread::{self, JoinHandle};
 use std::time::Duration;
 
 use dlm_locks::internal::HoldRule;
-#[cfg(feature = "demo")]
-use dlm_server::embedded::run_alone;
 use fs_node::{Node, NodeConfig, NodeError};
 use rustix::process::{Signal, set_parent_process_death_signal};
 
-use super::protocol::{Event, Order};
+use super::protocol::{Event, NodeProgress, Order};
 use crate::laboratory::nodes;
 use crate::laboratory::workload::crew::{Crew, CrewError, CrewResult};
 use crate::laboratory::workload::expected::ExpectedContents;
 use crate::laboratory::workload::progress::{Progress, break_up};
 
 /// The interval at which a node reports its progress.
-const PROGRESS_EVERY: Duration = Duration::from_millis(250);
+const PROGRESS_EVERY: Duration = Duration::from_millis(100);
 /// Why a node process cannot go on.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum ChildError {
@@ -70,7 +68,7 @@ pub(crate) fn serve_orders(config: NodeConfig, rule: HoldRule) -> Result<(), Chi
             }
             Order::Start => {
                 let crew = staged.take().ok_or(ChildError::Unprepared)?;
-                running = Some(Running::start(crew));
+                running = Some(Running::start(crew, node.clone()));
             }
             Order::SkipWriteBacks => fs_node::internal::skip_write_backs(&node),
             Order::Finish => {
@@ -94,12 +92,18 @@ pub(crate) fn serve_orders(config: NodeConfig, rule: HoldRule) -> Result<(), Chi
 }
 
 impl Running {
-    fn start(crew: Crew) -> Self {
+    fn start(crew: Crew, node: Node) -> Self {
         let progress = crew.progress();
         let tasks = thread::spawn(move || {
             let result = crew.run(None, PROGRESS_EVERY, |ops| {
+                let counts = fs_node::internal::retries(&node).counts();
+                let progress = NodeProgress {
+                    ops,
+                    retries: counts.retries,
+                    retries_in_a_row: counts.longest.retries,
+                };
                 // If the demo has exited, standard input is closed too, which ends this process.
-                let _ = emit(&Event::Progress { ops });
+                let _ = emit(&Event::Progress(progress));
             });
             let CrewResult { tally, ledgers, .. } = result.unwrap_or_else(|error| {
                 eprintln!("{error}");
@@ -143,14 +147,14 @@ fn emit(event: &Event) -> io::Result<()> {
 }
 
 /// Runs a lock server until standard input closes. Prints its address as the first line.
-pub(crate) fn serve_locks(listen: SocketAddr) -> anyhow::Result<()> {
+pub(crate) fn serve_locks(listen: SocketAddr, allows_faults: bool) -> anyhow::Result<()> {
     die_with_parent();
     thread::spawn(|| {
         // A read error counts as the end, too. A server in memory needs no clean shutdown.
         let _ = io::stdin().lock().read_to_end(&mut Vec::new());
         process::exit(0);
     });
-    run_alone(listen, |address| {
+    run_alone(listen, allows_faults, |address| {
         let mut out = io::stdout().lock();
         let said = writeln!(out, "{address}").and_then(|()| out.flush());
         if said.is_err() {
@@ -160,14 +164,33 @@ pub(crate) fn serve_locks(listen: SocketAddr) -> anyhow::Result<()> {
     Ok(())
 }
 
+/// Runs the lock server that is linked into this program.
+#[cfg(feature = "demo")]
+fn run_alone(
+    listen: SocketAddr,
+    allows_faults: bool,
+    ready: impl FnOnce(SocketAddr),
+) -> anyhow::Result<()> {
+    let mut settings = dlm_server::embedded::Settings::alone(listen);
+    settings.faults = allows_faults;
+    Ok(dlm_server::embedded::run(&settings, ready)?)
+}
+
 /// Runs the program `dlm-server`, which dies with this process.
 #[cfg(not(feature = "demo"))]
-fn run_alone(listen: SocketAddr, ready: impl FnOnce(SocketAddr)) -> anyhow::Result<()> {
+fn run_alone(
+    listen: SocketAddr,
+    allows_faults: bool,
+    ready: impl FnOnce(SocketAddr),
+) -> anyhow::Result<()> {
     use std::os::unix::process::CommandExt;
 
     use rustix::process::{getpid, getppid};
 
     let mut command = super::server_program::command(&std::env::current_exe()?, listen);
+    if allows_faults {
+        command.arg("--allow-faults");
+    }
     let parent = getpid();
     let tie = move || {
         set_parent_process_death_signal(Some(Signal::KILL))?;

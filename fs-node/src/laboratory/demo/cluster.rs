@@ -7,6 +7,7 @@ use std::io;
 use std::path::Path;
 use std::time::Duration;
 
+use dlm_locks::internal::HoldRule;
 use tokio::sync::mpsc;
 use tokio::time::timeout;
 
@@ -28,10 +29,15 @@ pub(crate) struct Cluster {
 }
 
 impl Cluster {
-    /// Starts the lock server on a free loopback port.
-    pub(crate) async fn start() -> Result<Self, DemoError> {
+    /// Starts the lock server on a free loopback port. With `allows_delay`, its links can be slowed later.
+    pub(crate) async fn start(allows_delay: bool) -> Result<Self, DemoError> {
         let (sender, mut output) = mpsc::unbounded_channel();
-        let arguments = ["lock-server", "--listen", "127.0.0.1:0"].map(OsString::from);
+        let mut arguments = ["lock-server", "--listen", "127.0.0.1:0"]
+            .map(OsString::from)
+            .to_vec();
+        if allows_delay {
+            arguments.push("--allow-faults".into());
+        }
         let name = "the lock server".to_owned();
         let mut server = Process::start(name, &arguments, 0, sender).map_err(DemoError::Start)?;
         let (_sender, inbox) = mpsc::unbounded_channel();
@@ -53,20 +59,22 @@ impl Cluster {
         &self.endpoint
     }
 
-    /// Starts the nodes and waits until all have joined.
+    /// Starts `count` nodes and waits until all have joined.
     pub(crate) async fn start_nodes(
         &mut self,
         config: &DemoConfig,
+        count: usize,
+        rule: HoldRule,
         volume: &Path,
     ) -> Result<(), DemoError> {
         let (sender, inbox) = mpsc::unbounded_channel();
         self.inbox = inbox;
         self.exited_node = None;
-        for number in 0..config.layout.nodes {
+        for number in 0..count {
             let name = format!("node{number}");
             let mut arguments: Vec<OsString> = ["run", "--orders", "--name", &name]
                 .into_iter()
-                .chain(["--hold-rule", config.hold_rule.name()])
+                .chain(["--hold-rule", rule.name()])
                 .chain(["--endpoint", &self.endpoint, "--volume"])
                 .map(OsString::from)
                 .collect();

@@ -70,8 +70,11 @@ fn widest_deadlock(graph: &GraphSnapshot) -> Option<Deadlock> {
         BTreeSet::from_iter(sessions).len()
     };
     let cycle = graph.proven().max_by_key(sessions)?;
-    let lines = text::cycle(graph, cycle).into_iter();
-    let lines: Vec<String> = lines.map(|line| format!("  {line}")).collect();
+    let mut lines = text::explain(graph, cycle);
+    if lines.is_empty() {
+        lines = text::cycle(graph, cycle);
+    }
+    let lines: Vec<String> = lines.iter().map(|line| format!("     {line}")).collect();
     Some(Deadlock {
         edges: graph.cycle(cycle).map(report).collect(),
         text: lines.join("\n"),

@@ -7,6 +7,7 @@ use fs_node::Policy;
 use glockwork_volume::VolumeError;
 
 use super::volume::PrepareError;
+use crate::laboratory::link_delay::DelayError;
 use crate::laboratory::workload::Group;
 
 #[derive(Debug, thiserror::Error)]
@@ -15,6 +16,8 @@ pub(crate) enum DemoError {
     Story(anyhow::Error),
     #[error(transparent)]
     Prepare(#[from] PrepareError),
+    #[error(transparent)]
+    Delay(#[from] DelayError),
     #[error("the volume cannot be checked: {0}")]
     Audit(VolumeError),
     #[error("cannot start a process of this program: {0}")]

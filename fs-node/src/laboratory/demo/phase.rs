@@ -1,8 +1,10 @@
 //! Prepares, starts, monitors and stops one *phase* of `fs-node demo`: all nodes run one direct I/O workload (a
-//! *group*) under one locking *policy*. The policy `block` is expected to deadlock.
+//! *group*) under one locking *policy*. The policy `block` is expected to deadlock. Under gfs2's hold rule,
+//! `nofault` is expected to livelock on a slow link.
 
 use std::time::{Duration, Instant};
 
+use dlm_locks::internal::HoldRule;
 use fs_node::Policy;
 use tokio::time::{MissedTickBehavior, interval};
 
@@ -10,13 +12,15 @@ use super::DemoError;
 use super::cluster::Cluster;
 use super::deadlock::{self, Deadlock};
 use super::progress::Display;
-use super::protocol::{Event, Order};
+use super::protocol::{Event, NodeProgress, Order};
+use crate::laboratory::link_delay::LinkDelay;
+use crate::laboratory::outcome::{self, Observed, RunOutcome, Stalls};
 use crate::laboratory::workload::expected::ExpectedContents;
 use crate::laboratory::workload::layout::Layout;
 use crate::laboratory::workload::{Group, Plan};
 use dlm_admin::nodes::{Errors, Tally};
 
-/// A run is aborted if no operation completes for this long. No lock is held for even a hundredth of this time.
+/// A run is aborted if no operation completes or retries for this long. No lock is held for even a tenth of this time.
 const STALL_MAX: Duration = Duration::from_secs(20);
 /// The demo checks for deadlocks if no operation completes for this long.
 const STALL_SUSPICIOUS: Duration = Duration::from_secs(2);
@@ -24,6 +28,9 @@ const STALL_SUSPICIOUS: Duration = Duration::from_secs(2);
 const GRAPH_CHECK_EVERY: Duration = Duration::from_millis(300);
 /// The demo waits up to this many times the phase's length for `block` to deadlock.
 const DEADLOCK_WAIT_FACTOR: u32 = 10;
+/// The demo waits up to this many times the phase's length for an expected livelock. On a busy host, a node that is not
+/// scheduled for a moment lets the other make progress for one hold time.
+const LIVELOCK_WAIT_FACTOR: u32 = 2;
 /// The display's refresh interval.
 const TICK: Duration = Duration::from_millis(100);
 /// The number of per-node counts shown. More do not fit on a line.
@@ -40,13 +47,19 @@ pub(crate) struct PhasePlan {
     /// The seed of all random choices.
     pub(crate) seed: u64,
     pub(crate) length: Duration,
+    /// The rule with which the nodes were started.
+    pub(crate) rule: HoldRule,
+    /// The one-way link delay while the tasks run.
+    pub(crate) delay: LinkDelay,
+    /// See [`Plan::crosswise`].
+    pub(crate) crosswise: bool,
 }
 
 #[derive(Debug, Default)]
 pub(crate) struct PhaseResult {
     /// The sum over the nodes.
     pub(crate) tally: Tally,
-    /// Operations of each node.
+    /// Operations of each node. After a livelock, this leaves out those that completed only because the phase ended.
     pub(crate) node_ops: Vec<u64>,
     /// The contents that each task wrote.
     pub(crate) ledgers: Vec<ExpectedContents>,
@@ -54,6 +67,9 @@ pub(crate) struct PhaseResult {
     pub(crate) deadlock: Option<Deadlock>,
     /// Data errors left by the previous phase.
     pub(crate) found: Errors,
+    pub(crate) outcome: RunOutcome,
+    /// The phase's length, stalls and retries at the moment when its time was up.
+    pub(crate) observed: Observed,
 }
 
 /// A running phase.
@@ -62,8 +78,12 @@ struct RunningPhase<'a> {
     cluster: &'a mut Cluster,
     display: &'a mut Display,
     started: Instant,
-    ops: Vec<u64>,
+    nodes: Vec<NodeProgress>,
+    stalls: Stalls,
+    /// The observations and each node's operations at the moment when the time was up.
+    at_deadline: Option<(Observed, Vec<u64>)>,
     last_progress: Instant,
+    last_retry: Instant,
     last_graph_check: Instant,
     /// The nodes have been ordered to stop.
     ending: bool,
@@ -95,6 +115,9 @@ impl PhasePlan {
                 found.merge(&errors);
             }
         }
+        if !self.delay.is_none() {
+            self.delay.apply(cluster.endpoint()).await?;
+        }
         cluster.order(|_| Order::Start).await?;
         let now = Instant::now();
         let running = RunningPhase {
@@ -102,7 +125,10 @@ impl PhasePlan {
             cluster,
             display,
             started: now,
-            ops: vec![0; self.layout.nodes],
+            nodes: vec![NodeProgress::default(); self.layout.nodes],
+            stalls: Stalls::default(),
+            at_deadline: None,
+            last_retry: now,
             last_progress: now,
             last_graph_check: now,
             ending: false,
@@ -112,6 +138,9 @@ impl PhasePlan {
         };
         let mut result = running.run().await?;
         result.found = found;
+        if !self.delay.is_none() {
+            LinkDelay::NONE.apply(cluster.endpoint()).await?;
+        }
         Ok(result)
     }
 
@@ -124,12 +153,19 @@ impl PhasePlan {
             reads_percent: READS_PERCENT,
             bounded: Plan::bounds(self.policy),
             turns: None,
+            crosswise: self.crosswise,
         }
     }
 
     /// Returns whether this phase is meant to deadlock.
     fn expects_deadlock(&self) -> bool {
         self.policy == Policy::Block && self.group == Group::Cross
+    }
+
+    /// Returns whether this phase is meant to livelock.
+    fn expects_livelock(&self) -> bool {
+        let is_todays_gfs2 = self.policy == Policy::Nofault && self.rule == HoldRule::Gfs2;
+        is_todays_gfs2 && self.crosswise && !self.delay.is_none()
     }
 }
 
@@ -151,20 +187,40 @@ impl RunningPhase<'_> {
     }
 
     fn record_event(&mut self, node: usize, event: Event) {
-        let ops = match event {
-            Event::Progress { ops } => ops,
+        let known = self.nodes[node];
+        let progress = match event {
+            Event::Progress(progress) => progress,
             Event::Result { tally, ledgers } => {
                 self.last_progress = Instant::now();
                 let ops = tally.ops;
                 self.results[node] = Some((tally, ledgers));
-                ops
+                NodeProgress { ops, ..known }
             }
             // Late replies from the previous phase.
             Event::Ready | Event::Prepared { .. } => return,
         };
-        if ops > self.ops[node] {
-            self.ops[node] = ops;
+        if progress.ops > known.ops {
             self.last_progress = Instant::now();
+            self.stalls.operation_completed(self.started.elapsed());
+        }
+        if progress.retries > known.retries {
+            self.last_retry = Instant::now();
+        }
+        self.nodes[node] = progress;
+    }
+
+    fn node_ops(&self) -> Vec<u64> {
+        self.nodes.iter().map(|node| node.ops).collect()
+    }
+
+    /// Returns what has been observed so far. The latencies are not known until the nodes send their results.
+    fn observed(&self, elapsed: Duration) -> Observed {
+        let retries_in_a_row = self.nodes.iter().map(|node| node.retries_in_a_row).max();
+        Observed {
+            length: elapsed,
+            stalled: self.stalls.total(elapsed),
+            retries_in_a_row: retries_in_a_row.unwrap_or(0),
+            ..Observed::default()
         }
     }
 
@@ -174,11 +230,12 @@ impl RunningPhase<'_> {
         if self.deadlock.is_none() && self.is_graph_check_due(stalled) {
             self.check_for_deadlock().await?;
         }
-        if stalled > STALL_MAX {
+        if stalled > STALL_MAX && self.last_retry.elapsed() > STALL_MAX {
             return Err(self.stall_error().await);
         }
         if !self.ending && self.is_over(elapsed) {
             self.ending = true;
+            self.at_deadline = Some((self.observed(elapsed), self.node_ops()));
             self.cluster.order(|_| Order::Finish).await?;
         }
         Ok(())
@@ -202,11 +259,15 @@ impl RunningPhase<'_> {
         self.cluster.order(|_| Order::Interrupt).await
     }
 
-    /// Returns whether the time is up. Extends it for `block` if that has not deadlocked yet.
+    /// Returns whether the time is up. Extends it if an expected deadlock or livelock has not occurred yet.
     fn is_over(&mut self, elapsed: Duration) -> bool {
         let PhasePlan { policy, length, .. } = self.phase;
         if elapsed < length {
             return false;
+        }
+        if self.phase.expects_livelock() {
+            let has_livelocked = self.observed(elapsed).outcome() == RunOutcome::Livelock;
+            return has_livelocked || elapsed >= length * LIVELOCK_WAIT_FACTOR;
         }
         if !self.phase.expects_deadlock() {
             return true;
@@ -234,13 +295,15 @@ impl RunningPhase<'_> {
     }
 
     fn progress_line(&self, elapsed: Duration) -> String {
-        let ops: u64 = self.ops.iter().sum();
-        let shown = self.ops.iter().take(NODES_SHOWN_MAX);
+        let node_ops = self.node_ops();
+        let ops: u64 = node_ops.iter().sum();
+        let retries: u64 = self.nodes.iter().map(|node| node.retries).sum();
+        let shown = node_ops.iter().take(NODES_SHOWN_MAX);
         let mut each: Vec<String> = shown.map(u64::to_string).collect();
-        each.extend((self.ops.len() > NODES_SHOWN_MAX).then(|| "…".into()));
+        each.extend((node_ops.len() > NODES_SHOWN_MAX).then(|| "…".into()));
         let state = if self.ending { ", ending" } else { "" };
         format!(
-            "{} {}: {:.1} s, {ops} operations ({}){state}",
+            "{} {}: {:.1} s, {ops} operations ({}), {retries} retries{state}",
             self.phase.policy,
             self.phase.group,
             elapsed.as_secs_f64(),
@@ -257,6 +320,20 @@ impl RunningPhase<'_> {
             result.node_ops.push(tally.ops);
             result.tally.merge(&tally);
             result.ledgers.extend(ledgers);
+        }
+        let (observed, ops_in_time) = self.at_deadline.unwrap_or_default();
+        result.observed = Observed {
+            share: outcome::share(&result.node_ops),
+            longest_operation: Duration::from_micros(result.tally.latency_us.max()),
+            ..observed
+        };
+        result.outcome = match result.deadlock {
+            Some(_) => RunOutcome::Deadlock,
+            None => result.observed.outcome(),
+        };
+        if result.outcome == RunOutcome::Livelock {
+            result.tally.ops = ops_in_time.iter().sum();
+            result.node_ops = ops_in_time;
         }
         result
     }

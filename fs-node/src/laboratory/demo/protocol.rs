@@ -40,16 +40,24 @@ pub(crate) enum Event {
         found: Errors,
     },
     /// The tasks are running.
-    Progress {
-        /// Operations so far.
-        ops: u64,
-    },
+    Progress(NodeProgress),
     /// The tasks have finished.
     Result {
         tally: Tally,
         /// The contents that each task wrote.
         ledgers: Vec<ExpectedContents>,
     },
+}
+
+/// A node's counts since its tasks started.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct NodeProgress {
+    /// Completed operations.
+    pub(crate) ops: u64,
+    /// Retries, including those of operations that are still running.
+    pub(crate) retries: u64,
+    /// The most retries of one operation between which it transferred no byte.
+    pub(crate) retries_in_a_row: u64,
 }
 
 fn policy_name<S: Serializer>(policy: &Policy, serializer: S) -> Result<S::Ok, S::Error> {
@@ -95,6 +103,7 @@ mod tests {
             reads_percent: 50,
             bounded: true,
             turns: None,
+            crosswise: false,
         };
         let policy = Policy::TryCycle;
         for order in [Order::Prepare { policy, plan }, Order::Interrupt] {

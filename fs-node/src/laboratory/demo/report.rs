@@ -6,13 +6,16 @@ use fs_node::Policy;
 use serde::Serialize;
 
 use super::deadlock::EdgeReport;
+use super::parts::Part;
 use super::phase::PhaseResult;
 use super::story::Story;
+use crate::laboratory::link_delay::LinkDelay;
+use crate::laboratory::outcome::RunOutcome;
 use dlm_admin::nodes::Errors;
 
 /// The whole report.
 #[derive(Clone, Debug, Default, Serialize)]
-pub(crate) struct Document {
+pub(super) struct Document {
     /// The random seed. The same seed and flags give the same choices.
     pub(crate) seed: u64,
     pub(crate) nodes: usize,
@@ -24,7 +27,12 @@ pub(crate) struct Document {
     pub(crate) story: Option<Story>,
     /// How the nodes learn of page faults.
     pub(crate) page_faults: &'static str,
+    /// The hold rule and the one-way link delay of `policies` and `same_file`.
     pub(crate) hold_rule: &'static str,
+    #[serde(rename = "delay_ms")]
+    pub(crate) delay: LinkDelay,
+    /// The numbered parts, in which two nodes write crosswise.
+    pub(crate) parts: Vec<Part>,
 }
 
 /// One policy on one group.
@@ -64,6 +72,11 @@ pub(crate) struct Record {
     pub(crate) io_errors: u64,
     /// Descriptions of the first few data and I/O errors.
     pub(crate) errors: Vec<String>,
+    pub(crate) outcome: RunOutcome,
+    /// The total length of the periods of at least a second in which no node completed an operation.
+    pub(crate) stalled_us: u64,
+    /// The most retries of one operation between which it transferred no byte, if its policy had no limit on them.
+    pub(crate) retries_in_a_row: u64,
 }
 
 impl Record {
@@ -91,6 +104,9 @@ impl Record {
             data_errors: 0,
             io_errors: tally.io_errors.count,
             errors: tally.io_errors.first.clone(),
+            outcome: result.outcome,
+            stalled_us: result.observed.stalled.as_micros() as u64,
+            retries_in_a_row: result.observed.retries_in_a_row,
         };
         record.add_data_errors(&tally.data_errors);
         record
@@ -110,7 +126,8 @@ impl Record {
 
 impl Document {
     fn records(&self) -> impl Iterator<Item = &Record> {
-        self.policies.iter().chain(&self.same_file)
+        let parts = self.parts.iter().map(|part| &part.record);
+        parts.chain(&self.policies).chain(&self.same_file)
     }
 
     /// Returns whether any run had data or I/O errors, or deadlocked under a policy that promises not to.
@@ -118,43 +135,30 @@ impl Document {
         self.records().any(Record::failed)
     }
 
-    /// Says what `ordered` has won over gfs2's policy in this run, and at what price.
-    fn comparison(&self) -> Option<String> {
-        let of = |policy: Policy| {
-            self.policies
-                .iter()
-                .find(|it| it.policy == policy.name() && !it.failed())
-        };
-        let (ours, theirs) = (of(Policy::Ordered)?, of(Policy::Nofault)?);
-        Some(format!(
-            "Beside nofault, ordered has bounded retries, {} against {}, and {:.2} of the longest wait, at {:.2} of the rate.",
-            counted(ours.fallbacks, "fallback"),
-            theirs.fallbacks,
-            ratio(ours.max_us as f64, theirs.max_us as f64),
-            ratio(ours.ops_per_s, theirs.ops_per_s),
-        ))
-    }
-
-    /// Summarizes the results in sentences.
-    pub(crate) fn sentences(&self) -> Vec<String> {
-        let mut said: Vec<String> = self.policies.iter().map(sentence).collect();
-        said.extend(self.comparison());
+    /// Says whether all data was right.
+    pub(crate) fn verification(&self) -> String {
         let data: u64 = self.records().map(|record| record.data_errors).sum();
         let io: u64 = self.records().map(|record| record.io_errors).sum();
-        said.push(match data + io {
-            0 => "Every word that was read was right, and so is every word on the volume.".into(),
+        match data + io {
+            0 => "Data verified: no errors during or after any run.".into(),
             _ => format!("{data} data errors and {io} I/O errors: this is a bug; see above."),
-        });
-        said
+        }
     }
 }
 
-fn sentence(record: &Record) -> String {
+/// Summarizes a policy's stress test.
+pub(super) fn sentence(record: &Record) -> String {
     let policy = record.policy;
     let operations = counted(record.ops, "operation");
     if record.deadlocked {
         let waits = counted(record.cycle.len() as u64, "wait");
         return format!("{policy}: deadlocked after {operations}, in a cycle of {waits}.");
+    }
+    if record.outcome == RunOutcome::Livelock {
+        let (stalled, retries) = (record.stalled_us as f64 / 1e6, record.retries);
+        return format!(
+            "{policy}: livelock for {stalled:.1} s; {operations} and {retries} retries."
+        );
     }
     if policy == Policy::Block.name() {
         return format!("{policy}: did not deadlock this time; give it more --seconds.");
@@ -169,7 +173,7 @@ fn sentence(record: &Record) -> String {
     )
 }
 
-fn counted(count: u64, noun: &str) -> String {
+pub(super) fn counted(count: u64, noun: &str) -> String {
     if count == 1 {
         format!("1 {noun}")
     } else {

@@ -1,8 +1,7 @@
-//! Renders the result table of `fs-node demo`: a row for each locking policy, and a column for each statistic.
+//! Renders the wide tables of `fs-node demo --counters`: a row for each locking policy, and a column for each
+//! statistic.
 
 use std::fmt::Write;
-
-use fs_node::Policy;
 
 use super::report::Record;
 use crate::laboratory::columns::align;
@@ -36,24 +35,6 @@ fallbacks      operations that reached their policy's limit of retries, and gave
 msgs per op    lock requests and callbacks, for each operation
 node %         the smallest and the largest share of the operations that one node did
 ";
-
-/// Says whose a policy is.
-pub(crate) const fn origin(policy: Policy) -> &'static str {
-    match policy {
-        Policy::Block => {
-            "gfs2's before Linux 5.16: waits for each glock, in the order that the program chose"
-        }
-        Policy::Nofault => {
-            "gfs2's today: drops the glock at a page fault, faults the buffer in, and retries"
-        }
-        Policy::TryCycle => {
-            "bcachefs's, proposed for gfs2 in 2023: tries what is out of order, else cycles and retries"
-        }
-        Policy::Ordered => {
-            "Glockwork's: the same, but keeps each glock until the I/O ends, so every retry gains one"
-        }
-    }
-}
 
 /// Renders the table of `records`, in lines of at most 120 columns for counts of up to six digits.
 pub(crate) fn render(title: &str, records: &[Record]) -> String {

@@ -8,6 +8,7 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use dlm_admin::nodes::{Errors, Tally, Witnessed};
+use fs_node::internal::{RetrySeries, retries};
 use fs_node::{Node, NodeError};
 
 use super::Plan;
@@ -26,6 +27,8 @@ pub(crate) struct CrewResult {
     pub(crate) ledgers: Vec<ExpectedContents>,
     /// The result of the mutual exclusion check in `exclusion.rs`.
     pub(crate) turns: Witnessed,
+    /// The longest series of retries in which an I/O transferred no byte.
+    pub(crate) longest_series: RetrySeries,
 }
 
 #[derive(Debug, thiserror::Error)]
@@ -136,6 +139,8 @@ impl Crew {
         let turns = self.turns.take();
         let turns = turns.map(|turns| turns.start(Arc::clone(&self.progress)));
         let turns = turns.transpose()?;
+        let retries = retries(&self.node);
+        retries.reset();
         let start = Instant::now();
         self.progress.start();
         self.gate.open();
@@ -150,6 +155,9 @@ impl Crew {
                 Some(left) => left.min(every),
                 None => every,
             };
+            if self.progress.stopping() {
+                retries.end_livelocks();
+            }
             match self.reports.recv_timeout(wait) {
                 Ok(Report::Finished(finished)) => {
                     let (tally, ledger) = *finished;
@@ -163,6 +171,7 @@ impl Crew {
             }
         }
         self.progress.end();
+        result.longest_series = retries.counts().longest;
         result.tally.elapsed_us = start.elapsed().as_micros() as u64;
         result.tally.lock_messages = self.node.counters().lock_messages - messages_before;
         result.ledgers.sort_by_key(ExpectedContents::writer);

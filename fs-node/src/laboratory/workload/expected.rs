@@ -91,6 +91,19 @@ impl ExpectedContents {
         }
     }
 
+    /// Works like [`Self::begin`], for a `sequence` that may be lower than the pages' current one.
+    pub(super) fn allow(&mut self, file: usize, span: Span, sequence: u64) {
+        for page in &mut self.files[file][span.range()] {
+            page.certain = page.certain.min(sequence);
+            page.attempted = page.attempted.max(sequence);
+        }
+    }
+
+    /// Returns the sequence number of the last successful write to a page.
+    pub(super) fn sequence_of(&self, file: usize, page: usize) -> u64 {
+        self.files[file][page].certain
+    }
+
     /// Records that the write succeeded.
     pub(crate) fn commit(&mut self, file: usize, span: Span) {
         for page in &mut self.files[file][span.range()] {

@@ -10,6 +10,7 @@
 mod counters;
 pub(crate) mod crew;
 mod cross;
+pub(crate) mod crosswise;
 mod exclusion;
 pub(crate) mod expected;
 pub(crate) mod files;
@@ -48,6 +49,8 @@ pub(crate) struct Plan {
     pub(crate) bounded: bool,
     /// The run number for the mutual exclusion check, which uses a file of its own. `None` disables the check.
     pub(crate) turns: Option<u64>,
+    /// Whether the tasks do only the writes of [`crosswise`], instead of the operations of `group`.
+    pub(crate) crosswise: bool,
 }
 
 impl Plan {

@@ -115,7 +115,11 @@ impl Worker {
             }
         }
         let sequence = self.next_sequence();
-        (0..self.plan.layout.files).try_for_each(|file| self.write_plain(file, whole, sequence))
+        (0..self.plan.layout.files).try_for_each(|file| self.write_plain(file, whole, sequence))?;
+        if self.plan.crosswise {
+            self.prepare_crosswise()?;
+        }
+        Ok(())
     }
 
     /// Runs operations until the task is stopped, is interrupted, or has failed too often.
@@ -123,6 +127,7 @@ impl Worker {
         let mut failures = 0;
         while !self.progress.stopping() && failures < FAILURES_MAX {
             let done = match self.plan.group {
+                _ if self.plan.crosswise => self.write_crosswise(),
                 Group::Cross => self.cross(),
                 Group::SameFile => self.same_file(),
                 Group::Counters => self.counters(),

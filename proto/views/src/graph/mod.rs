@@ -20,6 +20,7 @@ pub mod part;
 pub mod svg;
 pub mod text;
 
+mod explanation;
 mod labels;
 mod reply;
 

@@ -6,6 +6,8 @@ use std::fmt::{self, Write};
 use dlm_core::Mode;
 use dlm_core::deadlock::Queue;
 
+#[doc(hidden)]
+pub use super::explanation::explain;
 use super::labels::{role, time};
 use super::part::LeftOut;
 use super::{Cycle, GraphSnapshot, Holder, Lock, Resource};
@@ -14,6 +16,10 @@ use crate::ranges::Bytes;
 /// The maximum number of uncontended resources to list. Above this, only their count is printed, because readers are
 /// looking for the contended ones.
 pub const IDLE_RESOURCES_MAX: usize = 20;
+
+/// The line above the sentences of [`explain`].
+#[doc(hidden)]
+pub const EXPLANATION_TITLE: &str = "What the tasks are doing:";
 
 /// Renders the resources with their queues and tasks, then the deadlocks.
 #[must_use]
@@ -133,8 +139,12 @@ fn write_snapshot(text: &mut String, snapshot: &GraphSnapshot, left_out: LeftOut
         writeln!(text, "\ndid not report their tasks in time: {silent}")?;
     }
     writeln!(text)?;
-    for cycle in snapshot.rings() {
+    for (index, cycle) in snapshot.rings().enumerate() {
         text.push_str(&ring(&cycle));
+        let explanation = explain(snapshot, index);
+        if !explanation.is_empty() {
+            writeln!(text, "{EXPLANATION_TITLE}\n  {}", explanation.join("\n  "))?;
+        }
     }
     if snapshot.cycles.is_empty() {
         text.push_str(match left_out {
@@ -204,6 +214,9 @@ volume \"nightly\"
 DEADLOCK of 2 tasks:
   node1/dio 3 waits for PR (SH) of volume inode 0x102ab since 1.2 s, held by node2/dio 4 in CW (DF), operation
   node2/dio 4 waits for EX of volume inode 0x2 since 1.2 s, held by node1/dio 3 in EX, pin of 3 pages
+What the tasks are doing:
+  node1/dio 3 holds inode 0x2 in EX for the buffer of a direct write, and its page fault needs inode 0x102ab in SH
+  node2/dio 4 holds inode 0x102ab in DF for a direct I/O, and it needs inode 0x2 in EX
 ";
         assert_eq!(render(&examples::cross()), expected);
     }

@@ -2,13 +2,14 @@
 //! nodes, tasks and locks. `GLOCKWORK_LONG=1` checks many more scenarios, which takes about an hour.
 //!
 //! Direct I/O: `ordered` checks our locking policy, `policies` the alternatives, and `sabotage` that the checker finds
-//! deliberate bugs. `families` generates their worlds.
+//! deliberate bugs. `gfs2` checks the policies on nodes that behave like the kernel. `families` generates their worlds.
 //!
 //! The kernel's caches: `mount` checks pages, `sizes` file sizes, `names` dentries, and `places` moved directories.
 //! `pause` checks pages while a node has no lease, and `simulated` while servers and sessions fail. `life` checks
 //! that a rejoin hides no loss.
 
 mod families;
+mod gfs2;
 mod life;
 mod mount;
 mod names;

@@ -11,15 +11,17 @@ use std::sync::atomic::Ordering;
 
 use dlm_locks::glocks::{GlockError, Holder, HolderRequest, Release};
 use dlm_locks::{GlockName, HolderFlags, Role, State};
-use fs_core::direct_io::{Access, Action, Direction, Event, InodeLock, LockSet, Stats, Trial, Why};
+use fs_core::direct_io::{Action, Direction, Event, InodeLock, LockSet, Policy, Stats, Trial, Why};
 use fs_core::gfs2::disk::Dinode;
 use fs_core::limits::PAGE_BYTES;
 use fs_core::order::Key;
 
+use super::fault_in;
 use super::steps::note;
 use crate::filesystem::cache::{CachedInode, page_of, zero_user};
 use crate::filesystem::io::bounce::Bounce;
-use crate::filesystem::io::pieces::Piece;
+use crate::filesystem::io::pieces::{self, Piece};
+use crate::filesystem::io::retries::LivelockWatch;
 use crate::filesystem::io::{IoContext, IoError};
 use crate::filesystem::store::RawBuf;
 use crate::filesystem::volume::is_plain;
@@ -89,6 +91,8 @@ pub(super) struct Pass<'a> {
     dinode: Option<Dinode>,
     bounce: Option<Bounce>,
     actions: Vec<Action>,
+    /// Set if the pass has no limit on its retries.
+    livelock_watch: Option<LivelockWatch>,
 }
 
 impl<'a> Pass<'a> {
@@ -101,6 +105,11 @@ impl<'a> Pass<'a> {
         end: usize,
     ) -> Self {
         let target = Key::new(VOLUME, inode.number());
+        let mut lock_set = LockSet::new(task.policy, direction, target);
+        let is_unlimited = retries_without_limit(task, direction, inode, pieces);
+        if is_unlimited {
+            lock_set = lock_set.with_rounds_max(None);
+        }
         Self {
             task,
             direction,
@@ -109,7 +118,7 @@ impl<'a> Pass<'a> {
             pieces,
             end,
             available: usize::MAX,
-            lock_set: LockSet::new(task.policy, direction, target),
+            lock_set,
             held: BTreeMap::new(),
             pinned: Vec::new(),
             iov: Vec::new(),
@@ -119,6 +128,7 @@ impl<'a> Pass<'a> {
             dinode: None,
             bounce: None,
             actions: Vec::new(),
+            livelock_watch: is_unlimited.then(LivelockWatch::default),
         }
     }
 
@@ -137,18 +147,15 @@ impl<'a> Pass<'a> {
     /// Transfers the I/O's bytes starting at `from`. Releases all locks and pins before it returns.
     pub(super) fn run(&mut self, from: usize) -> Result<Exit, IoError> {
         self.done = from;
-        let bounced: Vec<(usize, &Piece)> = self.bounced_from(from);
-        let mut bytes: usize = bounced.iter().map(|(_, piece)| piece.len).sum();
+        let bounced = self.bounced_from(from);
+        let bytes: usize = bounced.iter().map(|piece| piece.len).sum();
         if bytes > 0 {
             let bounce = Bounce::new(bytes)?;
             if self.direction == Direction::Write {
-                for &(to, piece) in &bounced {
-                    if bounce.copy_in(self.task, piece, to)? < piece.len {
-                        // The earlier pieces can still be written.
-                        self.end = piece.at;
-                        bytes = to;
-                        break;
-                    }
+                let copied = bounce.copy_in(self.task, &bounced, 0)?;
+                if let Some(piece) = first_incomplete(&bounced, copied) {
+                    // The earlier pieces can still be written.
+                    self.end = piece.at;
                 }
             }
             self.bounce = Some(bounce);
@@ -161,40 +168,31 @@ impl<'a> Pass<'a> {
         // This also releases the locks and pins that an error left behind.
         let released = self.drive(Event::End);
         debug_assert!(released.is_ok() && self.held.is_empty() && self.pinned.is_empty());
-        if self.direction == Direction::Read && bytes > 0 {
+        if self.direction == Direction::Read {
             self.copy_out(from, &bounced)?;
         }
         exit
     }
 
-    /// Lists the bounced pieces at or after `from`, each with its offset in the bounce memory.
-    fn bounced_from(&self, from: usize) -> Vec<(usize, &'a Piece)> {
-        let mut to = 0;
+    /// Lists the bounced pieces at or after `from`. They lie in the bounce memory in this order, without gaps.
+    fn bounced_from(&self, from: usize) -> Vec<Piece> {
         let in_pass = |piece: &&Piece| piece.bounced && piece.at >= from && piece.at < self.end;
-        self.pieces
-            .iter()
-            .filter(in_pass)
-            .map(|piece| {
-                to += piece.len;
-                (to - piece.len, piece)
-            })
-            .collect()
+        self.pieces.iter().filter(in_pass).cloned().collect()
     }
 
-    fn copy_out(&mut self, from: usize, bounced: &[(usize, &Piece)]) -> Result<(), IoError> {
+    /// Copies the data of a read from the bounce memory to the bounced pieces that the read has reached.
+    fn copy_out(&mut self, from: usize, bounced: &[Piece]) -> Result<(), IoError> {
         let Some(bounce) = &self.bounce else {
             return Ok(());
         };
-        for &(at, piece) in bounced.iter().filter(|(_, piece)| piece.at < self.done) {
-            let copied = bounce.copy_out(self.task, piece, at);
-            if !copied.as_ref().is_ok_and(|&bytes| bytes == piece.len) {
-                // As if the transfer had ended before this piece.
-                self.done = piece.at.max(from);
-                self.short = true;
-                return copied.map(drop);
-            }
+        let reached = &bounced[..bounced.partition_point(|piece| piece.at < self.done)];
+        let copied = bounce.copy_out(self.task, reached);
+        if let Some(piece) = first_incomplete(reached, *copied.as_ref().unwrap_or(&0)) {
+            // As if the transfer had ended before this piece.
+            self.done = piece.at.max(from);
+            self.short = true;
         }
-        Ok(())
+        copied.map(drop)
     }
 
     /// Locks the target, then walks the buffer and submits it in chunks.
@@ -305,7 +303,7 @@ impl<'a> Pass<'a> {
             let ahead = if goes_on && resident {
                 0
             } else {
-                self.following(piece)
+                pieces::following(&self.pieces[self.index_of(piece.at)..], self.end)
             };
             let run = index..pages.min(index + 1 + ahead);
             if !goes_on {
@@ -328,19 +326,6 @@ impl<'a> Pass<'a> {
             self.push(addr, piece.len);
         }
         Ok(flow)
-    }
-
-    /// Counts the following pages of the buffer that continue the same mapping, so that one read fetches them all.
-    fn following(&self, piece: &Piece) -> usize {
-        let mut end = piece.addr + piece.len;
-        let mut goes_on = |next: &&Piece| {
-            let joins = next.addr == end && next.at < self.end && !next.bounced;
-            end += next.len;
-            joins && next.shared().map(Arc::as_ptr) == piece.shared().map(Arc::as_ptr)
-        };
-        let next = &self.pieces[self.index_of(piece.at) + 1..];
-        let run = next.iter().take(CHUNK_PINS).take_while(&mut goes_on);
-        run.count()
     }
 
     /// Checks whether the page is cached. A page of the target counts only if it is outside this I/O's range and the
@@ -407,6 +392,9 @@ impl<'a> Pass<'a> {
                             bytes: self.submit()?,
                         })
                     }
+                    Action::Prefault { .. } if self.must_stop_retrying() => {
+                        flow = Flow::Exit(Exit::FallBack(Why::OutOfRounds));
+                    }
                     Action::Prefault { bytes } => {
                         self.discard();
                         next = Some(Event::Prefaulted {
@@ -415,7 +403,7 @@ impl<'a> Pass<'a> {
                     }
                     Action::Pin => flow = Flow::Pin,
                     Action::Rewalk => {
-                        note("retried", self.inode.number(), State::Df);
+                        self.count_retry();
                         self.discard();
                         flow = Flow::Rewalk;
                     }
@@ -426,6 +414,19 @@ impl<'a> Pass<'a> {
             self.actions = actions;
         }
         Ok(flow)
+    }
+
+    /// Returns whether the pass has no limit on its retries, but its run is ending.
+    fn must_stop_retrying(&self) -> bool {
+        self.livelock_watch.is_some() && self.task.retries.is_limited()
+    }
+
+    fn count_retry(&mut self) {
+        note("retried", self.inode.number(), State::Df);
+        self.task.retries.count_retry();
+        if let Some(watch) = &mut self.livelock_watch {
+            watch.retried(self.task.retries, self.inode.number());
+        }
     }
 
     /// Rereads the target's inode after locking it, checks that a write has blocks, and drops the cached pages of the
@@ -474,6 +475,12 @@ impl<'a> Pass<'a> {
         })?;
         if self.held.is_empty() && lock.key != self.target() {
             glocks.keep_together(std::iter::once(&holder));
+            if self.task.imitates_gfs2() {
+                // In gfs2, the first holder after UN reads the inode before its lock call returns (`gfs2_instantiate`).
+                // So even the lock cycle of `try-cycle`, which releases the glock at once, holds it for one disk read.
+                // A callback during that read is delayed by the minimum hold time. The retry reports a failed read.
+                let _ = self.task.filesystem.volume.inode(lock.key.inode);
+            }
         }
         Ok(holder)
     }
@@ -547,6 +554,9 @@ impl<'a> Pass<'a> {
         };
         self.done += bytes;
         self.short = bytes < wanted;
+        if let Some(watch) = &mut self.livelock_watch {
+            watch.progressed();
+        }
         Ok(bytes)
     }
 
@@ -567,48 +577,58 @@ impl<'a> Pass<'a> {
     }
 
     /// Faults in up to `bytes` of the buffer, and returns how many succeeded. The caller holds no lock.
-    fn prefault(&mut self, bytes: usize) -> Result<usize, IoError> {
-        let access = self.direction.access();
+    fn prefault(&self, bytes: usize) -> Result<usize, IoError> {
+        let (target, access) = (self.inode.number(), self.direction.access());
         let until = self.end.min(self.done + bytes);
         let mut reached = self.done;
-        for piece in &self.pieces[self.index_of(self.done)..] {
+        for (index, piece) in self
+            .pieces
+            .iter()
+            .enumerate()
+            .skip(self.index_of(self.done))
+        {
             if piece.at >= until {
                 break;
             }
-            if let Some(vma) = piece.shared().filter(|_| !piece.bounced) {
-                let index = page_of(vma.offset_at(piece.addr));
-                let ahead = if vma.cached().is_resident(index) {
-                    0
-                } else {
-                    self.following(piece)
-                };
-                if let Err(error) = self.prefault_page(vma.cached(), index, access, ahead) {
-                    if reached == self.done {
-                        return Err(error);
-                    }
-                    break;
+            if !piece.bounced
+                && let Err(error) =
+                    fault_in::first_page(self.task, target, &self.pieces[index..], self.end, access)
+            {
+                if reached == self.done {
+                    return Err(error);
                 }
+                break;
             }
             reached = piece.end().min(until);
         }
         Ok(reached - self.done)
     }
+}
 
-    fn prefault_page(
-        &self,
-        inode: &CachedInode,
-        index: usize,
-        access: Access,
-        ahead: usize,
-    ) -> Result<(), IoError> {
-        let filesystem = self.task.filesystem;
-        let (owner, number) = (self.task.owner, inode.number());
-        let (key, state) = (Key::new(VOLUME, number), access.state());
-        let _holder = self.take(InodeLock { key, state }, HolderFlags::empty())?;
-        note("faulted in", number, state);
-        let pages = filesystem.prepare_page(owner, inode, index, access)?;
-        Ok(inode.fault_in(index, access, ahead.min(pages - index - 1))?)
-    }
+/// Returns whether the I/O is a read that retries for ever, as `gfs2_file_direct_read` does. A read into a mapping of
+/// its own file keeps its limit, because it could never succeed, even without another node.
+fn retries_without_limit(
+    task: &IoContext<'_>,
+    direction: Direction,
+    inode: &CachedInode,
+    pieces: &[Piece],
+) -> bool {
+    let maps_target = |piece: &Piece| {
+        piece
+            .shared()
+            .is_some_and(|vma| vma.inode() == inode.number())
+    };
+    let is_nofault_read = task.policy == Policy::Nofault && direction == Direction::Read;
+    is_nofault_read && task.imitates_gfs2() && !pieces.iter().any(maps_target)
+}
+
+/// Returns the first piece that a copy of `bytes` from the start of `pieces` has not covered completely.
+fn first_incomplete(pieces: &[Piece], bytes: usize) -> Option<&Piece> {
+    let mut end = 0;
+    pieces.iter().find(|piece| {
+        end += piece.len;
+        end > bytes
+    })
 }
 
 /// Writes back and drops the cached pages for the inode's bytes `from..to`, under EX.
@@ -626,6 +646,6 @@ pub(super) fn clear_under_lock(
 }
 
 /// Returns the pages that the bytes `from..to` touch.
-const fn pages_of(from: usize, to: usize) -> std::ops::Range<usize> {
+pub(super) const fn pages_of(from: usize, to: usize) -> std::ops::Range<usize> {
     from / PAGE_BYTES..to.div_ceil(PAGE_BYTES)
 }
