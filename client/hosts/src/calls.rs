@@ -1,9 +1,9 @@
-//! The calls with which `dlm cluster` manages a cluster's hosts: one line of JSON each way, over TLS. The *roster* is
-//! the list of the cluster's hosts.
+//! The calls with which `dlm cluster` manages a cluster's hosts: one line of JSON each way, over TLS. The *member list*
+//! is the list of the cluster's hosts.
 //!
-//! Every host is its own certificate authority (`roster.rs`). Each side presents its authority's certificate, and the
-//! other recognizes it by its digest, as with ssh. So the certificate's names and dates do not matter, and only root,
-//! who can read the authority's key, can act for a host.
+//! Every host is its own certificate authority (`member_list.rs`). Each side presents its authority's certificate, and
+//! the other recognizes it by its digest, as with ssh. So the certificate's names and dates do not matter, and only
+//! root, who can read the authority's key, can act for a host.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -24,13 +24,13 @@ use tokio::time::timeout;
 use tokio_rustls::{TlsAcceptor, TlsConnector};
 
 use crate::keys::{Authority, digest};
-use crate::roster::{Admission, Digest, Host, Roster};
+use crate::member_list::{Admission, Digest, Host, MemberList};
 use crate::store::Store;
 
 /// The port of every host's service.
 pub const PORT: u16 = 7178;
 
-/// The maximum size of a message from a host in the roster, and from any other caller.
+/// The maximum size of a message from a host in the member list, and from any other caller.
 pub(crate) const MESSAGE_BYTES_MAX: u64 = 32 << 20;
 pub(crate) const STRANGER_BYTES_MAX: u64 = 4 << 10;
 
@@ -47,11 +47,12 @@ pub(crate) enum Request {
         host: Box<Host>,
         can_serve: bool,
     },
-    /// Sends the caller's roster, and asks for that of the called host.
-    Exchange(Roster),
+    /// Sends the caller's member list, and asks for that of the called host.
+    Exchange(MemberList),
     /// Asks the host to unmount the volumes that `fs-node add` has set up, unless a program uses one.
     Unmount,
-    /// Asks for the settings that should be equal on all servers. They may have passwords, so the roster lacks them.
+    /// Asks for the settings that should be equal on all servers. They may have passwords, so the member list lacks
+    /// them.
     Settings,
     /// Asks the host to start a lock server.
     Serve {
@@ -69,57 +70,59 @@ pub(crate) struct Move {
     pub(crate) address: String,
     /// Whether a machine with the host's key answers at its old address.
     pub(crate) is_at_old_address: bool,
-    /// The caller's roster. Without it, the host only says whether it would move.
-    pub(crate) roster: Option<Roster>,
+    /// The caller's member list. Without it, the host only says whether it would move.
+    // Released versions use this key.
+    #[serde(rename = "roster")]
+    pub(crate) member_list: Option<MemberList>,
 }
 
 #[derive(Debug, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub(crate) enum Reply {
-    Done(Roster),
+    Done(MemberList),
     Settings(String),
     Refused(String),
 }
 
 impl Reply {
-    /// Returns the roster of the host `who`, or its refusal as an error.
-    pub(crate) fn roster(self, who: &str) -> Result<Roster> {
+    /// Returns the member list of the host `who`, or its refusal as an error.
+    pub(crate) fn member_list(self, who: &str) -> Result<MemberList> {
         match self {
-            Self::Done(roster) => Ok(roster),
+            Self::Done(member_list) => Ok(member_list),
             Self::Refused(why) => bail!("{who} says: {why}"),
             Self::Settings(_) => bail!("{who} gives an unexpected answer; upgrade all hosts"),
         }
     }
 }
 
-/// Sends a request to a host, and merges the roster with which that answers.
+/// Sends a request to a host, and merges the member list with which that answers.
 pub(crate) async fn ask(
     store: &Store,
     (id, host): (&Digest, &Host),
     request: &Request,
 ) -> Result<()> {
     let reply = call(&store.authority()?, (id, &host.address), request).await?;
-    merge(store, id, reply.roster(&host.name)?)
+    merge(store, id, reply.member_list(&host.name)?)
 }
 
-fn merge(store: &Store, from: &Digest, theirs: Roster) -> Result<()> {
+fn merge(store: &Store, from: &Digest, theirs: MemberList) -> Result<()> {
     store.change(|all| {
         // The other host may have been removed during the call.
-        if all.roster.hosts.contains_key(from) {
+        if all.member_list.hosts.contains_key(from) {
             all.merge(theirs);
         }
     })
 }
 
-/// Exchanges rosters with the `hosts`, and returns the names of those that did not answer.
+/// Exchanges member lists with the `hosts`, and returns the names of those that did not answer.
 pub(crate) async fn exchange(
     store: &Store,
-    roster: &Roster,
+    member_list: &MemberList,
     hosts: impl IntoIterator<Item = (&Digest, &Host)>,
 ) -> Result<Vec<String>> {
     let (own, request) = (
         Arc::new(store.authority()?),
-        Arc::new(Request::Exchange(roster.clone())),
+        Arc::new(Request::Exchange(member_list.clone())),
     );
     let (mut calls, mut silent) = (JoinSet::new(), Vec::new());
     for (id, host) in hosts.into_iter().filter(|(id, _)| **id != own.id()) {
@@ -151,8 +154,8 @@ pub(crate) async fn exchange(
 }
 
 pub(crate) async fn exchange_with_all(store: &Store) -> Result<Vec<String>> {
-    let roster = store.membership()?.roster;
-    exchange(store, &roster, &roster.hosts).await
+    let member_list = store.membership()?.member_list;
+    exchange(store, &member_list, &member_list.hosts).await
 }
 
 /// Calls the host at `address`. Sends the request only after that host has proved that it has the authority `id`.

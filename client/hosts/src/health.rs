@@ -1,5 +1,6 @@
-//! Judges a cluster of hosts for `dlm status`: compares what the roster expects with what the lock servers see and the
-//! mounts report. This file and `health/problems.rs` import each other, because the problems are part of the verdict.
+//! Judges a cluster of hosts for `dlm status`: compares what the member list expects with what the lock servers see and
+//! the mounts report. This file and `health/problems.rs` import each other, because the problems are part of the
+//! verdict.
 
 mod problems;
 
@@ -16,7 +17,7 @@ use tokio::task::JoinSet;
 use tokio::time::timeout;
 
 use crate::calls::PORT;
-use crate::roster::{Host, Membership, Mount, Roster, short_name};
+use crate::member_list::{Host, MemberList, Membership, Mount, short_name};
 use crate::store::Store;
 use crate::turn;
 use crate::volumes::guard_of;
@@ -108,7 +109,7 @@ pub fn own_problem(store: &Store) -> Option<String> {
 
 /// Lists the hosts by name.
 pub fn hosts(store: &Store) -> Result<Vec<HostState>> {
-    Ok(host_states(&store.membership()?.roster, &[]))
+    Ok(host_states(&store.membership()?.member_list, &[]))
 }
 
 /// Lists the sessions that the host `name` has under other names, such as its former hostname.
@@ -119,12 +120,12 @@ pub fn sessions_under_other_names<'a>(
     name: &str,
     all: &'a [ClusterSession],
 ) -> Vec<&'a ClusterSession> {
-    let roster = membership_for(store, servers)
-        .map(|all| all.roster)
+    let member_list = membership_for(store, servers)
+        .map(|all| all.member_list)
         .unwrap_or_default();
-    let host = roster.find(name).filter(|_| !name.contains(':'));
+    let host = member_list.find(name).filter(|_| !name.contains(':'));
     let mut found = host
-        .map(|(_, host)| sessions_of(&roster, host, all))
+        .map(|(_, host)| sessions_of(&member_list, host, all))
         .unwrap_or_default();
     found.retain(|one| short_name(&one.name) != short_name(name));
     found
@@ -134,7 +135,7 @@ pub fn sessions_under_other_names<'a>(
 fn membership_for(store: &Store, servers: &Servers) -> Option<Membership> {
     let all = store.public()?;
     let ours = Vec::from_iter(
-        all.roster
+        all.member_list
             .hosts
             .values()
             .map(|host| host.endpoint(DEFAULT_PORT)),
@@ -156,7 +157,7 @@ pub fn judge(store: &Store, servers: &Servers, seen: Option<Seen<'_>>) -> Option
 pub async fn silent_services(store: &Store, servers: &Servers) -> Vec<String> {
     let hosts = membership_for(store, servers)
         .into_iter()
-        .flat_map(|all| all.roster.hosts.into_values());
+        .flat_map(|all| all.member_list.hosts.into_values());
     let calls = JoinSet::from_iter(hosts.map(|host| async move {
         let connected = timeout(SERVICE_WAIT_MAX, connect(&host.address, PORT)).await;
         (!matches!(connected, Ok(Ok(_)))).then_some(host.name)
@@ -172,7 +173,7 @@ pub fn judge_with(
     seen: Option<Seen<'_>>,
     silent_services: &[String],
 ) -> Option<Health> {
-    let roster = membership_for(store, servers)?.roster;
+    let member_list = membership_for(store, servers)?.member_list;
     let cluster = seen.map(|seen| &seen.overview.status);
     let is_led = cluster.is_some_and(|cluster| cluster.leader.is_some());
     let mut health = Health {
@@ -182,8 +183,11 @@ pub fn judge_with(
             Verdict::Down
         },
         problems: Vec::new(),
-        hosts: host_states(&roster, cluster.map_or(&[], |cluster| &cluster.sessions)),
-        volumes: volume_states(&roster, seen.filter(|_| is_led)),
+        hosts: host_states(
+            &member_list,
+            cluster.map_or(&[], |cluster| &cluster.sessions),
+        ),
+        volumes: volume_states(&member_list, seen.filter(|_| is_led)),
     };
     if let Some(line) = own_problem(store) {
         health.add_line(&line, "");
@@ -195,13 +199,13 @@ pub fn judge_with(
         ),
         Some(seen) => {
             for Problem { what, next } in
-                problems::find(&roster, seen, &health.volumes, silent_services)
+                problems::find(&member_list, seen, &health.volumes, silent_services)
             {
                 health.add(what, next);
             }
         }
     }
-    health.judge_names(&roster);
+    health.judge_names(&member_list);
     Some(health)
 }
 
@@ -235,13 +239,16 @@ impl Health {
     }
 
     /// Finds hosts that have taken the name of another.
-    fn judge_names(&mut self, roster: &Roster) {
-        for host in roster.hosts.values() {
+    fn judge_names(&mut self, member_list: &MemberList) {
+        for host in member_list.hosts.values() {
             let hostname = host
                 .machine
                 .as_ref()
                 .map_or(&host.name, |machine| &machine.hostname);
-            if roster.find(hostname).is_none_or(|(_, found)| found != host) {
+            if member_list
+                .find(hostname)
+                .is_none_or(|(_, found)| found != host)
+            {
                 let what = format!(
                     "{} at {} has the name of another host, {hostname}",
                     host.name, host.address
@@ -253,25 +260,25 @@ impl Health {
 }
 
 fn sessions_of<'a>(
-    roster: &Roster,
+    member_list: &MemberList,
     host: &Host,
     all: &'a [ClusterSession],
 ) -> Vec<&'a ClusterSession> {
     let is_there = |name| {
-        roster
+        member_list
             .find(name)
             .is_some_and(|(_, found)| found.authority == host.authority)
     };
     all.iter().filter(|one| is_there(&one.name)).collect()
 }
 
-fn host_states(roster: &Roster, sessions: &[ClusterSession]) -> Vec<HostState> {
-    let mut all = Vec::from_iter(roster.hosts.values().map(|host| {
+fn host_states(member_list: &MemberList, sessions: &[ClusterSession]) -> Vec<HostState> {
+    let mut all = Vec::from_iter(member_list.hosts.values().map(|host| {
         HostState {
             name: host.name.clone(),
             address: host.address.clone(),
             server: host.server,
-            sessions: sessions_of(roster, host, sessions)
+            sessions: sessions_of(member_list, host, sessions)
                 .iter()
                 .map(|one| one.session)
                 .collect(),
@@ -281,8 +288,8 @@ fn host_states(roster: &Roster, sessions: &[ClusterSession]) -> Vec<HostState> {
     all
 }
 
-fn volume_states(roster: &Roster, seen: Option<Seen<'_>>) -> Vec<VolumeState> {
-    let (mut mounts, mut volumes) = (Vec::from_iter(roster.mounts()), BTreeMap::new());
+fn volume_states(member_list: &MemberList, seen: Option<Seen<'_>>) -> Vec<VolumeState> {
+    let (mut mounts, mut volumes) = (Vec::from_iter(member_list.mounts()), BTreeMap::new());
     mounts.sort_by_key(|(host, ..)| &host.name);
     for (host, directory, mount @ Mount { volume, .. }) in mounts {
         let fence = |overview: &Overview| {
@@ -298,7 +305,10 @@ fn volume_states(roster: &Roster, seen: Option<Seen<'_>>) -> Vec<VolumeState> {
         let state = volumes.entry(volume.id()).or_insert_with(|| VolumeState {
             uuid: volume.uuid.clone(),
             lockspace: volume.lockspace.clone(),
-            directory: roster.usual_directory(volume).unwrap_or(directory).into(),
+            directory: member_list
+                .usual_directory(volume)
+                .unwrap_or(directory)
+                .into(),
             fence: seen.map(|seen| fence(seen.overview)),
             mounts: Vec::new(),
         });
@@ -307,7 +317,7 @@ fn volume_states(roster: &Roster, seen: Option<Seen<'_>>) -> Vec<VolumeState> {
             directory: directory.into(),
             device: mount.device.clone(),
             state: seen.map_or(Activity::Unknown, |seen| {
-                activity(roster, (host, directory, mount), seen)
+                activity(member_list, (host, directory, mount), seen)
             }),
         });
     }
@@ -317,13 +327,13 @@ fn volume_states(roster: &Roster, seen: Option<Seen<'_>>) -> Vec<VolumeState> {
 }
 
 fn activity(
-    roster: &Roster,
+    member_list: &MemberList,
     (host, directory, mount): (&Host, &str, &Mount),
     seen: Seen<'_>,
 ) -> Activity {
     let is_there = |name: &str| match &mount.node_name {
         Some(own) => name == own,
-        None => roster
+        None => member_list
             .find(name)
             .is_some_and(|(_, found)| found.authority == host.authority),
     };

@@ -1,5 +1,5 @@
-//! Finds the id of the lock servers' cluster, which the hosts then keep in their *roster*, the list of all hosts. Their
-//! programs accept no other cluster, and their servers found none.
+//! Finds the id of the lock servers' cluster, which the hosts then keep in their *member list*, the list of all hosts.
+//! Their programs accept no other cluster, and their servers found none.
 //!
 //! The first id is the one that most of the hosts' servers report. A host's own server proves nothing: under an earlier
 //! version it may have lost its data and founded a second cluster. Only `dlm-server force-single` changes the id.
@@ -12,7 +12,7 @@ use dlm_locks::{Servers, internal};
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 
-use crate::roster::Cluster;
+use crate::member_list::Cluster;
 use crate::server_file;
 use crate::store::Store;
 
@@ -20,7 +20,7 @@ const ANSWER_WAIT_MAX: Duration = Duration::from_secs(3);
 
 /// Records the id if it is unknown or was forced on this host. Returns whether it is known now.
 pub(crate) async fn learn(store: &Store) -> Result<bool> {
-    let known = store.membership()?.roster.cluster;
+    let known = store.membership()?.member_list.cluster;
     let found = match forced(store, known.as_ref()) {
         None if known.is_none() => match store.servers() {
             Ok(servers) => ask(&servers).await,
@@ -32,7 +32,7 @@ pub(crate) async fn learn(store: &Store) -> Result<bool> {
         return Ok(known.is_some());
     }
     store.change(|all| {
-        all.roster.cluster = all.roster.cluster.take().max(found);
+        all.member_list.cluster = all.member_list.cluster.take().max(found);
         all.may_found = false;
     })?;
     Ok(true)

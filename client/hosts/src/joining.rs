@@ -1,5 +1,5 @@
 //! `dlm cluster init`, `invite` and `join`, which create a cluster and add hosts to it. Every host is its own
-//! certificate *authority*, and the *roster* lists all hosts with their authorities. A *token* is a single-use
+//! certificate *authority*, and the *member list* lists all hosts with their authorities. A *token* is a single-use
 //! invitation.
 
 use std::net::{IpAddr, UdpSocket};
@@ -10,7 +10,7 @@ use dlm_admin::inspect;
 
 use crate::calls::{self, PORT, Request};
 use crate::keys::{self, Token, digest, now};
-use crate::roster::{Host, Membership, Roster};
+use crate::member_list::{Host, MemberList, Membership};
 use crate::servers::{self, await_voter, server_count_advice};
 use crate::store::Store;
 use crate::turn::{self, retry};
@@ -30,12 +30,12 @@ pub async fn init(store: &Store, address: Option<&str>) -> Result<String> {
         let mut own = describe(store, address, &UNASSIGNED_ADDRESSES)?;
         let authority = store.create_authority()?;
         (own.authority, own.server) = (authority.pem.clone(), Some(1));
-        let roster = Roster {
+        let member_list = MemberList {
             hosts: [(authority.id(), own.clone())].into(),
             last_server: 1,
-            ..Roster::default()
+            ..MemberList::default()
         };
-        let mut membership = Membership::new(own, roster);
+        let mut membership = Membership::new(own, member_list);
         membership.may_found = true;
         store.begin(membership)?;
     }
@@ -50,7 +50,7 @@ pub async fn invite(store: &Store, name: &str, valid: Duration) -> Result<Token>
     let expires = now().saturating_add(valid.as_secs());
     store.change(|all| {
         // The operator may have added a server by hand.
-        all.roster.last_server = all.roster.last_server.max(highest.unwrap_or(0));
+        all.member_list.last_server = all.member_list.last_server.max(highest.unwrap_or(0));
         all.invite(name, digest(token.secret.as_bytes()), now(), expires)
     })??;
     Ok(token)
@@ -58,10 +58,10 @@ pub async fn invite(store: &Store, name: &str, valid: Duration) -> Result<Token>
 
 pub async fn join(store: &Store, token: &Token, address: Option<&str>) -> Result<String> {
     if store.find()?.is_some() {
-        let roster = store.member()?.roster;
+        let member_list = store.member()?.member_list;
         ensure!(
-            roster.hosts.contains_key(&token.authority)
-                || roster.removed.contains(&token.authority),
+            member_list.hosts.contains_key(&token.authority)
+                || member_list.removed.contains(&token.authority),
             "this host belongs to another cluster than the token; run dlm cluster remove for it first, or \
              dlm cluster reset"
         );
@@ -72,7 +72,7 @@ pub async fn join(store: &Store, token: &Token, address: Option<&str>) -> Result
     start(store, address).await
 }
 
-/// Presents the token to the inviting host, and stores the roster that it returns.
+/// Presents the token to the inviting host, and stores the member list that it returns.
 pub(crate) async fn present_token(store: &Store, token: &Token, own: Host) -> Result<()> {
     let (name, is_first_attempt) = (own.name.clone(), !store.own_directory().exists());
     let authority = store.create_authority()?;
@@ -86,13 +86,13 @@ pub(crate) async fn present_token(store: &Store, token: &Token, own: Host) -> Re
     };
     // Without an answer the key stays, because the inviter may have admitted it.
     let reply = calls::call(&authority, (&token.authority, &token.address), &request).await?;
-    let roster = reply.roster(&token.address);
-    if roster.is_err() && is_first_attempt && store.find()?.is_none() {
+    let member_list = reply.member_list(&token.address);
+    if member_list.is_err() && is_first_attempt && store.find()?.is_none() {
         store.delete_membership()?;
     }
-    let roster = roster?;
+    let member_list = member_list?;
     // A clone of a machine whose join was interrupted has that machine's key.
-    let own = roster
+    let own = member_list
         .hosts
         .get(&authority.id())
         .filter(|own| own.name == name)
@@ -100,7 +100,7 @@ pub(crate) async fn present_token(store: &Store, token: &Token, own: Host) -> Re
     let own = own.context(
         "this host's key was removed, or is another's; run dlm cluster reset, and join again",
     )?;
-    store.begin(Membership::new(own, roster))
+    store.begin(Membership::new(own, member_list))
 }
 
 /// Makes this machine's entry. Its address is the given one, or that of its first route to one of the `targets`.
@@ -188,8 +188,9 @@ async fn start(store: &Store, address: Option<&str>) -> Result<String> {
 
 /// Starts the host's lock server, if it has one or the cluster needs another.
 async fn start_server(store: &Store) -> Result<()> {
-    let is_due =
-        |all: &Membership| all.own.server.is_some() || servers::is_wanted(&all.roster, &all.own);
+    let is_due = |all: &Membership| {
+        all.own.server.is_some() || servers::is_wanted(&all.member_list, &all.own)
+    };
     let all = store.member()?;
     match all.own.server {
         // Without this server, there may be no leader to give turns.

@@ -17,7 +17,7 @@ use ring::rand::{SecureRandom, SystemRandom};
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, DnsName, PrivateKeyDer};
 
-use crate::roster::{Admission, Digest, Host};
+use crate::member_list::{Admission, Digest, Host};
 
 /// The name in every host's certificate, to which the lock servers' access rules give all rights.
 pub(crate) const HOST_ROLE: &str = "glockwork:host";

@@ -1,6 +1,6 @@
 //! `dlm cluster remove`, which takes a host and its lock server out of the cluster, and `dlm cluster reset`, which
-//! undoes this host's set-up without telling the cluster. Each host runs a service that exchanges the *roster*, the
-//! list of trusted hosts, with the others.
+//! undoes this host's set-up without telling the cluster. Each host runs a service that exchanges the *member list*,
+//! the list of trusted hosts, with the others.
 
 use anyhow::{Context, Result, bail, ensure};
 use dlm_admin::inspect::{self, ClusterSession};
@@ -8,7 +8,7 @@ use dlm_locks::Servers;
 use glockwork_proto::node::nodes_lockspace;
 
 use crate::calls::{self, Request};
-use crate::roster::{Digest, Host, Roster};
+use crate::member_list::{Digest, Host, MemberList};
 use crate::servers::{self, await_majority, server_count_advice};
 use crate::store::Store;
 use crate::turn::{self, Turn, retry};
@@ -21,9 +21,9 @@ pub async fn remove(store: &Store, name: &str, is_off: bool) -> Result<String> {
     if store.standing(&all).is_barred() {
         store.member()?;
     }
-    let (id, host) = find(&all.roster, name)?;
+    let (id, host) = find(&all.member_list, name)?;
     await_majority(store, &store.servers()?, host).await?;
-    let mut others = all.roster.clone();
+    let mut others = all.member_list.clone();
     others.remove(id);
     // A server that has left no longer knows the leader.
     let servers = store.servers_of(&others).or_else(|_| store.servers())?;
@@ -43,14 +43,14 @@ pub async fn remove(store: &Store, name: &str, is_off: bool) -> Result<String> {
     .await
 }
 
-fn find<'a>(roster: &'a Roster, name: &str) -> Result<(&'a Digest, &'a Host)> {
-    roster
+fn find<'a>(member_list: &'a MemberList, name: &str) -> Result<(&'a Digest, &'a Host)> {
+    member_list
         .find(name)
         .with_context(|| format!("the cluster has no host {name}; dlm cluster list shows them"))
 }
 
 async fn answers(store: &Store, host: (&Digest, &Host)) -> Result<bool> {
-    let request = Request::Exchange(store.membership()?.roster);
+    let request = Request::Exchange(store.membership()?.member_list);
     Ok(calls::ask(store, host, &request).await.is_ok())
 }
 
@@ -62,7 +62,7 @@ async fn remove_in_turn(turn: &Turn<'_>, name: &str) -> Result<String> {
         !all.is_removed(),
         "this host has just been removed; run this on another one"
     );
-    let (id, host) = find(&all.roster, name)?;
+    let (id, host) = find(&all.member_list, name)?;
     await_majority(store, servers, host).await?;
     if !silent.contains(&host.name) {
         await_sessions(store, servers, id, |one| {
@@ -105,11 +105,11 @@ async fn remove_in_turn(turn: &Turn<'_>, name: &str) -> Result<String> {
 async fn replace_servers(turn: &Turn<'_>, leaving: &Digest, silent: &[String]) -> Result<String> {
     let mut report = String::new();
     loop {
-        let mut roster = turn.store.membership()?.roster;
-        roster.remove(leaving);
+        let mut member_list = turn.store.membership()?.member_list;
+        member_list.remove(leaving);
         let is_fit =
-            |host: &Host| servers::is_wanted(&roster, host) && !silent.contains(&host.name);
-        let fit = roster.hosts.iter().filter(|(_, host)| is_fit(host));
+            |host: &Host| servers::is_wanted(&member_list, host) && !silent.contains(&host.name);
+        let fit = member_list.hosts.iter().filter(|(_, host)| is_fit(host));
         let Some((id, host)) = fit.min_by_key(|(_, host)| &host.name) else {
             return Ok(report);
         };
@@ -126,20 +126,20 @@ async fn replace_servers(turn: &Turn<'_>, leaving: &Digest, silent: &[String]) -
     }
 }
 
-/// Takes a host off the roster, and returns the names of the hosts that have yet to learn that.
+/// Takes a host off the member list, and returns the names of the hosts that have yet to learn that.
 async fn revoke(store: &Store, id: &Digest) -> Result<Vec<String>> {
-    let before = store.membership()?.roster;
+    let before = store.membership()?.member_list;
     let mut after = before.clone();
     after.remove(id);
     if *id != store.authority()?.id() {
-        store.change(|all| all.roster.remove(id))?;
+        store.change(|all| all.member_list.remove(id))?;
         store.publish(keys::now())?;
     }
     // If this host removes itself, its own service learns of the removal only from the other hosts' answers. So the
     // service ends only after another host knows of the removal.
     let silent = calls::exchange(store, &after, &before.hosts).await;
     match store.find()? {
-        Some(all) if all.roster.removed.contains(id) => silent,
+        Some(all) if all.member_list.removed.contains(id) => silent,
         Some(_) => {
             bail!("no other host answers; check glockwork-host.service there, and run this again")
         }
@@ -173,11 +173,11 @@ async fn await_sessions(
     host: &Digest,
     may_stay: impl Fn(&ClusterSession) -> bool,
 ) -> Result<Vec<u64>> {
-    let roster = store.membership()?.roster;
+    let member_list = store.membership()?.member_list;
     retry(store, async || {
         let mut unfenced = Vec::new();
         for one in inspect::cluster(servers).await?.sessions {
-            let Some((_, host)) = roster.find(&one.name).filter(|(id, _)| *id == host) else {
+            let Some((_, host)) = member_list.find(&one.name).filter(|(id, _)| *id == host) else {
                 continue;
             };
             if one.awaits_fence() || one.is_silent() {

@@ -18,7 +18,7 @@
 //! | `standing.rs` | tells a host from its clone |
 //! | `linux.rs`, `system.rs` | the operating system, which tests replace |
 //! | `keys.rs` | certificates and tokens |
-//! | `roster.rs` | the hosts and volumes that all hosts know |
+//! | `member_list.rs` | the hosts and volumes that all hosts know |
 
 mod calls;
 pub mod health;
@@ -27,8 +27,8 @@ mod joining;
 mod keys;
 mod leaving;
 mod linux;
+mod member_list;
 mod moving;
-mod roster;
 mod server_file;
 mod servers;
 pub mod service;
@@ -46,8 +46,8 @@ pub use joining::{init, invite, join};
 pub use keys::{Token, address, host_name};
 pub use leaving::{remove, reset};
 pub use linux::Linux;
+pub use member_list::Machine;
 pub use moving::change_addresses;
-pub use roster::Machine;
 pub use servers::server_count_advice;
 pub use store::Store;
 pub use system::System;

@@ -20,7 +20,7 @@ use rustix::mount::{MountFlags, UnmountFlags, mount, unmount};
 use tokio::signal::unix::{SignalKind, signal};
 
 use crate::keys::digest;
-use crate::roster::Machine;
+use crate::member_list::Machine;
 use crate::system::System;
 
 /// How often a slow start reports what it waits for.

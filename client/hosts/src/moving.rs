@@ -7,13 +7,13 @@ use anyhow::{Context, Result, ensure};
 
 use crate::calls::{self, Move, Request};
 use crate::keys::now;
-use crate::roster::{Digest, Host, Roster};
+use crate::member_list::{Digest, Host, MemberList};
 use crate::servers::await_voter;
 use crate::store::Store;
 
 /// Moves each named host to its address. Changes nothing unless all of them answer there.
 pub async fn change_addresses(store: &Store, wanted: &[(String, String)]) -> Result<String> {
-    let (own, before) = (store.authority()?, store.membership()?.roster);
+    let (own, before) = (store.authority()?, store.membership()?.member_list);
     let (moving, mut orders) = (new_entries(&before, wanted)?, Vec::new());
     for &(id, ref host) in &moving {
         let old = &before.hosts[id].address;
@@ -24,15 +24,26 @@ pub async fn change_addresses(store: &Store, wanted: &[(String, String)]) -> Res
         let order = Move {
             address: host.address.clone(),
             is_at_old_address,
-            roster: None,
+            member_list: None,
         };
         calls::ask(store, (id, host), &Request::Move(order.clone())).await?;
         orders.push((id, host, order));
     }
     let mut report = String::new();
     for (id, host, order) in orders {
-        let (roster, was_serving) = (Some(store.membership()?.roster), order.is_at_old_address);
-        calls::ask(store, (id, host), &Request::Move(Move { roster, ..order })).await?;
+        let (member_list, was_serving) = (
+            Some(store.membership()?.member_list),
+            order.is_at_old_address,
+        );
+        calls::ask(
+            store,
+            (id, host),
+            &Request::Move(Move {
+                member_list,
+                ..order
+            }),
+        )
+        .await?;
         if was_serving {
             // The next restart must not cost the majority.
             await_voter(
@@ -40,7 +51,7 @@ pub async fn change_addresses(store: &Store, wanted: &[(String, String)]) -> Res
                 &store.servers()?,
                 &store
                     .membership()?
-                    .roster
+                    .member_list
                     .hosts
                     .remove(id)
                     .unwrap_or_default(),
@@ -62,7 +73,7 @@ pub async fn change_addresses(store: &Store, wanted: &[(String, String)]) -> Res
 
 /// Returns the entries that the named hosts are to have.
 fn new_entries<'a>(
-    before: &'a Roster,
+    before: &'a MemberList,
     wanted: &[(String, String)],
 ) -> Result<Vec<(&'a Digest, Host)>> {
     let (mut after, mut moving) = (before.hosts.clone(), Vec::new());

@@ -14,7 +14,7 @@ use nix::unistd::User;
 use toml_edit::{Array, DocumentMut, Item, Value};
 
 use crate::linux::output;
-use crate::roster::{Host, endpoint};
+use crate::member_list::{Host, endpoint};
 
 /// The settings that should be equal on all servers.
 const SHARED: [&str; 9] = [

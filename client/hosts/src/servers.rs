@@ -10,7 +10,7 @@ use dlm_locks::{DEFAULT_PORT, Servers};
 
 use crate::calls::{self, Reply, Request};
 use crate::keys::now;
-use crate::roster::{Digest, Host, Roster, SERVERS_WANTED};
+use crate::member_list::{Digest, Host, MemberList, SERVERS_WANTED};
 use crate::store::Store;
 use crate::turn::{Turn, retry};
 use crate::{identity, server_file, units};
@@ -35,8 +35,8 @@ pub(crate) fn server_of<'a>(cluster: &'a ClusterStatus, host: &Host) -> Option<&
 }
 
 /// Returns whether the host should get a server that it does not have yet.
-pub(crate) fn is_wanted(roster: &Roster, host: &Host) -> bool {
-    host.can_serve && host.server.is_none() && roster.servers().len() < SERVERS_WANTED
+pub(crate) fn is_wanted(member_list: &MemberList, host: &Host) -> bool {
+    host.can_serve && host.server.is_none() && member_list.servers().len() < SERVERS_WANTED
 }
 
 /// Starts a server on the host `id`, and waits until it votes. `silent` names the hosts that are not worth asking for
@@ -52,8 +52,8 @@ pub(crate) async fn give(
         None => store.change(|all| {
             // The operator may have added a server by hand.
             let taken = cluster.servers.iter().map(|one| one.server);
-            all.roster.last_server = taken.fold(all.roster.last_server, u64::max) + 1;
-            all.roster.last_server
+            all.member_list.last_server = taken.fold(all.member_list.last_server, u64::max) + 1;
+            all.member_list.last_server
         })?,
     };
     turn.share().await?;
@@ -90,7 +90,7 @@ async fn shared_settings(
     silent: &[String],
 ) -> Result<Option<String>> {
     let (own, mut found) = (store.authority()?, Vec::new());
-    for (id, host) in &store.membership()?.roster.hosts {
+    for (id, host) in &store.membership()?.member_list.hosts {
         if server_of(cluster, host).is_some()
             && !silent.contains(&host.name)
             && let Ok(Reply::Settings(text)) =
@@ -113,7 +113,7 @@ pub(crate) async fn set_former_data_aside(store: &Store) -> Result<()> {
     let _ = identity::learn(store).await;
     let all = store.member()?;
     let is_former = all
-        .roster
+        .member_list
         .cluster
         .as_ref()
         .is_some_and(|it| it.generation > 0 && identity::has_foreign_data(store, it));

@@ -1,5 +1,5 @@
 //! `dlm cluster serve`, which runs on every host. It admits invited hosts, renews the host's certificate, and exchanges
-//! the *roster* (the list of hosts and their certificate authorities) with the other hosts.
+//! the *member list* (the list of hosts and their certificate authorities) with the other hosts.
 //!
 //! It is a separate process, because untrusted callers can reach it. No lock or lease depends on it.
 
@@ -23,7 +23,7 @@ use crate::calls::{
     self, MESSAGE_BYTES_MAX, Move, PORT, Reply, Request, STEP_MAX, STRANGER_BYTES_MAX,
 };
 use crate::keys::{self, Authority, digest, now};
-use crate::roster::{Admission, Digest, Host, Roster};
+use crate::member_list::{Admission, Digest, Host, MemberList};
 use crate::standing::Standing;
 use crate::store::Store;
 use crate::{identity, server_file, servers, units, volumes};
@@ -126,7 +126,7 @@ pub(crate) async fn serve(store: &Store, socket: TcpListener) -> Result<()> {
         }
     };
     tokio::select! {
-        ended = service.sync_roster() => ended,
+        ended = service.sync_member_list() => ended,
         never = answering => never,
     }
 }
@@ -166,11 +166,11 @@ struct Service {
 }
 
 impl Service {
-    /// Sends each change of the roster to all hosts. Also sends the roster to one host in each round, in case that host
-    /// has missed a change.
-    async fn sync_roster(&self) -> Result<()> {
+    /// Sends each change of the member list to all hosts. Also sends the member list to one host in each round, in case
+    /// that host has missed a change.
+    async fn sync_member_list(&self) -> Result<()> {
         let (store, mut last_sent, mut last_standing) =
-            (&self.store, Roster::default(), Standing::Own);
+            (&self.store, MemberList::default(), Standing::Own);
         for round in 0.. {
             identity::learn(store).await?;
             let standing = describe_machine(store)?;
@@ -185,28 +185,28 @@ impl Service {
             {
                 store.system.say(&why);
             }
-            let (roster, mut due) = (all.roster, Vec::new());
-            let has_changed = roster != last_sent || standing != last_standing;
+            let (member_list, mut due) = (all.member_list, Vec::new());
+            let has_changed = member_list != last_sent || standing != last_standing;
             if !standing.is_barred() {
                 if has_changed {
-                    self.follow(&last_sent, &roster);
+                    self.follow(&last_sent, &member_list);
                 }
-                due.extend(&roster.hosts);
+                due.extend(&member_list.hosts);
                 if !has_changed {
                     due = vec![due[round % due.len()]];
                 }
             }
-            calls::exchange(store, &roster, due).await?;
-            (last_sent, last_standing) = (roster, standing);
-            if store.membership()?.roster == last_sent {
+            calls::exchange(store, &member_list, due).await?;
+            (last_sent, last_standing) = (member_list, standing);
+            if store.membership()?.member_list == last_sent {
                 let _ = timeout(ROUND, self.changed.notified()).await;
             }
         }
         Ok(())
     }
 
-    /// Adapts the host's units to a new roster.
-    fn follow(&self, old: &Roster, new: &Roster) {
+    /// Adapts the host's units to a new member list.
+    fn follow(&self, old: &MemberList, new: &MemberList) {
         let store = &self.store;
         let has_moved = warn(store, store.update_server_peers()) == Some(true);
         // Programs of earlier versions would accept a server of another cluster. After a restart, it refuses its data.
@@ -236,14 +236,14 @@ impl Service {
         let mut stream = timeout(STEP_MAX, self.acceptor.accept(&mut arrival.socket)).await??;
         let caller = calls::peer(stream.get_ref().1).context("it has no certificate")?;
         let before = self.store.membership()?;
-        let bytes_max = match before.roster.hosts.contains_key(&caller) {
+        let bytes_max = match before.member_list.hosts.contains_key(&caller) {
             true => MESSAGE_BYTES_MAX,
             false => STRANGER_BYTES_MAX,
         };
         let request = timeout(STEP_MAX, calls::receive(&mut stream, bytes_max)).await?;
         let reply = match request {
-            _ if before.roster.removed.contains(&caller) => {
-                let mut removal = Roster::default();
+            _ if before.member_list.removed.contains(&caller) => {
+                let mut removal = MemberList::default();
                 removal.remove(&caller);
                 Reply::Done(removal)
             }
@@ -258,7 +258,7 @@ impl Service {
         };
         let after = self.store.membership()?;
         // Update the trusted authorities before the reply: an admitted host calls the lock server next. If that fails,
-        // `sync_roster` fails too, and reports the error.
+        // `sync_member_list` fails too, and reports the error.
         if after != before && !after.is_removed() {
             let _ = publish(&self.store);
         }
@@ -277,7 +277,10 @@ impl Service {
 
     fn handle_request(&self, caller: Digest, request: Request) -> Result<Reply> {
         let (store, all) = (&self.store, self.store.membership()?);
-        let (is_host, standing) = (all.roster.hosts.contains_key(&caller), store.standing(&all));
+        let (is_host, standing) = (
+            all.member_list.hosts.contains_key(&caller),
+            store.standing(&all),
+        );
         // The operator may put a clone in the place of an original that is gone.
         let may_move = |order: &Move| {
             !standing.is_barred() || standing == Standing::Clone && !order.is_at_old_address
@@ -303,7 +306,7 @@ impl Service {
             Request::Remind(admission) => {
                 return self
                     .recall(&admission)
-                    .map(|()| Reply::Done(Roster::default()));
+                    .map(|()| Reply::Done(MemberList::default()));
             }
             Request::Exchange(theirs) if is_host => store.change(|all| all.merge(theirs))?,
             Request::Unmount if is_host => drop(volumes::remove_here(store, None)?),
@@ -319,7 +322,7 @@ impl Service {
         }
         // The caller may decide by the mounts in this answer.
         describe_machine(store)?;
-        Ok(Reply::Done(store.membership()?.roster))
+        Ok(Reply::Done(store.membership()?.member_list))
     }
 
     /// Bars this host if it has forgotten an admission and believes that it has the only server, which would then
@@ -330,16 +333,20 @@ impl Service {
             "this host has not sealed that"
         );
         self.store.change(|all| {
-            let (roster, host) = (&all.roster, &admission.host);
-            let is_known = roster.hosts.contains_key(host) || roster.removed.contains(host);
-            all.is_outdated |= !is_known && all.own.server.is_some() && roster.servers().len() == 1;
+            let (member_list, host) = (&all.member_list, &admission.host);
+            let is_known =
+                member_list.hosts.contains_key(host) || member_list.removed.contains(host);
+            all.is_outdated |=
+                !is_known && all.own.server.is_some() && member_list.servers().len() == 1;
         })
     }
 
     fn take_address(
         &self,
         Move {
-            address, roster, ..
+            address,
+            member_list,
+            ..
         }: Move,
     ) -> Result<()> {
         let store = &self.store;
@@ -348,7 +355,7 @@ impl Service {
                 && (address.parse::<IpAddr>().is_err() || store.system.has_address(&address)),
             "it does not have the address {address}; ip address lists its own"
         );
-        let Some(theirs) = roster else {
+        let Some(theirs) = member_list else {
             return Ok(());
         };
         let (has_ipv6_name, machine) = (is_ipv6_name(&address), store.system.machine());

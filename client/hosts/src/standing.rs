@@ -11,7 +11,7 @@
 
 use std::net::IpAddr;
 
-use crate::roster::{Host, Machine, Membership, short_name};
+use crate::member_list::{Host, Machine, Membership, short_name};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Standing {
@@ -78,7 +78,7 @@ impl Standing {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::roster::Roster;
+    use crate::member_list::MemberList;
 
     #[test]
     fn a_clone_is_told_from_a_renamed_a_moved_and_a_repaired_machine() {
@@ -101,7 +101,7 @@ mod tests {
                 machine: Some(machine("one", "a")),
                 ..Host::default()
             };
-            let all = Membership::new(own, Roster::default());
+            let all = Membership::new(own, MemberList::default());
             assert_eq!(
                 Standing::of(&all, &here, |_| has_address),
                 expected,

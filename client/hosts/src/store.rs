@@ -1,6 +1,6 @@
 //! The files that `dlm cluster` keeps on a host. Two are primary: the host's own certificate *authority*, and its
-//! *membership*, which has the *roster* (the list of all hosts) and the open invitations. The certificates and settings
-//! that programs read are derived from those two.
+//! *membership*, which has the *member list* (the list of all hosts) and the open invitations. The certificates and
+//! settings that programs read are derived from those two.
 
 use std::fs::{self, File};
 use std::io::ErrorKind;
@@ -18,7 +18,7 @@ use rustix::fs::{FlockOperation, flock};
 use serde::{Deserialize, Serialize};
 
 use crate::keys::{Authority, HOST_ROLE, RENEWAL_SECONDS};
-use crate::roster::{Host, Membership, Roster};
+use crate::member_list::{Host, MemberList, Membership};
 use crate::server_file;
 use crate::standing::Standing;
 use crate::system::System;
@@ -225,21 +225,21 @@ impl Store {
         }
         let Membership {
             own,
-            roster,
+            member_list,
             may_found,
             ..
         } = all;
-        let id = roster
+        let id = member_list
             .cluster
             .as_ref()
             .and_then(|one| u128::from_str_radix(&one.id, 16).ok());
         let trusted = match id {
             Some(id) => TrustedCluster::Only(id),
-            None if may_found && roster.hosts.len() == 1 => TrustedCluster::Any,
+            None if may_found && member_list.hosts.len() == 1 => TrustedCluster::Any,
             None => TrustedCluster::Existing,
         };
         let mut authorities = trusted.line();
-        authorities.extend(roster.hosts.values().map(|host| &*host.authority));
+        authorities.extend(member_list.hosts.values().map(|host| &*host.authority));
         put(&self.path(AUTHORITIES), &authorities, Readers::All)?;
         let key = match read(&self.path(KEY))? {
             Some(key) if KeyPair::from_pem(&key).is_ok() => key,
@@ -257,12 +257,12 @@ impl Store {
             let certificate = self.authority()?.issue(&own, &key, now)? + &note;
             put(&self.path(CERTIFICATE), &certificate, Readers::All)?;
         }
-        let text = self.client_text(&own, &roster);
+        let text = self.client_text(&own, &member_list);
         put(&self.client_settings(), &text, Readers::All)?;
         Ok(is_due)
     }
 
-    fn client_text(&self, own: &Host, roster: &Roster) -> String {
+    fn client_text(&self, own: &Host, member_list: &MemberList) -> String {
         let directory = self.own_directory();
         let directory = directory.display();
         format!(
@@ -273,7 +273,7 @@ impl Store {
              GLOCKWORK_TLS_KEY={directory}/{KEY}\n\
              GLOCKWORK_NODE_LISTEN={}:0\n\
              GLOCKWORK_NODE_ADVERTISE={}\n",
-            endpoints(roster),
+            endpoints(member_list),
             own.any_address(),
             own.endpoint(0),
         )
@@ -286,11 +286,11 @@ impl Store {
 
     /// Returns the hosts' lock servers, with this host's certificate.
     pub fn servers(&self) -> Result<Servers> {
-        self.servers_of(&self.membership()?.roster)
+        self.servers_of(&self.membership()?.member_list)
     }
 
-    pub(crate) fn servers_of(&self, roster: &Roster) -> Result<Servers> {
-        Ok(Servers::parse(&endpoints(roster))?.with_tls(self.tls()?))
+    pub(crate) fn servers_of(&self, member_list: &MemberList) -> Result<Servers> {
+        Ok(Servers::parse(&endpoints(member_list))?.with_tls(self.tls()?))
     }
 
     /// Returns whether the server's settings file has settings beyond those that the package installs.
@@ -326,7 +326,7 @@ impl Store {
         };
         let peer =
             |(number, host): (u64, &Host)| format!("{number}={}", host.endpoint(DEFAULT_PORT));
-        let peers = Vec::from_iter(all.roster.servers().into_iter().map(peer));
+        let peers = Vec::from_iter(all.member_list.servers().into_iter().map(peer));
         let directory = self.own_directory();
         let directory = directory.display();
         let text = format!(
@@ -376,7 +376,7 @@ impl Store {
         if all.own.server.is_none() || all.is_removed() || !path.exists() {
             return Ok(false);
         }
-        server_file::follow(&path, &all.own, &all.roster.servers())
+        server_file::follow(&path, &all.own, &all.member_list.servers())
             .with_context(|| format!("cannot update {}", path.display()))
     }
 
@@ -401,8 +401,8 @@ impl Store {
     }
 }
 
-fn endpoints(roster: &Roster) -> String {
-    let servers = roster.servers().into_iter();
+fn endpoints(member_list: &MemberList) -> String {
+    let servers = member_list.servers().into_iter();
     Vec::from_iter(servers.map(|(_, host)| host.endpoint(DEFAULT_PORT))).join(",")
 }
 

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use dlm_locks::Client;
 
-use crate::roster::Machine;
+use crate::member_list::Machine;
 
 pub trait System: Send + Sync {
     fn machine(&self) -> Machine;

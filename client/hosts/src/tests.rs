@@ -1,6 +1,6 @@
 //! Tests of joining and removing hosts with `dlm cluster`. The hosts run in one process, each with a directory and a
 //! loopback address; `tests/hosts/run` uses real machines. Every host is its own certificate authority, and keeps a
-//! *roster* of all hosts. A *token* is a single-use invitation.
+//! *member list* of all hosts. A *token* is a single-use invitation.
 
 use std::fs;
 use std::os::unix::fs::MetadataExt;
@@ -19,7 +19,7 @@ use tokio::task::JoinHandle;
 
 use crate::calls::{PORT, Reply, Request, call};
 use crate::keys::{Authority, RENEWAL_SECONDS, Token, digest, now};
-use crate::roster::{Host, Membership, Roster};
+use crate::member_list::{Host, MemberList, Membership};
 use crate::store::Store;
 use crate::turn::retry;
 use crate::{Linux, calls, identity, joining, service};
@@ -45,9 +45,12 @@ impl Machine {
     fn first(name: &'static str) -> Self {
         let machine = Self::new(name);
         let authority = machine.store.create_authority().unwrap();
-        let (own, mut roster) = (machine.describe(&authority), Roster::default());
-        roster.hosts.insert(authority.id(), own.clone());
-        machine.store.begin(Membership::new(own, roster)).unwrap();
+        let (own, mut member_list) = (machine.describe(&authority), MemberList::default());
+        member_list.hosts.insert(authority.id(), own.clone());
+        machine
+            .store
+            .begin(Membership::new(own, member_list))
+            .unwrap();
         service::describe_machine(&machine.store).unwrap();
         machine
     }
@@ -95,8 +98,8 @@ impl Machine {
         self.store.authority().unwrap().id()
     }
 
-    fn roster(&self) -> Roster {
-        self.store.membership().unwrap().roster
+    fn member_list(&self) -> MemberList {
+        self.store.membership().unwrap().member_list
     }
 
     fn file(&self, name: &str) -> String {
@@ -183,25 +186,28 @@ async fn only_the_invited_host_with_a_fresh_token_joins() {
         assert!(machine.store.find().unwrap().is_none());
     }
     assert_eq!(
-        (one.roster().hosts.len(), foreign.roster().hosts.len()),
+        (
+            one.member_list().hosts.len(),
+            foreign.member_list().hosts.len()
+        ),
         (1, 1)
     );
 
     two.join(&good).await.unwrap();
-    assert_eq!(two.roster(), one.roster());
+    assert_eq!(two.member_list(), one.member_list());
     let said = twin.join(&good).await.unwrap_err().to_string();
     assert!(said.contains("has been used"), "{said}");
     // As if the command had been interrupted before it stored the answer.
     fs::remove_file(two.store.own_directory().join("hosts.json")).unwrap();
     two.join(&good).await.unwrap();
-    assert_eq!(one.roster().hosts.len(), 2);
+    assert_eq!(one.member_list().hosts.len(), 2);
 }
 
 #[tokio::test]
 async fn requests_of_a_non_member_are_refused_and_do_not_block_a_valid_join() {
     let (one, stranger) = (Machine::first("one"), Machine::first("stranger"));
     let _service = one.serve().await;
-    let (before, own) = (one.roster(), stranger.store.authority().unwrap());
+    let (before, own) = (one.member_list(), stranger.store.authority().unwrap());
     let join = |host| Request::Join {
         secret: one.invite("stranger", u64::MAX).secret,
         host: Box::new(host),
@@ -212,7 +218,7 @@ async fn requests_of_a_non_member_are_refused_and_do_not_block_a_valid_join() {
     hosts[1].authority = Machine::first("other").store.authority().unwrap().pem;
     hosts[2].address = "a\"\nfence-command = \"b".into();
     let plain = [
-        Request::Exchange(stranger.roster()),
+        Request::Exchange(stranger.member_list()),
         Request::Unmount,
         Request::Settings,
         Request::Serve {
@@ -223,7 +229,7 @@ async fn requests_of_a_non_member_are_refused_and_do_not_block_a_valid_join() {
         Request::Move(calls::Move {
             address: "elsewhere".into(),
             is_at_old_address: false,
-            roster: Some(before.clone()),
+            member_list: Some(before.clone()),
         }),
     ];
     for request in plain.into_iter().chain(hosts.into_iter().map(join)) {
@@ -239,7 +245,7 @@ async fn requests_of_a_non_member_are_refused_and_do_not_block_a_valid_join() {
         socket.write_all(&[22, 3, 1]).await.unwrap();
         silent.push(socket);
     }
-    assert_eq!(one.roster(), before);
+    assert_eq!(one.member_list(), before);
     let token = one.invite("two", u64::MAX);
     Machine::new("two").join(&token).await.unwrap();
 }
@@ -262,18 +268,21 @@ async fn hosts_that_were_down_learn_of_a_join_and_of_a_removal() {
     let first = one.serve().await;
     one.comes_to_trust(&three, true).await;
 
-    let mut without = two.roster();
+    let mut without = two.member_list();
     without.remove(&three.id());
     let silent = calls::exchange(&two.store, &without, &without.hosts).await;
     assert_eq!(silent.unwrap(), [""; 0]);
     for host in [&one, &two] {
         host.comes_to_trust(&three, false).await;
     }
-    // The host comes back with its old roster, learns of its removal, and stops serving.
+    // The host comes back with its old member list, learns of its removal, and stops serving.
     three.serve().await.await.unwrap().unwrap();
     assert!(!first.is_finished());
-    for roster in [one.roster(), two.roster()] {
-        assert!(roster.hosts.keys().eq(without.hosts.keys()) && roster.removed == without.removed);
+    for member_list in [one.member_list(), two.member_list()] {
+        assert!(
+            member_list.hosts.keys().eq(without.hosts.keys())
+                && member_list.removed == without.removed
+        );
     }
 }
 
@@ -374,7 +383,7 @@ async fn a_host_founds_once_and_then_accepts_only_that_cluster_or_its_forced_suc
     one.store.publish(now()).unwrap();
     fs::write(one.store.own_directory().join("any.pem"), one.file(ca)).unwrap();
     one.accepts(one.start_server(ca).await).await;
-    let mut before = one.roster();
+    let mut before = one.member_list();
     for _ in 0..2 {
         retry(&one.store, async || {
             Ok(dlm_server::runtime::force_single(&data)?)
@@ -383,9 +392,9 @@ async fn a_host_founds_once_and_then_accepts_only_that_cluster_or_its_forced_suc
         .unwrap();
     }
     one.accepts(one.start_server(ca).await).await;
-    assert_ne!(before, one.roster());
-    before.merge(one.roster());
-    assert_eq!(before, one.roster());
+    assert_ne!(before, one.member_list());
+    before.merge(one.member_list());
+    assert_eq!(before, one.member_list());
 
     fs::remove_dir_all(&data).unwrap();
     assert!(refusal().await.contains("wiped"));
@@ -400,7 +409,7 @@ async fn a_host_founds_once_and_then_accepts_only_that_cluster_or_its_forced_suc
             .is_err()
     );
     identity::learn(&one.store).await.unwrap();
-    assert_eq!(before, one.roster());
+    assert_eq!(before, one.member_list());
     second.stop().await;
     let refused = retry(&one.store, async || {
         anyhow::ensure!(refusal().await.contains("and this host is in"));

@@ -1,7 +1,7 @@
 //! Lets one command at a time change the cluster, and lets it see what the commands before it have done.
 //!
-//! A command's *turn* is a cluster lock. In its turn, it exchanges the roster with most hosts that run a lock server,
-//! both before it decides and before it acts. Two such majorities share a host.
+//! A command's *turn* is a cluster lock. In its turn, it exchanges the member list with most hosts that run a lock
+//! server, both before it decides and before it acts. Two such majorities share a host.
 
 use std::pin::pin;
 use std::process;
@@ -70,8 +70,8 @@ pub(crate) async fn take<T>(
 }
 
 impl Turn<'_> {
-    /// Exchanges the roster with a majority, and checks that the turn has lasted until then. Returns the names of the
-    /// hosts that did not answer.
+    /// Exchanges the member list with a majority, and checks that the turn has lasted until then. Returns the names of
+    /// the hosts that did not answer.
     pub(crate) async fn share(&self) -> Result<Vec<String>> {
         let silent = retry(self.store, async || {
             let silent = exchange_with_all(self.store).await?;
@@ -86,7 +86,7 @@ impl Turn<'_> {
                     .iter()
                     .any(|one| one.server == number && one.is_voter())
             };
-            let mut voters = all.roster.servers();
+            let mut voters = all.member_list.servers();
             voters.retain(|(number, _)| is_voter(*number));
             let missing = voters
                 .iter()

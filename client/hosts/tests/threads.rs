@@ -311,7 +311,7 @@ impl Site for Threads {
     fn state(&self, machine: usize) -> String {
         let computer = &self.computers[machine];
         let mut tree = tree_of(computer, ["etc", "local"]);
-        // The roster may still be learning of earlier commands. The files that are made from it stand in for it.
+        // The member list may still be learning of earlier commands. The files that are made from it stand in for it.
         tree.retain(|path, _| {
             !path.starts_with("etc/glockwork/cluster") || !path.to_str().unwrap().contains(".json")
         });

@@ -11,7 +11,7 @@ use glockwork_proto::internal::{FENCE_FAILS, REPLAY_OF};
 
 use super::{Activity, MountState, Problem, Seen, TWO_SERVERS, VolumeState, sessions_of};
 use crate::calls::PORT;
-use crate::roster::{Host, Roster};
+use crate::member_list::{Host, MemberList};
 use crate::servers::{is_wanted, server_of};
 use crate::units;
 use crate::volumes::unit_name;
@@ -29,7 +29,7 @@ enum Part {
 }
 
 struct Finder<'a> {
-    roster: &'a Roster,
+    member_list: &'a MemberList,
     cluster: &'a ClusterStatus,
     seen: Seen<'a>,
     silent_services: &'a [String],
@@ -39,13 +39,13 @@ struct Finder<'a> {
 }
 
 pub(super) fn find(
-    roster: &Roster,
+    member_list: &MemberList,
     seen: Seen<'_>,
     volumes: &[VolumeState],
     silent_services: &[String],
 ) -> Vec<Problem> {
     let mut finder = Finder {
-        roster,
+        member_list,
         cluster: &seen.overview.status,
         seen,
         silent_services,
@@ -110,7 +110,7 @@ impl<'a> Finder<'a> {
     }
 
     fn host(&self, name: &str) -> Option<&'a Host> {
-        Some(self.roster.find(name)?.1)
+        Some(self.member_list.find(name)?.1)
     }
 
     fn host_name(&self, name: &str) -> String {
@@ -119,7 +119,7 @@ impl<'a> Finder<'a> {
 
     fn is_away(&self, host: &Host) -> bool {
         let server = server_of(self.cluster, host);
-        let sessions = sessions_of(self.roster, host, &self.cluster.sessions);
+        let sessions = sessions_of(self.member_list, host, &self.cluster.sessions);
         self.silent_services.contains(&host.name)
             && server.map_or_else(
                 || {
@@ -281,9 +281,9 @@ impl<'a> Finder<'a> {
     }
 
     fn servers(&mut self) {
-        let (roster, cluster) = (self.roster, self.cluster);
+        let (member_list, cluster) = (self.member_list, self.cluster);
         for server in cluster.servers.iter().filter(|it| is_absent(it)) {
-            let host = roster
+            let host = member_list
                 .hosts
                 .values()
                 .find(|host| server_of(cluster, host) == Some(server));
@@ -306,8 +306,12 @@ impl<'a> Finder<'a> {
         if let (2, Some((what, next))) = (cluster.servers.len(), TWO_SERVERS.rsplit_once("; ")) {
             self.add(what, next);
         }
-        for host in roster.hosts.values().filter(|_| cluster.leader.is_some()) {
-            if is_wanted(roster, host)
+        for host in member_list
+            .hosts
+            .values()
+            .filter(|_| cluster.leader.is_some())
+        {
+            if is_wanted(member_list, host)
                 || host.server.is_some() && server_of(cluster, host).is_none()
             {
                 let name = &host.name;

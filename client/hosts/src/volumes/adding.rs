@@ -23,7 +23,7 @@ use super::rules::{Candidate, claim_for, of_volume, on_directory};
 use super::settings::Settings;
 use super::unit::{HEADER, ORDER_DROP_IN, Record, TMPFS_COVER, Unit, announce, recorded, write};
 use crate::calls::exchange_with_all;
-use crate::roster::{MOUNTS_MAX, Roster, Volume};
+use crate::member_list::{MOUNTS_MAX, MemberList, Volume};
 use crate::store::Store;
 use crate::turn::{self, Turn};
 
@@ -51,7 +51,7 @@ struct Cluster {
     overview: Overview,
     records: Vec<VolumeRecord>,
     /// The other hosts, whose mounts show whether a record is still in use.
-    others: Roster,
+    others: MemberList,
 }
 
 struct Addition<'a> {
@@ -59,7 +59,7 @@ struct Addition<'a> {
     storage: &'a dyn Storage,
     wanted: &'a Wanted,
     replaces: bool,
-    /// False on a machine whose `client.conf` was written by hand. That has no roster.
+    /// False on a machine whose `client.conf` was written by hand. That has no member list.
     is_host: bool,
     /// `None` until the command changes a file.
     before: Option<Before>,
@@ -150,10 +150,10 @@ impl Cluster {
 impl Addition<'_> {
     async fn set_up(&mut self, turn: &Turn<'_>) -> Result<()> {
         let (store, directory) = (self.unit.store, &self.wanted.directory);
-        let mut others = Roster::default();
+        let mut others = MemberList::default();
         if self.is_host {
             turn.share().await?;
-            others = store.membership()?.roster;
+            others = store.membership()?.member_list;
             others.remove(&store.authority()?.id());
         }
         let records = turn::retry(store, async || Ok(Records::read(turn.servers).await?)).await?;
@@ -223,12 +223,12 @@ impl Addition<'_> {
                 || record.mount.disk.as_ref().is_some_and(|id| *id != it.disk)
         };
         self.former = former.filter(changes).cloned();
-        let roster = turn.store.find()?.map(|all| all.roster);
+        let member_list = turn.store.find()?.map(|all| all.member_list);
         bind(
             turn,
             &candidate,
             record.mount.disk.as_deref(),
-            roster.as_ref(),
+            member_list.as_ref(),
         )
         .await
     }
@@ -376,7 +376,7 @@ impl Addition<'_> {
                 "the host {host} has the volume {belongs} on {directory}, and {device} has {has}; name the shared \
                  disk, which lsblk -f shows by that UUID, or {ways}"
             ),
-            // A machine without a roster does not know who else uses the directory.
+            // A machine without a member list does not know who else uses the directory.
             (own, None) if own.is_some() || !self.is_host => {
                 bail!("{directory} is for the volume {belongs}, and {device} has {has}; {ways}")
             }

@@ -7,15 +7,15 @@ use glockwork_proto::wire::VolumeRecord;
 use super::records::{Records, new_id};
 use super::rules::{Candidate, on_directory};
 use super::unit::candidate;
-use crate::roster::{MOUNTS_MAX, Roster};
+use crate::member_list::{MOUNTS_MAX, MemberList};
 use crate::turn::{Turn, retry};
 
 /// Adds records for the directories that only hosts of earlier versions have mounted.
 pub(super) fn with_older_hosts(
     mut records: Vec<VolumeRecord>,
-    roster: &Roster,
+    member_list: &MemberList,
 ) -> Result<Vec<VolumeRecord>> {
-    for (_, directory, mount) in roster.mounts() {
+    for (_, directory, mount) in member_list.mounts() {
         if on_directory(&records, directory).is_none() {
             let bound = candidate(directory, mount).bound(&records, new_id()?);
             records.retain(|it| it.id != bound[0].id);
@@ -48,12 +48,12 @@ pub(super) async fn bind(
     turn: &Turn<'_>,
     volume: &Candidate,
     disk: Option<&str>,
-    roster: Option<&Roster>,
+    member_list: Option<&MemberList>,
 ) -> Result<()> {
     let is_unused = |record: &&VolumeRecord| {
         let id = (&*record.uuid, &*record.lockspace);
         id != volume.id()
-            && roster.is_some_and(|all| all.mounts().all(|(.., it)| it.volume.id() != id))
+            && member_list.is_some_and(|all| all.mounts().all(|(.., it)| it.volume.id() != id))
     };
     retry(turn.store, async || {
         let mut records = Records::read(turn.servers).await?;

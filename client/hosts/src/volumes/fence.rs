@@ -7,7 +7,7 @@ use dlm_admin::inspect::{Guard, Overview};
 
 use super::disks::Storage;
 use super::settings::Settings;
-use crate::roster::Volume;
+use crate::member_list::Volume;
 
 /// The mount's lease. It is longer than a network switch's failover, and leaves time for a replay before virtual
 /// machines time out on their disks after 30 s.

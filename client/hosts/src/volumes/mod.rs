@@ -1,6 +1,6 @@
 //! A host's volumes. Each has an instance of the systemd unit `glockwork-mount@`, a settings file that people edit, and
-//! a note of its disk, which the roster shows to the other hosts. Those are hints. The lock servers keep the *record* of
-//! each volume, which decides what is mounted.
+//! a note of its disk, which the member list shows to the other hosts. Those are hints. The lock servers keep the
+//! *record* of each volume, which decides what is mounted.
 
 mod adding;
 mod binding;

@@ -15,7 +15,7 @@ use super::disks::{Disk, Disks, Storage};
 use super::rules::on_directory;
 use super::settings::Settings;
 use super::unit::{Record, Unit, write};
-use crate::roster::{Mount, Volume};
+use crate::member_list::{Mount, Volume};
 use crate::store::Store;
 
 const LIST_WAIT_MAX: Duration = Duration::from_secs(3);
@@ -79,15 +79,15 @@ fn write_values(
                 "this host has no certificate; start glockwork-host".into()
             }))));
         }
-        let (roster, name) = all
-            .map(|all| (all.roster, all.own.node_name))
+        let (member_list, name) = all
+            .map(|all| (all.member_list, all.own.node_name))
             .unwrap_or_default();
         unit.path_in(Some(&settings), "VOLUME")?;
         unit.path_in(Some(&settings), "DIRECTORY")?;
         let noted = unit.record()?;
         // 0.1.1 has left no note.
         if noted.is_none() {
-            records = with_older_hosts(records, &roster)?;
+            records = with_older_hosts(records, &member_list)?;
         }
         let record = match find(unit, &settings, storage, noted.as_ref(), &records) {
             Ok(record) => record,

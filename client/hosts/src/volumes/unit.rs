@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 
 use super::rules::Candidate;
 use super::settings::Settings;
-use crate::roster::Mount;
+use crate::member_list::Mount;
 use crate::store::{Store, read};
 
 /// The first line of a new settings file.
@@ -211,7 +211,7 @@ pub(super) fn write(path: &Path, text: &str, readers: Readers) -> Result<()> {
     Ok(put(path, text, readers)?)
 }
 
-/// Lists this host's mounts for its entry in the roster.
+/// Lists this host's mounts for its entry in the member list.
 pub(crate) fn recorded(store: &Store) -> BTreeMap<String, Mount> {
     let records = Unit::all(store)
         .into_iter()
@@ -221,7 +221,7 @@ pub(crate) fn recorded(store: &Store) -> BTreeMap<String, Mount> {
         .collect()
 }
 
-/// Puts this host's mounts into its entry in the roster.
+/// Puts this host's mounts into its entry in the member list.
 pub(super) fn announce(store: &Store) -> Result<()> {
     store.change(|all| all.revise(|own| own.mounts = recorded(store)))
 }

@@ -2,19 +2,19 @@
 //! *token* with a secret, which it presents to join.
 //!
 //! Every host is a certificate authority, and signs only its own certificates. The cluster trusts the authorities in
-//! its *roster*, the list of its hosts. So no key ever moves, no host is special, and a removal revokes all
+//! its *member list*, the list of its hosts. So no key ever moves, no host is special, and a removal revokes all
 //! certificates that the host has signed.
 //!
-//! Hosts exchange whole rosters. Only a host itself revises its entry, the later revision counts, and a removal is
-//! final. So the rosters converge after any order of exchanges. Hosts of 0.1.1 drop the fields that they do not know,
-//! which makes their copies revision 0. This file does no I/O.
+//! Hosts exchange whole member lists. Only a host itself revises its entry, the later revision counts, and a removal is
+//! final. So the member lists converge after any order of exchanges. Hosts of 0.1.1 drop the fields that they do not
+//! know, which makes their copies revision 0. This file does no I/O.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 use thiserror::Error;
 
-/// With these limits, a roster fits into one message.
+/// With these limits, a member list fits into one message.
 const HOSTS_MAX: usize = 128;
 const REMOVED_MAX: usize = 4096;
 pub(crate) const MOUNTS_MAX: usize = 256;
@@ -133,7 +133,7 @@ pub(crate) fn short_name(name: &str) -> String {
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Roster {
+pub(crate) struct MemberList {
     pub(crate) hosts: BTreeMap<Digest, Host>,
     pub(crate) removed: BTreeSet<Digest>,
     /// The highest server number so far. A number is never reused, so that a stale list of peers cannot mistake a new
@@ -152,7 +152,7 @@ pub(crate) struct Cluster {
     pub(crate) id: String,
 }
 
-impl Roster {
+impl MemberList {
     pub(crate) fn merge(&mut self, other: Self) {
         self.removed.extend(other.removed);
         self.last_server = self.last_server.max(other.last_server);
@@ -233,7 +233,9 @@ struct Invitation {
 pub(crate) struct Membership {
     /// A copy of the host's entry, which outlasts its removal.
     pub(crate) own: Host,
-    pub(crate) roster: Roster,
+    // Released versions use this key.
+    #[serde(rename = "roster")]
+    pub(crate) member_list: MemberList,
     /// Whether `dlm cluster init` lets this host's server found the cluster. It ends when the host learns the id.
     #[serde(default)]
     pub(crate) may_found: bool,
@@ -266,11 +268,11 @@ pub(crate) enum Refusal {
 }
 
 impl Membership {
-    pub(crate) const fn new(own: Host, roster: Roster) -> Self {
+    pub(crate) const fn new(own: Host, member_list: MemberList) -> Self {
         let invitations = BTreeMap::new();
         Self {
             own,
-            roster,
+            member_list,
             may_found: false,
             is_outdated: false,
             invitations,
@@ -278,20 +280,20 @@ impl Membership {
     }
 
     pub(crate) fn is_removed(&self) -> bool {
-        self.roster
+        self.member_list
             .hosts
             .values()
             .all(|host| host.authority != self.own.authority)
     }
 
-    pub(crate) fn merge(&mut self, other: Roster) {
-        self.roster.merge(other);
+    pub(crate) fn merge(&mut self, other: MemberList) {
+        self.member_list.merge(other);
         self.revise(|_| {});
     }
 
     /// Changes the host's own entry.
     pub(crate) fn revise(&mut self, change: impl FnOnce(&mut Host)) {
-        let mut hosts = self.roster.hosts.values_mut();
+        let mut hosts = self.member_list.hosts.values_mut();
         if let Some(entry) = hosts.find(|host| host.authority == self.own.authority) {
             let before = entry.clone();
             change(entry);
@@ -341,7 +343,7 @@ impl Membership {
         let invitation = self.invitations.get(secret).ok_or(Refusal::Unknown)?;
         match &invitation.used_by {
             // A repeated call: the answer to the host's first one was lost.
-            Some(user) if *user == id && self.roster.hosts.contains_key(&id) => return Ok(()),
+            Some(user) if *user == id && self.member_list.hosts.contains_key(&id) => return Ok(()),
             Some(_) => return Err(Refusal::Used),
             None if now >= invitation.expires => return Err(Refusal::Expired),
             None if invitation.name != host.name => {
@@ -352,11 +354,11 @@ impl Membership {
         }
         self.check_room(|other| other.name == host.name || other.address == host.address)?;
         host.server = None;
-        if can_serve && self.roster.servers().len() < SERVERS_WANTED {
-            self.roster.last_server += 1;
-            host.server = Some(self.roster.last_server);
+        if can_serve && self.member_list.servers().len() < SERVERS_WANTED {
+            self.member_list.last_server += 1;
+            host.server = Some(self.member_list.last_server);
         }
-        self.roster.hosts.insert(id.clone(), host);
+        self.member_list.hosts.insert(id.clone(), host);
         self.invitations
             .entry(secret.clone())
             .and_modify(|one| one.used_by = Some(id));
@@ -364,11 +366,13 @@ impl Membership {
     }
 
     fn check_room(&self, collides: impl Fn(&Host) -> bool) -> Result<(), Refusal> {
-        if let Some(host) = self.roster.hosts.values().find(|host| collides(host)) {
+        if let Some(host) = self.member_list.hosts.values().find(|host| collides(host)) {
             let (name, address) = (host.name.clone(), host.address.clone());
             return Err(Refusal::Taken { name, address });
         }
-        if self.roster.hosts.len() >= HOSTS_MAX || self.roster.removed.len() >= REMOVED_MAX {
+        if self.member_list.hosts.len() >= HOSTS_MAX
+            || self.member_list.removed.len() >= REMOVED_MAX
+        {
             return Err(Refusal::Full);
         }
         Ok(())
@@ -390,7 +394,7 @@ mod tests {
     }
 
     fn cluster_of(names: &[&str]) -> Membership {
-        let mut all = Membership::new(host("own").1, Roster::default());
+        let mut all = Membership::new(host("own").1, MemberList::default());
         for name in names {
             all.invite(name, (*name).into(), 0, 9).unwrap();
             all.admit(&(*name).into(), host(name), true, 0).unwrap();
@@ -412,30 +416,30 @@ mod tests {
 
         for now in [8, 99] {
             assert_eq!(all.admit(&secret, host("two"), true, now), Ok(()));
-            assert_eq!(all.roster.find("two").unwrap().1.server, Some(2));
+            assert_eq!(all.member_list.find("two").unwrap().1.server, Some(2));
         }
         let twin = ("another key".to_owned(), host("two").1);
         assert_eq!(all.admit(&secret, twin, true, 0), Err(Refusal::Used));
-        all.roster.remove(&host("two").0);
+        all.member_list.remove(&host("two").0);
         assert_eq!(all.admit(&secret, host("two"), true, 0), Err(Refusal::Used));
     }
 
     #[test]
     fn five_hosts_get_servers_and_no_number_is_reused() {
         let mut all = cluster_of(&["a", "b", "c", "d", "e", "f"]);
-        assert_eq!(all.roster.find("f").unwrap().1.server, None);
+        assert_eq!(all.member_list.find("f").unwrap().1.server, None);
         let taken = all.invite("e", "again".into(), 0, 9);
         assert!(matches!(taken, Err(Refusal::Taken { .. })));
-        all.roster.remove(&host("e").0);
+        all.member_list.remove(&host("e").0);
         all.invite("g", "g".into(), 0, 9).unwrap();
         all.admit(&"g".into(), host("g"), true, 0).unwrap();
-        assert_eq!(all.roster.find("g").unwrap().1.server, Some(6));
+        assert_eq!(all.member_list.find("g").unwrap().1.server, Some(6));
     }
 
     #[test]
     fn no_order_of_exchanges_brings_a_removed_host_back() {
-        let old = cluster_of(&["a", "b"]).roster;
-        let grown = cluster_of(&["a", "b", "c"]).roster;
+        let old = cluster_of(&["a", "b"]).member_list;
+        let grown = cluster_of(&["a", "b", "c"]).member_list;
         let mut shrunk = old.clone();
         shrunk.remove(&host("b").0);
         let all = [old, grown, shrunk];
@@ -447,7 +451,7 @@ mod tests {
             [2, 0, 1],
             [2, 1, 0],
         ] {
-            let mut merged = Roster::default();
+            let mut merged = MemberList::default();
             for index in order {
                 merged.merge(all[index].clone());
             }
@@ -464,8 +468,8 @@ mod tests {
         for address in ["x", "y"] {
             snapshot.revise(|own| own.address = address.into());
         }
-        let sent = snapshot.roster.clone();
-        snapshot.merge(later.roster.clone());
+        let sent = snapshot.member_list.clone();
+        snapshot.merge(later.member_list.clone());
         later.merge(sent);
         assert_eq!(snapshot, later);
         assert_eq!((&*later.own.address, later.own.server), ("y", Some(6)));
@@ -477,7 +481,11 @@ mod tests {
         for (hostname, found) in [("New.example", "own"), ("a", "a")] {
             all.revise(|own| own.machine.get_or_insert_default().hostname = hostname.into());
             assert_eq!(
-                all.roster.find(&format!("{hostname}:77")).unwrap().1.name,
+                all.member_list
+                    .find(&format!("{hostname}:77"))
+                    .unwrap()
+                    .1
+                    .name,
                 found
             );
         }
