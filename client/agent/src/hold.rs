@@ -1,8 +1,9 @@
 //! The `Hold` stream, through which a client holds one lock, over gRPC or as lines of JSON. Each stream is a task that
-//! calls the [desk](crate::desk) as a program would: it opens a handle, takes the lock, and closes the handle.
+//! calls the [agent state](crate::agent state) as a program would: it opens a handle, takes the lock, and closes the
+//! handle.
 //!
-//! The desk is the agent's state machine for this host's locks, and a handle is an open lockspace. The client gets a
-//! *ticket* (the handle's number and secret), with which it reclaims its lock after the agent has restarted.
+//! The agent state is the agent's state machine for this host's locks, and a handle is an open lockspace. The client
+//! gets a *ticket* (the handle's number and secret), with which it reclaims its lock after the agent has restarted.
 
 use std::pin::Pin;
 use std::sync::Arc;
@@ -33,7 +34,7 @@ const RENEWAL_PERIOD: Duration = Duration::from_millis(100);
 /// its locks.
 const STOPPING_MAX: Duration = Duration::from_secs(1);
 
-/// Dummy callback addresses. The desk sends completions and blocking callbacks for any nonzero address.
+/// Dummy callback addresses. The agent state sends completions and blocking callbacks for any nonzero address.
 const ADDRESSES: Addresses = Addresses {
     status_block: 0,
     completion: 1,
@@ -58,7 +59,7 @@ pub(crate) struct Peer {
     pub(crate) reflections: Arc<AtomicUsize>,
 }
 
-/// A call from a stream to the desk.
+/// A call from a stream to the agent state.
 pub(crate) struct HoldCall {
     pub(crate) call: Call,
     pub(crate) peer: Peer,
@@ -74,7 +75,7 @@ pub(crate) struct HoldCaller {
     pub(crate) events: Option<mpsc::UnboundedSender<Event>>,
 }
 
-/// The desk's last reply to a call.
+/// The agent state's last reply to a call.
 pub(crate) struct Answer {
     pub(crate) reply: Reply,
     /// The cause of a refusal.
@@ -86,15 +87,15 @@ pub(crate) struct Answer {
 
 #[derive(Clone)]
 pub(crate) struct Service {
-    desk: mpsc::Sender<HoldCall>,
+    agent_state: mpsc::Sender<HoldCall>,
     streams: Quota,
     waiters: Arc<Waiters>,
 }
 
 impl Service {
-    pub(crate) fn new(desk: mpsc::Sender<HoldCall>) -> Self {
+    pub(crate) fn new(agent_state: mpsc::Sender<HoldCall>) -> Self {
         Self {
-            desk,
+            agent_state,
             streams: Quota::of_streams(),
             waiters: Arc::default(),
         }
@@ -115,7 +116,7 @@ impl Service {
         })?;
         let (replies, stream) = mpsc::channel(2);
         let mut hold = Hold {
-            desk: self.desk.clone(),
+            agent_state: self.agent_state.clone(),
             peer,
             began: Duration::from_micros(glockwork_clock::boot_us()),
             task,
@@ -171,7 +172,7 @@ impl Agent for Service {
 type WaitersQuery = Pin<Box<dyn Future<Output = (Option<i32>, Duration)> + Send>>;
 
 struct Hold {
-    desk: mpsc::Sender<HoldCall>,
+    agent_state: mpsc::Sender<HoldCall>,
     peer: Peer,
     /// When the stream began, in boot time. The stream reports the lease's end as a duration since then. The client
     /// adds that duration to the start of its call, which was earlier, so it stops using the lock in time.
@@ -207,7 +208,7 @@ async fn lease_end(session: &Client) {
     }
 }
 
-/// Converts an errno to a gRPC status, with the desk's explanation if there is one.
+/// Converts an errno to a gRPC status, with the agent state's explanation if there is one.
 fn refusal(errno: i32, why: String) -> Status {
     match status(errno) {
         status if why.is_empty() => status,
@@ -261,7 +262,7 @@ impl Hold {
             },
         };
         let stopping = || Status::unavailable("the agent is stopping");
-        self.desk.send(call).await.map_err(|_| stopping())?;
+        self.agent_state.send(call).await.map_err(|_| stopping())?;
         let Answer {
             reply,
             why,
@@ -417,7 +418,7 @@ impl Hold {
             name: first.name.to_vec(),
             mode: first.mode.unsigned_abs() - 1,
             flags: (flags | RequestFlags::VALBLK).bits(),
-            // For a request, the desk only checks the value's length.
+            // For a request, the agent state only checks the value's length.
             value: self.value.as_deref().map(<[u8]>::to_vec),
             timeout_ms: first.limit_ms.unwrap_or(0),
             addresses: ADDRESSES,

@@ -41,7 +41,7 @@ const REFLECTIONS_MAX: usize = 64;
 const WINDOW_BYTES: u32 = 65_535;
 
 /// Serves until it is dropped, which breaks all streams. Their clients then wait for the agent to restart, whereas a
-/// stream that outlived the agent's lock state (the `desk`) would report its lock as lost.
+/// stream that outlived the agent's lock state (the `agent_state`) would report its lock as lost.
 pub(crate) struct HoldSockets(Option<(oneshot::Sender<()>, thread::JoinHandle<()>)>);
 
 impl Drop for HoldSockets {
@@ -56,7 +56,7 @@ impl Drop for HoldSockets {
 pub(crate) fn start(
     directory: &Path,
     descriptors: Quota,
-    desk: mpsc::Sender<HoldCall>,
+    agent_state: mpsc::Sender<HoldCall>,
 ) -> Result<HoldSockets, AgentError> {
     let path = directory.join(HOLD_SOCKET);
     let contained = directory.join(CONTAINERS_SOCKET);
@@ -79,7 +79,7 @@ pub(crate) fn start(
         runtime.block_on(async {
             tokio::select! {
                 _ = stopped => {}
-                Err(error) = serve(listeners, descriptors, desk) => {
+                Err(error) = serve(listeners, descriptors, agent_state) => {
                     warn(&format!("Hold is no longer served: {error}; restart the agent"));
                 }
             }
@@ -93,10 +93,10 @@ pub(crate) fn start(
 async fn serve(
     listeners: Vec<(OwnedFd, bool)>,
     descriptors: Quota,
-    desk: mpsc::Sender<HoldCall>,
+    agent_state: mpsc::Sender<HoldCall>,
 ) -> io::Result<()> {
     let (sender, accepted) = mpsc::channel(16);
-    let service = Service::new(desk);
+    let service = Service::new(agent_state);
     for (listener, is_contained) in listeners {
         let listener = UnixListener::from_std(listener.into())?;
         let (descriptors, sender) = (descriptors.clone(), sender.clone());

@@ -3,9 +3,9 @@
 //!
 //! | file | topic |
 //! |---|---|
-//! | `desk/` | the *desk*, a pure state machine: lockspaces, handles and locks, with the rules of the kernel's device |
-//! | `records.rs`, `journal.rs` | the desk's state, and the file from which a restarted agent continues |
-//! | `serve.rs` | the event loop around the desk |
+//! | `agent_state/` | the *agent state*, a pure state machine: lockspaces, handles and locks, with the rules of the kernel's device |
+//! | `records.rs`, `journal.rs` | the agent state's state, and the file from which a restarted agent continues |
+//! | `serve.rs` | the event loop around the agent state |
 //! | `session.rs` | the session: joining, continuing after a restart, pausing in an outage, leaving |
 //! | `sockets.rs` | calls and pipes of libdlm's programs |
 //! | `hold.rs` | the `Hold` stream for one lock, and its gRPC service |
@@ -16,8 +16,8 @@
 //! | `guard.rs`, `watchdog.rs` | stopping this machine from writing after a lost session |
 //! | `tree.rs` | the files that lvmlockd reads |
 
+mod agent_state;
 mod callers;
-mod desk;
 mod guard;
 mod hold;
 mod hold_lines;

@@ -1,6 +1,6 @@
 //! The event loop of the agent, the daemon through which a host's programs take locks. Each *turn* (iteration) passes
-//! the new inputs to the [desk](crate::desk), the agent's state machine. It journals the desk's changes, and only then
-//! acts on them.
+//! the new inputs to the [agent state](crate::agent state), the agent's state machine. It journals the agent state's
+//! changes, and only then acts on them.
 //!
 //! Calls come from libdlm's socket, or from a `Hold` stream: a gRPC stream that holds one lock. The agent has one
 //! session with the lock servers, which is *paused* while its lease has run out. If locks that protect shared storage
@@ -25,8 +25,8 @@ use rustix::io::Errno;
 use tokio::sync::mpsc;
 use tokio::time::{MissedTickBehavior, interval, sleep};
 
+use crate::agent_state::{Action, AgentState, Caller, Input, NO_RIGHT, refusal};
 use crate::callers::{self, Quota};
-use crate::desk::{Action, Caller, Desk, Input, NO_RIGHT, refusal};
 use crate::guard::Guard;
 use crate::hold::{Answer, HoldCall, HoldCaller};
 use crate::hold_sockets::{self, CONTAINERS_SOCKET, HOLD_SOCKET};
@@ -68,7 +68,7 @@ enum Origin {
 
 struct Agent {
     options: Options,
-    desk: Desk,
+    agent_state: AgentState,
     journal: Journal,
     sockets: Sockets,
     /// Runs the watchdog and the operator's stop command.
@@ -119,7 +119,7 @@ pub async fn serve(
             yielded = Instant::now();
         }
         let due = agent
-            .desk
+            .agent_state
             .wake_at()
             .map(|at| Duration::from_micros(at.since(now())));
         let is_paused = agent.is_paused();
@@ -132,7 +132,7 @@ pub async fn serve(
             }
             _ = ticks.tick() => agent.tick()?,
             () = async { sleep(due.unwrap_or_default()).await }, if due.is_some() => {
-                agent.desk.step(now(), Input::Clock);
+                agent.agent_state.step(now(), Input::Clock);
             }
         }
     }
@@ -164,16 +164,19 @@ impl Agent {
         let boot = fs::read_to_string(boot).map_err(at(boot))?;
         let (journal, mut saved) = Journal::read(directory.join("state/journal"), &boot)?;
         let (replies, events) = (take(&mut saved.replies), take(&mut saved.events));
-        let desk = Desk::restore(now(), options.policy.clone(), saved);
-        let guard = Guard::new(&options, desk.guards_storage() || desk.is_alarmed())?;
-        let replies = desk.accepted().chain(replies);
+        let agent_state = AgentState::restore(now(), options.policy.clone(), saved);
+        let guard = Guard::new(
+            &options,
+            agent_state.guards_storage() || agent_state.is_alarmed(),
+        )?;
+        let replies = agent_state.accepted().chain(replies);
         let (socket, root) = (directory.join(SOCKET), directory.join("configfs"));
         let mut agent = Self {
             unclaimed: replies.map(|it| (it.call, (it.reply, now()))).collect(),
             configfs: Configfs::new(&root, &options.cluster_name, options.servers.clone())
                 .map_err(at(&root))?,
             sockets: Sockets::new(directory, descriptors).map_err(at(&socket))?,
-            desk,
+            agent_state,
             journal,
             guard,
             options,
@@ -184,11 +187,15 @@ impl Agent {
             has_warned: false,
             was_paused: false,
         };
-        let with_pipes = agent.desk.handles().values().filter(|it| !it.is_hold);
+        let with_pipes = agent
+            .agent_state
+            .handles()
+            .values()
+            .filter(|it| !it.is_hold);
         for (owner, account) in Vec::from_iter(with_pipes.map(|it| (it.owner, it.account))) {
             match agent.sockets.reopen_pipe(owner, account) {
                 Err(Errno::NXIO | Errno::NOENT) => {
-                    agent.desk.step(now(), Input::Closed(Owner(owner)))
+                    agent.agent_state.step(now(), Input::Closed(Owner(owner)))
                 }
                 // Any other error does not show that the program has ended.
                 reopened => reopened.map_err(at(&agent.options.directory))?,
@@ -199,8 +206,11 @@ impl Agent {
             agent.sockets.send_event(handle, event);
         }
         agent.rewrite_journal()?;
-        let (options, is_first) = (agent.connect_options(), agent.desk.spaces().is_empty());
-        agent.joining = Some(match agent.desk.saved_session() {
+        let (options, is_first) = (
+            agent.connect_options(),
+            agent.agent_state.spaces().is_empty(),
+        );
+        agent.joining = Some(match agent.agent_state.saved_session() {
             Some(saved) => session::begin(options.clone(), resume(options, saved)),
             None => session::begin(options.clone(), join(options, None, is_first)),
         });
@@ -223,41 +233,45 @@ impl Agent {
         self.session.as_ref().is_some_and(|it| !it.has_lease())
     }
 
-    /// Handles the start or loss of the session, or passes its reports (such as grants) to the desk.
+    /// Handles the start or loss of the session, or passes its reports (such as grants) to the agent state.
     fn handle_session_event(&mut self, event: SessionEvent) {
         match event {
             SessionEvent::Joined(joined) => {
                 let line = &joined.line;
                 let (session, name) = (line.client.id().0, &self.options.name);
-                let verb = if self.desk.session().is_some() {
+                let verb = if self.agent_state.session().is_some() {
                     "continues"
                 } else {
                     "has"
                 };
                 warn(&format!("the agent of {name} {verb} session {session}"));
-                for handle in self.desk.handles().values() {
+                for handle in self.agent_state.handles().values() {
                     line.name(handle.owner(), Some(&handle.program));
                 }
                 (self.session, self.joining) = (Some(*joined), None);
             }
             SessionEvent::Report(report) => {
                 let now = now();
-                self.desk.step(now, Input::Session(report));
+                self.agent_state.step(now, Input::Session(report));
                 let Some(Session { line, .. }) = &mut self.session else {
                     return;
                 };
                 let queued = std::iter::from_fn(|| line.reports.try_recv().ok());
                 for report in queued.take(REPORTS_AT_ONCE_MAX) {
-                    self.desk.step(now, Input::Session(report));
+                    self.agent_state.step(now, Input::Session(report));
                 }
             }
             SessionEvent::Lost(why) => {
                 warn(&format!("the session is lost: {why}"));
                 (self.session, self.was_paused) = (None, false);
                 notify("STATUS=");
-                let joining = join(self.connect_options(), self.desk.harmless_session(), false);
+                let joining = join(
+                    self.connect_options(),
+                    self.agent_state.harmless_session(),
+                    false,
+                );
                 self.joining = Some(session::begin(self.connect_options(), joining));
-                self.desk.step(now(), Input::SessionLost);
+                self.agent_state.step(now(), Input::SessionLost);
             }
         }
     }
@@ -265,7 +279,7 @@ impl Agent {
     fn handle_arrivals(&mut self, arrivals: Vec<Arrival>) {
         for arrival in arrivals {
             match arrival {
-                Arrival::Closed(owner) => self.desk.step(now(), Input::Closed(Owner(owner))),
+                Arrival::Closed(owner) => self.agent_state.step(now(), Input::Closed(Owner(owner))),
                 Arrival::Call(call, connection) => {
                     let credentials = connection.credentials;
                     let caller = Caller {
@@ -283,8 +297,9 @@ impl Agent {
     fn handle_hold_call(&mut self, hold: HoldCall) {
         let (mut call, peer) = (hold.call, hold.peer);
         call.id = draw().map_or_else(|_| now().0, |drawn| drawn.seed);
-        if call.kind() == Kind::Close && self.desk.handle_of(&call).is_some() {
-            self.desk.step(now(), Input::Closed(Owner(call.handle)));
+        if call.kind() == Kind::Close && self.agent_state.handle_of(&call).is_some() {
+            self.agent_state
+                .step(now(), Input::Closed(Owner(call.handle)));
         }
         let credentials = peer.credentials;
         let caller = Caller {
@@ -299,8 +314,8 @@ impl Agent {
         self.handle_call(Box::new(call), caller, Origin::Hold(hold.caller));
     }
 
-    /// Passes a program's call to the desk. Answers at once instead if the agent is overloaded, or if the program
-    /// repeats a call whose reply is already in `unclaimed`.
+    /// Passes a program's call to the agent state. Answers at once instead if the agent is overloaded, or if the
+    /// program repeats a call whose reply is already in `unclaimed`.
     fn handle_call(&mut self, mut call: Box<Call>, mut caller: Caller, origin: Origin) {
         caller.is_privileged = callers::is_privileged(caller.user);
         // Calls in an open lockspace need no rights, and are too frequent to read /proc for each.
@@ -346,7 +361,7 @@ impl Agent {
             caller.secret = drawn.nonce as u64;
         }
         self.waiting.insert(call.id, waiting);
-        self.desk.step(now(), Input::Call(call, caller));
+        self.agent_state.step(now(), Input::Call(call, caller));
     }
 
     /// Sends a reply. If it only accepts a call that also waits for its completion, the call keeps waiting.
@@ -360,13 +375,14 @@ impl Agent {
             waiting.waits_for_completion && reply.errno == 0 && reply.completion.is_none();
         match waiting.origin {
             Origin::Socket(ref connection) => {
-                let handle = self.desk.handles().get(&Owner(reply.handle));
+                let handle = self.agent_state.handles().get(&Owner(reply.handle));
                 let account = handle.and_then(|handle| handle.account);
                 let pipe = has_opened
                     .then(|| self.sockets.new_pipe(reply.handle, account))
                     .transpose();
                 if let Err(errno) = pipe {
-                    self.desk.step(now(), Input::Closed(Owner(reply.handle)));
+                    self.agent_state
+                        .step(now(), Input::Closed(Owner(reply.handle)));
                     reply = refusal(errno);
                 }
                 sockets::send(&connection.socket, &reply, pipe.ok().flatten().as_ref());
@@ -381,7 +397,7 @@ impl Agent {
                     Some(denial) if why.ends_with(NO_RIGHT) => format!("{why}: {denial}"),
                     _ => why.to_owned(),
                 };
-                let resource = self.desk.resource_of(Owner(caller.handle));
+                let resource = self.agent_state.resource_of(Owner(caller.handle));
                 let _ = caller.reply.send(Answer {
                     reply,
                     why,
@@ -396,10 +412,10 @@ impl Agent {
         }
     }
 
-    /// Journals the desk's changes, and then sends its events, replies and requests. In this order, a restarted agent
-    /// knows everything that a program or a server has been told.
+    /// Journals the agent state's changes, and then sends its events, replies and requests. In this order, a restarted
+    /// agent knows everything that a program or a server has been told.
     fn finish_turn(&mut self) -> Result<(), AgentError> {
-        let (mut change, actions) = self.desk.finish();
+        let (mut change, actions) = self.agent_state.finish();
         for item in &mut change.replies {
             item.is_unclaimed = !self.waiting.contains_key(&item.call);
         }
@@ -444,7 +460,11 @@ impl Agent {
                 }
             }
             Action::Handle(owner) => {
-                let program = self.desk.handles().get(&owner).map(|it| &*it.program);
+                let program = self
+                    .agent_state
+                    .handles()
+                    .get(&owner)
+                    .map(|it| &*it.program);
                 if let Some(line) = self.line() {
                     line.name(owner, program);
                 }
@@ -465,7 +485,7 @@ impl Agent {
     /// Raises or ends the alarm, and starts the watchdog before any program learns that it has its first lock.
     fn update_guard(&mut self, spaces_changed: bool) -> Result<(), AgentError> {
         if spaces_changed {
-            let spaces = self.desk.spaces().iter();
+            let spaces = self.agent_state.spaces().iter();
             let alarming = spaces.clone().filter(|it| it.is_alarming);
             let lost = Vec::from_iter(alarming.map(|it| &*it.name));
             if lost.is_empty() {
@@ -473,13 +493,13 @@ impl Agent {
             } else {
                 self.guard.raise_alarm(lost.join(" "));
             }
-            let session = self.desk.session().unwrap_or(0);
+            let session = self.agent_state.session().unwrap_or(0);
             let joined = spaces.filter(|it| it.creations > 0).map(|it| &*it.name);
             self.configfs
                 .update(session, joined)
                 .map_err(at(&self.options.directory))?;
         }
-        if self.desk.guards_storage() {
+        if self.agent_state.guards_storage() {
             if !self.guard.stops_anything() && !std::mem::replace(&mut self.has_warned, true) {
                 warn(UNGUARDED);
             }
@@ -513,7 +533,10 @@ impl Agent {
     }
 
     fn update_watchdog(&mut self) -> Result<(), AgentError> {
-        match (self.desk.guards_storage(), self.desk.is_alarmed()) {
+        match (
+            self.agent_state.guards_storage(),
+            self.agent_state.is_alarmed(),
+        ) {
             (false, false) => self.guard.disarm(),
             (true, false) => self.feed(),
             _ => Ok(()),
@@ -522,7 +545,7 @@ impl Agent {
 
     fn tick(&mut self) -> Result<(), AgentError> {
         let now = now();
-        self.desk.step(now, Input::Clock);
+        self.agent_state.step(now, Input::Clock);
         self.sockets.maintain();
         self.announce_pause();
         self.update_watchdog()
@@ -532,7 +555,7 @@ impl Agent {
         let now = now();
         self.unclaimed
             .retain(|_, (_, since)| now.since(*since) < UNCLAIMED_US_MAX);
-        let (locks, mut last) = self.desk.snapshot();
+        let (locks, mut last) = self.agent_state.snapshot();
         last.events = self.sockets.unsent();
         last.replies
             .extend(self.unclaimed.iter().map(|(&call, (reply, _))| ReplyTo {
@@ -546,9 +569,9 @@ impl Agent {
 
     /// Ends the session if no program has a lock. Otherwise leaves it to the next agent.
     async fn stop(mut self) -> Result<(), AgentError> {
-        let unused = self.session.take_if(|_| self.desk.is_unused());
+        let unused = self.session.take_if(|_| self.agent_state.is_unused());
         if unused.is_some() {
-            self.desk.step(now(), Input::SessionLost);
+            self.agent_state.step(now(), Input::SessionLost);
         }
         self.finish_turn()?;
         self.rewrite_journal()?;
@@ -556,7 +579,7 @@ impl Agent {
         if let Some(session) = unused {
             session.leave(&self.connect_options()).await;
         }
-        if self.desk.session().is_some() {
+        if self.agent_state.session().is_some() {
             warn(
                 "the session stays for the next agent: unless one starts within the lease, this machine's locks are lost and it is fenced",
             );

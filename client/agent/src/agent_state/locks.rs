@@ -1,7 +1,7 @@
-//! Lock, convert, unlock, cancel and purge in the *desk*: the agent's state machine, which serves this host's programs
-//! as the kernel's dlm device would. A *handle* is one program's open lockspace. A *parked* call is retried later. A
-//! *stranger* is a process that operates on another process's lock. A `Hold` stream is a gRPC client that holds one
-//! lock. An *earlier agent* is the process that had this session before a restart.
+//! Lock, convert, unlock, cancel and purge in the *agent state*: the agent's state machine, which serves this host's
+//! programs as the kernel's dlm device would. A *handle* is one program's open lockspace. A *parked* call is retried
+//! later. A *stranger* is a process that operates on another process's lock. A `Hold` stream is a gRPC client that
+//! holds one lock. An *earlier agent* is the process that had this session before a restart.
 //!
 //! The operations keep these quirks of the kernel's dlm device, because programs rely on them:
 //!
@@ -22,7 +22,7 @@ use glock_core::session::{self, Completion, LOCKS_MAX, Request};
 use rustix::io::Errno;
 
 use super::spaces::OWNER_STEP;
-use super::{Awaited, Caller, Desk, Outcome, Progress};
+use super::{AgentState, Awaited, Caller, Outcome, Progress};
 use crate::records::{self, Grant, Lock, Operation, SpaceKey};
 
 fn accepted(lock: u32) -> Progress {
@@ -70,7 +70,7 @@ impl Lock {
     }
 }
 
-impl Desk {
+impl AgentState {
     /// Checks and starts a program's lock, unlock, cancel or purge call. Parks the call while the session or lockspace
     /// is not ready, the lock's owner is closing, or the lock is being requested anew after a restart or lost session.
     pub(super) fn operate(&mut self, kind: Kind, call: &Call, caller: &Caller) -> Outcome {

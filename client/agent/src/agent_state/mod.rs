@@ -1,7 +1,8 @@
-//! The *desk*: the pure state machine between this host's programs and the agent's session. It takes the programs'
-//! calls, and behaves like the kernel's dlm device. A *handle* is one program's open lockspace, and owns its locks.
-//! Programs call through libdlm, or through a `Hold` stream: a gRPC stream that holds one lock. The agent's *loop* does
-//! the I/O, and journals each change, so that a restarted agent can continue the session of the *earlier agent*.
+//! The *agent state*: the pure state machine between this host's programs and the agent's session. It takes the
+//! programs' calls, and behaves like the kernel's dlm device. A *handle* is one program's open lockspace, and owns its
+//! locks. Programs call through libdlm, or through a `Hold` stream: a gRPC stream that holds one lock. The agent's
+//! *loop* does the I/O, and journals each change, so that a restarted agent can continue the session of the *earlier
+//! agent*.
 //!
 //! | file | topic |
 //! |---|---|
@@ -11,10 +12,10 @@
 //! | `table.rs` | the locks and their indexes |
 //! | `simulation.rs` | random programs and restarts, against a real lock table |
 //!
-//! This file and the first three import each other: each has methods of [`Desk`] that need all of its state.
+//! This file and the first three import each other: each has methods of [`AgentState`] that need all of its state.
 //!
-//! The desk knows every lock of this host, so it refuses an invalid call at once, without asking the servers. If it
-//! cannot decide a call yet, it *parks* the call, and retries it after each report from the session.
+//! The agent state knows every lock of this host, so it refuses an invalid call at once, without asking the servers. If
+//! it cannot decide a call yet, it *parks* the call, and retries it after each report from the session.
 
 mod locks;
 mod restart;
@@ -132,7 +133,7 @@ pub(crate) fn refusal(errno: Errno) -> Reply {
 }
 
 #[derive(Debug, Default)]
-pub(crate) struct Desk {
+pub(crate) struct AgentState {
     policy: Policy,
     now: Tick,
     machine: Machine,
@@ -169,7 +170,7 @@ pub(crate) struct Desk {
     actions: Vec<Action>,
 }
 
-impl Desk {
+impl AgentState {
     pub(crate) fn step(&mut self, now: Tick, input: Input) {
         self.now = now;
         match input {

@@ -1,10 +1,10 @@
-//! A randomized test of the *desk*: the agent's state machine, which takes locks for this host's programs and journals
-//! its state. Random programs run against the desk and a real lock table (the master), with delayed messages, agent
-//! restarts and lost sessions.
+//! A randomized test of the *agent state*: the agent's state machine, which takes locks for this host's programs and
+//! journals its state. Random programs run against the agent state and a real lock table (the master), with delayed
+//! messages, agent restarts and lost sessions.
 //!
-//! After every step, the test checks that the journal matches the desk, and that no program relies on a stronger mode
-//! than the master has granted. Then it clones the simulation, and restarts the clone's agent from the journal. Once
-//! all messages are delivered, the desk and the master must agree.
+//! After every step, the test checks that the journal matches the agent state, and that no program relies on a stronger
+//! mode than the master has granted. Then it clones the simulation, and restarts the clone's agent from the journal.
+//! Once all messages are delivered, the agent state and the master must agree.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::panic::catch_unwind;
@@ -23,7 +23,7 @@ use rand::rngs::SmallRng;
 use rand::seq::IndexedRandom;
 use rand::{Rng, SeedableRng};
 
-use super::{Action, Caller, Desk, Input, Ticket};
+use super::{Action, AgentState, Caller, Input, Ticket};
 use crate::journal::Saved;
 use crate::options::Policy;
 use crate::records::{self, Lock};
@@ -39,11 +39,11 @@ struct Program {
     lock: u32,
     /// The mode that the program may rely on.
     holds: Option<Mode>,
-    /// The program's pending call, and whether the desk has accepted it.
+    /// The program's pending call, and whether the agent state has accepted it.
     call: Option<(Call, bool)>,
 }
 
-/// The session and its master, with the messages between them and the desk.
+/// The session and its master, with the messages between them and the agent state.
 #[derive(Clone)]
 struct Cluster {
     table: LockTable,
@@ -166,7 +166,7 @@ impl Cluster {
     }
 }
 
-/// The simulation's state apart from the desk: everything that survives a restart of the agent.
+/// The simulation's state apart from the agent state: everything that survives a restart of the agent.
 #[derive(Clone)]
 struct World {
     random: SmallRng,
@@ -181,7 +181,7 @@ struct World {
 
 impl World {
     /// Starts an agent from the journal. Its predecessor's requests may or may not have reached the master.
-    fn start(&mut self) -> Desk {
+    fn start(&mut self) -> AgentState {
         for _ in 0..self.random.random_range(0..=self.cluster.requests.len()) {
             self.cluster.serve_one();
         }
@@ -189,11 +189,16 @@ impl World {
         if let Some(late) = &self.late_journal {
             self.journal = late.clone();
         }
-        let mut desk = Desk::restore(self.now, Policy::default(), self.journal.clone());
-        for lock in desk.table.iter() {
+        let mut agent_state =
+            AgentState::restore(self.now, Policy::default(), self.journal.clone());
+        for lock in agent_state.table.iter() {
             self.journal.locks.insert(lock.id, Box::new(lock.clone()));
         }
-        for claim in desk.saved_session().iter().flat_map(|saved| &saved.locks) {
+        for claim in agent_state
+            .saved_session()
+            .iter()
+            .flat_map(|saved| &saved.locks)
+        {
             let claimed = claim.grant.mode;
             assert!(
                 self.master_covers(claim.lock, claimed),
@@ -202,11 +207,11 @@ impl World {
         }
         for at in 0..PROGRAMS {
             if let Some((call, false)) = self.programs[at].call.clone() {
-                self.call(&mut desk, at, call);
+                self.call(&mut agent_state, at, call);
             }
         }
-        self.finish_turn(&mut desk);
-        desk
+        self.finish_turn(&mut agent_state);
+        agent_state
     }
 
     /// Returns whether the master has granted the lock in `mode` or a stronger mode.
@@ -215,18 +220,18 @@ impl World {
         mode == Mode::Nl || held.is_some_and(|(held, _)| held.is_down_to(mode))
     }
 
-    fn call(&self, desk: &mut Desk, at: usize, call: Call) {
+    fn call(&self, agent_state: &mut AgentState, at: usize, call: Call) {
         let caller = Caller {
             process: at as u32 + 1,
             is_privileged: true,
             secret: call.id,
             ..Caller::default()
         };
-        desk.step(self.now, Input::Call(Box::new(call), caller));
+        agent_state.step(self.now, Input::Call(Box::new(call), caller));
     }
 
     /// Lets a program make its next call, cancel its wait, or die.
-    fn act(&mut self, desk: &mut Desk, at: usize) {
+    fn act(&mut self, agent_state: &mut AgentState, at: usize) {
         let (random, program) = (&mut self.random, &mut self.programs[at]);
         let opened = program.opened.clone().unwrap_or_default();
         let mode = *[Mode::Nl, Mode::Nl, Mode::Cw, Mode::Pr, Mode::Ex]
@@ -244,7 +249,7 @@ impl World {
             (None, ..) if program.opened.is_none() => kind = Kind::Create,
             (None | Some((_, true)), _, 0) => {
                 *program = Program::default();
-                return desk.step(self.now, Input::Closed(Owner(opened.handle)));
+                return agent_state.step(self.now, Input::Closed(Owner(opened.handle)));
             }
             (Some((_, true)), _, 1..3) => (kind, flags) = (Kind::Unlock, RequestFlags::CANCEL),
             (Some(_), ..) => return,
@@ -276,10 +281,10 @@ impl World {
             ..Call::of(kind)
         };
         program.call.get_or_insert_with(|| (call.clone(), false));
-        self.call(desk, at, call);
+        self.call(agent_state, at, call);
     }
 
-    /// Passes the desk's reply to the program that made call `id`.
+    /// Passes the agent state's reply to the program that made call `id`.
     fn deliver_reply(&mut self, id: u64, reply: &Reply) {
         let mut programs = self.programs.iter_mut();
         let Some(program) =
@@ -304,9 +309,9 @@ impl World {
         }
     }
 
-    /// Journals the desk's changes, delivers its replies, queues its requests, and checks the invariants.
-    fn finish_turn(&mut self, desk: &mut Desk) {
-        let (change, actions) = desk.finish();
+    /// Journals the agent state's changes, delivers its replies, queues its requests, and checks the invariants.
+    fn finish_turn(&mut self, agent_state: &mut AgentState) {
+        let (change, actions) = agent_state.finish();
         if let Some(late) = &mut self.late_journal {
             *late = self.journal.clone();
         }
@@ -320,24 +325,32 @@ impl World {
                 self.cluster.requests.push_back((ticket, request));
             }
         }
-        self.check(desk);
+        self.check(agent_state);
     }
 
-    fn report_one(&mut self, desk: &mut Desk) {
+    fn report_one(&mut self, agent_state: &mut AgentState) {
         if let Some(report) = self.cluster.reports.pop_front() {
-            desk.step(self.now, Input::Session(report));
+            agent_state.step(self.now, Input::Session(report));
         }
     }
 
-    fn check(&self, desk: &Desk) {
-        assert_eq!(self.journal.machine, desk.machine);
-        assert!(self.journal.handles.values().eq(desk.handles.values()));
+    fn check(&self, agent_state: &AgentState) {
+        assert_eq!(self.journal.machine, agent_state.machine);
+        assert!(
+            self.journal
+                .handles
+                .values()
+                .eq(agent_state.handles.values())
+        );
         let journaled = self.journal.locks.values().map(|lock| &**lock);
-        assert!(journaled.eq(desk.table.iter()));
-        for lock in desk.table.iter() {
-            assert_eq!(desk.table.numbered(lock.space(), lock.number), Some(lock));
+        assert!(journaled.eq(agent_state.table.iter()));
+        for lock in agent_state.table.iter() {
+            assert_eq!(
+                agent_state.table.numbered(lock.space(), lock.number),
+                Some(lock)
+            );
             assert!(
-                lock.is_orphan || desk.handles.contains_key(&lock.owner()),
+                lock.is_orphan || agent_state.handles.contains_key(&lock.owner()),
                 "{lock:?}"
             );
         }
@@ -345,8 +358,8 @@ impl World {
             let (Some(mode), Some(opened)) = (program.holds, &program.opened) else {
                 continue;
             };
-            let space = desk.handles[&Owner(opened.handle)].space();
-            let lock = desk
+            let space = agent_state.handles[&Owner(opened.handle)].space();
+            let lock = agent_state
                 .table
                 .numbered(space, program.lock)
                 .expect("the desk knows a held lock");
@@ -354,20 +367,20 @@ impl World {
                 self.master_covers(lock.id(), mode),
                 "the master lacks {mode:?} of {lock:?}"
             );
-            assert!(mode == Mode::Nl || desk.guards_storage());
+            assert!(mode == Mode::Nl || agent_state.guards_storage());
         }
     }
 
-    /// Delivers all messages, and checks that the desk and the master then agree.
-    fn deliver_all(&mut self, desk: &mut Desk) {
+    /// Delivers all messages, and checks that the agent state and the master then agree.
+    fn deliver_all(&mut self, agent_state: &mut AgentState) {
         while !(self.cluster.requests.is_empty() && self.cluster.reports.is_empty()) {
-            self.report_one(desk);
+            self.report_one(agent_state);
             self.cluster.serve_one();
-            self.finish_turn(desk);
+            self.finish_turn(agent_state);
         }
         let Cluster { table, session, .. } = &self.cluster;
         let (lost, live): (Vec<&Lock>, Vec<&Lock>) =
-            desk.table.iter().partition(|lock| lock.is_lost);
+            agent_state.table.iter().partition(|lock| lock.is_lost);
         for lock in &live {
             assert_eq!(
                 table.held(*session, lock.id()).map(|held| held.0),
@@ -411,31 +424,31 @@ fn run(seed: u64, has_late_journal: bool) -> usize {
         grants: 0,
     };
     world.cluster.replace_session();
-    let mut desk = world.start();
+    let mut agent_state = world.start();
     for _ in 0..STEPS {
         match world.random.random_range(0..100_usize) {
-            0..2 => desk = world.start(),
+            0..2 => agent_state = world.start(),
             2..4 => {
-                desk.step(world.now, Input::SessionLost);
+                agent_state.step(world.now, Input::SessionLost);
                 world.cluster.replace_session();
                 let relies = world.programs.iter().any(|it| it.holds > Some(Mode::Nl));
                 assert!(
-                    desk.is_alarmed() || !relies,
+                    agent_state.is_alarmed() || !relies,
                     "storage may depend on a lost lock"
                 );
-                if desk.is_alarmed() {
+                if agent_state.is_alarmed() {
                     break;
                 }
             }
             4..8 => {
                 world.now = world.now.plus(600);
-                desk.step(world.now, Input::Clock);
+                agent_state.step(world.now, Input::Clock);
             }
             8..35 => world.cluster.serve_one(),
-            35..65 => world.report_one(&mut desk),
-            other => world.act(&mut desk, other % PROGRAMS),
+            35..65 => world.report_one(&mut agent_state),
+            other => world.act(&mut agent_state, other % PROGRAMS),
         }
-        world.finish_turn(&mut desk);
+        world.finish_turn(&mut agent_state);
         let mut copy = world.clone();
         let mut successor = copy.start();
         copy.deliver_all(&mut successor);

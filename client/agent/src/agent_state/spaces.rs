@@ -1,5 +1,5 @@
-//! Creates, opens and releases this host's lockspaces in the *desk*: the agent's state machine, which serves local
-//! programs as the kernel's dlm device would.
+//! Creates, opens and releases this host's lockspaces in the *agent state*: the agent's state machine, which serves
+//! local programs as the kernel's dlm device would.
 //!
 //! A *handle* is one program's open lockspace, and is the owner of its locks. Programs use libdlm, or a `Hold` stream:
 //! a gRPC stream that holds one lock. A *parked* call cannot be decided yet, and is retried later.
@@ -16,7 +16,7 @@ use dlm_socket::{ALL, Call, Description, Event, FORCE, NEW_EXCLUSIVE, Reply, VAL
 use glock_core::session::{self, Failure, Request};
 use rustix::io::Errno;
 
-use super::{Action, Awaited, Caller, Desk, NO_RIGHT, Outcome, Progress};
+use super::{Action, AgentState, Awaited, Caller, NO_RIGHT, Outcome, Progress};
 use crate::records::{Handle, Space, SpaceKey};
 
 /// The maximum number of handles of all programs. Each takes a file descriptor. Untrusted users get no new handle once
@@ -45,7 +45,7 @@ fn done() -> Progress {
     Progress::Replied(Reply::default())
 }
 
-impl Desk {
+impl AgentState {
     fn named(&self, name: &Name) -> Option<&Space> {
         let mut spaces = self.machine.spaces.iter();
         spaces.find(|space| space.name == name.as_str())
@@ -276,7 +276,8 @@ impl Desk {
             return self.reattach(call);
         }
         let name = name_of(call)?;
-        // The desk retries a parked call, so this check runs again once it is known whether the lockspace is fenced.
+        // The agent state retries a parked call, so this check runs again once it is known whether the lockspace is
+        // fenced.
         let root_may_use = caller.is_privileged && !self.is_used_by_libdlm(&name);
         if !root_may_use && !self.may_open(caller, &name) {
             let user = caller.user;
@@ -422,7 +423,8 @@ impl Desk {
         if creations == 1 && is_busy && call.flags & FORCE == 0 {
             return Err(Errno::BUSY);
         }
-        // A `Hold` stream's client relies on its lock until the lease ends, so the desk cannot take the lock away.
+        // A `Hold` stream's client relies on its lock until the lease ends, so the agent state cannot take the lock
+        // away.
         let is_held = self
             .handles
             .values()
@@ -525,59 +527,65 @@ mod tests {
 
     #[test]
     fn handles_are_limited_and_ordinary_users_get_half() {
-        let mut desk = Desk::default();
+        let mut agent_state = AgentState::default();
         for (is_privileged, limit) in [(false, HANDLES_MAX / 2), (true, HANDLES_MAX)] {
-            for process in desk.handles.len() + 1..=limit {
+            for process in agent_state.handles.len() + 1..=limit {
                 assert!(
-                    desk.new_handle(SpaceKey(1), &caller(process, is_privileged))
+                    agent_state
+                        .new_handle(SpaceKey(1), &caller(process, is_privileged))
                         .is_ok()
                 );
             }
-            let refused = desk.new_handle(SpaceKey(1), &caller(limit + 1, is_privileged));
+            let refused = agent_state.new_handle(SpaceKey(1), &caller(limit + 1, is_privileged));
             assert_eq!(refused.err(), Some(Errno::NFILE));
         }
     }
 
     #[test]
     fn lockspaces_are_limited_per_user_and_an_unused_one_is_left_at_the_limit() {
-        let mut desk = Desk {
+        let mut agent_state = AgentState {
             is_joined: true,
-            ..Desk::default()
+            ..AgentState::default()
         };
         let (user, root) = (caller(1, false), caller(2, true));
-        let join = |desk: &mut Desk, name: usize, caller| {
-            let joined = desk.join(&Name::lossy(&name.to_string()), false, caller);
-            for space in desk.machine.spaces.iter_mut().filter(|it| it.id.is_none()) {
+        let join = |agent_state: &mut AgentState, name: usize, caller| {
+            let joined = agent_state.join(&Name::lossy(&name.to_string()), false, caller);
+            for space in agent_state
+                .machine
+                .spaces
+                .iter_mut()
+                .filter(|it| it.id.is_none())
+            {
                 (space.id, space.creations) = (Some(1), 1);
             }
             joined
         };
-        let leaving = |desk: &Desk| {
-            let leaving = desk.spaces().iter().filter(|space| space.is_leaving);
+        let leaving = |agent_state: &AgentState| {
+            let leaving = agent_state.spaces().iter().filter(|space| space.is_leaving);
             Vec::from_iter(leaving.map(|space| space.name.clone()))
         };
         for name in 0..USER_SPACES_MAX {
-            join(&mut desk, name, &user).unwrap();
-            let key = join(&mut desk, name, &user).unwrap().unwrap();
-            desk.new_handle(key, &user).unwrap();
+            join(&mut agent_state, name, &user).unwrap();
+            let key = join(&mut agent_state, name, &user).unwrap().unwrap();
+            agent_state.new_handle(key, &user).unwrap();
         }
-        assert_eq!(join(&mut desk, 99, &user), Err(Errno::NOSPC));
+        assert_eq!(join(&mut agent_state, 99, &user), Err(Errno::NOSPC));
         let logged = |action: &Action| matches!(action, Action::Log(line) if line.contains("user 0 uses 16"));
-        assert!(desk.finish().1.iter().any(logged));
+        assert!(agent_state.finish().1.iter().any(logged));
         for name in USER_SPACES_MAX..LOCKSPACES_OF_SESSION_MAX {
-            join(&mut desk, name, &root).unwrap();
+            join(&mut agent_state, name, &root).unwrap();
         }
-        assert_eq!(join(&mut desk, 99, &root), Err(Errno::NOSPC));
-        desk.step(Tick(0), Input::Closed(Owner(1)));
-        assert_eq!(join(&mut desk, 99, &root), Ok(None));
-        assert_eq!(leaving(&desk), ["0"]);
+        assert_eq!(join(&mut agent_state, 99, &root), Err(Errno::NOSPC));
+        agent_state.step(Tick(0), Input::Closed(Owner(1)));
+        assert_eq!(join(&mut agent_state, 99, &root), Ok(None));
+        assert_eq!(leaving(&agent_state), ["0"]);
     }
 
     #[test]
     fn the_last_free_lockspaces_are_reserved_for_root() {
-        let mut desk = Desk {
+        let mut agent_state = AgentState {
             is_joined: true,
-            ..Desk::default()
+            ..AgentState::default()
         };
         let mut joined = |is_privileged| {
             let tries = (0..100).map(|user| {
@@ -585,7 +593,7 @@ mod tests {
                     user,
                     ..caller(1, is_privileged)
                 };
-                desk.join(
+                agent_state.join(
                     &Name::lossy(&format!("{user} {is_privileged}")),
                     false,
                     &caller,
@@ -599,17 +607,17 @@ mod tests {
 
     #[test]
     fn a_call_that_waits_for_a_session_times_out() {
-        let mut desk = Desk::default();
+        let mut agent_state = AgentState::default();
         let call = Call {
             kind: Kind::Create.into(),
             name: b"disk".to_vec(),
             ..Call::default()
         };
-        desk.step(Tick(0), Input::Call(Box::new(call), caller(1, true)));
-        desk.step(Tick(PARKED_US_MAX - 1), Input::Clock);
-        assert!(desk.finish().0.replies.is_empty());
-        desk.step(Tick(PARKED_US_MAX), Input::Clock);
-        let replies = desk.finish().0.replies;
+        agent_state.step(Tick(0), Input::Call(Box::new(call), caller(1, true)));
+        agent_state.step(Tick(PARKED_US_MAX - 1), Input::Clock);
+        assert!(agent_state.finish().0.replies.is_empty());
+        agent_state.step(Tick(PARKED_US_MAX), Input::Clock);
+        let replies = agent_state.finish().0.replies;
         let errors = Vec::from_iter(replies.iter().map(|to| to.reply.errno));
         assert_eq!(errors, [Errno::TIMEDOUT.raw_os_error()]);
     }

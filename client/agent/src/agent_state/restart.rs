@@ -1,8 +1,9 @@
-//! Restores the *desk* (the state machine that serves this host's programs) after a restart of the agent, and after the
-//! loss of the session. A *handle* is one program's open lockspace; a `Hold` stream is a gRPC client with one lock.
+//! Restores the *agent state* (the state machine that serves this host's programs) after a restart of the agent, and
+//! after the loss of the session. A *handle* is one program's open lockspace; a `Hold` stream is a gRPC client with one
+//! lock.
 //!
 //! The earlier agent's journal shows which operations were under way, but not whether their masters applied them. So
-//! the desk repeats each in a form that is right in both cases:
+//! the agent state repeats each in a form that is right in both cases:
 //!
 //! | under way | mode reported to a new master meanwhile | repeated as |
 //! |---|---|---|
@@ -13,7 +14,8 @@
 //! A waiting lock loses its place in the queue that way.
 //!
 //! If the session is lost, a program may keep a lock in NL, because that mode blocks no other lock. Before the lock's
-//! next operation, the desk *revives* it in the new session: it unlocks it and requests it again, as in the first row.
+//! next operation, the agent state *revives* it in the new session: it unlocks it and requests it again, as in the
+//! first row.
 
 use dlm_core::cluster::Attest;
 use dlm_core::recovery::surely_held;
@@ -22,7 +24,7 @@ use dlm_socket::Reply;
 use glock_core::session::{self, Identity, SavedLock, SavedSession};
 use rustix::io::Errno;
 
-use super::{Awaited, Desk};
+use super::{AgentState, Awaited};
 use crate::journal::Saved;
 use crate::options::Policy;
 use crate::records::{self, Grant, Lock, Operation, ReplyTo, Session};
@@ -30,8 +32,8 @@ use crate::records::{self, Grant, Lock, Operation, ReplyTo, Session};
 impl Lock {
     /// Prepares to repeat a conversion whose owner (a program's handle) was closing. The master may have applied both
     /// the conversion and the owner's end. The conversion's flags have then decided whether the lock is an orphan, and
-    /// ending the owner again would not cancel a wait. So the desk repeats a conversion with `PERSISTENT` as a try,
-    /// which cannot wait. Without that flag, it unlocks the lock instead.
+    /// ending the owner again would not cancel a wait. So the agent state repeats a conversion with `PERSISTENT` as a
+    /// try, which cannot wait. Without that flag, it unlocks the lock instead.
     fn outlive_owner(&mut self) {
         let Some(op) = self.asking.as_mut().filter(|_| self.grant.is_some()) else {
             return;
@@ -46,7 +48,7 @@ impl Lock {
     }
 }
 
-impl Desk {
+impl AgentState {
     /// Continues with an earlier agent's records, which may be empty.
     pub(crate) fn restore(now: Tick, policy: Policy, saved: Saved) -> Self {
         let (mut machine, handles) = (saved.machine, saved.handles.into_values());
@@ -54,7 +56,7 @@ impl Desk {
         if let Some(session) = &mut machine.session {
             session.run += 1;
         }
-        let mut desk = Self {
+        let mut agent_state = Self {
             policy,
             now,
             machine,
@@ -65,23 +67,23 @@ impl Desk {
         };
         for mut lock in saved.locks.into_values() {
             lock.asking.iter_mut().for_each(|op| op.is_repeated = true);
-            if desk.is_closing(lock.owner()) {
+            if agent_state.is_closing(lock.owner()) {
                 lock.outlive_owner();
             }
-            desk.table.put(lock);
+            agent_state.table.put(lock);
         }
-        desk.table.take_changed();
-        for owner in desk.owners(|handle| handle.is_hold && !handle.is_closing) {
-            let mut locks = desk
+        agent_state.table.take_changed();
+        for owner in agent_state.owners(|handle| handle.is_hold && !handle.is_closing) {
+            let mut locks = agent_state
                 .table
                 .owned_by(owner)
-                .filter_map(|id| desk.table.get(id));
+                .filter_map(|id| agent_state.table.get(id));
             let is_held = locks.any(|lock| lock.grant.is_some() && lock.unlocking.is_none());
             // The earlier agent promised the client the lock for at most one lease.
             let until = now.plus(if is_held { lease_us } else { 0 });
-            desk.detached.insert(owner, until);
+            agent_state.detached.insert(owner, until);
         }
-        desk
+        agent_state
     }
 
     /// Returns the "accepted" reply of each call whose operation is under way, in case its program repeats the call.
@@ -183,7 +185,7 @@ impl Desk {
         }
     }
 
-    /// Unlocks the lock at its master, which may or may not have it, so that the desk can request it again.
+    /// Unlocks the lock at its master, which may or may not have it, so that the agent state can request it again.
     pub(super) fn undo(&mut self, lock: &Lock) {
         self.undoing.insert(lock.id());
         self.submit_unlock(lock, 0, Awaited::Undo(lock.id()));
@@ -243,8 +245,8 @@ impl Desk {
             .all(|lock| lock.is_orphan && !lock.excludes())
     }
 
-    /// Gives up the session. If libdlm's programs had locks above NL in a lockspace, the desk refuses their calls there
-    /// until the lockspace is released. The other lockspaces continue in the next session.
+    /// Gives up the session. If libdlm's programs had locks above NL in a lockspace, the agent state refuses their
+    /// calls there until the lockspace is released. The other lockspaces continue in the next session.
     pub(super) fn lose(&mut self) {
         self.is_joined = false;
         self.machine.session = None;
