@@ -1,13 +1,13 @@
 //! The lock table: resources, sessions and their locks.
 //!
 //! The table validates an operation and checks the limits; `resource/` then applies it. In `table/`, `owners.rs`
-//! lists each session's locks, `sweep.rs` removes many at once, `chores.rs` cuts long jobs (*chores*) into pieces,
-//! `index.rs` finds locks and resources, and `remnants.rs` remembers freed resources.
+//! lists each session's locks, `sweep.rs` removes many at once, `background.rs` cuts long jobs (*background jobs*) into
+//! pieces, `index.rs` finds locks and resources, and `remnants.rs` remembers freed resources.
 //!
-//! This file, `owners.rs`, `sweep.rs`, `chores.rs` and the invariants import each other: the first four are one
+//! This file, `owners.rs`, `sweep.rs`, `background.rs` and the invariants import each other: the first four are one
 //! `impl LockTable` with its fields' types, and the table checks its invariants after every change.
 
-pub(crate) mod chores;
+pub(crate) mod background;
 mod index;
 mod owners;
 mod remnants;
@@ -36,7 +36,7 @@ use crate::resource::{Counters, LockKey, Locks, Resource, ResourceFlags, Resourc
 use crate::slab::Slab;
 use crate::status::{Refusal, Status};
 use crate::value::{ValueBlock, ValueLength};
-use chores::Chore;
+use background::BackgroundJob;
 pub(crate) use index::Index;
 pub(crate) use owners::Session;
 use remnants::Remnants;
@@ -58,9 +58,9 @@ pub struct LockTable {
     pub(crate) closed: BTreeSet<LockspaceId>,
     /// The recently freed resources whose value block was invalid.
     remnants: Remnants,
-    /// Blocking callbacks that were too many to send at once. They go before all chores.
+    /// Blocking callbacks that were too many to send at once. They go before all background jobs.
     callbacks: VecDeque<Callbacks>,
-    chores: VecDeque<Chore>,
+    background: VecDeque<BackgroundJob>,
     /// Saves [`LockTable::step`] an allocation. Empty between steps.
     pub(crate) spare_events: Vec<(SessionId, Event)>,
 }
@@ -93,7 +93,7 @@ impl LockTable {
             closed: BTreeSet::new(),
             remnants: Remnants::default(),
             callbacks: VecDeque::new(),
-            chores: VecDeque::new(),
+            background: VecDeque::new(),
             spare_events: Vec::new(),
         }
     }

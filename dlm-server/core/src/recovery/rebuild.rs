@@ -30,7 +30,7 @@ use crate::resource::wait::Request;
 use crate::resource::{Lock, LockFlags, LockKey, Resource, ResourceKey};
 use crate::status::Status;
 use crate::table::LockTable;
-use crate::table::chores::PIECE;
+use crate::table::background::PIECE;
 
 /// The search for conflicting claims, resource by resource.
 #[derive(Clone, Debug)]

@@ -6,7 +6,7 @@ use alloc::collections::{BTreeMap, VecDeque};
 use alloc::vec::Vec;
 
 use super::LockTable;
-use super::chores::Chore;
+use super::background::BackgroundJob;
 use crate::flags::RequestFlags;
 use crate::ids::{LockId, LockspaceId, OpId, Owner, SessionId, Tick};
 use crate::link::Event;
@@ -77,7 +77,7 @@ impl LockTable {
         if is_done {
             self.end_sweep(&sweep, out);
         } else {
-            self.chores.push_back(Chore::Sweep(sweep));
+            self.background.push_back(BackgroundJob::Sweep(sweep));
         }
     }
 

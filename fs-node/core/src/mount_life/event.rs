@@ -46,7 +46,7 @@ pub enum Early {
 
 /// Work that needs a thread. Only one of each kind runs at a time.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub enum Chore {
+pub enum BackgroundJob {
     /// Makes all changes durable, with the stores into mappings.
     Save,
     /// Makes the kernel drop all attributes. Without a directory's, it uses none of the names there.
@@ -63,7 +63,7 @@ pub enum Input {
     Tick {
         has_recent_beat: bool,
     },
-    Done(Chore),
+    Done(BackgroundJob),
 
     Arrived {
         id: u64,
@@ -143,7 +143,7 @@ pub enum Output {
     Admit(u64),
     /// Let each file's machine see whether the mount is paused.
     WakeFiles,
-    Start(Chore),
+    Start(BackgroundJob),
     /// Make the kernel drop its caches.
     Refresh,
     /// Fail the mount, because its unmount has waited too long for a pause.

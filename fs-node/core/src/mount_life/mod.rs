@@ -29,7 +29,7 @@ use core::mem::take;
 
 use glock_core::Tick;
 
-pub use self::event::{Admission, Chore, Early, Input, Lease, Moment, Output};
+pub use self::event::{Admission, BackgroundJob, Early, Input, Lease, Moment, Output};
 use self::locks::Believed;
 pub use self::locks::{LockOwner, Taker};
 pub use self::losses::{Covers, LOSSES_MAX, Losses, Target, TooManyLosses};
@@ -77,8 +77,8 @@ pub struct MountLife {
     early: [usize; 2],
     /// Whether the kernel may have cached something since its caches were dropped.
     needs_drop: bool,
-    /// The chores under way, by [`Chore`].
-    chores: [bool; 3],
+    /// The background jobs under way, by [`BackgroundJob`].
+    background_jobs: [bool; 3],
     losses: Losses,
     locks: Believed,
 }
@@ -133,7 +133,7 @@ impl MountLife {
         match input {
             Input::Look => {}
             Input::Tick { has_recent_beat } => self.tick(now, has_recent_beat, out),
-            Input::Done(chore) => self.chores[chore as usize] = false,
+            Input::Done(job) => self.background_jobs[job as usize] = false,
             Input::Arrived { needs, .. } if needs <= self.gate.level => out.push(Output::Proceed),
             Input::Arrived { id, needs } => self.gate.queue.push_back((id, needs)),
             Input::Admitted => {
@@ -148,7 +148,7 @@ impl MountLife {
                 out.push(Output::Proceed);
             }
             Input::CarriedOut(early) => self.early[early as usize] -= 1,
-            // The lease is read after the change, so either this saves it, or the next `Chore::Save` does.
+            // The lease is read after the change, so either this saves it, or the next `BackgroundJob::Save` does.
             Input::Changed(_) if now.lease != Lease::Renewed => out.push(Output::SaveChange),
             Input::Closing => self.is_closing = true,
             Input::Failed => self.fail(),
@@ -220,7 +220,7 @@ impl MountLife {
         if now.lease == Lease::Unrenewed
             && matches!(self.phase, Phase::Saving | Phase::Resuming { .. })
         {
-            self.start(Chore::Save, out);
+            self.start(BackgroundJob::Save, out);
         }
         if let Phase::Resuming { since } = self.phase {
             match self.early {
@@ -240,16 +240,18 @@ impl MountLife {
     }
 
     fn tick_in_pause(&mut self, now: Moment, has_recent_beat: bool, out: &mut Vec<Output>) {
-        if !self.chores[Chore::DropAttributes as usize] && take(&mut self.needs_drop) {
+        if !self.background_jobs[BackgroundJob::DropAttributes as usize]
+            && take(&mut self.needs_drop)
+        {
             out.push(Output::WakeFiles);
-            self.start(Chore::DropAttributes, out);
+            self.start(BackgroundJob::DropAttributes, out);
         }
         if lets_requests_run(now.lease) {
             if has_recent_beat {
                 (self.phase, self.stuck_at) = (Phase::Resuming { since: now.time }, None);
                 return out.push(Output::WakeFiles);
             }
-            self.start(Chore::Beat, out);
+            self.start(BackgroundJob::Beat, out);
         }
         if self.is_closing
             && now.time.since(*self.stuck_at.get_or_insert(now.time)) > UNMOUNT_US_MAX
@@ -267,10 +269,10 @@ impl MountLife {
         self.locks.lose();
     }
 
-    fn start(&mut self, chore: Chore, out: &mut Vec<Output>) {
-        if !self.chores[chore as usize] {
-            self.chores[chore as usize] = true;
-            out.push(Output::Start(chore));
+    fn start(&mut self, job: BackgroundJob, out: &mut Vec<Output>) {
+        if !self.background_jobs[job as usize] {
+            self.background_jobs[job as usize] = true;
+            out.push(Output::Start(job));
         }
     }
 

@@ -36,7 +36,7 @@ fn queued_requests_wait_for_a_beat_keep_their_order_and_stop_at_the_next_pause()
     let (mut life, has_recent_beat) = (paused(&[Admission::All; 3]), false);
     assert_eq!(
         step(&mut life, Input::Tick { has_recent_beat }),
-        [Output::Start(Chore::Beat)]
+        [Output::Start(BackgroundJob::Beat)]
     );
     assert_eq!(step(&mut life, TICK), [Output::WakeFiles, Output::Admit(0)]);
     assert_eq!(
@@ -86,7 +86,7 @@ fn a_change_is_saved_first_without_a_renewal_or_at_the_limit_of_the_list() {
     );
     assert_eq!(
         step_at(&mut life, 0, Lease::Unrenewed, TICK),
-        [Output::Start(Chore::Save)]
+        [Output::Start(BackgroundJob::Save)]
     );
     let is_listed =
         |&number: &u64| !step(&mut life, Input::Changed(inode(number))).contains(&Output::SaveAll);

@@ -8,8 +8,8 @@ use std::collections::BTreeSet;
 use std::mem::take;
 
 use fs_core::internal::mount_life::{
-    Admission, Chore, Covers, Early, Input, Lease, LockOwner, Losses, Moment, MountLife, Output,
-    Taker, Target,
+    Admission, BackgroundJob, Covers, Early, Input, Lease, LockOwner, Losses, Moment, MountLife,
+    Output, Taker, Target,
 };
 use glock_core::Tick;
 
@@ -79,7 +79,7 @@ pub fn check(scene: &Scene) -> Result<usize, Found> {
         disk: [0; CELLS],
         has_copy: false,
         lease: Lease::Renewed,
-        chores: BTreeSet::new(),
+        background_jobs: BTreeSet::new(),
         save: None,
         calls: scene.calls.iter().rev().copied().collect(),
         stage: Stage::Begins,
@@ -149,7 +149,7 @@ enum Action {
     File(Step),
     Timer,
     Tick,
-    Finish(Chore),
+    Finish(BackgroundJob),
     Save,
     Age,
     Renew,
@@ -168,7 +168,7 @@ struct Host {
     /// Whether the copy of the list has the file.
     has_copy: bool,
     lease: Lease,
-    chores: BTreeSet<Chore>,
+    background_jobs: BTreeSet<BackgroundJob>,
     save: Option<Save>,
     /// The remaining calls, with the current one at the end.
     calls: Vec<Call>,
@@ -217,7 +217,7 @@ impl Host {
         for output in outputs {
             match output {
                 Output::Copy(target) => self.has_copy = self.life.losses().is_listed(&target),
-                Output::Start(chore) => _ = self.chores.insert(chore),
+                Output::Start(job) => _ = self.background_jobs.insert(job),
                 Output::Admit(_) => {
                     self.serve();
                     self.step(Input::Admitted);
@@ -473,7 +473,7 @@ impl Host {
             .expect("one loss");
         self.file.cells = self.disk;
         (self.has_lock, self.has_lost_lock, self.save) = (false, false, None);
-        self.chores.clear();
+        self.background_jobs.clear();
     }
 }
 
@@ -484,7 +484,7 @@ impl World for Host {
         use Action::{Age, Fail, Kill, Program, Rejoin, Renew, Save, Tick, Timer};
         let mut all = vec![Program, Timer, Tick, Save, Age, Renew, Fail, Rejoin, Kill];
         all.extend(self.mount.steps().into_iter().map(Action::File));
-        all.extend(self.chores.iter().copied().map(Action::Finish));
+        all.extend(self.background_jobs.iter().copied().map(Action::Finish));
         all
     }
 
@@ -499,9 +499,9 @@ impl World for Host {
                 })
             }
             // The kernel's write-back and a save can happen at any time anyway.
-            Action::Finish(chore) => {
-                self.chores.remove(&chore);
-                self.step(Input::Done(chore));
+            Action::Finish(job) => {
+                self.background_jobs.remove(&job);
+                self.step(Input::Done(job));
             }
             Action::Save => self.go_on_saving()?,
             Action::Age => self.age_lease()?,

@@ -6,7 +6,7 @@ use std::thread::sleep;
 use std::time::Duration;
 
 use dlm_locks::{Lease, Owner};
-use fs_core::internal::mount_life::{Admission, Chore, Input, MountLife, Output};
+use fs_core::internal::mount_life::{Admission, BackgroundJob, Input, MountLife, Output};
 use fs_core::internal::mounted_file as file;
 
 use crate::filesystem::locked;
@@ -85,8 +85,8 @@ impl Daemon {
                         }
                     }
                 }
-                Output::Start(chore) => self.spawn(&self.pools.helpers, move |daemon, owner| {
-                    daemon.do_chore(chore, owner)
+                Output::Start(job) => self.spawn(&self.pools.helpers, move |daemon, owner| {
+                    daemon.run_background_job(job, owner)
                 }),
                 Output::Refresh => self.spawn(&self.pools.recalls, |daemon, _| daemon.refresh()),
                 // These are for the caller of their step.
@@ -100,27 +100,27 @@ impl Daemon {
         }
     }
 
-    fn do_chore(self: &Arc<Self>, chore: Chore, owner: Owner) {
-        match chore {
-            Chore::Save => {
+    fn run_background_job(self: &Arc<Self>, job: BackgroundJob, owner: Owner) {
+        match job {
+            BackgroundJob::Save => {
                 let _ = self.save_changes();
                 self.save_stores();
                 stop_point("saved-for-pause");
             }
-            Chore::DropAttributes => {
+            BackgroundJob::DropAttributes => {
                 for inode in self.inodes.all() {
                     self.drop_attributes(inode.number);
                 }
             }
-            Chore::Beat => {
+            BackgroundJob::Beat => {
                 if let Err(error) = self.filesystem.volume.device().beat() {
                     self.filesystem.withdraw(&error);
                 }
             }
         }
-        self.life.step(Input::Done(chore));
+        self.life.step(Input::Done(job));
         // The next save does not wait for this, because after asynchronous direct writes it needs a lock server.
-        if chore == Chore::Save && self.filesystem.flush_times(owner).is_ok() {
+        if job == BackgroundJob::Save && self.filesystem.flush_times(owner).is_ok() {
             let _ = self.save_changes();
         }
     }

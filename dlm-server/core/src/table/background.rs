@@ -1,10 +1,11 @@
-//! Chores: the lock table's jobs that touch many locks. They run in bounded pieces, so that they do not stall the
-//! server. A *sweep* removes many locks of one session. *Closing* a lockspace stops all grants in it until it is opened
-//! again. Recovery needs that if a dead session could not report its locks, since any grant might conflict with them.
+//! Background jobs: the lock table's jobs that touch many locks. They run in bounded pieces, so that they do not stall
+//! the server. A *sweep* removes many locks of one session. *Closing* a lockspace stops all grants in it until it is
+//! opened again. Recovery needs that if a dead session could not report its locks, since any grant might conflict with
+//! them.
 //!
-//! An input that may touch any number of locks only queues a chore. Chores run in order, one piece per
-//! [`LockTable::resume`]. Between pieces the table accepts operations that no chore can affect ([`LockTable::admits`]),
-//! so each gets the same answer as if the chores had run at once.
+//! An input that may touch any number of locks only queues a background job. Background jobs run in order, one piece
+//! per [`LockTable::resume`]. Between pieces the table accepts operations that no background job can affect
+//! ([`LockTable::admits`]), so each gets the same answer as if the background jobs had run at once.
 
 use alloc::collections::BTreeMap;
 
@@ -20,12 +21,13 @@ use crate::resource::{Resource, ResourceFlags, ResourceKey};
 /// boundaries.
 pub(crate) const PIECE: usize = if cfg!(debug_assertions) { 3 } else { 64 };
 
-/// An operation on a resource with more locks than this never overtakes the chores: the check would take too long.
+/// An operation on a resource with more locks than this never overtakes the background jobs: the check would take too
+/// long.
 const SEARCHED_MAX: usize = 64;
 
 /// Pending or partly done work.
 #[derive(Clone, Debug)]
-pub(crate) enum Chore {
+pub(crate) enum BackgroundJob {
     Sweep(Sweep),
     SetClosed(SetClosed),
     /// Drops a lockspace's options, which its locks need until the earlier sweeps have removed them.
@@ -57,10 +59,10 @@ impl LockTable {
     }
 
     pub(crate) fn is_busy(&self) -> bool {
-        !self.chores.is_empty() || !self.callbacks.is_empty()
+        !self.background.is_empty() || !self.callbacks.is_empty()
     }
 
-    /// Does one piece of the pending callbacks, or else of the first chore.
+    /// Does one piece of the pending callbacks, or else of the first background job.
     pub(crate) fn resume(&mut self, now: Tick, out: &mut Outputs) {
         if let Some(mut due) = self.callbacks.pop_front() {
             if self.lend(now, due.place, out, None, |resource, step| {
@@ -70,23 +72,23 @@ impl LockTable {
             }
             return;
         }
-        let Some(mut chore) = self.chores.pop_front() else {
+        let Some(mut job) = self.background.pop_front() else {
             return;
         };
-        let more = match &mut chore {
-            Chore::Sweep(sweep) => piece(out, |out| self.sweep(now, sweep, out)),
-            Chore::SetClosed(set) => piece(out, |out| self.close_next(now, set, out)),
-            Chore::EndLockspace(lockspace) => {
+        let more = match &mut job {
+            BackgroundJob::Sweep(sweep) => piece(out, |out| self.sweep(now, sweep, out)),
+            BackgroundJob::SetClosed(set) => piece(out, |out| self.close_next(now, set, out)),
+            BackgroundJob::EndLockspace(lockspace) => {
                 self.lockspaces.remove(lockspace);
                 false
             }
         };
         if more {
-            self.chores.push_front(chore);
+            self.background.push_front(job);
         }
     }
 
-    /// Does all chores.
+    /// Does all background jobs.
     #[inline]
     pub fn finish(&mut self, now: Tick, out: &mut Outputs) {
         while self.is_busy() {
@@ -94,7 +96,7 @@ impl LockTable {
         }
     }
 
-    /// Returns whether an operation may overtake the chores.
+    /// Returns whether an operation may overtake the background jobs.
     pub(crate) fn admits(&self, operation: &Operation) -> bool {
         let session = operation.session;
         let Action::Single(kind) = &operation.action else {
@@ -116,7 +118,7 @@ impl LockTable {
         self.sessions.get(&session).is_some_and(|it| it.sweeps > 0)
     }
 
-    /// Returns whether it is certain that no chore affects the resource.
+    /// Returns whether it is certain that no background job affects the resource.
     fn is_unaffected(&self, place: ResourceKey) -> bool {
         let resource = &self.resources[place];
         !resource
@@ -130,7 +132,8 @@ impl LockTable {
 
     pub(crate) fn end_lockspace(&mut self, lockspace: LockspaceId) {
         if self.is_busy() {
-            self.chores.push_back(Chore::EndLockspace(lockspace));
+            self.background
+                .push_back(BackgroundJob::EndLockspace(lockspace));
         } else {
             self.lockspaces.remove(&lockspace);
         }
@@ -144,12 +147,13 @@ impl LockTable {
             self.closed.remove(&lockspace)
         };
         if changed && self.resources.len() > 0 {
-            self.chores.push_back(Chore::SetClosed(SetClosed {
-                lockspace,
-                closed,
-                visited: None,
-                contended: BTreeMap::new(),
-            }));
+            self.background
+                .push_back(BackgroundJob::SetClosed(SetClosed {
+                    lockspace,
+                    closed,
+                    visited: None,
+                    contended: BTreeMap::new(),
+                }));
         }
     }
 
