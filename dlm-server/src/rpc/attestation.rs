@@ -1,12 +1,12 @@
 //! Lets an administrator's certificate pass on the attestation of another certificate's session, as a node does with
-//! another host's last words.
+//! another host's clean-shutdown record.
 //!
 //! The cluster stores only a digest of a session's nonce and its *owner*, the name in its certificate. The server tries
 //! the names that the owner may have, so the nonce is still the proof. An administrator gains no right by that, because
 //! it may evict the session and confirm its fence anyway.
 //!
-//! Last words matter most after all servers have restarted, and forgotten the owners. Most sessions are named after
-//! theirs. A note in the data directory has the other owners.
+//! Clean-shutdown record matter most after all servers have restarted, and forgotten the owners. Most sessions are
+//! named after theirs. A note in the data directory has the other owners.
 
 use std::collections::BTreeSet;
 use std::path::Path;

@@ -505,7 +505,7 @@ fn a_node_whose_submitted_write_has_failed_keeps_its_locks_until_its_fence() {
 }
 
 #[test]
-fn a_node_that_has_repeated_a_write_unmounts_but_leaves_no_last_words() {
+fn a_node_that_has_repeated_a_write_unmounts_but_leaves_no_shutdown_record() {
     let Some(remote) = Remote::new() else { return };
     let one = remote.mount();
     remote.fail_over(&one);

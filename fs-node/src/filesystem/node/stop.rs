@@ -2,8 +2,8 @@
 //!
 //! Saving the programs' changes needs only the lease, so it comes first. The rest may wait for the servers. If they
 //! stay unreachable, a second thread aborts the wait: the journal then stays dirty, and the node writes its *last
-//! words*, a sector which attests that it has stopped writing (`store/last_words.rs`). They make a fence before the
-//! replay unnecessary.
+//! words*, a sector which attests that it has stopped writing (`store/shutdown_record.rs`). They make a fence before
+//! the replay unnecessary.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::mpsc::{Receiver, RecvTimeoutError, channel};
@@ -16,7 +16,7 @@ use super::freeze::Freezing;
 use super::{Inner, Node, NodeError, Sharing, vouching};
 use crate::filesystem::error::IoError;
 use crate::filesystem::locked;
-use crate::filesystem::store::{has_time_for_a_write, last_words};
+use crate::filesystem::store::{has_time_for_a_write, shutdown_record};
 
 const CHECK_EVERY: Duration = Duration::from_millis(20);
 
@@ -130,14 +130,14 @@ impl Inner {
         result.and(left)
     }
 
-    /// Stops all writes to the device, and writes the node's last words if it still has its lease.
+    /// Stops all writes to the device, and writes the node's clean-shutdown record if it still has its lease.
     fn stop_writes(&self) {
         let volume = &self.filesystem.volume;
         if self.vouching.is_none() || volume.withdrawn().is_some() {
             return volume.stop_writes();
         }
         let own = internal::attestation(&self.client);
-        if let Err(error) = last_words::write(volume.device(), self.mounted.journal(), own) {
+        if let Err(error) = shutdown_record::write(volume.device(), self.mounted.journal(), own) {
             tracing::debug!(%error, "the node has left no last words");
         }
     }

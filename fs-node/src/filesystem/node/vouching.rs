@@ -3,7 +3,8 @@
 //!
 //! A node keeps a *record* of its session in a file on its host. After a restart, the next node there reads the record,
 //! and vouches for the old session. A node also vouches for other hosts' nodes that could not reach a lock server when
-//! they stopped. Those have left *last words*, a sector on the volume that says so (`store/last_words.rs`).
+//! they stopped. Those have left *clean-shutdown record*, a sector on the volume that says so
+//! (`store/shutdown_record.rs`).
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -17,15 +18,15 @@ use tokio::task::{AbortHandle, spawn_blocking};
 use tokio::time::sleep;
 
 use super::{Cancel, NodeConfig};
-use crate::filesystem::store::{Unsettled, last_words};
+use crate::filesystem::store::{Unsettled, shutdown_record};
 use crate::filesystem::volume::Volume;
 
-/// How often the node reads the other nodes' last words. A node writes them while a third of its lease is left, so the
-/// others read them before the cluster begins to fence that node.
+/// How often the node reads the other nodes' clean-shutdown record. A node writes them while a third of its lease is
+/// left, so the others read them before the cluster begins to fence that node.
 const READ_EVERY: Duration = Duration::from_secs(1);
 
-/// The delay between reading a node's last words and vouching for it. That node usually closes its session itself in
-/// this time, which is cheaper for the cluster.
+/// The delay between reading a node's clean-shutdown record and vouching for it. That node usually closes its session
+/// itself in this time, which is cheaper for the cluster.
 const GOODBYE_WAIT: Duration = Duration::from_millis(250);
 
 pub(super) struct Vouching {
@@ -136,7 +137,7 @@ pub(super) fn end(own: Option<&Vouching>, client: &Client, runtime: &Runtime, pa
     }
 }
 
-/// Passes the last words on the volume on to the cluster.
+/// Passes the clean-shutdown record on the volume on to the cluster.
 struct Reader {
     volume: Arc<Volume>,
     options: ConnectOptions,
@@ -151,10 +152,11 @@ impl Reader {
         }
     }
 
-    /// Reads all last words. If some are new, waits for `wait`, and then vouches for their sessions.
+    /// Reads all clean-shutdown record. If some are new, waits for `wait`, and then vouches for their sessions.
     async fn vouch(&mut self, wait: Duration) {
         let volume = Arc::clone(&self.volume);
-        let Ok(Ok(all)) = spawn_blocking(move || last_words::read(volume.device())).await else {
+        let Ok(Ok(all)) = spawn_blocking(move || shutdown_record::read(volume.device())).await
+        else {
             return;
         };
         let new = Vec::from_iter(all.iter().copied().filter(|one| !self.known.contains(one)));

@@ -5,7 +5,7 @@
 //!   (`lease_timer`), the disk's persistent reservations (`reservations`), and `tenure`.
 //! - `tenure` keeps a second cluster off the volume with a disk heartbeat. `silence` explains a missing heartbeat.
 //! - `exclusion` keeps nodes from mounting during `mkfs`, and `lone_session` marks the journal of an `--alone` node.
-//! - `last_words` records on the disk that a leaving node has stopped writing, so that it needs no fence.
+//! - `shutdown_record` records on the disk that a leaving node has stopped writing, so that it needs no fence.
 //! - `unsettled` counts the writes that may still arrive, and `local` knows the storage that has none.
 //! - `aio` runs transfers for which no thread waits, and `batch` many for which one does.
 //! - `duties` detects background threads that hang, and `temporary` retries temporary device errors.
@@ -20,13 +20,13 @@ mod fault_injection;
 mod file;
 mod freeze_barrier;
 mod guarded_device;
-pub(crate) mod last_words;
 mod lease_timer;
 mod local;
 pub(crate) mod lone_session;
 mod overlay;
 #[doc(hidden)]
 pub mod reservations;
+pub(crate) mod shutdown_record;
 pub(crate) mod silence;
 mod temporary;
 pub(crate) mod tenure;

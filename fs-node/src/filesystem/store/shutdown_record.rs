@@ -1,5 +1,5 @@
-//! A node's *last words*: a sector in which a leaving node attests that it has stopped writing, in case no lock server
-//! receives its *goodbye*, the message that closes its session.
+//! A node's *clean-shutdown record*: a sector in which a leaving node attests that it has stopped writing, in case no
+//! lock server receives its *goodbye*, the message that closes its session.
 //!
 //! A node writes its session's number and nonce as its very last write. They prove that it has stopped, also on any
 //! copy of the volume. If the sector is overwritten or erased, the only cost is a fence.
@@ -18,7 +18,7 @@ use super::{AlignedBuf, GuardedDevice, RawBuf, read_block};
 
 /// The first sector stays empty, because other programs look for partition tables there.
 const FIRST_OFFSET: u64 = SECTOR_BYTES as u64;
-/// The number of sectors for last words. A node uses the one at its journal's number modulo this count.
+/// The number of sectors for clean-shutdown record. A node uses the one at its journal's number modulo this count.
 const SECTORS: usize = (SEAL_OFFSET - FIRST_OFFSET) as usize / SECTOR_BYTES;
 
 /// There is no checksum, because the cluster refuses a wrong nonce.
