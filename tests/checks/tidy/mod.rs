@@ -44,7 +44,7 @@ const UNSAFE: &[&str] = &[
     "fs-node/src/filesystem/store/lease_timer.rs",
     "fs-node/src/filesystem/store/local.rs",
     "fs-node/src/filesystem/store/reservations/kernel.rs",
-    "fs-node/src/filesystem/store/unsettled.rs",
+    "fs-node/src/filesystem/store/unconfirmed.rs",
     "fs-node/tests/mount/caller.rs",
     "fs-node/tests/mount/checker/calls.rs",
     "fs-node/tests/mount/deep.rs",

@@ -92,7 +92,7 @@ bitflags! {
         /// Grants are deferred, because a dead session may have unknown locks here.
         const CLOSED = 0x2;
         /// An ending session had a lock here, and the waiters have not been reconsidered yet.
-        const UNSETTLED = 0x4;
+        const GRANTS_PENDING = 0x4;
     }
 }
 

@@ -123,7 +123,7 @@ impl LockTable {
         let resource = &self.resources[place];
         !resource
             .flags
-            .intersects(ResourceFlags::CLOSED | ResourceFlags::UNSETTLED)
+            .intersects(ResourceFlags::CLOSED | ResourceFlags::GRANTS_PENDING)
             && resource.granted.len() + resource.queue_length() <= SEARCHED_MAX
             && !self
                 .keys_of(place)

@@ -41,7 +41,7 @@ pub(crate) struct Sweep {
     /// The last blocking callback that this sweep sent to each lock, to avoid repeats.
     called: BTreeMap<LockKey, Mode>,
     /// Resources whose waiters are yet to be reconsidered, in the order of the ended session's first lock on each.
-    unsettled: VecDeque<ResourceKey>,
+    grants_pending: VecDeque<ResourceKey>,
 }
 
 impl LockTable {
@@ -65,7 +65,7 @@ impl LockTable {
             next: None,
             removed: 0,
             called: BTreeMap::new(),
-            unsettled: VecDeque::new(),
+            grants_pending: VecDeque::new(),
         };
         let is_done = self.has_nothing(session);
         if let Some(known) = self.sessions.get_mut(&session) {
@@ -82,7 +82,7 @@ impl LockTable {
     }
 
     /// Does one step of a sweep: visits the next lock or, after the last, reconsiders the waiters of one resource in
-    /// `unsettled`. Returns whether there is more to do.
+    /// `grants_pending`. Returns whether there is more to do.
     pub(super) fn sweep(&mut self, now: Tick, sweep: &mut Sweep, out: &mut Outputs) -> bool {
         self.locks.touch();
         let oldest = || self.sessions.get(&sweep.session)?.oldest;
@@ -92,12 +92,14 @@ impl LockTable {
             if self.is_in_scope(sweep.scope, key) {
                 self.remove_or_orphan(now, sweep, key, out);
             }
-        } else if let Some(place) = sweep.unsettled.pop_front() {
+        } else if let Some(place) = sweep.grants_pending.pop_front() {
             // If the waiters were the session's own, the sweep has removed them too. The resource may then be gone, and
             // its key reused for another one, so check the flag.
             let resource = self.resources.get(place);
-            if resource.is_some_and(|it| it.flags.contains(ResourceFlags::UNSETTLED)) {
-                self.resources[place].flags.remove(ResourceFlags::UNSETTLED);
+            if resource.is_some_and(|it| it.flags.contains(ResourceFlags::GRANTS_PENDING)) {
+                self.resources[place]
+                    .flags
+                    .remove(ResourceFlags::GRANTS_PENDING);
                 self.on_resource(now, place, out, Resource::settle);
             }
         } else {
@@ -177,10 +179,10 @@ impl LockTable {
                         resource.purge(step, key, dirty);
                         step.out.events.truncate(sent);
                         if resource.queue_length() > 0
-                            && !resource.flags.contains(ResourceFlags::UNSETTLED)
+                            && !resource.flags.contains(ResourceFlags::GRANTS_PENDING)
                         {
-                            resource.flags.insert(ResourceFlags::UNSETTLED);
-                            sweep.unsettled.push_back(place);
+                            resource.flags.insert(ResourceFlags::GRANTS_PENDING);
+                            sweep.grants_pending.push_back(place);
                         }
                     }
                     _ => {

@@ -18,7 +18,7 @@ use tokio::task::{AbortHandle, spawn_blocking};
 use tokio::time::sleep;
 
 use super::{Cancel, NodeConfig};
-use crate::filesystem::store::{Unsettled, shutdown_record};
+use crate::filesystem::store::{UnconfirmedWrites, shutdown_record};
 use crate::filesystem::volume::Volume;
 
 /// How often the node reads the other nodes' clean-shutdown record. A node writes them while a third of its lease is
@@ -66,7 +66,7 @@ impl Vouching {
                 "a former session of this machine needs no fence"
             );
         }
-        let record = match keep_record(client, &config.name, volume.device().unsettled.as_ref()) {
+        let record = match keep_record(client, &config.name, volume.device().unconfirmed.as_ref()) {
             Ok(record) => Some(record),
             Err(why) if config.fenced => {
                 tracing::warn!("{why}");
@@ -92,9 +92,9 @@ impl Vouching {
 fn keep_record(
     client: &Client,
     name: &str,
-    unsettled: Option<&Unsettled>,
+    unconfirmed: Option<&UnconfirmedWrites>,
 ) -> Result<Record, String> {
-    let Some(unsettled) = unsettled else {
+    let Some(unconfirmed) = unconfirmed else {
         let record = Record::keep(client, name, Writer::Process)?;
         // Without a count, a free lock is the only proof that the node's writes have ended.
         match record.with_file(KeptOpen::new).transpose() {
@@ -109,7 +109,7 @@ fn keep_record(
         return Ok(record);
     };
     let (record, counter) = Record::keep_counted(client, name)?;
-    if let Err(error) = counter.and_then(|file| unsettled.keep_in(&file)) {
+    if let Err(error) = counter.and_then(|file| unconfirmed.keep_in(&file)) {
         tracing::warn!(%error, "cannot count the node's writes, so a kill costs a fence; let it write to /dev/shm");
     }
     Ok(record)
@@ -122,7 +122,7 @@ pub(super) fn end(own: Option<&Vouching>, client: &Client, runtime: &Runtime, pa
         return runtime.block_on(client.clone().close());
     };
     own.reader.abort();
-    if own.volume.device().has_unsettled_writes() {
+    if own.volume.device().has_unconfirmed_writes() {
         if client.lease().is_err() {
             tracing::warn!(
                 "a failed write may still arrive, so the session needs its fence or a reboot of this machine"

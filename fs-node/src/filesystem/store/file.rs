@@ -16,7 +16,7 @@ use rustix::fs::{
 
 use super::local::is_local_image;
 use super::temporary::{is_full, is_path_error};
-use super::unsettled::may_arrive;
+use super::unconfirmed::may_arrive;
 use super::{RawBuf, Store, VolumeError, part_of};
 
 /// The kernel's limit on buffers in one call (`IOV_MAX`).

@@ -22,7 +22,7 @@ use super::lease_timer::{LeaseTimer, Permit};
 use super::reservations::Registration;
 use super::temporary::{Requests, is_path_error};
 use super::tenure::Tenure;
-use super::unsettled::{Unsettled, may_arrive};
+use super::unconfirmed::{UnconfirmedWrites, may_arrive};
 use super::{DeviceFile, RawBuf, Store};
 use crate::filesystem::latencies::Latencies;
 use crate::filesystem::stop_points::stop_point;
@@ -41,7 +41,7 @@ pub(crate) struct GuardedDevice {
     requests: Requests,
     shortcuts: Verdicts,
     /// `None` without a cluster, or on a local image (`local.rs`).
-    pub(crate) unsettled: Option<Unsettled>,
+    pub(crate) unconfirmed: Option<UnconfirmedWrites>,
     /// Closed while the volume is frozen. The tenure's sectors bypass it.
     pub(crate) barrier: FreezeBarrier,
 }
@@ -51,7 +51,7 @@ impl GuardedDevice {
     /// called.
     pub(crate) fn new(device: DeviceFile, is_shared: bool) -> Arc<Self> {
         Arc::new(Self {
-            unsettled: (is_shared && !device.is_local_image()).then(Unsettled::default),
+            unconfirmed: (is_shared && !device.is_local_image()).then(UnconfirmedWrites::default),
             device: Arc::new(device),
             is_shared,
             lease: OnceLock::new(),
@@ -118,15 +118,17 @@ impl GuardedDevice {
     }
 
     /// Returns whether a write may still reach the volume, even after [`Self::stop_writes`].
-    pub(crate) fn has_unsettled_writes(&self) -> bool {
-        self.unsettled.as_ref().is_some_and(Unsettled::any)
+    pub(crate) fn has_unconfirmed_writes(&self) -> bool {
+        self.unconfirmed
+            .as_ref()
+            .is_some_and(UnconfirmedWrites::any)
     }
 
     /// Calls `stop_writes`, then does one last write, at an offset below the superblock. Fails instead of waiting for
     /// the lease.
     pub(super) fn stop_writes_with(&self, offset: u64, bufs: &[RawBuf]) -> io::Result<()> {
         self.stop_writes();
-        if self.has_unsettled_writes() {
+        if self.has_unconfirmed_writes() {
             return Err(io::Error::other("a failed write may still arrive"));
         }
         let lease = self.lease.get().ok_or(io::ErrorKind::NotConnected)?;
@@ -139,12 +141,12 @@ impl GuardedDevice {
     /// Runs `write`, which changes the device from byte `offset` on, if the node is allowed to write.
     fn guard_write<T>(&self, offset: u64, write: impl Fn() -> io::Result<T>) -> io::Result<T> {
         // A late beat harms no data, and at worst keeps another cluster off the volume.
-        let Some(unsettled) = self.unsettled.as_ref().filter(|_| offset != BEAT_OFFSET) else {
+        let Some(unconfirmed) = self.unconfirmed.as_ref().filter(|_| offset != BEAT_OFFSET) else {
             return self.write_if_allowed(offset, write);
         };
         let has_failed = Cell::new(false);
         let result = self.write_if_allowed(offset, || {
-            let result = unsettled.during(&write);
+            let result = unconfirmed.during(&write);
             if let Some(error) = result.as_ref().err().filter(|error| may_arrive(error)) {
                 has_failed.set(true);
                 if !self.may_repeat(error) {

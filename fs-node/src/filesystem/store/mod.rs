@@ -6,7 +6,7 @@
 //! - `tenure` keeps a second cluster off the volume with a disk heartbeat. `silence` explains a missing heartbeat.
 //! - `exclusion` keeps nodes from mounting during `mkfs`, and `lone_session` marks the journal of an `--alone` node.
 //! - `shutdown_record` records on the disk that a leaving node has stopped writing, so that it needs no fence.
-//! - `unsettled` counts the writes that may still arrive, and `local` knows the storage that has none.
+//! - `unconfirmed` counts the writes that may still arrive, and `local` knows the storage that has none.
 //! - `aio` runs transfers for which no thread waits, and `batch` many for which one does.
 //! - `duties` detects background threads that hang, and `temporary` retries temporary device errors.
 
@@ -30,7 +30,7 @@ pub(crate) mod shutdown_record;
 pub(crate) mod silence;
 mod temporary;
 pub(crate) mod tenure;
-mod unsettled;
+mod unconfirmed;
 
 pub(crate) use aio::{Aio, Submission};
 pub use aligned::AlignedBuf;
@@ -50,7 +50,7 @@ pub(crate) use overlay::Overlay;
 pub use silence::{Silence, process_name};
 pub use temporary::is_temporary;
 pub use tenure::{is_copy, live_owner, live_owner_asking};
-pub(crate) use unsettled::Unsettled;
+pub(crate) use unconfirmed::UnconfirmedWrites;
 
 use std::io;
 use std::ops::Range;

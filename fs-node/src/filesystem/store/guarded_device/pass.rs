@@ -12,7 +12,7 @@ use crate::filesystem::store::freeze_barrier::BarrierGuard;
 use crate::filesystem::store::lease_timer::Permit;
 use crate::filesystem::store::reservations::KeyGuard;
 use crate::filesystem::store::temporary::Request;
-use crate::filesystem::store::unsettled::may_arrive;
+use crate::filesystem::store::unconfirmed::may_arrive;
 
 /// The right to make one transfer behind the superblock. It must last until that has ended.
 pub(crate) struct Pass {
@@ -28,7 +28,7 @@ struct Write {
     permit: Option<Permit>,
     _inside: BarrierGuard,
     _key: Option<KeyGuard>,
-    /// Whether the write has failed, and stays unsettled.
+    /// Whether the write has failed, and stays unconfirmed.
     may_arrive: bool,
 }
 
@@ -66,7 +66,7 @@ impl GuardedDevice {
             Some(registration) => Some(registration.try_write()?),
             None => None,
         };
-        self.unsettled.iter().for_each(|it| it.begin());
+        self.unconfirmed.iter().for_each(|it| it.begin());
         Some(Write {
             permit,
             _inside,
@@ -92,7 +92,7 @@ impl Pass {
     pub(crate) fn end(mut self, result: &io::Result<usize>) -> bool {
         let device = &self.device;
         if let (Some(write), Err(error)) = (&mut self.write, result)
-            && device.unsettled.is_some()
+            && device.unconfirmed.is_some()
             && may_arrive(error)
         {
             write.may_arrive = true;
@@ -110,7 +110,7 @@ impl Pass {
 impl Drop for Pass {
     fn drop(&mut self) {
         if self.write.as_ref().is_some_and(|it| !it.may_arrive) {
-            self.device.unsettled.iter().for_each(|it| it.settle());
+            self.device.unconfirmed.iter().for_each(|it| it.settle());
         }
     }
 }

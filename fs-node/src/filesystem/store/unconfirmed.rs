@@ -1,6 +1,6 @@
-//! Counts a node's *unsettled* writes: those that the storage has neither confirmed nor refused. One may lie in
+//! Counts a node's *unconfirmed* writes: those that the storage has neither confirmed nor refused. One may lie in
 //! a socket or a server, and arrive long after its call has failed or its process has ended. Only a fence stops it, so
-//! nobody may attest that its session has stopped writing. A write that has failed stays unsettled for good.
+//! nobody may attest that its session has stopped writing. A write that has failed stays unconfirmed for good.
 
 use std::fs::File;
 use std::os::fd::AsRawFd;
@@ -32,13 +32,13 @@ pub(super) fn may_arrive(error: &io::Error) -> bool {
 }
 
 #[derive(Default)]
-pub(crate) struct Unsettled {
+pub(crate) struct UnconfirmedWrites {
     private: AtomicU64,
     /// The address of a mapped count, which replaces the private one.
     shared: OnceLock<usize>,
 }
 
-impl Unsettled {
+impl UnconfirmedWrites {
     /// Keeps the count in the first eight bytes of `file`, where it outlasts the process. No write may have begun.
     pub(crate) fn keep_in(&self, file: &File) -> io::Result<()> {
         let (len, access) = (size_of::<u64>(), libc::PROT_READ | libc::PROT_WRITE);
@@ -82,7 +82,7 @@ impl Unsettled {
     }
 }
 
-impl Drop for Unsettled {
+impl Drop for UnconfirmedWrites {
     fn drop(&mut self) {
         if let Some(&addr) = self.shared.get() {
             // SAFETY: the mapping is ours, and no borrow of it outlives `self`.
