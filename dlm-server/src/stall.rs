@@ -22,17 +22,17 @@ const BUSY_MAX: Duration = Duration::from_secs(60);
 
 /// Watches the thread that polls this future, until the future is dropped. A stall makes another thread call `stalled`.
 pub(crate) async fn watch(stalled: fn(Duration)) -> io::Error {
-    let beat = Arc::new(AtomicBool::new(true));
-    let heard = Arc::downgrade(&beat);
+    let heartbeat = Arc::new(AtomicBool::new(true));
+    let heard = Arc::downgrade(&heartbeat);
     let stat = File::open("/proc/thread-self/stat").ok();
     let watcher = thread::Builder::new().name("watchdog".into());
     let watcher = watcher.spawn(move || {
         let mut silence = Silence::default();
-        while let Some(beats) = heard
+        while let Some(heartbeats) = heard
             .upgrade()
-            .map(|beat| beat.swap(false, Ordering::Relaxed))
+            .map(|heartbeat| heartbeat.swap(false, Ordering::Relaxed))
         {
-            if beats {
+            if heartbeats {
                 silence = Silence::default();
             } else if silence.extend(stat.as_ref().is_some_and(is_blocked)) {
                 stalled(silence.total);
@@ -45,7 +45,7 @@ pub(crate) async fn watch(stalled: fn(Duration)) -> io::Error {
     }
     loop {
         tokio::time::sleep(LOOK_EVERY).await;
-        beat.store(true, Ordering::Relaxed);
+        heartbeat.store(true, Ordering::Relaxed);
     }
 }
 

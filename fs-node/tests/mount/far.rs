@@ -25,7 +25,7 @@ const DELAY: Duration = Duration::from_millis(1);
 const BYTES_PER_SECOND: f64 = 110e6;
 const CACHED_FOR: Duration = Duration::from_secs(3600);
 
-/// The nodes' beats lie below this offset. They follow the clock, and are not counted.
+/// The nodes' heartbeats lie below this offset. They follow the clock, and are not counted.
 const SUPERBLOCK: u64 = 64 << 10;
 
 #[derive(Clone, Copy, Debug, Default)]

@@ -1,6 +1,6 @@
 //! Tests that a volume belongs to one cluster, and a lockspace to one volume. The volume's first sectors record its
-//! owning cluster, and mounted nodes write *beats* (heartbeats) there. Another cluster may take a volume over after a
-//! lease without beats, unless its nodes need a fence. [`fs_core::tenure`] has the protocol.
+//! owning cluster, and mounted nodes write *heartbeats* (heartbeats) there. Another cluster may take a volume over
+//! after a lease without heartbeats, unless its nodes need a fence. [`fs_core::tenure`] has the protocol.
 
 use std::fs::{self, File};
 use std::os::unix::fs::FileExt;
@@ -208,7 +208,7 @@ fn a_crashed_volume_moves_to_a_new_cluster_and_outlives_a_server_without_data() 
 }
 
 #[test]
-fn missing_beats_allow_no_takeover_of_a_volume_that_needs_a_fence() {
+fn missing_heartbeats_allow_no_takeover_of_a_volume_that_needs_a_fence() {
     let (Some(stage), Some(second)) = (stage(), stage()) else {
         return;
     };
@@ -238,7 +238,7 @@ fn missing_beats_allow_no_takeover_of_a_volume_that_needs_a_fence() {
 }
 
 #[test]
-fn missing_beats_allow_no_takeover_while_a_node_waits_for_its_disk() {
+fn missing_heartbeats_allow_no_takeover_while_a_node_waits_for_its_disk() {
     let (Some(stage), Some(second), Some(third)) = (stage(), stage(), stage()) else {
         return;
     };
@@ -288,7 +288,7 @@ fn missing_beats_allow_no_takeover_while_a_node_waits_for_its_disk() {
 }
 
 #[test]
-fn a_copy_is_recognized_because_it_gets_no_beats() {
+fn a_copy_is_recognized_because_it_gets_no_heartbeats() {
     let (Some(stage), Some(second)) = (stage(), stage()) else {
         return;
     };

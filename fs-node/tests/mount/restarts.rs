@@ -548,7 +548,7 @@ fn a_node_whose_writes_are_settled_rejoins_and_restarts_without_a_fence() {
     until("the mount has rejoined", || {
         one.log().contains("joined again as")
     });
-    // A frozen node writes only its beats.
+    // A frozen node writes only its heartbeats.
     let mut freeze = remote
         .stage
         .fs_node(&["freeze", "storage/image", "--", "sh", "-c"]);

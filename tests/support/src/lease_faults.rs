@@ -53,7 +53,7 @@ impl LeaseFaults {
     }
 
     /// Ends the lease that a node has on its volume. From now on, a first node takes the volume without watching the
-    /// beats for a lease, so no other cluster may use it.
+    /// heartbeats for a lease, so no other cluster may use it.
     pub fn end_tenure(&self) {
         File::create(self.tenure_end()).expect("a file");
     }

@@ -51,7 +51,7 @@ pub enum BackgroundJob {
     Save,
     /// Makes the kernel drop all attributes. Without a directory's, it uses none of the names there.
     DropAttributes,
-    /// Writes a beat ([`crate::tenure`]), which shows that the volume still belongs to this cluster.
+    /// Writes a heartbeat ([`crate::tenure`]), which shows that the volume still belongs to this cluster.
     Beat,
 }
 
@@ -61,7 +61,7 @@ pub enum Input {
     Look,
     /// Comes at least every 100 ms in a pause, and otherwise before the lease can expire.
     Tick {
-        has_recent_beat: bool,
+        has_recent_heartbeat: bool,
     },
     Done(BackgroundJob),
 

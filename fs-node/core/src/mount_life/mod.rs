@@ -7,7 +7,7 @@
 //! | running | the lease is renewed | run | lists the changes that are not durable (`losses.rs`) |
 //! | saving | half a lease passes without that | run | saves all, and acknowledges only what is durable |
 //! | paused | the lease or the session ends | wait | empties the kernel's caches, since other nodes may change the files |
-//! | resuming | it has a lease and a beat again | wait | carries out what it has answered [`Early`], so that no `fsync` or unlock overtakes that |
+//! | resuming | it has a lease and a heartbeat again | wait | carries out what it has answered [`Early`], so that no `fsync` or unlock overtakes that |
 //! | failing | the node fails in a pause | wait | tells the files' machines |
 //! | failed | those know, or there was no pause | fail | waits until programs release their lost locks (`locks.rs`) |
 //!
@@ -132,7 +132,9 @@ impl MountLife {
         self.follow_lease(now);
         match input {
             Input::Look => {}
-            Input::Tick { has_recent_beat } => self.tick(now, has_recent_beat, out),
+            Input::Tick {
+                has_recent_heartbeat,
+            } => self.tick(now, has_recent_heartbeat, out),
             Input::Done(job) => self.background_jobs[job as usize] = false,
             Input::Arrived { needs, .. } if needs <= self.gate.level => out.push(Output::Proceed),
             Input::Arrived { id, needs } => self.gate.queue.push_back((id, needs)),
@@ -212,9 +214,9 @@ impl MountLife {
         }
     }
 
-    fn tick(&mut self, now: Moment, has_recent_beat: bool, out: &mut Vec<Output>) {
+    fn tick(&mut self, now: Moment, has_recent_heartbeat: bool, out: &mut Vec<Output>) {
         if self.phase == Phase::Paused {
-            self.tick_in_pause(now, has_recent_beat, out);
+            self.tick_in_pause(now, has_recent_heartbeat, out);
         }
         // Each tick saves again, because stores into mappings go on.
         if now.lease == Lease::Unrenewed
@@ -239,7 +241,7 @@ impl MountLife {
         }
     }
 
-    fn tick_in_pause(&mut self, now: Moment, has_recent_beat: bool, out: &mut Vec<Output>) {
+    fn tick_in_pause(&mut self, now: Moment, has_recent_heartbeat: bool, out: &mut Vec<Output>) {
         if !self.background_jobs[BackgroundJob::DropAttributes as usize]
             && take(&mut self.needs_drop)
         {
@@ -247,7 +249,7 @@ impl MountLife {
             self.start(BackgroundJob::DropAttributes, out);
         }
         if lets_requests_run(now.lease) {
-            if has_recent_beat {
+            if has_recent_heartbeat {
                 (self.phase, self.stuck_at) = (Phase::Resuming { since: now.time }, None);
                 return out.push(Output::WakeFiles);
             }

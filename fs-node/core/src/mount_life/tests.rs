@@ -4,7 +4,7 @@ use super::losses::UNSAVED_MAX;
 use super::*;
 
 const TICK: Input = Input::Tick {
-    has_recent_beat: true,
+    has_recent_heartbeat: true,
 };
 
 const fn inode(number: u64) -> Target {
@@ -32,10 +32,15 @@ fn paused(needs: &[Admission]) -> MountLife {
 }
 
 #[test]
-fn queued_requests_wait_for_a_beat_keep_their_order_and_stop_at_the_next_pause() {
-    let (mut life, has_recent_beat) = (paused(&[Admission::All; 3]), false);
+fn queued_requests_wait_for_a_heartbeat_keep_their_order_and_stop_at_the_next_pause() {
+    let (mut life, has_recent_heartbeat) = (paused(&[Admission::All; 3]), false);
     assert_eq!(
-        step(&mut life, Input::Tick { has_recent_beat }),
+        step(
+            &mut life,
+            Input::Tick {
+                has_recent_heartbeat
+            }
+        ),
         [Output::Start(BackgroundJob::Beat)]
     );
     assert_eq!(step(&mut life, TICK), [Output::WakeFiles, Output::Admit(0)]);

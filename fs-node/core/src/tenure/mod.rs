@@ -2,17 +2,17 @@
 //!
 //! Locks cannot keep two clusters off one volume, or two volumes out of one lockspace. Two sectors do: the [`Owner`]
 //! names the tenure, and every node of it keeps changing the [`Beat`], a heartbeat. A node that wants to begin a new
-//! tenure is a *bidder*. If an owner is recorded, the bidder first watches the beat stay unchanged for one lease.
+//! tenure is a *bidder*. If an owner is recorded, the bidder first watches the heartbeat stay unchanged for one lease.
 //!
 //! | a node | does |
 //! |---|---|
-//! | of the tenure | writes a beat, then reads the owner. If that is still its tenure, it may write for one lease, counted from before the beat |
-//! | whose beats take most of a lease | marks the tenure as slow, in a third sector. Its later beats then count for [`SLOW_FACTOR`] leases. A bidder reads the mark after the beat, and watches for that long too |
+//! | of the tenure | writes a heartbeat, then reads the owner. If that is still its tenure, it may write for one lease, counted from before the heartbeat |
+//! | whose heartbeats take most of a lease | marks the tenure as slow, in a third sector. Its later heartbeats then count for [`SLOW_FACTOR`] leases. A bidder reads the mark after the heartbeat, and watches for that long too |
 //! | that is the first in its lockspace | makes a [`Bid`] for a new tenure |
-//! | that is not the first | joins only after it has seen a beat of the lockspace's tenure appear on its own device |
+//! | that is not the first | joins only after it has seen a heartbeat of the lockspace's tenure appear on its own device |
 //!
-//! A bidder writes the owner and then reads the beat; a node of the tenure writes the beat and then reads the owner. So
-//! however long either is delayed, one of them sees the other's write. The same holds for two bidders.
+//! A bidder writes the owner and then reads the heartbeat; a node of the tenure writes the heartbeat and then reads the
+//! owner. So however long either is delayed, one of them sees the other's write. The same holds for two bidders.
 //!
 //! That stops the old tenure from beginning new writes. But a write that hangs on its way to the device can arrive at
 //! any time. So before it follows [`Output::WriteOwner`], the bidder also asks the old tenure's lock servers whether
@@ -39,7 +39,7 @@ pub enum Output {
     ReadOwner,
     /// Write the bidder's own [`Owner`], and answer with [`Input::Written`]. Any former owner's lease has run out.
     WriteOwner,
-    /// The bidder is a node of its tenure, and may write after its first beat has confirmed that.
+    /// The bidder is a node of its tenure, and may write after its first heartbeat has confirmed that.
     Won,
     /// A node of another tenure is alive.
     InUse,
@@ -71,8 +71,8 @@ enum Phase {
 }
 
 impl Bid {
-    /// Starts from a beat that was read by `now_us`. If the bid's first read finds the same beat, the time since
-    /// `now_us` counts towards the lease that it has to watch.
+    /// Starts from a heartbeat that was read by `now_us`. If the bid's first read finds the same heartbeat, the time
+    /// since `now_us` counts towards the lease that it has to watch.
     #[must_use]
     pub const fn new(now_us: u64, beat: Beat) -> Self {
         Self {

@@ -32,9 +32,9 @@ const LEASE_US_MAX: u64 = 86_400_000_000;
 pub struct Owner {
     /// The tenure's id, a random number.
     pub tenure: u64,
-    /// How long a beat lets a node write, in microseconds.
+    /// How long a heartbeat lets a node write, in microseconds.
     pub lease_us: u64,
-    /// Whether the nodes need a fence, so that missing beats do not prove them dead.
+    /// Whether the nodes need a fence, so that missing heartbeats do not prove them dead.
     pub fenced: bool,
     /// The lock servers' addresses, as the first node was given them.
     pub servers: String,
@@ -100,12 +100,12 @@ impl core::fmt::Display for Owner {
 pub struct Beat {
     pub tenure: u64,
     pub session: u64,
-    /// The number of the session's beats.
+    /// The number of the session's heartbeats.
     pub count: u64,
 }
 
 impl Beat {
-    /// Reads any bytes as a beat, since only changes matter.
+    /// Reads any bytes as a heartbeat, since only changes matter.
     #[must_use]
     pub fn decode(sector: &[u8]) -> Self {
         let [tenure, session, count] = [0, 8, 16].map(|at| number(sector, at));

@@ -1,8 +1,8 @@
 //! Checks that two clusters never hold a *tenure* (the exclusive use of a volume) at once.
 //!
-//! The *owner* sector names the tenure, and its nodes keep rewriting the *beat* sector as a heartbeat. A node *bids* to
-//! begin a new tenure. The test explores every order of two nodes' reads and writes of these sectors, with pauses of
-//! any length between them.
+//! The *owner* sector names the tenure, and its nodes keep rewriting the *heartbeat* sector as a heartbeat. A node
+//! *bids* to begin a new tenure. The test explores every order of two nodes' reads and writes of these sectors, with
+//! pauses of any length between them.
 
 use alloc::vec;
 
@@ -15,11 +15,11 @@ const PAUSE_US: u64 = 5;
 #[derive(Clone, Copy)]
 enum Node {
     Bidding(Bid, Output),
-    /// About to write a beat, one of `left` that remain.
+    /// About to write a heartbeat, one of `left` that remain.
     Beating {
         left: u64,
     },
-    /// About to read the owner after a beat that began at `began_us`.
+    /// About to read the owner after a heartbeat that began at `began_us`.
     Confirming {
         began_us: u64,
         left: u64,
@@ -33,7 +33,7 @@ struct World {
     now_us: u64,
     /// The node whose tenure the owner sector names.
     owner: Option<usize>,
-    beat: Beat,
+    heartbeat: Beat,
     nodes: [Node; 2],
     may_write_until_us: [u64; 2],
 }
@@ -44,7 +44,7 @@ impl World {
         Self {
             now_us: 0,
             owner,
-            beat: Beat::default(),
+            heartbeat: Beat::default(),
             nodes: [first.unwrap_or(bidder), bidder],
             may_write_until_us: [if first.is_some() { LEASE_US } else { 0 }, 0],
         }
@@ -64,13 +64,13 @@ impl World {
                         self.owner = Some(who);
                         Input::Written
                     }
-                    _ => Input::Beat(self.beat),
+                    _ => Input::Beat(self.heartbeat),
                 };
                 let next = Some(bid.step(self.now_us, input));
                 Node::Bidding(bid, next.filter(|&next| next != last)?)
             }
             Node::Beating { left } => {
-                self.beat.count += 1;
+                self.heartbeat.count += 1;
                 let began_us = self.now_us;
                 Node::Confirming { began_us, left }
             }

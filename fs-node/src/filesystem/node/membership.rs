@@ -1,13 +1,13 @@
 //! Ties a lockspace to one volume and the volume to that lockspace, with two sectors on the disk ([`fs_core::tenure`]).
-//! A *tenure* is one cluster's ownership of the volume, and a *bid* is the attempt to begin one. A *beat* is a
+//! A *tenure* is one cluster's ownership of the volume, and a *bid* is the attempt to begin one. A *heartbeat* is a
 //! heartbeat that the tenure's nodes write to the disk. *Reservations* are SCSI or NVMe persistent reservations, for
 //! which each node registers a *key*.
 //!
 //! Every node holds the *tenure lock* in PR. Its value block has the tenure's number, and whether the tenure uses
 //! reservations. A new node first tries for that lock in EX. If it succeeds, it is the first node, and bids for the
-//! volume. If it fails, the try sends the holders a blocking callback, which they answer by writing a beat. The new
-//! node joins once it has seen that beat on its own device. This rejects a copy of the volume, which has the same UUID,
-//! journals and tenure, but on which no beat arrives.
+//! volume. If it fails, the try sends the holders a blocking callback, which they answer by writing a heartbeat. The
+//! new node joins once it has seen that heartbeat on its own device. This rejects a copy of the volume, which has the
+//! same UUID, journals and tenure, but on which no heartbeat arrives.
 //!
 //! The tenure lock is in a separate lockspace ([`nodes_lockspace`]). If a node opened the volume's lockspace for it,
 //! the node could be assigned a replay before it has proved that it has the right device.
@@ -34,15 +34,15 @@ use crate::filesystem::store::{GuardedDevice, Store, VolumeError};
 use crate::filesystem::vfs::Retirement;
 use crate::filesystem::volume::Volume;
 
-/// A joining node's first pause between two checks for a beat. Each further pause grows by this much.
+/// A joining node's first pause between two checks for a heartbeat. Each further pause grows by this much.
 const PROOF_PAUSE: Duration = Duration::from_millis(2);
-/// After this many checks, the node requests a beat again.
+/// After this many checks, the node requests a heartbeat again.
 const CHECKS_PER_REQUEST: u32 = 16;
 
 /// How long a leaving node waits for the servers to say whether it is the last.
 const LEAVING_MAX: Duration = Duration::from_secs(2);
 
-/// The task that writes this node's beats.
+/// The task that writes this node's heartbeats.
 pub(super) struct Membership {
     task: Mutex<Option<JoinHandle<()>>>,
     stopping: Arc<Notify>,
@@ -120,16 +120,18 @@ impl Newcomer<'_> {
         let bid = tenure::begin_bid(self.device()).map_err(|error| self.failed(error))?;
         let mut silent: Option<(u64, Instant)> = None;
         loop {
-            let mut last = tenure::read_beat(self.device()).map_err(|error| self.failed(error))?;
+            let mut last =
+                tenure::read_heartbeat(self.device()).map_err(|error| self.failed(error))?;
             match self.wait(nodes.request(RESOURCE, Mode::Ex, ASKING, dlm_locks::Owner(0)))? {
                 Ok(guard) => return self.begin(nodes, guard, bid),
                 Err(LockError::TryFailed) => {}
                 Err(error) => return Err(NodeError::Lockspace(error)),
             }
             for look in 1..=CHECKS_PER_REQUEST {
-                let beat = tenure::read_beat(self.device()).map_err(|error| self.failed(error))?;
-                if mem::replace(&mut last, beat) != beat
-                    && let Some(joined) = self.join(nodes, beat.tenure)?
+                let heartbeat =
+                    tenure::read_heartbeat(self.device()).map_err(|error| self.failed(error))?;
+                if mem::replace(&mut last, heartbeat) != heartbeat
+                    && let Some(joined) = self.join(nodes, heartbeat.tenure)?
                 {
                     return Ok(joined);
                 }
@@ -139,29 +141,29 @@ impl Newcomer<'_> {
         }
     }
 
-    /// Joins the lockspace's tenure, if that is the one whose beat has just arrived on the device.
+    /// Joins the lockspace's tenure, if that is the one whose heartbeat has just arrived on the device.
     fn join(
         &self,
         nodes: &Lockspace,
-        beating: u64,
+        heartbeat_thread: u64,
     ) -> Result<Option<(Guard, Arc<Tenure>)>, NodeError> {
         let guard = self.wait(nodes.lock_with_value(RESOURCE, Mode::Pr))?;
         let guard = guard.map_err(NodeError::Lockspace)?;
-        let number = beating.to_be_bytes();
+        let number = heartbeat_thread.to_be_bytes();
         let value = guard.value().map(|value| value.whatever_it_is().to_vec());
         let value = value.filter(|value| value.starts_with(&number));
-        let owner = self.owner()?.filter(|one| one.tenure == beating);
+        let owner = self.owner()?.filter(|one| one.tenure == heartbeat_thread);
         let Some((value, owner)) = value.zip(owner) else {
             return Ok(None);
         };
-        if !value.starts_with(&self.value(beating)) {
+        if !value.starts_with(&self.value(heartbeat_thread)) {
             return Err(self.refused(
                 "its other nodes do not follow its setting for reservations; unmount it everywhere, and upgrade \
                  all nodes"
                     .into(),
             ));
         }
-        if let Some(own) = self.lock_key(nodes, beating)? {
+        if let Some(own) = self.lock_key(nodes, heartbeat_thread)? {
             self.wait(own.join())?.map_err(|error| self.failed(error))?;
         }
         Ok(Some((
@@ -186,8 +188,8 @@ impl Newcomer<'_> {
         Ok(Some(self.device().set_registration(own)))
     }
 
-    /// Refuses the volume if no beat has arrived for a whole lease, although a node of the lockspace keeps renewing its
-    /// session. `silent` holds that node's session, and when this function first saw it.
+    /// Refuses the volume if no heartbeat has arrived for a whole lease, although a node of the lockspace keeps
+    /// renewing its session. `silent` holds that node's session, and when this function first saw it.
     fn refuse_if_ignored(&self, silent: &mut Option<(u64, Instant)>) -> Result<(), NodeError> {
         let whole = self.client.lease()?.whole;
         let mut live = self.sessions()?;
@@ -237,7 +239,7 @@ impl Newcomer<'_> {
         }
         let tenure = Tenure::new(&owner, self.client.id());
         tenure
-            .beat(self.device())
+            .heartbeat(self.device())
             .map_err(|error| self.failed(error))?;
         // Do not cancel this wait, so that the node can still free the volume afterwards.
         let storing = guard.convert_storing(Mode::Pr, self.value(owner.tenure));
@@ -281,8 +283,8 @@ impl Newcomer<'_> {
         Ok(is_won)
     }
 
-    /// Refuses a volume whose nodes in another cluster still need a fence. Missing beats prove nothing, since their
-    /// machines may only be paused.
+    /// Refuses a volume whose nodes in another cluster still need a fence. Missing heartbeats prove nothing, since
+    /// their machines may only be paused.
     fn refuse_if_unfenced(&self, own: &Owner) -> Result<(), NodeError> {
         let other = self.owner()?;
         let Some(other) = other.filter(|other| other.fenced && other.servers != own.servers) else {
@@ -339,8 +341,8 @@ struct Member {
 }
 
 impl Member {
-    /// Writes a beat periodically, and whenever a new node asks for one. After `stopping`, frees the volume if this is
-    /// the last node.
+    /// Writes a heartbeat periodically, and whenever a new node asks for one. After `stopping`, frees the volume if
+    /// this is the last node.
     async fn run(self, mut guard: Guard, stopping: Arc<Notify>) {
         let mut is_asked = false;
         loop {
@@ -355,14 +357,14 @@ impl Member {
                     is_asked = true;
                 }
             }
-            let has_beaten = self.on_device(Tenure::beat).await;
+            let has_written_heartbeat = self.on_device(Tenure::heartbeat).await;
             let fenced = self.volume.registration().and_then(Registration::lost);
             if let Some(why) = self.tenure.lost().or(fenced) {
                 return self.retirement.withdraw(&self.volume, why);
             }
-            if is_asked && has_beaten {
-                // The conversion tells the requester that the beat is complete, and rearms the lock's callback. It must
-                // not delay the next beats.
+            if is_asked && has_written_heartbeat {
+                // The conversion tells the requester that the heartbeat is complete, and rearms the lock's callback. It
+                // must not delay the next heartbeats.
                 let converted = timeout(self.tenure.period(), guard.convert(Mode::Pr)).await;
                 is_asked = !matches!(converted, Ok(Ok(_)));
             }
@@ -376,8 +378,8 @@ impl Member {
         }
     }
 
-    /// Runs `work` on a thread that may block, and returns whether it has succeeded. If a beat fails here, the node's
-    /// next write to the volume writes one first, if the last beat is too old by then.
+    /// Runs `work` on a thread that may block, and returns whether it has succeeded. If a heartbeat fails here, the
+    /// node's next write to the volume writes one first, if the last heartbeat is too old by then.
     async fn on_device(&self, work: fn(&Tenure, &dyn Store) -> io::Result<()>) -> bool {
         let (tenure, volume) = (Arc::clone(&self.tenure), Arc::clone(&self.volume));
         let done = spawn_blocking(move || work(&tenure, volume.device())).await;

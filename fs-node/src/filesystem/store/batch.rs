@@ -80,7 +80,7 @@ pub(crate) fn transfer_all(
             locked(&QUEUES).unused.push(queue);
             failed.iter().try_for_each(transfer)?;
         }
-        // This call waits for whatever has kept the part from its pass, such as a beat that is due.
+        // This call waits for whatever has kept the part from its pass, such as a heartbeat that is due.
         match parts.split_off_first() {
             Some(part) => transfer(part)?,
             None => return Ok(()),

@@ -1,7 +1,7 @@
 //! A node's only access to its device. Every write and discard passes the same checks here: the freeze barrier, the
 //! cluster's tenure of the volume ([`fs_core::tenure`]), the session's lease ([`LeaseTimer`]), and the reservation key.
 //! The *tenure* is a cluster's exclusive use of the volume. Nodes keep it by rewriting one sector periodically, and
-//! each such write is a *beat*. The *key* is the node's SCSI or NVMe persistent reservation key.
+//! each such write is a *heartbeat*. The *key* is the node's SCSI or NVMe persistent reservation key.
 
 mod pass;
 mod shortcuts;
@@ -84,13 +84,13 @@ impl GuardedDevice {
         self.registration.get()
     }
 
-    /// Returns whether a recent beat proves that this cluster still owns the volume.
-    pub(crate) fn has_recent_beat(&self) -> bool {
+    /// Returns whether a recent heartbeat proves that this cluster still owns the volume.
+    pub(crate) fn has_recent_heartbeat(&self) -> bool {
         self.tenure.get().is_some_and(|tenure| !tenure.is_due())
     }
 
-    /// Writes a beat unless the last one is recent. Fails if the cluster has lost the volume.
-    pub(crate) fn beat(&self) -> io::Result<()> {
+    /// Writes a heartbeat unless the last one is recent. Fails if the cluster has lost the volume.
+    pub(crate) fn heartbeat(&self) -> io::Result<()> {
         self.tenure.get().map_or(Ok(()), |it| it.confirm(self))
     }
 
@@ -140,7 +140,7 @@ impl GuardedDevice {
 
     /// Runs `write`, which changes the device from byte `offset` on, if the node is allowed to write.
     fn guard_write<T>(&self, offset: u64, write: impl Fn() -> io::Result<T>) -> io::Result<T> {
-        // A late beat harms no data, and at worst keeps another cluster off the volume.
+        // A late heartbeat harms no data, and at worst keeps another cluster off the volume.
         let Some(unconfirmed) = self.unconfirmed.as_ref().filter(|_| offset != BEAT_OFFSET) else {
             return self.write_if_allowed(offset, write);
         };
@@ -225,7 +225,7 @@ impl GuardedDevice {
         loop {
             tenure.map_or(Ok(()), |tenure| tenure.confirm(self))?;
             let permit = lease.permit_unless(|| self.check_open())?;
-            // The beat may have expired while this thread waited for the lease.
+            // The heartbeat may have expired while this thread waited for the lease.
             if !tenure.is_some_and(|tenure| tenure.is_due()) {
                 return Ok(permit);
             }
@@ -257,15 +257,15 @@ impl Store for GuardedDevice {
     }
 
     fn write(&self, offset: u64, bufs: &[RawBuf]) -> io::Result<usize> {
-        let is_beat = offset < SUPERBLOCK_OFFSET;
+        let is_heartbeat = offset < SUPERBLOCK_OFFSET;
         self.guard_write(offset, || {
-            stop_point(if is_beat {
+            stop_point(if is_heartbeat {
                 "before-beat"
             } else {
                 "before-write"
             });
             let written = self.device.write(offset, bufs);
-            if !is_beat {
+            if !is_heartbeat {
                 stop_point("after-write");
             }
             written

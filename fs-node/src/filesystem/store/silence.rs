@@ -1,14 +1,15 @@
 //! Decides whether a volume that looks unused may be taken over, by asking the lock servers about its nodes.
 //!
-//! Every node that uses a volume keeps writing a heartbeat to it, the *beat* ([`fs_core::tenure`]). If the beat has
-//! stopped, the nodes may be dead. But their writes may also be stuck in flight, and arrive later. Or this device is a
-//! copy, and the nodes write their beats to the original. So live nodes are *challenged* to write a beat now.
+//! Every node that uses a volume keeps writing a heartbeat to it, the *heartbeat* ([`fs_core::tenure`]). If the
+//! heartbeat has stopped, the nodes may be dead. But their writes may also be stuck in flight, and arrive later. Or
+//! this device is a copy, and the nodes write their heartbeats to the original. So live nodes are *challenged* to write
+//! a heartbeat now.
 //!
 //! | the servers know | this device is |
 //! |---|---|
 //! | no node that is live or awaits its fence | free |
-//! | a node that writes a beat when challenged, while the beat on this device stays the same | a copy, and free |
-//! | nodes that are live or await their fence, but none that writes a beat | in use |
+//! | a node that writes a heartbeat when challenged, while the heartbeat on this device stays the same | a copy, and free |
+//! | nodes that are live or await their fence, but none that writes a heartbeat | in use |
 
 use std::collections::BTreeMap;
 use std::io;
@@ -24,12 +25,13 @@ use tokio::time::sleep;
 use crate::filesystem::stop_points::stop_point;
 
 /// The lock that every node holds in PR, in the lockspace that a volume's nodes use to signal each other. A node
-/// answers a blocking callback for it by writing a beat and then converting the lock.
+/// answers a blocking callback for it by writing a heartbeat and then converting the lock.
 pub(crate) const RESOURCE: &str = "tenure";
 /// The flags of a trylock that sends that callback.
 pub(crate) const ASKING: RequestFlags = RequestFlags::NOQUEUE.union(RequestFlags::NOQUEUEBAST);
 
-/// How many conversions prove a new beat. A node's first conversion may follow a beat from before the request.
+/// How many conversions prove a new heartbeat. A node's first conversion may follow a heartbeat from before the
+/// request.
 const ANSWERS_NEEDED: u32 = 2;
 /// The interval between two queries to the servers.
 const PAUSE: Duration = Duration::from_millis(100);
@@ -44,13 +46,14 @@ pub struct Silence {
     /// Whether the caller needs those servers anyway, so that the check fails if they do not answer.
     pub must_answer: bool,
     pub tls: Option<Tls>,
-    /// Whether the operator vouches that dead nodes have stopped. Then only a live node without a beat fails the check.
+    /// Whether the operator vouches that dead nodes have stopped. Then only a live node without a heartbeat fails the
+    /// check.
     pub is_vouched_for: bool,
 }
 
 impl Silence {
     /// Fails with `ResourceBusy` if a node of `owner` may still write. The result holds only if the device shows the
-    /// same beat before and after the call.
+    /// same heartbeat before and after the call.
     pub(crate) async fn check(&self, owner: &Owner) -> io::Result<()> {
         let own = self.servers.as_ref();
         let recorded = self.recorded(owner);
@@ -90,7 +93,7 @@ impl Silence {
         mut must_answer: bool,
     ) -> Option<String> {
         let (servers, lockspace) = (challenge.servers, challenge.lockspace);
-        // The session of a crashed node outlasts its last beat, and a new leader starts its lease again.
+        // The session of a crashed node outlasts its last heartbeat, and a new leader starts its lease again.
         let until = Instant::now() + 2 * Duration::from_micros(owner.lease_us);
         loop {
             let why = match nodes(servers, lockspace).await {
@@ -135,7 +138,7 @@ impl Silence {
                 "{name} has it mounted in {place} and is alive, but its device does not answer; its writes may still \
                  arrive, so repair its path to the disk, or power its machine off"
             )),
-            // Without the right to request a beat, trust the operator. Any other failure may be temporary.
+            // Without the right to request a heartbeat, trust the operator. Any other failure may be temporary.
             Err(_) if self.is_vouched_for && challenge.is_denied().await => None,
             Err(error) => Some(format!(
                 "{name} is alive in {place}, and cannot be asked whether this device is its own: {error}"
@@ -144,8 +147,13 @@ impl Silence {
     }
 }
 
-/// Returns whether a node of `lockspace` completes a beat, on whatever device, during this call and within `patience`.
-pub(crate) async fn any_node_beats(servers: &Servers, lockspace: &str, patience: Duration) -> bool {
+/// Returns whether a node of `lockspace` completes a heartbeat, on whatever device, during this call and within
+/// `patience`.
+pub(crate) async fn any_node_writes_heartbeats(
+    servers: &Servers,
+    lockspace: &str,
+    patience: Duration,
+) -> bool {
     let (mut challenge, until) = (
         Challenge::new(servers, lockspace),
         Instant::now() + patience,
@@ -183,7 +191,7 @@ pub fn process_name() -> String {
     format!("{host:.56}:{}", std::process::id())
 }
 
-/// Asks the nodes of a lockspace for beats, and counts their answers.
+/// Asks the nodes of a lockspace for heartbeats, and counts their answers.
 struct Challenge<'a> {
     servers: &'a Servers,
     lockspace: &'a str,
@@ -203,7 +211,7 @@ impl<'a> Challenge<'a> {
         }
     }
 
-    /// Returns whether a node has completed a beat since the first call. If not, sends the callback (again).
+    /// Returns whether a node has completed a heartbeat since the first call. If not, sends the callback (again).
     ///
     /// The server marks a lock that has had a callback (`told`), and only a conversion clears the mark. So if the
     /// previous call's trylock marked a lock, and the listing now shows no mark, that lock's node has answered.

@@ -1,9 +1,10 @@
 //! The device I/O for [`fs_core::tenure`], which keeps two clusters off one volume. `node/membership.rs` has the locks.
 //!
 //! A *tenure* is a cluster's exclusive use of the volume, and the *owner* sector names that cluster. Its nodes keep
-//! rewriting a second sector with a heartbeat, the *beat*. Each beat lets a node write for most of a *lease*. A *bid*
-//! is an attempt to start a new tenure: it watches the second sector, and wins if no beat arrives for one lease. If
-//! beats take over half a lease, a node marks its tenure as *slow* in a third sector, which lengthens the lease.
+//! rewriting a second sector with a heartbeat. Each heartbeat lets a node write for most of a *lease*.
+//! A *bid* is an attempt to start a new tenure: it watches the second sector, and wins if no heartbeat arrives for one
+//! lease. If heartbeats take over half a lease, a node marks its tenure as *slow* in a third sector, which lengthens
+//! the lease.
 
 use std::path::Path;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -24,24 +25,25 @@ use super::silence::{self, Silence};
 use super::{AlignedBuf, DeviceFile, RawBuf, Store, read_block};
 use crate::filesystem::locked;
 
-/// The interval between two reads of the recorded owner's beat.
+/// The interval between two reads of the recorded owner's heartbeat.
 const WATCH_PAUSE: Duration = Duration::from_millis(50);
 
-/// How long [`is_copy`] waits for a node to complete a beat on the original device.
+/// How long [`is_copy`] waits for a node to complete a heartbeat on the original device.
 const PROOF_MAX: Duration = Duration::from_secs(5);
 
-/// After this many slow beats in a row, a node marks its tenure as slow. A single one may be due to a path failover.
-const SLOW_BEATS: u64 = 2;
+/// After this many slow heartbeats in a row, a node marks its tenure as slow. A single one may be due to a path
+/// failover.
+const SLOW_HEARTBEATS: u64 = 2;
 
 /// A node's part in its cluster's tenure of the volume.
 pub(crate) struct Tenure {
     lease_us: u64,
-    /// The last beat. It is locked during the next one.
-    beat: Mutex<Beat>,
-    /// The `CLOCK_BOOTTIME` value from which a write needs a new beat first, in microseconds.
+    /// The last heartbeat. It is locked during the next one.
+    heartbeat: Mutex<Beat>,
+    /// The `CLOCK_BOOTTIME` value from which a write needs a new heartbeat first, in microseconds.
     due_us: AtomicU64,
-    /// How many beats in a row were slow. It stays at [`SLOW_BEATS`] once the tenure is marked.
-    slow_beats: AtomicU64,
+    /// How many heartbeats in a row were slow. It stays at [`SLOW_HEARTBEATS`] once the tenure is marked.
+    slow_heartbeats: AtomicU64,
     lost: OnceLock<String>,
 }
 
@@ -49,18 +51,18 @@ impl Tenure {
     pub(crate) fn new(owner: &Owner, session: SessionId) -> Self {
         Self {
             lease_us: owner.lease_us,
-            beat: Mutex::new(Beat {
+            heartbeat: Mutex::new(Beat {
                 tenure: owner.tenure,
                 session: session.0,
                 count: 0,
             }),
             due_us: AtomicU64::new(0),
-            slow_beats: AtomicU64::new(0),
+            slow_heartbeats: AtomicU64::new(0),
             lost: OnceLock::new(),
         }
     }
 
-    /// Returns how often the node should beat, so that no write has to wait for a beat.
+    /// Returns how often the node should heartbeat, so that no write has to wait for a heartbeat.
     pub(crate) const fn period(&self) -> Duration {
         Duration::from_micros(self.lease_us / 4)
     }
@@ -70,36 +72,38 @@ impl Tenure {
         self.lost.get().map(String::as_str)
     }
 
-    /// Returns whether a write needs a new beat first.
+    /// Returns whether a write needs a new heartbeat first.
     pub(super) fn is_due(&self) -> bool {
         now_us() >= self.due_us.load(Ordering::Acquire)
     }
 
-    /// Checks that the node may write. Beats first if the last beat is too old, as it is after the device has hung.
+    /// Checks that the node may write. Heartbeats first if the last heartbeat is too old, as it is after the device has
+    /// hung.
     pub(super) fn confirm(&self, device: &dyn Store) -> io::Result<()> {
-        // Repeat, because a slow beat may have expired by the time it completes. A second slow one lengthens the lease.
+        // Repeat, because a slow heartbeat may have expired by the time it completes. A second slow one lengthens the
+        // lease.
         while self.is_due() {
-            let mut beat = locked(&self.beat);
+            let mut heartbeat = locked(&self.heartbeat);
             if self.is_due() {
-                self.renew(device, &mut beat)?;
+                self.renew(device, &mut heartbeat)?;
             }
         }
         Ok(())
     }
 
-    /// Writes a beat, and checks that the volume's owner is still this tenure.
-    pub(crate) fn beat(&self, device: &dyn Store) -> io::Result<()> {
-        self.renew(device, &mut locked(&self.beat))
+    /// Writes a heartbeat, and checks that the volume's owner is still this tenure.
+    pub(crate) fn heartbeat(&self, device: &dyn Store) -> io::Result<()> {
+        self.renew(device, &mut locked(&self.heartbeat))
     }
 
-    fn renew(&self, device: &dyn Store, beat: &mut Beat) -> io::Result<()> {
+    fn renew(&self, device: &dyn Store, heartbeat: &mut Beat) -> io::Result<()> {
         if self.lost.get().is_none() {
             let began_us = now_us();
-            beat.count += 1;
-            write(device, BEAT_OFFSET, |sector| beat.encode(sector))?;
+            heartbeat.count += 1;
+            write(device, BEAT_OFFSET, |sector| heartbeat.encode(sector))?;
             let why = match read_owner(device)? {
-                Some(owner) if owner.tenure == beat.tenure => {
-                    return self.extend(device, beat, began_us);
+                Some(owner) if owner.tenure == heartbeat.tenure => {
+                    return self.extend(device, heartbeat, began_us);
                 }
                 Some(owner) => format!("{owner} has taken the volume"),
                 None => "another program has overwritten the start of the volume".to_owned(),
@@ -110,47 +114,52 @@ impl Tenure {
         Err(io::Error::other(self.lost().unwrap_or_default()))
     }
 
-    /// Lets the node write after a beat that began at `began_us` and has confirmed the tenure.
-    fn extend(&self, device: &dyn Store, beat: &Beat, began_us: u64) -> io::Result<()> {
-        let before = self.slow_beats.load(Ordering::Relaxed);
-        let factor = if before == SLOW_BEATS { SLOW_FACTOR } else { 1 };
+    /// Lets the node write after a heartbeat that began at `began_us` and has confirmed the tenure.
+    fn extend(&self, device: &dyn Store, heartbeat: &Beat, began_us: u64) -> io::Result<()> {
+        let before = self.slow_heartbeats.load(Ordering::Relaxed);
+        let factor = if before == SLOW_HEARTBEATS {
+            SLOW_FACTOR
+        } else {
+            1
+        };
         // The last quarter is the margin for a write to get from the check to the device.
         let due_us = began_us + self.lease_us * factor / 4 * 3;
         self.due_us.store(due_us, Ordering::Release);
-        if before < SLOW_BEATS {
+        if before < SLOW_HEARTBEATS {
             let is_slow = now_us() - began_us > self.lease_us / 2;
-            let slow_beats = if is_slow { before + 1 } else { 0 };
-            if slow_beats == SLOW_BEATS {
-                write(device, SLOW_OFFSET, |sector| beat.encode(sector))?;
+            let slow_heartbeats = if is_slow { before + 1 } else { 0 };
+            if slow_heartbeats == SLOW_HEARTBEATS {
+                write(device, SLOW_OFFSET, |sector| heartbeat.encode(sector))?;
                 tracing::warn!(
                     "the device is so slow that the node's beats are late; it goes on with longer ones"
                 );
             }
-            self.slow_beats.store(slow_beats, Ordering::Relaxed);
+            self.slow_heartbeats
+                .store(slow_heartbeats, Ordering::Relaxed);
         }
         Ok(())
     }
 
     /// Frees the volume, so that its next mount need not wait. No other node of the tenure may be left.
     pub(crate) fn end(&self, device: &dyn Store) -> io::Result<()> {
-        self.beat(device)?;
+        self.heartbeat(device)?;
         self.due_us.store(0, Ordering::Release);
         write(device, OWNER_OFFSET, |_| {})?;
         device.flush()
     }
 }
 
-/// Starts a bid from the device's current beat.
+/// Starts a bid from the device's current heartbeat.
 pub(crate) fn begin_bid(device: &dyn Store) -> io::Result<Bid> {
-    let beat = read_beat(device)?;
-    Ok(Bid::new(now_us(), beat))
+    let heartbeat = read_heartbeat(device)?;
+    Ok(Bid::new(now_us(), heartbeat))
 }
 
 type FillSector<'a> = &'a dyn Fn(&mut [u8]);
 
 /// Runs a bid, and returns whether the volume is free. Writes nothing if `record`, which fills the owner sector, is
-/// `None`. `pause` sleeps, and cancels the bid by failing. Before the bid replaces an owner whose beats have stopped,
-/// `ask` ([`Silence::check`]) asks the lock servers, and fails if one of that owner's nodes may still write.
+/// `None`. `pause` sleeps, and cancels the bid by failing. Before the bid replaces an owner whose heartbeats have
+/// stopped, `ask` ([`Silence::check`]) asks the lock servers, and fails if one of that owner's nodes may still write.
 pub(crate) fn run_bid(
     device: &dyn Store,
     mut bid: Bid,
@@ -167,10 +176,10 @@ pub(crate) fn run_bid(
         let input = match (output, record) {
             (Output::Won, _) | (Output::WriteOwner, None) => return Ok(true),
             (Output::InUse, _) => return Ok(false),
-            (Output::ReadBeat, _) => Input::Beat(read_beat(device)?),
+            (Output::ReadBeat, _) => Input::Beat(read_heartbeat(device)?),
             (Output::WatchBeat, _) => {
                 pause(WATCH_PAUSE)?;
-                Input::Beat(read_beat(device)?)
+                Input::Beat(read_heartbeat(device)?)
             }
             (Output::ReadOwner, _) => {
                 silent = read_owner(device)?;
@@ -204,8 +213,8 @@ pub fn live_owner(path: &Path) -> io::Result<Option<Owner>> {
     find_owner(path, false, |_| Ok(()))
 }
 
-/// Works like [`live_owner`] for a command that is about to write. If there is no beat, it asks the lock servers, and
-/// then erases the owner sector: the owner's nodes may be merely suspended, and must not resume with stale caches.
+/// Works like [`live_owner`] for a command that is about to write. If there is no heartbeat, it asks the lock servers,
+/// and then erases the owner sector: the owner's nodes may be merely suspended, and must not resume with stale caches.
 ///
 /// # Errors
 /// `ResourceBusy` if the servers know a node that may still write.
@@ -215,7 +224,7 @@ pub fn live_owner_asking(path: &Path, silence: &Silence) -> io::Result<Option<Ow
     find_owner(path, true, |owner| runtime.block_on(silence.check(owner)))
 }
 
-/// Returns whether a node of `lockspace` completes a beat that does not arrive on the device at `path`.
+/// Returns whether a node of `lockspace` completes a heartbeat that does not arrive on the device at `path`.
 ///
 /// # Errors
 /// If the device cannot be opened or read.
@@ -223,9 +232,11 @@ pub fn live_owner_asking(path: &Path, silence: &Silence) -> io::Result<Option<Ow
 pub fn is_copy(path: &Path, servers: &Servers, lockspace: &str) -> io::Result<bool> {
     let device = DeviceFile::open(path).map_err(io::Error::other)?;
     let runtime = Builder::new_current_thread().enable_all().build()?;
-    let before = read_beat(&device)?;
-    let has_beaten = runtime.block_on(silence::any_node_beats(servers, lockspace, PROOF_MAX));
-    Ok(has_beaten && read_beat(&device)? == before)
+    let before = read_heartbeat(&device)?;
+    let has_written_heartbeat = runtime.block_on(silence::any_node_writes_heartbeats(
+        servers, lockspace, PROOF_MAX,
+    ));
+    Ok(has_written_heartbeat && read_heartbeat(&device)? == before)
 }
 
 fn find_owner(
@@ -254,7 +265,7 @@ pub(crate) fn read_owner(device: &dyn Store) -> io::Result<Option<Owner>> {
     Ok(Owner::decode(&read(device, OWNER_OFFSET)?))
 }
 
-pub(crate) fn read_beat(device: &dyn Store) -> io::Result<Beat> {
+pub(crate) fn read_heartbeat(device: &dyn Store) -> io::Result<Beat> {
     Ok(Beat::decode(&read(device, BEAT_OFFSET)?))
 }
 

@@ -495,7 +495,7 @@ impl World for Host {
             Action::Timer => self.in_file(fire_timer)?,
             Action::Tick => {
                 _ = self.step(Input::Tick {
-                    has_recent_beat: true,
+                    has_recent_heartbeat: true,
                 })
             }
             // The kernel's write-back and a save can happen at any time anyway.

@@ -59,8 +59,11 @@ impl Daemon {
         if holds_back {
             self.end_waits(lease);
         }
-        let has_recent_beat = holds_back && self.filesystem.volume.device().has_recent_beat();
-        let outputs = self.life.step(Input::Tick { has_recent_beat });
+        let has_recent_heartbeat =
+            holds_back && self.filesystem.volume.device().has_recent_heartbeat();
+        let outputs = self.life.step(Input::Tick {
+            has_recent_heartbeat,
+        });
         let goes_on = !outputs.contains(&Output::GiveUp);
         self.act_on(outputs);
         let left = Some(time_for_writes(lease)).filter(|left| !holds_back && !left.is_zero());
@@ -113,7 +116,7 @@ impl Daemon {
                 }
             }
             BackgroundJob::Beat => {
-                if let Err(error) = self.filesystem.volume.device().beat() {
+                if let Err(error) = self.filesystem.volume.device().heartbeat() {
                     self.filesystem.withdraw(&error);
                 }
             }

@@ -1,7 +1,7 @@
 //! A node's SCSI or NVMe persistent reservation key, and the fencing of other nodes by removing their keys.
 //! [`fs_core::reservations`] has the rules. A *tenure* is a cluster's exclusive use of the volume
-//! ([`fs_core::tenure`]). The first node starts one by winning a *bid*, and all nodes keep it with *beats*, which are
-//! periodic writes to one sector.
+//! ([`fs_core::tenure`]). The first node starts one by winning a *bid*, and all nodes keep it with *heartbeats*, which
+//! are periodic writes to one sector.
 //!
 //! From before it registers until its session ends, a node holds a lock with its key's name in the nodes' lockspace
 //! ([`nodes_lockspace`]). So a key whose lock is free belongs to no live node of the cluster, and never will again.
@@ -17,7 +17,7 @@ use rustix::time::{ClockId, clock_gettime};
 use tokio::time::{sleep, timeout};
 
 use super::{Paths, SharedDisk, kernel, to_error};
-use crate::filesystem::store::silence::any_node_beats;
+use crate::filesystem::store::silence::any_node_writes_heartbeats;
 use crate::filesystem::store::temporary::{is_temporary, retry_while_temporary, temporary};
 
 /// The lock that a node holds while it removes keys. A key disappears before its owner's writes have ended, so no other
@@ -30,10 +30,10 @@ const PREDECESSOR_MAX: Duration = Duration::from_secs(60);
 /// How long a disk may keep executing a command whose reply was lost.
 const COMMAND_MAX: Duration = Duration::from_millis(kernel::TIMEOUT_MS as u64);
 
-/// How often a node whose fence keeps failing asks the nodes for a beat, to learn whether they can still write.
+/// How often a node whose fence keeps failing asks the nodes for a heartbeat, to learn whether they can still write.
 const COMPARE_EVERY: Duration = Duration::from_secs(30);
-/// How long the node waits for that beat.
-const BEAT_MAX: Duration = Duration::from_secs(5);
+/// How long the node waits for that heartbeat.
+const HEARTBEAT_MAX: Duration = Duration::from_secs(5);
 
 /// The delay before a lock request is repeated because the session was busy.
 const ASK_AGAIN_AFTER: Duration = Duration::from_millis(100);
@@ -188,8 +188,8 @@ impl Registration {
             .get_or_init(|| (Instant::now(), Mutex::default()));
     }
 
-    /// Checks that the reservation still exists, if a check is due. The tenure's beats trigger this on an idle node
-    /// too.
+    /// Checks that the reservation still exists, if a check is due. The tenure's heartbeats trigger this on an idle
+    /// node too.
     fn watch(&self) {
         let Some((origin, watch)) = self.watch.get() else {
             return;
@@ -245,16 +245,17 @@ impl Registration {
         .await
     }
 
-    /// Returns once nodes have completed beats at two consecutive checks. The array is then working, so another node
-    /// should do the fence. A single check could fall just after a failover.
+    /// Returns once nodes have completed heartbeats at two consecutive checks. The array is then working, so another
+    /// node should do the fence. A single check could fall just after a failover.
     async fn until_others_write(&self) {
         let (name, servers) = (self.nodes.name(), self.nodes.client().servers());
         let volume = name.strip_suffix(&nodes_lockspace("")).unwrap_or(name);
         let mut heard = 0;
         while heard < 2 {
             sleep(COMPARE_EVERY).await;
-            let has_beaten = any_node_beats(servers, volume, BEAT_MAX).await;
-            heard = if has_beaten { heard + 1 } else { 0 };
+            let has_written_heartbeat =
+                any_node_writes_heartbeats(servers, volume, HEARTBEAT_MAX).await;
+            heard = if has_written_heartbeat { heard + 1 } else { 0 };
         }
     }
 
