@@ -385,7 +385,7 @@ impl Stage {
     /// lease.
     #[track_caller]
     pub(crate) fn expire(&self, name: &str) {
-        self.leases.end_tenure();
+        self.leases.end_ownership();
         self.leases.expire(name);
     }
 
@@ -409,7 +409,7 @@ impl Stage {
     pub(crate) fn bury(&self, mount: Mounted) {
         let name = mount.name().to_owned();
         mount.kill();
-        self.leases.end_tenure();
+        self.leases.end_ownership();
         run(self.dlm(&["evict"]).arg(&name));
         // The servers may have fenced it already.
         succeeds(self.dlm(&["fence", "confirm"]).arg(&name));

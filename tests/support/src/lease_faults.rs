@@ -30,9 +30,9 @@ impl LeaseFaults {
         holder.env("GLOCKWORK_SKIP", self.clock(name));
     }
 
-    /// Lets [`Self::end_tenure`] reach a filesystem node.
+    /// Lets [`Self::end_ownership`] reach a filesystem node.
     pub fn prepare_bidder(&self, node: &mut Command) {
-        node.env("GLOCKWORK_TENURE_END", self.tenure_end());
+        node.env("GLOCKWORK_TENURE_END", self.ownership_end());
     }
 
     /// Moves a holder's clock forward. Its lease loses that time, unless it is renewed.
@@ -54,11 +54,11 @@ impl LeaseFaults {
 
     /// Ends the lease that a node has on its volume. From now on, a first node takes the volume without watching the
     /// heartbeats for a lease, so no other cluster may use it.
-    pub fn end_tenure(&self) {
-        File::create(self.tenure_end()).expect("a file");
+    pub fn end_ownership(&self) {
+        File::create(self.ownership_end()).expect("a file");
     }
 
-    fn tenure_end(&self) -> PathBuf {
+    fn ownership_end(&self) -> PathBuf {
         self.0.join("tenure")
     }
 

@@ -6,7 +6,7 @@
 //!
 //! | actor | action |
 //! |---|---|
-//! | the first node of a [tenure](crate::tenure) (one cluster's use of the volume), or a command for an unmounted volume | [`take`]s the disk from all others |
+//! | the first node of a [volume ownership](crate::volume ownership) (one cluster's use of the volume), or a command for an unmounted volume | [`take`]s the disk from all others |
 //! | a later node | [`register`]s, in place of its machine's former keys |
 //! | a survivor | [`remove`]s the dead node's key before it replays that node's journal |
 //! | a node that writes | [`check`]s now and then, because a disk without its reservation refuses nothing |
@@ -39,7 +39,8 @@ impl Key {
     /// Stands for "no key" in a [`Call`]. As the `victim` of `PreemptAndAbort`, it would remove all other keys.
     pub const NONE: Self = Self(0);
 
-    /// Returns a session's key. The tenure's id is random, so other clusters' sessions of that number have other keys.
+    /// Returns a session's key. The volume ownership's id is random, so other clusters' sessions of that number have
+    /// other keys.
     #[must_use]
     pub const fn of(tenure: u64, session: u64) -> Self {
         Self((tenure ^ session) | 1 << 63)

@@ -1,22 +1,24 @@
-//! A cluster's *tenure* of a volume: its exclusive use, which it proves through the disk.
+//! A cluster's *volume ownership* of a volume: its exclusive use, which it proves through the disk.
 //!
 //! Locks cannot keep two clusters off one volume, or two volumes out of one lockspace. Two sectors do: the [`Owner`]
-//! names the tenure, and every node of it keeps changing the [`Beat`], a heartbeat. A node that wants to begin a new
-//! tenure is a *bidder*. If an owner is recorded, the bidder first watches the heartbeat stay unchanged for one lease.
+//! names the volume ownership, and every node of it keeps changing the [`Beat`], a heartbeat. A node that wants to
+//! begin a new volume ownership is a *bidder*. If an owner is recorded, the bidder first watches the heartbeat stay
+//! unchanged for one lease.
 //!
 //! | a node | does |
 //! |---|---|
-//! | of the tenure | writes a heartbeat, then reads the owner. If that is still its tenure, it may write for one lease, counted from before the heartbeat |
-//! | whose heartbeats take most of a lease | marks the tenure as slow, in a third sector. Its later heartbeats then count for [`SLOW_FACTOR`] leases. A bidder reads the mark after the heartbeat, and watches for that long too |
-//! | that is the first in its lockspace | makes a [`Bid`] for a new tenure |
-//! | that is not the first | joins only after it has seen a heartbeat of the lockspace's tenure appear on its own device |
+//! | of the volume ownership | writes a heartbeat, then reads the owner. If that is still its volume ownership, it may write for one lease, counted from before the heartbeat |
+//! | whose heartbeats take most of a lease | marks the volume ownership as slow, in a third sector. Its later heartbeats then count for [`SLOW_FACTOR`] leases. A bidder reads the mark after the heartbeat, and watches for that long too |
+//! | that is the first in its lockspace | makes a [`Bid`] for a new volume ownership |
+//! | that is not the first | joins only after it has seen a heartbeat of the lockspace's volume ownership appear on its own device |
 //!
-//! A bidder writes the owner and then reads the heartbeat; a node of the tenure writes the heartbeat and then reads the
-//! owner. So however long either is delayed, one of them sees the other's write. The same holds for two bidders.
+//! A bidder writes the owner and then reads the heartbeat; a node of the volume ownership writes the heartbeat and then
+//! reads the owner. So however long either is delayed, one of them sees the other's write. The same holds for two
+//! bidders.
 //!
-//! That stops the old tenure from beginning new writes. But a write that hangs on its way to the device can arrive at
-//! any time. So before it follows [`Output::WriteOwner`], the bidder also asks the old tenure's lock servers whether
-//! one of their nodes may still write.
+//! That stops the old volume ownership from beginning new writes. But a write that hangs on its way to the device can
+//! arrive at any time. So before it follows [`Output::WriteOwner`], the bidder also asks the old volume ownership's
+//! lock servers whether one of their nodes may still write.
 
 mod sectors;
 #[cfg(test)]
@@ -24,8 +26,8 @@ mod tests;
 
 pub use sectors::{BEAT_OFFSET, Beat, OWNER_OFFSET, Owner, SECTOR_BYTES, SLOW_OFFSET};
 
-/// How many times longer the lease of a slow tenure is. With the usual lease, each disk request may then take 12 s, and
-/// a crashed volume can still be mounted within a minute.
+/// How many times longer the lease of a slow volume ownership is. With the usual lease, each disk request may then take
+/// 12 s, and a crashed volume can still be mounted within a minute.
 pub const SLOW_FACTOR: u64 = 8;
 
 /// What the bidder has to do next.
@@ -39,9 +41,9 @@ pub enum Output {
     ReadOwner,
     /// Write the bidder's own [`Owner`], and answer with [`Input::Written`]. Any former owner's lease has run out.
     WriteOwner,
-    /// The bidder is a node of its tenure, and may write after its first heartbeat has confirmed that.
+    /// The bidder is a node of its volume ownership, and may write after its first heartbeat has confirmed that.
     Won,
-    /// A node of another tenure is alive.
+    /// A node of another volume ownership is alive.
     InUse,
 }
 
@@ -54,7 +56,7 @@ pub enum Input {
     Written,
 }
 
-/// An attempt to begin a tenure. Its first step is [`Output::ReadBeat`].
+/// An attempt to begin a period of ownership. Its first step is [`Output::ReadBeat`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Bid {
     beat: Beat,

@@ -1,5 +1,6 @@
-//! The on-disk records of a *tenure*: one cluster's exclusive use of a volume. The [`Owner`] names the cluster, and its
-//! nodes keep rewriting the [`Beat`], a heartbeat. A *bidder* is a node that wants to begin a new tenure.
+//! The on-disk records of a *volume ownership*: one cluster's exclusive use of a volume. The [`Owner`] names the
+//! cluster, and its nodes keep rewriting the [`Beat`], a heartbeat. A *bidder* is a node that wants to begin a new
+//! volume ownership.
 //!
 //! The sectors lie before the superblock, where gfs2 keeps nothing and `mkfs` writes zeros. Each has 4 KiB to itself,
 //! so that a write of one never rewrites another. Numbers are big-endian, as in gfs2.
@@ -16,7 +17,7 @@ pub const SECTOR_BYTES: usize = 4096;
 pub const OWNER_OFFSET: u64 = SUPERBLOCK_OFFSET - 2 * SECTOR_BYTES as u64;
 /// The byte offset of the [`Beat`].
 pub const BEAT_OFFSET: u64 = SUPERBLOCK_OFFSET - SECTOR_BYTES as u64;
-/// The byte offset of a [`Beat`] that marks its tenure as slow, which lengthens the lease on a slow disk.
+/// The byte offset of a [`Beat`] that marks its volume ownership as slow, which lengthens the lease on a slow disk.
 pub const SLOW_OFFSET: u64 = SUPERBLOCK_OFFSET - 4 * SECTOR_BYTES as u64;
 
 const CRC: Crc<u32> = Crc::<u32>::new(&CRC_32_ISCSI);
@@ -30,7 +31,7 @@ const LEASE_US_MAX: u64 = 86_400_000_000;
 /// The cluster that has the volume mounted, or had it when its nodes crashed. The last node to leave erases this.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Owner {
-    /// The tenure's id, a random number.
+    /// The volume ownership's id, a random number.
     pub tenure: u64,
     /// How long a heartbeat lets a node write, in microseconds.
     pub lease_us: u64,
@@ -39,7 +40,7 @@ pub struct Owner {
     /// The lock servers' addresses, as the first node was given them.
     pub servers: String,
     pub lockspace: String,
-    /// The superblock's `CLUSTER:FILESYSTEM` when the tenure began.
+    /// The superblock's `CLUSTER:FILESYSTEM` when the volume ownership began.
     pub lock_table: String,
     /// The first node's name.
     pub node: String,

@@ -1,8 +1,8 @@
-//! Checks that two clusters never hold a *tenure* (the exclusive use of a volume) at once.
+//! Checks that two clusters never hold a *volume ownership* (the exclusive use of a volume) at once.
 //!
-//! The *owner* sector names the tenure, and its nodes keep rewriting the *heartbeat* sector as a heartbeat. A node
-//! *bids* to begin a new tenure. The test explores every order of two nodes' reads and writes of these sectors, with
-//! pauses of any length between them.
+//! The *owner* sector names the volume ownership, and its nodes keep rewriting the *heartbeat* sector as a heartbeat. A
+//! node *bids* to begin a new volume ownership. The test explores every order of two nodes' reads and writes of these
+//! sectors, with pauses of any length between them.
 
 use alloc::vec;
 
@@ -31,7 +31,7 @@ enum Node {
 #[derive(Clone, Copy)]
 struct World {
     now_us: u64,
-    /// The node whose tenure the owner sector names.
+    /// The node whose volume ownership the owner sector names.
     owner: Option<usize>,
     heartbeat: Beat,
     nodes: [Node; 2],

@@ -235,8 +235,8 @@ impl UserQuery {
     }
 }
 
-/// Refuses a volume on which the nodes of any cluster write heartbeats ([`fs_core::tenure`]), or may write again. If a
-/// journal shows a node, this check runs even with --no-cluster-check, because the operator may be mistaken.
+/// Refuses a volume on which the nodes of any cluster write heartbeats ([`fs_core::tenure`]), or may write again. If
+/// a journal shows a node, this check runs even with --no-cluster-check, because the operator may be mistaken.
 pub(super) fn refuse_if_owned(path: &Path, args: &ClusterArgs) -> anyhow::Result<()> {
     let Some(device) = find_volume(path) else {
         return Ok(());

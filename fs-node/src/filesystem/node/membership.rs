@@ -1,16 +1,16 @@
-//! Ties a lockspace to one volume and the volume to that lockspace, with two sectors on the disk ([`fs_core::tenure`]).
-//! A *tenure* is one cluster's ownership of the volume, and a *bid* is the attempt to begin one. A *heartbeat* is a
-//! heartbeat that the tenure's nodes write to the disk. *Reservations* are SCSI or NVMe persistent reservations, for
-//! which each node registers a *key*.
+//! Ties a lockspace to one volume and the volume to that lockspace, with two sectors on the disk
+//! ([`fs_core::tenure`]). A *volume ownership* is one cluster's ownership of the volume, and a *bid* is the attempt to
+//! begin one. A *heartbeat* is a heartbeat that the volume ownership's nodes write to the disk. *Reservations* are SCSI
+//! or NVMe persistent reservations, for which each node registers a *key*.
 //!
-//! Every node holds the *tenure lock* in PR. Its value block has the tenure's number, and whether the tenure uses
-//! reservations. A new node first tries for that lock in EX. If it succeeds, it is the first node, and bids for the
-//! volume. If it fails, the try sends the holders a blocking callback, which they answer by writing a heartbeat. The
-//! new node joins once it has seen that heartbeat on its own device. This rejects a copy of the volume, which has the
-//! same UUID, journals and tenure, but on which no heartbeat arrives.
+//! Every node holds the *volume ownership lock* in PR. Its value block has the volume ownership's number, and whether
+//! the volume ownership uses reservations. A new node first tries for that lock in EX. If it succeeds, it is the first
+//! node, and bids for the volume. If it fails, the try sends the holders a blocking callback, which they answer by
+//! writing a heartbeat. The new node joins once it has seen that heartbeat on its own device. This rejects a copy of
+//! the volume, which has the same UUID, journals and volume ownership, but on which no heartbeat arrives.
 //!
-//! The tenure lock is in a separate lockspace ([`nodes_lockspace`]). If a node opened the volume's lockspace for it,
-//! the node could be assigned a replay before it has proved that it has the right device.
+//! The volume ownership lock is in a separate lockspace ([`nodes_lockspace`]). If a node opened the volume's lockspace
+//! for it, the node could be assigned a replay before it has proved that it has the right device.
 
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
@@ -27,9 +27,9 @@ use tokio::time::{sleep, timeout};
 
 use super::{Cancel, NodeConfig, NodeError, device_size, recover};
 use crate::filesystem::error::IoError;
+use crate::filesystem::store::ownership::{self, VolumeOwnership};
 use crate::filesystem::store::reservations::{Registration, SharedDisk};
 use crate::filesystem::store::silence::{ASKING, RESOURCE, Silence};
-use crate::filesystem::store::tenure::{self, Tenure};
 use crate::filesystem::store::{GuardedDevice, Store, VolumeError};
 use crate::filesystem::vfs::Retirement;
 use crate::filesystem::volume::Volume;
@@ -76,12 +76,12 @@ impl Membership {
         let nodes = nodes.map_err(|error| NodeError::opening(client, error))?;
         let shown = newcomer.wait(device_size::publish(nodes.clone(), Arc::clone(volume)))?;
         shown.map_err(NodeError::Lockspace)?;
-        let (guard, tenure) = newcomer.prove(&nodes)?;
-        device.set_tenure(Arc::clone(&tenure));
+        let (guard, ownership) = newcomer.prove(&nodes)?;
+        device.set_ownership(Arc::clone(&ownership));
         let stopping = Arc::new(Notify::new());
         let member = Member {
             nodes,
-            tenure,
+            ownership,
             volume: Arc::clone(volume),
             retirement: Arc::clone(retirement),
         };
@@ -115,13 +115,14 @@ struct Newcomer<'a> {
 }
 
 impl Newcomer<'_> {
-    /// Begins a tenure or joins the lockspace's. Waits while the lockspace has only dead nodes that are not fenced.
-    fn prove(&self, nodes: &Lockspace) -> Result<(Guard, Arc<Tenure>), NodeError> {
-        let bid = tenure::begin_bid(self.device()).map_err(|error| self.failed(error))?;
+    /// Begins a period of ownership or joins the lockspace's. Waits while the lockspace has only dead nodes that are
+    /// not fenced.
+    fn prove(&self, nodes: &Lockspace) -> Result<(Guard, Arc<VolumeOwnership>), NodeError> {
+        let bid = ownership::begin_bid(self.device()).map_err(|error| self.failed(error))?;
         let mut silent: Option<(u64, Instant)> = None;
         loop {
             let mut last =
-                tenure::read_heartbeat(self.device()).map_err(|error| self.failed(error))?;
+                ownership::read_heartbeat(self.device()).map_err(|error| self.failed(error))?;
             match self.wait(nodes.request(RESOURCE, Mode::Ex, ASKING, dlm_locks::Owner(0)))? {
                 Ok(guard) => return self.begin(nodes, guard, bid),
                 Err(LockError::TryFailed) => {}
@@ -129,7 +130,7 @@ impl Newcomer<'_> {
             }
             for look in 1..=CHECKS_PER_REQUEST {
                 let heartbeat =
-                    tenure::read_heartbeat(self.device()).map_err(|error| self.failed(error))?;
+                    ownership::read_heartbeat(self.device()).map_err(|error| self.failed(error))?;
                 if mem::replace(&mut last, heartbeat) != heartbeat
                     && let Some(joined) = self.join(nodes, heartbeat.tenure)?
                 {
@@ -141,12 +142,12 @@ impl Newcomer<'_> {
         }
     }
 
-    /// Joins the lockspace's tenure, if that is the one whose heartbeat has just arrived on the device.
+    /// Joins the lockspace's volume ownership, if that is the one whose heartbeat has just arrived on the device.
     fn join(
         &self,
         nodes: &Lockspace,
         heartbeat_thread: u64,
-    ) -> Result<Option<(Guard, Arc<Tenure>)>, NodeError> {
+    ) -> Result<Option<(Guard, Arc<VolumeOwnership>)>, NodeError> {
         let guard = self.wait(nodes.lock_with_value(RESOURCE, Mode::Pr))?;
         let guard = guard.map_err(NodeError::Lockspace)?;
         let number = heartbeat_thread.to_be_bytes();
@@ -168,22 +169,26 @@ impl Newcomer<'_> {
         }
         Ok(Some((
             guard,
-            Arc::new(Tenure::new(&owner, self.client.id())),
+            Arc::new(VolumeOwnership::new(&owner, self.client.id())),
         )))
     }
 
-    /// Returns the value of the tenure's lock.
-    fn value(&self, tenure: u64) -> Vec<u8> {
-        [&tenure.to_be_bytes()[..], &[self.disk.is_some().into()]].concat()
+    /// Returns the value of the volume ownership's lock.
+    fn value(&self, ownership: u64) -> Vec<u8> {
+        [&ownership.to_be_bytes()[..], &[self.disk.is_some().into()]].concat()
     }
 
     /// Creates this node's key and takes the key's cluster lock, if the volume uses reservations. The caller then
     /// registers the key with the disk.
-    fn lock_key(&self, nodes: &Lockspace, tenure: u64) -> Result<Option<&Registration>, NodeError> {
+    fn lock_key(
+        &self,
+        nodes: &Lockspace,
+        ownership: u64,
+    ) -> Result<Option<&Registration>, NodeError> {
         let Some(disk) = self.disk.clone() else {
             return Ok(None);
         };
-        let own = self.wait(Registration::new(disk, tenure, nodes))?;
+        let own = self.wait(Registration::new(disk, ownership, nodes))?;
         let own = own.map_err(|error| self.failed(error))?;
         Ok(Some(self.device().set_registration(own)))
     }
@@ -216,7 +221,7 @@ impl Newcomer<'_> {
         nodes: &Lockspace,
         mut guard: Guard,
         bid: Bid,
-    ) -> Result<(Guard, Arc<Tenure>), NodeError> {
+    ) -> Result<(Guard, Arc<VolumeOwnership>), NodeError> {
         let drawn = internal::draw().map_err(|error| self.failed(error))?;
         let lease_us = self.client.lease()?.whole.as_micros();
         let owner = Owner {
@@ -237,8 +242,8 @@ impl Newcomer<'_> {
                 "{who} has it mounted; give that cluster's --endpoints and --lockspace, or unmount it there first"
             )));
         }
-        let tenure = Tenure::new(&owner, self.client.id());
-        tenure
+        let ownership = VolumeOwnership::new(&owner, self.client.id());
+        ownership
             .heartbeat(self.device())
             .map_err(|error| self.failed(error))?;
         // Do not cancel this wait, so that the node can still free the volume afterwards.
@@ -246,7 +251,7 @@ impl Newcomer<'_> {
         Handle::current()
             .block_on(storing)
             .map_err(NodeError::Lockspace)?;
-        Ok((guard, Arc::new(tenure)))
+        Ok((guard, Arc::new(ownership)))
     }
 
     /// Runs the bid, and returns whether the node has won it. With a key, the node has then fenced all former nodes.
@@ -265,7 +270,7 @@ impl Newcomer<'_> {
             }
             self.wait(silence.check(silent)).map_err(io::Error::other)?
         };
-        let run = |record| tenure::run_bid(self.device(), bid, record, pause, ask);
+        let run = |record| ownership::run_bid(self.device(), bid, record, pause, ask);
         let owner: &dyn Fn(&mut [u8]) = &|sector| owner.encode(sector);
         let Some(key) = key else {
             return run(Some(owner));
@@ -312,7 +317,7 @@ impl Newcomer<'_> {
     }
 
     fn owner(&self) -> Result<Option<Owner>, NodeError> {
-        tenure::read_owner(self.device()).map_err(|error| self.failed(error))
+        ownership::read_owner(self.device()).map_err(|error| self.failed(error))
     }
 
     fn wait<T>(&self, work: impl Future<Output = T>) -> Result<T, IoError> {
@@ -332,10 +337,10 @@ impl Newcomer<'_> {
     }
 }
 
-/// A node of the tenure.
+/// A node of the volume ownership.
 struct Member {
     nodes: Lockspace,
-    tenure: Arc<Tenure>,
+    ownership: Arc<VolumeOwnership>,
     volume: Arc<Volume>,
     retirement: Arc<Retirement>,
 }
@@ -348,7 +353,7 @@ impl Member {
         loop {
             tokio::select! {
                 () = stopping.notified() => break,
-                () = sleep(self.tenure.period()) => {}
+                () = sleep(self.ownership.period()) => {}
                 asked = guard.blocked(), if !is_asked => {
                     if asked.is_none() {
                         // The session has ended, which is reported elsewhere.
@@ -357,15 +362,15 @@ impl Member {
                     is_asked = true;
                 }
             }
-            let has_written_heartbeat = self.on_device(Tenure::heartbeat).await;
+            let has_written_heartbeat = self.on_device(VolumeOwnership::heartbeat).await;
             let fenced = self.volume.registration().and_then(Registration::lost);
-            if let Some(why) = self.tenure.lost().or(fenced) {
+            if let Some(why) = self.ownership.lost().or(fenced) {
                 return self.retirement.withdraw(&self.volume, why);
             }
             if is_asked && has_written_heartbeat {
                 // The conversion tells the requester that the heartbeat is complete, and rearms the lock's callback. It
                 // must not delay the next heartbeats.
-                let converted = timeout(self.tenure.period(), guard.convert(Mode::Pr)).await;
+                let converted = timeout(self.ownership.period(), guard.convert(Mode::Pr)).await;
                 is_asked = !matches!(converted, Ok(Ok(_)));
             }
         }
@@ -374,15 +379,15 @@ impl Member {
             self.nodes.try_lock(RESOURCE, Mode::Ex).await
         };
         if let Ok(Ok(_last)) = timeout(LEAVING_MAX, is_last).await {
-            self.on_device(Tenure::end).await;
+            self.on_device(VolumeOwnership::end).await;
         }
     }
 
     /// Runs `work` on a thread that may block, and returns whether it has succeeded. If a heartbeat fails here, the
     /// node's next write to the volume writes one first, if the last heartbeat is too old by then.
-    async fn on_device(&self, work: fn(&Tenure, &dyn Store) -> io::Result<()>) -> bool {
-        let (tenure, volume) = (Arc::clone(&self.tenure), Arc::clone(&self.volume));
-        let done = spawn_blocking(move || work(&tenure, volume.device())).await;
+    async fn on_device(&self, work: fn(&VolumeOwnership, &dyn Store) -> io::Result<()>) -> bool {
+        let (ownership, volume) = (Arc::clone(&self.ownership), Arc::clone(&self.volume));
+        let done = spawn_blocking(move || work(&ownership, volume.device())).await;
         if let Ok(Err(error)) = &done {
             tracing::debug!(%error, "the node cannot write its tenure");
         }

@@ -1,7 +1,8 @@
 //! A node's only access to its device. Every write and discard passes the same checks here: the freeze barrier, the
-//! cluster's tenure of the volume ([`fs_core::tenure`]), the session's lease ([`LeaseTimer`]), and the reservation key.
-//! The *tenure* is a cluster's exclusive use of the volume. Nodes keep it by rewriting one sector periodically, and
-//! each such write is a *heartbeat*. The *key* is the node's SCSI or NVMe persistent reservation key.
+//! cluster's volume ownership of the volume ([`fs_core::tenure`]), the session's lease ([`LeaseTimer`]), and the
+//! reservation key. The *volume ownership* is a cluster's exclusive use of the volume. Nodes keep it by rewriting one
+//! sector periodically, and each such write is a *heartbeat*. The *key* is the node's SCSI or NVMe persistent
+//! reservation key.
 
 mod pass;
 mod shortcuts;
@@ -19,22 +20,22 @@ pub(crate) use self::pass::Pass;
 use self::shortcuts::{Shortcut, Verdicts};
 use super::freeze_barrier::FreezeBarrier;
 use super::lease_timer::{LeaseTimer, Permit};
+use super::ownership::VolumeOwnership;
 use super::reservations::Registration;
 use super::temporary::{Requests, is_path_error};
-use super::tenure::Tenure;
 use super::unconfirmed::{UnconfirmedWrites, may_arrive};
 use super::{DeviceFile, RawBuf, Store};
 use crate::filesystem::latencies::Latencies;
 use crate::filesystem::stop_points::stop_point;
 
-/// The device of a node. In a cluster, a write needs the session's lease and the cluster's tenure of the volume. While
-/// the node is *paused*, which means that it waits for the renewal of an expired lease, no write starts and no
-/// operation returns.
+/// The device of a node. In a cluster, a write needs the session's lease and the cluster's volume ownership of the
+/// volume. While the node is *paused*, which means that it waits for the renewal of an expired lease, no write starts
+/// and no operation returns.
 pub(crate) struct GuardedDevice {
     device: Arc<DeviceFile>,
     is_shared: bool,
     lease: OnceLock<Arc<LeaseTimer>>,
-    tenure: OnceLock<Arc<Tenure>>,
+    ownership: OnceLock<Arc<VolumeOwnership>>,
     registration: OnceLock<Registration>,
     /// The reason why all further writes fail.
     closed: OnceLock<String>,
@@ -42,12 +43,12 @@ pub(crate) struct GuardedDevice {
     shortcuts: Verdicts,
     /// `None` without a cluster, or on a local image (`local.rs`).
     pub(crate) unconfirmed: Option<UnconfirmedWrites>,
-    /// Closed while the volume is frozen. The tenure's sectors bypass it.
+    /// Closed while the volume is frozen. The volume ownership's sectors bypass it.
     pub(crate) barrier: FreezeBarrier,
 }
 
 impl GuardedDevice {
-    /// Wraps the device. If it `is_shared`, writes fail until [`Self::start_lease`] and [`Self::set_tenure`] are
+    /// Wraps the device. If it `is_shared`, writes fail until [`Self::start_lease`] and [`Self::set_ownership`] are
     /// called.
     pub(crate) fn new(device: DeviceFile, is_shared: bool) -> Arc<Self> {
         Arc::new(Self {
@@ -55,7 +56,7 @@ impl GuardedDevice {
             device: Arc::new(device),
             is_shared,
             lease: OnceLock::new(),
-            tenure: OnceLock::new(),
+            ownership: OnceLock::new(),
             registration: OnceLock::new(),
             closed: OnceLock::new(),
             requests: Requests::default(),
@@ -70,8 +71,8 @@ impl GuardedDevice {
         Ok(())
     }
 
-    pub(crate) fn set_tenure(&self, tenure: Arc<Tenure>) {
-        assert!(self.tenure.set(tenure).is_ok(), "a node mounts once");
+    pub(crate) fn set_ownership(&self, ownership: Arc<VolumeOwnership>) {
+        assert!(self.ownership.set(ownership).is_ok(), "a node mounts once");
     }
 
     pub(crate) fn set_registration(&self, registration: Registration) -> &Registration {
@@ -86,12 +87,14 @@ impl GuardedDevice {
 
     /// Returns whether a recent heartbeat proves that this cluster still owns the volume.
     pub(crate) fn has_recent_heartbeat(&self) -> bool {
-        self.tenure.get().is_some_and(|tenure| !tenure.is_due())
+        self.ownership
+            .get()
+            .is_some_and(|ownership| !ownership.is_due())
     }
 
     /// Writes a heartbeat unless the last one is recent. Fails if the cluster has lost the volume.
     pub(crate) fn heartbeat(&self) -> io::Result<()> {
-        self.tenure.get().map_or(Ok(()), |it| it.confirm(self))
+        self.ownership.get().map_or(Ok(()), |it| it.confirm(self))
     }
 
     /// Returns the oldest request that the device has yet to serve, and its age. Time spent paused does not count.
@@ -219,14 +222,15 @@ impl GuardedDevice {
 
     fn permit(&self, offset: u64) -> io::Result<Permit> {
         let early = || io::Error::other("the node has not joined the volume's cluster");
-        // The tenure's own sectors lie before the superblock.
-        let tenure = (offset >= SUPERBLOCK_OFFSET).then(|| self.tenure.get().ok_or_else(early));
-        let (tenure, lease) = (tenure.transpose()?, self.lease.get().ok_or_else(early)?);
+        // The volume ownership's own sectors lie before the superblock.
+        let ownership =
+            (offset >= SUPERBLOCK_OFFSET).then(|| self.ownership.get().ok_or_else(early));
+        let (ownership, lease) = (ownership.transpose()?, self.lease.get().ok_or_else(early)?);
         loop {
-            tenure.map_or(Ok(()), |tenure| tenure.confirm(self))?;
+            ownership.map_or(Ok(()), |ownership| ownership.confirm(self))?;
             let permit = lease.permit_unless(|| self.check_open())?;
             // The heartbeat may have expired while this thread waited for the lease.
-            if !tenure.is_some_and(|tenure| tenure.is_due()) {
+            if !ownership.is_some_and(|ownership| ownership.is_due()) {
                 return Ok(permit);
             }
         }

@@ -2,8 +2,8 @@
 //! that stop a node from writing once it has lost the right to.
 //!
 //! - `guarded_device` checks each write: against a freeze of the volume (`freeze_barrier`), the session's lease
-//!   (`lease_timer`), the disk's persistent reservations (`reservations`), and `tenure`.
-//! - `tenure` keeps a second cluster off the volume with a disk heartbeat. `silence` explains a missing heartbeat.
+//!   (`lease_timer`), the disk's persistent reservations (`reservations`), and `ownership`.
+//! - `ownership` keeps a second cluster off the volume with a disk heartbeat. `silence` explains a missing heartbeat.
 //! - `exclusion` keeps nodes from mounting during `mkfs`, and `lone_session` marks the journal of an `--alone` node.
 //! - `shutdown_record` records on the disk that a leaving node has stopped writing, so that it needs no fence.
 //! - `unconfirmed` counts the writes that may still arrive, and `local` knows the storage that has none.
@@ -24,12 +24,12 @@ mod lease_timer;
 mod local;
 pub(crate) mod lone_session;
 mod overlay;
+pub(crate) mod ownership;
 #[doc(hidden)]
 pub mod reservations;
 pub(crate) mod shutdown_record;
 pub(crate) mod silence;
 mod temporary;
-pub(crate) mod tenure;
 mod unconfirmed;
 
 pub(crate) use aio::{Aio, Submission};
@@ -47,9 +47,9 @@ pub use lease_timer::{LeaseTimer, Permit};
 pub(crate) use lease_timer::{has_time_for_a_write, time_for_writes};
 pub use lone_session::is_lone_session;
 pub(crate) use overlay::Overlay;
+pub use ownership::{is_copy, live_owner, live_owner_asking};
 pub use silence::{Silence, process_name};
 pub use temporary::is_temporary;
-pub use tenure::{is_copy, live_owner, live_owner_asking};
 pub(crate) use unconfirmed::UnconfirmedWrites;
 
 use std::io;

@@ -1,7 +1,7 @@
 //! A node's SCSI or NVMe persistent reservation key, and the fencing of other nodes by removing their keys.
-//! [`fs_core::reservations`] has the rules. A *tenure* is a cluster's exclusive use of the volume
-//! ([`fs_core::tenure`]). The first node starts one by winning a *bid*, and all nodes keep it with *heartbeats*, which
-//! are periodic writes to one sector.
+//! [`fs_core::reservations`] has the rules. A *volume ownership* is a cluster's exclusive use of the volume
+//! ([`fs_core::tenure`]). The first node starts one by winning a *bid*, and all nodes keep it with *heartbeats*,
+//! which are periodic writes to one sector.
 //!
 //! From before it registers until its session ends, a node holds a lock with its key's name in the nodes' lockspace
 //! ([`nodes_lockspace`]). So a key whose lock is free belongs to no live node of the cluster, and never will again.
@@ -44,7 +44,7 @@ const REPEATS_MAX: usize = 8;
 /// A node's right to write to its disk.
 pub(crate) struct Registration {
     disk: SharedDisk,
-    tenure: u64,
+    ownership: u64,
     key: Key,
     nodes: Lockspace,
     _held: Guard,
@@ -82,12 +82,16 @@ pub(crate) struct KeyGuard(Arc<()>);
 
 impl Registration {
     /// Takes the key's lock. The node then has to [`Self::take`] the disk or [`Self::join`] the others.
-    pub(crate) async fn new(disk: SharedDisk, tenure: u64, nodes: &Lockspace) -> io::Result<Self> {
-        let key = Key::of(tenure, nodes.client().id().0);
+    pub(crate) async fn new(
+        disk: SharedDisk,
+        ownership: u64,
+        nodes: &Lockspace,
+    ) -> io::Result<Self> {
+        let key = Key::of(ownership, nodes.client().id().0);
         let held = nodes.lock(lock_of(key), Mode::Ex).await;
         Ok(Self {
             disk,
-            tenure,
+            ownership,
             key,
             nodes: nodes.clone(),
             _held: held.map_err(io::Error::other)?,
@@ -112,8 +116,8 @@ impl Registration {
         Ok(())
     }
 
-    /// Registers alongside the tenure's other nodes. The error is temporary if this machine's previous node has not
-    /// ended yet.
+    /// Registers alongside the volume ownership's other nodes. The error is temporary if this machine's previous node
+    /// has not ended yet.
     pub(crate) async fn join(&self) -> io::Result<()> {
         self.register(async |key| self.await_end(key).await).await?;
         self.fence(None).await?;
@@ -188,8 +192,8 @@ impl Registration {
             .get_or_init(|| (Instant::now(), Mutex::default()));
     }
 
-    /// Checks that the reservation still exists, if a check is due. The tenure's heartbeats trigger this on an idle
-    /// node too.
+    /// Checks that the reservation still exists, if a check is due. The volume ownership's heartbeats trigger this on
+    /// an idle node too.
     fn watch(&self) {
         let Some((origin, watch)) = self.watch.get() else {
             return;
@@ -221,7 +225,7 @@ impl Registration {
     async fn remove(&self, dead: Option<SessionId>) -> io::Result<()> {
         let state = self.ask(reservations::state).await?;
         // The dead node's lock may not be free yet.
-        let mut victims = Vec::from_iter(dead.map(|dead| Key::of(self.tenure, dead.0)));
+        let mut victims = Vec::from_iter(dead.map(|dead| Key::of(self.ownership, dead.0)));
         for key in state.others(self.key) {
             match retry_while_busy(|| self.nodes.try_lock(lock_of(key), Mode::Pr)).await {
                 Ok(_) => victims.push(key),

@@ -12,7 +12,7 @@ use fs_core::reservations::{self, COPY_AT, Marks, SEAL, SEAL_OFFSET, SETTING_OFF
 use glockwork_volume::{Access, Device, Usage, Use, VolumeError};
 
 use super::paths::SharedDisk;
-use crate::filesystem::store::{DeviceFile, Store, tenure, write_blocks};
+use crate::filesystem::store::{DeviceFile, Store, ownership, write_blocks};
 
 /// A volume's reservation setting, as read from its device.
 pub(super) struct Setting {
@@ -26,7 +26,8 @@ pub(super) struct Setting {
 impl Setting {
     /// Reads the setting from `device`, which is open on `path`.
     pub(super) fn read(path: &Path, device: &dyn Store) -> io::Result<Self> {
-        let has = |offset, text: &[u8]| tenure::read(device, offset).map(|it| it.starts_with(text));
+        let has =
+            |offset, text: &[u8]| ownership::read(device, offset).map(|it| it.starts_with(text));
         // Read the seal first. Another machine may be repairing the marks, and writes the seal after the setting. In
         // the other order, we could see a seal without the setting, which means off.
         let (seal, setting) = (has(SEAL_OFFSET, SEAL)?, has(SETTING_OFFSET, SETTING_ON)?);
@@ -67,7 +68,7 @@ impl Setting {
     /// Writes the marks that differ. After a crash partway, they read as either `on` or the previous setting.
     fn write(&self, device: &dyn Store, on: bool) -> io::Result<()> {
         let put = |offset, text: &[u8]| {
-            tenure::write(device, offset, |sector| {
+            ownership::write(device, offset, |sector| {
                 sector[..text.len()].copy_from_slice(text);
             })?;
             device.flush()

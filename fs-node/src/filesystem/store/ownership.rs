@@ -1,10 +1,11 @@
-//! The device I/O for [`fs_core::tenure`], which keeps two clusters off one volume. `node/membership.rs` has the locks.
+//! The device I/O for [`fs_core::tenure`], which keeps two clusters off one volume. `node/membership.rs` has the
+//! locks.
 //!
-//! A *tenure* is a cluster's exclusive use of the volume, and the *owner* sector names that cluster. Its nodes keep
-//! rewriting a second sector with a heartbeat. Each heartbeat lets a node write for most of a *lease*.
-//! A *bid* is an attempt to start a new tenure: it watches the second sector, and wins if no heartbeat arrives for one
-//! lease. If heartbeats take over half a lease, a node marks its tenure as *slow* in a third sector, which lengthens
-//! the lease.
+//! A *volume ownership* is a cluster's exclusive use of the volume, and the *owner* sector names that cluster. Its
+//! nodes keep rewriting a second sector with a heartbeat. Each heartbeat lets a node write for most of a *lease*. A
+//! *bid* is an attempt to start a new volume ownership: it watches the second sector, and wins if no heartbeat arrives
+//! for one lease. If heartbeats take over half a lease, a node marks its volume ownership as *slow* in a third sector,
+//! which lengthens the lease.
 
 use std::path::Path;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -31,23 +32,23 @@ const WATCH_PAUSE: Duration = Duration::from_millis(50);
 /// How long [`is_copy`] waits for a node to complete a heartbeat on the original device.
 const PROOF_MAX: Duration = Duration::from_secs(5);
 
-/// After this many slow heartbeats in a row, a node marks its tenure as slow. A single one may be due to a path
-/// failover.
+/// After this many slow heartbeats in a row, a node marks its volume ownership as slow. A single one may be due to a
+/// path failover.
 const SLOW_HEARTBEATS: u64 = 2;
 
-/// A node's part in its cluster's tenure of the volume.
-pub(crate) struct Tenure {
+/// A node's part in its cluster's volume ownership of the volume.
+pub(crate) struct VolumeOwnership {
     lease_us: u64,
     /// The last heartbeat. It is locked during the next one.
     heartbeat: Mutex<Beat>,
     /// The `CLOCK_BOOTTIME` value from which a write needs a new heartbeat first, in microseconds.
     due_us: AtomicU64,
-    /// How many heartbeats in a row were slow. It stays at [`SLOW_HEARTBEATS`] once the tenure is marked.
+    /// How many heartbeats in a row were slow. It stays at [`SLOW_HEARTBEATS`] once the volume ownership is marked.
     slow_heartbeats: AtomicU64,
     lost: OnceLock<String>,
 }
 
-impl Tenure {
+impl VolumeOwnership {
     pub(crate) fn new(owner: &Owner, session: SessionId) -> Self {
         Self {
             lease_us: owner.lease_us,
@@ -67,7 +68,7 @@ impl Tenure {
         Duration::from_micros(self.lease_us / 4)
     }
 
-    /// Returns why the tenure has ended, if it has.
+    /// Returns why the volume ownership has ended, if it has.
     pub(crate) fn lost(&self) -> Option<&str> {
         self.lost.get().map(String::as_str)
     }
@@ -91,7 +92,7 @@ impl Tenure {
         Ok(())
     }
 
-    /// Writes a heartbeat, and checks that the volume's owner is still this tenure.
+    /// Writes a heartbeat, and checks that the volume's owner is still this volume ownership.
     pub(crate) fn heartbeat(&self, device: &dyn Store) -> io::Result<()> {
         self.renew(device, &mut locked(&self.heartbeat))
     }
@@ -114,7 +115,7 @@ impl Tenure {
         Err(io::Error::other(self.lost().unwrap_or_default()))
     }
 
-    /// Lets the node write after a heartbeat that began at `began_us` and has confirmed the tenure.
+    /// Lets the node write after a heartbeat that began at `began_us` and has confirmed the volume ownership.
     fn extend(&self, device: &dyn Store, heartbeat: &Beat, began_us: u64) -> io::Result<()> {
         let before = self.slow_heartbeats.load(Ordering::Relaxed);
         let factor = if before == SLOW_HEARTBEATS {
@@ -140,7 +141,7 @@ impl Tenure {
         Ok(())
     }
 
-    /// Frees the volume, so that its next mount need not wait. No other node of the tenure may be left.
+    /// Frees the volume, so that its next mount need not wait. No other node of the volume ownership may be left.
     pub(crate) fn end(&self, device: &dyn Store) -> io::Result<()> {
         self.heartbeat(device)?;
         self.due_us.store(0, Ordering::Release);
@@ -193,13 +194,13 @@ pub(crate) fn run_bid(
                 Input::Written
             }
         };
-        let is_over = output == Output::WatchBeat && has_test_ended_tenure();
+        let is_over = output == Output::WatchBeat && has_test_ended_ownership();
         output = bid.step(if is_over { u64::MAX } else { now_us() }, input);
     }
 }
 
-/// Lets a test spare a debug build the watch of a whole lease, by creating the file `GLOCKWORK_TENURE_END`.
-fn has_test_ended_tenure() -> bool {
+/// Lets a test spare a debug build the watch of a whole lease, by creating the file `GLOCKWORK_OWNERSHIP_END`.
+fn has_test_ended_ownership() -> bool {
     cfg!(debug_assertions)
         && env::var_os("GLOCKWORK_TENURE_END").is_some_and(|file| Path::new(&file).exists())
 }
@@ -322,8 +323,8 @@ mod tests {
             StoreFault::Delay(Duration::from_micros(owner.lease_us / 2)),
             None,
         );
-        let tenure = Tenure::new(&owner, SessionId(1));
-        tenure.confirm(&slow).unwrap();
+        let ownership = VolumeOwnership::new(&owner, SessionId(1));
+        ownership.confirm(&slow).unwrap();
         let free_us = Cell::new(0);
         let ask = |_: &Owner| {
             free_us.set(now_us());
@@ -334,6 +335,6 @@ mod tests {
             Ok(())
         };
         assert!(run_bid(&*device, begin_bid(&*device).unwrap(), None, pause, ask).unwrap());
-        assert!(free_us.get() > tenure.due_us.load(Ordering::Acquire));
+        assert!(free_us.get() > ownership.due_us.load(Ordering::Acquire));
     }
 }
