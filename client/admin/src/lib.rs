@@ -8,6 +8,8 @@
 
 #![warn(missing_docs)]
 
+#[doc(hidden)]
+pub mod attestation;
 #[cfg(feature = "clap")]
 pub mod environment;
 pub mod fault_injection;
@@ -20,8 +22,6 @@ pub mod internal;
 pub mod machine;
 pub mod nodes;
 pub mod rights;
-#[doc(hidden)]
-pub mod vouching;
 
 mod service;
 

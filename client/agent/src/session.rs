@@ -1,12 +1,12 @@
 //! The session that the agent (this host's lock daemon) keeps with the lock servers. The agent joins, continues the
 //! session after a restart, and leaves. While the lease is not renewed, the agent is *paused* and passes on no grants.
 //!
-//! To *vouch* for an old session is to tell the cluster that it has stopped writing, so that it needs no fence.
+//! To *attest* for an old session is to tell the cluster that it has stopped writing, so that it needs no fence.
 
 use std::pin::Pin;
 use std::time::Duration;
 
-use dlm_admin::vouching::{self, Record, Writer};
+use dlm_admin::attestation::{self, Record, Writer};
 use dlm_locks::internal::{Attest, Beginning, Line, Report, Terms};
 use dlm_locks::{ConnectError, ConnectOptions};
 use glock_core::session::SavedSession;
@@ -34,7 +34,7 @@ const TERMS: Terms = Terms {
 pub(crate) struct Session {
     /// The connection to the servers.
     pub(crate) line: Line,
-    /// The file that lets this host vouch for the session after a reboot.
+    /// The file that lets this host attest for the session after a reboot.
     record: Option<Record>,
     /// A report that is held back until the lease is renewed.
     held: Option<Report>,
@@ -76,11 +76,11 @@ impl Session {
         }
     }
 
-    /// Ends the session and vouches for it. No program may rely on its locks any more, and the caller must have removed
+    /// Ends the session and attests for it. No program may rely on its locks any more, and the caller must have removed
     /// it from the journal, the file from which a restarted agent would continue it.
     pub(crate) async fn leave(self, options: &ConnectOptions) {
         self.record.iter().for_each(Record::end);
-        if vouching::leave(self.line.client, options, GOODBYE_MAX).await {
+        if attestation::leave(self.line.client, options, GOODBYE_MAX).await {
             self.record.iter().for_each(Record::remove);
         }
     }
@@ -98,7 +98,7 @@ pub(crate) async fn next_event(
     }
 }
 
-/// Waits for `connecting`, which is `join` or `resume`, and vouches for this host's sessions from earlier boots. Then
+/// Waits for `connecting`, which is `join` or `resume`, and attests for this host's sessions from earlier boots. Then
 /// writes the new session's record, which must exist before the session opens a lockspace.
 pub(crate) fn begin(
     options: ConnectOptions,
@@ -109,7 +109,7 @@ pub(crate) fn begin(
             Ok(line) => line,
             Err(why) => return Ok(SessionEvent::Lost(why)),
         };
-        for former in vouching::for_former(&options).await {
+        for former in attestation::for_former(&options).await {
             warn(&format!(
                 "the agent has vouched for this machine's former session {}",
                 former.0
@@ -152,8 +152,8 @@ pub(crate) async fn resume(
     timeout(lease, trying).await.unwrap_or(Ok(Err(silent)))
 }
 
-/// Starts a new session, however long the servers take. `attests` names a lost session to vouch for. If `is_first`, the
-/// agent is just starting and has no lockspaces, so it fails on an error that waiting cannot cure.
+/// Starts a new session, however long the servers take. `attests` names a lost session to attest for. If `is_first`,
+/// the agent is just starting and has no lockspaces, so it fails on an error that waiting cannot cure.
 pub(crate) async fn join(
     options: ConnectOptions,
     mut attests: Option<Attest>,

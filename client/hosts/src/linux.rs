@@ -9,10 +9,10 @@ use std::sync::mpsc::{self, RecvTimeoutError};
 use std::thread;
 use std::time::Duration;
 
+use dlm_admin::attestation::machine_ids;
 use dlm_admin::internal::signals::IgnoredSignals;
 use dlm_admin::machine;
 use dlm_admin::terminal::Stderr;
-use dlm_admin::vouching::machine_ids;
 use dlm_locks::Client;
 use rustix::fs::{IFlags, Mode, OFlags, ioctl_getflags, ioctl_setflags};
 use rustix::io::Errno;

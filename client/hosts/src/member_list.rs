@@ -49,7 +49,7 @@ pub(crate) struct Host {
     #[serde(default)]
     pub(crate) former_addresses: Vec<String>,
     pub(crate) machine: Option<Machine>,
-    /// The name of its mounts' sessions. It outlasts a new hostname, because fences and vouching go by it.
+    /// The name of its mounts' sessions. It outlasts a new hostname, because fences and attestation go by it.
     pub(crate) node_name: Option<String>,
     /// Its volumes, by directory.
     #[serde(default)]

@@ -35,7 +35,7 @@ pub struct ConnectOptions {
 /// How a session begins.
 #[derive(Clone, Debug)]
 pub enum Beginning {
-    /// Joins as a new session. With an `Attest`, it vouches that an earlier session cannot have written anything.
+    /// Joins as a new session. With an `Attest`, it attests that an earlier session cannot have written anything.
     Join(Option<Attest>),
     /// Continues a session that an earlier process has saved.
     Resume(Box<SavedSession>),
@@ -82,7 +82,7 @@ pub fn alone(id: SessionId, seed: u64) -> Client {
     }
 }
 
-/// Joins like [`Client::connect`], but with the given [`Terms`], and may vouch for an earlier session.
+/// Joins like [`Client::connect`], but with the given [`Terms`], and may attest for an earlier session.
 ///
 /// # Errors
 /// [`ConnectError`].
@@ -110,7 +110,7 @@ pub async fn was_evicted(client: &Client) -> Option<bool> {
     }
 }
 
-/// Returns the secret with which another session can vouch for this one.
+/// Returns the secret with which another session can attest for this one.
 #[must_use]
 pub const fn attestation(client: &Client) -> Attest {
     let (session, nonce) = (client.id, client.nonce);

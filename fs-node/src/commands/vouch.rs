@@ -1,18 +1,18 @@
 //! `fs-node vouch`: tells the cluster that this machine's former sessions have stopped writing, so that they need no
-//! fence ([`vouching`]). A mount does that too, but starts only once its disk has appeared, and by then a fence may
+//! fence ([`attestation`]). A mount does that too, but starts only once its disk has appeared, and by then a fence may
 //! have begun.
 
 use std::io::{Write, stdout};
 use std::process::ExitCode;
 use std::time::Duration;
 
+use dlm_admin::attestation;
 use dlm_admin::terminal::Stderr;
-use dlm_admin::vouching;
 
 use crate::commands::cli::VouchArgs;
 
 pub(crate) async fn vouch(args: &VouchArgs) -> anyhow::Result<ExitCode> {
-    let results = vouching::for_machine(Duration::from_secs(args.wait.into())).await;
+    let results = attestation::for_machine(Duration::from_secs(args.wait.into())).await;
     if results.is_empty() {
         writeln!(stdout(), "this machine has no former session to vouch for")?;
     }

@@ -1,5 +1,5 @@
 //! Tests when a dead node's session needs no fence, because it has provably ended. A daemon keeps a *record* of its
-//! session on its local disk. With it, a successor on the same machine *vouches* to the lock servers that the old
+//! session on its local disk. With it, a successor on the same machine *attests* to the lock servers that the old
 //! daemon is gone. All nodes here could be fenced only by an operator's confirmation, which no test gives while it is
 //! needed. A *stage* is a test cluster.
 
@@ -57,7 +57,7 @@ fn boot(stage: &Stage, hardware: u8, boot: u8, folder: &str) -> Process {
     Process::start(command.env("GLOCKWORK_SESSIONS", stage.path(folder)))
 }
 
-fn vouch_after_boot(stage: &Stage, hardware: u8, folder: &str, wait: &str) -> Command {
+fn attest_after_boot(stage: &Stage, hardware: u8, folder: &str, wait: &str) -> Command {
     let mut command = stage.command("unshare");
     disguise(&mut command, hardware, 2).arg(program("fs-node"));
     command.args(["vouch", "--wait", wait]);
@@ -95,7 +95,7 @@ fn end(mut node: Process, signal: Signal) -> Option<i32> {
 }
 
 #[test]
-fn a_successor_vouches_for_a_killed_node_and_no_other_node_does() {
+fn a_successor_attests_for_a_killed_node_and_no_other_node_does() {
     let Some(stage) = stage(LONG_LEASE_MS) else {
         return;
     };
@@ -117,7 +117,7 @@ fn a_successor_vouches_for_a_killed_node_and_no_other_node_does() {
 }
 
 #[test]
-fn a_machine_that_has_booted_vouches_and_its_clone_does_not() {
+fn a_machine_that_has_booted_attests_and_its_clone_does_not() {
     let Some(stage) = stage(LONG_LEASE_MS).filter(|_| may_disguise()) else {
         return;
     };
@@ -140,7 +140,7 @@ fn the_vouch_command_needs_no_volume() {
     let Some(stage) = stage(LONG_LEASE_MS).filter(|_| may_disguise()) else {
         return;
     };
-    let vouch = |hardware, wait| vouch_after_boot(&stage, hardware, "disk", wait);
+    let vouch = |hardware, wait| attest_after_boot(&stage, hardware, "disk", wait);
     let original = boot(&stage, 1, 1, "disk");
     original.says("has joined");
     let mut booted = None;
@@ -262,7 +262,7 @@ fn a_clone_leaves_a_silent_original_the_rest_of_its_lease() {
     original.says("has joined");
     let copy = clone_disk(&stage);
     original.signal(Signal::STOP);
-    let mut clone = vouch_after_boot(&stage, 1, "copy", "0").spawn().unwrap();
+    let mut clone = attest_after_boot(&stage, 1, "copy", "0").spawn().unwrap();
     until("most of the lease has passed", || {
         session_of_one(&stage)["lease_left_us"].as_u64() < Some(u64::from(LONG_LEASE_MS) * 450)
     });
@@ -283,7 +283,7 @@ fn a_clone_leaves_an_evicted_original_a_whole_lease() {
     original.signal(Signal::STOP);
     let began = Instant::now();
     run(&mut stage.dlm(&["evict", "one"]));
-    let said = run(&mut vouch_after_boot(&stage, 1, "copy", "0"));
+    let said = run(&mut attest_after_boot(&stage, 1, "copy", "0"));
     assert!(said.contains("needs no fence"), "{said}");
     assert!(began.elapsed().as_millis() >= SHORT_LEASE_MS.into());
     end(original, Signal::KILL);
@@ -305,7 +305,7 @@ fn a_reboot_replaces_the_fence_command_but_not_the_lease() {
     let mut booted = None;
     stage.crash_server(0, || {
         end(original, Signal::KILL);
-        booted = vouch_after_boot(&stage, 1, "disk", "forever").spawn().ok();
+        booted = attest_after_boot(&stage, 1, "disk", "forever").spawn().ok();
     });
     assert!(booted.unwrap().wait().unwrap().success());
     assert_eq!(session_of_one(&stage)["death"], "its lease ran out");
@@ -384,7 +384,7 @@ impl Remote {
         run(&mut self.stage.dlm(&["fault", "heal"]));
     }
 
-    /// Checks that neither the machine nor its next node vouches for `one`, and that a confirmation lets that node in.
+    /// Checks that neither the machine nor its next node attests for `one`, and that a confirmation lets that node in.
     fn needs_fence(self) {
         let stage = &self.stage;
         stage.expire("one");

@@ -2,6 +2,7 @@
 //! owners) that do I/O. A *glock* is a cluster lock that the node caches, as in gfs2.
 
 mod advisory;
+mod attestation;
 mod cancel;
 mod claim;
 mod config;
@@ -25,7 +26,6 @@ mod rescue;
 pub(crate) mod start;
 mod stop;
 mod task;
-mod vouching;
 
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU8, AtomicU64, Ordering};
@@ -48,12 +48,12 @@ pub use quotas::{Quota, QuotaPage};
 pub use raw_page::RawPage;
 pub use task::{Open, Task};
 
+use self::attestation::Attestation;
 use self::freeze::Freezing;
 use self::membership::Membership;
 use self::mount::Mounted;
 use self::periodic::PeriodicThread;
 use self::recover::Recovery;
-use self::vouching::Vouching;
 use crate::filesystem::advisory::RangeLocks;
 use crate::filesystem::cache::{Mapping, Protection, Share};
 use crate::filesystem::io::retries::Retries;
@@ -120,7 +120,7 @@ pub(crate) struct Inner {
     /// `None` without a cluster.
     freezing: Option<Freezing>,
     /// `None` without a cluster.
-    vouching: Option<Vouching>,
+    attestation: Option<Attestation>,
     recovery: Recovery,
     /// `None` on a read-only volume.
     writers: Option<Writers>,

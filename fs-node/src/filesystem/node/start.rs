@@ -1,7 +1,7 @@
 //! Starts a node: opens the volume, joins the cluster, takes a journal and starts the background threads. A failed or
 //! cancelled start closes its session, so that the cluster does not fence the node.
 //!
-//! In a cluster, four steps precede the mount. The node *vouches* for its host's earlier sessions: it reports that they
+//! In a cluster, four steps precede the mount. The node *attests* for its host's earlier sessions: it reports that they
 //! have stopped writing. It checks that no command is writing the unmounted volume. It gains *membership*, by showing
 //! that it has the same disk as the other nodes. And it takes the *step locks*, which make a freeze wait for it.
 
@@ -17,10 +17,10 @@ use dlm_locks::{Client, ConnectOptions, SessionId};
 use glockwork_volume::Usage;
 use tokio::runtime::{Builder, Handle, Runtime};
 
+use super::attestation::{self, Attestation};
 use super::freeze::{Freezing, StepLocks};
 use super::membership::Membership;
 use super::recover::{Recovery, check_before_replay, replay_owed};
-use super::vouching::{self, Vouching};
 use super::{
     Cancel, Inner, Node, NodeConfig, NodeError, Sharing, Writers, mount, periodic, rescue,
 };
@@ -131,12 +131,12 @@ impl Node {
             duties: Duties::default(),
             kernel: OnceLock::new(),
         });
-        let vouching = (sharing == Sharing::Cluster)
-            .then(|| Vouching::begin(&config, &volume, &client, &runtime, cancel));
+        let attestation = (sharing == Sharing::Cluster)
+            .then(|| Attestation::begin(&config, &volume, &client, &runtime, cancel));
         let say_goodbye = |error: NodeError| {
             volume.stop_writes();
             let patience = client.lease().map_or(Duration::ZERO, |_| ANSWER_WAIT_MAX);
-            vouching::end(vouching.as_ref(), &client, &runtime, patience);
+            attestation::end(attestation.as_ref(), &client, &runtime, patience);
             let is_expired = internal::is_expired(&client);
             FailedStart { error, is_expired }
         };
@@ -164,7 +164,7 @@ impl Node {
         if for_mount.is_none() {
             inner.faults.allow_page_protection();
         }
-        (inner.membership, inner.vouching) = (membership, vouching);
+        (inner.membership, inner.attestation) = (membership, attestation);
         (inner.store, inner.runtime) = (store, Some(runtime));
         inner
             .messages_before
@@ -320,7 +320,7 @@ fn join(
         has_journal: true.into(),
         membership: None,
         freezing,
-        vouching: None,
+        attestation: None,
         recovery,
         writers,
         sharing,

@@ -13,7 +13,7 @@ use std::{io, thread};
 use dlm_locks::{Lease, Owner, internal};
 
 use super::freeze::Freezing;
-use super::{Inner, Node, NodeError, Sharing, vouching};
+use super::{Inner, Node, NodeError, Sharing, attestation};
 use crate::filesystem::error::IoError;
 use crate::filesystem::locked;
 use crate::filesystem::store::{has_time_for_a_write, shutdown_record};
@@ -58,8 +58,8 @@ impl Node {
             true => GOODBYE_MAX,
             false => Duration::ZERO,
         };
-        vouching::end(
-            inner.vouching.as_ref(),
+        attestation::end(
+            inner.attestation.as_ref(),
             &inner.client,
             inner.runtime(),
             patience,
@@ -133,7 +133,7 @@ impl Inner {
     /// Stops all writes to the device, and writes the node's clean-shutdown record if it still has its lease.
     fn stop_writes(&self) {
         let volume = &self.filesystem.volume;
-        if self.vouching.is_none() || volume.withdrawn().is_some() {
+        if self.attestation.is_none() || volume.withdrawn().is_some() {
             return volume.stop_writes();
         }
         let own = internal::attestation(&self.client);

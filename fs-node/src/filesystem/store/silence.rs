@@ -46,7 +46,7 @@ pub struct Silence {
     /// Whether the caller needs those servers anyway, so that the check fails if they do not answer.
     pub must_answer: bool,
     pub tls: Option<Tls>,
-    /// Whether the operator vouches that dead nodes have stopped. Then only a live node without a heartbeat fails the
+    /// Whether the operator attests that dead nodes have stopped. Then only a live node without a heartbeat fails the
     /// check.
     pub is_vouched_for: bool,
 }

@@ -74,7 +74,7 @@ fn judge(fence: Fence) {
     }) else {
         return;
     };
-    // The hosts never really reboot, so they can vouch for a killed node only if its writes have ended with it.
+    // The hosts never really reboot, so they can attest for a killed node only if its writes have ended with it.
     let _disk = (fence == Fence::Confirmation && stage.volume.is_file())
         .then(|| stage.move_to_tmpfs(2 * DEVICE_MIB as u32));
     if stage.volume.is_file() {

@@ -1,13 +1,13 @@
 //! `dlm fence confirm`, by which an operator declares that a host can no longer write. A restarted node can declare the
-//! same about its own former session, which is called *vouching*. The command then has nothing left to confirm.
+//! same about its own former session, which is called *attestation*. The command then has nothing left to confirm.
 
 use std::time::{Duration, Instant};
 
 use anyhow::anyhow;
 use clap::Args;
+use dlm_admin::attestation;
 use dlm_admin::inspect::{self, ClusterSession};
 use dlm_admin::rights::{self, Right};
-use dlm_admin::vouching;
 use dlm_locks::{Servers, SessionId};
 use glockwork_hosts::health::sessions_under_other_names;
 use tokio::time::sleep;
@@ -45,7 +45,7 @@ pub(super) async fn run(
     }
     for one in &found {
         let is_by_name = arguments.node.parse() != Ok(one.session);
-        if is_by_name && vouching::has_vouched(servers, SessionId(one.session)).await {
+        if is_by_name && attestation::has_attested(servers, SessionId(one.session)).await {
             let said = format!(
                 "{} is running again, and has vouched for its former session; nothing is left to confirm.\n",
                 one.name

@@ -1,15 +1,15 @@
-//! A node's part in [`dlm_admin::vouching`]. To *vouch* for a session is to tell the cluster that it has stopped
+//! A node's part in [`dlm_admin::attestation`]. To *attest* for a session is to tell the cluster that it has stopped
 //! writing, so that its locks are released without a fence.
 //!
 //! A node keeps a *record* of its session in a file on its host. After a restart, the next node there reads the record,
-//! and vouches for the old session. A node also vouches for other hosts' nodes that could not reach a lock server when
+//! and attests for the old session. A node also attests for other hosts' nodes that could not reach a lock server when
 //! they stopped. Those have left *clean-shutdown record*, a sector on the volume that says so
 //! (`store/shutdown_record.rs`).
 
 use std::sync::Arc;
 use std::time::Duration;
 
-use dlm_admin::vouching::{self, Record, Writer};
+use dlm_admin::attestation::{self, Record, Writer};
 use dlm_locks::internal::Attest;
 use dlm_locks::{Client, ConnectOptions, Guard};
 use glockwork_volume::internal::KeptOpen;
@@ -25,21 +25,21 @@ use crate::filesystem::volume::Volume;
 /// left, so the others read them before the cluster begins to fence that node.
 const READ_EVERY: Duration = Duration::from_secs(1);
 
-/// The delay between reading a node's clean-shutdown record and vouching for it. That node usually closes its session
-/// itself in this time, which is cheaper for the cluster.
+/// The delay between reading a node's clean-shutdown record and attestation for it. That node usually closes its
+/// session itself in this time, which is cheaper for the cluster.
 const GOODBYE_WAIT: Duration = Duration::from_millis(250);
 
-pub(super) struct Vouching {
+pub(super) struct Attestation {
     options: ConnectOptions,
     volume: Arc<Volume>,
     record: Option<Record>,
     reader: AbortHandle,
-    /// A lock that shows `dlm_admin` that this node has vouched for a predecessor, which then needs no manual fence.
+    /// A lock that shows `dlm_admin` that this node has attested for a predecessor, which then needs no manual fence.
     _mark: Option<Guard>,
 }
 
-impl Vouching {
-    /// Vouches for ended sessions, and records this session, which must not have opened a lockspace yet. If the node's
+impl Attestation {
+    /// Attests for ended sessions, and records this session, which must not have opened a lockspace yet. If the node's
     /// start is cancelled, this only stops waiting. The caller notices the cancel the next time that it waits.
     pub(super) fn begin(
         config: &NodeConfig,
@@ -57,8 +57,13 @@ impl Vouching {
             options: options.clone(),
             known: Vec::new(),
         };
-        let others =
-            async { tokio::join!(vouching::for_former(&options), reader.vouch(Duration::ZERO)).0 };
+        let others = async {
+            tokio::join!(
+                attestation::for_former(&options),
+                reader.attest(Duration::ZERO)
+            )
+            .0
+        };
         let former = runtime.block_on(cancel.or(others)).unwrap_or_default();
         for session in &former {
             tracing::info!(
@@ -78,7 +83,7 @@ impl Vouching {
             }
         };
         let lockspace = config.lockspace_of(volume.superblock());
-        let marking = (!former.is_empty()).then(|| vouching::mark(client, &lockspace));
+        let marking = (!former.is_empty()).then(|| attestation::mark(client, &lockspace));
         Self {
             _mark: marking.and_then(|marking| runtime.block_on(cancel.or(marking)).ok()?),
             options,
@@ -117,7 +122,12 @@ fn keep_record(
 
 /// Ends the session of a node that has stopped writing, and tries for up to `patience` to inform the cluster. If that
 /// fails, the record stays for the machine's next node.
-pub(super) fn end(own: Option<&Vouching>, client: &Client, runtime: &Runtime, patience: Duration) {
+pub(super) fn end(
+    own: Option<&Attestation>,
+    client: &Client,
+    runtime: &Runtime,
+    patience: Duration,
+) {
     let Some(own) = own else {
         return runtime.block_on(client.clone().close());
     };
@@ -132,7 +142,7 @@ pub(super) fn end(own: Option<&Vouching>, client: &Client, runtime: &Runtime, pa
         return runtime.block_on(client.clone().close());
     }
     own.record.iter().for_each(Record::end);
-    if runtime.block_on(vouching::leave(client.clone(), &own.options, patience)) {
+    if runtime.block_on(attestation::leave(client.clone(), &own.options, patience)) {
         own.record.iter().for_each(Record::remove);
     }
 }
@@ -148,12 +158,12 @@ impl Reader {
     async fn run(mut self) {
         loop {
             sleep(READ_EVERY).await;
-            self.vouch(GOODBYE_WAIT).await;
+            self.attest(GOODBYE_WAIT).await;
         }
     }
 
-    /// Reads all clean-shutdown record. If some are new, waits for `wait`, and then vouches for their sessions.
-    async fn vouch(&mut self, wait: Duration) {
+    /// Reads all clean-shutdown record. If some are new, waits for `wait`, and then attests for their sessions.
+    async fn attest(&mut self, wait: Duration) {
         let volume = Arc::clone(&self.volume);
         let Ok(Ok(all)) = spawn_blocking(move || shutdown_record::read(volume.device())).await
         else {
@@ -162,7 +172,7 @@ impl Reader {
         let new = Vec::from_iter(all.iter().copied().filter(|one| !self.known.contains(one)));
         if !new.is_empty() {
             sleep(wait).await;
-            if vouching::for_ended(&self.options, &new).await {
+            if attestation::for_ended(&self.options, &new).await {
                 self.known = all;
             }
         }

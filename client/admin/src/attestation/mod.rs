@@ -1,6 +1,7 @@
-//! Vouches for sessions that have provably stopped writing, so that they need no fence. To vouch is to send the cluster
-//! an *attestation*: the session's id and nonce. docs/restarts.md lists the proofs, such as a reboot. A *recorded*
-//! session is one that this host has noted in a file. A node's *predecessor* is its session from before a restart.
+//! Attests for sessions that have provably stopped writing, so that they need no fence. To attest is to send the
+//! cluster an *attestation*: the session's id and nonce. docs/restarts.md lists the proofs, such as a reboot. A
+//! *recorded* session is one that this host has noted in a file. A node's *predecessor* is its session from before a
+//! restart.
 //!
 //! The cluster trusts an attestation from any client that knows the session's nonce, and releases the session's locks.
 //! **A false attestation corrupts data**, whereas a missing one only costs a fence. So this module sends none after an
@@ -30,13 +31,13 @@ use crate::nodes::nodes_lockspace;
 /// The pause between two polls of the cluster's status.
 const PAUSE: Duration = Duration::from_millis(100);
 /// The polling interval while a cluster has no leader. The next leader gives old sessions a new lease, which leaves
-/// time to vouch for them.
+/// time to attest for them.
 const LEADER_PAUSE: Duration = Duration::from_millis(250);
 
-/// The name of the lock that a node holds to show that it has vouched for a predecessor.
+/// The name of the lock that a node holds to show that it has attested for a predecessor.
 const MARK: &str = "vouched";
 
-/// Vouches for the recorded sessions that had the name in `options` and have stopped writing, and returns them. The
+/// Attests for the recorded sessions that had the name in `options` and have stopped writing, and returns them. The
 /// caller has just joined, so the cluster has a leader. After a reboot, this waits for the rest of their leases.
 pub async fn for_former(options: &ConnectOptions) -> Vec<SessionId> {
     let found = spawn_blocking(record::list_former)
@@ -50,7 +51,7 @@ pub async fn for_former(options: &ConnectOptions) -> Vec<SessionId> {
     all.join_all().await.into_iter().flatten().collect()
 }
 
-/// Vouches for all recorded sessions that have stopped writing, each as soon as its cluster has a leader. Returns a
+/// Attests for all recorded sessions that have stopped writing, each as soon as its cluster has a leader. Returns a
 /// message for each session, which is an error if no leader has answered within `patience`.
 pub async fn for_machine(patience: Duration) -> Vec<Result<String, String>> {
     let found = spawn_blocking(record::list_former)
@@ -109,7 +110,7 @@ async fn for_recorded(
     is_over.then_some(former.attest.session)
 }
 
-/// Vouches for those of the `ended` sessions that the cluster still waits for. Returns false if no leader has answered.
+/// Attests for those of the `ended` sessions that the cluster still waits for. Returns false if no leader has answered.
 pub async fn for_ended(options: &ConnectOptions, ended: &[Attest]) -> bool {
     let Some(status) = leaders_status(&options.servers).await else {
         return false;
@@ -124,7 +125,7 @@ pub async fn for_ended(options: &ConnectOptions, ended: &[Attest]) -> bool {
 }
 
 /// Ends a session that has stopped writing, and returns whether the cluster has learnt of the end within `patience`. It
-/// also vouches for the session, because the closing message may be lost, refused, or impossible to send after the
+/// also attests for the session, because the closing message may be lost, refused, or impossible to send after the
 /// session was abandoned.
 pub async fn leave(client: Client, options: &ConnectOptions, patience: Duration) -> bool {
     let own = [internal::attestation(&client)];
@@ -150,15 +151,15 @@ async fn attest(options: &ConnectOptions, attest: Attest) -> Result<bool, Connec
     Ok(true)
 }
 
-/// Shows, until the guard is dropped, that a node of the volume `lockspace` has vouched for a predecessor.
+/// Shows, until the guard is dropped, that a node of the volume `lockspace` has attested for a predecessor.
 pub async fn mark(client: &Client, lockspace: &str) -> Option<Guard> {
     let nodes = client.lockspace(&nodes_lockspace(lockspace)).await.ok()?;
     nodes.lock(MARK, Mode::Nl).await.ok()
 }
 
-/// Returns whether the node of `session` is running and has vouched for a predecessor. If so, an operator who tries to
+/// Returns whether the node of `session` is running and has attested for a predecessor. If so, an operator who tries to
 /// confirm this node's fence means the predecessor, which no longer needs one.
-pub async fn has_vouched(servers: &Servers, session: SessionId) -> bool {
+pub async fn has_attested(servers: &Servers, session: SessionId) -> bool {
     let Some(status) = leaders_status(servers).await else {
         return false;
     };

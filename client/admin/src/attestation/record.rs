@@ -1,5 +1,5 @@
 //! Session *records*: the files in which a host remembers its lock sessions. After a crash or reboot, a record proves
-//! that its session has stopped writing. The host can then *vouch* for the session: tell the cluster that it needs no
+//! that its session has stopped writing. The host can then *attest* for the session: tell the cluster that it needs no
 //! fence. A record has one line of JSON, and a second line once the session is over.
 //!
 //! The session's process keeps the record locked with `flock`. The kernel drops that lock when the process's last
@@ -44,7 +44,7 @@ pub enum Writer {
 }
 
 /// What a record says about its session's writes. Earlier versions cannot parse `Local` or `Counted`,
-/// and so do not vouch for such a session.
+/// and so do not attest for such a session.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 enum Writes {
     /// An earlier version's node, which noted its end even after a failed write.
