@@ -35,7 +35,7 @@ fn a_cluster_in_containers_starts_survives_faults_and_is_removed() {
     assert!(status.success(), "{status}");
 }
 
-/// Has Compose create two containers without their image, and starts neither. The base images are a stand-in, in which
+/// Has Compose create two containers without their image, and starts neither. The base images are a mock, in which
 /// cargo copies `true` and most other build tools are `true`. The variables only keep the names apart from other
 /// clusters.
 const BUILD: &str = r#"

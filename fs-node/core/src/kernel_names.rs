@@ -24,7 +24,7 @@
 //!
 //! A lookup that finds such an inode under another name waits for a sweep. The sweep needs the same kernel lock as a
 //! rename, so its end proves that earlier renames are over, and ends the doubt. If the sweep is stuck on that lock, the
-//! lookup may itself belong to the rename that holds the lock, and must not wait. It gets a *stand-in*: the inode's
+//! lookup may itself belong to the rename that holds the lock, and must not wait. It gets an *alias inode*: the inode's
 //! attributes under another number. The kernel takes that for another file, and so sends the rename request.
 //!
 //! ```text
@@ -33,7 +33,7 @@
 //!                  looks "a" up       ──►  Found: "a" is inode 7
 //! moves "a" to "b"                         Revoked: that find is now in doubt
 //!                  looks "b" up       ──►  Wait(Move), because "b" is inode 7 too; Sweep
-//!                  gets a stand-in    ◄──  Release, after Stuck
+//!                  gets an alias inode    ◄──  Release, after Stuck
 //! ```
 //!
 //! | rule | reason |
@@ -658,7 +658,8 @@ impl KernelNames {
         let is_safe = directory.stale.is_empty() && directory.changed.is_empty();
         directory.waiters.retain_mut(|waiter| {
             waiter.has_check |= !directory.needs_check;
-            // Doubts do not endanger a search. It waits for their sweep only so that the next lookup needs no stand-in.
+            // Doubts do not endanger a search. It waits for their sweep only so that the next lookup needs no alias
+            // inode.
             let is_swept = is_stuck || !has_doubts || waiter.has_sweep && !is_sweeping;
             let verdict = match waiter.need {
                 Need::Move => is_swept.then_some(Verdict::Go),

@@ -7,21 +7,21 @@
 //! So the FUSE daemon, the *driver* of this pure state machine, *fetches* the directory: it looks up the new name on a
 //! thread of its own until the kernel has moved the dentry. The program's lookup first waits to see whether the driver
 //! can get the new parent's lock (the *probe*). If not, the program probably holds that lock for a rename, and gets a
-//! *stand-in*: the directory's attributes under another inode number, for which the kernel has nothing to move.
+//! *alias inode*: the directory's attributes under another inode number, for which the kernel has nothing to move.
 //!
 //! ```text
 //! program                           machine                   fetching thread
 //! looks "new/d" up             ──►  Found, Later: Start  ──►  looks "new/d" up until the kernel has moved it
-//! gets "d", or else a stand-in ◄──  MayRestart
+//! gets "d", or else an alias inode ◄──  MayRestart
 //! after ESTALE, searches "new" ──►  holds that request   ◄──  Ended
 //! ```
 //!
-//! After a rename, the kernel moves the dentry that it had looked up. If that may be a stand-in, or a directory that
-//! another node has replaced since, the machine cannot tell what the kernel has moved. Such a rename is *blind*.
+//! After a rename, the kernel moves the dentry that it had looked up. If that may be an alias inode, or a directory
+//! that another node has replaced since, the machine cannot tell what the kernel has moved. Such a rename is *blind*.
 //!
 //! | rule | reason |
 //! |---|---|
-//! | A lookup under a new parent gets a stand-in if that parent stays locked. | With the real inode, a rename would get `ESTALE`, and fail if it has already started over. |
+//! | A lookup under a new parent gets an alias inode if that parent stays locked. | With the real inode, a rename would get `ESTALE`, and fail if it has already started over. |
 //! | Before a thread looks a name up again, it *searches* the parent (asks for its attributes). That request waits for the thread's fetch. | Otherwise the second attempt would fail on the same locks as the first. |
 //! | That wait is short, unless the thread cannot hold the parent's lock: its call may have started over, or a probe gets the lock. | A rename also searches with the parent locked, and the fetch needs that lock. |
 //! | A directory's place counts as unknown until its fetch has found it, and after a blind rename. | If the machine wrongly took the dentry to be in place, the next lookup would start no fetch. |
@@ -84,11 +84,11 @@ pub enum Input<C> {
         forth: Option<u64>,
         back: Option<u64>,
     },
-    /// This thread's lookup of this directory may have failed. Either the driver has refused its stand-in, or it got
+    /// This thread's lookup of this directory may have failed. Either the driver has refused its alias inode, or it got
     /// the real inode after a `Free` probe. If the call starts over, it holds no lock at its next search.
     MayRestart(u64, u32),
     /// This thread has sent a request about this directory itself, so its lookup has succeeded. Its next call still
-    /// waits for the fetch, or it might get a stand-in, for which the kernel would drop the directory's dentry.
+    /// waits for the fetch, or it might get an alias inode, for which the kernel would drop the directory's dentry.
     Reached(u64, u32),
     /// One of the driver's calls has ended.
     Ended(C, Outcome),
@@ -121,8 +121,8 @@ struct Dentry<C> {
     /// Where the dentry is, or where it will be once `fetch` has succeeded.
     place: Place,
     fetch: Option<Fetch<C>>,
-    /// Whether the next rename may move a stand-in, and leave the directory itself behind.
-    has_stand_in: bool,
+    /// Whether the next rename may move an alias inode, and leave the directory itself behind.
+    has_alias_inode: bool,
 }
 
 /// The driver's own lookup that makes the kernel move a dentry. It has no `outcome` while it runs.
@@ -282,7 +282,7 @@ impl<C: Clone + PartialEq> KernelPlaces<C> {
             .directories
             .get_mut(&number)
             .expect("the directory was just inserted");
-        dentry.has_stand_in |= answer == Answer::StandIn;
+        dentry.has_alias_inode |= answer == Answer::StandIn;
         let last = dentry.fetch.take();
         if !may_be_elsewhere {
             return;
@@ -324,7 +324,7 @@ impl<C: Clone + PartialEq> KernelPlaces<C> {
         let Some(dentry) = self.directories.get_mut(&number) else {
             return false;
         };
-        let is_blind = take(&mut dentry.has_stand_in) || self.may_be_elsewhere(number, from);
+        let is_blind = take(&mut dentry.has_alias_inode) || self.may_be_elsewhere(number, from);
         self.blind_renames += u64::from(is_blind);
         !is_blind
     }
@@ -351,7 +351,7 @@ impl<C: Clone + PartialEq> KernelPlaces<C> {
         let new = Dentry {
             place,
             fetch: None,
-            has_stand_in: false,
+            has_alias_inode: false,
         };
         self.directories.entry(number).or_insert(new).place = place;
     }

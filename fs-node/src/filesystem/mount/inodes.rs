@@ -122,7 +122,7 @@ pub(crate) struct Busy {
     pub(super) first_handle: u64,
     /// The single-use numbers under which lookups have returned this inode (`names/moved.rs`), each with the directory of its
     /// lookup. They keep this entry until the kernel forgets them, even if it has forgotten the inode itself.
-    pub(super) stand_ins: BTreeMap<u64, u64>,
+    pub(super) alias_inodes: BTreeMap<u64, u64>,
     /// The requests that wait in the state machine, by their ids there.
     pub(super) jobs: HashMap<u64, Job>,
     /// The jobs of the writes whose pages are being dropped, each with the thread for that once it has started.
@@ -149,7 +149,7 @@ impl Busy {
     fn is_idle(&self) -> bool {
         self.pins.is_empty()
             && self.first_handle == 0
-            && self.stand_ins.is_empty()
+            && self.alias_inodes.is_empty()
             && self.jobs.is_empty()
             && self.repairs.is_empty()
             && self.write_back_error.is_none()
@@ -197,14 +197,14 @@ impl InodeState {
         }
     }
 
-    /// Returns the directory in which a lookup has returned this stand-in, unless the kernel has forgotten it.
-    pub(super) fn parent_of(&self, stand_in: u64) -> Option<u64> {
-        self.busy.as_ref()?.stand_ins.get(&stand_in).copied()
+    /// Returns the directory in which a lookup has returned this alias inode, unless the kernel has forgotten it.
+    pub(super) fn parent_of(&self, alias_inode: u64) -> Option<u64> {
+        self.busy.as_ref()?.alias_inodes.get(&alias_inode).copied()
     }
 
-    pub(super) fn drop_stand_ins(&mut self) {
+    pub(super) fn drop_alias_inodes(&mut self) {
         if let Some(busy) = self.if_busy() {
-            busy.stand_ins.clear();
+            busy.alias_inodes.clear();
         }
     }
 
@@ -287,7 +287,7 @@ impl Inodes {
         if state.formal != inum.formal {
             (state.formal, state.is_nameless) = (inum.formal, false);
             (state.sent, state.link) = (Sent::Nothing, None);
-            state.drop_stand_ins();
+            state.drop_alias_inodes();
             self.places.note(Forgotten(inum.address));
         }
         Arc::clone(inode)
@@ -298,8 +298,8 @@ impl Inodes {
         let Some(state) = table.get(&number).map(|inode| inode.state()) else {
             return;
         };
-        let has_stand_ins = state.busy.iter().any(|it| !it.stand_ins.is_empty());
-        if state.lookups == 0 && !has_stand_ins && state.file.is_idle() {
+        let has_alias_inodes = state.busy.iter().any(|it| !it.alias_inodes.is_empty());
+        if state.lookups == 0 && !has_alias_inodes && state.file.is_idle() {
             self.places.note(Forgotten(number));
             drop(state);
             table.remove(&number);

@@ -7,7 +7,7 @@
 //! daemon has found the stale names (a *check*), and has made the kernel drop them (a *sweep*).
 //!
 //! If another node moves a file between the two lookups of a rename, the kernel finds one inode under both names, and
-//! skips the rename. So the second lookup may get a *stand-in*: the inode's attributes under another inode number.
+//! skips the rename. So the second lookup may get an *alias inode*: the inode's attributes under another inode number.
 //!
 //! A calling thread *applies* the daemon's answer to the entry that it asked about. It does so at any later step, even
 //! if a rename has since moved that entry. The daemon learns of this only from the thread's next request.
@@ -58,8 +58,8 @@ pub enum Op {
 /// A deliberate bug in the driver.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Sabotage {
-    /// Answers a lookup with the real inode instead of a stand-in, as if the caller could not be in a rename.
-    NoStandIn,
+    /// Answers a lookup with the real inode instead of an alias inode, as if the caller could not be in a rename.
+    NoAliasInode,
     DropsAll,
     /// Expires a stale name, but does not drop its entry.
     OnlyExpires,
@@ -130,7 +130,7 @@ pub fn check(scene: &Scene) -> Result<usize, Found> {
 struct Entry {
     name: Name,
     inode: u8,
-    is_stand_in: bool,
+    is_alias_inode: bool,
     /// Whether the entry's lifetime is still running, so that the kernel uses it without a request.
     is_alive: bool,
     /// False once the kernel has dropped the entry. A thread may still refer to it, and a rename lists it again.
@@ -381,7 +381,7 @@ impl Cluster {
         let at = thread
             .entry
             .expect("a lookup that makes no entry checks a cached one");
-        let is_real = |it: &Entry| !it.is_stand_in && !entries[at].is_stand_in;
+        let is_real = |it: &Entry| !it.is_alias_inode && !entries[at].is_alias_inode;
         if let Some(found) = found.filter(|it| it.inode == entries[at].inode && is_real(it)) {
             entries[at].is_alive = found.is_alive;
             return;
@@ -415,7 +415,7 @@ impl Cluster {
     fn decide(&mut self, id: usize, work: Work) {
         let thread = &mut self.threads[id];
         let entries = &self.nodes[thread.node].entries;
-        let real = |at: Option<usize>| at.map(|at| entries[at]).filter(|it| !it.is_stand_in);
+        let real = |at: Option<usize>| at.map(|at| entries[at]).filter(|it| !it.is_alias_inode);
         let is_same = real(thread.source)
             .zip(real(thread.entry))
             .is_some_and(|(a, b)| a.inode == b.inode);
@@ -538,7 +538,7 @@ impl Cluster {
         };
         let (machine, address) = (&self.nodes[node].machine, u64::from(inode) + 2);
         let doubt = machine.doubt(place(name), address);
-        let doubt = doubt.filter(|_| self.sabotage != Some(Sabotage::NoStandIn));
+        let doubt = doubt.filter(|_| self.sabotage != Some(Sabotage::NoAliasInode));
         if let Some(directory) = doubt.filter(|it| waited >> it & 1 == 0) {
             self.threads[id].has_thread = true;
             let work = Work::LookUp(name, waited | 1 << directory);
@@ -557,7 +557,7 @@ impl Cluster {
         let found = Some(Entry {
             name,
             inode,
-            is_stand_in: doubt.is_some(),
+            is_alias_inode: doubt.is_some(),
             is_alive: asker.is_some(),
             is_listed: true,
             has_mount: false,

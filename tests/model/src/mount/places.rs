@@ -11,9 +11,9 @@
 //! check of the parent (a *search*), and the daemon delays that until the fetch has ended. A rename searches again
 //! with its locks held, and must not be delayed then. The real [`KernelPlaces`], here the *machine*, decides both.
 //!
-//! If the new parent stays locked, as it does inside a rename, the fetch cannot run. The lookup then gets a *stand-in*:
-//! the directory's attributes under another inode number, for which the kernel has no entry to move. A `stat` gets one
-//! too if a rename is queued for the lock. The daemon then refuses it with `ESTALE`.
+//! If the new parent stays locked, as it does inside a rename, the fetch cannot run. The lookup then gets an *alias
+//! inode*: the directory's attributes under another inode number, for which the kernel has no entry to move. A `stat`
+//! gets one too if a rename is queued for the lock. The daemon then refuses it with `ESTALE`.
 //!
 //! # Abstractions
 //!
@@ -59,8 +59,8 @@ impl Op {
 /// A deliberate bug in the driver.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Sabotage {
-    /// Treats every parent as unlocked, and so never answers with a stand-in.
-    NoStandIn,
+    /// Treats every parent as unlocked, and so never answers with an alias inode.
+    NoAliasInode,
     /// Lets a thread's search of a parent proceed without waiting for that thread's fetch.
     NoWait,
     /// Delays every search of a thread until its fetch has ended.
@@ -113,7 +113,7 @@ enum Step {
     Ask(Probe),
     /// Waits until the driver has got the parent's lock, or is blocked on it.
     Probe,
-    /// Applies the answer with this directory, or with a stand-in.
+    /// Applies the answer with this directory, or with an alias inode.
     Apply(Option<u64>),
     /// Applies an answer that only confirms the kernel's entry, and so moves nothing.
     Confirm(u64),
@@ -132,7 +132,8 @@ struct Thread {
     step: Step,
     is_fetch: bool,
     /// The machine's count of *blind* renames before this thread's lookup. In those, the kernel may have moved a
-    /// stand-in or a replaced directory instead of the real one. If the count changes during a fetch, it starts over.
+    /// alias inode or a replaced directory instead of the real one. If the count changes during a fetch, it starts
+    /// over.
     blind_renames: u64,
     /// Whether the call has had its one restart, so that the next `ESTALE` reaches the program.
     is_retry: bool,
@@ -224,7 +225,7 @@ impl Node {
             };
             it.step != Step::Search && it.ops.last().is_some_and(is_rename)
         };
-        match self.threads.iter().any(wants) && self.sabotage != Some(Sabotage::NoStandIn) {
+        match self.threads.iter().any(wants) && self.sabotage != Some(Sabotage::NoAliasInode) {
             true => Probe::Taken,
             false => Probe::Free,
         }
@@ -328,8 +329,8 @@ impl Node {
         }
     }
 
-    /// Applies a lookup's answer, and returns the thread's next step. `found` is `None` for a stand-in. `moves` says
-    /// whether the kernel has the directory under another name, and so has to move its entry.
+    /// Applies a lookup's answer, and returns the thread's next step. `found` is `None` for an alias inode. `moves`
+    /// says whether the kernel has the directory under another name, and so has to move its entry.
     fn apply(&mut self, id: usize, op: Op, found: Option<u64>, moves: bool) -> Step {
         let moved = found.filter(|_| moves);
         let here = parent(op.names()[0]);

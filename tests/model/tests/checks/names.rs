@@ -108,8 +108,8 @@ fn a_search_ends_although_its_thread_blocks_the_sweep() {
 }
 
 /// If another node moves a file between a rename's two lookups, the kernel finds one inode under both names and skips
-/// the rename. So the daemon answers the second lookup with a *stand-in*, another number for that inode. The sabotage
-/// answers with the real number.
+/// the rename. So the daemon answers the second lookup with an *alias inode*, another number for that inode. The
+/// sabotage answers with the real number.
 #[test]
 fn a_rename_that_succeeds_has_moved_its_file() {
     for (to, caches_names) in [(C, false), (C, true), (X, false), (X, true)] {
@@ -118,7 +118,7 @@ fn a_rename_that_succeeds_has_moved_its_file() {
             ..scene(&[&[Rename(A, to)], &[Stat(to)]], &[Rename(A, to)])
         };
         assert_clean(&scene);
-        assert_found(scene, Sabotage::NoStandIn, Fault::FalseRename);
+        assert_found(scene, Sabotage::NoAliasInode, Fault::FalseRename);
     }
 }
 

@@ -54,7 +54,7 @@ fn each_rule_for_moved_directories_is_needed() {
                 has_no_retry: true,
                 ..scene(&[&[Rename(2, 1)]])
             },
-            Sabotage::NoStandIn,
+            Sabotage::NoAliasInode,
             Fault::FalseStale,
         ),
         (beside_a_rename, Sabotage::NoWait, Fault::FalseStale),

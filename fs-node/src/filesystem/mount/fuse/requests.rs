@@ -7,8 +7,8 @@
 //! | `begin` | likewise, but gets the function that answers, which `accept` has made |
 //! | `queue`, `submit` | on this thread, and must not wait |
 //!
-//! An *own call* is the daemon's system call on its own mount. A *stand-in* is a single-use number for an inode that
-//! another node has moved (`names/moved.rs`).
+//! An *own call* is the daemon's system call on its own mount. An *alias inode* is a single-use number for an inode
+//! that another node has moved (`names/moved.rs`).
 //!
 //! `statx` and `copy_file_range` get `ENOSYS`, so the kernel uses GETATTR, which has all that gfs2 stores, and its page
 //! cache. Without other nodes, OPENDIR gets `ENOSYS` too, so the kernel opens directories itself and caches listings.
@@ -47,7 +47,7 @@ use crate::filesystem::mount::contents::jobs::{Job, Write};
 use crate::filesystem::mount::kernels::Abilities;
 use crate::filesystem::mount::kernels::short_reads::note_poll;
 use crate::filesystem::mount::locks::FileLocks;
-use crate::filesystem::mount::names::moved::{Refused, behind_stand_in};
+use crate::filesystem::mount::names::moved::{Refused, behind_alias_inode};
 use crate::filesystem::mount::reply::{ENOENT, Errno};
 use crate::filesystem::vfs::{SetAttributes, WriteKind};
 use crate::filesystem::volume::Buffer;
@@ -128,9 +128,9 @@ impl fuser::Filesystem for Requests {
     }
 
     fn getattr(&self, request: &Request, node: INodeNo, _: Option<FileHandle>, reply: ReplyAttr) {
-        if let Some(number) = behind_stand_in(node.0) {
+        if let Some(number) = behind_alias_inode(node.0) {
             let req = self.receive(request, "getattr", INodeNo(number));
-            return req.serve(reply, move |call| call.attributes_of_stand_in(node.0));
+            return req.serve(reply, move |call| call.attributes_of_alias_inode(node.0));
         }
         let req = self.receive(request, "getattr", node);
         if let Some(reply) = req.own_attributes(false, reply) {

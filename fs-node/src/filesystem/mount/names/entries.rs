@@ -1,7 +1,7 @@
 //! Serves the FUSE requests that look up, create, link, remove, rename and list names, and FORGET. On a shared volume,
 //! `directories.rs` decides how long the kernel may cache a name. If another node has moved an inode, a lookup may get
-//! a *stand-in*: the inode's attributes under a single-use number, which the kernel takes for another inode (`moved.rs`
-//! says why). A *pin* keeps all nodes from freeing an inode.
+//! an *alias inode*: the inode's attributes under a single-use number, which the kernel takes for another inode
+//! (`moved.rs` says why). A *pin* keeps all nodes from freeing an inode.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -15,7 +15,7 @@ use fs_core::gfs2::namespace::{New, RenameMode};
 use fs_core::internal::mounted_file;
 use fs_core::{kernel_names, kernel_places};
 
-use super::moved::{Lookup, Waited, behind_stand_in};
+use super::moved::{Lookup, Waited, behind_alias_inode};
 use crate::filesystem::cache::CachedInode;
 use crate::filesystem::locked;
 use crate::filesystem::mount::call::Call;
@@ -107,7 +107,7 @@ impl Call {
             let dinode = daemon.with_times(filesystem.named_inode(parent.inum.address, found)?);
             match self.way_to(name, &dinode, &waited) {
                 Lookup::Inode => return Ok(self.entry_for(name, dinode, pin, &waited)),
-                Lookup::StandIn => return Ok(self.stand_in(name, dinode)),
+                Lookup::StandIn => return Ok(self.alias_inode(name, dinode)),
                 Lookup::Blocked(obstacle) => {
                     drop((held, holder));
                     self.wait_for(obstacle, &mut waited);
@@ -154,7 +154,7 @@ impl Call {
     }
 
     /// Reports a change of names to `directories.rs`, before another node sees it. Also drops the inodes' cached
-    /// attributes, because the kernel may adjust the link count of the wrong inode: a stand-in, or a replaced one.
+    /// attributes, because the kernel may adjust the link count of the wrong inode: an alias inode, or a replaced one.
     fn note_changed(&self, input: kernel_names::Input<'_>, inodes: [Option<u64>; 2]) {
         if self.daemon.is_shared {
             (inodes.into_iter().flatten()).for_each(|it| self.daemon.drop_attributes(it));
@@ -193,7 +193,7 @@ impl Call {
 
     pub(crate) fn link(&self, node: u64, name: &[u8]) -> Result<Entry, Errno> {
         self.note_lock();
-        let number = behind_stand_in(node).unwrap_or(node);
+        let number = behind_alias_inode(node).unwrap_or(node);
         let target = self.for_inode(number)?;
         if number != node && target.inode.state().parent_of(node).is_none() {
             return Err(ESTALE);
@@ -203,9 +203,9 @@ impl Call {
         self.note_named(name)?;
         target.inode.state().is_nameless = false;
         if number != node {
-            // The kernel has locked only the stand-in, so the answer must not set the inode's size.
+            // The kernel has locked only the alias inode, so the answer must not set the inode's size.
             self.daemon.drop_attributes(number);
-            return Ok(self.stand_in(name, target.read_any()?.1));
+            return Ok(self.alias_inode(name, target.read_any()?.1));
         }
         let dinode = target.attributes_after_change()?;
         target.inode.state().has_attributes = true;
@@ -360,13 +360,13 @@ impl Daemon {
     }
 
     pub(crate) fn forget(self: &Arc<Self>, node: u64, lookups: u64) {
-        let number = behind_stand_in(node).unwrap_or(node);
+        let number = behind_alias_inode(node).unwrap_or(node);
         let Some(inode) = self.inodes.get(number) else {
             return;
         };
         if number != node {
             let mut state = inode.state();
-            state.busy().stand_ins.remove(&node);
+            state.busy().alias_inodes.remove(&node);
             state.shrink();
             drop(state);
             return self.inodes.remove_if_unused(number);
@@ -398,7 +398,7 @@ impl Daemon {
         self.inodes.end_lingering_now();
         for inode in self.inodes.all() {
             inode.state().drop_all_pins();
-            inode.state().drop_stand_ins();
+            inode.state().drop_alias_inodes();
             self.forget(inode.number, u64::MAX);
         }
     }

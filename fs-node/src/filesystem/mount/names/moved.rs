@@ -10,11 +10,13 @@
 //!
 //! A program's lookup waits until a sweep or a *probe* gets the directory's lock. If that lock stays taken, the daemon
 //! assumes that the program's own system call holds it to change a name. Such a call needs only the inode's type and
-//! permissions, because its request carries the name. So the lookup gets a *stand-in*: the inode's attributes under an
-//! inode number that is used once. The kernel takes the stand-in for another inode, and drops it at the next lookup.
+//! permissions, because its request carries the name. So the lookup gets an *alias inode*: the inode's attributes under
+//! an inode number that is used once. The kernel takes the alias inode for another inode, and drops it at the next
+//! lookup.
 //!
-//! If the assumption is wrong, the first use of the stand-in gets `ESTALE`, and the kernel repeats the call once. The
-//! daemon delays that error until the second lookup needs no stand-in. Only `link` is served through a stand-in.
+//! If the assumption is wrong, the first use of the alias inode gets `ESTALE`, and the kernel repeats the call once.
+//! The daemon delays that error until the second lookup needs no alias inode. Only `link` is served through an alias
+//! inode.
 //!
 //! In busy directories, a new doubt can arise before the second lookup. So a lookup that provably belongs to no rename
 //! gets a doubted file itself. The kernel may not cache that name, so a rename has to make its own lookup.
@@ -48,16 +50,17 @@ const RETRY_MAX: Duration = Duration::from_secs(5);
 /// Replaces `RETRY_MAX` while the caller may hold the parent's lock, which the fetch needs.
 const LOCKED_MAX: Duration = Duration::from_millis(20);
 
-/// The bit that marks a stand-in's number. The low `NUMBER_BITS` are the real inode's number; the rest are a counter.
-const STAND_IN: u64 = 1 << 63;
+/// The bit that marks an alias inode's number. The low `NUMBER_BITS` are the real inode's number; the rest are a
+/// counter.
+const ALIAS_INODE: u64 = 1 << 63;
 const NUMBER_BITS: u32 = 48;
 
-/// Returns the real inode's number if `number` belongs to a stand-in.
-pub(crate) fn behind_stand_in(number: u64) -> Option<u64> {
-    (number & STAND_IN != 0).then_some(number % (1 << NUMBER_BITS))
+/// Returns the real inode's number if `number` belongs to an alias inode.
+pub(crate) fn behind_alias_inode(number: u64) -> Option<u64> {
+    (number & ALIAS_INODE != 0).then_some(number % (1 << NUMBER_BITS))
 }
 
-/// Whether a lookup answers with the inode that it has found, answers with a stand-in, or has to wait.
+/// Whether a lookup answers with the inode that it has found, answers with an alias inode, or has to wait.
 pub(super) enum Lookup {
     Inode,
     StandIn,
@@ -73,7 +76,7 @@ pub(super) enum Obstacle {
     OldParent,
 }
 
-/// A request that fails because it is about a stand-in.
+/// A request that fails because it is about an alias inode.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Refused {
     /// The kernel's audit ignores a failed GETXATTR, and the call goes on with its locks.
@@ -92,15 +95,15 @@ pub(super) struct Waited {
 }
 
 impl Daemon {
-    /// Calls `reply`, which fails a request about an unknown inode. For a stand-in, first waits until a lookup needs
-    /// none. For a directory only OPENDIR waits, because a rename sends other requests with its locks held.
+    /// Calls `reply`, which fails a request about an unknown inode. For an alias inode, first waits until a lookup
+    /// needs none. For a directory only OPENDIR waits, because a rename sends other requests with its locks held.
     pub(crate) fn refuse(
         self: &Arc<Self>,
         (caller, number): (Caller, u64),
         refused: Refused,
         reply: impl FnOnce() + Send + 'static,
     ) {
-        let behind = behind_stand_in(number).and_then(|number| self.inodes.get(number));
+        let behind = behind_alias_inode(number).and_then(|number| self.inodes.get(number));
         if let Some(inode) = behind.as_ref().filter(|_| refused != Refused::Attribute) {
             self.expect_restart(caller, inode.number);
         }
@@ -121,7 +124,8 @@ impl Daemon {
         }
     }
 
-    /// Waits until an inode is fetched and no longer in doubt under its last name, so that a lookup needs no stand-in.
+    /// Waits until an inode is fetched and no longer in doubt under its last name, so that a lookup needs no alias
+    /// inode.
     fn await_certainty(self: &Arc<Self>, inode: &Inode) {
         let (link, since) = (inode.state().link.clone(), Instant::now());
         let Some((parent, name)) = link else { return };
@@ -231,12 +235,12 @@ impl Call {
         }
     }
 
-    pub(super) fn stand_in(&self, name: &[u8], mut dinode: Dinode) -> Entry {
+    pub(super) fn alias_inode(&self, name: &[u8], mut dinode: Dinode) -> Entry {
         let (daemon, number) = (&self.daemon, dinode.inum.address);
-        dinode.inum.address = STAND_IN | daemon.new_id() << NUMBER_BITS | number;
+        dinode.inum.address = ALIAS_INODE | daemon.new_id() << NUMBER_BITS | number;
         if let Some(child) = daemon.inodes.get(number) {
             child.state().set_link(self.inode.number, name);
-            (child.state().busy().stand_ins).insert(dinode.inum.address, self.inode.number);
+            (child.state().busy().alias_inodes).insert(dinode.inum.address, self.inode.number);
             if dinode.is_directory() {
                 self.note_dir_lookup(number, name, Answer::StandIn);
             }
@@ -244,10 +248,14 @@ impl Call {
         daemon.entry(Some(dinode))
     }
 
-    /// Returns the attributes for a stand-in of this inode. For a directory, a rename needs them, but they would also
-    /// let `chdir` enter the stand-in. So a directory gets `ESTALE` unless its parent is locked, as in a rename.
-    pub(crate) fn attributes_of_stand_in(&self, stand_in: u64) -> Result<(Dinode, bool), Errno> {
-        let parent = self.inode.state().parent_of(stand_in).ok_or(ESTALE)?;
+    /// Returns the attributes for an alias inode of this inode. For a directory, a rename needs them, but they would
+    /// also let `chdir` enter the alias inode. So a directory gets `ESTALE` unless its parent is locked, as in a
+    /// rename.
+    pub(crate) fn attributes_of_alias_inode(
+        &self,
+        alias_inode: u64,
+    ) -> Result<(Dinode, bool), Errno> {
+        let parent = self.inode.state().parent_of(alias_inode).ok_or(ESTALE)?;
         let dinode = match self.read_dinode() {
             Ok((_, dinode)) => self.daemon.with_times(dinode),
             // Another node has removed the directory. A rename goes on, and finds out what the name is now.
