@@ -6,7 +6,7 @@ use stateright::{Checker, Model, Property};
 
 use crate::livelock::{self, Livelock, TooMany};
 use crate::properties::{self, CAN_FINISH};
-use crate::setup::{Lock, Sabotage, Work};
+use crate::setup::{InjectedBug, Lock, Work};
 use crate::site::Site;
 use crate::successor::{ClusterState, Successor};
 use crate::world::{ModelAction, World};
@@ -111,7 +111,7 @@ impl Model for World {
             }
             ModelAction::Node(index) => successor.at_site(usize::from(index), Site::deliver),
             ModelAction::Hook(index) => {
-                let keeps_pages = self.setup.sabotage == Some(Sabotage::PagesKept);
+                let keeps_pages = self.setup.injected_bug == Some(InjectedBug::PagesKept);
                 successor.at_site(usize::from(index), |site, answers| {
                     site.hook_done(keeps_pages, answers);
                 });

@@ -9,14 +9,14 @@
 //! temporary buffer before or after the pass, so the pass does not need its lock.
 //!
 //! A `Successor` builds the model's next state. Each task has a stack of steps, so the steps of a later call to `then`
-//! run first. A *site* is one node's side of one lock. A `Sabotage` is a deliberate bug that the checker must find.
+//! run first. A *site* is one node's side of one lock. A `InjectedBug` is a deliberate bug that the checker must find.
 
 use fs_core::direct_io::{Access, Action, Direction, Event, LockSet, Policy, Why};
 use fs_core::limits::PAGE_BYTES;
 use glock_core::glock::HoldRule;
 use glock_core::{HolderFlags, Input, Release};
 
-use crate::setup::{Lock, Sabotage, Work, key_of};
+use crate::setup::{InjectedBug, Lock, Work, key_of};
 use crate::successor::Successor;
 use crate::task::{Hold, Io, Step, exclusive, locked_access};
 
@@ -162,12 +162,12 @@ impl<'a> Successor<'a> {
     /// one.
     fn is_pinned_wrongly(&mut self, task: usize, page: (Lock, Access), resident: bool) -> bool {
         let (lock, access) = page;
-        match self.setup.sabotage {
-            Some(Sabotage::PinsUnheld) if resident => {
+        match self.setup.injected_bug {
+            Some(InjectedBug::PinsUnheld) if resident => {
                 self.pin(task);
                 true
             }
-            Some(Sabotage::Converts) => {
+            Some(InjectedBug::Converts) => {
                 let needed = access.state();
                 let held = self.state.tasks[task].holds[usize::from(lock)];
                 let weak = matches!(held, Hold::Held(state) if !state.covers(needed))
@@ -201,12 +201,12 @@ impl<'a> Successor<'a> {
     /// Carries out an action that takes and releases no lock.
     fn act(&mut self, task: usize, action: Action) {
         match action {
-            Action::UnpinAll if self.setup.sabotage == Some(Sabotage::PinsKept) => {}
+            Action::UnpinAll if self.setup.injected_bug == Some(InjectedBug::PinsKept) => {}
             Action::UnpinAll => self.unpin(task),
             Action::Revalidate => self.revalidate(task),
             Action::Pin => self.pin(task),
             Action::Rewalk => {
-                if self.setup.sabotage != Some(Sabotage::PinsKept) {
+                if self.setup.injected_bug != Some(InjectedBug::PinsKept) {
                     self.unpin(task);
                 }
                 let io = self.io(task);
@@ -266,7 +266,7 @@ impl<'a> Successor<'a> {
             return;
         }
         self.io(task).at += 1;
-        let kept = self.setup.sabotage == Some(Sabotage::PinsKept);
+        let kept = self.setup.injected_bug == Some(InjectedBug::PinsKept);
         if !(kept && self.task(task).pins.contains(&lock)) {
             self.task(task).pins.push(lock);
             let site = self.site(task, lock);

@@ -8,7 +8,7 @@ use glock_core::glock::HoldRule;
 use glockwork_model::catalogue::{self, CATALOGUE};
 use glockwork_model::check::check;
 use glockwork_model::properties::NO_DEADLOCK;
-use glockwork_model::setup::{Sabotage, Setup};
+use glockwork_model::setup::{InjectedBug, Setup};
 use glockwork_model::trace;
 use glockwork_model::world::World;
 use stateright::Model;
@@ -28,7 +28,7 @@ Options:
   --slow            a page may take longer to read than the minimum hold time
   --no-hold-time    without a minimum hold time
   --interrupts      a direct I/O may be interrupted while it waits
-  --sabotage WHAT   inject a bug: pins-kept, pins-unheld, converts, transaction-waits, pages-kept
+  --inject-bug WHAT inject a bug: pins-kept, pins-unheld, converts, transaction-waits, pages-kept
   --serve ADDRESS   serve a web page for browsing the states instead, such as at localhost:3000
   -h, --help        this text
 
@@ -45,7 +45,7 @@ struct Options {
     rule: HoldRule,
     nodes: u8,
     change: Vec<fn(&mut Setup)>,
-    sabotage: Option<Sabotage>,
+    injected_bug: Option<InjectedBug>,
     serve: Option<String>,
 }
 
@@ -77,7 +77,7 @@ fn parse(mut arguments: impl Iterator<Item = String>) -> Result<Options, String>
         rule: HoldRule::Turns,
         nodes: 2,
         change: Vec::new(),
-        sabotage: None,
+        injected_bug: None,
         serve: None,
     };
     while let Some(argument) = arguments.next() {
@@ -103,14 +103,14 @@ fn parse(mut arguments: impl Iterator<Item = String>) -> Result<Options, String>
             "--slow" => options.change.push(|setup| setup.slow = true),
             "--no-hold-time" => options.change.push(|setup| setup.hold_time = false),
             "--interrupts" => options.change.push(|setup| setup.interrupts = true),
-            "--sabotage" => {
-                options.sabotage = Some(match value()?.as_str() {
-                    "pins-kept" => Sabotage::PinsKept,
-                    "pins-unheld" => Sabotage::PinsUnheld,
-                    "converts" => Sabotage::Converts,
-                    "transaction-waits" => Sabotage::TransactionWaits,
-                    "pages-kept" => Sabotage::PagesKept,
-                    name => return Err(format!("unknown sabotage {name}")),
+            "--inject-bug" | "--sabotage" => {
+                options.injected_bug = Some(match value()?.as_str() {
+                    "pins-kept" => InjectedBug::PinsKept,
+                    "pins-unheld" => InjectedBug::PinsUnheld,
+                    "converts" => InjectedBug::Converts,
+                    "transaction-waits" => InjectedBug::TransactionWaits,
+                    "pages-kept" => InjectedBug::PagesKept,
+                    name => return Err(format!("unknown bug {name}")),
                 });
             }
             "--serve" => options.serve = Some(value()?),
@@ -128,7 +128,7 @@ fn world(options: &Options, first: Policy, others: Policy) -> World {
     for change in &options.change {
         change(&mut setup);
     }
-    setup.sabotage = options.sabotage;
+    setup.injected_bug = options.injected_bug;
     setup.rule = options.rule;
     World::new(setup)
 }

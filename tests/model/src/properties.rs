@@ -57,7 +57,7 @@ pub fn is_deadlock(world: &World, state: &ClusterState) -> bool {
 /// Checks that the lock manager detects any deadlock. Worlds with a deliberate bug are exempt, because their tasks can
 /// wait for things other than locks.
 fn deadlock_is_detected(world: &World, state: &ClusterState) -> bool {
-    world.setup.sabotage.is_some()
+    world.setup.injected_bug.is_some()
         || !is_deadlock(world, state)
         || !wait_graph(world, state).cycles.is_empty()
 }

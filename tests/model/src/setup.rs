@@ -56,7 +56,7 @@ pub struct Plan {
 
 /// A deliberate bug. Tests inject each one to show that the model checker finds it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub enum Sabotage {
+pub enum InjectedBug {
     /// Pages stay pinned while their locks are dropped and taken again.
     PinsKept,
     /// A direct I/O pins a cached page of its buffer without holding the lock of that page's file.
@@ -99,7 +99,7 @@ pub struct Setup {
     /// The node whose wait for its first lock on a resource may time out at any moment, after which it joins the
     /// conversion queue ([`Newcomer`](glock_core::Newcomer)).
     pub impatient: Option<u8>,
-    pub sabotage: Option<Sabotage>,
+    pub injected_bug: Option<InjectedBug>,
 }
 
 impl Setup {
@@ -122,7 +122,7 @@ impl Setup {
             pins_max: u8::MAX,
             interrupts: false,
             impatient: None,
-            sabotage: None,
+            injected_bug: None,
         }
     }
 

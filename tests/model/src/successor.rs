@@ -10,7 +10,7 @@ use fs_core::direct_io::{Access, Action, Event, Policy, Trial};
 use glock_core::{Failure, HolderFlags, HolderId, Input, Release, State};
 
 use crate::master::Master;
-use crate::setup::{Lock, Sabotage, Setup, Work, lock_of};
+use crate::setup::{InjectedBug, Lock, Setup, Work, lock_of};
 use crate::shared::Shared;
 use crate::site::{HolderResult, Site};
 use crate::task::{Hold, Io, Step, Task, allocate, locked_access};
@@ -156,7 +156,7 @@ impl<'a> Successor<'a> {
         if is_mapped || access == Access::Read {
             return false;
         }
-        let transaction_first = self.setup.sabotage == Some(Sabotage::TransactionWaits);
+        let transaction_first = self.setup.injected_bug == Some(InjectedBug::TransactionWaits);
         let current = self.task(task);
         current.then(&[step]);
         current.then(&allocate(lock, group, transaction_first));
@@ -304,8 +304,8 @@ pub(crate) fn can_step(setup: &Setup, state: &ClusterState, task: usize) -> bool
 /// Returns whether the next step through the I/O's buffer depends on a page being cached, which other tasks can change.
 /// It does only under the policy `nofault`, and with the injected bug that pins a page without its lock.
 fn depends_on_cache(setup: &Setup, task: &Task, number: usize) -> bool {
-    let depends_on_cache =
-        setup.policies.contains(&Policy::Nofault) || setup.sabotage == Some(Sabotage::PinsUnheld);
+    let depends_on_cache = setup.policies.contains(&Policy::Nofault)
+        || setup.injected_bug == Some(InjectedBug::PinsUnheld);
     let Work::Direct { buffer, .. } = &setup.tasks[number].work else {
         return false;
     };

@@ -102,7 +102,7 @@ impl World {
         let task = Shared::new(Task::new(&work, self.setup.rule));
         let alone = self.with_setup(Setup {
             tasks: vec![Plan { node, work }],
-            sabotage: None,
+            injected_bug: None,
             ..self.setup.clone()
         });
         let tasks = state.tasks;

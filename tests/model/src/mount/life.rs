@@ -44,7 +44,7 @@ pub enum Call {
 
 /// A deliberate bug in the driver, which the search must find.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub enum Sabotage {
+pub enum InjectedBug {
     /// Takes a session that has ended for one that needs no pause.
     EndIsNoPause,
     /// Does not tell the machine of write-backs that it answers early.
@@ -66,7 +66,7 @@ pub struct Scene {
     pub outages: u8,
     /// How many times the daemon can be killed.
     pub kills: u8,
-    pub sabotage: Option<Sabotage>,
+    pub injected_bug: Option<InjectedBug>,
 }
 
 /// Checks every state of a scene, and that the program can still end from each. Returns the number of states.
@@ -88,7 +88,7 @@ pub fn check(scene: &Scene) -> Result<usize, Found> {
         has_lost_lock: false,
         outages: scene.outages,
         kills: scene.kills,
-        sabotage: scene.sabotage,
+        injected_bug: scene.injected_bug,
         fault: None,
     };
     search(&Masters::new(), host)
@@ -179,13 +179,13 @@ struct Host {
     has_lost_lock: bool,
     outages: u8,
     kills: u8,
-    sabotage: Option<Sabotage>,
+    injected_bug: Option<InjectedBug>,
     fault: Option<Fault>,
 }
 
 impl Host {
-    fn has(&self, sabotage: Sabotage) -> bool {
-        self.sabotage == Some(sabotage)
+    fn has(&self, injected_bug: InjectedBug) -> bool {
+        self.injected_bug == Some(injected_bug)
     }
 
     fn require(&mut self, holds: bool, otherwise: Fault) {
@@ -201,7 +201,7 @@ impl Host {
 
     /// Steps the mount's machine. Returns the outputs that are for the caller.
     fn step(&mut self, input: Input) -> Vec<Output> {
-        let is_hidden = self.lease == Lease::Ended && self.has(Sabotage::EndIsNoPause);
+        let is_hidden = self.lease == Lease::Ended && self.has(InjectedBug::EndIsNoPause);
         let lease = if is_hidden {
             Lease::Unrenewed
         } else {
@@ -239,7 +239,7 @@ impl Host {
             .as_mut()
             .map(take)
             .unwrap_or_default();
-        let tells_early = !self.has(Sabotage::HiddenEarlyAnswer);
+        let tells_early = !self.has(InjectedBug::HiddenEarlyAnswer);
         let early = self.mount.early_write_backs() + ended.iter().filter(|it| it.was_early).count();
         for _ in (before..early).filter(|_| tells_early) {
             assert_eq!(
@@ -249,8 +249,10 @@ impl Host {
         }
         for write_back in ended {
             match write_back.is_applied {
-                true if !self.has(Sabotage::HiddenWriteBack) => _ = self.step(Input::Unsaved(FILE)),
-                false if !self.has(Sabotage::HiddenFailure) => {
+                true if !self.has(InjectedBug::HiddenWriteBack) => {
+                    _ = self.step(Input::Unsaved(FILE))
+                }
+                false if !self.has(InjectedBug::HiddenFailure) => {
                     _ = self.step(Input::WriteBackFailed(FILE))
                 }
                 _ => {}
@@ -397,7 +399,7 @@ impl Host {
             None => Some(Save::Begun(self.life.last_change())),
             Some(Save::Begun(last)) => self.flush()?.then_some(Save::Flushed(last)),
             Some(Save::Flushed(last)) => {
-                let last = if self.has(Sabotage::LateSave) {
+                let last = if self.has(InjectedBug::LateSave) {
                     self.life.last_change()
                 } else {
                     last
@@ -445,7 +447,7 @@ impl Host {
         match is_in_place {
             true => self
                 .mount
-                .rejoin(!self.has(Sabotage::HiddenRejoin), &mut self.file),
+                .rejoin(!self.has(InjectedBug::HiddenRejoin), &mut self.file),
             false => self.mount = open(self.mount.kernel.linux, &mut self.file),
         }
         Some(())
@@ -459,7 +461,7 @@ impl Host {
             let is_applied = self.file.cells[cell] == 1 && self.lease != Lease::Ended;
             self.promised[cell].take_if(|call| matches!(call, Call::Store(_)) && !is_applied);
         }
-        let has_copy = self.has_copy && !self.has(Sabotage::NoCopy);
+        let has_copy = self.has_copy && !self.has(InjectedBug::NoCopy);
         self.start_node(Losses::from_copy(has_copy.then_some(FILE)));
         self.mount = open(self.mount.kernel.linux, &mut self.file);
         Some(())

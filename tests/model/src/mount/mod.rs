@@ -9,7 +9,7 @@
 //! | `kernel.rs` | the kernel's pages, write-back and invalidation |
 //! | `program.rs` | system calls, loads and stores |
 //! | `node.rs`, `volume.rs` | one node, whose threads carry out the machine's outputs |
-//! | `sabotage.rs` | their deliberate bugs |
+//! | `injected_bug.rs` | their deliberate bugs |
 //! | `search.rs` | the exhaustive check, and random walks |
 //! | `life.rs` | one such node through the end of its session and the rejoin, with the real machine for that |
 //!
@@ -32,7 +32,7 @@
 //! | loan | the glock state that the daemon keeps for the kernel's pages; a *recall* ends it |
 //! | cell | the unit of the file's contents, and of its size |
 //! | scene | the programs and settings for one search |
-//! | sabotage | a deliberate bug in the driver, which the search must find |
+//! | injected bug | a deliberate bug in the driver, which the search must find |
 //!
 //! [`fs_core::internal::mounted_file`] has the rules that this model checks.
 //!
@@ -46,10 +46,11 @@
 //! On [`Linux::V6_1`], an invalidation can end before earlier write-backs have reached the daemon. The real driver
 //! waits for those, even if a truncation holds them back (`fs-node/src/filesystem/mount/kernels/late_write_backs.rs`). The model's
 //! driver instead reports an invalidation as done only once the kernel's queue has no write-back.
-//! [`Sabotage::NoBarrier`] shows that data is lost without this wait.
+//! [`InjectedBug::NoBarrier`] shows that data is lost without this wait.
 
 mod faults;
 mod file;
+mod injected_bug;
 mod kernel;
 pub mod life;
 mod lock;
@@ -58,16 +59,15 @@ pub mod names;
 mod node;
 pub mod places;
 mod program;
-mod sabotage;
 mod search;
 pub mod sizes;
 mod volume;
 
 pub use faults::{Fault, Found};
 pub use file::{Broken, CELLS, File};
+pub use injected_bug::InjectedBug;
 pub use kernel::Linux;
 pub use lock::Call;
 pub use node::{Mount, Step};
 pub use program::Op;
-pub use sabotage::Sabotage;
 pub use search::{Counterexample, Scene, check, walk};

@@ -57,7 +57,7 @@ pub enum Op {
 
 /// A deliberate bug in the driver.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub enum Sabotage {
+pub enum InjectedBug {
     /// Answers a lookup with the real inode instead of an alias inode, as if the caller could not be in a rename.
     NoAliasInode,
     DropsAll,
@@ -89,7 +89,7 @@ pub struct Scene {
     pub delays_messages: bool,
     /// Whether a node keeps a directory's glock for a while after each change, even if the other node wants it.
     pub lingers: bool,
-    pub sabotage: Option<Sabotage>,
+    pub injected_bug: Option<InjectedBug>,
 }
 
 /// Checks every state of a scene, and that the programs can still end from each. Returns the number of states.
@@ -107,7 +107,7 @@ pub fn check(scene: &Scene) -> Result<usize, Found> {
         locks: [1, 2].map(Lock::new),
         has_thread_ids: scene.has_thread_ids,
         lingers: scene.lingers,
-        sabotage: scene.sabotage,
+        injected_bug: scene.injected_bug,
         fault: None,
     };
     for program in &scene.before {
@@ -315,7 +315,7 @@ struct Cluster {
     locks: [Lock; 2],
     has_thread_ids: [bool; 2],
     lingers: bool,
-    sabotage: Option<Sabotage>,
+    injected_bug: Option<InjectedBug>,
     fault: Option<Fault>,
 }
 
@@ -495,7 +495,8 @@ impl Cluster {
             .step(NOW, input, &mut outputs);
         for output in outputs {
             match output {
-                Output::DropAttributes(_) if self.sabotage == Some(Sabotage::KeepsAttributes) => {}
+                Output::DropAttributes(_)
+                    if self.injected_bug == Some(InjectedBug::KeepsAttributes) => {}
                 Output::DropAttributes(directory) => self.drop_attributes(node, directory as usize),
                 Output::Check(directory) => {
                     let (directory, checkers) = (directory as usize, &mut self.threads[2 * node..]);
@@ -538,20 +539,21 @@ impl Cluster {
         };
         let (machine, address) = (&self.nodes[node].machine, u64::from(inode) + 2);
         let doubt = machine.doubt(place(name), address);
-        let doubt = doubt.filter(|_| self.sabotage != Some(Sabotage::NoAliasInode));
+        let doubt = doubt.filter(|_| self.injected_bug != Some(InjectedBug::NoAliasInode));
         if let Some(directory) = doubt.filter(|it| waited >> it & 1 == 0) {
             self.threads[id].has_thread = true;
             let work = Work::LookUp(name, waited | 1 << directory);
             return self.park(id, work, directory as usize, Need::Move);
         }
         let may_cache = machine.may_cache(place(name), address)
-            || self.sabotage == Some(Sabotage::CachesReturned) && machine.may_cache(place(name), 0);
+            || self.injected_bug == Some(InjectedBug::CachesReturned)
+                && machine.may_cache(place(name), 0);
         let asker = self.asker(id).filter(|_| may_cache && doubt.is_none());
         if doubt.is_none() {
             let inum = Inum { formal: 0, address };
             self.step_machine(node, Input::Found(place(name), inum, asker));
         }
-        if self.sabotage == Some(Sabotage::TrustsAnswers) {
+        if self.injected_bug == Some(InjectedBug::TrustsAnswers) {
             self.step_machine(node, Input::Heard(id as u32));
         }
         let found = Some(Entry {
@@ -586,7 +588,7 @@ impl Cluster {
         let Some(inode) = inode else { return };
         self.store(id, from, None);
         to.inspect(|&to| self.store(id, to, Some(inode)));
-        let input = match to.filter(|_| self.sabotage != Some(Sabotage::HiddenRename)) {
+        let input = match to.filter(|_| self.injected_bug != Some(InjectedBug::HiddenRename)) {
             None => Input::Removed(place(from), asker),
             Some(to) => Input::Renamed {
                 from: place(from),
@@ -616,7 +618,7 @@ impl Cluster {
                 let mut names = machine.cached(directory as u64);
                 names.retain(|(name, inum)| {
                     let inode = self.stored[usize::from(name[0])].map(|it| u64::from(it) + 2);
-                    inode != Some(inum.address) || self.sabotage == Some(Sabotage::DropsAll)
+                    inode != Some(inum.address) || self.injected_bug == Some(InjectedBug::DropsAll)
                 });
                 let stale = names.into_iter().map(|(name, _)| name).collect();
                 self.step_machine(node, Input::Checked(directory as u64, stale));
@@ -702,7 +704,7 @@ impl Cluster {
             pending.clear();
         }
         match name.and_then(|name| self.nodes[node].find(name)) {
-            Some(at) if self.sabotage == Some(Sabotage::OnlyExpires) => {
+            Some(at) if self.injected_bug == Some(InjectedBug::OnlyExpires) => {
                 self.nodes[node].edit().entries[at].is_alive = false;
             }
             Some(at) => self.drop_entry(node, at),
@@ -750,7 +752,7 @@ impl World for Cluster {
             actions.extend(sweeps.then_some(Action::Sweep(node, directory)));
         }
         let ticks = |&node: &usize| {
-            self.has_thread_ids[node] && self.sabotage != Some(Sabotage::NoLifetime)
+            self.has_thread_ids[node] && self.injected_bug != Some(InjectedBug::NoLifetime)
         };
         actions.extend((0..2).filter(ticks).map(Action::Clock));
         actions

@@ -23,10 +23,10 @@ use glock_core::glock::GlockPhase;
 use glock_core::{Glock, HolderFlags, HolderId, State, Tick};
 
 use super::file::{Broken, File, PAGES, cells_of};
+use super::injected_bug::InjectedBug;
 use super::kernel::{FuseRequest, Kernel, Linux, only_if};
 use super::lock::Call;
 use super::program::{Op, Program, ToDaemon};
-use super::sabotage::Sabotage;
 use super::volume::seen;
 use crate::shared::Shared;
 
@@ -132,7 +132,7 @@ pub struct Mount {
     pub(super) pages: usize,
     /// Whether the checker ignores the value that a program loads during a repair, when stale bytes are allowed.
     pub(super) is_lenient: bool,
-    sabotage: Option<Sabotage>,
+    injected_bug: Option<InjectedBug>,
     is_recall_due: bool,
     pub(super) is_lost: bool,
     knows_loss: bool,
@@ -145,7 +145,12 @@ pub struct Mount {
 
 impl Mount {
     #[must_use]
-    pub fn new(file: &File, linux: Linux, timing: Timing, sabotage: Option<Sabotage>) -> Self {
+    pub fn new(
+        file: &File,
+        linux: Linux,
+        timing: Timing,
+        injected_bug: Option<InjectedBug>,
+    ) -> Self {
         let mut mount = Self {
             machine: Shared::new(MountedFile::default()),
             timing,
@@ -164,7 +169,7 @@ impl Mount {
             timer: None,
             pages: PAGES,
             is_lenient: true,
-            sabotage,
+            injected_bug,
             is_recall_due: false,
             is_lost: false,
             knows_loss: false,
@@ -341,7 +346,7 @@ impl Mount {
         steps.extend(indexes(&self.programs, Program::is_runnable).map(Step::Program));
         steps.extend(indexes(&self.kernel.queue, |_| true).map(Step::Receive));
         let is_fenced = self.is_paused && self.is_dead;
-        if !is_fenced || self.has(Sabotage::WritesInPause) {
+        if !is_fenced || self.has(InjectedBug::WritesInPause) {
             steps.extend(indexes(&self.jobs, |job| job.is_ready).map(Step::Work));
         }
         steps.extend(indexes(&self.kernel.invalidations, |_| true).map(Step::Invalidate));
@@ -389,7 +394,7 @@ impl Mount {
                 Input::Dropped(entry.purpose)
             }
             Step::Invalidate(at) => {
-                let drains = self.kernel.linux == Linux::V6_1 && !self.has(Sabotage::NoBarrier);
+                let drains = self.kernel.linux == Linux::V6_1 && !self.has(InjectedBug::NoBarrier);
                 let mut queue = self.kernel.queue.iter();
                 only_if(!drains || queue.all(|sent| sent.kind != Kind::WriteBack))?;
                 Input::Invalidated(self.kernel.invalidations.remove(at.into()).purpose, 0)
@@ -459,7 +464,7 @@ impl Mount {
         let is_truncation = |job: &Job| {
             !job.is_answered() && job.sent().iter().any(|sent| sent.kind == Kind::Resize)
         };
-        let fails = self.machine.has_stuck_pages() && !self.has(Sabotage::KeptTruncation);
+        let fails = self.machine.has_stuck_pages() && !self.has(InjectedBug::KeptTruncation);
         let truncation = self.jobs.iter().position(is_truncation).filter(|_| fails);
         match truncation {
             Some(_) => file.require(has_page, Broken::NeedlessError),
@@ -502,7 +507,7 @@ impl Mount {
             Some(program) => self.programs[program].answered(false, &mut self.kernel, None),
             None => self.kernel.fill(&sent.cells, None),
         }
-        if !self.has(Sabotage::HiddenKill) {
+        if !self.has(InjectedBug::HiddenKill) {
             self.tell(now, Input::Abandoned(id), file);
         }
     }
@@ -510,7 +515,7 @@ impl Mount {
     /// Returns whether the driver delays a program's next call. An open, close, `stat` or asynchronous direct I/O waits
     /// until the pause has ended and the jobs that were answered early are done, so that it sees their effects.
     fn delays_call(&self, program: &Program) -> bool {
-        let is_applied = self.has(Sabotage::EarlyResume) || !self.has_early_answers();
+        let is_applied = self.has(InjectedBug::EarlyResume) || !self.has_early_answers();
         let is_outside = matches!(
             program.op(),
             Some(Op::Open | Op::Close | Op::Stat | Op::ReadDirect(_) | Op::WriteDirect(..))
@@ -542,8 +547,8 @@ impl Mount {
         }
     }
 
-    pub(super) fn has(&self, sabotage: Sabotage) -> bool {
-        self.sabotage == Some(sabotage)
+    pub(super) fn has(&self, injected_bug: InjectedBug) -> bool {
+        self.injected_bug == Some(injected_bug)
     }
 
     fn run(&mut self, now: Tick, at: usize, file: &mut File) -> Option<()> {

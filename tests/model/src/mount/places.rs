@@ -58,7 +58,7 @@ impl Op {
 
 /// A deliberate bug in the driver.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub enum Sabotage {
+pub enum InjectedBug {
     /// Treats every parent as unlocked, and so never answers with an alias inode.
     NoAliasInode,
     /// Lets a thread's search of a parent proceed without waiting for that thread's fetch.
@@ -79,7 +79,7 @@ pub struct Scene {
     pub programs: Vec<Vec<Op>>,
     /// Whether each program's first call fails at its first `ESTALE`, as calls from inside the kernel do.
     pub has_no_retry: bool,
-    pub sabotage: Option<Sabotage>,
+    pub injected_bug: Option<InjectedBug>,
 }
 
 /// Checks every state of a scene, and that the programs can still end from each. Returns the number of states.
@@ -90,7 +90,7 @@ pub fn check(scene: &Scene) -> Result<usize, Found> {
         moves: Vec::from_iter(scene.moves.iter().rev().copied()),
         threads: Vec::from_iter(scene.programs.iter().map(|ops| Thread::new(ops, false))),
         machine: KernelPlaces::default(),
-        sabotage: scene.sabotage,
+        injected_bug: scene.injected_bug,
         fault: None,
     };
     for (number, &name) in (0..).zip(&scene.names) {
@@ -170,7 +170,7 @@ struct Node {
     threads: Vec<Thread>,
     /// A call's handle is the index of its thread.
     machine: KernelPlaces<usize>,
-    sabotage: Option<Sabotage>,
+    injected_bug: Option<InjectedBug>,
     fault: Option<Fault>,
 }
 
@@ -225,7 +225,8 @@ impl Node {
             };
             it.step != Step::Search && it.ops.last().is_some_and(is_rename)
         };
-        match self.threads.iter().any(wants) && self.sabotage != Some(Sabotage::NoAliasInode) {
+        match self.threads.iter().any(wants) && self.injected_bug != Some(InjectedBug::NoAliasInode)
+        {
             true => Probe::Taken,
             false => Probe::Free,
         }
@@ -233,9 +234,9 @@ impl Node {
 
     /// Returns whether the driver delays this thread's search of its call's parents.
     fn is_delayed(&self, id: usize, op: Op) -> bool {
-        op.names().into_iter().any(|name| match self.sabotage {
-            Some(Sabotage::NoWait) => false,
-            Some(Sabotage::AlwaysWaits) => self.machine.has_fetch(parent(name), Some(id as u32)),
+        op.names().into_iter().any(|name| match self.injected_bug {
+            Some(InjectedBug::NoWait) => false,
+            Some(InjectedBug::AlwaysWaits) => self.machine.has_fetch(parent(name), Some(id as u32)),
             _ => self.machine.may_restart(parent(name), id as u32),
         })
     }
@@ -301,7 +302,7 @@ impl Node {
         let is_fetch = self.threads[id].is_fetch;
         let Some(number) = self.stored[usize::from(name)] else {
             return match is_fetch {
-                true if self.sabotage == Some(Sabotage::TrustsFetches) => {
+                true if self.injected_bug == Some(InjectedBug::TrustsFetches) => {
                     Step::End(Outcome::Found(0))
                 }
                 true => Step::End(Outcome::Missed),

@@ -25,10 +25,10 @@ use glock_core::{GlockName, Input, Message, Tick};
 use stateright::Model;
 
 use super::file::{Broken, File};
+use super::injected_bug::InjectedBug;
 use super::kernel::{Linux, only_if};
 use super::node::{Mount, Step};
 use super::program::Op;
-use super::sabotage::Sabotage;
 use crate::check::STATES_MAX;
 use crate::graph::Graph;
 use crate::master::{Master, Masters};
@@ -67,7 +67,7 @@ pub struct Scene {
     /// How many times node 0 can pause. `kills` is how many of its waiting programs can be killed in those pauses.
     pub outages: u8,
     pub kills: u8,
-    pub sabotage: Option<Sabotage>,
+    pub injected_bug: Option<InjectedBug>,
 }
 
 impl Scene {
@@ -89,7 +89,7 @@ impl Scene {
             Op::Write(_, end, _) | Op::Truncate(end) => size.max(end),
             _ => size,
         });
-        let mut mount = Mount::new(file, self.linux, timing, self.sabotage);
+        let mut mount = Mount::new(file, self.linux, timing, self.injected_bug);
         (mount.pages, mount.is_lenient) = (size_max.div_ceil(2), self.is_lenient);
         (mount.is_slow, mount.faults_keep_size) = (self.is_slow, self.faults_keep_size);
         mount
@@ -325,10 +325,12 @@ fn outage_actions(
     }
     let mut all = Vec::new();
     if mount.is_dead {
-        all.extend(is_stuck().then(|| match mount.has(Sabotage::ResumesDead) {
-            true => Action::Resume,
-            false => Action::Lose,
-        }));
+        all.extend(
+            is_stuck().then(|| match mount.has(InjectedBug::ResumesDead) {
+                true => Action::Resume,
+                false => Action::Lose,
+            }),
+        );
     } else {
         all.push(Action::Resume);
         let killable = mount.killable().filter(|_| cluster.kills > 0);

@@ -79,7 +79,7 @@ pub enum Op {
 
 /// A deliberate bug in the driver.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub enum Sabotage {
+pub enum InjectedBug {
     /// Reports the size only in answers that the kernel may not cache, and never corrects it.
     OnlyAnswers,
     /// Lets a request keep its thread while it waits, and serves the daemon's own requests from the same threads.
@@ -116,7 +116,7 @@ pub struct Scene {
     pub has_whole_pages: bool,
     /// Whether a thread can be so slow to apply the answer to its own write or truncation that the daemon times out.
     pub starves_changes: bool,
-    pub sabotage: Option<Sabotage>,
+    pub injected_bug: Option<InjectedBug>,
 }
 
 /// Checks every state of a scene, and that the programs can still end from each. Returns the number of states.
@@ -139,7 +139,7 @@ pub fn check(scene: &Scene) -> Result<usize, Found> {
         is_flocked: false,
         has_ids: scene.has_ids,
         starves_changes: scene.starves_changes,
-        sabotage: None,
+        injected_bug: None,
         fault: None,
     };
     pair.open();
@@ -148,7 +148,7 @@ pub fn check(scene: &Scene) -> Result<usize, Found> {
         pair.finish(&masters);
         pair.threads.pop();
     }
-    pair.sabotage = scene.sabotage;
+    pair.injected_bug = scene.injected_bug;
     pair.threads.extend(scene.programs.iter().map(Thread::new));
     search(&masters, pair)
 }
@@ -374,7 +374,7 @@ struct Pair {
     is_flocked: bool,
     has_ids: bool,
     starves_changes: bool,
-    sabotage: Option<Sabotage>,
+    injected_bug: Option<InjectedBug>,
     fault: Option<Fault>,
 }
 
@@ -441,7 +441,7 @@ impl Pair {
     /// Takes the size from an answer.
     fn impose(&mut self, id: usize, size: u8) {
         let node = self.threads[id].node;
-        if self.nodes[node].size != size && self.sabotage != Some(Sabotage::OnlyAnswers) {
+        if self.nodes[node].size != size && self.injected_bug != Some(InjectedBug::OnlyAnswers) {
             self.then(id, &[Step::Cut(size)]);
         }
         self.touch(node, size);

@@ -1,8 +1,8 @@
 //! Model-checks a FUSE mount through outages, the end of its session or its daemon, and the rejoin. A *scene* is the
-//! calls of one program, and a *sabotage* a deliberate bug.
+//! calls of one program, and a *injected bug* a deliberate bug.
 
 use glockwork_model::mount::life::Call::{Fsync, Lock, Store, Unlock, Write};
-use glockwork_model::mount::life::{Call, Sabotage, Scene, check};
+use glockwork_model::mount::life::{Call, InjectedBug, Scene, check};
 use glockwork_model::mount::{Fault, Linux};
 use glockwork_testing::effort::is_thorough;
 
@@ -50,21 +50,21 @@ fn no_unlock_hides_a_lost_lock() {
 }
 
 #[test]
-fn every_sabotage_of_a_mounts_life_is_found() {
-    for (sabotage, calls, fault) in [
-        (Sabotage::EndIsNoPause, LOCK, Fault::HiddenLock),
-        (Sabotage::HiddenEarlyAnswer, STORE, Fault::HiddenLoss),
-        (Sabotage::HiddenWriteBack, STORE, Fault::HiddenLoss),
-        (Sabotage::HiddenFailure, STORE, Fault::HiddenLoss),
-        (Sabotage::LateSave, WRITES, Fault::HiddenLoss),
-        (Sabotage::NoCopy, WRITES, Fault::HiddenLoss),
-        (Sabotage::HiddenRejoin, WRITES, Fault::NeedlessError),
+fn every_injected_bug_of_a_mounts_life_is_found() {
+    for (injected_bug, calls, fault) in [
+        (InjectedBug::EndIsNoPause, LOCK, Fault::HiddenLock),
+        (InjectedBug::HiddenEarlyAnswer, STORE, Fault::HiddenLoss),
+        (InjectedBug::HiddenWriteBack, STORE, Fault::HiddenLoss),
+        (InjectedBug::HiddenFailure, STORE, Fault::HiddenLoss),
+        (InjectedBug::LateSave, WRITES, Fault::HiddenLoss),
+        (InjectedBug::NoCopy, WRITES, Fault::HiddenLoss),
+        (InjectedBug::HiddenRejoin, WRITES, Fault::NeedlessError),
     ] {
         let found = check(&Scene {
-            sabotage: Some(sabotage),
+            injected_bug: Some(injected_bug),
             ..scene(calls)
         })
         .expect_err("a fault");
-        assert_eq!(found.fault, fault, "{sabotage:?}\n{}", found.trace);
+        assert_eq!(found.fault, fault, "{injected_bug:?}\n{}", found.trace);
     }
 }

@@ -1,8 +1,9 @@
 //! Model-checks the locking of direct I/O, and the kernel's caches above a FUSE mount. A *world* is one scenario of
 //! nodes, tasks and locks. `GLOCKWORK_LONG=1` checks many more scenarios, which takes about an hour.
 //!
-//! Direct I/O: `ordered` checks our locking policy, `policies` the alternatives, and `sabotage` that the checker finds
-//! deliberate bugs. `gfs2` checks the policies on nodes that behave like the kernel. `families` generates their worlds.
+//! Direct I/O: `ordered` checks our locking policy, `policies` the alternatives, and `injected_bug` that the checker
+//! finds deliberate bugs. `gfs2` checks the policies on nodes that behave like the kernel. `families` generates their
+//! worlds.
 //!
 //! The kernel's caches: `mount` checks pages, `sizes` file sizes, `names` dentries, and `places` moved directories.
 //! `pause` checks pages while a node has no lease, and `simulated` while servers and sessions fail. `life` checks
@@ -10,6 +11,7 @@
 
 mod families;
 mod gfs2;
+mod injected_bug;
 mod life;
 mod mount;
 mod names;
@@ -17,7 +19,6 @@ mod ordered;
 mod pause;
 mod places;
 mod policies;
-mod sabotage;
 mod simulated;
 mod sizes;
 

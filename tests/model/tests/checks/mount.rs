@@ -1,5 +1,5 @@
 //! Model-checks that the page caches of one file stay coherent under the FUSE mounts of two nodes. A *scene* is the
-//! programs and settings to check, and a *sabotage* is a deliberate bug in the FUSE daemon.
+//! programs and settings to check, and a *injected bug* is a deliberate bug in the FUSE daemon.
 //!
 //! The daemon keeps the file's lock while its kernel caches pages (the *loan*), until another node *recalls* it. If a
 //! cached page may lack a write's bytes, the daemon invalidates it (a *repair*).
@@ -13,7 +13,7 @@ use glockwork_model::mount::Op::{
     Add, Append, Close, Evict, Load, LoadAhead, Open, ReadDirect, Stat, Store, Truncate, Write,
     WriteDirect, WriteThrough,
 };
-use glockwork_model::mount::{Broken, Linux, Op, Sabotage, Scene, check};
+use glockwork_model::mount::{Broken, InjectedBug, Linux, Op, Scene, check};
 use glockwork_testing::effort::is_long;
 
 /// Makes a scene in which node 0 has page 0 cached and runs several programs, and node 1 runs one. The file has `size`
@@ -280,37 +280,48 @@ fn a_lost_node_drops_its_pages_and_answers_everything() {
 }
 
 #[test]
-fn every_sabotage_is_found() {
+fn every_injected_bug_is_found() {
     let lenient = |scene| with(scene, |it| it.is_lenient = true);
-    for (sabotage, scene, broken) in [
-        (Sabotage::NoTimer, counters(), Broken::Deadlock),
-        (Sabotage::NoLoan, opens(), Broken::LoanWithoutLock),
-        (Sabotage::NoPass, counters(), Broken::PageWithoutLoan),
+    for (injected_bug, scene, broken) in [
+        (InjectedBug::NoTimer, counters(), Broken::Deadlock),
+        (InjectedBug::NoLoan, opens(), Broken::LoanWithoutLock),
+        (InjectedBug::NoPass, counters(), Broken::PageWithoutLoan),
         (
-            Sabotage::NoBarrier,
+            InjectedBug::NoBarrier,
             on(Linux::V6_1, counters()),
             Broken::DirtyWithoutEx,
         ),
-        (Sabotage::NoRepair, partial_write(), Broken::StaleValue),
-        (Sabotage::NoRepair, write_through(), Broken::StaleValue),
-        (Sabotage::NoPatch, partial_write(), Broken::StaleValue),
+        (InjectedBug::NoRepair, partial_write(), Broken::StaleValue),
+        (InjectedBug::NoRepair, write_through(), Broken::StaleValue),
+        (InjectedBug::NoPatch, partial_write(), Broken::StaleValue),
         (
-            Sabotage::NoPatch,
+            InjectedBug::NoPatch,
             lenient(zeroed_tail()),
             Broken::StaleValue,
         ),
-        (Sabotage::EarlyClose, opens(), Broken::DirtyWithoutEx),
-        (Sabotage::HiddenAppend, split_appends(), Broken::TornAppend),
-        (Sabotage::HiddenResize, truncation(), Broken::Deadlock),
-        (Sabotage::HiddenBypass, direct_write(), Broken::StaleValue),
-        (Sabotage::ShortBypass, direct_write(), Broken::StaleValue),
+        (InjectedBug::EarlyClose, opens(), Broken::DirtyWithoutEx),
         (
-            Sabotage::HiddenBypass,
+            InjectedBug::HiddenAppend,
+            split_appends(),
+            Broken::TornAppend,
+        ),
+        (InjectedBug::HiddenResize, truncation(), Broken::Deadlock),
+        (
+            InjectedBug::HiddenBypass,
+            direct_write(),
+            Broken::StaleValue,
+        ),
+        (InjectedBug::ShortBypass, direct_write(), Broken::StaleValue),
+        (
+            InjectedBug::HiddenBypass,
             on(Linux::V6_1, direct_read()),
             Broken::StaleValue,
         ),
     ] {
-        assert_finds(&with(scene, |it| it.sabotage = Some(sabotage)), broken);
+        assert_finds(
+            &with(scene, |it| it.injected_bug = Some(injected_bug)),
+            broken,
+        );
     }
 }
 

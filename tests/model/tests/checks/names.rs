@@ -1,6 +1,7 @@
 //! Model-checks that no system call uses a stale dentry, under the FUSE mounts of two nodes. A `Scene` lists the
 //! programs that run concurrently on each node, and `check` tries every interleaving of their system calls. Most tests
-//! check a scene twice: it must pass, and it must fail once a deliberate bug (`Sabotage`) is put into the FUSE daemon.
+//! check a scene twice: it must pass, and it must fail once a deliberate bug (`InjectedBug`) is put into the FUSE
+//! daemon.
 //!
 //! The kernel caches a name for its *lifetime*, the FUSE entry timeout. If another node changes the directory, the
 //! daemon drops the directory's attributes from the kernel. The kernel's next permission check (a *search*) must then
@@ -8,7 +9,7 @@
 
 use glockwork_model::mount::Fault;
 use glockwork_model::mount::names::Op::{Mount, Rename, Stat, Unlink};
-use glockwork_model::mount::names::{Name, Op, Sabotage, Scene, check};
+use glockwork_model::mount::names::{InjectedBug, Name, Op, Scene, check};
 use glockwork_testing::effort::is_long;
 
 /// Names in the first directory. `A` and `B` exist at the start.
@@ -71,26 +72,30 @@ fn assert_clean(scene: &Scene) {
     }
 }
 
-/// Asserts that the checker finds `fault` once the daemon has the bug `sabotage`.
+/// Asserts that the checker finds `fault` once the daemon has the bug `injected_bug`.
 #[track_caller]
-fn assert_found(scene: Scene, sabotage: Sabotage, fault: Fault) {
-    let sabotage = Some(sabotage);
-    let found = check(&Scene { sabotage, ..scene }).expect_err("the search finds a fault");
-    println!("{sabotage:?}\n{}", found.trace);
+fn assert_found(scene: Scene, injected_bug: InjectedBug, fault: Fault) {
+    let injected_bug = Some(injected_bug);
+    let found = check(&Scene {
+        injected_bug,
+        ..scene
+    })
+    .expect_err("the search finds a fault");
+    println!("{injected_bug:?}\n{}", found.trace);
     assert_eq!(found.fault, fault);
 }
 
 #[test]
 fn no_name_outlives_another_nodes_change() {
     assert_clean(&replacement());
-    assert_found(replacement(), Sabotage::OnlyExpires, Fault::StaleName);
-    assert_found(replacement(), Sabotage::TrustsAnswers, Fault::StaleName);
+    assert_found(replacement(), InjectedBug::OnlyExpires, Fault::StaleName);
+    assert_found(replacement(), InjectedBug::TrustsAnswers, Fault::StaleName);
 }
 
 #[test]
 fn a_mount_point_stays_mounted_while_another_node_changes_its_directory() {
     assert_clean(&mount_point());
-    assert_found(mount_point(), Sabotage::DropsAll, Fault::DetachedMount);
+    assert_found(mount_point(), InjectedBug::DropsAll, Fault::DetachedMount);
 }
 
 #[test]
@@ -104,12 +109,16 @@ fn both_nodes_can_remove_at_once() {
 #[test]
 fn a_search_ends_although_its_thread_blocks_the_sweep() {
     assert_clean(&search_under_lock());
-    assert_found(search_under_lock(), Sabotage::NoLifetime, Fault::Deadlock);
+    assert_found(
+        search_under_lock(),
+        InjectedBug::NoLifetime,
+        Fault::Deadlock,
+    );
 }
 
 /// If another node moves a file between a rename's two lookups, the kernel finds one inode under both names and skips
 /// the rename. So the daemon answers the second lookup with an *alias inode*, another number for that inode. The
-/// sabotage answers with the real number.
+/// injected bug answers with the real number.
 #[test]
 fn a_rename_that_succeeds_has_moved_its_file() {
     for (to, caches_names) in [(C, false), (C, true), (X, false), (X, true)] {
@@ -118,7 +127,7 @@ fn a_rename_that_succeeds_has_moved_its_file() {
             ..scene(&[&[Rename(A, to)], &[Stat(to)]], &[Rename(A, to)])
         };
         assert_clean(&scene);
-        assert_found(scene, Sabotage::NoAliasInode, Fault::FalseRename);
+        assert_found(scene, InjectedBug::NoAliasInode, Fault::FalseRename);
     }
 }
 
@@ -153,7 +162,7 @@ fn a_cached_name_keeps_its_lifetime_through_a_rename() {
         assert_clean(&rename_then_unlink(to));
         assert_found(
             rename_then_unlink(to),
-            Sabotage::HiddenRename,
+            InjectedBug::HiddenRename,
             Fault::StaleName,
         );
     }
@@ -165,7 +174,7 @@ fn a_cached_name_keeps_its_lifetime_through_a_rename() {
 fn a_lookup_that_a_rename_overtakes_gets_no_lifetime() {
     let scene = scene(&[&[Rename(A, C), Stat(C)], &[Stat(A)]], &[Rename(C, A)]);
     assert_clean(&scene);
-    assert_found(scene, Sabotage::CachesReturned, Fault::StaleName);
+    assert_found(scene, InjectedBug::CachesReturned, Fault::StaleName);
 }
 
 /// Once node 1 has seen node 0's change, no call that begins later on node 0 may find the old name.
@@ -174,6 +183,6 @@ fn no_node_sees_a_change_while_its_own_kernel_shows_the_old_name() {
     for change in [Unlink(A), Rename(B, A), Rename(A, X)] {
         let scene = scene(&[&[change], &[Stat(A)]], &[Stat(A)]);
         assert_clean(&scene);
-        assert_found(scene, Sabotage::KeepsAttributes, Fault::StaleName);
+        assert_found(scene, InjectedBug::KeepsAttributes, Fault::StaleName);
     }
 }

@@ -1,6 +1,7 @@
 //! Model-checks one file under the FUSE mounts of two nodes, while node 0 *pauses*: its lease runs out, and it waits
 //! until its session resumes or is declared dead. It must drop its kernel's pages (a *sweep*), and lose no data if it
-//! resumes. A *scene* is the programs to check, and a *sabotage* a deliberate bug. Offsets count *cells* (half pages).
+//! resumes. A *scene* is the programs to check, and a *injected bug* a deliberate bug. Offsets count *cells* (half
+//! pages).
 //!
 //! A node has a *loan* while it keeps the file's cluster lock for its kernel's cached pages. In a scene, `outages` is
 //! the number of pauses. `Load(cell)`, `Store(cell, value)` and the increment `Add(cell)` go through a mapping, and
@@ -11,7 +12,7 @@ use glockwork_model::mount::Op::{
     Add, Append, Close, Load, LoadAhead, Open, ReadDirect, Stat, Store, Truncate, Write,
     WriteDirect, WriteThrough,
 };
-use glockwork_model::mount::{Broken, CELLS, Linux, Op, Sabotage, Scene, walk};
+use glockwork_model::mount::{Broken, CELLS, InjectedBug, Linux, Op, Scene, walk};
 use glockwork_sim::Random;
 use glockwork_sim::report::{SEED, seeds};
 use glockwork_testing::effort::{is_long, is_thorough, pick};
@@ -132,7 +133,9 @@ fn the_size_is_corrected_through_a_pause() {
     let grown = resized(1, Append(1, 8), &[&[Add(0), Load(1)]]);
     let shrunk = resized(4, Truncate(1), &[&[Add(0), Stat]]);
     for scene in [grown.clone(), shrunk.clone()] {
-        let scene = with(scene, |it| it.sabotage = Some(Sabotage::NoCorrection));
+        let scene = with(scene, |it| {
+            it.injected_bug = Some(InjectedBug::NoCorrection)
+        });
         assert_finds(&scene, Broken::StaleSize);
     }
     let written = resized(2, Truncate(1), &[&[Write(1, 2, 7), Load(1)], &[Load(0)]]);
@@ -212,21 +215,29 @@ fn random_programs_go_through_several_pauses() {
 }
 
 #[test]
-fn every_sabotage_is_found() {
-    for (sabotage, scene, broken) in [
-        (Sabotage::WritesInPause, counter(), Broken::WriteInPause),
-        (Sabotage::NoSweep, counter(), Broken::PageInPause),
-        (Sabotage::ResumesDead, counter(), Broken::ConflictingLoans),
-        (Sabotage::HiddenPause, counter(), Broken::PageInPause),
-        (Sabotage::HiddenKill, killed_read(), Broken::PageInPause),
-        (Sabotage::KeptTruncation, truncation(), Broken::PageInPause),
+fn every_injected_bug_is_found() {
+    for (injected_bug, scene, broken) in [
+        (InjectedBug::WritesInPause, counter(), Broken::WriteInPause),
+        (InjectedBug::NoSweep, counter(), Broken::PageInPause),
+        (
+            InjectedBug::ResumesDead,
+            counter(),
+            Broken::ConflictingLoans,
+        ),
+        (InjectedBug::HiddenPause, counter(), Broken::PageInPause),
+        (InjectedBug::HiddenKill, killed_read(), Broken::PageInPause),
+        (
+            InjectedBug::KeptTruncation,
+            truncation(),
+            Broken::PageInPause,
+        ),
     ] {
-        let scene = with(scene, |it| it.sabotage = Some(sabotage));
+        let scene = with(scene, |it| it.injected_bug = Some(injected_bug));
         assert_finds(&scene, broken);
         assert_finds(&on(Linux::V6_1, scene), broken);
     }
     let scene = with(direct_read(), |it| {
-        it.sabotage = Some(Sabotage::EarlyResume)
+        it.injected_bug = Some(InjectedBug::EarlyResume)
     });
     assert_finds(&scene, Broken::StaleValue);
 }

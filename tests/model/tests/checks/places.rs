@@ -3,7 +3,7 @@
 
 use glockwork_model::mount::Fault;
 use glockwork_model::mount::places::Op::{Rename, Stat};
-use glockwork_model::mount::places::{Op, Sabotage, Scene, check};
+use glockwork_model::mount::places::{InjectedBug, Op, Scene, check};
 
 /// Makes a scene in which the kernel has a directory at name 0, which the other node has moved to name 2.
 fn scene(programs: &[&[Op]]) -> Scene {
@@ -43,24 +43,24 @@ fn the_kernel_follows_moved_directories_through_all_pairs_of_calls() {
     println!("{states} states");
 }
 
-/// Each sabotage removes one rule from the FUSE daemon, and the checker must then find a fault.
+/// Each injected bug removes one rule from the FUSE daemon, and the checker must then find a fault.
 #[test]
 fn each_rule_for_moved_directories_is_needed() {
     let mut beside_a_rename = scene(&[&[Stat(2)], &[Rename(1, 1)]]);
     beside_a_rename.names.push(1);
-    for (mut scene, sabotage, fault) in [
+    for (mut scene, injected_bug, fault) in [
         (
             Scene {
                 has_no_retry: true,
                 ..scene(&[&[Rename(2, 1)]])
             },
-            Sabotage::NoAliasInode,
+            InjectedBug::NoAliasInode,
             Fault::FalseStale,
         ),
-        (beside_a_rename, Sabotage::NoWait, Fault::FalseStale),
+        (beside_a_rename, InjectedBug::NoWait, Fault::FalseStale),
         (
             scene(&[&[Rename(2, 1)]]),
-            Sabotage::AlwaysWaits,
+            InjectedBug::AlwaysWaits,
             Fault::Deadlock,
         ),
         (
@@ -68,16 +68,16 @@ fn each_rule_for_moved_directories_is_needed() {
                 moves: vec![(0, 2), (2, 3)],
                 ..scene(&[&[Stat(2)]])
             },
-            Sabotage::TrustsFetches,
+            InjectedBug::TrustsFetches,
             Fault::MisplacedDirectory,
         ),
     ] {
         assert!(check(&scene).is_ok(), "{scene:?}");
-        scene.sabotage = Some(sabotage);
+        scene.injected_bug = Some(injected_bug);
         assert_eq!(
             check(&scene).err().map(|found| found.fault),
             Some(fault),
-            "{sabotage:?}"
+            "{injected_bug:?}"
         );
     }
 }

@@ -10,7 +10,7 @@ use std::rc::Rc;
 
 use fs_core::kernel_cache::Timing;
 use glock_core::{Glock, HolderId, Input, State, Tick};
-use glockwork_model::mount::{CELLS, Call, File, Linux, Mount, Op, Sabotage};
+use glockwork_model::mount::{CELLS, Call, File, InjectedBug, Linux, Mount, Op};
 use glockwork_sim::Random;
 use glockwork_sim::cluster::{Borrower, Borrowers, run_borrowers};
 use glockwork_sim::report::{SEED, assert_passes, seeds};
@@ -32,13 +32,13 @@ struct Volume {
 #[derive(Debug)]
 struct Mounts {
     volume: Rc<RefCell<Volume>>,
-    sabotage: Option<Sabotage>,
+    injected_bug: Option<InjectedBug>,
     /// Selects other programs under the same seed's faults.
     variant: u64,
 }
 
 impl Mounts {
-    fn new(sabotage: Option<Sabotage>, variant: u64) -> Rc<Self> {
+    fn new(injected_bug: Option<InjectedBug>, variant: u64) -> Rc<Self> {
         let volume = Rc::new(RefCell::new(Volume {
             file: File::new(CELLS),
             mounts: BTreeMap::new(),
@@ -49,7 +49,7 @@ impl Mounts {
         }));
         Rc::new(Self {
             volume,
-            sabotage,
+            injected_bug,
             variant,
         })
     }
@@ -66,7 +66,7 @@ impl Borrowers for Mounts {
             ..Timing::DEFAULT
         };
         volume.sessions += 1;
-        let mount = Mount::new(&volume.file, linux, timing, self.sabotage);
+        let mount = Mount::new(&volume.file, linux, timing, self.injected_bug);
         volume.mounts.insert(volume.sessions, mount);
         Box::new(Node {
             volume: Rc::clone(&self.volume),
@@ -264,14 +264,14 @@ fn mounts_stay_coherent_under_faults() {
 }
 
 #[test]
-fn sabotaged_mounts_are_found() {
-    let rare = is_long().then_some((Sabotage::NoRepair, "StaleValue"));
-    for (sabotage, text) in rare
+fn injected_bugs_of_mounts_are_found() {
+    let rare = is_long().then_some((InjectedBug::NoRepair, "StaleValue"));
+    for (injected_bug, text) in rare
         .into_iter()
-        .chain([(Sabotage::NoPass, "PageWithoutLoan")])
+        .chain([(InjectedBug::NoPass, "PageWithoutLoan")])
     {
         let found =
-            (0..50).find_map(|seed| run_borrowers(seed, Mounts::new(Some(sabotage), 0)).err());
+            (0..50).find_map(|seed| run_borrowers(seed, Mounts::new(Some(injected_bug), 0)).err());
         assert_eq!(found.map(|(it, _)| it.text).as_deref(), Some(text));
     }
 }

@@ -1,5 +1,5 @@
 //! Model-checks that no system call uses a stale `i_size`, under the FUSE mounts of two nodes. A *scene* is the
-//! programs to check, and a *sabotage* a deliberate bug. Sizes count *cells*, small parts of a page.
+//! programs to check, and a *injected bug* a deliberate bug. Sizes count *cells*, small parts of a page.
 //!
 //! If another node changes a file's size, this node's kernel still has the old one. So the FUSE daemon delays its
 //! answers to requests until it has *corrected* the kernel's size. It raises the size with a notification (`Raise`). It
@@ -13,7 +13,7 @@ use glockwork_model::mount::sizes::Op::{
     Append, AppendUncached, Load, Lock, Read, Record, Seek, Stat, Touch, Truncate, Unlock, Write,
     WriteDirect,
 };
-use glockwork_model::mount::sizes::{Op, Sabotage, Scene, check};
+use glockwork_model::mount::sizes::{InjectedBug, Op, Scene, check};
 use glockwork_testing::effort::is_long;
 
 /// A program that takes the `flock`, seeks to the end of the file, writes one cell there, and unlocks.
@@ -69,9 +69,13 @@ fn assert_clean(scene: &Scene) {
 }
 
 #[track_caller]
-fn assert_found(scene: Scene, sabotage: Option<Sabotage>, fault: Fault) {
-    let found = check(&Scene { sabotage, ..scene }).expect_err("the search finds a fault");
-    println!("{sabotage:?}\n{}", found.trace);
+fn assert_found(scene: Scene, injected_bug: Option<InjectedBug>, fault: Fault) {
+    let found = check(&Scene {
+        injected_bug,
+        ..scene
+    })
+    .expect_err("the search finds a fault");
+    println!("{injected_bug:?}\n{}", found.trace);
     assert_eq!(found.fault, fault);
 }
 
@@ -97,12 +101,13 @@ fn every_call_sees_another_nodes_truncation() {
     ));
 }
 
-/// The sabotage models a daemon whose waiting requests occupy its threads. Enough such requests hang it permanently.
+/// The injected bug models a daemon whose waiting requests occupy its threads. Enough such requests hang it
+/// permanently.
 #[test]
 fn more_callers_than_threads_get_the_size() {
     let scene = truncated(&[&[Stat], &[Read], &[Lock]]);
     assert_clean(&scene);
-    assert_found(scene, Some(Sabotage::WaitsOnThreads), Fault::Deadlock);
+    assert_found(scene, Some(InjectedBug::WaitsOnThreads), Fault::Deadlock);
 }
 
 #[test]
@@ -110,7 +115,7 @@ fn a_caller_that_has_the_file_locked_gets_the_size() {
     for holder in [Seek, Touch] {
         let scene = truncated(&[&[holder], &[Op::Fault], &[Read]]);
         assert_clean(&scene);
-        assert_found(scene, Some(Sabotage::OnlyLocked), Fault::Deadlock);
+        assert_found(scene, Some(InjectedBug::OnlyLocked), Fault::Deadlock);
     }
     assert_clean(&scene(
         3,
@@ -130,7 +135,7 @@ fn a_second_truncation_reaches_a_caller_that_has_the_file_locked() {
 fn a_change_that_waits_for_a_reads_page_loses_no_byte() {
     let within = truncated(&[&[Write(1), Read], &[Op::Fault]]);
     assert_clean(&within);
-    assert_found(within, Some(Sabotage::TrustsWrites), Fault::ZeroedWrite);
+    assert_found(within, Some(InjectedBug::TrustsWrites), Fault::ZeroedWrite);
     for change in [Write(0), Write(3), Truncate(2)] {
         assert_clean(&truncated(&[&[change, Read], &[Op::Fault]]));
     }
@@ -154,10 +159,10 @@ fn every_call_sees_the_size_that_a_direct_write_leaves() {
     let asked_twice = scene(2, &[within, &[Stat, Stat]], &[Truncate(0)]);
     assert_found(
         asked_twice,
-        Some(Sabotage::KeepsAttributes),
+        Some(InjectedBug::KeepsAttributes),
         Fault::ShortRead,
     );
-    assert_found(grown, Some(Sabotage::HiddenExtension), Fault::StaleSize);
+    assert_found(grown, Some(InjectedBug::HiddenExtension), Fault::StaleSize);
 }
 
 /// The kernel places an append at the size that it has cached, and then takes the append's end as the new size. If the
@@ -174,10 +179,10 @@ fn a_read_after_a_misplaced_append_ends_where_the_file_does() {
             assert_clean(&after(size, there, AppendUncached, beside));
         }
     }
-    let sabotage = Some(Sabotage::HiddenMisplacement);
+    let injected_bug = Some(InjectedBug::HiddenMisplacement);
     assert_found(
         after(2, Truncate(1), Append, Read),
-        sabotage,
+        injected_bug,
         Fault::StaleSize,
     );
 }
@@ -197,7 +202,7 @@ fn a_read_ends_although_a_write_undoes_the_correction() {
     }
     for scene in [appended, starved(WriteDirect(3))] {
         assert_clean(&scene);
-        assert_found(scene, Some(Sabotage::IgnoresBlockedCut), Fault::Deadlock);
+        assert_found(scene, Some(InjectedBug::IgnoresBlockedCut), Fault::Deadlock);
     }
 }
 
@@ -209,7 +214,7 @@ fn a_fault_on_a_page_just_written_sees_another_nodes_truncation() {
         ..truncated(&[&[Write(0), Op::Fault]])
     };
     assert_clean(&scene);
-    assert_found(scene, Some(Sabotage::KeepsFilledPage), Fault::StaleSize);
+    assert_found(scene, Some(InjectedBug::KeepsFilledPage), Fault::StaleSize);
 }
 
 /// The kernel discards the answer to the unlocked call while a truncation is under way.
@@ -217,15 +222,15 @@ fn a_fault_on_a_page_just_written_sees_another_nodes_truncation() {
 fn a_discarded_correction_is_repeated() {
     let scene = truncated(&[&[Truncate(2)], &[Read]]);
     assert_clean(&scene);
-    assert_found(scene, Some(Sabotage::TrustsCall), Fault::StaleSize);
+    assert_found(scene, Some(InjectedBug::TrustsCall), Fault::StaleSize);
 }
 
 #[test]
 fn reporting_the_size_only_in_answers_leaves_it_stale() {
-    let sabotage = Some(Sabotage::OnlyAnswers);
-    assert_found(records(), sabotage, Fault::Overwritten);
-    assert_found(reads(), sabotage, Fault::ShortRead);
-    assert_found(loads(), sabotage, Fault::Sigbus);
+    let injected_bug = Some(InjectedBug::OnlyAnswers);
+    assert_found(records(), injected_bug, Fault::Overwritten);
+    assert_found(reads(), injected_bug, Fault::ShortRead);
+    assert_found(loads(), injected_bug, Fault::Sigbus);
 }
 
 /// The kernel sends no request before it raises SIGBUS, so no driver can prevent this.

@@ -1,7 +1,7 @@
 //! A client in the cluster simulator. It runs one real [`Session`] after another, and records their events (*facts*)
 //! for the checkers. Its `actor` chooses random lock operations, and its `records` track the resulting locks and
-//! pending requests. Its `glocks` are cached locks. Its `sabotage` can imitate a bug, to prove that the checkers find
-//! it.
+//! pending requests. Its `glocks` are cached locks. Its `injected_bug` can imitate a bug, to prove that the checkers
+//! find it.
 //!
 //! A session may be allowed to *pause*: to outlive its lease and wait for a new one. The session then keeps running.
 //! The actor and the glocks do nothing, and get no events until it resumes.
@@ -22,9 +22,9 @@ use super::super::{Input, Output, ProcessId, Random, StreamKey};
 use super::actor::Actor;
 use super::coverage::{CoveragePoint, Reply, Route};
 use super::glocks::{Context, Glocks};
+use super::injected_bug::ClientBug;
 use super::records::Records;
 use super::relay::address;
-use super::sabotage::ClientSabotage;
 use super::setup::{In, Out};
 use super::{Borrowers, Counters, Message, NewAddresses, Order, Setup, endpoint};
 use crate::checkers::{ClientId, Fact, Lock, Ticket};
@@ -44,7 +44,7 @@ pub struct Client {
     /// The current addresses of the servers, which a fault can change.
     new_addresses: NewAddresses,
     random: Random,
-    sabotage: ClientSabotage,
+    injected_bug: ClientBug,
     sessions: u64,
     session: Option<Session>,
     records: Records,
@@ -81,7 +81,7 @@ impl Client {
             timing: setup.timing,
             new_addresses: setup.new_addresses.clone(),
             random: Random::new(birth.seed),
-            sabotage: ClientSabotage::new(setup.sabotage, birth.id),
+            injected_bug: ClientBug::new(setup.injected_bug, birth.id),
             sessions: 0,
             session: None,
             records: Records::new(ClientId(0), counters.clone()),
@@ -154,7 +154,7 @@ impl Client {
                 message: Message::Answer { of, call, answer },
                 ..
             } if of == self.id().0 => {
-                let answer = self.sabotage.answer(answer);
+                let answer = self.injected_bug.answer(answer);
                 self.step_session(now, SessionInput::Answered { call, answer }, out);
             }
             Input::Message {
@@ -162,7 +162,7 @@ impl Client {
                 message: Message::Down(message),
             } => {
                 if let Some(ours) = self.stream(stream) {
-                    let message = self.sabotage.incoming(message);
+                    let message = self.injected_bug.incoming(message);
                     self.observe(stream, &message, out);
                     let stream = ours;
                     self.step_session(now, SessionInput::Received { stream, message }, out);
@@ -258,7 +258,7 @@ impl Client {
             self.step_session(now, SessionInput::Clock, out);
         }
         if self.paused_since.is_some() {
-            if let Some(state) = self.sabotage.uses_in_pause() {
+            if let Some(state) = self.injected_bug.uses_in_pause() {
                 self.with_glocks(now, out, |glocks, context| {
                     glocks.use_cached(state, context)
                 });
@@ -577,7 +577,7 @@ impl Client {
             ToServer::Claims { slot, epoch, .. } => self.claims((*slot, *epoch), out),
             _ => {}
         }
-        let message = Message::Up(self.sabotage.outgoing(message));
+        let message = Message::Up(self.injected_bug.outgoing(message));
         out.push(Output::Message { stream, message });
     }
 

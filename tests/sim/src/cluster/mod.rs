@@ -14,7 +14,7 @@
 //! | `coverage.rs` | counts the situations that runs reach |
 //! | `plan.rs` | targeted fault plans |
 //! | `lasting.rs` | runs whose faults never end |
-//! | `sabotage.rs` | deliberate bugs that the checkers must find |
+//! | `injected_bug.rs` | deliberate bugs that the checkers must find |
 //! | `run.rs` | the three kinds of process, a whole run of one seed, and its checks |
 
 mod actor;
@@ -22,13 +22,13 @@ mod client;
 mod coverage;
 mod glocks;
 mod hoarder;
+mod injected_bug;
 mod lasting;
 mod message;
 mod plan;
 mod records;
 mod relay;
 mod run;
-mod sabotage;
 mod server;
 mod setup;
 
@@ -37,10 +37,10 @@ pub use client::Client;
 pub use coverage::{Counters, CoveragePoint, Covered};
 pub use glocks::{Borrower, Borrowers};
 pub use hoarder::Hoarder;
+pub use injected_bug::InjectedBug;
 pub use lasting::{LastingFaults, LinkFault, pairs};
 pub use message::{Message, NewAddresses, endpoint, process_at};
 pub use plan::PlanKind;
 pub use run::{AnyProcess, Outcome, Scenario, run, run_borrowers, world};
-pub use sabotage::Sabotage;
 pub use server::Server;
 pub use setup::{Ending, Order, Role, Setup, TIMING};

@@ -14,8 +14,8 @@ use super::super::process::{Birth, InputOf, OutputOf};
 use super::super::{Faults, Process, ProcessId, World, report};
 use super::coverage::Covered;
 use super::{
-    Borrowers, Client, Counters, CoveragePoint, Ending, Hoarder, Message, NewAddresses, Order,
-    PlanKind, Role, Sabotage, Server, Setup, TIMING, Workload, plan,
+    Borrowers, Client, Counters, CoveragePoint, Ending, Hoarder, InjectedBug, Message,
+    NewAddresses, Order, PlanKind, Role, Server, Setup, TIMING, Workload, plan,
 };
 use crate::checkers::{
     Fact, Violation, check_safety, faultless, forgotten, pauses, progress, replays,
@@ -128,7 +128,7 @@ pub struct Scenario {
     /// Whether three of the four clients pause at the end of a lease, instead of losing their sessions.
     pub pauses: bool,
     /// A deliberate bug.
-    pub sabotage: Option<Sabotage>,
+    pub injected_bug: Option<InjectedBug>,
 }
 
 /// The result of a run.
@@ -193,7 +193,7 @@ pub(super) fn world_of(
         silence_us_max,
         workload: scenario.workload.unwrap_or_else(|| Workload::of(seed)),
         counters: counters.clone(),
-        sabotage: scenario.sabotage,
+        injected_bug: scenario.injected_bug,
         borrowers: borrowers.cloned(),
     };
     let mut world = World::new(seed);

@@ -1,5 +1,5 @@
 //! A lock server in the cluster simulator. It feeds simulated messages, timers and disk completions to the real state
-//! machine, [`ServerMachine`]. It records changes (*facts*) for the checkers, and can inject a bug (`sabotage`).
+//! machine, [`ServerMachine`]. It records changes (*facts*) for the checkers, and can inject a bug (`injected_bug`).
 
 use std::collections::BTreeMap;
 
@@ -24,10 +24,10 @@ use super::super::process::Birth;
 use super::super::random::Digest;
 use super::super::{Input, Output, ProcessId, StreamKey};
 use super::coverage::{CoveragePoint, Reply};
+use super::injected_bug::ServerBug;
 use super::relay::Relay;
-use super::sabotage::ServerSabotage;
 use super::setup::{In, Out};
-use super::{Counters, Message, NewAddresses, Sabotage, Setup, TIMING};
+use super::{Counters, InjectedBug, Message, NewAddresses, Setup, TIMING};
 use crate::checkers::Fact;
 
 /// Takes frequent snapshots, so that they coincide with every kind of fault.
@@ -65,7 +65,7 @@ pub struct Server {
     /// What the last call has asked for.
     terms: JoinTerms,
     greets_at: Tick,
-    pub(super) sabotage: ServerSabotage,
+    pub(super) injected_bug: ServerBug,
     streams: BTreeMap<StreamKey, StreamId>,
     /// The reverse of `streams`: the simulator's key for each of the machine's stream IDs, and the stream's session.
     keys: BTreeMap<StreamId, (StreamKey, SessionId)>,
@@ -108,14 +108,14 @@ impl Server {
         let mut actions = Vec::new();
         let replica = Replica::new(now, REPLICA, stored, birth.seed, &mut actions);
         let replica = replica.expect("the configuration is sound");
-        let sabotage = ServerSabotage::new(setup.sabotage);
+        let injected_bug = ServerBug::new(setup.injected_bug);
         let endpoint = setup.new_addresses.listen(birth);
         let peers = (0..setup.servers)
             .map(ProcessId)
             .map(|process| (server_of(process), setup.new_addresses.address(process)));
         let config = MachineConfig {
             server: identity.server,
-            nonce: sabotage.nonce(birth),
+            nonce: injected_bug.nonce(birth),
             endpoint: endpoint.clone(),
             peer_endpoint: endpoint,
             timing: setup.timing,
@@ -135,7 +135,7 @@ impl Server {
             relay: Relay::new(birth),
             terms: JoinTerms::default(),
             greets_at: now,
-            sabotage,
+            injected_bug,
             streams: BTreeMap::new(),
             keys: BTreeMap::new(),
             next_stream: 1,
@@ -185,7 +185,7 @@ impl Server {
                 self.step_machine(now, input, out);
             }
         }
-        while self.sabotage.is(Sabotage::LongStep) && self.machine.is_behind() {
+        while self.injected_bug.is(InjectedBug::LongStep) && self.machine.is_behind() {
             self.resume(now, out);
         }
         let (ticks_at, due) = (self.ticks_at, self.machine.tick_due());
@@ -224,7 +224,7 @@ impl Server {
                 .sum::<u64>()
         };
         let before = touched();
-        if self.sabotage.is(Sabotage::LongLook) {
+        if self.injected_bug.is(InjectedBug::LongLook) {
             machine.served().for_each(|it| drop(it.table().view(None)));
         }
         let all = || Listing::of_locks(machine.state().lockspaces().keys().copied().collect());
@@ -259,7 +259,9 @@ impl Server {
         match input {
             Input::Wake => {
                 self.greet(now, out);
-                let mut inputs = self.sabotage.forge_own_renewal(now, &self.machine, self.id);
+                let mut inputs = self
+                    .injected_bug
+                    .forge_own_renewal(now, &self.machine, self.id);
                 inputs.push(MachineInput::Tick);
                 inputs
             }
@@ -267,7 +269,10 @@ impl Server {
                 from,
                 message: Message::Peer(message),
             } => {
-                if let Some(answer) = self.sabotage.forge_peer_renewal(&self.machine, &message) {
+                if let Some(answer) = self
+                    .injected_bug
+                    .forge_peer_renewal(&self.machine, &message)
+                {
                     let message = Message::Peer(answer);
                     out.push(Output::Datagram { to: from, message });
                 }
@@ -286,7 +291,7 @@ impl Server {
                     },
             } => {
                 self.terms.pauses = pauses;
-                if let Some(answer) = self.sabotage.forge_keepalive(&self.machine, &asked) {
+                if let Some(answer) = self.injected_bug.forge_keepalive(&self.machine, &asked) {
                     let message = Message::Answer { of, call, answer };
                     out.push(Output::Datagram { to: from, message });
                 }
@@ -329,7 +334,10 @@ impl Server {
                     return Vec::new();
                 };
                 let session = self.keys[&ours].1;
-                let messages = self.sabotage.incoming(session, ours, message).into_iter();
+                let messages = self
+                    .injected_bug
+                    .incoming(session, ours, message)
+                    .into_iter();
                 let inputs = messages
                     .map(|(stream, message)| MachineInput::StreamMessage { stream, message });
                 inputs.collect()
@@ -384,7 +392,7 @@ impl Server {
         self.next_stream += 1;
         self.streams.insert(key, stream);
         self.keys.insert(stream, (key, hello.session));
-        self.sabotage.opened(&hello, stream);
+        self.injected_bug.opened(&hello, stream);
         MachineInput::StreamOpened { stream, hello }
     }
 
@@ -456,7 +464,7 @@ impl Server {
                 _ => {}
             }
         }
-        let message = self.sabotage.outgoing(session, message, &self.machine);
+        let message = self.injected_bug.outgoing(session, message, &self.machine);
         out.push(Output::Message {
             stream: key,
             message: Message::Down(message),

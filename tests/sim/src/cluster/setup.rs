@@ -7,7 +7,7 @@ use dlm_server::storage::Identity;
 
 use super::super::log::Batch;
 use super::super::{Input, Output};
-use super::{Borrowers, Counters, Message, NewAddresses, Sabotage, Workload};
+use super::{Borrowers, Counters, InjectedBug, Message, NewAddresses, Workload};
 
 pub(super) type In = Input<Message, Order>;
 pub(super) type Effect = Output<Message, Batch>;
@@ -46,7 +46,7 @@ pub struct Setup {
     /// The new addresses of the servers whose address has changed during the run.
     pub new_addresses: NewAddresses,
     /// A deliberate bug that the checkers must find.
-    pub sabotage: Option<Sabotage>,
+    pub injected_bug: Option<InjectedBug>,
     /// Lets a test add a model of a cache, such as a mount's pages, to each session. That model uses one of the
     /// session's glocks (cached locks), and competes for it with the session's random tasks.
     pub borrowers: Option<Rc<dyn Borrowers>>,

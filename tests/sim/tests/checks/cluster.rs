@@ -1,11 +1,11 @@
 //! Runs the simulated lock cluster with many seeds, with and without faults, and checks exclusion, queue order,
 //! progress, and that no lock or value is lost. A `Scenario` selects the faults and the mix of operations.
 
+mod injected_bug;
 mod large;
 mod lasting;
 mod machines;
 mod pauses;
-mod sabotage;
 
 use std::collections::BTreeMap;
 use std::sync::Mutex;

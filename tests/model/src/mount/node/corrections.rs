@@ -13,14 +13,14 @@ use glock_core::Tick;
 use super::jobs::arrival;
 use super::{DELAY, Helper, Mount, Step, Task};
 use crate::mount::file::File;
+use crate::mount::injected_bug::InjectedBug;
 use crate::mount::kernel::only_if;
-use crate::mount::sabotage::Sabotage;
 use crate::mount::volume::offset;
 
 impl Mount {
     /// Takes a helper's next step. Returns `None`, with nothing changed, if it is blocked.
     pub(super) fn help(&mut self, now: Tick, at: usize, file: &mut File) -> Option<()> {
-        let is_skipped = self.has(Sabotage::NoCorrection);
+        let is_skipped = self.has(InjectedBug::NoCorrection);
         let input = match self.helpers[at] {
             Helper::Raise(size) if is_skipped => Input::Raised(offset(size)),
             Helper::Raise(size) => {
@@ -70,7 +70,7 @@ impl Mount {
         let end = match size.filter(|_| !is_unstable) {
             _ if self.is_lost => CallEnd::Failed,
             None => CallEnd::Discarded,
-            Some(size) if size == self.kernel.size || self.has(Sabotage::NoCorrection) => {
+            Some(size) if size == self.kernel.size || self.has(InjectedBug::NoCorrection) => {
                 CallEnd::Applied
             }
             Some(size) => {

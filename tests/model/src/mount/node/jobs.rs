@@ -1,5 +1,5 @@
 //! Connects the model of a kernel to a file's real state machine: turns requests into the machine's inputs, and carries
-//! out its outputs. It decides nothing, apart from a deliberate bug (`Sabotage`). `../mod.rs` defines the terms.
+//! out its outputs. It decides nothing, apart from a deliberate bug (`InjectedBug`). `../mod.rs` defines the terms.
 
 use fs_core::internal::mounted_file::{
     Access, Exposed, Input, Moment, Output, Plan, Refusal, Request, Route, Timer, Use, Write,
@@ -11,11 +11,11 @@ use glock_core::{HolderFlags, HolderId, State, Tick};
 
 use super::{DELAY, EPOCH, EndedWriteBack, Helper, Job, Mount, Task};
 use crate::mount::file::{Broken, CELLS, File};
+use crate::mount::injected_bug::InjectedBug;
 use crate::mount::kernel::{FuseRequest, Invalidation, Linux};
 use crate::mount::lock::Call;
 use crate::mount::memo;
 use crate::mount::program::{Op, Program};
-use crate::mount::sabotage::Sabotage;
 use crate::mount::volume::{Target, bytes_of, cell_at, offset, seen};
 
 impl Mount {
@@ -68,14 +68,16 @@ impl Mount {
         };
         let request = match sent.kind {
             Kind::Open => Request::Open(Access::Map),
-            Kind::Resize if self.has(Sabotage::HiddenResize) => write(0..0, Route::Direct, false),
+            Kind::Resize if self.has(InjectedBug::HiddenResize) => {
+                write(0..0, Route::Direct, false)
+            }
             Kind::Resize => Request::Resize,
             Kind::Read => Request::Read(bytes),
             Kind::Write { cached: false, .. } => write(bytes, Route::Direct, false),
             Kind::Write { append, .. } => write(
                 bytes,
                 Route::Cached,
-                append && !self.has(Sabotage::HiddenAppend),
+                append && !self.has(InjectedBug::HiddenAppend),
             ),
             Kind::WriteBack => Request::WriteBack {
                 bytes,
@@ -91,7 +93,7 @@ impl Mount {
         let (kind, bytes) = (sent.kind, offset(sent.cells.start)..offset(sent.cells.end));
         let id = self.add_job(Task::Serve(sent), Some(program));
         if kind == Kind::Read && self.kernel.linux != Linux::V6_1
-            || self.has(Sabotage::HiddenBypass)
+            || self.has(InjectedBug::HiddenBypass)
         {
             self.serve(id, &[]);
             return None;
@@ -118,7 +120,7 @@ impl Mount {
                 extension: 2 * DELAY,
             },
             is_shared: true,
-            is_paused: self.is_paused && !self.has(Sabotage::HiddenPause),
+            is_paused: self.is_paused && !self.has(InjectedBug::HiddenPause),
             has_stopped: self.knows_loss,
             zeroing: match self.kernel.linux {
                 Linux::V6_17 => Zeroing::Proven,
@@ -154,7 +156,7 @@ impl Mount {
                 let id = self.add_job(Task::Acquire, None);
                 self.hold(id, state, HolderFlags::empty());
             }
-            Output::Lend(_) if self.has(Sabotage::NoLoan) => {}
+            Output::Lend(_) if self.has(InjectedBug::NoLoan) => {}
             Output::Lend(state) => self.calls.push(Call::Lend(state)),
             Output::Serve { id, patches } => {
                 file.require(
@@ -162,15 +164,15 @@ impl Mount {
                     Broken::ServedInPause,
                 );
                 self.serve(id, &patches);
-                let is_short = self.direct_op(id).is_some() && self.has(Sabotage::ShortBypass);
+                let is_short = self.direct_op(id).is_some() && self.has(InjectedBug::ShortBypass);
                 return is_short.then_some(Input::Served(id));
             }
             Output::Answer(id, Ok(())) if self.direct_op(id).is_some() => self.serve(id, &[]),
             Output::Answer(id, result) => return self.answer(id, result, file),
             Output::Invalidate(purpose, runs) => {
                 let is_named = |page: &u64| runs.iter().any(|run| run.contains(page));
-                let skips = purpose == Purpose::Pass && self.has(Sabotage::NoPass)
-                    || self.is_paused && self.has(Sabotage::NoSweep);
+                let skips = purpose == Purpose::Pass && self.has(InjectedBug::NoPass)
+                    || self.is_paused && self.has(InjectedBug::NoSweep);
                 let pages = (0..self.pages as u64).filter(|page| is_named(page) && !skips);
                 self.kernel.invalidations.push(Invalidation {
                     purpose,
@@ -184,7 +186,7 @@ impl Mount {
             Output::Raise(size) => self.helpers.push(Helper::Raise(cell_at(size))),
             Output::Call(call) => self.helpers.push(Helper::Call(call)),
             Output::Probe => return Some(Input::Probed(Some(offset(self.kernel.size)))),
-            Output::ArmTimer(..) if self.has(Sabotage::NoTimer) => {}
+            Output::ArmTimer(..) if self.has(InjectedBug::NoTimer) => {}
             Output::ArmTimer(Timer::Pages, at) => self.timer = Some(Tick(at.since(EPOCH))),
             Output::ArmTimer(Timer::Size, _) => self.awaits_size = true,
             Output::DropAttributes | Output::ZeroingProven | Output::Proceed | Output::Apply(_) => {
@@ -197,7 +199,7 @@ impl Mount {
     fn serve(&mut self, id: u64, patches: &[Patch]) {
         let (at, applies, none) = (
             self.position(id),
-            !self.has(Sabotage::NoPatch),
+            !self.has(InjectedBug::NoPatch),
             HolderFlags::empty(),
         );
         let Task::Serve(sent) = &mut self.jobs[at].task else {
@@ -329,7 +331,7 @@ impl Mount {
                 .ok();
             self.jobs[at].is_torn = landed.is_none();
         }
-        if self.has(Sabotage::NoRepair) {
+        if self.has(InjectedBug::NoRepair) {
             patches.clear();
         }
         self.feed(
@@ -398,7 +400,7 @@ impl Mount {
             }
             (None, _) => {}
         }
-        let closes = kind == Some(Kind::Open) && self.has(Sabotage::EarlyClose);
+        let closes = kind == Some(Kind::Open) && self.has(InjectedBug::EarlyClose);
         closes.then_some(Input::Closed(Access::Map))
     }
 }

@@ -1,6 +1,6 @@
 //! Models the threads of two FUSE daemons that share a file, to check that neither kernel uses a stale `i_size`. They
 //! carry out the outputs of the real `MountedFile` (the *machine*), and decide nothing but a deliberate bug
-//! (`Sabotage`).
+//! (`InjectedBug`).
 //!
 //! If another node has changed the size, requests wait (are *parked*) while the daemon corrects its kernel's `i_size`.
 //! The daemon *raises* a size that is too small with a FUSE notification. To lower a size, it makes a system call on
@@ -25,7 +25,7 @@ use fs_core::kernel_size::{Attributes, Call};
 use fs_core::limits::PAGE_BYTES;
 use glock_core::{HolderFlags, HolderId, State, Tick};
 
-use super::{HELPERS, NOW, Page, Pair, Sabotage, Step, TIMING, Thread, Work};
+use super::{HELPERS, InjectedBug, NOW, Page, Pair, Step, TIMING, Thread, Work};
 use crate::master::Masters;
 use crate::mount::faults::Fault;
 use crate::mount::kernel::only_if;
@@ -82,8 +82,8 @@ impl Contents for Blank {
 }
 
 impl Pair {
-    fn has(&self, sabotage: Sabotage) -> bool {
-        self.sabotage == Some(sabotage)
+    fn has(&self, injected_bug: InjectedBug) -> bool {
+        self.injected_bug == Some(injected_bug)
     }
 
     fn bytes(&self, cells: u8) -> u64 {
@@ -99,7 +99,7 @@ impl Pair {
         let (size, rights) = (self.bytes(self.size), [0; 3]);
         Seen {
             attributes: Attributes { size, rights },
-            is_first: self.has(Sabotage::OnlyAnswers),
+            is_first: self.has(InjectedBug::OnlyAnswers),
         }
     }
 
@@ -172,7 +172,7 @@ impl Pair {
                 let size = self.cells(size);
                 self.then(helper(RAISER), &[Step::Raise(size), Step::Raised(size)]);
             }
-            Output::Call(Call::Unlocked) if self.has(Sabotage::OnlyLocked) => {}
+            Output::Call(Call::Unlocked) if self.has(InjectedBug::OnlyLocked) => {}
             Output::Call(call) => {
                 self.then(helper(call as usize), &[Step::Send(Work::Own(call))]);
                 if call == Call::Locked {
@@ -212,7 +212,7 @@ impl Pair {
     pub(super) fn drop_page(&mut self, at: usize) -> Option<()> {
         let (node, purpose) = self.invalidations.remove(at);
         only_if(self.nodes[node].page != Page::Locked)?;
-        if purpose == Purpose::Pass || !self.has(Sabotage::KeepsFilledPage) {
+        if purpose == Purpose::Pass || !self.has(InjectedBug::KeepsFilledPage) {
             self.nodes[node].page = Page::Absent;
         }
         self.touch(node, self.nodes[node].size);
@@ -288,7 +288,7 @@ impl Pair {
     fn receive(&mut self, id: usize, work: Work) -> Option<()> {
         let node = self.threads[id].node;
         let is_pooled = matches!(work, Work::Getattr | Work::Lock | Work::Touch)
-            || matches!(work, Work::Own(_)) && self.has(Sabotage::WaitsOnThreads);
+            || matches!(work, Work::Own(_)) && self.has(InjectedBug::WaitsOnThreads);
         let taken = self
             .threads
             .iter()
@@ -312,7 +312,7 @@ impl Pair {
                     appends: work == Work::Append(at),
                 })
             }
-            Work::WriteDirect(_) if self.has(Sabotage::HiddenExtension) => {
+            Work::WriteDirect(_) if self.has(InjectedBug::HiddenExtension) => {
                 Request::DirectWrite(0..1)
             }
             Work::WriteDirect(at) => Request::DirectWrite(self.bytes(at)..self.bytes(at + 1)),
@@ -330,12 +330,12 @@ impl Pair {
             self.size,
             self.has_ids.then_some(id as u32),
         );
-        self.threads[id].has_thread = work != Work::Touch && self.has(Sabotage::WaitsOnThreads);
+        self.threads[id].has_thread = work != Work::Touch && self.has(InjectedBug::WaitsOnThreads);
         match work {
             Work::Getattr => {
                 let request = Request::Size(Use::Attributes);
                 if self.submit(id, work, request, Some(self.seen())).is_some() {
-                    let may_cache = !self.has(Sabotage::OnlyAnswers);
+                    let may_cache = !self.has(InjectedBug::OnlyAnswers);
                     self.nodes[node].has_shown |= may_cache;
                     self.answer(id, Ok(()));
                     self.then(id, &[Step::Apply(size, may_cache)]);
@@ -360,7 +360,7 @@ impl Pair {
     /// Does the work for which the machine keeps the glock on this node, unless it lets the request wait or fail.
     fn serve_under_loan(&mut self, id: usize, work: Work) {
         let Thread { node, job, .. } = self.threads[id];
-        let shows_zeros = self.nodes[node].is_zeroed && !self.has(Sabotage::TrustsWrites);
+        let shows_zeros = self.nodes[node].is_zeroed && !self.has(InjectedBug::TrustsWrites);
         let data = &vec![u8::from(!shows_zeros); self.bytes(1) as usize];
         let (seen, size) = match work {
             Work::Own(_) => (Some(self.seen()), self.size),
@@ -404,7 +404,7 @@ impl Pair {
         self.require(may_overwrite || landed.start >= size, Fault::Overwritten);
         self.resize(id, self.cells(size.max(landed.end)));
         if let Work::Append(at) = work
-            && self.has(Sabotage::HiddenMisplacement)
+            && self.has(InjectedBug::HiddenMisplacement)
         {
             landed = self.bytes(at)..self.bytes(at + 1);
         }
@@ -450,7 +450,7 @@ impl Pair {
             Step::Landed => {
                 let job = take(&mut self.threads[id].job);
                 self.step_machine(node, Input::Served(job));
-                if self.sabotage != Some(Sabotage::KeepsAttributes) {
+                if self.injected_bug != Some(InjectedBug::KeepsAttributes) {
                     self.touch(node, here.size);
                 }
             }
@@ -465,7 +465,7 @@ impl Pair {
                 _ = self.step_machine(node, Input::Probed(Some(self.bytes(size))))
             }
             Step::Verify(sent) => {
-                let size = if self.has(Sabotage::TrustsCall) {
+                let size = if self.has(InjectedBug::TrustsCall) {
                     sent
                 } else {
                     here.size
@@ -543,7 +543,7 @@ impl Pair {
         only_if(
             matches!(steps.last(), Some(Step::Cut(_))) && self.nodes[node].page == Page::Locked,
         )?;
-        only_if(self.sabotage != Some(Sabotage::IgnoresBlockedCut))?;
+        only_if(self.injected_bug != Some(InjectedBug::IgnoresBlockedCut))?;
         self.step_machine(node, Input::CallBlocked);
         Some(())
     }

@@ -4,15 +4,15 @@
 use glockwork_testing::effort::pick;
 
 use super::{run_seeds, seeds};
-use glockwork_sim::cluster::{CoveragePoint, PlanKind, Sabotage, Scenario, run};
+use glockwork_sim::cluster::{CoveragePoint, InjectedBug, PlanKind, Scenario, run};
 
 /// The test's full name, for the command that a failure prints to repeat a seed.
 const LEASE_TEST: &str = "cluster::large::no_lease_is_lost";
 
-fn scenario(sabotage: Option<Sabotage>) -> Scenario {
+fn scenario(injected_bug: Option<InjectedBug>) -> Scenario {
     Scenario {
         plan_kind: Some(PlanKind::Large),
-        sabotage,
+        injected_bug,
         ..Scenario::default()
     }
 }
@@ -25,17 +25,17 @@ fn no_lease_is_lost() {
     }
 }
 
-fn assert_loses_a_lease(sabotage: Sabotage) {
-    let found = run(0, scenario(Some(sabotage))).err();
+fn assert_loses_a_lease(injected_bug: InjectedBug) {
+    let found = run(0, scenario(Some(injected_bug))).err();
     assert_eq!(found.map(|(it, _)| it.property), Some("leases"));
 }
 
 #[test]
 fn releasing_all_locks_of_a_session_in_one_step_loses_a_lease() {
-    assert_loses_a_lease(Sabotage::LongStep);
+    assert_loses_a_lease(InjectedBug::LongStep);
 }
 
 #[test]
 fn listing_all_locks_in_one_step_loses_a_lease() {
-    assert_loses_a_lease(Sabotage::LongLook);
+    assert_loses_a_lease(InjectedBug::LongLook);
 }

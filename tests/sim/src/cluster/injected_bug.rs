@@ -1,4 +1,4 @@
-//! Deliberate bugs that the cluster simulator's checkers must find. The real server and session contain no sabotage
+//! Deliberate bugs that the cluster simulator's checkers must find. The real server and session contain no injected bug
 //! code, so each bug is imitated by altering their inputs or outputs.
 //!
 //! Several bugs concern failover. A *slot* is a hash partition of the resources. If its master is lost, the clients
@@ -23,7 +23,7 @@ use super::super::process::Birth;
 
 /// A deliberate bug.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Sabotage {
+pub enum InjectedBug {
     /// Clients do not subtract the safety margin and the message delay from their leases.
     LongLease,
     /// Servers acknowledge lease renewals at once, before the leader has confirmed with a majority that it still leads.
@@ -62,16 +62,16 @@ const TOO_LONG_US: u64 = 600_000;
 /// The client that claims no held lock under `ClaimsNothing`.
 const FORGETFUL_CLIENT: ProcessId = ProcessId(3);
 
-/// Applies sabotage to a server.
+/// Applies injected bug to a server.
 #[derive(Clone, Debug)]
-pub(super) struct ServerSabotage {
-    bug: Option<Sabotage>,
+pub(super) struct ServerBug {
+    bug: Option<InjectedBug>,
     repeats: Repeats,
     tokens: Tokens,
 }
 
-impl ServerSabotage {
-    pub(super) fn new(bug: Option<Sabotage>) -> Self {
+impl ServerBug {
+    pub(super) fn new(bug: Option<InjectedBug>) -> Self {
         Self {
             bug,
             repeats: Repeats::default(),
@@ -79,13 +79,13 @@ impl ServerSabotage {
         }
     }
 
-    pub(super) fn is(&self, bug: Sabotage) -> bool {
+    pub(super) fn is(&self, bug: InjectedBug) -> bool {
         self.bug == Some(bug)
     }
 
     /// Returns the nonce that identifies the server's process.
     pub(super) fn nonce(&self, birth: Birth) -> u128 {
-        if self.is(Sabotage::SameProcess) {
+        if self.is(InjectedBug::SameProcess) {
             u128::from(birth.id.0) + 1
         } else {
             birth.seed.into()
@@ -94,7 +94,7 @@ impl ServerSabotage {
 
     /// Returns whether this server is the leader and has the `NoRound` bug.
     fn leads(&self, machine: &ServerMachine) -> bool {
-        self.is(Sabotage::NoRound) && machine.replica().role().0 == Role::Leader
+        self.is(InjectedBug::NoRound) && machine.replica().role().0 == Role::Leader
     }
 
     /// Forges a renewal of the leader's own lease, to be delivered with a tick.
@@ -141,7 +141,7 @@ impl ServerSabotage {
         asked: &Call,
     ) -> Option<CallAnswer> {
         let is_renewal = matches!(asked, Call::KeepAlive { .. });
-        let acknowledges = is_renewal && self.is(Sabotage::NoRound);
+        let acknowledges = is_renewal && self.is(InjectedBug::NoRound);
         acknowledges.then(|| CallAnswer::Alive {
             map_index: machine.state().applied(),
             replays: Vec::new(),
@@ -150,7 +150,7 @@ impl ServerSabotage {
 
     /// Records a new stream.
     pub(super) fn opened(&mut self, hello: &Hello, stream: StreamId) {
-        if self.is(Sabotage::OldFrame) {
+        if self.is(InjectedBug::OldFrame) {
             self.repeats.opened(hello.session, stream);
         }
     }
@@ -162,7 +162,7 @@ impl ServerSabotage {
         stream: StreamId,
         message: ToServer,
     ) -> Vec<(StreamId, ToServer)> {
-        if self.is(Sabotage::OldFrame) {
+        if self.is(InjectedBug::OldFrame) {
             self.repeats.incoming(session, stream, message)
         } else {
             vec![(stream, message)]
@@ -177,28 +177,28 @@ impl ServerSabotage {
         machine: &ServerMachine,
     ) -> FromServer {
         match self.bug {
-            Some(Sabotage::OldFrame) => self.repeats.outgoing(session, message),
-            Some(Sabotage::TokensAgain) => self.tokens.outgoing(session, message, machine),
+            Some(InjectedBug::OldFrame) => self.repeats.outgoing(session, message),
+            Some(InjectedBug::TokensAgain) => self.tokens.outgoing(session, message, machine),
             _ => message,
         }
     }
 }
 
-/// Applies sabotage to a client.
+/// Applies injected bug to a client.
 #[derive(Clone, Debug)]
-pub(super) struct ClientSabotage {
-    bug: Option<Sabotage>,
+pub(super) struct ClientBug {
+    bug: Option<InjectedBug>,
     id: ProcessId,
 }
 
-impl ClientSabotage {
-    pub(super) const fn new(bug: Option<Sabotage>, id: ProcessId) -> Self {
+impl ClientBug {
+    pub(super) const fn new(bug: Option<InjectedBug>, id: ProcessId) -> Self {
         Self { bug, id }
     }
 
     /// Tampers with the answer to a call.
     pub(super) fn answer(&self, mut answer: CallAnswer) -> CallAnswer {
-        if let (Some(Sabotage::LongLease), CallAnswer::Joined { lease_us, .. }) =
+        if let (Some(InjectedBug::LongLease), CallAnswer::Joined { lease_us, .. }) =
             (self.bug, &mut answer)
         {
             *lease_us += TOO_LONG_US;
@@ -207,7 +207,7 @@ impl ClientSabotage {
             answer,
             CallAnswer::Refused(CommandRefusal::NoSuchSession | CommandRefusal::SessionDead)
         );
-        if is_death && self.bug == Some(Sabotage::ResumesDead) {
+        if is_death && self.bug == Some(InjectedBug::ResumesDead) {
             let (map_index, replays) = (LogIndex(0), Vec::new());
             return CallAnswer::Alive { map_index, replays };
         }
@@ -217,8 +217,8 @@ impl ClientSabotage {
     /// Returns the state in which a paused client uses its cached glocks.
     pub(super) const fn uses_in_pause(&self) -> Option<State> {
         match self.bug {
-            Some(Sabotage::WritesInPause) => Some(State::Ex),
-            Some(Sabotage::ReadsInPause) => Some(State::Sh),
+            Some(InjectedBug::WritesInPause) => Some(State::Ex),
+            Some(InjectedBug::ReadsInPause) => Some(State::Sh),
             _ => None,
         }
     }
@@ -226,7 +226,7 @@ impl ClientSabotage {
     /// Tampers with an incoming message.
     pub(super) fn incoming(&self, mut message: FromServer) -> FromServer {
         if let (
-            Some(Sabotage::NoFloor),
+            Some(InjectedBug::NoFloor),
             FromServer::Event {
                 slot: Some((_, epoch)),
                 ..
@@ -236,7 +236,8 @@ impl ClientSabotage {
             // With the highest epoch, no message looks stale to the session.
             *epoch = Epoch(u32::MAX);
         }
-        if let (Some(Sabotage::ResumesDead), FromServer::Refused { why }) = (self.bug, &mut message)
+        if let (Some(InjectedBug::ResumesDead), FromServer::Refused { why }) =
+            (self.bug, &mut message)
         {
             // The refusal might say that the session is dead. After `Full`, the session only reconnects.
             *why = StreamRefusal::Full;
@@ -248,11 +249,11 @@ impl ClientSabotage {
     pub(super) fn outgoing(&self, mut message: ToServer) -> ToServer {
         if let ToServer::Claims { claims, .. } = &mut message {
             match self.bug {
-                Some(Sabotage::ClaimsNothing) if self.id == FORGETFUL_CLIENT => {
+                Some(InjectedBug::ClaimsNothing) if self.id == FORGETFUL_CLIENT => {
                     claims.retain(|claim| claim.held().is_none());
                 }
-                Some(Sabotage::OldMode) => claims.iter_mut().for_each(in_old_mode),
-                Some(Sabotage::NoPlace) => claims.iter_mut().for_each(without_place),
+                Some(InjectedBug::OldMode) => claims.iter_mut().for_each(in_old_mode),
+                Some(InjectedBug::NoPlace) => claims.iter_mut().for_each(without_place),
                 _ => {}
             }
         }

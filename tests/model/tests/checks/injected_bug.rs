@@ -1,23 +1,23 @@
-//! Injects deliberate bugs (*sabotages*) into scenarios (*worlds*) of direct-I/O locking. The model checker must then
-//! report a deadlock, or a page that is pinned or cached without its lock.
+//! Injects deliberate bugs (*injected bugs*) into scenarios (*worlds*) of direct-I/O locking. The model checker must
+//! then report a deadlock, or a page that is pinned or cached without its lock.
 
 use fs_core::direct_io::{Access, Direction, Policy};
 use glockwork_model::properties::{NO_DEADLOCK, NO_STALE_PAGE, PINS_UNDER_LOCKS};
-use glockwork_model::setup::{Sabotage, Setup, Work};
+use glockwork_model::setup::{InjectedBug, Setup, Work};
 use glockwork_model::world::World;
 
 use crate::{assert_clean, findings, named};
 
-/// Asserts that the world is clean without the sabotage, and violates the properties in `broken` with it.
+/// Asserts that the world is clean without the injected bug, and violates the properties in `broken` with it.
 #[track_caller]
-fn assert_found(mut setup: Setup, sabotage: Sabotage, broken: &[&str]) {
+fn assert_found(mut setup: Setup, injected_bug: InjectedBug, broken: &[&str]) {
     assert_clean(&World::new(setup.clone()));
-    setup.sabotage = Some(sabotage);
+    setup.injected_bug = Some(injected_bug);
     let (_, findings) = findings(setup);
     for name in broken {
         assert!(
             findings.broken(name).is_some(),
-            "{sabotage:?}: {:?}",
+            "{injected_bug:?}: {:?}",
             findings.broken
         );
     }
@@ -35,7 +35,11 @@ fn keeping_pins_while_locks_are_dropped_deadlocks() {
         two_nodes()
             .direct(0, Direction::Read, 1, &[2, 0])
             .direct(1, Direction::Read, 0, &[2]);
-    assert_found(setup, Sabotage::PinsKept, &[NO_DEADLOCK, PINS_UNDER_LOCKS]);
+    assert_found(
+        setup,
+        InjectedBug::PinsKept,
+        &[NO_DEADLOCK, PINS_UNDER_LOCKS],
+    );
 }
 
 /// Finds the same deadlock with a cached page that was pinned without holding its lock.
@@ -48,7 +52,7 @@ fn pinning_a_cached_page_without_its_lock_deadlocks() {
     setup.cached = vec![(0, 2, Access::Write)];
     assert_found(
         setup,
-        Sabotage::PinsUnheld,
+        InjectedBug::PinsUnheld,
         &[NO_DEADLOCK, PINS_UNDER_LOCKS],
     );
 }
@@ -58,7 +62,7 @@ fn pinning_a_cached_page_without_its_lock_deadlocks() {
 #[test]
 fn converting_a_held_lock_deadlocks() {
     let setup = named("weak", Policy::Ordered, 2);
-    assert_found(setup, Sabotage::Converts, &[NO_DEADLOCK]);
+    assert_found(setup, InjectedBug::Converts, &[NO_DEADLOCK]);
 }
 
 /// Finds this deadlock: each node must flush before it releases a lock, and the flush waits for a transaction that
@@ -66,7 +70,7 @@ fn converting_a_held_lock_deadlocks() {
 #[test]
 fn waiting_for_a_lock_in_a_transaction_deadlocks() {
     let setup = named("appends", Policy::Ordered, 2);
-    assert_found(setup, Sabotage::TransactionWaits, &[NO_DEADLOCK]);
+    assert_found(setup, InjectedBug::TransactionWaits, &[NO_DEADLOCK]);
 }
 
 /// Shows that the checker examines cached pages.
@@ -75,5 +79,5 @@ fn a_page_that_outlives_its_lock_is_found() {
     let (lock, access) = (0, Access::Write);
     let store = Work::Touch { lock, access };
     let setup = two_nodes().with(0, store.clone()).with(1, store);
-    assert_found(setup, Sabotage::PagesKept, &[NO_STALE_PAGE]);
+    assert_found(setup, InjectedBug::PagesKept, &[NO_STALE_PAGE]);
 }

@@ -2,7 +2,7 @@
 
 /// A deliberate bug in the driver, which the checker must find.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub enum Sabotage {
+pub enum InjectedBug {
     /// Ignores the state machine's timers.
     NoTimer,
     /// Never lends the glock.
