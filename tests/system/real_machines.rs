@@ -1,5 +1,5 @@
 //! Tests lock server processes whose disks fail or hang, whose addresses change, or that keep no data. A `Stage` is a
-//! cluster under load from client processes; `judge` checks that no lock was lost or granted twice.
+//! cluster under load from client processes; `verify` checks that no lock was lost or granted twice.
 
 use std::fs;
 use std::time::Duration;
@@ -29,7 +29,7 @@ async fn inject(servers: &mut Servers, server: usize, fault: &str) -> Process {
 }
 
 async fn nothing_was_lost(mut stage: Stage) {
-    let verdict = stage.judge().await;
+    let verdict = stage.verify().await;
     assert_eq!(verdict.violation, None);
     assert!(
         verdict.locks_lost == 0 && verdict.lost.is_empty(),

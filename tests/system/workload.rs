@@ -472,7 +472,7 @@ async fn invalid_workload_fails_with_a_one_line_error() {
 }
 
 #[tokio::test]
-async fn the_users_program_is_judged_by_its_exit_status_on_each_node() {
+async fn the_users_program_is_verified_by_its_exit_status_on_each_node() {
     on_nodes(2, async |servers, _| {
         let here = r#"sh -c 'shift; exec "$@"'"#;
         let program =

@@ -149,8 +149,8 @@ fn membership_for(store: &Store, servers: &Servers) -> Option<Membership> {
 
 /// Judges the cluster. Returns `None` if this machine is none of its hosts.
 #[must_use]
-pub fn judge(store: &Store, servers: &Servers, seen: Option<Seen<'_>>) -> Option<Health> {
-    judge_with(store, servers, seen, &[])
+pub fn assess(store: &Store, servers: &Servers, seen: Option<Seen<'_>>) -> Option<Health> {
+    assess_with(store, servers, seen, &[])
 }
 
 /// Names the hosts at which nothing accepts a connection for their service.
@@ -165,9 +165,9 @@ pub async fn silent_services(store: &Store, servers: &Servers) -> Vec<String> {
     calls.join_all().await.into_iter().flatten().collect()
 }
 
-/// Works like [`judge`], with the result of [`silent_services`].
+/// Works like [`assess`], with the result of [`silent_services`].
 #[must_use]
-pub fn judge_with(
+pub fn assess_with(
     store: &Store,
     servers: &Servers,
     seen: Option<Seen<'_>>,
@@ -205,7 +205,7 @@ pub fn judge_with(
             }
         }
     }
-    health.judge_names(&member_list);
+    health.assess_names(&member_list);
     Some(health)
 }
 
@@ -239,7 +239,7 @@ impl Health {
     }
 
     /// Finds hosts that have taken the name of another.
-    fn judge_names(&mut self, member_list: &MemberList) {
+    fn assess_names(&mut self, member_list: &MemberList) {
         for host in member_list.hosts.values() {
             let hostname = host
                 .machine

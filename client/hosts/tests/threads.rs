@@ -119,7 +119,7 @@ async fn execute(computer: &Computer, command: &Command) -> Result<String> {
                 overview,
                 mounts: None,
             });
-            Ok(serde_json::to_string(&health::judge(
+            Ok(serde_json::to_string(&health::assess(
                 store, &servers, seen,
             ))?)
         }

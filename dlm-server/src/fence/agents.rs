@@ -301,7 +301,7 @@ impl Fencer {
         let us = servers.leader_for(session).await?;
         let voters = self.voters(servers).await?;
         let now = Instant::now().into_std();
-        match majority.judge(now, (session, at), us, &voters) {
+        match majority.decide(now, (session, at), us, &voters) {
             Verdict::Go => Ok(None),
             Verdict::GoAlone => Ok(Some((majority, voters))),
             Verdict::Wait(why) => {

@@ -58,7 +58,7 @@ pub(super) struct Majority {
 
 impl Majority {
     /// Decides whether the leader `us` may fence a machine. `voters` must be sorted by id.
-    pub(super) fn judge(
+    pub(super) fn decide(
         &self,
         now: Instant,
         (session, machine): (SessionId, usize),
@@ -172,8 +172,8 @@ mod tests {
         text.chars().zip(1..).map(voter).collect()
     }
 
-    fn judge(majority: &Majority, now: Instant, machine: usize, text: &str) -> Verdict {
-        majority.judge(now, (SESSION, machine), ServerId(1), &voters(text))
+    fn decide(majority: &Majority, now: Instant, machine: usize, text: &str) -> Verdict {
+        majority.decide(now, (SESSION, machine), ServerId(1), &voters(text))
     }
 
     fn waits(verdict: &Verdict, words: &str) -> bool {
@@ -182,7 +182,7 @@ mod tests {
 
     #[test]
     fn no_fence_takes_down_the_leader_or_the_majority() {
-        let judge = |machine, text| judge(&Majority::default(), Instant::now(), machine, text);
+        let decide = |machine, text| decide(&Majority::default(), Instant::now(), machine, text);
         for (machine, text, verdict) in [
             (9, "rrd", Verdict::Go),
             (9, "R", Verdict::Go),
@@ -194,7 +194,7 @@ mod tests {
             (1, "rrr", Verdict::HandOver(ServerId(2))),
             (1, "rdrrr", Verdict::HandOver(ServerId(3))),
         ] {
-            assert_eq!(judge(machine, text), verdict, "{machine} of {text}");
+            assert_eq!(decide(machine, text), verdict, "{machine} of {text}");
         }
         for (machine, text, words) in [
             (1, "r", "by hand"),
@@ -202,7 +202,7 @@ mod tests {
             (1, "rrd", "start server 3"),
             (2, "rrd", "start server 3"),
         ] {
-            assert!(waits(&judge(machine, text), words), "{machine} of {text}");
+            assert!(waits(&decide(machine, text), words), "{machine} of {text}");
         }
     }
 
@@ -210,8 +210,8 @@ mod tests {
     fn the_lead_does_not_rotate_while_agents_fail() {
         let (mut majority, now) = (Majority::default(), Instant::now());
         majority.handed_over(now, SESSION);
-        assert!(waits(&judge(&majority, now, 1, "rrr"), "leader"));
-        let later = judge(&majority, now + HAND_OVER_AGAIN, 1, "rrr");
+        assert!(waits(&decide(&majority, now, 1, "rrr"), "leader"));
+        let later = decide(&majority, now + HAND_OVER_AGAIN, 1, "rrr");
         assert_eq!(later, Verdict::HandOver(ServerId(2)));
     }
 
@@ -225,12 +225,15 @@ mod tests {
             majority.fenced(now, (2, reboots), MINUTE, seen);
             let end = now + minutes * MINUTE;
             assert!(waits(
-                &judge(&majority, end - MINUTE, 3, "RDR"),
+                &decide(&majority, end - MINUTE, 3, "RDR"),
                 "start server 2"
             ));
-            assert_eq!(judge(&majority, end, 3, "RDR") == Verdict::GoAlone, reboots);
+            assert_eq!(
+                decide(&majority, end, 3, "RDR") == Verdict::GoAlone,
+                reboots
+            );
             for (machine, text) in [(2, "RDR"), (3, "RRR"), (3, "RRD"), (3, "RDRRR")] {
-                assert_eq!(judge(&majority, now, machine, text), Verdict::GoAlone);
+                assert_eq!(decide(&majority, now, machine, text), Verdict::GoAlone);
             }
         }
     }

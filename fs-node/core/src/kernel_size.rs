@@ -247,7 +247,7 @@ impl KernelSize {
     /// Returns what a request may do now, or `None` if it has to wait.
     #[must_use]
     pub fn verdict(&self, now: Tick, thread: Thread, need: Need) -> Option<Verdict> {
-        self.judge(now, &self.waiter(0, thread, need))
+        self.decide(now, &self.waiter(0, thread, need))
     }
 
     pub fn step(&mut self, now: Tick, input: Input, out: &mut Vec<Output>) {
@@ -386,7 +386,7 @@ impl KernelSize {
     }
 
     /// Decides whether the kernel's size is right enough for a request's need. `None` means that it has to wait.
-    fn judge(&self, now: Tick, waiter: &Waiter) -> Option<Verdict> {
+    fn decide(&self, now: Tick, waiter: &Waiter) -> Option<Verdict> {
         let is_raised = self.least >= waiter.floor;
         let may_change = (is_raised || self.is_hidden) && self.work.raise.is_none();
         let may_go = match waiter.need {
@@ -648,7 +648,7 @@ impl KernelSize {
     fn release(&mut self, now: Tick, out: &mut Vec<Output>) {
         let mut waiters = take(&mut self.work.waiters);
         waiters.retain(|waiter| {
-            let verdict = self.judge(now, waiter);
+            let verdict = self.decide(now, waiter);
             out.extend(verdict.map(|verdict| Output::Release(waiter.id, verdict)));
             verdict.is_none()
         });

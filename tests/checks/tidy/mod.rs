@@ -50,7 +50,7 @@ const UNSAFE: &[&str] = &[
     "fs-node/tests/mount/deep.rs",
     "fs-node/tests/mount/durability.rs",
     "fs-node/tests/mount/ends/ways.rs",
-    "fs-node/tests/mount/judge/service/programs.rs",
+    "fs-node/tests/mount/fault_durability/availability/programs.rs",
     "fs-node/tests/mount/locks/program.rs",
     "fs-node/tests/mount/page.rs",
     "fs-node/volume/src/usage/kernel.rs",

@@ -292,7 +292,7 @@ impl Stage {
     ///
     /// # Panics
     /// If a client does not end.
-    pub async fn judge(&mut self) -> Verdict {
+    pub async fn verify(&mut self) -> Verdict {
         self.until_all_served().await;
         let mut verdict = Verdict {
             locks_lost: self.count_lost_locks().await,
@@ -309,7 +309,7 @@ impl Stage {
                 verdict.lived += usize::from(said.closed);
             }
         }
-        match self.witness.judge() {
+        match self.witness.verify() {
             Ok(grants) => verdict.grants = grants,
             Err(found) => verdict.violation = Some(found.to_string()),
         }

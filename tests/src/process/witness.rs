@@ -124,9 +124,9 @@ impl Witness {
     ///
     /// # Errors
     /// The first violation. A malformed line counts as one.
-    pub fn judge(&self) -> Result<usize, Violation> {
+    pub fn verify(&self) -> Result<usize, Violation> {
         let text = fs::read_to_string(&self.0).expect("the witness's file");
-        judge(&text)
+        verify(&text)
     }
 }
 
@@ -143,7 +143,7 @@ struct Hold<'a> {
     over: bool,
 }
 
-fn judge(text: &str) -> Result<usize, Violation> {
+fn verify(text: &str) -> Result<usize, Violation> {
     let holds = holds(text)?;
     let end = text.lines().count();
     // Sort by line. If a hold begins and ends on the same line, its beginning comes first.
@@ -267,14 +267,14 @@ mod tests {
     use super::*;
 
     fn refused(text: &str) -> Violation {
-        judge(text).expect_err(text)
+        verify(text).expect_err(text)
     }
 
     #[test]
     fn consecutive_holders_pass() {
         let text = "grant 1 a x EX\nwrite 1 a x\ngrant 1 b y EX\nrelease 1 a x\ngrant 2 b x PR\n\
                     grant 2 c x PR\nrelease 2 b x\nrelease 2 c x\nrelease 1 b y\n";
-        assert_eq!(judge(text), Ok(4));
+        assert_eq!(verify(text), Ok(4));
     }
 
     #[test]
@@ -301,7 +301,7 @@ mod tests {
         for end in ["lost 1 a x", "died - a -"] {
             let text =
                 format!("grant 1 a x EX\nwrite 1 a x\ngrant 2 b x EX\n{end}\nrelease 2 b x\n");
-            assert_eq!(judge(&text), Ok(2));
+            assert_eq!(verify(&text), Ok(2));
             let late =
                 format!("grant 1 a x EX\ngrant 2 b x EX\nwrite 1 a x\n{end}\nrelease 2 b x\n");
             assert_eq!(refused(&late).property, "exclusion");
@@ -335,6 +335,6 @@ mod tests {
         witness.release(Token(2), "b", "x").unwrap();
         witness.grant(Token(3), "c", "x", Mode::Ex).unwrap();
         witness.died("c").unwrap();
-        assert_eq!(witness.judge(), Ok(3));
+        assert_eq!(witness.verify(), Ok(3));
     }
 }

@@ -52,15 +52,15 @@ pub fn fill(slot: Slot, cell: usize, generation: u64, bytes: &mut [u8]) {
 ///
 /// # Errors
 /// If a word does not belong at its position or follows zeros, or if an atomic write is only partly visible.
-pub fn judge(slot: Slot, cell: usize, bytes: &[u8]) -> Result<Found, String> {
-    judge_read(slot, cell, bytes, true)
+pub fn verify(slot: Slot, cell: usize, bytes: &[u8]) -> Result<Found, String> {
+    verify_read(slot, cell, bytes, true)
 }
 
-/// Works like [`judge`]. Loads from a mapping are not `at_once`: a whole write may come between two of them.
+/// Works like [`verify`]. Loads from a mapping are not `at_once`: a whole write may come between two of them.
 ///
 /// # Errors
-/// As [`judge`].
-pub fn judge_read(slot: Slot, cell: usize, bytes: &[u8], at_once: bool) -> Result<Found, String> {
+/// As [`verify`].
+pub fn verify_read(slot: Slot, cell: usize, bytes: &[u8], at_once: bool) -> Result<Found, String> {
     let words = bytes.chunks_exact(8);
     let words = words.map(|bytes| u64::from_le_bytes(bytes.try_into().expect("eight bytes")));
     let (mut oldest, mut newest, mut count, mut ended) = (u64::MAX, 0, 0, false);
@@ -110,19 +110,19 @@ mod tests {
     fn a_cell_is_accepted_only_in_its_own_file_and_position() {
         let (one, other) = (Slot::nth(3), Slot::nth(4));
         let mut bytes = vec![0; CELL_BYTES];
-        assert_eq!(judge(one, 2, &bytes), Ok(Found::default()));
+        assert_eq!(verify(one, 2, &bytes), Ok(Found::default()));
         fill(one, 2, 8, &mut bytes[..80]);
         let found = Found {
             oldest: 8,
             words: 10,
         };
-        assert_eq!(judge(one, 2, &bytes), Ok(found));
-        assert!(judge(other, 2, &bytes).is_err() && judge(one, 3, &bytes).is_err());
+        assert_eq!(verify(one, 2, &bytes), Ok(found));
+        assert!(verify(other, 2, &bytes).is_err() && verify(one, 3, &bytes).is_err());
         fill(one, 2, 10, &mut bytes[..40]);
-        assert!(judge(one, 2, &bytes).is_err(), "half of a write");
+        assert!(verify(one, 2, &bytes).is_err(), "half of a write");
         fill(one, 2, 11, &mut bytes[..40]);
-        assert_eq!(judge(one, 2, &bytes), Ok(found), "stored one by one");
+        assert_eq!(verify(one, 2, &bytes), Ok(found), "stored one by one");
         bytes[0] ^= 1;
-        assert!(judge(one, 2, &bytes).is_err());
+        assert!(verify(one, 2, &bytes).is_err());
     }
 }

@@ -77,7 +77,7 @@ async fn sessions_go_through_another_server_while_a_link_is_cut_and_then_return(
         let is_calm = |status: &Value| status["warnings"].as_array().is_none_or(Vec::is_empty);
         stage.servers.until(leader, "has no warning", is_calm).await;
         stage.until_all_granted("directly again").await;
-        assert_only_ended(&stage.judge().await, &[]);
+        assert_only_ended(&stage.verify().await, &[]);
     })
     .await;
 }
@@ -101,7 +101,7 @@ async fn a_late_leader_leaves_the_lead_and_its_slots_to_the_others() {
         stage.servers.fault(late, &["heal"], true).await;
         stage.until_balanced().await;
         until_health(&mut stage, late, "200").await;
-        assert_only_ended(&stage.judge().await, &[]);
+        assert_only_ended(&stage.verify().await, &[]);
     })
     .await;
 }

@@ -67,7 +67,7 @@ async fn a_holder_that_is_killed_gives_its_lock_to_those_that_wait() {
         for other in &mut others {
             succeeds(other).await;
         }
-        let grants = witness.judge().unwrap_or_else(|found| panic!("{found}"));
+        let grants = witness.verify().unwrap_or_else(|found| panic!("{found}"));
         assert_eq!(grants, 5);
     })
     .await;
@@ -118,7 +118,7 @@ async fn assert_survives(limit: Duration, faults: impl AsyncFnOnce(&mut Stage)) 
     run_alone(limit, "the faults", async {
         let mut stage = Stage::start(StageOptions::default()).await;
         faults(&mut stage).await;
-        assert_nothing_lost(&stage.judge().await, stage.contenders.len());
+        assert_nothing_lost(&stage.verify().await, stage.contenders.len());
     })
     .await;
 }
@@ -188,7 +188,7 @@ async fn all_servers_are_away_for_longer_than_a_lease_and_every_session_is_over(
         stage.servers.ready().await;
         stage.until_all_served().await;
         stage.until_all_granted("after all servers came back").await;
-        assert_only_ended(&stage.judge().await, &["c1", "c2", "c3"]);
+        assert_only_ended(&stage.verify().await, &["c1", "c2", "c3"]);
     })
     .await;
 }
@@ -238,7 +238,7 @@ async fn a_client_is_stopped_for_longer_than_its_lease_and_writes_nothing_when_i
             .until("that it came back", |said| said.keeps.len() == 2)
             .await;
         stage.until_all_granted("after it went on").await;
-        assert_only_ended(&stage.judge().await, &["c1"]);
+        assert_only_ended(&stage.verify().await, &["c1"]);
         // Under its old tokens, the client may only have recorded that the locks are lost.
         let tokens: Vec<u64> = tokens_of(&text, "c1");
         let later = stage.witness.text().split_off(text.len());
@@ -275,7 +275,7 @@ async fn a_client_that_is_killed_is_fenced_by_its_lease() {
         let mut stage = Stage::start(StageOptions::default()).await;
         stage.contenders[0].kill().await;
         stage.until_all_granted("after a client was killed").await;
-        let verdict = stage.judge().await;
+        let verdict = stage.verify().await;
         assert_only_ended(&verdict, &[]);
         assert_eq!(verdict.lived, stage.contenders.len() - 1, "{verdict:?}");
     })
@@ -341,7 +341,7 @@ async fn a_client_that_reaches_no_server_lets_go_before_others_get_its_locks() {
             .until("that it came back", |said| said.keeps.len() == 2)
             .await;
         stage.until_all_granted("after it came back").await;
-        assert_only_ended(&stage.judge().await, &["c1"]);
+        assert_only_ended(&stage.verify().await, &["c1"]);
     })
     .await;
 }
@@ -385,7 +385,7 @@ async fn a_server_whose_disk_is_full_ends_and_comes_back_when_there_is_room() {
         stage.servers.ready().await;
         stage.until_balanced().await;
         stage.until_all_granted("with all servers").await;
-        assert_nothing_lost(&stage.judge().await, clients);
+        assert_nothing_lost(&stage.verify().await, clients);
         drop(stage);
         drop(disk);
     })

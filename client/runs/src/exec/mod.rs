@@ -120,7 +120,7 @@ impl ExecRun {
             let next = attempts
                 .get(index + 1)
                 .filter(|next| next.node == attempt.node);
-            findings.extend(judge(attempt, next, config, &excuses));
+            findings.extend(verify(attempt, next, config, &excuses));
         }
         if let Some(first) = events.iter().find(|event| event.kind.hurts())
             && findings.is_empty()
@@ -156,7 +156,7 @@ pub(crate) fn deadlock_us(events: &[Event]) -> Option<u64> {
 }
 
 /// Returns the finding about an attempt, if there is one. `next` is its successor on the same node.
-fn judge(
+fn verify(
     attempt: &Attempt,
     next: Option<&Attempt>,
     config: &Config,

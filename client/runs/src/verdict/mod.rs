@@ -30,18 +30,18 @@ impl Verdict {
     /// Judges a run by the bounds in its configuration. Ignores `run.verdict`.
     #[must_use]
     pub fn of(run: &Run) -> Self {
-        let judge = Judge {
+        let verify = Checker {
             run,
             excuses: Excuses::of(run),
         };
         let mut verdict = Self::default();
-        judge.check_data(&mut verdict);
-        judge.check_sessions(&mut verdict);
+        verify.check_data(&mut verdict);
+        verify.check_sessions(&mut verdict);
         for node in &run.nodes {
-            judge.check_node(node, &mut verdict);
+            verify.check_node(node, &mut verdict);
         }
-        judge.check_recoveries(&mut verdict);
-        judge.check_deadlock(&mut verdict);
+        verify.check_recoveries(&mut verdict);
+        verify.check_deadlock(&mut verdict);
         verdict.clean = verdict.faults.is_empty();
         verdict
     }
@@ -58,12 +58,12 @@ impl Verdict {
     }
 }
 
-struct Judge<'r> {
+struct Checker<'r> {
     run: &'r Run,
     excuses: Excuses<'r>,
 }
 
-impl Judge<'_> {
+impl Checker<'_> {
     fn check_data(&self, verdict: &mut Verdict) {
         match &self.run.checked {
             None => {

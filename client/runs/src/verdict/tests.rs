@@ -331,7 +331,7 @@ fn a_stall_or_recovery_beyond_its_time_limit_is_a_finding() {
 }
 
 #[test]
-fn deadlock_is_judged_by_the_policy_and_the_expectation() {
+fn deadlock_is_verified_by_the_policy_and_the_expectation() {
     let ended = |policy: Policy, expect: Expect, found: bool| {
         verdict(move |seen| {
             seen.config.policy = policy;

@@ -89,7 +89,7 @@ pub(crate) async fn run(
         here.iter()
             .map(|one| format!("{}: {}", one.directory, one.state)),
     );
-    let unanswered = judge(servers, None, &lines, &[]);
+    let unanswered = assess(servers, None, &lines, &[]);
     let print = |text| output::write(None, &wrap_for_terminal(text));
     if !is_json && !lines.is_empty() && unanswered.is_none() {
         print(format!(
@@ -113,7 +113,7 @@ pub(crate) async fn run(
         mounts: answers.mounts.as_deref(),
     });
     let mut health =
-        seen.and_then(|seen| judge(servers, Some(seen), &lines, &answers.silent_services));
+        seen.and_then(|seen| assess(servers, Some(seen), &lines, &answers.silent_services));
     if let Some(health) = health.as_mut().filter(|_| answers.waits.has_deadlock()) {
         health.add(
             "programs wait for each other in a deadlock",
@@ -151,13 +151,13 @@ pub(crate) async fn run(
 }
 
 /// Judges the cluster if this machine is one of its hosts. `here` has the troubles of this machine's mounts.
-fn judge(
+fn assess(
     servers: &Servers,
     seen: Option<Seen<'_>>,
     here: &[String],
     silent_services: &[String],
 ) -> Option<Health> {
-    let mut health = health::judge_with(&this_host(), servers, seen, silent_services)?;
+    let mut health = health::assess_with(&this_host(), servers, seen, silent_services)?;
     for line in here {
         health.add_line(line, "the mount goes on once that is over");
     }

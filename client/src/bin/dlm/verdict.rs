@@ -66,7 +66,7 @@ pub(crate) fn explain(error: CommandError, servers: &Servers) -> CommandError {
         _ => return error,
     };
     let store = this_host();
-    let line = health::judge(&store, servers, None).and_then(|health| {
+    let line = health::assess(&store, servers, None).and_then(|health| {
         health::own_problem(&store)
             .or_else(|| Some(format!("{}; {}", what?, health.problems.first()?.next)))
     });

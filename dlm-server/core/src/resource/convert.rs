@@ -52,7 +52,7 @@ impl Resource {
             from,
         } = conversion;
         let own = step.locks[key].granted;
-        let mut verdict = self.judge(mode, own, flags, step.queue_length_max);
+        let mut verdict = self.can_grant(mode, own, flags, step.queue_length_max);
         if verdict == Admission::Full {
             return Err(Refusal::QueueLength);
         }

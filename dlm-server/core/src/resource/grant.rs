@@ -132,7 +132,7 @@ impl Resource {
     }
 
     /// Judges a request (`own` is `None`) or a conversion from `own` that arrives.
-    pub(super) fn judge(
+    pub(super) fn can_grant(
         &self,
         wanted: Mode,
         own: Option<Mode>,

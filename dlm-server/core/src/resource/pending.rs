@@ -273,7 +273,7 @@ impl Walk {
                 continue;
             };
             self.behind[held as usize].remove(wanted);
-            match self.judge(resource, key, lock) {
+            match self.can_grant(resource, key, lock) {
                 QueuedOutcome::Grant(offer) => {
                     resource.grant_queued(step, key, offer);
                     self.granted = true;
@@ -291,7 +291,7 @@ impl Walk {
         }
     }
 
-    fn judge(&self, resource: &Resource, key: LockKey, lock: &Lock) -> QueuedOutcome {
+    fn can_grant(&self, resource: &Resource, key: LockKey, lock: &Lock) -> QueuedOutcome {
         let (Some(held), Some(wanted)) = modes(lock) else {
             return QueuedOutcome::Wait;
         };

@@ -75,7 +75,7 @@ impl Resource {
         request: &Request,
     ) -> Option<LockKey> {
         let (mode, flags) = (request.mode, request.flags);
-        match self.judge(mode, None, flags, step.queue_length_max) {
+        match self.can_grant(mode, None, flags, step.queue_length_max) {
             Admission::Grant(offer) => {
                 let key = step.locks.insert(request.lock(place));
                 self.grant(step, key, offer, None, None);

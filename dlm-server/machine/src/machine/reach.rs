@@ -31,7 +31,7 @@ const PROBE_EVERY_US: u64 = 500_000;
 
 /// How many probes of each server await their answers, and how many of the newest decide.
 const PROBES_KEPT: usize = 8;
-const PROBES_JUDGED: usize = 3;
+const PROBES_COUNTED: usize = 3;
 
 /// After this time without an answer, a probe counts as lost.
 const PROBE_LOST_US: u64 = 1_000_000;
@@ -137,7 +137,7 @@ impl ServerMachine {
         let probes = self.reach.probes.get(&server).into_iter().flatten();
         let due =
             probes.filter(move |it| it.took_us.is_some() || self.now.since(it.sent) > limit_us);
-        due.take(PROBES_JUDGED).map(|probe| probe.took_us)
+        due.take(PROBES_COUNTED).map(|probe| probe.took_us)
     }
 
     fn missed_probes(&self, server: ServerId, limit_us: u64) -> usize {
@@ -167,20 +167,20 @@ impl ServerMachine {
     }
 
     fn is_late(&self, server: ServerId) -> bool {
-        2 * self.missed_probes(server, self.probe_us_max(server)) > PROBES_JUDGED
+        2 * self.missed_probes(server, self.probe_us_max(server)) > PROBES_COUNTED
     }
 
     /// Returns the shortest time of the last probes, if all were answered late.
     pub(super) fn lateness_us(&self, server: ServerId) -> Option<u64> {
         let limit_us = self.probe_us_max(server);
         let shortest_us = self.probe_times(server, u64::MAX).flatten().min()?;
-        let is_late = self.missed_probes(server, limit_us) == PROBES_JUDGED;
+        let is_late = self.missed_probes(server, limit_us) == PROBES_COUNTED;
         (is_late && shortest_us > limit_us).then_some(shortest_us)
     }
 
     pub(super) fn is_unreachable(&self, server: ServerId) -> bool {
         let times = self.probe_times(server, PROBE_LOST_US);
-        times.filter(Option::is_none).count() == PROBES_JUDGED
+        times.filter(Option::is_none).count() == PROBES_COUNTED
     }
 
     /// Returns how much longer this server stays away because it was lost too often. It returns at once if none serves.
@@ -203,7 +203,7 @@ impl ServerMachine {
             None if leader != self.config.server => !self.is_quick(leader) || self.damped_us() > 0,
             // The leader is the last resort, and serves if its lease can hold at all.
             None => !self.is_majority(|server| {
-                self.missed_probes(server, self.usable_lease_us()) < PROBES_JUDGED
+                self.missed_probes(server, self.usable_lease_us()) < PROBES_COUNTED
             }),
         }
     }

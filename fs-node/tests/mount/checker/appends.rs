@@ -1,5 +1,5 @@
 //! A workload of the coherence checker for two mounts: four of its six programs append records to a log at once,
-//! without a lock, and all six read it. Each program runs `play`, and `judge` checks the log afterwards.
+//! without a lock, and all six read it. Each program runs `play`, and `verify` checks the log afterwards.
 
 use std::fs;
 use std::io;
@@ -142,7 +142,7 @@ pub(super) fn play(program: &Program) -> Checked {
     })
 }
 
-pub(super) fn judge(board: &Board, dir: &Path) -> Checked {
+pub(super) fn verify(board: &Board, dir: &Path) -> Checked {
     let mut follower = Follower::default();
     follower.take(&fs::read(dir.join(NAME)).map_err(|error| error.to_string())?)?;
     let records = std::array::from_fn(|writer| board.get(RECORDS + writer));

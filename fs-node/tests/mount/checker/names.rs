@@ -1,6 +1,6 @@
 //! A workload of the coherence checker for two mounts: all programs create, look up, rename and remove the same few
 //! names in two directories. Each runs `play` and saves its calls on the `Board`, the state that the programs share
-//! outside the volume. `judge` then checks that the history is linearizable.
+//! outside the volume. `verify` then checks that the history is linearizable.
 //!
 //! A name is an index: even names lie in one directory, and odd names in the other. Names 0 and 1 are only ever
 //! replaced, so they always exist.
@@ -134,7 +134,7 @@ pub(super) fn play(program: &Program) -> Checked {
 }
 
 /// Checks the history, to which it adds a final `stat` of each name on both mounts.
-pub(super) fn judge(board: &Board, dirs: &[PathBuf; 2]) -> Checked {
+pub(super) fn verify(board: &Board, dirs: &[PathBuf; 2]) -> Checked {
     let load = |number| board.load::<Vec<Event>>(&format!("events{number}"));
     let mut events: Vec<Event> = (0..PROGRAMS).flat_map(load).collect();
     for (side, dir) in dirs.iter().enumerate() {

@@ -114,9 +114,9 @@ impl Round {
         self.await_programs(&processes, || programs.iter_mut().all(has_ended));
         let load = |number| board.load(&format!("diary{number}"));
         let diaries: Vec<Diary> = (0..PROGRAMS).map(load).collect();
-        let judged = self.judge(&board);
-        first_violation(&diaries).map_err(|why| format!("{why}\nat the end: {judged:?}"))?;
-        judged.map_err(|why| format!("at the end, {why}"))?;
+        let verified = self.verify(&board);
+        first_violation(&diaries).map_err(|why| format!("{why}\nat the end: {verified:?}"))?;
+        verified.map_err(|why| format!("at the end, {why}"))?;
         let removed = fs::remove_dir_all(&self.dirs[self.seed as usize % 2]);
         removed.map_err(|error| format!("removing the files failed: {error}"))?;
         Ok(diaries)
@@ -147,16 +147,16 @@ impl Round {
         }
     }
 
-    fn judge(&self, board: &Board) -> Checked {
-        let judge = match self.game {
-            Game::Locks | Game::Turns => turns::judge,
-            Game::Appends => appends::judge,
-            Game::Stores | Game::Words => words::judge,
-            Game::Names => return names::judge(board, &self.dirs),
-            Game::Shortage => shortage::judge,
+    fn verify(&self, board: &Board) -> Checked {
+        let verify = match self.game {
+            Game::Locks | Game::Turns => turns::verify,
+            Game::Appends => appends::verify,
+            Game::Stores | Game::Words => words::verify,
+            Game::Names => return names::verify(board, &self.dirs),
+            Game::Shortage => shortage::verify,
             Game::Crowd => return Ok(()),
         };
-        let wrong = |dir: &PathBuf| Some(format!("in {dir:?}, {}", judge(board, dir).err()?));
+        let wrong = |dir: &PathBuf| Some(format!("in {dir:?}, {}", verify(board, dir).err()?));
         let wrong: Vec<String> = self.dirs.iter().filter_map(wrong).collect();
         require(wrong.is_empty(), || wrong.join("\n"))
     }

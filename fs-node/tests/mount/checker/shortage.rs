@@ -51,7 +51,7 @@ pub(super) fn play(program: &Program) -> Checked {
         program.call("lock", || Lock::Flock.set(&turn, libc::F_WRLCK))?;
         change(program, &files[usize::from(program.one_in(4))])?;
         if program.one_in(4) {
-            judge(&program.board, &program.dir)?;
+            verify(&program.board, &program.dir)?;
         }
         program.call("unlock", || Lock::Flock.set(&turn, libc::F_UNLCK))
     })
@@ -106,7 +106,7 @@ fn change(program: &Program, file: &File) -> Checked {
     Ok(())
 }
 
-pub(super) fn judge(board: &Board, dir: &Path) -> Checked {
+pub(super) fn verify(board: &Board, dir: &Path) -> Checked {
     let found = fs::read(dir.join(NAME)).map_err(|error| error.to_string())?;
     let size = board.get(SIZE) * PAGE_BYTES;
     require(found.len() == size, || {

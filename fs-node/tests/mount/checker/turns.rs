@@ -1,6 +1,6 @@
 //! A workload of the coherence checker for two mounts: four programs take *turns*, under a lock, to change a file in
 //! every way, and two read it without a lock. Each program runs `play`, and compares what it reads with `Versions`, a
-//! model of the file. `judge` checks the final contents. `Get`, `Put` and `Measure` select the system call that reads,
+//! model of the file. `verify` checks the final contents. `Get`, `Put` and `Measure` select the system call that reads,
 //! writes, or asks for the size.
 
 use std::fs::{self, File};
@@ -123,7 +123,7 @@ pub(super) fn play(program: &Program, locks: bool) -> Checked {
     )
 }
 
-pub(super) fn judge(board: &Board, dir: &Path) -> Checked {
+pub(super) fn verify(board: &Board, dir: &Path) -> Checked {
     let found = fs::read(dir.join(NAME)).map_err(|error| error.to_string())?;
     let (versions, range) = (Versions::open(board), 0..FILE_BYTES_MAX + 1);
     versions.check_bytes(versions.before(0), Get::Read, &range, Some(&found))

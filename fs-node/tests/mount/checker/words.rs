@@ -63,7 +63,7 @@ pub(super) fn play(program: &Program, only_stores: bool) -> Checked {
 }
 
 /// Checks the final counts as the mount at `dir` shows them, after the programs have ended.
-pub(super) fn judge(board: &Board, dir: &Path) -> Checked {
+pub(super) fn verify(board: &Board, dir: &Path) -> Checked {
     check(board, || fs::read(dir.join(NAME)))
 }
 

@@ -175,7 +175,7 @@ impl Resource {
     }
 
     /// Decides on a lock's requested mode, and falls back to the alternative mode of `ALTPR` or `ALTCW`.
-    fn judge(&self, lock: &Lock, arrives: bool) -> Verdict {
+    fn can_grant(&self, lock: &Lock, arrives: bool) -> Verdict {
         let wanted = lock.requested.expect("a requested mode");
         if self.is_grantable(lock, wanted, arrives) {
             return Verdict::Grant(wanted);
@@ -281,7 +281,7 @@ impl Resource {
     }
 
     pub(crate) fn request(&mut self, step: &mut Step<'_>, lock: Lock) {
-        if let Verdict::Grant(mode) = self.judge(&lock, true) {
+        if let Verdict::Grant(mode) = self.can_grant(&lock, true) {
             self.grant(step, lock, mode);
         } else if lock.flags.contains(F::NOQUEUE) {
             self.fail(step, &lock, lock.op);
@@ -296,7 +296,7 @@ impl Resource {
 
     /// Handles a conversion. `lock` is the granted lock as it will be if the conversion is accepted.
     pub(crate) fn convert(&mut self, step: &mut Step<'_>, mut lock: Lock, op: OpId) {
-        let mut verdict = self.judge(&lock, true);
+        let mut verdict = self.can_grant(&lock, true);
         let may_queue = !lock.flags.contains(F::NOQUEUE);
         let fails = matches!(verdict, Verdict::Deadlock) && !lock.flags.contains(F::NODLCKWT);
         if !matches!(verdict, Verdict::Grant(_)) && may_queue && !fails && self.is_full(step) {
@@ -350,7 +350,7 @@ impl Resource {
             let ids: Vec<Id> = self.converting.iter().map(|lock| lock.id).collect();
             for id in ids {
                 let lock = self.find(id).expect("a converting lock").1.clone();
-                match self.judge(&lock, false) {
+                match self.can_grant(&lock, false) {
                     Verdict::Grant(mode) => {
                         let (_, lock) = self.take(id);
                         self.grant(step, lock, mode);
@@ -392,7 +392,7 @@ impl Resource {
         let ids: Vec<Id> = self.waiting.iter().map(|lock| lock.id).collect();
         for id in ids {
             let lock = self.find(id).expect("a waiting lock").1.clone();
-            if let Verdict::Grant(mode) = self.judge(&lock, false) {
+            if let Verdict::Grant(mode) = self.can_grant(&lock, false) {
                 let (_, lock) = self.take(id);
                 self.grant(step, lock, mode);
             } else {

@@ -108,7 +108,7 @@ async fn run_once(load: Load, lasts: Duration, as_json: bool) -> bool {
     }
     let files: Vec<_> = fast.iter().map(|one| one.pulse().to_owned()).collect();
     let grants = Pulse::read(&files).total(from_us, until_us);
-    let verdict = stage.judge().await;
+    let verdict = stage.verify().await;
     let results = Results {
         seconds: lasts.as_secs().max(1),
         grants,

@@ -51,7 +51,7 @@ async fn run_once(as_json: bool) -> bool {
     let mut stage = Stage::start(options).await;
     let back = measure_return(&mut stage).await;
     let removal = measure_removal(&mut stage).await;
-    let verdict = stage.judge().await;
+    let verdict = stage.verify().await;
     progress("");
     let mut passed = verdict.locks_lost == 0 && verdict.lost.is_empty();
     passed &= verdict.violation.is_none();

@@ -70,7 +70,7 @@ async fn run_once(locks: usize, leads: bool, as_json: bool) -> bool {
     let gap = gaps.max().unwrap_or_default();
     stage.servers.ready().await;
     progress("everybody is asked what is left");
-    let verdict = stage.judge().await;
+    let verdict = stage.verify().await;
     progress("");
     print_results((locks, share, leads), timings, gap, &verdict, as_json)
 }

@@ -91,7 +91,7 @@ async fn run_once(fault: &'static Fault) -> Row {
         .filter(|it| !injected.locks.contains(it));
     let other_gap = longest(&mut others);
     let client = stage.contenders[CLIENT].name().to_owned();
-    let verdict = stage.judge().await;
+    let verdict = stage.verify().await;
     let mut row = Row {
         fault,
         verdict,

@@ -12,7 +12,7 @@ use fs_node::gfs2::disk::FileType;
 use fs_node::gfs2::namespace::RenameMode;
 use fs_node::{AlignedBuf, Mapping, Protection, Share, Task, UserBuf};
 use tests::sim::Random;
-use tests::spool::content::{CELL_BYTES, CELL_WORDS, Found, fill, judge, word};
+use tests::spool::content::{CELL_BYTES, CELL_WORDS, Found, fill, verify, word};
 use tests::spool::{CELLS, DIRECTORIES, FILES, File, Report, Slot, offset};
 
 use crate::context::{self, ATTRIBUTE, Context, emit};
@@ -356,7 +356,7 @@ impl CurrentFile<'_> {
             let words: Result<Vec<u64>, _> = words.collect();
             let words = self.must(words, "reading the unlinked");
             let bytes: Vec<u8> = words.into_iter().flat_map(u64::to_le_bytes).collect();
-            let found = self.must(judge(self.slot, 0, &bytes), "checking the unlinked");
+            let found = self.must(verify(self.slot, 0, &bytes), "checking the unlinked");
             if found.oldest < file.cells[0].oldest {
                 self.must(
                     Err::<(), _>(format!("{found:?}")),

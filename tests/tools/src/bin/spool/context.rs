@@ -13,7 +13,7 @@ use std::time::Duration;
 
 use fs_node::gfs2::Error;
 use fs_node::{IoError, Node, Task, UserBuf};
-use tests::spool::content::{CELL_BYTES, judge};
+use tests::spool::content::{CELL_BYTES, verify};
 use tests::spool::{Board, Cells, DIRECTORIES, File, Report, Slot, offset};
 
 /// The extended attribute that holds a generation.
@@ -138,7 +138,7 @@ impl<'a> Context<'a> {
             let size = self.must(task.attributes(inode), "reading the inode").size;
             let cells = std::array::from_fn(|cell| {
                 let bytes = self.must(read(task, inode, cell), "reading");
-                judge(slot, cell, &bytes).unwrap_or_else(|wrong| self.fail(&wrong))
+                verify(slot, cell, &bytes).unwrap_or_else(|wrong| self.fail(&wrong))
             });
             let cells: Cells = cells;
             let attribute = self.attribute(task, slot, inode);

@@ -13,7 +13,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use fs_node::gfs2::Error;
 use fs_node::{AlignedBuf, IoError, Protection, Share, Task, UserBuf};
 use tests::sim::Random;
-use tests::spool::content::{CELL_BYTES, CELL_WORDS, judge_read};
+use tests::spool::content::{CELL_BYTES, CELL_WORDS, verify_read};
 use tests::spool::{CELLS, Slot, offset};
 
 use crate::context::{self, Context};
@@ -49,10 +49,10 @@ pub(crate) fn read(context: &Context<'_>, seed: u64, stop: &AtomicBool) {
             let known = known.filter(|(destructions, _)| *destructions == before.destructions);
             let known = known.map_or(0, |(_, generation)| *generation);
             let expected = known.max(if lives { before.cells[cell] } else { 0 });
-            let judged = found
+            let verified = found
                 .map_err(|error| error.to_string())
-                .and_then(|bytes| judge_read(slot, cell, &bytes, way != BY_MAPPING));
-            let (oldest, wrong) = match judged {
+                .and_then(|bytes| verify_read(slot, cell, &bytes, way != BY_MAPPING));
+            let (oldest, wrong) = match verified {
                 Ok(found) => (found.oldest, None),
                 // The file's node died, and may have left the file without a name.
                 Err(_) if !lives && known == 0 => continue,

@@ -1,6 +1,6 @@
 //! Tests availability: three hosts, each with a lock server and a mount, recover from every fault without an operator.
 //! No program may see an error unless its node was declared dead or its host went down. A *injector* injects *rounds*
-//! of faults, and checks that the healthy hosts work meanwhile. A *judge* checks each recovery, and the *ledger*
+//! of faults, and checks that the healthy hosts work meanwhile. A *test* checks each recovery, and the *ledger*
 //! records acknowledged writes and violations.
 //!
 //! Together, the three tests meet each kind of fault once. `GLOCKWORK_LONG=1` injects 67 faults into each, and
@@ -35,7 +35,7 @@ use rand::rngs::StdRng;
 use self::faults::{DEVICE_MIB, Fault, Injector};
 use self::hosts::{Cluster, Fence, Host, Unit};
 use self::programs::{PROGRAMS, Programs};
-use self::verdict::Judge;
+use self::verdict::Checker;
 use super::ledger::Ledger;
 use crate::growth::enlarge;
 use crate::site::together;
@@ -43,20 +43,20 @@ use crate::stage::{Plan, Stage};
 
 #[test]
 fn a_cluster_without_a_fence_comes_back() {
-    judge(Fence::None);
+    run_test(Fence::None);
 }
 
 #[test]
 fn a_cluster_with_power_fences_comes_back() {
-    judge(Fence::Power);
+    run_test(Fence::Power);
 }
 
 #[test]
 fn a_cluster_with_confirmations_comes_back() {
-    judge(Fence::Confirmation);
+    run_test(Fence::Confirmation);
 }
 
-fn judge(fence: Fence) {
+fn run_test(fence: Fence) {
     let seed = seeds::one_or(std::process::id().into());
     let random = |stream: usize| {
         StdRng::seed_from_u64(seed ^ ((stream as u64) << 32) ^ ((fence as u64) << 40))
@@ -124,14 +124,14 @@ fn try_rounds(injector: &Injector<'_>, ledger: &Ledger, rounds: &[Vec<Fault>]) {
         hosts.iter().all(Host::is_mounted) && ledger.prepare(root).is_ok()
     });
     want_programs(true);
-    let mut judge = Judge::new(injector, ledger);
+    let mut checker = Checker::new(injector, ledger);
     // A round without faults checks that the cluster works at all.
-    judge.try_round(&[]);
+    checker.try_round(&[]);
     for round in rounds.iter().take_while(|_| !ledger.has_findings()) {
-        judge.try_round(round);
+        checker.try_round(round);
     }
     want_programs(false);
-    let (counts, longest) = (&judge.counts, judge.longest_recovery);
+    let (counts, longest) = (&checker.counts, checker.longest_recovery);
     cluster.note(&format!(
         "the longest recovery took {longest:.1?}; {counts:#?}"
     ));

@@ -13,7 +13,7 @@ use super::faults::{Fault, Injector, RECOVERY_MAX};
 use super::hosts::Unit;
 use super::network::{HOSTS, name};
 use super::programs::PROGRAMS;
-use crate::judge::ledger::Ledger;
+use crate::fault_durability::ledger::Ledger;
 
 /// The events on a host during one round.
 #[derive(Debug, Default, PartialEq)]
@@ -24,7 +24,7 @@ struct HostEvents {
     errors: Vec<String>,
 }
 
-pub(super) struct Judge<'a> {
+pub(super) struct Checker<'a> {
     injector: &'a Injector<'a>,
     ledger: &'a Ledger,
     /// The sessions whose death is accounted for. Each server logs it, and does so again after a restart.
@@ -35,7 +35,7 @@ pub(super) struct Judge<'a> {
     pub(super) longest_recovery: Duration,
 }
 
-impl<'a> Judge<'a> {
+impl<'a> Checker<'a> {
     pub(super) const fn new(injector: &'a Injector<'a>, ledger: &'a Ledger) -> Self {
         Self {
             injector,

@@ -15,7 +15,7 @@ use std::time::Duration;
 use rand::rngs::StdRng;
 
 use super::hosts::Host;
-use crate::judge::ledger::Ledger;
+use crate::fault_durability::ledger::Ledger;
 
 const PACE: Duration = Duration::from_millis(100);
 const HURRIED_PACE: Duration = Duration::from_millis(1);

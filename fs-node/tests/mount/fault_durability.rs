@@ -1,9 +1,10 @@
-//! The *judge* tests durability: three nodes write during random faults, and no acknowledged change may be lost. A
+//! The *test* tests durability: three nodes write during random faults, and no acknowledged change may be lost. A
 //! *ledger* outside the volume records the changes, an *injector* causes the faults, and a *finding* is a violation.
 //!
 //! A *stage* is the test cluster, and a node's *life* is one run of its daemon. `GLOCKWORK_LONG=1` injects 200 faults,
 //! and cuts the power 100 times. `GLOCKWORK_SEED=7` repeats the faults of a run, though not its timing.
 
+mod availability;
 mod disk;
 mod faults;
 mod fsx;
@@ -13,7 +14,6 @@ mod nodes;
 mod postgresql;
 mod power;
 mod rejoins;
-mod service;
 
 use std::path::Path;
 use std::sync::atomic::Ordering::SeqCst;
@@ -51,7 +51,7 @@ fn no_acknowledged_byte_is_lost_whatever_strikes() {
     let Some(stage) = Stage::with(plan) else {
         return;
     };
-    judge(&stage, 3, seed, |injector, goes_on| {
+    checker(&stage, 3, seed, |injector, goes_on| {
         let start = Instant::now();
         for (number, &fault) in (1..).zip(&faults) {
             if !goes_on() {
@@ -78,13 +78,13 @@ fn no_acknowledged_byte_is_lost_while_the_volume_grows() {
         return;
     };
     make_volume(&stage, "2", growth::STEP_MIB);
-    judge(&stage, 2, seed, |injector, _| {
+    checker(&stage, 2, seed, |injector, _| {
         growth::strike(injector, &mut StdRng::seed_from_u64(seed));
     });
 }
 
 /// Lets the nodes write during the faults, and checks the volume. Only the first `mounted` nodes mount at the start.
-fn judge(
+fn checker(
     stage: &Stage,
     mounted: usize,
     seed: u64,

@@ -17,7 +17,7 @@ use super::healthy::Watch;
 use super::hosts::{Cluster, Fence, Unit};
 use super::network::{Cut, HOSTS, MTU, endpoint, name};
 use super::programs::Programs;
-use crate::judge::ledger::Ledger;
+use crate::fault_durability::ledger::Ledger;
 
 const LEASE_MS: u64 = 3000;
 /// The device's size. The volume starts at half of it, and grows.

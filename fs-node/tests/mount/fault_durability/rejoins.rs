@@ -102,7 +102,7 @@ pub(super) fn stage(session_lease_ms: u32) -> Option<Stage> {
     })
 }
 
-struct Judge<'a> {
+struct Checker<'a> {
     victim: Victim<'a>,
     other: Mounted,
     lease_ms: u32,
@@ -116,7 +116,7 @@ struct Outcome {
     goes_on_in_place: bool,
 }
 
-impl Judge<'_> {
+impl Checker<'_> {
     fn round(&mut self, fault: Fault, habit: Habit, steps_before: u32) -> Outcome {
         self.rounds += 1;
         let name = format!("round{}", self.rounds);
@@ -156,41 +156,41 @@ impl Judge<'_> {
     }
 }
 
-fn judge(lease_ms: u32, rounds: impl FnOnce(&mut Judge<'_>)) {
+fn run_test(lease_ms: u32, rounds: impl FnOnce(&mut Checker<'_>)) {
     let Some(stage) = stage(lease_ms) else { return };
-    let mut judge = Judge {
+    let mut checker = Checker {
         victim: Victim::new(&stage),
         other: stage.mount("other", &["--lease", "30"]),
         lease_ms,
         rounds: 0,
         findings: Vec::new(),
     };
-    rounds(&mut judge);
-    assert!(judge.findings.is_empty(), "{:#?}", judge.findings);
-    stage.finish([judge.victim.mount, judge.other]);
+    rounds(&mut checker);
+    assert!(checker.findings.is_empty(), "{:#?}", checker.findings);
+    stage.finish([checker.victim.mount, checker.other]);
 }
 
 #[test]
 fn a_node_that_is_cut_off_loses_nothing_and_goes_on_in_place() {
-    judge(10_000, |judge| {
-        let outcome = judge.round(Fault::Cut, Habit::Keeps, 10);
+    run_test(10_000, |checker| {
+        let outcome = checker.round(Fault::Cut, Habit::Keeps, 10);
         assert!(!outcome.has_lost && outcome.goes_on_in_place);
     });
 }
 
 #[test]
 fn programs_see_a_crash_if_a_stopped_or_killed_daemon_has_lost_changes() {
-    judge(5_000, |judge| {
-        judge.round_with_loss(Fault::StoppedDaemon, Habit::Keeps);
-        judge.round_with_loss(Fault::KilledDaemon, Habit::Keeps);
+    run_test(5_000, |checker| {
+        checker.round_with_loss(Fault::StoppedDaemon, Habit::Keeps);
+        checker.round_with_loss(Fault::KilledDaemon, Habit::Keeps);
     });
 }
 
 #[test]
 fn a_mapping_that_has_lost_its_lock_or_its_stores_never_works_again() {
-    judge(5_000, |judge| {
-        judge.round(Fault::Cut, Habit::Locks, 0);
-        judge.round_with_loss(Fault::Cut, Habit::Stores);
+    run_test(5_000, |checker| {
+        checker.round(Fault::Cut, Habit::Locks, 0);
+        checker.round_with_loss(Fault::Cut, Habit::Stores);
     });
 }
 
@@ -199,11 +199,11 @@ fn no_rejoin_hides_a_loss_or_harms_another_file() {
     use Fault::{Cut, CutWithHungDisk, StoppedDaemon};
     let mut random = StdRng::seed_from_u64(seeds::one_or(std::process::id().into()));
     let habits = [Habit::Keeps, Habit::Keeps, Habit::Locks, Habit::Stores];
-    judge(5_000, |judge| {
+    run_test(5_000, |checker| {
         let mut fault = CutWithHungDisk;
-        while judge.victim.rejoins < if is_long() { 100 } else { 1 } {
+        while checker.victim.rejoins < if is_long() { 100 } else { 1 } {
             let habit = *habits.choose(&mut random).unwrap();
-            judge.round(fault, habit, random.random_range(0..30));
+            checker.round(fault, habit, random.random_range(0..30));
             fault = *[Cut, Cut, StoppedDaemon, CutWithHungDisk]
                 .choose(&mut random)
                 .unwrap();

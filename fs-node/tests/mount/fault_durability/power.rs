@@ -1,7 +1,7 @@
 //! Tests durability: cuts the power of all nodes and their simulated disk at once, repeatedly, while threads write.
 //! After each cut the volume must match the *ledger*, the record of acknowledged changes; a mismatch is a *finding*. A
 //! node's *life* is one run of its daemon, and `Disk::drop_cache(n)` undoes n eighths of the unflushed writes. The
-//! *judge* is this family of tests, and its *injector* injects the faults. The ledger's *ends* are files that get
+//! *test* is this family of tests, and its *injector* injects the faults. The ledger's *ends* are files that get
 //! appends just before a cut.
 
 use std::fs::{self, File};
@@ -58,7 +58,7 @@ fn no_acknowledged_byte_is_lost_in_power_cuts() {
 }
 
 #[test]
-fn the_judge_finds_a_disk_that_ignores_flushes() {
+fn the_test_finds_a_disk_that_ignores_flushes() {
     with_setup(1, |setup, random| {
         setup.disk.ignore_flushes();
         setup.cut_under_writers(random);
