@@ -18,7 +18,7 @@ use rustix::process::Signal;
 use tests::cluster::has_userfaultfd;
 use tests::process::{Process, Servers, within};
 use tests::sim::Random;
-use tests::spool::{Board, Ledger, NODES, Report};
+use tests::spool::{Board, ExpectedState, NODES, Report};
 use tests::volume;
 use tokio::process::Command;
 use tokio::time::sleep;
@@ -45,7 +45,7 @@ struct Stage {
     /// A file that the nodes share, with the data versions that readers must see and which nodes are alive.
     board: Board,
     /// The state of each file that its node has reported as durable.
-    ledger: Ledger,
+    expected: ExpectedState,
     children: Vec<Child>,
     random: Random,
     /// The number of processes started so far.
@@ -64,7 +64,7 @@ impl Stage {
         Self {
             board: Board::open(&servers.dir().join("board")).expect("a board"),
             servers,
-            ledger: Ledger::default(),
+            expected: ExpectedState::default(),
             children: Vec::new(),
             random: Random::new(seed),
             life: 0,
@@ -111,7 +111,7 @@ impl Stage {
             let whole = new.rfind('\n').map_or(0, |end| end + 1);
             child.bytes_read += whole;
             for report in new[..whole].lines().filter_map(|line| line.parse().ok()) {
-                if let Err(wrong) = self.ledger.record(&report) {
+                if let Err(wrong) = self.expected.record(&report) {
                     panic!("{wrong}\n{}", child.process.log_tail());
                 }
                 match report {
@@ -224,7 +224,7 @@ impl Stage {
         .await;
         println!(
             "node{victim} was killed and came back; {} files are durable",
-            self.ledger.files()
+            self.expected.files()
         );
     }
 

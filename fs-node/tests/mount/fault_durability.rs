@@ -1,15 +1,16 @@
 //! The *test* tests durability: three nodes write during random faults, and no acknowledged change may be lost. A
-//! *ledger* outside the volume records the changes, an *injector* causes the faults, and a *finding* is a violation.
+//! *expected state* outside the volume records the changes, an *injector* causes the faults, and a *finding* is a
+//! violation.
 //!
 //! A *stage* is the test cluster, and a node's *life* is one run of its daemon. `GLOCKWORK_LONG=1` injects 200 faults,
 //! and cuts the power 100 times. `GLOCKWORK_SEED=7` repeats the faults of a run, though not its timing.
 
 mod availability;
 mod disk;
+mod expected;
 mod faults;
 mod fsx;
 mod growth;
-mod ledger;
 mod nodes;
 mod postgresql;
 mod power;
@@ -26,8 +27,8 @@ use glockwork_testing::seeds;
 use rand::SeedableRng;
 use rand::rngs::StdRng;
 
+use self::expected::ExpectedState;
 use self::faults::{Injector, LEASE_MS, ROUND, SERVERS};
-use self::ledger::Ledger;
 use self::nodes::{Life, Node};
 use crate::growth::make_volume;
 use crate::site::together;
@@ -93,38 +94,41 @@ fn checker(
     let [Some(a), Some(b), Some(c)] = NAMES.map(|name| Node::new(stage, name)) else {
         return;
     };
-    let (nodes, ledger) = ([a, b, c], Ledger::new());
+    let (nodes, expected) = ([a, b, c], ExpectedState::new());
     for node in &nodes[mounted..] {
         node.is_wanted.store(false, SeqCst);
     }
     let injector = Injector {
         stage,
         nodes: &nodes,
-        ledger: &ledger,
+        expected: &expected,
     };
-    with_all_mounted(&nodes, |root| ledger.prepare(root));
+    with_all_mounted(&nodes, |root| expected.prepare(root));
     run(&injector, seed, |goes_on| faults(&injector, goes_on));
     // Remount, so that the check reads the device and not a cache.
     nodes.iter().for_each(|node| _ = node.unmount());
-    with_all_mounted(&nodes, |root| ledger.check_all(root));
+    with_all_mounted(&nodes, |root| expected.check_all(root));
 
     let mounts: usize = nodes.iter().map(|node| node.mounts.load(SeqCst)).sum();
     println!("the volume was mounted {mounts} times");
-    conclude(stage, &ledger, seed);
+    conclude(stage, &expected, seed);
 }
 
-/// Fails if the ledger, a daemon's log or `fsck.gfs2` has a finding. No node may be mounted.
-fn conclude(stage: &Stage, ledger: &Ledger, seed: u64) {
-    let (changes, errors) = (ledger.changes.load(SeqCst), ledger.errors.lock().unwrap());
+/// Fails if the expected state, a daemon's log or `fsck.gfs2` has a finding. No node may be mounted.
+fn conclude(stage: &Stage, expected: &ExpectedState, seed: u64) {
+    let (changes, errors) = (
+        expected.changes.load(SeqCst),
+        expected.errors.lock().unwrap(),
+    );
     println!("{changes} changes were acknowledged; errors: {errors:#?}");
     for path in stage.logs() {
         let log = fs::read_to_string(&path).unwrap();
         let is_alarming = |line: &&str| line.contains("panicked") || line.contains("is damaged");
         if let Some(line) = log.lines().find(is_alarming) {
-            ledger.report(format!("{} has: {line}", path.display()));
+            expected.report(format!("{} has: {line}", path.display()));
         }
     }
-    let findings = ledger.findings.lock().unwrap();
+    let findings = expected.findings.lock().unwrap();
     assert!(findings.is_empty(), "GLOCKWORK_SEED={seed}: {findings:#?}");
     stage.fsck();
 }
@@ -148,7 +152,7 @@ fn with_all_mounted(nodes: &[Node<'_>; 3], work: impl Fn(&Path) -> io::Result<()
 /// Runs the faults, and for each node two writers and a thread that keeps it mounted. `goes_on(true)` says that a
 /// thread is ready to stop, and returns false once all are. So the other threads run until `faults` has returned.
 fn run(injector: &Injector<'_>, seed: u64, faults: impl Fn(&dyn Fn() -> bool) + Sync) {
-    let ledger = injector.ledger;
+    let expected = injector.expected;
     together::<10, _>(|thread, goes_on| {
         let node = &injector.nodes[thread % 3];
         let mut random = StdRng::seed_from_u64(seed ^ ((thread as u64) << 32));
@@ -161,13 +165,13 @@ fn run(injector: &Injector<'_>, seed: u64, faults: impl Fn(&dyn Fn() -> bool) + 
             }
             3..9 => {
                 while goes_on(true) {
-                    let works = |life: &Life| ledger.work(&life.mount.dir, &mut random).is_ok();
+                    let works = |life: &Life| expected.work(&life.mount.dir, &mut random).is_ok();
                     let has_worked =
                         !node.is_idle.load(SeqCst) && node.life().as_ref().is_some_and(works);
                     sleep(Duration::from_millis(if has_worked { 2 } else { 50 }));
                 }
             }
-            _ => faults(&|| goes_on(false) && !ledger.has_findings()),
+            _ => faults(&|| goes_on(false) && !expected.has_findings()),
         }
     });
 }

@@ -4,17 +4,17 @@
 //! A *clerk* is a thread that is the only writer of a few files, which all nodes read. Every word of a file identifies
 //! its origin ([`content`]). A clerk posts on the [`Board`], a file outside the volume, the state that others must see
 //! from now on, and prints on standard output the state that must survive a crash ([`Report`]). The parent process
-//! records that in a [`Ledger`].
+//! records that in a [`ExpectedState`].
 //!
 //! Both records outlive a killed node. The workloads of `dlm workload` keep theirs in the node's memory, so they cannot
 //! tell whether the data that a killed node had synced has survived.
 
 pub mod content;
-mod ledger;
+mod expected;
 mod report;
 
 pub use content::offset;
-pub use ledger::{Board, Ledger};
+pub use expected::{Board, ExpectedState};
 pub use report::{Cells, File, Report};
 
 /// The number of nodes.

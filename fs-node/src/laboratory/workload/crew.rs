@@ -1,5 +1,6 @@
 //! Starts and stops a *crew*, which is all threads (*tasks*) that run a filesystem stress workload on one node, and
-//! adds up their results. Each task writes only its own *regions* of the files, and keeps a *ledger* of what it wrote.
+//! adds up their results. Each task writes only its own *regions* of the files, and keeps a *expected contents* of what
+//! it wrote.
 
 use std::collections::BTreeMap;
 use std::sync::mpsc::{Receiver, RecvTimeoutError, Sender, channel};

@@ -1,6 +1,6 @@
-//! A *ledger* lets a stress workload detect lost or corrupted writes. Each task (*writer*) owns a *region* of every
-//! file, and fills it with *stamps*: words that encode the writer, the position and a sequence number. Its ledger has
-//! the sequence numbers that it expects in each page.
+//! A *expected contents* lets a stress workload detect lost or corrupted writes. Each task (*writer*) owns a *region*
+//! of every file, and fills it with *stamps*: words that encode the writer, the position and a sequence number. Its
+//! expected contents has the sequence numbers that it expects in each page.
 //!
 //! An I/O that was interrupted, or failed, may have moved some of its pages or none. From then on a page
 //! may carry any number from the last that was certain to the last that was attempted.
@@ -9,15 +9,15 @@ use dlm_admin::nodes::{self, Errors, Legal};
 use serde::{Deserialize, Serialize};
 
 use super::layout::{Layout, Span};
-use super::names::indexes::LedgerIndexes;
+use super::names::indexes::ExpectedIndexes;
 use super::stamp::{PageWords, Stamp, Writer};
 
-/// One writer's ledger, for its regions in all files.
+/// One writer's expected contents, for its regions in all files.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct ExpectedContents {
     writer: Writer,
     files: Vec<Vec<Legal>>,
-    /// The writer's counters for the workloads on directories and names. [`LedgerIndexes`] gives their indexes.
+    /// The writer's counters for the workloads on directories and names. [`ExpectedIndexes`] gives their indexes.
     numbers: Vec<Legal>,
 }
 
@@ -28,7 +28,7 @@ impl ExpectedContents {
         Self {
             writer,
             files: vec![region; layout.files],
-            numbers: vec![Legal::default(); LedgerIndexes::new(layout).len()],
+            numbers: vec![Legal::default(); ExpectedIndexes::new(layout).len()],
         }
     }
 
@@ -39,7 +39,7 @@ impl ExpectedContents {
         let is_region = |pages: &Vec<Legal>| pages.len() == layout.region_pages();
         let fits = usize::from(node) < layout.nodes
             && usize::from(task) < layout.tasks
-            && numbers.len() == LedgerIndexes::new(layout).len()
+            && numbers.len() == ExpectedIndexes::new(layout).len()
             && parts.files.len() == layout.files
             && parts.files.iter().all(is_region);
         fits.then_some(Self {

@@ -1,6 +1,6 @@
 //! Runs the I/O calls of a *worker*, which is one thread of a stress workload. Times them, and counts the results in
-//! the worker's *tally*. The data consists of *stamps*, words that carry a sequence number, and the worker's *ledger*
-//! records which numbers each page may hold.
+//! the worker's *tally*. The data consists of *stamps*, words that carry a sequence number, and the worker's *expected
+//! contents* records which numbers each page may hold.
 
 use std::time::{Duration, Instant};
 

@@ -1,5 +1,5 @@
 //! Verifies the data that the tasks of a test workload wrote on other nodes, by reading it under this node's locks.
-//! Each task keeps a *ledger* of what it wrote to its *region*, the part of each file that only it writes.
+//! Each task keeps a *expected contents* of what it wrote to its *region*, the part of each file that only it writes.
 
 use dlm_admin::nodes::{Errors, Group};
 use fs_node::{AlignedBuf, Node, UserBuf};
@@ -13,7 +13,7 @@ use super::layout::PAGE_BYTES;
 use super::names;
 use super::stamp::page_of;
 
-/// Compares the volume with the ledgers, and returns the mismatches. Fails only if the data cannot be read.
+/// Compares the volume with the expected contents, and returns the mismatches. Fails only if the data cannot be read.
 pub(crate) fn verify(
     node: &Node,
     plan: &Plan,

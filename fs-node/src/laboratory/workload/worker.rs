@@ -1,6 +1,6 @@
 //! One task of a test workload: its state, and how it writes and checks its *region*, the part of each file that only
-//! it writes. Each word there is a *stamp* that encodes its writer, position and sequence number. The task's *ledger*
-//! holds the expected contents, and its *tally* counts operations and errors.
+//! it writes. Each word there is a *stamp* that encodes its writer, position and sequence number. The task's *expected
+//! contents* holds the expected contents, and its *tally* counts operations and errors.
 //!
 //! This file, `transfer.rs` and `names/mod.rs` import each other because all three implement `Worker`.
 
@@ -83,9 +83,9 @@ impl Worker {
         }
     }
 
-    /// Prepares the task's regions for a run. If the ledger comes from an earlier run (`has_ledger`), first checks the
-    /// regions against it. Then rewrites them, so that any task may read them. Sequence numbers continue from the
-    /// largest found.
+    /// Prepares the task's regions for a run. If the expected contents comes from an earlier run (`has_ledger`), first
+    /// checks the regions against it. Then rewrites them, so that any task may read them. Sequence numbers continue
+    /// from the largest found.
     pub(super) fn prepare(&mut self, has_ledger: bool) -> Result<(), Abort> {
         if self.plan.group == Group::Counters {
             return self.prepare_counters();
@@ -275,7 +275,7 @@ impl Worker {
         Ok(())
     }
 
-    /// Checks one page against the ledger.
+    /// Checks one page against the expected contents.
     pub(super) fn check(&mut self, file: usize, page: usize, words: &PageWords) {
         let layout = self.plan.layout;
         self.ledger

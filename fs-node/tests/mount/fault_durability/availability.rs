@@ -1,6 +1,6 @@
 //! Tests availability: three hosts, each with a lock server and a mount, recover from every fault without an operator.
 //! No program may see an error unless its node was declared dead or its host went down. A *injector* injects *rounds*
-//! of faults, and checks that the healthy hosts work meanwhile. A *test* checks each recovery, and the *ledger*
+//! of faults, and checks that the healthy hosts work meanwhile. A *test* checks each recovery, and the *expected state*
 //! records acknowledged writes and violations.
 //!
 //! Together, the three tests meet each kind of fault once. `GLOCKWORK_LONG=1` injects 67 faults into each, and
@@ -36,7 +36,7 @@ use self::faults::{DEVICE_MIB, Fault, Injector};
 use self::hosts::{Cluster, Fence, Host, Unit};
 use self::programs::{PROGRAMS, Programs};
 use self::verdict::Checker;
-use super::ledger::Ledger;
+use super::expected::ExpectedState;
 use crate::growth::enlarge;
 use crate::site::together;
 use crate::stage::{Plan, Stage};
@@ -86,11 +86,11 @@ fn run_test(fence: Fence) {
     else {
         return;
     };
-    let (ledger, programs) = (Ledger::new(), <[Programs; 3]>::default());
+    let (expected, programs) = (ExpectedState::new(), <[Programs; 3]>::default());
     let injector = Injector {
         cluster: &cluster,
         programs: &programs,
-        ledger: &ledger,
+        expected: &expected,
         is_strict,
         volume_mib: AtomicU64::new(DEVICE_MIB / 2),
     };
@@ -102,15 +102,15 @@ fn run_test(fence: Fence) {
             0..3 => cluster.run(host, goes_on),
             3..9 => {
                 let (program, place) = (PROGRAMS[thread / 3 - 1], (host, &cluster.hosts[host]));
-                programs[host].run(program, place, &ledger, &mut random(thread), goes_on);
+                programs[host].run(program, place, &expected, &mut random(thread), goes_on);
             }
-            _ => try_rounds(&injector, &ledger, &rounds),
+            _ => try_rounds(&injector, &expected, &rounds),
         }
     });
-    super::conclude(&stage, &ledger, seed);
+    super::conclude(&stage, &expected, seed);
 }
 
-fn try_rounds(injector: &Injector<'_>, ledger: &Ledger, rounds: &[Vec<Fault>]) {
+fn try_rounds(injector: &Injector<'_>, expected: &ExpectedState, rounds: &[Vec<Fault>]) {
     let Injector {
         cluster, programs, ..
     } = injector;
@@ -121,13 +121,13 @@ fn try_rounds(injector: &Injector<'_>, ledger: &Ledger, rounds: &[Vec<Fault>]) {
             .for_each(|one| one.are_wanted.store(on, SeqCst))
     };
     until("all hosts have mounted", || {
-        hosts.iter().all(Host::is_mounted) && ledger.prepare(root).is_ok()
+        hosts.iter().all(Host::is_mounted) && expected.prepare(root).is_ok()
     });
     want_programs(true);
-    let mut checker = Checker::new(injector, ledger);
+    let mut checker = Checker::new(injector, expected);
     // A round without faults checks that the cluster works at all.
     checker.try_round(&[]);
-    for round in rounds.iter().take_while(|_| !ledger.has_findings()) {
+    for round in rounds.iter().take_while(|_| !expected.has_findings()) {
         checker.try_round(round);
     }
     want_programs(false);
@@ -135,7 +135,7 @@ fn try_rounds(injector: &Injector<'_>, ledger: &Ledger, rounds: &[Vec<Fault>]) {
     cluster.note(&format!(
         "the longest recovery took {longest:.1?}; {counts:#?}"
     ));
-    if ledger.has_findings() {
+    if expected.has_findings() {
         return;
     }
     // Remount, so that the check reads the device and not a cache.
@@ -146,7 +146,7 @@ fn try_rounds(injector: &Injector<'_>, ledger: &Ledger, rounds: &[Vec<Fault>]) {
         until("all hosts have mounted", || {
             hosts.iter().all(Host::is_mounted)
         });
-        let checked = ledger.check_all(root);
+        let checked = expected.check_all(root);
         unmount() && checked.is_ok()
     });
 }

@@ -11,7 +11,7 @@ use std::path::PathBuf;
 use rand::Rng;
 use rand::rngs::StdRng;
 
-use super::ledger::SECTOR_BYTES;
+use super::expected::SECTOR_BYTES;
 use crate::stage::Stage;
 
 pub(super) struct Disk {

@@ -1,6 +1,6 @@
 //! The faults that the durability test injects into nodes, servers and devices, in an order that a seed chooses. To
-//! *strike* is to inject a fault. Meanwhile writer threads record their changes in the *ledger*, whose *batch* is a set
-//! of small files that can be dirtied at once. A node's *life* is one run of its daemon.
+//! *strike* is to inject a fault. Meanwhile writer threads record their changes in the *expected state*, whose *batch*
+//! is a set of small files that can be dirtied at once. A node's *life* is one run of its daemon.
 
 use std::hint::spin_loop;
 use std::num::NonZero;
@@ -16,13 +16,13 @@ use rand::rngs::StdRng;
 use rand::seq::SliceRandom;
 use rustix::process::Signal;
 
-use super::ledger::Ledger;
+use super::expected::ExpectedState;
 use super::nodes::{Life, Node};
 use crate::stage::Stage;
 
 pub(super) const LEASE_MS: u32 = 5000;
 pub(super) const SERVERS: usize = 3;
-/// With this delay, writing back the ledger's batch of small files takes several leases.
+/// With this delay, writing back the expected state's batch of small files takes several leases.
 const SLOW_WRITE_MS: u64 = 1500;
 /// A wait may span several recoveries on an overloaded machine.
 pub(super) const PATIENCE: Duration = Duration::from_secs(300);
@@ -103,7 +103,7 @@ pub(super) fn draw(random: &mut StdRng, count: usize) -> Vec<Fault> {
 pub(super) struct Injector<'a> {
     pub(super) stage: &'a Stage,
     pub(super) nodes: &'a [Node<'a>; 3],
-    pub(super) ledger: &'a Ledger,
+    pub(super) expected: &'a ExpectedState,
 }
 
 /// A stopped daemon. Dropping this resumes it, even if the test fails, or its writers would wait forever.
@@ -151,13 +151,13 @@ impl Injector<'_> {
         if is_aimed {
             // A late write by the victim would be on the device, but the other nodes have the batch cached. So check
             // through the victim's next mount, which has nothing cached.
-            self.on_any(&[fault.victim], |root| self.ledger.check_batch(root));
+            self.on_any(&[fault.victim], |root| self.expected.check_batch(root));
         }
     }
 
     /// Waits until the writers have made progress, so that a cluster that only fails cannot pass.
     pub(super) fn await_progress(&self) {
-        let changes = || self.ledger.changes.load(SeqCst);
+        let changes = || self.expected.changes.load(SeqCst);
         let before = changes();
         within(PATIENCE, "changes are acknowledged", || {
             changes() >= before + 20
@@ -236,7 +236,7 @@ impl Injector<'_> {
         // A slow device leaves time to strike. `writes` is the number of device writes to wait for. The write-back
         // begins after five: four for a journal commit, and one for a heartbeat.
         let (delay_ms, writes) = if stops { (100, 7) } else { (SLOW_WRITE_MS, 2) };
-        if self.ledger.rewrite_batch(&life.mount.dir).is_err()
+        if self.expected.rewrite_batch(&life.mount.dir).is_err()
             || !self.dlm(&format!(
                 "node store {name} slow --delay {delay_ms}ms --for 60s"
             ))
@@ -259,8 +259,8 @@ impl Injector<'_> {
             let has_struck = stops || self.dlm(&format!("evict {name}")) || !life.answers();
             // One survivor overwrites the batch. The other's reads force that data to its final blocks, so that no
             // journal replay can hide a late write by the victim.
-            self.on_any(&others, |root| self.ledger.rewrite_batch(root));
-            self.on_any(&others[1..], |root| self.ledger.check_batch(root));
+            self.on_any(&others, |root| self.expected.rewrite_batch(root));
+            self.on_any(&others[1..], |root| self.expected.check_batch(root));
             drop(stopped);
             // Leave the victim time for late writes before it is unmounted.
             sleep(Duration::from_millis(SLOW_WRITE_MS));

@@ -1,8 +1,8 @@
 //! Tests durability: cuts the power of all nodes and their simulated disk at once, repeatedly, while threads write.
-//! After each cut the volume must match the *ledger*, the record of acknowledged changes; a mismatch is a *finding*. A
-//! node's *life* is one run of its daemon, and `Disk::drop_cache(n)` undoes n eighths of the unflushed writes. The
-//! *test* is this family of tests, and its *injector* injects the faults. The ledger's *ends* are files that get
-//! appends just before a cut.
+//! After each cut the volume must match the *expected state*, the record of acknowledged changes; a mismatch is a
+//! *finding*. A node's *life* is one run of its daemon, and `Disk::drop_cache(n)` undoes n eighths of the unflushed
+//! writes. The *test* is this family of tests, and its *injector* injects the faults. The expected state's *ends* are
+//! files that get appends just before a cut.
 
 use std::fs::{self, File};
 use std::io::{self, Write};
@@ -21,8 +21,8 @@ use rand::{Rng, SeedableRng};
 use rustix::process::Signal;
 
 use super::disk::Disk;
+use super::expected::ExpectedState;
 use super::faults::{Injector, LEASE_MS, PATIENCE};
-use super::ledger::Ledger;
 use super::nodes::Node;
 use super::{NAMES, conclude, with_all_mounted};
 use crate::stage::{LOCKSPACE, Plan, Stage, run, succeeds};
@@ -52,7 +52,7 @@ fn no_acknowledged_byte_is_lost_in_power_cuts() {
                 setup.disk.drop_cache(random.random_range(2..=7), random);
             }
             setup.recover(*recovery);
-            conclude(setup.injector.stage, setup.injector.ledger, setup.seed);
+            conclude(setup.injector.stage, setup.injector.expected, setup.seed);
         }
     });
 }
@@ -64,13 +64,13 @@ fn the_test_finds_a_disk_that_ignores_flushes() {
         setup.cut_under_writers(random);
         setup.disk.drop_cache(8, random);
         setup.recover(Recovery::Replay);
-        let findings = setup.injector.ledger.findings.lock().unwrap();
+        let findings = setup.injector.expected.findings.lock().unwrap();
         let is_loss = |finding: &String| finding.contains("acknowledged");
         assert!(findings.iter().any(is_loss), "{findings:#?}");
     });
 }
 
-/// The test's nodes and ledger (in `injector`), and their disk.
+/// The test's nodes and expected state (in `injector`), and their disk.
 struct Setup<'a> {
     injector: Injector<'a>,
     disk: Disk,
@@ -97,15 +97,15 @@ fn with_setup(cuts: u64, test: impl FnOnce(&Setup<'_>, &mut StdRng)) {
     let [Some(a), Some(b), Some(c)] = NAMES.map(|name| Node::new(&stage, name)) else {
         return;
     };
-    let (mut nodes, ledger, disk) = ([a, b, c], Ledger::new(), Disk::new(&stage));
+    let (mut nodes, expected, disk) = ([a, b, c], ExpectedState::new(), Disk::new(&stage));
     for node in &mut nodes {
         node.records = Some(disk.records.clone());
     }
-    with_all_mounted(&nodes, |root| ledger.prepare(root));
+    with_all_mounted(&nodes, |root| expected.prepare(root));
     let injector = Injector {
         stage: &stage,
         nodes: &nodes,
-        ledger: &ledger,
+        expected: &expected,
     };
     test(
         &Setup {
@@ -147,7 +147,9 @@ impl Setup<'_> {
 
     /// Kills all nodes while they write. One of them, the *victim*, has a removed file open, and uncommitted appends.
     fn cut_under_writers(&self, random: &mut StdRng) {
-        let Injector { nodes, ledger, .. } = self.injector;
+        let Injector {
+            nodes, expected, ..
+        } = self.injector;
         let (victim, seed) = (random.random_range(0..nodes.len()), random.random());
         let removed = Mutex::new(None);
         self.want(nodes.len());
@@ -159,7 +161,7 @@ impl Setup<'_> {
             nodes[victim].is_idle.store(true, SeqCst);
             self.injector.on_any(&[victim], |root| {
                 *removed.lock().unwrap() = Some(open_and_remove(root)?);
-                ledger.extend_ends(root, &mut random())
+                expected.extend_ends(root, &mut random())
             });
             // Mount no node again. Stop all daemons, let only the victim go on for its appends, and then kill them all.
             self.want(0);
@@ -167,7 +169,7 @@ impl Setup<'_> {
             if let Some(life) = nodes[victim].life().as_ref() {
                 life.mount.signal(Signal::CONT);
                 // Ignore an error: the node may have lost its lease while it was stopped.
-                _ = ledger.append_to_ends(&life.mount.dir);
+                _ = expected.append_to_ends(&life.mount.dir);
             }
             self.signal_all(Signal::KILL);
         });
@@ -195,12 +197,12 @@ impl Setup<'_> {
         node.detach();
     }
 
-    /// Recovers, and compares the volume with the ledger.
+    /// Recovers, and compares the volume with the expected state.
     fn recover(&self, recovery: Recovery) {
         let Injector {
             stage,
             nodes,
-            ledger,
+            expected,
         } = self.injector;
         match recovery {
             Recovery::Mount => self.want(nodes.len()),
@@ -216,7 +218,7 @@ impl Setup<'_> {
                 self.want(1);
             }
         }
-        with_all_mounted(nodes, |root| ledger.check_all(root));
+        with_all_mounted(nodes, |root| expected.check_all(root));
     }
 }
 

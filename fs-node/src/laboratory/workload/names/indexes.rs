@@ -1,20 +1,20 @@
-//! The layout of the counters in a task's *ledger*, its record of what it has written during a stress workload. A
-//! verifier later compares the ledger with the volume.
+//! The layout of the counters in a task's *expected contents*, its record of what it has written during a stress
+//! workload. A verifier later compares the expected contents with the volume.
 //!
 //! The counters serve four workloads: tasks append records to shared *logs*, each a series of segment files; send
 //! messages to *mailboxes*; change a directory *tree* of their own step by step; and keep *unlinked* files open.
 
 use crate::laboratory::workload::layout::Layout;
 
-/// Computes the index of each counter in the ledger.
+/// Computes the index of each counter in the expected contents.
 #[derive(Clone, Copy, Debug)]
-pub(in crate::laboratory::workload) struct LedgerIndexes {
+pub(in crate::laboratory::workload) struct ExpectedIndexes {
     pub(super) logs: usize,
     /// The number of mailboxes: one for each task of each node.
     pub(super) mailboxes: usize,
 }
 
-impl LedgerIndexes {
+impl ExpectedIndexes {
     pub(in crate::laboratory::workload) const fn new(layout: &Layout) -> Self {
         Self {
             logs: layout.files,
@@ -59,7 +59,7 @@ mod tests {
 
     #[test]
     fn counter_indexes_are_distinct_and_contiguous() {
-        let indexes = LedgerIndexes::new(&Layout::of_two_parts(3, 2, 4, 1));
+        let indexes = ExpectedIndexes::new(&Layout::of_two_parts(3, 2, 4, 1));
         let logs = (0..4).flat_map(|log| [indexes.record(log), indexes.segment(log)]);
         let mailboxes = (0..6).map(|mailbox| indexes.message(mailbox));
         let all = logs.chain(mailboxes);

@@ -1,12 +1,13 @@
 //! The `append` workload, a stress test of atomic appends: the tasks of all nodes append records to the same logs, and
-//! check that none is lost, torn or duplicated. Each task notes its last record in its *ledger*, for a final check.
+//! check that none is lost, torn or duplicated. Each task notes its last record in its *expected contents*, for a final
+//! check.
 //!
 //! A log is a directory of numbered files, its *segments*, and all tasks append to the last. A task that finds that
 //! segment full creates the next and removes the oldest. If a slow task's segment has been retired meanwhile, the task
 //! appends its record again, because readers ignore that segment.
 //!
-//! A record is a self-checking `Piece`. The ledger has two values for each counter: `certain` from the last completed
-//! write, and `attempted` from the last one that was begun.
+//! A record is a self-checking `Piece`. The expected contents has two values for each counter: `certain` from the last
+//! completed write, and `attempted` from the last one that was begun.
 
 use std::collections::BTreeMap;
 
@@ -15,7 +16,7 @@ use fs_node::gfs2::Error;
 use fs_node::{IoError, Task, UserBuf};
 use rand::Rng;
 
-use super::indexes::LedgerIndexes;
+use super::indexes::ExpectedIndexes;
 use super::piece::{Chain, Piece};
 use super::volume::{directory, if_found, list, read, require_full_write};
 use crate::laboratory::workload::expected::ExpectedContents;
@@ -55,7 +56,7 @@ impl Logs {
                 ..Log::default()
             })
         };
-        let logs = LedgerIndexes::new(&worker.plan.layout).logs;
+        let logs = ExpectedIndexes::new(&worker.plan.layout).logs;
         self.logs = (0..logs).map(log).collect::<Result<_, IoError>>()?;
         Ok(())
     }
@@ -96,7 +97,7 @@ impl Log {
             previous,
             words: worker.rng.random_range(4..=RECORD_WORDS_MAX),
         };
-        let indexes = LedgerIndexes::new(&worker.plan.layout);
+        let indexes = ExpectedIndexes::new(&worker.plan.layout);
         worker.ledger.begin_number(indexes.record(number), record);
         let mut data = piece.to_bytes();
         let segment = self.append_to_last_segment(&worker.io, &mut data)?;
@@ -199,10 +200,10 @@ fn check(
     }
 }
 
-/// Checks a writer's records against its ledger.
+/// Checks a writer's records against its expected contents.
 pub(super) fn verify(
     task: &Task,
-    indexes: LedgerIndexes,
+    indexes: ExpectedIndexes,
     ledger: &ExpectedContents,
     errors: &mut Errors,
 ) -> Result<(), IoError> {

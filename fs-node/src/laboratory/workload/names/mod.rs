@@ -8,8 +8,9 @@
 //! | [`unlinked`] | open, unlinked files |
 //! | [`piece`] | the common data format, which lets a reader check integrity and origin |
 //!
-//! Tasks number their writes and record the numbers in a ledger, which other nodes verify. After a node is lost, its
-//! tasks restart with numbers above all earlier ones. Writes may be lost only if no other node has seen them.
+//! Tasks number their writes and record the numbers in a record of expected contents, which other nodes verify. After a
+//! node is lost, its tasks restart with numbers above all earlier ones. Writes may be lost only if no other node has
+//! seen them.
 
 pub(super) mod indexes;
 mod logs;
@@ -24,7 +25,7 @@ use dlm_admin::nodes::Errors;
 use fs_node::{IoError, Task};
 use rand::Rng;
 
-use self::indexes::LedgerIndexes;
+use self::indexes::ExpectedIndexes;
 use super::expected::ExpectedContents;
 use super::transfer::Abort;
 use super::worker::Worker;
@@ -106,14 +107,15 @@ impl Worker {
     }
 }
 
-/// Checks the namespace against a ledger. Mismatches go to `errors`; only a failed read returns an error.
+/// Checks the namespace against a record of expected contents. Mismatches go to `errors`; only a failed read returns an
+/// error.
 pub(super) fn verify(
     task: &Task,
     plan: &Plan,
     ledger: &ExpectedContents,
     errors: &mut Errors,
 ) -> Result<(), IoError> {
-    let indexes = LedgerIndexes::new(&plan.layout);
+    let indexes = ExpectedIndexes::new(&plan.layout);
     for part in parts(plan.group) {
         match part {
             Group::Append => logs::verify(task, indexes, ledger, errors),

@@ -1,10 +1,10 @@
 //! The `spool` workload, a stress test of renames across nodes, with mailboxes as in `maildir`. The sending task writes
 //! a message in its directory `tmp` and renames it into the mailbox's `new`. The task that owns the mailbox renames it
 //! into `cur`. Each sender's last message stays there until the next arrives, so that other nodes can verify it against
-//! the sender's *ledger*, its record of what it sent.
+//! the sender's *expected contents*, its record of what it sent.
 //!
-//! A message is a self-checking `Piece`. The ledger has two values for each counter: `certain` from the last completed
-//! write, and `attempted` from the last one that was begun.
+//! A message is a self-checking `Piece`. The expected contents has two values for each counter: `certain` from the last
+//! completed write, and `attempted` from the last one that was begun.
 
 use std::collections::BTreeMap;
 
@@ -14,7 +14,7 @@ use fs_node::gfs2::namespace::RenameMode;
 use fs_node::{IoError, Task, UserBuf};
 use rand::Rng;
 
-use super::indexes::LedgerIndexes;
+use super::indexes::ExpectedIndexes;
 use super::piece::{Chain, Piece};
 use super::volume::{self, directory, if_found, list, name_of, numbered, read};
 use crate::laboratory::workload::expected::ExpectedContents;
@@ -66,7 +66,7 @@ impl Spool {
     pub(super) fn prepare(&mut self, worker: &Worker) -> Result<(), IoError> {
         let (task, me) = (&worker.io, worker.me);
         self.tmp = files::directory_in(task, directory(task, "tmp")?, &name_of(me))?;
-        let mailboxes = LedgerIndexes::new(&worker.plan.layout).mailboxes;
+        let mailboxes = ExpectedIndexes::new(&worker.plan.layout).mailboxes;
         self.own = worker.plan.layout.counter(me);
         self.mailboxes = vec![None; mailboxes];
         self.sent = vec![Chain::default(); mailboxes];
@@ -120,7 +120,7 @@ impl Spool {
             previous,
             words: worker.rng.random_range(4..=MESSAGE_WORDS_MAX),
         };
-        let at = LedgerIndexes::new(&worker.plan.layout).message(to);
+        let at = ExpectedIndexes::new(&worker.plan.layout).message(to);
         worker.ledger.begin_number(at, number);
         let task = &worker.io;
         let inode = match task.create_file(self.tmp, MESSAGE) {
@@ -215,7 +215,7 @@ fn read_message(
 /// Checks that each mailbox has the sender's last message, and that the sender's messages form a chain.
 pub(super) fn verify(
     task: &Task,
-    indexes: LedgerIndexes,
+    indexes: ExpectedIndexes,
     ledger: &ExpectedContents,
     errors: &mut Errors,
 ) -> Result<(), IoError> {

@@ -1,6 +1,6 @@
 //! The `tree` workload, a stress test of directory operations. Each task has a directory tree in which it creates,
 //! moves and removes directories and files, while all tasks list all trees. A seeded [`Model`] chooses the steps, and
-//! the task's *ledger* counts them, so any node can verify the tree afterwards.
+//! the task's *expected contents* counts them, so any node can verify the tree afterwards.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -11,7 +11,7 @@ use fs_node::gfs2::namespace::RenameMode;
 use fs_node::{IoError, Task};
 use rand::Rng;
 
-use super::indexes::LedgerIndexes;
+use super::indexes::ExpectedIndexes;
 use super::model::{Model, ROOT, Step, name_of};
 use super::volume::{self, directory, if_found, list};
 use crate::laboratory::workload::expected::ExpectedContents;
@@ -98,7 +98,7 @@ impl Tree {
 impl OwnTree {
     fn step(&mut self, worker: &mut Worker) -> Result<(), IoError> {
         let (number, step) = self.model.step();
-        let at = LedgerIndexes::new(&worker.plan.layout).tree();
+        let at = ExpectedIndexes::new(&worker.plan.layout).tree();
         worker.ledger.begin_number(at, self.model.steps());
         let task = &worker.io;
         match step {
@@ -187,7 +187,7 @@ fn paths(
 /// Checks a task's tree against the model of its steps.
 pub(super) fn verify(
     task: &Task,
-    indexes: LedgerIndexes,
+    indexes: ExpectedIndexes,
     seed: u64,
     ledger: &ExpectedContents,
     errors: &mut Errors,

@@ -10,7 +10,7 @@ use dlm_admin::nodes::{Errors, Legal};
 use fs_node::{IoError, Open, Task, UserBuf};
 use rand::Rng;
 
-use super::indexes::LedgerIndexes;
+use super::indexes::ExpectedIndexes;
 use super::piece::{Chain, Piece, WORDS_MAX};
 use super::volume::{directory, if_found, list, name_of, numbered, read, require_full_write};
 use crate::laboratory::workload::expected::ExpectedContents;
@@ -86,7 +86,7 @@ impl Unlinked {
             previous,
             words: worker.rng.random_range(4..=WORDS_MAX),
         };
-        let at = LedgerIndexes::new(&worker.plan.layout).unlinked();
+        let at = ExpectedIndexes::new(&worker.plan.layout).unlinked();
         worker.ledger.begin_number(at, 1);
         let name = numbered(worker.me, number);
         let task = &worker.io;
@@ -103,7 +103,7 @@ impl Unlinked {
     fn unlink_newest(&mut self, worker: &mut Worker) -> Result<(), IoError> {
         if let Some(name) = self.named.take() {
             worker.io.unlink(self.directory, name)?;
-            let at = LedgerIndexes::new(&worker.plan.layout).unlinked();
+            let at = ExpectedIndexes::new(&worker.plan.layout).unlinked();
             worker.ledger.set_number(at, 0);
         }
         Ok(())
@@ -161,7 +161,7 @@ fn check(task: &Task, held: &OpenFile, errors: &mut Errors) -> Result<(), IoErro
 /// Checks that a task left only as many names as its `ledger`, the record of its own operations, allows.
 pub(super) fn verify(
     task: &Task,
-    indexes: LedgerIndexes,
+    indexes: ExpectedIndexes,
     ledger: &ExpectedContents,
     errors: &mut Errors,
 ) -> Result<(), IoError> {

@@ -17,7 +17,7 @@ use super::healthy::Watch;
 use super::hosts::{Cluster, Fence, Unit};
 use super::network::{Cut, HOSTS, MTU, endpoint, name};
 use super::programs::Programs;
-use crate::fault_durability::ledger::Ledger;
+use crate::fault_durability::expected::ExpectedState;
 
 const LEASE_MS: u64 = 3000;
 /// The device's size. The volume starts at half of it, and grows.
@@ -225,7 +225,7 @@ fn others(host: usize) -> [usize; 2] {
 pub(super) struct Injector<'a> {
     pub(super) cluster: &'a Cluster<'a>,
     pub(super) programs: &'a [Programs; 3],
-    pub(super) ledger: &'a Ledger,
+    pub(super) expected: &'a ExpectedState,
     /// Whether the run has the machine for itself, so that starvation excuses nothing.
     pub(super) is_strict: bool,
     pub(super) volume_mib: AtomicU64,
@@ -392,7 +392,7 @@ impl Injector<'_> {
             Ok(_) if watch.hosts.is_empty() => {}
             Ok(longest) => cluster.note(&format!("the healthy hosts waited at most {longest:.1?}")),
             Err(lack) => {
-                self.ledger
+                self.expected
                     .report(format!("during {:?}: {lack}", fault.kind));
                 let host = watch.hosts[0];
                 let status = self.run(host, &format!("dlm --endpoints {} status", endpoint(host)));

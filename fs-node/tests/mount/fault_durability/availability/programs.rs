@@ -1,6 +1,6 @@
 //! The two programs that each simulated host runs in the availability test: a writer that shares its files with the
-//! other hosts, and a database. They are threads, because the *ledger*, which makes and records their writes, has to
-//! outlive them. If their host goes down, their calls fail and they start anew.
+//! other hosts, and a database. They are threads, because the *expected state*, which makes and records their writes,
+//! has to outlive them. If their host goes down, their calls fail and they start anew.
 
 use std::fs::File;
 use std::io;
@@ -15,7 +15,7 @@ use std::time::Duration;
 use rand::rngs::StdRng;
 
 use super::hosts::Host;
-use crate::fault_durability::ledger::Ledger;
+use crate::fault_durability::expected::ExpectedState;
 
 const PACE: Duration = Duration::from_millis(100);
 const HURRIED_PACE: Duration = Duration::from_millis(1);
@@ -47,7 +47,7 @@ impl Programs {
         &self,
         program: Program,
         (number, host): (usize, &Host),
-        ledger: &Ledger,
+        expected: &ExpectedState,
         random: &mut StdRng,
         goes_on: impl Fn() -> bool,
     ) {
@@ -62,8 +62,8 @@ impl Programs {
                 self.running.fetch_add(1, SeqCst);
                 while stays() {
                     let worked = match program {
-                        Program::Writer => self.write(ledger, &root, random),
-                        Program::Database => self.serve(ledger, &root, number, random, stays),
+                        Program::Writer => self.write(expected, &root, random),
+                        Program::Database => self.serve(expected, &root, number, random, stays),
                     };
                     if let Err(error) = worked {
                         let text = format!("{program:?}: {error}");
@@ -81,8 +81,8 @@ impl Programs {
         }
     }
 
-    fn write(&self, ledger: &Ledger, root: &Path, random: &mut StdRng) -> io::Result<()> {
-        ledger.work(root, random)?;
+    fn write(&self, expected: &ExpectedState, root: &Path, random: &mut StdRng) -> io::Result<()> {
+        expected.work(root, random)?;
         self.changes[Program::Writer as usize].fetch_add(1, SeqCst);
         Ok(())
     }
@@ -90,17 +90,17 @@ impl Programs {
     /// Overwrites a file through one locked handle. Most of the time, a write is waiting to be synced.
     fn serve(
         &self,
-        ledger: &Ledger,
+        expected: &ExpectedState,
         root: &Path,
         number: usize,
         random: &mut StdRng,
         stays: impl Fn() -> bool,
     ) -> io::Result<()> {
-        let file = ledger.open_database(root, number)?;
+        let file = expected.open_database(root, number)?;
         while stays() {
             let is_hurried = self.is_hurried.load(SeqCst);
             let before_sync = if is_hurried { HURRIED_PACE } else { PACE };
-            ledger.overwrite_database(root, (number, &file), random, before_sync)?;
+            expected.overwrite_database(root, (number, &file), random, before_sync)?;
             self.changes[Program::Database as usize].fetch_add(1, SeqCst);
         }
         Ok(())

@@ -1,6 +1,6 @@
 //! The checks of the availability test. After each *round* (one or more faults that the `Injector` injects), the three
 //! hosts must recover, and a fault must explain each error of their programs and each *death* of a lock session.
-//! Violations go into the `Ledger`.
+//! Violations go into the `ExpectedState`.
 
 use std::cell::LazyCell;
 use std::collections::{BTreeMap, BTreeSet};
@@ -13,7 +13,7 @@ use super::faults::{Fault, Injector, RECOVERY_MAX};
 use super::hosts::Unit;
 use super::network::{HOSTS, name};
 use super::programs::PROGRAMS;
-use crate::fault_durability::ledger::Ledger;
+use crate::fault_durability::expected::ExpectedState;
 
 /// The events on a host during one round.
 #[derive(Debug, Default, PartialEq)]
@@ -26,7 +26,7 @@ struct HostEvents {
 
 pub(super) struct Checker<'a> {
     injector: &'a Injector<'a>,
-    ledger: &'a Ledger,
+    expected: &'a ExpectedState,
     /// The sessions whose death is accounted for. Each server logs it, and does so again after a restart.
     dead: BTreeSet<u64>,
     /// For each host, how many errors have reported the changes that an earlier death had lost.
@@ -36,10 +36,10 @@ pub(super) struct Checker<'a> {
 }
 
 impl<'a> Checker<'a> {
-    pub(super) const fn new(injector: &'a Injector<'a>, ledger: &'a Ledger) -> Self {
+    pub(super) const fn new(injector: &'a Injector<'a>, expected: &'a ExpectedState) -> Self {
         Self {
             injector,
-            ledger,
+            expected,
             dead: BTreeSet::new(),
             reported_losses: [0; 3],
             counts: BTreeMap::new(),
@@ -47,7 +47,7 @@ impl<'a> Checker<'a> {
         }
     }
 
-    /// Injects the faults, waits for the recovery, and adds any violation to the ledger's findings.
+    /// Injects the faults, waits for the recovery, and adds any violation to the expected state's findings.
     pub(super) fn try_round(&mut self, round: &[Fault]) {
         let mut failures = Vec::new();
         for &fault in round {
@@ -215,7 +215,7 @@ impl<'a> Checker<'a> {
 
     fn report(&self, round: &[Fault], finding: &str) {
         let kinds: Vec<_> = round.iter().map(|fault| fault.kind).collect();
-        self.ledger.report(format!("{kinds:?}: {finding}"));
+        self.expected.report(format!("{kinds:?}: {finding}"));
     }
 }
 

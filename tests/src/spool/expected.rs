@@ -1,8 +1,8 @@
 //! The expected state of the files in the spool workload, a test in which filesystem nodes write files and are killed.
 //!
-//! The [`Ledger`] holds the state that nodes reported as durable, which must survive a crash. The [`Board`] holds the
-//! state that every reader must see, in a file beside the volume that all processes share. A `Slot` identifies a file,
-//! a *cell* is one page of it, and a cell's *generation* grows with every write.
+//! The [`ExpectedState`] holds the state that nodes reported as durable, which must survive a crash. The [`Board`]
+//! holds the state that every reader must see, in a file beside the volume that all processes share. A `Slot`
+//! identifies a file, a *cell* is one page of it, and a cell's *generation* grows with every write.
 
 use std::collections::BTreeMap;
 use std::fs::{self, OpenOptions};
@@ -25,9 +25,9 @@ enum Promise {
 
 /// The current promise for each file.
 #[derive(Clone, Debug, Default)]
-pub struct Ledger(BTreeMap<Slot, Promise>);
+pub struct ExpectedState(BTreeMap<Slot, Promise>);
 
-impl Ledger {
+impl ExpectedState {
     /// Processes one line of a node's output. Lines must arrive in the order in which the node printed them.
     ///
     /// # Errors
@@ -189,10 +189,10 @@ mod tests {
 
     #[test]
     fn a_broken_promise_is_detected() {
-        let mut ledger = Ledger::default();
+        let mut expected = ExpectedState::default();
         let slot = Slot::nth(1);
         let finds = |found: Option<File>| Report::Found(slot, found);
-        let mut accepts = |report: Report| ledger.record(&report).is_ok();
+        let mut accepts = |report: Report| expected.record(&report).is_ok();
         assert!(accepts(finds(None)) && !accepts(finds(Some(file(1, 1)))));
         assert!(accepts(Report::Durable(slot, Some(file(9, 5)))));
         assert!(accepts(finds(Some(file(9, 5)))) && accepts(finds(Some(file(10, 6)))));

@@ -1,5 +1,5 @@
-//! The *ledger* of the durability tests. It changes files through a mount, records outside the volume which changes
-//! were acknowledged as durable, and later compares the files with that record. A mismatch is a *finding*.
+//! The *expected state* of the durability tests. It changes files through a mount, records outside the volume which
+//! changes were acknowledged as durable, and later compares the files with that record. A mismatch is a *finding*.
 //!
 //! A file consists of sectors, each filled with a *stamp*, a number that no other sector has ever had. So a wrong
 //! sector tells which write it came from. The stamp 0 is that of a hole.
@@ -34,7 +34,7 @@ const GARBAGE: u64 = u64::MAX;
 const DIRECTORIES: usize = 3;
 /// Enough for the directories to outgrow their inodes.
 const SLOTS: usize = 240;
-// The lengths of the `Ledger`'s fields `batch`, `ends`, `logs` and `databases`.
+// The lengths of the `ExpectedState`'s fields `batch`, `ends`, `logs` and `databases`.
 const BATCH: usize = 16;
 const ENDS: usize = 10;
 const LOGS: usize = 2;
@@ -57,7 +57,7 @@ struct Slot {
 /// The stamps of each acknowledged record of a file to which all nodes append at once.
 type Log = Mutex<Vec<Range<u64>>>;
 
-pub(super) struct Ledger {
+pub(super) struct ExpectedState {
     slots: Vec<Mutex<Slot>>,
     /// Small files that [`Self::rewrite_batch`] dirties all at once, to cause a long write-back.
     batch: Vec<Mutex<Slot>>,
@@ -250,7 +250,7 @@ impl Slot {
     }
 }
 
-impl Ledger {
+impl ExpectedState {
     pub(super) fn new() -> Self {
         let names = |slot: usize| {
             let directory = |name: usize| (slot + name * (slot / DIRECTORIES)) % DIRECTORIES;
