@@ -422,10 +422,10 @@ test_nvme() {
 clear_nvme() { nvme resv-release "$1" -n 1 --rrela=1 --crkey="$(fs-node reservations "$1" | awk '/^key/ { print $2 }')"; }
 
 test_service() {
-    GLOCKWORK_STRETCH=1 GLOCKWORK_STRIKES=${strikes:?} run_judge availability::a_cluster_without_a_fence_comes_back
+    GLOCKWORK_STRETCH=1 GLOCKWORK_FAULTS=${faults:?} run_judge availability::a_cluster_without_a_fence_comes_back
 }
 
-test_judge() { run_judge no_acknowledged_byte_is_lost_whatever_strikes; }
+test_judge() { run_judge no_acknowledged_byte_is_lost_whatever_faults; }
 
 run_judge() {
     GLOCKWORK_DISKS=$one:$two:$map GLOCKWORK_PROGRAMS=/opt/bin GLOCKWORK_REQUIRE=fuse,gfs2-utils \

@@ -1,5 +1,5 @@
 # shellcheck shell=bash disable=SC2016,SC2154 # the hosts' shells expand single quotes; tests/hosts/run sets variables
-# The parts of tests/hosts/run in which disks, addresses and versions change. It builds on mishaps.sh.
+# The parts of tests/hosts/run in which disks, addresses and versions change. It builds on recovery.sh.
 
 healthy() { await "$1" "dlm status --check | sed -n 1p | grep -x 'HEALTHY: $2'"; }
 reboot() { shut_down "$@"; power_on "$@"; }

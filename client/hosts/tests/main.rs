@@ -1,7 +1,7 @@
 //! Tests of whole clusters of hosts, with real lock servers and leases.
 
 mod containers;
-mod mishaps;
+mod faults;
 mod released;
 mod site;
 mod systemd;

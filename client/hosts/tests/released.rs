@@ -8,7 +8,7 @@ use dlm_locks::Client;
 use glockwork_hosts::volumes::{self, Fence, Label, Storage, Wanted};
 use tokio::runtime::Runtime;
 
-use crate::mishaps::waits;
+use crate::faults::waits;
 use crate::site::Site;
 use crate::systemd::Files;
 use crate::threads::Threads;

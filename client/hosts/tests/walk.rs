@@ -1,4 +1,4 @@
-//! An operator's random walk over four machines. The operator cures each mishap as the manual says. Both before and
+//! An operator's random walk over four machines. The operator cures each fault as the manual says. Both before and
 //! after the cure, no lock has two holders and each directory has its own volume or none. After each step, all hosts
 //! are in one healthy cluster, and each mounted directory has the last synced write, or that of a restored backup. The
 //! seed chooses the steps, but not their timing.

@@ -37,7 +37,7 @@ use crate::stage::{Plan, Stage};
 const NAMES: [&str; 3] = ["a", "b", "c"];
 
 #[test]
-fn no_acknowledged_byte_is_lost_whatever_strikes() {
+fn no_acknowledged_byte_is_lost_under_any_fault() {
     let seed = seeds::one_or(std::process::id().into());
     let count = if is_long() { 200 } else { ROUND };
     let faults = faults::draw(&mut StdRng::seed_from_u64(seed), count);
@@ -62,7 +62,7 @@ fn no_acknowledged_byte_is_lost_whatever_strikes() {
                 "{:5.1} s: fault {number}: {fault:?}",
                 start.elapsed().as_secs_f32()
             );
-            injector.strike(fault);
+            injector.inject_fault(fault);
         }
         injector.await_progress();
     });
@@ -80,7 +80,7 @@ fn no_acknowledged_byte_is_lost_while_the_volume_grows() {
     };
     make_volume(&stage, "2", growth::STEP_MIB);
     checker(&stage, 2, seed, |injector, _| {
-        growth::strike(injector, &mut StdRng::seed_from_u64(seed));
+        growth::inject_fault(injector, &mut StdRng::seed_from_u64(seed));
     });
 }
 

@@ -4,7 +4,7 @@
 //! records acknowledged writes and violations.
 //!
 //! Together, the three tests meet each kind of fault once. `GLOCKWORK_LONG=1` injects 67 faults into each, and
-//! `GLOCKWORK_STRIKES` sets another number. `GLOCKWORK_SEED=7` repeats the faults of a run, though not its timing.
+//! `GLOCKWORK_FAULTS` sets another number. `GLOCKWORK_SEED=7` repeats the faults of a run, though not its timing.
 //!
 //! A run with such a number is *strict*, and needs the machine for itself. The servers have their default lease, and a
 //! healthy host must be served within two session leases and the fence, and must never die. Other runs give the
@@ -61,8 +61,8 @@ fn run_test(fence: Fence) {
     let random = |stream: usize| {
         StdRng::seed_from_u64(seed ^ ((stream as u64) << 32) ^ ((fence as u64) << 40))
     };
-    let given = env::var("GLOCKWORK_STRIKES").ok();
-    let given = given.map(|count| count.parse().expect("GLOCKWORK_STRIKES is a number"));
+    let given = env::var("GLOCKWORK_FAULTS").ok();
+    let given = given.map(|count| count.parse().expect("GLOCKWORK_FAULTS is a number"));
     let count = given.or_else(|| is_long().then_some(67));
     let rounds = faults::draw(&mut random(0), fence, count);
     let is_strict = count.is_some() && faults::stretch().is_none();

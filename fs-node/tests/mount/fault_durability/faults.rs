@@ -124,7 +124,7 @@ impl Drop for Stopped<'_> {
 
 impl Injector<'_> {
     /// Strikes, and tries again if the victim has failed by itself just then, or its write-back was missed.
-    pub(super) fn strike(&self, fault: Fault) {
+    pub(super) fn inject_fault(&self, fault: Fault) {
         if let Some(calm) = fault.calm {
             self.await_progress();
             sleep(calm);
@@ -145,7 +145,7 @@ impl Injector<'_> {
         within(PATIENCE, "the fault has struck", || {
             let life = node.life();
             life.as_ref()
-                .is_some_and(|life| self.strike_once(fault, life))
+                .is_some_and(|life| self.inject_once(fault, life))
         });
         rest(false);
         if is_aimed {
@@ -185,7 +185,7 @@ impl Injector<'_> {
     }
 
     /// Injects a fault, and returns whether it has taken effect.
-    fn strike_once(&self, fault: Fault, life: &Life) -> bool {
+    fn inject_once(&self, fault: Fault, life: &Life) -> bool {
         let (name, ms) = (&life.name, fault.length.as_millis());
         let server = fault.victim + 1;
         let for_a_while = |lines: &[String]| {
@@ -200,7 +200,7 @@ impl Injector<'_> {
         match fault.kind {
             _ if !life.answers() => return false,
             Kind::StopInWriteBack | Kind::EvictionInWriteBack => {
-                return self.strike_write_back(fault, life);
+                return self.inject_write_back(fault, life);
             }
             Kind::ShortStop | Kind::LongStop => {
                 let _stopped = Stopped::new(life);
@@ -229,7 +229,7 @@ impl Injector<'_> {
     ///
     /// The victim dirties the batch. Another node then reads one of those files, which makes the victim write all their
     /// inodes back. The fault strikes after the first few. Returns false if it has missed the write-back.
-    fn strike_write_back(&self, fault: Fault, life: &Life) -> bool {
+    fn inject_write_back(&self, fault: Fault, life: &Life) -> bool {
         let (node, name) = (&self.nodes[fault.victim], &life.name);
         let others = [1, 2].map(|step| (fault.victim + step) % self.nodes.len());
         let stops = matches!(fault.kind, Kind::StopInWriteBack);
@@ -256,7 +256,7 @@ impl Injector<'_> {
             }
             let stopped = stops.then(|| Stopped::new(life));
             // On so slow a device the node may have given up first.
-            let has_struck = stops || self.dlm(&format!("evict {name}")) || !life.answers();
+            let has_injected = stops || self.dlm(&format!("evict {name}")) || !life.answers();
             // One survivor overwrites the batch. The other's reads force that data to its final blocks, so that no
             // journal replay can hide a late write by the victim.
             self.on_any(&others, |root| self.expected.rewrite_batch(root));
@@ -264,7 +264,7 @@ impl Injector<'_> {
             drop(stopped);
             // Leave the victim time for late writes before it is unmounted.
             sleep(Duration::from_millis(SLOW_WRITE_MS));
-            has_struck
+            has_injected
         })
     }
 }

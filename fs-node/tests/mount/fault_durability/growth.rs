@@ -25,7 +25,7 @@ pub(super) fn rounds() -> u64 {
 }
 
 /// Grows the volume and adds a journal in each round, and kills a node during one of the two.
-pub(super) fn strike(injector: &Injector<'_>, random: &mut StdRng) {
+pub(super) fn inject_fault(injector: &Injector<'_>, random: &mut StdRng) {
     let Injector { stage, nodes, .. } = injector;
     for round in 1..=rounds() {
         let mib = STEP_MIB * (round + 1);

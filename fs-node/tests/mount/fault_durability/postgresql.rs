@@ -149,14 +149,14 @@ fn postgresql_keeps_every_commit_through_rejoins() {
         let mut client = None;
         match round % 3 {
             // The server writes pages after the node's first save, and is idle while the mount fails.
-            0 => victim.strike(Fault::Cut, || {
+            0 => victim.inject_fault(Fault::Cut, || {
                 sleep(Duration::from_millis(LEASE_MS.into()) * 11 / 20);
                 client = Some(evict.spawn().unwrap());
             }),
-            1 => victim.strike(Fault::Cut, || client = Some(database.start_client(20_000))),
+            1 => victim.inject_fault(Fault::Cut, || client = Some(database.start_client(20_000))),
             _ => {
                 run(&mut evict);
-                victim.strike(Fault::StoppedDaemon, || {});
+                victim.inject_fault(Fault::StoppedDaemon, || {});
             }
         }
         victim.await_comeback();

@@ -55,7 +55,7 @@ impl<'a> Victim<'a> {
     }
 
     /// Runs `meanwhile` once the fault has begun, and ends the fault when the cluster has forgotten the node's session.
-    pub(super) fn strike(&self, fault: Fault, meanwhile: impl FnOnce()) {
+    pub(super) fn inject_fault(&self, fault: Fault, meanwhile: impl FnOnce()) {
         let dlm = |line: &str| drop(run(self.stage.dlm(&[]).args(line.split(' '))));
         match fault {
             Fault::Cut => dlm("fault partition 1,one"),
@@ -135,7 +135,7 @@ impl Checker<'_> {
             python.run(&format!("job.pace = {} / 16_000", self.lease_ms));
         }
         self.victim
-            .strike(fault, || python.run("job.create_elsewhere()"));
+            .inject_fault(fault, || python.run("job.create_elsewhere()"));
         python.run("job.stop()");
         let rejoins = self.victim.rejoins;
         self.victim.await_comeback();

@@ -159,7 +159,7 @@ impl LastingFaults {
     }
 
     /// Runs a cluster under the faults.
-    pub fn strike(&self, world: &mut World<AnyProcess>, seed: u64, for_us: u64) {
+    pub fn inject_fault(&self, world: &mut World<AnyProcess>, seed: u64, for_us: u64) {
         let (mut random, mut shut_us) = (Random::new(seed), vec![0_u64; self.links.len()]);
         let mut blocked_us = BTreeMap::new();
         for at_us in (0..for_us).step_by(STEP_US as usize) {
@@ -237,7 +237,7 @@ impl LastingFaults {
             BOUND_US
         };
         let mut world = self.start(seed);
-        self.strike(&mut world, seed, bound_us + 2 * HOLD_US_MAX);
+        self.inject_fault(&mut world, seed, bound_us + 2 * HOLD_US_MAX);
         self.check(&world, bound_us)
             .map_err(|violation| (violation, Box::new(world)))
     }

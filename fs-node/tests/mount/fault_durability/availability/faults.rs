@@ -233,7 +233,7 @@ pub(super) struct Injector<'a> {
 
 impl Injector<'_> {
     /// Strikes, and returns when the fault is over. Fails if a command that is part of the fault fails.
-    pub(super) fn strike(&self, fault: Fault) -> Result<(), String> {
+    pub(super) fn inject_fault(&self, fault: Fault) -> Result<(), String> {
         let Fault { victim, length, .. } = fault;
         let (cluster, host) = (self.cluster, &self.cluster.hosts[victim]);
         sleep(fault.calm);

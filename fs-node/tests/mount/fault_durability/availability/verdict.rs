@@ -51,7 +51,7 @@ impl<'a> Checker<'a> {
     pub(super) fn try_round(&mut self, round: &[Fault]) {
         let mut failures = Vec::new();
         for &fault in round {
-            failures.extend(self.injector.strike(fault).err());
+            failures.extend(self.injector.inject_fault(fault).err());
             self.count(&format!("fault {:?}", fault.kind));
         }
         let (cluster, ended) = (self.injector.cluster, Instant::now());

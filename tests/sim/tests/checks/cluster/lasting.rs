@@ -29,8 +29,12 @@ fn check(
     assert_eq!(Vec::from_iter(failed), [0; 0], "seeds that failed");
 }
 
-fn of_three(leader: u64, fault: LinkFault, strikes: impl Fn(u32, u32) -> bool) -> LastingFaults {
-    let links = pairs(3).filter(|&(from, to)| strikes(from, to));
+fn of_three(
+    leader: u64,
+    fault: LinkFault,
+    faults_injected: impl Fn(u32, u32) -> bool,
+) -> LastingFaults {
+    let links = pairs(3).filter(|&(from, to)| faults_injected(from, to));
     let links = links.map(|(from, to)| (from, to, fault)).collect();
     LastingFaults {
         hosts: 3,
@@ -76,7 +80,7 @@ fn a_flapping_server_takes_its_slots_back_ever_more_rarely() {
     });
     let (mut world, mut incarnations) = (faults.start(0), BTreeSet::new());
     for _ in 0..8 {
-        faults.strike(&mut world, 0, down_us + up_us);
+        faults.inject_fault(&mut world, 0, down_us + up_us);
         if let Some(AnyProcess::Server(server)) = world.process(ProcessId(0)) {
             incarnations.extend(server.machine().incarnation());
         }
@@ -117,9 +121,9 @@ fn neither_slots_nor_the_lead_keep_moving() {
         of_three(0, late(115_000), |_, _| true),
     ] {
         let mut world = faults.start(1);
-        faults.strike(&mut world, 1, 10_000_000);
+        faults.inject_fault(&mut world, 1, 10_000_000);
         let settled = world.history.entries().len();
-        faults.strike(&mut world, 1, 10_000_000);
+        faults.inject_fault(&mut world, 1, 10_000_000);
         let mut facts = world.history.entries()[settled..]
             .iter()
             .map(|entry| &entry.fact);

@@ -254,7 +254,7 @@ while_held() {
     for procedure; do
         for pair in one:two two:one; do
             step "${procedure//_/ } on ${pair%:*}"
-            # shellcheck disable=SC2034 # ailments.sh reads the logs from then on
+            # shellcheck disable=SC2034 # faults.sh reads the logs from then on
             began=$EPOCHREALTIME
             $procedure "${pair%:*}" "${pair#*:}"
             await three "dlm health $subnet.${number[${pair%:*}]}:7170"

@@ -1,5 +1,5 @@
 # shellcheck shell=bash disable=SC2016,SC2154 # the hosts' shells expand single quotes; tests/hosts/run sets variables
-# The part of tests/hosts/run in which disks, threads and connections fail, and no data is lost. It builds on mishaps.sh.
+# The part of tests/hosts/run in which disks, threads and connections fail, and no data is lost. It builds on recovery.sh.
 
 keys=/etc/glockwork/cluster
 # A thread that waits in one of these calls panics if it fails.
@@ -197,7 +197,7 @@ server_is_full() {
     on "$1" "$limit=1024:; dlm health $(address_of "$1"); systemctl stop crowd"
 }
 
-ailments() {
+faults() {
     local host
     for host in one two three; do on $host "sed -i '2i allow-faults = true' $settings"; done
     while_held disk_refuses disk_lags most_disks_hang power_fails links_are_cut elections_time_out \
