@@ -42,7 +42,7 @@ mod loss;
 mod mail;
 mod memory;
 mod names;
-mod orders;
+mod node_commands;
 mod page;
 mod paths;
 mod pause;

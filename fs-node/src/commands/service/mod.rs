@@ -20,7 +20,7 @@ mod http;
 mod member;
 mod metrics;
 mod mounted;
-mod orders;
+mod node_commands;
 pub(crate) mod recorded;
 pub(crate) mod requests;
 mod runs;

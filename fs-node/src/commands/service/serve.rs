@@ -22,7 +22,7 @@ use tokio::time::{sleep, timeout};
 use super::http::Http;
 use super::member::{Member, ServiceConfig, or_never};
 use super::mounted::Mounted;
-use super::orders::{OrderHandler, withdraw};
+use super::node_commands::{CommandHandler, withdraw};
 use super::runs::Runs;
 use super::{failed, hindrances, watch};
 use crate::laboratory::nodes::page_faults;
@@ -216,7 +216,7 @@ impl Service<'_> {
             config.volume.display().to_string(),
         );
         let orders =
-            OrderHandler::new(node.clone(), mount, self.is_dedicated(), runs, name, volume);
+            CommandHandler::new(node.clone(), mount, self.is_dedicated(), runs, name, volume);
         let listener = listener.guarded_by(&config.servers, node.lockspace());
         listener
             .serve(Arc::new(orders), self.config.tls.as_ref())

@@ -22,7 +22,7 @@ use super::watch::{announce_disk_hangs, disk_hang, disk_hangs};
 /// The time allowed for replying to an order to withdraw, before the process exits.
 const REPLY_TIME: Duration = Duration::from_millis(200);
 
-pub(super) struct OrderHandler {
+pub(super) struct CommandHandler {
     node: Node,
     mount: Option<Mount>,
     is_dedicated: bool,
@@ -35,7 +35,7 @@ pub(super) struct OrderHandler {
     _announcing: JoinSet<()>,
 }
 
-impl OrderHandler {
+impl CommandHandler {
     pub(super) fn new(
         node: Node,
         mount: Option<Mount>,
@@ -80,7 +80,7 @@ impl OrderHandler {
     }
 }
 
-impl Orders for OrderHandler {
+impl Orders for CommandHandler {
     fn status(&self) -> NodeStatus {
         let (phase, run) = self.runs.phase();
         let space = self.space.refreshed(&self.node);
