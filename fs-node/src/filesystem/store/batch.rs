@@ -1,13 +1,13 @@
 //! Runs many reads or writes at once, while the calling thread waits for all of them. On a far disk, they then take
 //! little longer than one.
 //!
-//! Each transfer has a [`Pass`]. One that gets none, or that fails, is repeated with an ordinary call afterwards.
+//! Each transfer has a [`IoPermit`]. One that gets none, or that fails, is repeated with an ordinary call afterwards.
 
 use std::io;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use super::{Aio, GuardedDevice, Pass, RawBuf, Store};
+use super::{Aio, GuardedDevice, IoPermit, RawBuf, Store};
 use crate::filesystem::locked;
 
 /// How many transfers of one batch the device has at once.
@@ -25,7 +25,7 @@ pub(crate) enum Direction {
     Write,
 }
 
-type Queue = Aio<(Part, Pass)>;
+type Queue = Aio<(Part, IoPermit)>;
 
 /// The process keeps its queues, because the kernel takes tens of milliseconds to destroy one.
 struct Queues {
@@ -67,16 +67,16 @@ pub(crate) fn transfer_all(
             )),
         }
     };
-    let pass = |&(at, buffer): &Part| {
+    let permit = |&(at, buffer): &Part| {
         store.may_bypass(at, buffer.len, writes).then_some(())?;
-        device?.try_pass(at, buffer, writes)
+        device?.try_permit(at, buffer, writes)
     };
     loop {
         if parts.len() > 1
             && device.is_some()
             && let Some(queue) = take_queue()
         {
-            let failed = run(&queue, &mut parts, pass);
+            let failed = run(&queue, &mut parts, permit);
             locked(&QUEUES).unused.push(queue);
             failed.iter().try_for_each(transfer)?;
         }
@@ -89,7 +89,11 @@ pub(crate) fn transfer_all(
 }
 
 /// Takes parts from the front until one gets no pass or fails, and waits for them. Returns those that have failed.
-fn run(queue: &Queue, parts: &mut &[Part], pass: impl Fn(&Part) -> Option<Pass>) -> Vec<Part> {
+fn run(
+    queue: &Queue,
+    parts: &mut &[Part],
+    permit: impl Fn(&Part) -> Option<IoPermit>,
+) -> Vec<Part> {
     let (mut failed, mut ended, mut under_way, mut goes_on) = (Vec::new(), Vec::new(), 0, true);
     loop {
         let room = parts.len().min(BATCH_DEPTH_MAX - under_way);
@@ -97,11 +101,11 @@ fn run(queue: &Queue, parts: &mut &[Part], pass: impl Fn(&Part) -> Option<Pass>)
             let batch = Vec::from_iter(
                 parts[..room]
                     .iter()
-                    .map_while(|part| Some((*part, pass(part)?))),
+                    .map_while(|part| Some((*part, permit(part)?))),
             );
             (*parts, goes_on) = (&parts[batch.len()..], batch.len() == room);
             under_way += batch.len();
-            let refused = queue.submit(batch, |(_, pass)| pass.submission());
+            let refused = queue.submit(batch, |(_, permit)| permit.submission());
             under_way -= refused.len();
             failed.extend(refused.into_iter().map(|(part, _)| part));
         }
@@ -110,8 +114,8 @@ fn run(queue: &Queue, parts: &mut &[Part], pass: impl Fn(&Part) -> Option<Pass>)
         }
         queue.wait(Duration::from_secs(60), &mut ended);
         under_way -= ended.len();
-        for ((part, pass), result) in ended.drain(..) {
-            failed.extend((!pass.end(&result)).then_some(part));
+        for ((part, permit), result) in ended.drain(..) {
+            failed.extend((!permit.end(&result)).then_some(part));
         }
     }
 }

@@ -4,7 +4,7 @@
 //! sector periodically, and each such write is a *heartbeat*. The *key* is the node's SCSI or NVMe persistent
 //! reservation key.
 
-mod pass;
+mod permit;
 mod shortcuts;
 
 use std::cell::Cell;
@@ -16,7 +16,7 @@ use dlm_locks::Client;
 use fs_core::gfs2::disk::SUPERBLOCK_OFFSET;
 use fs_core::tenure::BEAT_OFFSET;
 
-pub(crate) use self::pass::Pass;
+pub(crate) use self::permit::IoPermit;
 use self::shortcuts::{Shortcut, Verdicts};
 use super::freeze_barrier::FreezeBarrier;
 use super::lease_timer::{LeaseTimer, Permit};

@@ -42,7 +42,7 @@ pub use exclusion::writer_name;
 pub use fault_injection::{FaultyStore, StoreFault};
 pub use file::DeviceFile;
 pub(crate) use freeze_barrier::{BarrierGuard, FreezeBarriers};
-pub(crate) use guarded_device::{GuardedDevice, Pass};
+pub(crate) use guarded_device::{GuardedDevice, IoPermit};
 pub use lease_timer::{LeaseTimer, Permit};
 pub(crate) use lease_timer::{has_time_for_a_write, time_for_writes};
 pub use lone_session::is_lone_session;

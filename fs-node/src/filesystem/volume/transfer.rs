@@ -10,11 +10,11 @@ use super::Volume;
 use super::behind::{Claim, TakenRun};
 use super::buffer::Buffer;
 use super::data::{Segment, parts, parts_to_read};
-use crate::filesystem::store::{BarrierGuard, Direction, Part, Pass, RawBuf, Submission};
+use crate::filesystem::store::{BarrierGuard, Direction, IoPermit, Part, RawBuf, Submission};
 
 /// One transfer, with all that has to last until its end.
 pub(crate) struct Transfer {
-    pass: Pass,
+    permit: IoPermit,
     kind: Kind,
 }
 
@@ -113,19 +113,19 @@ impl Volume {
 
     fn try_transfer(&self, at: u64, buffer: RawBuf, kind: Kind) -> Option<Transfer> {
         let writes = !matches!(kind, Kind::Read { .. });
-        let pass = self.device.as_ref()?.try_pass(at, buffer, writes)?;
-        Some(Transfer { pass, kind })
+        let permit = self.device.as_ref()?.try_permit(at, buffer, writes)?;
+        Some(Transfer { permit, kind })
     }
 }
 
 impl Transfer {
     pub(crate) fn submission(&self) -> Submission {
-        self.pass.submission()
+        self.permit.submission()
     }
 
-    /// See [`Pass::end`].
+    /// See [`IoPermit::end`].
     pub(crate) fn end(self, result: &io::Result<usize>) -> bool {
-        let counts = self.pass.end(result);
+        let counts = self.permit.end(result);
         match self.kind {
             Kind::Read { .. } => {}
             Kind::Overwrite { claim, .. } => claim.queue.note_write(),

@@ -15,7 +15,7 @@ use crate::filesystem::store::temporary::Request;
 use crate::filesystem::store::unconfirmed::may_arrive;
 
 /// The right to make one transfer behind the superblock. It must last until that has ended.
-pub(crate) struct Pass {
+pub(crate) struct IoPermit {
     device: Arc<GuardedDevice>,
     offset: u64,
     buffer: RawBuf,
@@ -34,18 +34,18 @@ struct Write {
 
 impl GuardedDevice {
     /// Returns a pass for a transfer between `buffer` and byte `offset`, unless that would have to wait.
-    pub(crate) fn try_pass(
+    pub(crate) fn try_permit(
         self: &Arc<Self>,
         offset: u64,
         buffer: RawBuf,
         writes: bool,
-    ) -> Option<Pass> {
+    ) -> Option<IoPermit> {
         let write = if writes {
             Some(self.try_write()?)
         } else {
             None
         };
-        Some(Pass {
+        Some(IoPermit {
             device: Arc::clone(self),
             offset,
             buffer,
@@ -76,7 +76,7 @@ impl GuardedDevice {
     }
 }
 
-impl Pass {
+impl IoPermit {
     pub(crate) fn submission(&self) -> Submission {
         let writes = self.write.is_some();
         Submission {
@@ -107,7 +107,7 @@ impl Pass {
     }
 }
 
-impl Drop for Pass {
+impl Drop for IoPermit {
     fn drop(&mut self) {
         if self.write.as_ref().is_some_and(|it| !it.may_arrive) {
             self.device.unconfirmed.iter().for_each(|it| it.settle());
