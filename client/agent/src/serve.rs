@@ -113,7 +113,7 @@ pub async fn serve(
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
     let mut yielded = Instant::now();
     loop {
-        agent.finish_turn()?;
+        agent.finish_iteration()?;
         if yielded.elapsed() > YIELD_AFTER {
             tokio::task::yield_now().await;
             yielded = Instant::now();
@@ -414,7 +414,7 @@ impl Agent {
 
     /// Journals the agent state's changes, and then sends its events, replies and requests. In this order, a restarted
     /// agent knows everything that a program or a server has been told.
-    fn finish_turn(&mut self) -> Result<(), AgentError> {
+    fn finish_iteration(&mut self) -> Result<(), AgentError> {
         let (mut change, actions) = self.agent_state.finish();
         for item in &mut change.replies {
             item.is_unclaimed = !self.waiting.contains_key(&item.call);
@@ -573,7 +573,7 @@ impl Agent {
         if unused.is_some() {
             self.agent_state.step(now(), Input::SessionLost);
         }
-        self.finish_turn()?;
+        self.finish_iteration()?;
         self.rewrite_journal()?;
         self.update_watchdog()?;
         if let Some(session) = unused {

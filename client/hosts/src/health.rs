@@ -17,9 +17,9 @@ use tokio::task::JoinSet;
 use tokio::time::timeout;
 
 use crate::calls::PORT;
+use crate::cluster_lock;
 use crate::member_list::{Host, MemberList, Membership, Mount, short_name};
 use crate::store::Store;
-use crate::turn;
 use crate::volumes::guard_of;
 
 /// Leaves time for one lost packet, which TCP repeats after a second.
@@ -232,7 +232,7 @@ impl Health {
     /// Returns whether a lockspace only accompanies a volume or a command, and so needs no fence.
     #[must_use]
     pub fn is_auxiliary(lockspace: &str) -> bool {
-        lockspace == turn::LOCKSPACE
+        lockspace == cluster_lock::LOCKSPACE
             || [".nodes", ".ranges"]
                 .iter()
                 .any(|end| lockspace.ends_with(end))

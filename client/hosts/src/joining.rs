@@ -9,11 +9,11 @@ use anyhow::{Context, Result, anyhow, ensure};
 use dlm_admin::inspect;
 
 use crate::calls::{self, PORT, Request};
+use crate::cluster_lock::{self, retry};
 use crate::keys::{self, Token, digest, now};
 use crate::member_list::{Host, MemberList, Membership};
 use crate::servers::{self, await_voter, server_count_advice};
 use crate::store::Store;
-use crate::turn::{self, retry};
 use crate::{identity, service, units};
 
 /// An IPv4 and an IPv6 address that no host has, for looking up the default route (RFC 5737, RFC 3849).
@@ -204,11 +204,11 @@ async fn start_server(store: &Store) -> Result<()> {
     let servers = store.servers()?;
     // The servers refuse a new host until they have loaded its authority.
     await_voter(store, &servers, &Host::default()).await?;
-    let taken = turn::take(store, &servers, async |turn| {
-        let silent = turn.share().await?;
+    let taken = cluster_lock::take(store, &servers, async |cluster_lock| {
+        let silent = cluster_lock.share().await?;
         let all = store.member()?;
         if is_due(&all) {
-            servers::give(turn, (&store.authority()?.id(), &all.own), &silent).await?;
+            servers::give(cluster_lock, (&store.authority()?.id(), &all.own), &silent).await?;
         }
         Ok(())
     });

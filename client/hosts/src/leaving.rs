@@ -8,10 +8,10 @@ use dlm_locks::Servers;
 use glockwork_proto::node::nodes_lockspace;
 
 use crate::calls::{self, Request};
+use crate::cluster_lock::{self, ClusterLock, retry};
 use crate::member_list::{Digest, Host, MemberList};
 use crate::servers::{self, await_majority, server_count_advice};
 use crate::store::Store;
-use crate::turn::{self, Turn, retry};
 use crate::{keys, units, volumes};
 
 /// Removes a host. Checks all that can refuse before it changes anything. Revokes the host's key last, because its
@@ -37,8 +37,8 @@ pub async fn remove(store: &Store, name: &str, is_off: bool) -> Result<String> {
             inspect::confirm_unless_fenced(&servers, session).await?;
         }
     }
-    turn::take(store, &servers, async |turn| {
-        remove_in_turn(turn, name).await
+    cluster_lock::take(store, &servers, async |cluster_lock| {
+        remove_under_cluster_lock(cluster_lock, name).await
     })
     .await
 }
@@ -54,8 +54,8 @@ async fn answers(store: &Store, host: (&Digest, &Host)) -> Result<bool> {
     Ok(calls::ask(store, host, &request).await.is_ok())
 }
 
-async fn remove_in_turn(turn: &Turn<'_>, name: &str) -> Result<String> {
-    let (store, servers) = (turn.store, turn.servers);
+async fn remove_under_cluster_lock(cluster_lock: &ClusterLock<'_>, name: &str) -> Result<String> {
+    let (store, servers) = (cluster_lock.store, cluster_lock.servers);
     let silent = calls::exchange_with_all(store).await?;
     let all = store.membership()?;
     ensure!(
@@ -66,23 +66,23 @@ async fn remove_in_turn(turn: &Turn<'_>, name: &str) -> Result<String> {
     await_majority(store, servers, host).await?;
     if !silent.contains(&host.name) {
         await_sessions(store, servers, id, |one| {
-            takes_turns(one) || is_added_mount(one, host)
+            takes_cluster_lock(one) || is_added_mount(one, host)
         })
         .await?;
-        turn.check()?;
+        cluster_lock.check()?;
         match *host == all.own {
             true => drop(volumes::remove_here(store, None)?),
             false => calls::ask(store, (id, host), &Request::Unmount).await?,
         }
     }
-    let unfenced = await_sessions(store, servers, id, takes_turns).await?;
-    turn.check()?;
+    let unfenced = await_sessions(store, servers, id, takes_cluster_lock).await?;
+    cluster_lock.check()?;
     let cluster = retry(store, async || servers::take_away(servers, host).await).await?;
-    let replaced = replace_servers(turn, id, &silent).await?;
+    let replaced = replace_servers(cluster_lock, id, &silent).await?;
     let cluster = inspect::cluster(servers).await.unwrap_or(cluster);
     if *host == all.own {
         // The goodbye needs this host's certificate.
-        turn.client.clone().close().await;
+        cluster_lock.client.clone().close().await;
     }
     let silent = revoke(store, id).await?;
 
@@ -102,10 +102,14 @@ async fn remove_in_turn(turn: &Turn<'_>, name: &str) -> Result<String> {
 }
 
 /// Gives other hosts the servers that the cluster lacks without the host `leaving`. Returns lines for the report.
-async fn replace_servers(turn: &Turn<'_>, leaving: &Digest, silent: &[String]) -> Result<String> {
+async fn replace_servers(
+    cluster_lock: &ClusterLock<'_>,
+    leaving: &Digest,
+    silent: &[String],
+) -> Result<String> {
     let mut report = String::new();
     loop {
-        let mut member_list = turn.store.membership()?.member_list;
+        let mut member_list = cluster_lock.store.membership()?.member_list;
         member_list.remove(leaving);
         let is_fit =
             |host: &Host| servers::is_wanted(&member_list, host) && !silent.contains(&host.name);
@@ -113,11 +117,11 @@ async fn replace_servers(turn: &Turn<'_>, leaving: &Digest, silent: &[String]) -
         let Some((id, host)) = fit.min_by_key(|(_, host)| &host.name) else {
             return Ok(report);
         };
-        match servers::give(turn, (id, host), silent).await {
+        match servers::give(cluster_lock, (id, host), silent).await {
             Ok(number) => report += &format!("{} now runs lock server {number}.\n", host.name),
             Err(why) => {
                 let name = &host.name;
-                turn.store.system.say(&format!(
+                cluster_lock.store.system.say(&format!(
                     "{name} has no lock server until you run dlm cluster init there: {why:#}"
                 ));
                 return Ok(report);
@@ -148,8 +152,8 @@ async fn revoke(store: &Store, id: &Digest) -> Result<Vec<String>> {
 }
 
 /// Returns whether the session is that of a command like this one.
-fn takes_turns(session: &ClusterSession) -> bool {
-    session.lockspaces == [turn::LOCKSPACE]
+fn takes_cluster_lock(session: &ClusterSession) -> bool {
+    session.lockspaces == [cluster_lock::LOCKSPACE]
 }
 
 /// Returns whether the session ends with the mounts of `fs-node add`. Other mounts have a process id in their names.

@@ -11,7 +11,7 @@
 //! | `servers.rs` | gives a host a lock server, and takes it away |
 //! | `units.rs` | checks a new machine, and undoes a set-up |
 //! | `volumes/` | adds and removes mounts, and finds their disks |
-//! | `turn.rs` | lets one command at a time change the cluster |
+//! | `cluster_lock.rs` | lets one command at a time change the cluster |
 //! | `calls.rs` | the messages between hosts |
 //! | `identity.rs` | learns the id of the lock servers' cluster |
 //! | `store.rs`, `server_file.rs` | a host's files |
@@ -21,6 +21,7 @@
 //! | `member_list.rs` | the hosts and volumes that all hosts know |
 
 mod calls;
+mod cluster_lock;
 pub mod health;
 mod identity;
 mod joining;
@@ -37,7 +38,6 @@ mod store;
 mod system;
 #[cfg(test)]
 mod tests;
-mod turn;
 mod units;
 pub mod volumes;
 

@@ -9,10 +9,10 @@ use dlm_admin::machine;
 use dlm_locks::{DEFAULT_PORT, Servers};
 
 use crate::calls::{self, Reply, Request};
+use crate::cluster_lock::{ClusterLock, retry};
 use crate::keys::now;
 use crate::member_list::{Digest, Host, MemberList, SERVERS_WANTED};
 use crate::store::Store;
-use crate::turn::{Turn, retry};
 use crate::{identity, server_file, units};
 
 /// Returns advice if the cluster has too few servers to survive the loss of one.
@@ -42,11 +42,14 @@ pub(crate) fn is_wanted(member_list: &MemberList, host: &Host) -> bool {
 /// Starts a server on the host `id`, and waits until it votes. `silent` names the hosts that are not worth asking for
 /// their settings.
 pub(crate) async fn give(
-    turn: &Turn<'_>,
+    cluster_lock: &ClusterLock<'_>,
     (id, host): (&Digest, &Host),
     silent: &[String],
 ) -> Result<u64> {
-    let (store, cluster) = (turn.store, inspect::cluster(turn.servers).await?);
+    let (store, cluster) = (
+        cluster_lock.store,
+        inspect::cluster(cluster_lock.servers).await?,
+    );
     let number = match host.server {
         Some(number) => number,
         None => store.change(|all| {
@@ -56,7 +59,7 @@ pub(crate) async fn give(
             all.member_list.last_server
         })?,
     };
-    turn.share().await?;
+    cluster_lock.share().await?;
     let shared = shared_settings(store, &cluster, silent).await?;
     let name = &host.name;
     match &shared {
@@ -74,12 +77,12 @@ pub(crate) async fn give(
         calls::ask(store, (id, host), &Request::Serve { number, shared }).await?;
     }
     // Whoever removes the host must know of its server.
-    turn.share().await?;
+    cluster_lock.share().await?;
     let host = Host {
         server: Some(number),
         ..host.clone()
     };
-    await_voter(store, turn.servers, &host).await?;
+    await_voter(store, cluster_lock.servers, &host).await?;
     Ok(number)
 }
 

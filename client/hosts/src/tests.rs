@@ -18,10 +18,10 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::task::JoinHandle;
 
 use crate::calls::{PORT, Reply, Request, call};
+use crate::cluster_lock::retry;
 use crate::keys::{Authority, RENEWAL_SECONDS, Token, digest, now};
 use crate::member_list::{Host, MemberList, Membership};
 use crate::store::Store;
-use crate::turn::retry;
 use crate::{Linux, calls, identity, joining, service};
 
 struct Machine {

@@ -1,9 +1,9 @@
-//! The driver: the event loop of a client session. In each iteration (a *turn*) it waits for inputs, passes them to the
-//! session's state machine (*the machine*), and executes the resulting actions.
+//! The driver: the event loop of a client session. In each iteration (a *iteration*) it waits for inputs, passes them
+//! to the session's state machine (*the machine*), and executes the resulting actions.
 //!
 //! Every input carries the current time, and the machine checks its lease first. So a process that was stopped for
 //! longer than its lease sees the session's end before any event that arrived meanwhile. The driver reads the clock
-//! once a turn, after it has taken the turn's inputs, so none of them is newer than that reading.
+//! once an iteration, after it has taken the iteration's inputs, so none of them is newer than that reading.
 
 use std::collections::{BTreeSet, VecDeque};
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -36,9 +36,9 @@ use crate::session::{AtomicCounters, Ending, Shared};
 use crate::stream::Stream;
 use unlock_delay::UnlockDelay;
 
+mod iterations;
 #[cfg(test)]
 mod tests;
-mod turns;
 mod unlock_delay;
 
 /// The maximum number of unanswered unlocks. A server ends the stream of a session that is 65,536 answers behind, and a
@@ -62,16 +62,16 @@ pub(crate) struct Driver {
     taken: Batch,
     /// The unread rest of a frame.
     reading: Option<(StreamId, VecDeque<FromServer>)>,
-    /// Whether the last turn ended before it had run all commands that it could.
+    /// Whether the last iteration ended before it had run all commands that it could.
     has_more_commands: bool,
     /// Commands that wait for a cancel of their lock. The cancelled operation is answered before the cancel, so its
     /// caller may send the next one while the machine would still refuse it as busy.
     behind_cancel: IdMap<LockId, VecDeque<Command>>,
     /// Commands that go before new ones: those whose cancel has ended, and unlocks for dropped guards.
     follow_ups: VecDeque<Command>,
-    /// The clock's reading for this turn.
+    /// The clock's reading for this iteration.
     now: Tick,
-    /// Turns and machine steps since the driver last yielded.
+    /// Iterations and machine steps since the driver last yielded.
     steps: usize,
     /// Whether the driver's task waits, or was woken and has not run yet.
     is_asleep: bool,
@@ -425,7 +425,7 @@ impl Driver {
         }
     }
 
-    /// Runs commands until the machine is full or the turn's steps are used up.
+    /// Runs commands until the machine is full or the iteration's steps are used up.
     fn run_commands(&mut self) {
         let until = self.steps + STEPS_AT_ONCE_MAX;
         let mut taken = 0;

@@ -19,9 +19,9 @@ use tonic::transport::server::Connected;
 use crate::files::{self, Permit, Share};
 use crate::greeting::{self, LINK_PREFACE, Protocol};
 use crate::listener::{Arrival, Listener, OPENING_MAX, Port};
+use crate::pacing::Turns;
 use crate::socket::{Io, Socket, dismiss};
 use crate::tls::{Credentials, cause};
-use crate::turns::Turns;
 
 /// How many new connections proceed in one round of the event loop. Small, so that established clients come first.
 const OPENINGS_AT_ONCE: usize = 2;

@@ -19,16 +19,16 @@ mod dialer;
 mod greeting;
 mod incoming;
 mod listener;
+mod pacing;
 mod places;
 mod resolver;
 mod socket;
-mod turns;
 
 pub use dialer::Dialer;
 pub use incoming::{Accepted, ConnectInfo, Incoming};
 pub use listener::{Arrival, Listener, Port};
+pub use pacing::{Paced, Turns};
 pub use socket::Io;
-pub use turns::{Paced, Turns};
 
 /// What our own packages share beyond the released interface. It may change in any version.
 #[doc(hidden)]

@@ -9,7 +9,7 @@ use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt, ReadBuf, copy, sink};
 use tokio::time::timeout;
 
 use crate::greeting::HEADER_BYTES;
-use crate::turns::Paced;
+use crate::pacing::Paced;
 
 /// How long a refused caller has to read why.
 const LINGER_MAX: Duration = Duration::from_millis(250);

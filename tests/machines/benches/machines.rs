@@ -10,8 +10,8 @@ use glockwork_machines::ALL;
 
 fn all(criterion: &mut Criterion) {
     for work in ALL {
-        let mut turn = (work.begin)();
-        criterion.bench_function(work.name, |bencher| bencher.iter(&mut turn));
+        let mut iteration = (work.begin)();
+        criterion.bench_function(work.name, |bencher| bencher.iter(&mut iteration));
     }
 }
 

@@ -14,66 +14,66 @@ mod sessions;
 mod volumes;
 
 /// One iteration of a workload. It leaves the state machine ready for the next.
-pub type Turn = Box<dyn FnMut()>;
+pub type Iteration = Box<dyn FnMut()>;
 
 #[derive(Clone, Copy, Debug)]
-pub struct Work {
+pub struct Workload {
     pub name: &'static str,
     /// Sets up the state machine, outside the measurement.
-    pub begin: fn() -> Turn,
+    pub begin: fn() -> Iteration,
 }
 
 /// All workloads. Their names are the keys in `instructions.json`. A "record" there is one direct I/O's set of locks.
-pub const ALL: [Work; 13] = [
-    Work {
+pub const ALL: [Workload; 13] = [
+    Workload {
         name: "lock table: lock and unlock",
         begin: locks::alone,
     },
-    Work {
+    Workload {
         name: "lock table: convert PR to EX and back",
         begin: locks::converted,
     },
-    Work {
+    Workload {
         name: "lock table: EX goes to the next of eight",
         begin: locks::handed_on,
     },
-    Work {
+    Workload {
         name: "lock table: lock and unlock among 10,000",
         begin: locks::among_many,
     },
-    Work {
+    Workload {
         name: "session and server: lock and unlock",
         begin: sessions::pair,
     },
-    Work {
+    Workload {
         name: "glock: held while it is cached",
         begin: glocks::cached,
     },
-    Work {
+    Workload {
         name: "glock: given up and had again",
         begin: glocks::given_up,
     },
-    Work {
+    Workload {
         name: "direct I/O: a record over two files",
         begin: direct_io::two_files,
     },
-    Work {
+    Workload {
         name: "direct I/O: a record that takes its locks anew",
         begin: direct_io::cycled,
     },
-    Work {
+    Workload {
         name: "volume: a file is made, unlinked and freed",
         begin: volumes::file,
     },
-    Work {
+    Workload {
         name: "volume: 64 KiB are written and cut off",
         begin: volumes::data,
     },
-    Work {
+    Workload {
         name: "wire: 64 requests in a frame, written",
         begin: frames::written,
     },
-    Work {
+    Workload {
         name: "wire: 64 requests in a frame, read",
         begin: frames::read,
     },

@@ -1,9 +1,9 @@
 //! Counts the instructions of this crate's benchmark workloads (the lock table and other pure state machines) under
 //! valgrind, and compares them with the baseline in `instructions.json`.
 //!
-//! Timings are unreliable on a busy host, but instruction counts are the same in every run. The cost of one *turn*, an
-//! iteration of a workload, comes from the difference between runs of N and 2N turns, so that process startup and exit
-//! cancel out.
+//! Timings are unreliable on a busy host, but instruction counts are the same in every run. The cost of one
+//! *iteration*, an iteration of a workload, comes from the difference between runs of N and 2N iterations, so that
+//! process startup and exit cancel out.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -29,7 +29,7 @@ struct Cli {
     /// Print JSON
     #[arg(long)]
     json: bool,
-    /// Only run one workload for this many turns, as the child process under valgrind
+    /// Only run one workload for this many iterations, as the child process under valgrind
     #[arg(long, hide = true, num_args = 2, value_names = ["WORK", "TURNS"])]
     run: Option<Vec<u64>>,
 }
@@ -56,11 +56,11 @@ impl Row {
 
 fn main() -> ExitCode {
     let cli = Cli::parse();
-    if let Some(&[work, turns]) = cli.run.as_deref() {
-        let mut turn = (ALL[work as usize].begin)();
-        (0..turns).for_each(|_| turn());
-        // Freeing the state machines is not part of a turn, and its cost varies with the allocator's state.
-        std::mem::forget(turn);
+    if let Some(&[work, iterations]) = cli.run.as_deref() {
+        let mut iteration = (ALL[work as usize].begin)();
+        (0..iterations).for_each(|_| iteration());
+        // Freeing the state machines is not part of an iteration, and its cost varies with the allocator's state.
+        std::mem::forget(iteration);
         return ExitCode::SUCCESS;
     }
     match run(&cli) {
@@ -78,7 +78,7 @@ fn run(cli: &Cli) -> Result<ExitCode, CountError> {
     for (at, work) in ALL.iter().enumerate() {
         rows.push(Row {
             work: work.name,
-            instructions: count_turn(at)?,
+            instructions: count_iteration(at)?,
             baseline: before.of(work.name),
         });
     }
@@ -139,8 +139,8 @@ fn print(rows: &[Row]) {
     }
 }
 
-/// The number of counted turns. As many uncounted turns precede them.
-const TURNS: u64 = 500;
+/// The number of counted iterations. As many uncounted iterations precede them.
+const ITERATIONS: u64 = 500;
 
 /// A failure to count, or to save the counts.
 #[derive(Debug, thiserror::Error)]
@@ -156,13 +156,16 @@ enum CountError {
     Baseline(io::Error),
 }
 
-/// Counts the instructions of one turn of the workload with this index.
-fn count_turn(work: usize) -> Result<u64, CountError> {
-    let (once, twice) = (count_turns(work, TURNS)?, count_turns(work, 2 * TURNS)?);
-    Ok(twice.saturating_sub(once) / TURNS)
+/// Counts the instructions of one iteration of the workload with this index.
+fn count_iteration(work: usize) -> Result<u64, CountError> {
+    let (once, twice) = (
+        count_iterations(work, ITERATIONS)?,
+        count_iterations(work, 2 * ITERATIONS)?,
+    );
+    Ok(twice.saturating_sub(once) / ITERATIONS)
 }
 
-fn count_turns(work: usize, turns: u64) -> Result<u64, CountError> {
+fn count_iterations(work: usize, iterations: u64) -> Result<u64, CountError> {
     let program = std::env::current_exe().map_err(CountError::Valgrind)?;
     let ran = Command::new("valgrind")
         .args([
@@ -171,7 +174,7 @@ fn count_turns(work: usize, turns: u64) -> Result<u64, CountError> {
             "--cachegrind-out-file=/dev/null",
         ])
         .arg(program)
-        .args(["--run", &work.to_string(), &turns.to_string()])
+        .args(["--run", &work.to_string(), &iterations.to_string()])
         .stdin(Stdio::null())
         .output()
         .map_err(CountError::Valgrind)?;

@@ -210,7 +210,7 @@ impl World {
                 self.call(&mut agent_state, at, call);
             }
         }
-        self.finish_turn(&mut agent_state);
+        self.finish_iteration(&mut agent_state);
         agent_state
     }
 
@@ -310,7 +310,7 @@ impl World {
     }
 
     /// Journals the agent state's changes, delivers its replies, queues its requests, and checks the invariants.
-    fn finish_turn(&mut self, agent_state: &mut AgentState) {
+    fn finish_iteration(&mut self, agent_state: &mut AgentState) {
         let (change, actions) = agent_state.finish();
         if let Some(late) = &mut self.late_journal {
             *late = self.journal.clone();
@@ -376,7 +376,7 @@ impl World {
         while !(self.cluster.requests.is_empty() && self.cluster.reports.is_empty()) {
             self.report_one(agent_state);
             self.cluster.serve_one();
-            self.finish_turn(agent_state);
+            self.finish_iteration(agent_state);
         }
         let Cluster { table, session, .. } = &self.cluster;
         let (lost, live): (Vec<&Lock>, Vec<&Lock>) =
@@ -448,7 +448,7 @@ fn run(seed: u64, has_late_journal: bool) -> usize {
             35..65 => world.report_one(&mut agent_state),
             other => world.act(&mut agent_state, other % PROGRAMS),
         }
-        world.finish_turn(&mut agent_state);
+        world.finish_iteration(&mut agent_state);
         let mut copy = world.clone();
         let mut successor = copy.start();
         copy.deliver_all(&mut successor);

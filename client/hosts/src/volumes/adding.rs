@@ -23,9 +23,9 @@ use super::rules::{Candidate, claim_for, of_volume, on_directory};
 use super::settings::Settings;
 use super::unit::{HEADER, ORDER_DROP_IN, Record, TMPFS_COVER, Unit, announce, recorded, write};
 use crate::calls::exchange_with_all;
+use crate::cluster_lock::{self, ClusterLock};
 use crate::member_list::{MOUNTS_MAX, MemberList, Volume};
 use crate::store::Store;
-use crate::turn::{self, Turn};
 
 /// What the operator has asked for. The paths are absolute, and have no quotes or control characters.
 #[derive(Clone, Debug, Default)]
@@ -111,7 +111,10 @@ async fn add_or_replace(
         report: String::new(),
     };
     // The start comes after the turn, because it may wait for a host whose removal needs a turn.
-    let written = turn::take(store, servers, async |turn| addition.set_up(turn).await).await;
+    let written = cluster_lock::take(store, servers, async |cluster_lock| {
+        addition.set_up(cluster_lock).await
+    })
+    .await;
     let started = written.and_then(|()| {
         let started = store.system.start_watched(&addition.unit.name());
         started.map_err(|why| anyhow!("the mount has not started: {why}"))
@@ -148,36 +151,39 @@ impl Cluster {
 }
 
 impl Addition<'_> {
-    async fn set_up(&mut self, turn: &Turn<'_>) -> Result<()> {
+    async fn set_up(&mut self, cluster_lock: &ClusterLock<'_>) -> Result<()> {
         let (store, directory) = (self.unit.store, &self.wanted.directory);
         let mut others = MemberList::default();
         if self.is_host {
-            turn.share().await?;
+            cluster_lock.share().await?;
             others = store.membership()?.member_list;
             others.remove(&store.authority()?.id());
         }
-        let records = turn::retry(store, async || Ok(Records::read(turn.servers).await?)).await?;
+        let records = cluster_lock::retry(store, async || {
+            Ok(Records::read(cluster_lock.servers).await?)
+        })
+        .await?;
         ensure!(
             records.are_kept || !self.replaces,
             "--replace needs lock servers of 0.1.3; upgrade all hosts first"
         );
         let cluster = Cluster {
-            overview: inspect::overview(turn.servers).await?,
+            overview: inspect::overview(cluster_lock.servers).await?,
             records: with_older_hosts(records.all, &others)?,
             others,
         };
         let is_mounted = store.system.mounted_on(&store.place(directory)).is_some();
         let before = self.look(is_mounted)?;
-        let (settings, record) = self.decide(turn, &before, &cluster)?;
+        let (settings, record) = self.decide(cluster_lock, &before, &cluster)?;
         let has_changed = before.settings.as_ref() != Some(&settings);
 
         self.before = Some(before);
         self.unit.save(&record)?;
         if self.is_host {
             announce(store)?;
-            turn.share().await?;
+            cluster_lock.share().await?;
         }
-        self.enter(turn, &record, &cluster).await?;
+        self.enter(cluster_lock, &record, &cluster).await?;
         self.write_unit(has_changed.then_some(&settings), is_mounted)?;
 
         let (unit, name) = (&self.unit, self.unit.name());
@@ -209,7 +215,12 @@ impl Addition<'_> {
     }
 
     /// Puts the volume into the cluster's records.
-    async fn enter(&mut self, turn: &Turn<'_>, record: &Record, cluster: &Cluster) -> Result<()> {
+    async fn enter(
+        &mut self,
+        cluster_lock: &ClusterLock<'_>,
+        record: &Record,
+        cluster: &Cluster,
+    ) -> Result<()> {
         let mut candidate = record.candidate();
         let known = of_volume(&cluster.records, candidate.id());
         // An edited file must not weaken the fence.
@@ -223,9 +234,9 @@ impl Addition<'_> {
                 || record.mount.disk.as_ref().is_some_and(|id| *id != it.disk)
         };
         self.former = former.filter(changes).cloned();
-        let member_list = turn.store.find()?.map(|all| all.member_list);
+        let member_list = cluster_lock.store.find()?.map(|all| all.member_list);
         bind(
-            turn,
+            cluster_lock,
             &candidate,
             record.mount.disk.as_deref(),
             member_list.as_ref(),
@@ -276,14 +287,17 @@ impl Addition<'_> {
     /// Makes the volume if asked to, and returns the unit's new files.
     fn decide(
         &mut self,
-        turn: &Turn<'_>,
+        cluster_lock: &ClusterLock<'_>,
         before: &Before,
         cluster: &Cluster,
     ) -> Result<(Settings, Record)> {
         let (wanted, storage, overview) = (self.wanted, self.storage, &cluster.overview);
-        let disks = scan(turn.store, &wanted.device);
+        let disks = scan(cluster_lock.store, &wanted.device);
         let disk = disks.usable(&wanted.device)?;
-        let (uuid, device) = (uuid_on(storage)(&disk.path), turn.store.name_of(&disk.path));
+        let (uuid, device) = (
+            uuid_on(storage)(&disk.path),
+            cluster_lock.store.name_of(&disk.path),
+        );
         self.check_volume(uuid.as_deref(), before, cluster)?;
         self.check_mounted(disk, before)?;
         if let Some(journals) = wanted.create.filter(|_| uuid.is_none()) {
@@ -294,7 +308,7 @@ impl Addition<'_> {
             {
                 return Err(fence::none_found(&disk.path, &why));
             }
-            storage.create(&disk.path, journals, &turn.client)?;
+            storage.create(&disk.path, journals, &cluster_lock.client)?;
             self.report += &format!("volume     new, with journals for {journals} hosts\n");
         }
 
@@ -307,7 +321,11 @@ impl Addition<'_> {
             .clone()
             .map_or_else(|| Settings::parse(new), Ok)?;
         // The file may have a better name for the same disk.
-        if turn.store.place(settings.get("VOLUME")).canonicalize().ok()
+        if cluster_lock
+            .store
+            .place(settings.get("VOLUME"))
+            .canonicalize()
+            .ok()
             != disk.path.canonicalize().ok()
         {
             settings.set("VOLUME", &device)?;
@@ -527,8 +545,8 @@ impl Addition<'_> {
             is_fenced: former.fenced,
             ..Candidate::default()
         };
-        turn::take(unit.store, servers, async |turn| {
-            bind(turn, &volume, Some(&former.disk), None).await
+        cluster_lock::take(unit.store, servers, async |cluster_lock| {
+            bind(cluster_lock, &volume, Some(&former.disk), None).await
         })
         .await
     }

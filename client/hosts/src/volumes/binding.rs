@@ -7,8 +7,8 @@ use glockwork_proto::wire::VolumeRecord;
 use super::records::{Records, new_id};
 use super::rules::{Candidate, on_directory};
 use super::unit::candidate;
+use crate::cluster_lock::{ClusterLock, retry};
 use crate::member_list::{MOUNTS_MAX, MemberList};
-use crate::turn::{Turn, retry};
 
 /// Adds records for the directories that only hosts of earlier versions have mounted.
 pub(super) fn with_older_hosts(
@@ -45,7 +45,7 @@ pub(super) fn check_unmounted(
 
 /// Gives the directory to the volume, with this fence. If there are many records, deletes those that no host uses.
 pub(super) async fn bind(
-    turn: &Turn<'_>,
+    cluster_lock: &ClusterLock<'_>,
     volume: &Candidate,
     disk: Option<&str>,
     member_list: Option<&MemberList>,
@@ -55,8 +55,8 @@ pub(super) async fn bind(
         id != volume.id()
             && member_list.is_some_and(|all| all.mounts().all(|(.., it)| it.volume.id() != id))
     };
-    retry(turn.store, async || {
-        let mut records = Records::read(turn.servers).await?;
+    retry(cluster_lock.store, async || {
+        let mut records = Records::read(cluster_lock.servers).await?;
         let mut put = volume.bound(&records.all, new_id()?);
         put[0].fenced = volume.is_fenced;
         if let Some(disk) = disk {
@@ -71,8 +71,8 @@ pub(super) async fn bind(
             .take(excess)
             .map(|it| it.id)
             .collect();
-        turn.check()?;
-        if records.are_kept && !records.change(turn.servers, put, remove).await? {
+        cluster_lock.check()?;
+        if records.are_kept && !records.change(cluster_lock.servers, put, remove).await? {
             bail!("other hosts keep changing the records of volumes; run this again");
         }
         Ok(())

@@ -1,5 +1,5 @@
-//! Tests that the driver, a client session's event loop, stays responsive under load. A *turn* is one iteration of the
-//! loop, a *frame* is a batch of messages from a server, and *the machine* is the session's state machine.
+//! Tests that the driver, a client session's event loop, stays responsive under load. A *iteration* is one iteration of
+//! the loop, a *frame* is a batch of messages from a server, and *the machine* is the session's state machine.
 
 mod delivery;
 
@@ -60,8 +60,8 @@ fn driver() -> (Driver, CallId, Session) {
     (driver, call, session)
 }
 
-/// Runs one turn, yielding first if the driver wants to.
-async fn turn(driver: &mut Driver) {
+/// Runs one iteration, yielding first if the driver wants to.
+async fn iteration(driver: &mut Driver) {
     while !poll_fn(|context| driver.poll_turn(context)).await {
         yield_now().await;
     }
@@ -109,7 +109,7 @@ async fn answer_to_a_call_overtakes_queued_frames() {
         }),
     };
     sender.answered(answered);
-    turn(&mut driver).await;
+    iteration(&mut driver).await;
     assert!(driver.machine.lease_ends().unwrap() > before);
     assert!(sender.room() <= 1, "a turn takes one frame");
 }
@@ -117,8 +117,8 @@ async fn answer_to_a_call_overtakes_queued_frames() {
 #[tokio::test]
 async fn a_long_frame_is_read_in_pieces_so_that_other_tasks_can_run() {
     let (mut driver, _, _session) = driver();
-    let turns = Arc::new(AtomicUsize::new(0));
-    let others = Arc::clone(&turns);
+    let iterations = Arc::new(AtomicUsize::new(0));
+    let others = Arc::clone(&iterations);
     tokio::spawn(async move {
         loop {
             others.fetch_add(1, Ordering::Relaxed);
@@ -129,13 +129,13 @@ async fn a_long_frame_is_read_in_pieces_so_that_other_tasks_can_run() {
     let long = frame(pieces * STEPS_AT_ONCE_MAX);
     assert!(driver.sender.clone().stream_event(long).await);
     while driver.reading.is_none() {
-        turn(&mut driver).await;
+        iteration(&mut driver).await;
     }
     while driver.reading.is_some() {
-        turn(&mut driver).await;
+        iteration(&mut driver).await;
     }
-    let turns = turns.load(Ordering::Relaxed);
-    assert!(turns >= pieces - 1, "{turns}");
+    let iterations = iterations.load(Ordering::Relaxed);
+    assert!(iterations >= pieces - 1, "{iterations}");
 }
 
 /// A program that requests thousands of locks at once must not lose its lease over them.
@@ -150,13 +150,13 @@ async fn long_command_queue_is_submitted_in_pieces() {
         });
     }
     while driver.taken.commands.is_empty() {
-        turn(&mut driver).await;
+        iteration(&mut driver).await;
     }
     assert!(
         driver.has_more_commands && driver.taken.commands.len() >= count - 2 * STEPS_AT_ONCE_MAX
     );
     while driver.has_more_commands {
-        turn(&mut driver).await;
+        iteration(&mut driver).await;
     }
     assert!(driver.taken.commands.is_empty());
 }

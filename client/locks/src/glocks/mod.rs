@@ -49,13 +49,13 @@ mod config;
 mod error;
 mod holder;
 mod hooks;
+mod kept;
 mod report;
 mod shard;
 mod sweep;
 mod table;
 mod time_slice;
 mod timer;
-mod turns;
 mod users;
 mod waiting;
 
@@ -120,7 +120,7 @@ impl Glocks {
             runtime: runtime.clone(),
             timers,
             tasks: Mutex::default(),
-            kept: turns::KeptGlocks::default(),
+            kept: kept::KeptGlocks::default(),
             deferred: Mutex::default(),
             interrupted: AtomicBool::new(false),
             closed: AtomicBool::new(false),

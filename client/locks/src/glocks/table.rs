@@ -25,10 +25,10 @@ use tokio::sync::{mpsc, oneshot};
 use super::config::{GlockConfig, Objects};
 use super::error::{GlockError, from_failure};
 use super::hooks::{Deferred, Hook};
+use super::kept::KeptGlocks;
 use super::shard::{
     Entry, GlockCounters, GrantResult, HolderLabel, HolderRequest, HolderSlot, Shard,
 };
-use super::turns::KeptGlocks;
 use crate::command::{Command, GlockListener, Listener, ReplyTo};
 use crate::session::{Session, Shared};
 use crate::{clock, traces};

@@ -20,7 +20,7 @@ use core::mem::replace;
 use super::event::{Output, Route, Write};
 use super::last_page::PAGE;
 use super::state::{Append, Ends, Landing, Stage};
-use super::turn::Turn;
+use super::step::Step;
 use crate::kernel_cache::{self as pages, Patch};
 use crate::kernel_size::{self as size, Need};
 
@@ -32,7 +32,7 @@ pub(super) fn held_append(id: u64) -> Option<u64> {
     (id & HOLD != 0).then_some(id & !HOLD)
 }
 
-impl Turn<'_> {
+impl Step<'_> {
     fn is_cached_append(&self, write: &Write) -> bool {
         self.now.is_shared && write.appends && write.route == Route::Cached
     }

@@ -37,10 +37,10 @@ mod pages;
 mod plan;
 mod sizes;
 mod state;
+mod step;
 #[cfg(test)]
 mod tests;
 mod transfers;
-mod turn;
 
 use alloc::boxed::Box;
 use alloc::vec::Vec;
@@ -55,7 +55,7 @@ pub use self::event::{
 pub use self::last_page::LastPage;
 pub use self::plan::{Contents, Plan};
 use self::state::{Active, Append, Resting};
-use self::turn::Turn;
+use self::step::Step;
 use crate::kernel_cache::Input as ToPages;
 use crate::kernel_size::{Attributes, Input as ToSize, Thread};
 
@@ -81,9 +81,9 @@ impl MountedFile {
             self.0 = Form::Active(Box::new(take(resting).wake(now)));
         }
         if let Form::Active(file) = &mut self.0 {
-            let mut turn = Turn::new(file, now, out);
-            turn.take(input);
-            turn.finish();
+            let mut step = Step::new(file, now, out);
+            step.take(input);
+            step.finish();
             if let Some(resting) = file.rest(now) {
                 self.0 = Form::Resting(resting);
             }
@@ -259,7 +259,7 @@ impl MountedFile {
     }
 }
 
-impl Turn<'_> {
+impl Step<'_> {
     fn take(&mut self, input: Input<'_>) {
         match input {
             Input::Arrived {

@@ -11,11 +11,11 @@ use super::appends::held_append;
 use super::event::{Access, Output, Refusal, Request, Route, Seen, Timer, Zeroing};
 use super::last_page::PAGE;
 use super::state::{Job, Stage};
-use super::turn::Turn;
+use super::step::Step;
 use crate::kernel_cache::{self as pages, Input, Kind, Patch, Purpose};
 use crate::kernel_size::{self as size, Thread};
 
-impl Turn<'_> {
+impl Step<'_> {
     pub(super) fn arrive(
         &mut self,
         id: u64,

@@ -5,13 +5,13 @@ use alloc::vec::Vec;
 
 use super::event::{CallEnd, Output, Refusal, Request, Seen, Timer, Use};
 use super::state::{Job, Stage};
-use super::turn::Turn;
+use super::step::Step;
 use crate::kernel_size::{self as size, Attributes, Call, Input, Need, Outcome, Thread, Verdict};
 
-/// The id under which the file itself asks for the right size, in [`Turn::lower_size`].
+/// The id under which the file itself asks for the right size, in [`Step::lower_size`].
 const FILE: u64 = u64::MAX;
 
-impl Turn<'_> {
+impl Step<'_> {
     pub(super) fn see(&mut self, seen: Option<Seen>) {
         let Some(seen) = seen else { return };
         self.step_size(Input::Seen(seen.attributes));

@@ -36,11 +36,11 @@ use super::last_page::PAGE;
 use super::plan::{Action, Plan};
 use super::sizes::result_of;
 use super::state::{Ends, Job, Landing, Raises, Stage};
-use super::turn::Turn;
+use super::step::Step;
 use crate::kernel_cache::{self as pages, Patch};
 use crate::kernel_size::{self as size, Need, Thread};
 
-impl Turn<'_> {
+impl Step<'_> {
     /// Gives work to the thread that has taken up a job, unless the job has to wait or fail. That thread has `seen`
     /// the file's attributes on the volume. For a write it has `data`, and has compared them with the writer's memory.
     /// [`Refusal::Retry`] reaches the program as `EINTR`.

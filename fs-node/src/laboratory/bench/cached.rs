@@ -10,7 +10,7 @@ use fs_node::{Task, UserBuf};
 
 use super::BenchError;
 use super::fixture::Fixture;
-use super::tally::{Case, Tally, Turn};
+use super::tally::{Case, Tally, Trial};
 
 /// The file's size. The whole file is cached.
 const FILE_BYTES: usize = 1 << 20;
@@ -46,7 +46,7 @@ fn turn(
     (task, inode): (&Task, u64),
     file: &File,
     node_buffer: &mut [u8],
-) -> Result<Turn, BenchError> {
+) -> Result<Trial, BenchError> {
     let bytes = node_buffer.len();
     let offset = |number: usize| (number * bytes % FILE_BYTES) as u64;
     let mut buffer = vec![0; bytes];
@@ -70,5 +70,5 @@ fn turn(
             Ok(())
         })
     };
-    Turn::with_baseline(duration, kernel, node)
+    Trial::with_baseline(duration, kernel, node)
 }

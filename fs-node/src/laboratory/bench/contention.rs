@@ -7,7 +7,7 @@ use fs_node::Node;
 use fs_node::internal::{RetryCounts, retries};
 
 use super::BenchError;
-use super::tally::{Contention, Tally, Turn, run_concurrently_then};
+use super::tally::{Contention, Tally, Trial, run_concurrently_then};
 use crate::laboratory::outcome::{self, Observed, RunOutcome, Stalls};
 
 /// Repeats an operation on each of `nodes` for `duration`. Ends on time even if the nodes livelock.
@@ -15,7 +15,7 @@ pub(super) fn run<Work>(
     nodes: &[Node],
     duration: Duration,
     make_operation: impl Fn(usize) -> Result<Work, BenchError> + Sync,
-) -> Result<Turn, BenchError>
+) -> Result<Trial, BenchError>
 where
     Work: FnMut(usize) -> Result<(), BenchError>,
 {
@@ -58,14 +58,14 @@ where
     }
     let page_faults: u32 = counts.iter().map(|it| it.page_faults).sum();
     let page_fault_time: Duration = counts.iter().map(|it| it.page_fault_time).sum();
-    Ok(Turn {
+    Ok(Trial {
         nodes: tallies,
         contention: Some(Contention {
             outcome,
             retries: counts.iter().map(|it| it.retries).sum(),
             page_fault_time: page_fault_time.checked_div(page_faults),
         }),
-        ..Turn::default()
+        ..Trial::default()
     })
 }
 

@@ -8,7 +8,7 @@ use std::time::Duration;
 use fs_node::{AlignedBuf, IoError, Node, Policy, Protection, Share, UserBuf};
 
 use super::fixture::Fixture;
-use super::tally::{Case, Turn};
+use super::tally::{Case, Trial};
 use super::{BenchError, contention};
 use crate::laboratory::demo::deadlock;
 
@@ -50,7 +50,7 @@ fn turn(
     buffer: Buffer,
     nodes: &[Node],
     files: [u64; 2],
-) -> Result<Turn, BenchError> {
+) -> Result<Trial, BenchError> {
     let writer = |index: usize| {
         let (node, mut plain) = (&nodes[index], AlignedBuf::new(BYTES));
         node.set_policy(policy);
@@ -88,7 +88,7 @@ fn turn(
         drop(running);
         (turn, watcher.join())
     });
-    Ok(Turn {
+    Ok(Trial {
         lock_messages: Some(messages() - before),
         deadlocked: deadlocked.map_err(|_| BenchError::Panicked)?,
         ..turn?

@@ -10,7 +10,7 @@ use fs_node::internal::drop_glocks;
 use fs_node::{Node, Policy, Protection, Route, Share};
 
 use super::fixture::Fixture;
-use super::tally::{Case, Turn, run_concurrently};
+use super::tally::{Case, Trial, run_concurrently};
 use super::{BenchError, contention};
 
 /// The sizes of each file and of each write.
@@ -38,7 +38,7 @@ fn turn(
     policy: Policy,
     nodes: &[Node],
     files: [u64; 2],
-) -> Result<Turn, BenchError> {
+) -> Result<Trial, BenchError> {
     for node in nodes {
         node.set_policy(policy);
     }
@@ -76,7 +76,7 @@ fn turn(
     // A node that started with both glocks would write for one hold time before the contention begins.
     nodes.iter().for_each(|node| drop_glocks(node, &files));
     let both = contention::run(nodes, duration, writer)?;
-    Ok(Turn {
+    Ok(Trial {
         floor: alone.into_iter().next(),
         fallbacks: Some(fallbacks.load(Ordering::Relaxed)),
         lock_cycles_max: Some(cycles_max.load(Ordering::Relaxed)),

@@ -9,7 +9,7 @@ use fs_node::{AlignedBuf, Task, UserBuf};
 
 use super::BenchError;
 use super::fixture::Fixture;
-use super::tally::{Case, Tally, Turn};
+use super::tally::{Case, Tally, Trial};
 
 const FILE_BYTES: usize = 8 << 20;
 /// The sizes of one operation, in bytes.
@@ -49,7 +49,7 @@ fn turn(
     (task, inode): (&Task, u64),
     plain_file: &DeviceFile,
     buffer: &AlignedBuf,
-) -> Result<Turn, BenchError> {
+) -> Result<Trial, BenchError> {
     let (addr, bytes) = (buffer.addr(), buffer.len());
     let batch = (BATCH_BYTES / bytes).min(BATCH_MAX);
     let offset = |number: usize| (number * bytes % FILE_BYTES) as u64;
@@ -76,5 +76,5 @@ fn turn(
             Ok(())
         })
     };
-    Turn::with_baseline(duration, baseline, node)
+    Trial::with_baseline(duration, baseline, node)
 }

@@ -15,7 +15,7 @@ use rustix::thread::{CpuSet, sched_getaffinity, sched_setaffinity};
 
 use super::BenchError;
 use super::fixture::Fixture;
-use super::tally::{Case, Tally, Turn};
+use super::tally::{Case, Tally, Trial};
 
 const PAGE_BYTES: usize = 4096;
 /// The number of pages in a batch. Each batch touches them in order, in a new mapping.
@@ -54,7 +54,7 @@ impl Touch {
         node: &Node,
         inode: u64,
         bare: &BareFaults,
-    ) -> Result<Turn, BenchError> {
+    ) -> Result<Trial, BenchError> {
         let bare = |tally: &mut Tally| {
             let mapping = bare.map().map_err(BenchError::system("mapping pages"))?;
             let load = |at| mapping.load_u64(at);
@@ -68,7 +68,7 @@ impl Touch {
         };
         // The faulting thread and the fault handler run alternately, so one processor is enough.
         let _pinned = OneProcessor::pin()?;
-        Turn::with_baseline(duration, bare, node)
+        Trial::with_baseline(duration, bare, node)
     }
 
     /// Touches every page of a new mapping once, and times that.

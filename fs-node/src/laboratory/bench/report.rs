@@ -8,7 +8,7 @@ use std::num::NonZero;
 use dlm_locks::internal::HoldRule;
 use serde::{Serialize, Serializer};
 
-use super::tally::{Tally, Turn};
+use super::tally::{Tally, Trial};
 use crate::laboratory::columns::align;
 use crate::laboratory::link_delay::LinkDelay;
 use crate::laboratory::outcome::RunOutcome;
@@ -30,7 +30,7 @@ pub(super) struct Report {
 struct Row {
     scenario: String,
     what: String,
-    turns: Vec<Turn>,
+    turns: Vec<Trial>,
 }
 
 /// The statistics of a row.
@@ -114,7 +114,7 @@ impl Report {
     }
 
     /// Adds a turn to a row.
-    pub(super) fn add(&mut self, row: usize, turn: Turn) {
+    pub(super) fn add(&mut self, row: usize, turn: Trial) {
         self.rows[row].turns.push(turn);
     }
 }
@@ -129,7 +129,7 @@ impl Row {
     fn summary(&self) -> Summary<'_> {
         let turns = || self.turns.iter();
         let nodes = turns().map(|turn| turn.nodes.len()).max().unwrap_or(1);
-        let per_second = min_median_max(turns().map(Turn::rate)).unwrap_or_default();
+        let per_second = min_median_max(turns().map(Trial::rate)).unwrap_or_default();
         let tallies = turns().flat_map(|turn| &turn.nodes);
         let longest = tallies.clone().map(|one| one.longest).max();
         let mut latencies: Vec<u32> = tallies.flat_map(|one| &one.latencies).copied().collect();
@@ -137,7 +137,7 @@ impl Row {
         let us = |part: f64| quantile(&latencies, part).map_or(0.0, |ns| f64::from(ns) / 1000.0);
         let floors = turns().filter_map(|turn| turn.floor.as_ref());
         let contentions = || turns().filter_map(|turn| turn.contention);
-        let mut outcomes: Vec<RunOutcome> = turns().filter_map(Turn::outcome).collect();
+        let mut outcomes: Vec<RunOutcome> = turns().filter_map(Trial::outcome).collect();
         outcomes.sort_unstable();
         let page_fault_times = contentions().filter_map(|it| it.page_fault_time);
         Summary {
@@ -151,13 +151,13 @@ impl Row {
             longest_us: longest.unwrap_or_default().as_nanos() as f64 / 1000.0,
             floor_us: median_of(floors.clone().map(Tally::median_us)),
             floor_per_second: median_of(floors.map(Tally::rate)),
-            times_floor: min_median_max(turns().filter_map(Turn::times_floor)),
-            smallest_share: turns().filter_map(Turn::share).reduce(f64::min),
-            median_share: median_of(turns().filter_map(Turn::share)),
-            largest_share: turns().filter_map(Turn::share).reduce(f64::max),
+            times_floor: min_median_max(turns().filter_map(Trial::times_floor)),
+            smallest_share: turns().filter_map(Trial::share).reduce(f64::min),
+            median_share: median_of(turns().filter_map(Trial::share)),
+            largest_share: turns().filter_map(Trial::share).reduce(f64::max),
             lock_cycles_max: turns().filter_map(|it| it.lock_cycles_max).max(),
             fallbacks: turns().map(|it| it.fallbacks).sum(),
-            fallbacks_percent: median_of(turns().filter_map(Turn::fallbacks_percent)),
+            fallbacks_percent: median_of(turns().filter_map(Trial::fallbacks_percent)),
             lock_messages_per_op: median_of(
                 turns().filter_map(|it| it.per_operation(it.lock_messages)),
             ),

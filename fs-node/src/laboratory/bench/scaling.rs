@@ -7,7 +7,7 @@ use fs_node::{Node, UserBuf};
 
 use super::BenchError;
 use super::fixture::Fixture;
-use super::tally::{Case, Turn, run_concurrently};
+use super::tally::{Case, Trial, run_concurrently};
 
 /// How many nodes work at once.
 pub(super) const NODES: [usize; 4] = [1, 2, 4, 8];
@@ -41,7 +41,7 @@ fn turn(
     writes: bool,
     nodes: &[Node],
     files: &[u64],
-) -> Result<Turn, BenchError> {
+) -> Result<Trial, BenchError> {
     let worker = |node_index: usize| {
         let (task, file) = (nodes[node_index].task("scaling"), files[node_index]);
         let mut buffer = vec![1; BYTES];
@@ -56,8 +56,8 @@ fn turn(
             Ok(())
         })
     };
-    Ok(Turn {
+    Ok(Trial {
         nodes: run_concurrently(nodes.len(), duration, worker)?,
-        ..Turn::default()
+        ..Trial::default()
     })
 }

@@ -14,7 +14,7 @@ pub(super) struct Case {
     /// The case's label within its scenario.
     pub(super) what: String,
     /// Runs the case for the given time.
-    pub(super) turn: Box<dyn FnMut(Duration) -> Result<Turn, BenchError>>,
+    pub(super) turn: Box<dyn FnMut(Duration) -> Result<Trial, BenchError>>,
 }
 
 impl Case {
@@ -76,7 +76,7 @@ impl Tally {
 
 /// One turn of a case.
 #[derive(Debug, Default)]
-pub(super) struct Turn {
+pub(super) struct Trial {
     /// The timings of each node.
     pub(super) nodes: Vec<Tally>,
     /// The baseline: the same work without a node, or by a single node.
@@ -102,7 +102,7 @@ pub(super) struct Contention {
     pub(super) page_fault_time: Option<Duration>,
 }
 
-impl Turn {
+impl Trial {
     /// Runs a node and its floor alternately in short batches, so that other load on the machine affects both.
     pub(super) fn with_baseline(
         duration: Duration,

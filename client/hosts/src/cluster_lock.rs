@@ -23,7 +23,7 @@ const LOCK: &str = "add";
 const QUIET_MAX: Duration = Duration::from_secs(5);
 const RETRY: Duration = Duration::from_millis(300);
 
-pub(crate) struct Turn<'a> {
+pub(crate) struct ClusterLock<'a> {
     pub(crate) store: &'a Store,
     pub(crate) servers: &'a Servers,
     pub(crate) client: Client,
@@ -34,7 +34,7 @@ pub(crate) struct Turn<'a> {
 pub(crate) async fn take<T>(
     store: &Store,
     servers: &Servers,
-    work: impl AsyncFnOnce(&Turn<'_>) -> Result<T>,
+    work: impl AsyncFnOnce(&ClusterLock<'_>) -> Result<T>,
 ) -> Result<T> {
     // A name has at most 64 bytes, and a process id at most seven digits.
     let name = format!("{:.56}:{}", store.system.machine().hostname, process::id());
@@ -56,7 +56,7 @@ pub(crate) async fn take<T>(
                 request.await?
             }
         };
-        work(&Turn {
+        work(&ClusterLock {
             store,
             servers,
             client: client.clone(),
@@ -69,7 +69,7 @@ pub(crate) async fn take<T>(
     done
 }
 
-impl Turn<'_> {
+impl ClusterLock<'_> {
     /// Exchanges the member list with a majority, and checks that the turn has lasted until then. Returns the names of
     /// the hosts that did not answer.
     pub(crate) async fn share(&self) -> Result<Vec<String>> {

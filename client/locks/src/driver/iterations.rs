@@ -1,11 +1,11 @@
-//! The iterations (*turns*) of the driver, a client session's event loop: when it runs, and in which order it handles
-//! its inputs. A *frame* is a batch of messages from a server.
+//! The iterations (*iterations*) of the driver, a client session's event loop: when it runs, and in which order it
+//! handles its inputs. A *frame* is a batch of messages from a server.
 //!
-//! A heavy load must neither delay the renewal of the session's lease nor starve other tasks. So each turn starts with
-//! the replies to all finished RPCs, which include keepalives. A long frame or a long queue of the program's commands
-//! is spread over several turns.
+//! A heavy load must neither delay the renewal of the session's lease nor starve other tasks. So each iteration starts
+//! with the replies to all finished RPCs, which include keepalives. A long frame or a long queue of the program's
+//! commands is spread over several iterations.
 //!
-//! If the driver's task sleeps, the task that has read a frame runs the turn (`run_inline`), which saves a wakeup.
+//! If the driver's task sleeps, the task that has read a frame runs the iteration (`run_inline`), which saves a wakeup.
 
 use std::task::{Context, Poll, ready};
 
@@ -55,7 +55,7 @@ impl Driver {
         sender.drive(Box::new(self)).await;
     }
 
-    /// Waits for an input or a timer, then runs one turn. Returns false if the driver must yield first.
+    /// Waits for an input or a timer, then runs one iteration. Returns false if the driver must yield first.
     pub(super) fn poll_turn(&mut self, context: &mut Context<'_>) -> Poll<bool> {
         if !self.is_asleep {
             self.flush_streams();
@@ -86,7 +86,7 @@ impl Driver {
         self.unlock_delay.flushed(self.now, has_unsent);
     }
 
-    /// Runs one turn on the inputs in `self.taken`.
+    /// Runs one iteration on the inputs in `self.taken`.
     fn handle_batch(&mut self) {
         self.now = clock::now();
         for answered in std::mem::take(&mut self.taken.answers) {
@@ -131,7 +131,7 @@ impl Driver {
         }
     }
 
-    /// Takes this turn's inputs. If there is no work, waits for an input or the alarm.
+    /// Takes this iteration's inputs. If there is no work, waits for an input or the alarm.
     fn poll_mailbox(&mut self, context: &mut Context<'_>) -> Poll<()> {
         let wants = Wants {
             event: self.reading.is_none(),

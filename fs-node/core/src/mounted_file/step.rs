@@ -10,7 +10,7 @@ use super::event::{Moment, Output, Refusal};
 use super::state::Active;
 use crate::{kernel_cache as pages, kernel_size as size};
 
-pub(super) struct Turn<'a> {
+pub(super) struct Step<'a> {
     pub(super) file: &'a mut Active,
     pub(super) now: &'a Moment,
     pub(super) out: &'a mut Vec<Output>,
@@ -22,7 +22,7 @@ enum Inner {
     Size(size::Output),
 }
 
-impl<'a> Turn<'a> {
+impl<'a> Step<'a> {
     pub(super) const fn new(
         file: &'a mut Active,
         now: &'a Moment,
