@@ -171,5 +171,5 @@ walk() {
     on four 'apt install ./glockwork-*.deb' >/dev/null 2>&1
     lengthen_leases four
     GLOCKWORK_HOSTS=$run GLOCKWORK_SITE=$work/site \
-        cargo test --locked --manifest-path "$top/Cargo.toml" --workspace --test system an_operators_walk -- --nocapture
+        cargo test --locked --manifest-path "$top/Cargo.toml" --workspace --test system random_operations_keep -- --nocapture
 }

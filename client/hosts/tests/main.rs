@@ -2,8 +2,8 @@
 
 mod containers;
 mod faults;
+mod random;
 mod released;
 mod site;
 mod systemd;
 mod threads;
-mod walk;

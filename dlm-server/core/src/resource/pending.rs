@@ -223,21 +223,21 @@ impl Resource {
         let mut cw = false;
         let mut again_after_demotion = true;
         loop {
-            let mut walk = Walk::new(self, step);
-            walk.blocked.cw = cw;
-            walk.run(self, step);
-            cw = walk.blocked.cw;
-            let again = walk.granted || (walk.demoted && again_after_demotion);
+            let mut scan = Scan::new(self, step);
+            scan.blocked.cw = cw;
+            scan.run(self, step);
+            cw = scan.blocked.cw;
+            let again = scan.granted || (scan.demoted && again_after_demotion);
             if !again {
-                return walk.blocked;
+                return scan.blocked;
             }
-            again_after_demotion &= walk.granted;
+            again_after_demotion &= scan.granted;
         }
     }
 }
 
-/// One walk over the conversions.
-struct Walk {
+/// One scan over the conversions.
+struct Scan {
     /// The modes requested by the conversions ahead of the current one.
     ahead: ModeCounts,
     /// The modes requested by the conversions behind it, indexed by held mode.
@@ -247,7 +247,7 @@ struct Walk {
     demoted: bool,
 }
 
-impl Walk {
+impl Scan {
     fn new(resource: &Resource, step: &Step<'_>) -> Self {
         let mut behind = [ModeCounts::default(); Mode::ALL.len()];
         for key in resource.converting().list.iter(step.locks) {

@@ -49,7 +49,7 @@ struct Child {
 }
 
 impl Call {
-    /// Serves LOOKUP. Starts over after prefetching for a scan (`walks.rs`), after waiting for the inode's glock, and
+    /// Serves LOOKUP. Starts over after prefetching for a scan (`scans.rs`), after waiting for the inode's glock, and
     /// after waiting for a moved inode (`moved.rs`).
     pub(crate) fn look_up(&self, name: &[u8]) -> Result<Entry, Errno> {
         if name.len() > NAME_BYTES_MAX {
@@ -71,7 +71,7 @@ impl Call {
                 drop(holder);
                 return daemon.look_up_number(self.caller, self.owner, number);
             }
-            if held.is_none() && self.note_walk_step(found, false) {
+            if held.is_none() && self.note_scan_step(found, false) {
                 drop(holder);
                 self.prefetch_from(name, found);
                 continue;
@@ -216,9 +216,9 @@ impl Call {
     pub(crate) fn remove(&self, name: &[u8], is_directory: bool) -> Result<(), Errno> {
         self.note_lock();
         let directory = self.inode.number;
-        if self.is_walking()
+        if self.is_scanning()
             && let Ok(found) = self.filesystem().look_up(self.owner, directory, name)
-            && self.note_walk_step(found, true)
+            && self.note_scan_step(found, true)
         {
             self.prefetch_from(name, found);
         }

@@ -1,21 +1,21 @@
 //! The names in a mount's directories. `entries.rs` serves the requests, `directories.rs` and `moved.rs` keep the
-//! kernel's cached names coherent with other nodes, and `walks.rs` fetches inodes ahead of a listing's reader.
+//! kernel's cached names coherent with other nodes, and `scans.rs` fetches inodes ahead of a listing's reader.
 
 pub(super) mod directories;
 pub(super) mod entries;
 pub(super) mod moved;
-mod walks;
+mod scans;
 
 use std::sync::Mutex;
 
 use dlm_locks::glocks::Glocks;
 use fs_core::gfs2::disk::Inum;
 
-use self::walks::Walks;
+use self::scans::Scans;
 
 /// The work that belongs to one node. What the kernel caches outlasts a rejoin, and is with the inodes.
 pub(crate) struct NameWork {
-    walks: Walks,
+    scans: Scans,
     /// Unlinked inodes that the kernel has forgotten, for the pool `freeing` to free.
     to_free: Mutex<Vec<Inum>>,
 }
@@ -23,7 +23,7 @@ pub(crate) struct NameWork {
 impl NameWork {
     pub(super) fn new(glocks: &Glocks) -> Self {
         Self {
-            walks: Walks::new(glocks.task("read-ahead")),
+            scans: Scans::new(glocks.task("read-ahead")),
             to_free: Mutex::default(),
         }
     }

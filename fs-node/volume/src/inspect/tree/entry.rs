@@ -9,7 +9,7 @@ use serde::ser::SerializeMap;
 use serde::{Serialize, Serializer};
 
 use super::content::{self, Ranges, WHOLE_BYTES_MAX};
-use super::walk::{Dirent, Target, Visit};
+use super::scan::{Dirent, Target, Visit};
 use crate::inspect::View;
 use crate::inspect::error::damage_text;
 use crate::inspect::inode::type_name;

@@ -3,7 +3,7 @@
 mod content;
 mod entry;
 mod json;
-mod walk;
+mod scan;
 
 use std::io::Write;
 
@@ -16,7 +16,7 @@ use super::view::link_target;
 use super::{InspectError, View};
 use entry::Entry;
 use json::Array;
-use walk::{Target, Visit, Walk};
+use scan::{Scan, Target, Visit};
 
 /// The number of errors found, and the first one.
 #[derive(Default)]
@@ -42,10 +42,10 @@ pub(super) fn show(
     out: &mut dyn Write,
 ) -> Result<(), InspectError> {
     let mut damage = Damage::default();
-    let mut walk = Walk::new(view);
+    let mut scan = Scan::new(view);
     if json {
         let mut array = Array::begin(out)?;
-        while let Some(visit) = walk.next() {
+        while let Some(visit) = scan.next() {
             let entry = Entry::new(view, &visit, content);
             array.push(&entry)?;
             if let Some(error) = entry.error.into_inner() {
@@ -55,7 +55,7 @@ pub(super) fn show(
         array.end()?;
     } else {
         writeln!(out, "{:>10}  {:>10}  NAME", "INODE", "SIZE")?;
-        while let Some(visit) = walk.next() {
+        while let Some(visit) = scan.next() {
             if let Some(error) = write_line(view, &visit, out)? {
                 damage.note(visit.path, &error);
             }

@@ -1,4 +1,4 @@
-//! Prefetches the glocks (cluster locks) and blocks of a directory's inodes for a *walk*: a thread that uses the names
+//! Prefetches the glocks (cluster locks) and blocks of a directory's inodes for a *scan*: a thread that uses the names
 //! of a listing one by one, as `ls -l` and `rm -r` do.
 //!
 //! Prefetching takes glocks from other nodes, so it is limited by *credit*: each name that the thread uses allows a few
@@ -21,17 +21,17 @@ const AHEAD_MIN: usize = 16;
 const AHEAD_MAX: usize = 256;
 /// After this many removals in a row, a thread is taken to remove the rest too.
 const REMOVALS_MIN: u32 = 4;
-/// The maximum number of tracked threads. One more makes the daemon forget all walks.
-const WALKS_MAX: usize = 256;
+/// The maximum number of tracked threads. One more makes the daemon forget all scans.
+const SCANS_MAX: usize = 256;
 
-pub(super) struct Walks {
-    threads: Mutex<HashMap<u32, Walk>>,
+pub(super) struct Scans {
+    threads: Mutex<HashMap<u32, Scan>>,
     /// The task in whose name the glocks are requested.
     task: Owner,
 }
 
 #[derive(Default)]
-struct Walk {
+struct Scan {
     /// How many files, and how many directories, may be fetched.
     credits: [usize; 2],
     /// The last inode that the thread has used. `missed` is the last one that has caused a prefetch.
@@ -42,7 +42,7 @@ struct Walk {
     removals: u32,
 }
 
-impl Walks {
+impl Scans {
     pub(crate) fn new(task: Owner) -> Self {
         Self {
             threads: Mutex::default(),
@@ -51,7 +51,7 @@ impl Walks {
     }
 }
 
-impl Walk {
+impl Scan {
     fn state(&self) -> State {
         match self.removals >= REMOVALS_MIN {
             true => State::Ex,
@@ -77,23 +77,23 @@ impl Walk {
 
 impl Call {
     /// Returns whether the caller is the last thread that has listed this directory.
-    pub(super) fn is_walking(&self) -> bool {
+    pub(super) fn is_scanning(&self) -> bool {
         self.daemon.is_shared
             && self.caller.pid != 0
             && self.inode.state().lister == self.caller.pid
     }
 
     /// Notes that the caller uses an inode of this directory, and returns whether to call [`Self::prefetch_from`].
-    pub(super) fn note_walk_step(&self, found: Found, removes: bool) -> bool {
-        if !self.is_walking() {
+    pub(super) fn note_scan_step(&self, found: Found, removes: bool) -> bool {
+        if !self.is_scanning() {
             return false;
         }
         let (number, is_directory) = (found.inum.address, found.kind == FileType::Directory);
         let cached = self.filesystem().glocks.cached(GlockName::inode(number));
-        self.with_walk(|walk| {
-            walk.note(found, removes && !is_directory);
-            let has_credit = walk.credits[usize::from(is_directory)] >= AHEAD_MIN;
-            has_credit && walk.missed != number && !cached.covers(walk.state())
+        self.with_scan(|scan| {
+            scan.note(found, removes && !is_directory);
+            let has_credit = scan.credits[usize::from(is_directory)] >= AHEAD_MIN;
+            has_credit && scan.missed != number && !cached.covers(scan.state())
         })
     }
 
@@ -101,9 +101,9 @@ impl Call {
     /// no glock. Errors are left to the requests that need those inodes.
     pub(super) fn prefetch_from(&self, name: &[u8], found: Found) {
         let (filesystem, is_directory) = (self.filesystem(), found.kind == FileType::Directory);
-        let (state, credit) = self.with_walk(|walk| {
-            walk.missed = found.inum.address;
-            (walk.state(), walk.credits[usize::from(is_directory)])
+        let (state, credit) = self.with_scan(|scan| {
+            scan.missed = found.inum.address;
+            (scan.state(), scan.credits[usize::from(is_directory)])
         });
         let Ok((holder, dinode)) = self.read_dinode() else {
             return;
@@ -124,21 +124,21 @@ impl Call {
         let names = listed.map(|batch| batch.names).unwrap_or_default();
         let wanted = names.iter().filter(is_wanted).take(credit);
         let numbers = Vec::from_iter(wanted.map(|entry| entry.found.inum.address));
-        self.with_walk(|walk| {
-            let credit = &mut walk.credits[usize::from(is_directory)];
+        self.with_scan(|scan| {
+            let credit = &mut scan.credits[usize::from(is_directory)];
             *credit = credit.saturating_sub(numbers.len());
         });
         filesystem.fetch_inodes(
-            self.daemon.name_work.walks.task,
+            self.daemon.name_work.scans.task,
             numbers,
             state,
             is_directory,
         );
     }
 
-    fn with_walk<T>(&self, work: impl FnOnce(&mut Walk) -> T) -> T {
-        let mut threads = locked(&self.daemon.name_work.walks.threads);
-        if threads.len() >= WALKS_MAX && !threads.contains_key(&self.caller.pid) {
+    fn with_scan<T>(&self, work: impl FnOnce(&mut Scan) -> T) -> T {
+        let mut threads = locked(&self.daemon.name_work.scans.threads);
+        if threads.len() >= SCANS_MAX && !threads.contains_key(&self.caller.pid) {
             threads.clear();
         }
         work(threads.entry(self.caller.pid).or_default())

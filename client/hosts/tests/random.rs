@@ -19,7 +19,7 @@ use crate::threads::Threads;
 const MACHINES: [usize; 4] = [0, 1, 2, 3];
 const VOLUMES: [&str; 2] = ["/srv/a", "/srv/b"];
 const DISKS: [&str; 3] = ["a", "b", "spare"];
-/// The place in [`Walk::disks`] of the one that has no volume, or a copy.
+/// The place in [`RandomTest::disks`] of the one that has no volume, or a copy.
 const SPARE: usize = 2;
 const AUTHORITIES: &str = "/etc/glockwork/cluster/authorities.pem";
 
@@ -35,7 +35,7 @@ struct Machine {
     has_snapshot: bool,
 }
 
-struct Walk<'a> {
+struct RandomTest<'a> {
     site: &'a dyn Site,
     random: StdRng,
     machines: [Machine; 4],
@@ -46,9 +46,9 @@ struct Walk<'a> {
 }
 
 /// A step returns `None` if it is not possible now.
-type Step<'a> = fn(&mut Walk<'a>) -> Option<()>;
+type Step<'a> = fn(&mut RandomTest<'a>) -> Option<()>;
 
-impl<'a> Walk<'a> {
+impl<'a> RandomTest<'a> {
     const STEPS: [(&'static str, Step<'a>); 17] = [
         ("join", Self::join),
         ("join", Self::join),
@@ -75,41 +75,41 @@ impl<'a> Walk<'a> {
             names: DISKS,
             ..Machine::default()
         });
-        let mut walk = Self {
+        let mut test = Self {
             site,
             random: StdRng::seed_from_u64(seed),
             machines,
             disks: [0, 1, 2],
             words: Default::default(),
         };
-        walk.carry_out(&[(0, Command::Init)]);
-        walk.machines[0].joined = Some((NAMES[0].into(), Command::Init));
-        let cluster = walk.cluster_of(0);
+        test.carry_out(&[(0, Command::Init)]);
+        test.machines[0].joined = Some((NAMES[0].into(), Command::Init));
+        let cluster = test.cluster_of(0);
         // Each kind of step has its turn before another comes again, unless it is impossible.
         let (mut deck, mut done) = (Vec::new(), 0);
         while done < steps {
             let Some(place) = deck
                 .iter()
-                .position(|(_, step): &(&str, Step<'a>)| step(&mut walk).is_some())
+                .position(|(_, step): &(&str, Step<'a>)| step(&mut test).is_some())
             else {
                 deck = Self::STEPS.into();
-                deck.shuffle(&mut walk.random);
+                deck.shuffle(&mut test.random);
                 continue;
             };
             done += 1;
             println!("step {done} of seed {seed}: {}", deck.remove(place).0);
             let (hosts, mounts) = (
-                walk.hosts(),
-                walk.machines.iter().map(|one| one.volumes.len()).sum(),
+                test.hosts(),
+                test.machines.iter().map(|one| one.volumes.len()).sum(),
             );
             for &host in &hosts {
                 site.settles(host, hosts.len(), mounts);
-                assert_eq!(walk.cluster_of(host), cluster);
-                for volume in walk.machines[host].volumes.clone() {
-                    walk.check_and_write(host, volume);
+                assert_eq!(test.cluster_of(host), cluster);
+                for volume in test.machines[host].volumes.clone() {
+                    test.check_and_write(host, volume);
                 }
             }
-            walk.check_safety(hosts[0]);
+            test.check_safety(hosts[0]);
         }
     }
 
@@ -583,16 +583,16 @@ impl<'a> Walk<'a> {
 }
 
 #[test]
-fn an_operators_walk_keeps_one_cluster_and_each_volume_on_its_directory() {
+fn random_operations_keep_one_cluster_and_each_volume_on_its_directory() {
     if let Some(site) = Containers::given() {
-        return Walk::run(&site, seeds::one_or(1), 60);
+        return RandomTest::run(&site, seeds::one_or(1), 60);
     }
     let (count, steps) = if env::var_os("GLOCKWORK_LONG").is_some() {
         (10, 60)
     } else {
         (1, 17)
     };
-    seeds::run_each(count, "--test system an_operators_walk", |seed| {
-        Walk::run(&Threads::new(0), seed, steps)
+    seeds::run_each(count, "--test system random_operations_keep", |seed| {
+        RandomTest::run(&Threads::new(0), seed, steps)
     });
 }

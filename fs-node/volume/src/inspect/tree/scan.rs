@@ -1,6 +1,6 @@
-//! A depth-first walk of a gfs2 volume's directories, for `fs-node inspect tree`.
+//! A depth-first scan of a gfs2 volume's directories, for `fs-node inspect tree`.
 //!
-//! The walk terminates even on a damaged volume: it enters a directory only from the parent that its `..` names, and
+//! The scan terminates even on a damaged volume: it enters a directory only from the parent that its `..` names, and
 //! only once from there.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -64,7 +64,7 @@ struct Linked {
     left: u32,
 }
 
-pub(super) struct Walk<'a> {
+pub(super) struct Scan<'a> {
     view: &'a View<'a>,
     path: Vec<u8>,
     levels: Vec<Level>,
@@ -74,7 +74,7 @@ pub(super) struct Walk<'a> {
     has_begun: bool,
 }
 
-impl<'a> Walk<'a> {
+impl<'a> Scan<'a> {
     pub(super) const fn new(view: &'a View<'a>) -> Self {
         Self {
             view,
