@@ -29,11 +29,11 @@ async fn inject(servers: &mut Servers, server: usize, fault: &str) -> Process {
 }
 
 async fn nothing_was_lost(mut stage: Stage) {
-    let verdict = stage.verify().await;
-    assert_eq!(verdict.violation, None);
+    let result = stage.verify().await;
+    assert_eq!(result.violation, None);
     assert!(
-        verdict.locks_lost == 0 && verdict.lost.is_empty(),
-        "{verdict:?}"
+        result.locks_lost == 0 && result.lost.is_empty(),
+        "{result:?}"
     );
 }
 

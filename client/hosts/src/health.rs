@@ -1,6 +1,6 @@
 //! Judges a cluster of hosts for `dlm status`: compares what the member list expects with what the lock servers see and
 //! the mounts report. This file and `health/problems.rs` import each other, because the problems are part of the
-//! verdict.
+//! health status.
 
 mod problems;
 
@@ -29,7 +29,7 @@ pub const TWO_SERVERS: &str = "two servers stop if either is down; add a third, 
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "snake_case")]
-pub enum Verdict {
+pub enum HealthStatus {
     Healthy,
     /// Locks are granted, but there are problems.
     Degraded,
@@ -39,7 +39,7 @@ pub enum Verdict {
 
 #[derive(Clone, Debug, Serialize)]
 pub struct Health {
-    pub verdict: Verdict,
+    pub verdict: HealthStatus,
     pub problems: Vec<Problem>,
     pub hosts: Vec<HostState>,
     pub volumes: Vec<VolumeState>,
@@ -178,9 +178,9 @@ pub fn assess_with(
     let is_led = cluster.is_some_and(|cluster| cluster.leader.is_some());
     let mut health = Health {
         verdict: if is_led {
-            Verdict::Healthy
+            HealthStatus::Healthy
         } else {
-            Verdict::Down
+            HealthStatus::Down
         },
         problems: Vec::new(),
         hosts: host_states(
@@ -218,8 +218,8 @@ impl Health {
         if !self.problems.contains(&problem) {
             self.problems.push(problem);
         }
-        if self.verdict == Verdict::Healthy {
-            self.verdict = Verdict::Degraded;
+        if self.verdict == HealthStatus::Healthy {
+            self.verdict = HealthStatus::Degraded;
         }
     }
 

@@ -5,7 +5,7 @@
 //!
 //! | module | job |
 //! |---|---|
-//! | `health.rs` | the verdict of `dlm status` |
+//! | `health.rs` | the health status of `dlm status` |
 //! | `joining.rs`, `leaving.rs`, `moving.rs` | the commands of `dlm cluster` |
 //! | `service.rs` | the service on every host, which answers the others |
 //! | `servers.rs` | gives a host a lock server, and takes it away |

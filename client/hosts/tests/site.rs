@@ -24,7 +24,7 @@ pub(crate) enum Command {
     Add(Wanted),
     Replace(Wanted),
     RemoveVolume(String),
-    /// Prints the verdict of `dlm status` as JSON.
+    /// Prints the health status of `dlm status` as JSON.
     Status,
     /// Succeeds if it gets the lock of [`Site::holding`] at once.
     TryLock,

@@ -44,6 +44,7 @@
 
 mod config;
 pub mod directory;
+mod evaluation;
 mod event;
 mod exec;
 mod humanize;
@@ -61,7 +62,6 @@ mod settings;
 mod summary;
 mod timeline;
 mod trouble;
-mod verdict;
 
 pub use config::{Bounds, Config};
 pub use event::{Event, EventKind};

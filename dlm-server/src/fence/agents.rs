@@ -26,7 +26,7 @@ use tokio::time::{Instant, sleep};
 use wildmatch::WildMatch;
 
 use super::cause::cause;
-use super::majority::{Majority, Verdict, Voter};
+use super::majority::{Decision, Majority, Voter};
 use super::options::{Checked, Metadata};
 use super::servers::{Servers, is_same_host, own_host};
 use super::{DeadSession, Ended, FenceCommand, outcome, run_program};
@@ -302,13 +302,13 @@ impl Fencer {
         let voters = self.voters(servers).await?;
         let now = Instant::now().into_std();
         match majority.decide(now, (session, at), us, &voters) {
-            Verdict::Go => Ok(None),
-            Verdict::GoAlone => Ok(Some((majority, voters))),
-            Verdict::Wait(why) => {
+            Decision::Go => Ok(None),
+            Decision::GoAlone => Ok(Some((majority, voters))),
+            Decision::Wait(why) => {
                 tracing::warn!(session = session.0, "the fence waits: {why}");
                 Err(why)
             }
-            Verdict::HandOver(to) => {
+            Decision::HandOver(to) => {
                 let why = format!(
                     "the machine runs the leader, which hands over to server {}",
                     to.0

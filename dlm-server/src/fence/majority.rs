@@ -36,7 +36,7 @@ pub(super) struct Voter {
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) enum Verdict {
+pub(super) enum Decision {
     /// Fence, concurrently with any other fences.
     Go,
     /// Fence, but not concurrently with another fence that may take down a server.
@@ -64,23 +64,23 @@ impl Majority {
         (session, machine): (SessionId, usize),
         us: ServerId,
         voters: &[Voter],
-    ) -> Verdict {
+    ) -> Decision {
         let needed = voters.len() / 2 + 1;
         let is_there = |one: &&Voter| one.machine == Some(machine);
         let rest = voters.iter().filter(|one| one.runs && !is_there(one));
         let rest: Vec<ServerId> = rest.map(|one| one.server).collect();
         let Some(there) = voters.iter().find(is_there) else {
             if voters.len() == 1 || voters.iter().all(|one| one.machine.is_some()) {
-                return Verdict::Go;
+                return Decision::Go;
             }
             let is_at_risk =
                 rest.len() <= needed && voters.iter().any(|one| one.runs && one.machine.is_none());
             return match self.awaited(now, machine, voters).filter(|_| is_at_risk) {
-                Some(ServerId(down)) => Verdict::Wait(format!(
+                Some(ServerId(down)) => Decision::Wait(format!(
                     "server {down} is down since the last fence, and this machine may run another; start server \
                      {down}, or set `server` in the [[fence]] tables"
                 )),
-                None => Verdict::GoAlone,
+                None => Decision::GoAlone,
             };
         };
         if rest.len() < needed {
@@ -89,21 +89,21 @@ impl Majority {
                 None => "switch it off by hand, or add servers".into(),
             };
             let there = there.server.0;
-            return Verdict::Wait(format!(
+            return Decision::Wait(format!(
                 "the machine runs server {there}, without which no majority would remain; {remedy}"
             ));
         }
         if rest.contains(&us) {
-            return Verdict::GoAlone;
+            return Decision::GoAlone;
         }
         let last = self.handed_over.get(&session);
         if last.is_some_and(|&at| now < at + HAND_OVER_AGAIN) {
-            return Verdict::Wait(
+            return Decision::Wait(
                 "the machine runs the leader, which hands over again within 3 minutes".into(),
             );
         }
         // Choose the next voter by id, so that a third server gets the lead if two have to be fenced.
-        Verdict::HandOver(*rest.iter().find(|&&one| one > us).unwrap_or(&rest[0]))
+        Decision::HandOver(*rest.iter().find(|&&one| one > us).unwrap_or(&rest[0]))
     }
 
     /// Finds a server that is still down after the fence of another machine.
@@ -172,29 +172,29 @@ mod tests {
         text.chars().zip(1..).map(voter).collect()
     }
 
-    fn decide(majority: &Majority, now: Instant, machine: usize, text: &str) -> Verdict {
+    fn decide(majority: &Majority, now: Instant, machine: usize, text: &str) -> Decision {
         majority.decide(now, (SESSION, machine), ServerId(1), &voters(text))
     }
 
-    fn waits(verdict: &Verdict, words: &str) -> bool {
-        matches!(verdict, Verdict::Wait(why) if why.contains(words) && why.len() <= 200)
+    fn waits(decision: &Decision, words: &str) -> bool {
+        matches!(decision, Decision::Wait(why) if why.contains(words) && why.len() <= 200)
     }
 
     #[test]
     fn no_fence_takes_down_the_leader_or_the_majority() {
         let decide = |machine, text| decide(&Majority::default(), Instant::now(), machine, text);
-        for (machine, text, verdict) in [
-            (9, "rrd", Verdict::Go),
-            (9, "R", Verdict::Go),
-            (9, "rrR", Verdict::GoAlone),
-            (3, "RRD", Verdict::GoAlone),
-            (2, "rrr", Verdict::GoAlone),
-            (3, "rrd", Verdict::GoAlone),
-            (2, "rrrrd", Verdict::GoAlone),
-            (1, "rrr", Verdict::HandOver(ServerId(2))),
-            (1, "rdrrr", Verdict::HandOver(ServerId(3))),
+        for (machine, text, decision) in [
+            (9, "rrd", Decision::Go),
+            (9, "R", Decision::Go),
+            (9, "rrR", Decision::GoAlone),
+            (3, "RRD", Decision::GoAlone),
+            (2, "rrr", Decision::GoAlone),
+            (3, "rrd", Decision::GoAlone),
+            (2, "rrrrd", Decision::GoAlone),
+            (1, "rrr", Decision::HandOver(ServerId(2))),
+            (1, "rdrrr", Decision::HandOver(ServerId(3))),
         ] {
-            assert_eq!(decide(machine, text), verdict, "{machine} of {text}");
+            assert_eq!(decide(machine, text), decision, "{machine} of {text}");
         }
         for (machine, text, words) in [
             (1, "r", "by hand"),
@@ -212,7 +212,7 @@ mod tests {
         majority.handed_over(now, SESSION);
         assert!(waits(&decide(&majority, now, 1, "rrr"), "leader"));
         let later = decide(&majority, now + HAND_OVER_AGAIN, 1, "rrr");
-        assert_eq!(later, Verdict::HandOver(ServerId(2)));
+        assert_eq!(later, Decision::HandOver(ServerId(2)));
     }
 
     #[test]
@@ -229,11 +229,11 @@ mod tests {
                 "start server 2"
             ));
             assert_eq!(
-                decide(&majority, end, 3, "RDR") == Verdict::GoAlone,
+                decide(&majority, end, 3, "RDR") == Decision::GoAlone,
                 reboots
             );
             for (machine, text) in [(2, "RDR"), (3, "RRR"), (3, "RRD"), (3, "RDRRR")] {
-                assert_eq!(decide(&majority, now, machine, text), Verdict::GoAlone);
+                assert_eq!(decide(&majority, now, machine, text), Decision::GoAlone);
             }
         }
     }

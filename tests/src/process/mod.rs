@@ -25,7 +25,7 @@ pub use masters::{Masters, master_of, not_served, slots_of};
 pub use nodes::Nodes;
 pub use pulse::{Pulse, PulseFile, now_us};
 pub use servers::{Servers, ServersOptions};
-pub use stage::{Stage, StageOptions, Verdict};
+pub use stage::{Stage, StageOptions, TestResult};
 pub use witness::Witness;
 
 use std::time::Duration;

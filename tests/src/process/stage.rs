@@ -64,7 +64,7 @@ pub struct Stage {
 
 /// The result of the checks at the end of a stage.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Verdict {
+pub struct TestResult {
     /// How many grants the witness saw.
     pub grants: usize,
     /// The first violation in the witness file.
@@ -292,28 +292,28 @@ impl Stage {
     ///
     /// # Panics
     /// If a client does not end.
-    pub async fn verify(&mut self) -> Verdict {
+    pub async fn verify(&mut self) -> TestResult {
         self.until_all_served().await;
-        let mut verdict = Verdict {
+        let mut result = TestResult {
             locks_lost: self.count_lost_locks().await,
-            ..Verdict::default()
+            ..TestResult::default()
         };
         for contender in &mut self.contenders {
             contender.end().await;
             let said = contender.reports();
-            verdict.locks_lost += said.kept_lost;
+            result.locks_lost += said.kept_lost;
             if let Some(why) = said.lost.first() {
                 let name = contender.name().to_owned();
-                verdict.lost.insert(name, why.clone());
+                result.lost.insert(name, why.clone());
             } else {
-                verdict.lived += usize::from(said.closed);
+                result.lived += usize::from(said.closed);
             }
         }
         match self.witness.verify() {
-            Ok(grants) => verdict.grants = grants,
-            Err(found) => verdict.violation = Some(found.to_string()),
+            Ok(grants) => result.grants = grants,
+            Err(found) => result.violation = Some(found.to_string()),
         }
-        verdict
+        result
     }
 
     /// Counts the kept locks of live sessions that a new client does not find locked.

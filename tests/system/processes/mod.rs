@@ -15,7 +15,7 @@ use std::time::Duration;
 
 use glockwork_testing::needs::SmallDisk;
 use tests::process::{
-    PATIENCE, Process, Servers, Stage, StageOptions, Verdict, Witness, run_alone, until, within,
+    PATIENCE, Process, Servers, Stage, StageOptions, TestResult, Witness, run_alone, until, within,
 };
 use tokio::time::{sleep, timeout};
 
@@ -98,19 +98,19 @@ async fn a_server_is_stopped_goes_on_is_killed_and_comes_back() {
 
 /// Asserts the outcome of a fault that ends no session: every client is alive, no lock is lost, and no two clients held
 /// conflicting locks.
-fn assert_nothing_lost(verdict: &Verdict, clients: usize) {
-    assert_eq!(verdict.violation, None);
-    assert_eq!(verdict.locks_lost, 0, "{verdict:?}");
-    assert_eq!(verdict.lived, clients, "{verdict:?}");
-    assert!(verdict.grants > 0);
+fn assert_nothing_lost(result: &TestResult, clients: usize) {
+    assert_eq!(result.violation, None);
+    assert_eq!(result.locks_lost, 0, "{result:?}");
+    assert_eq!(result.lived, clients, "{result:?}");
+    assert!(result.grants > 0);
 }
 
 /// Like `assert_nothing_lost`, but asserts that exactly the clients in `ended` lost a session.
-fn assert_only_ended(verdict: &Verdict, ended: &[&str]) {
-    assert_eq!(verdict.violation, None);
-    assert_eq!(verdict.locks_lost, 0, "{verdict:?}");
-    let lost: Vec<&str> = verdict.lost.keys().map(String::as_str).collect();
-    assert_eq!(lost, ended, "{verdict:?}");
+fn assert_only_ended(result: &TestResult, ended: &[&str]) {
+    assert_eq!(result.violation, None);
+    assert_eq!(result.locks_lost, 0, "{result:?}");
+    let lost: Vec<&str> = result.lost.keys().map(String::as_str).collect();
+    assert_eq!(lost, ended, "{result:?}");
 }
 
 /// Runs faults that end no session against a cluster under load.
@@ -275,9 +275,9 @@ async fn a_client_that_is_killed_is_fenced_by_its_lease() {
         let mut stage = Stage::start(StageOptions::default()).await;
         stage.contenders[0].kill().await;
         stage.until_all_granted("after a client was killed").await;
-        let verdict = stage.verify().await;
-        assert_only_ended(&verdict, &[]);
-        assert_eq!(verdict.lived, stage.contenders.len() - 1, "{verdict:?}");
+        let result = stage.verify().await;
+        assert_only_ended(&result, &[]);
+        assert_eq!(result.lived, stage.contenders.len() - 1, "{result:?}");
     })
     .await;
 }

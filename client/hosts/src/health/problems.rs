@@ -218,7 +218,7 @@ impl<'a> Finder<'a> {
             (.., Some(why @ Hindrance::Detached)) => {
                 (format!("the mount of {directory} on {name} {why}"), restart)
             }
-            // All mounts of a volume give the same words, which the verdict has once.
+            // All mounts of a volume give the same words, which the health status has once.
             (.., Some(why @ (Hindrance::Frozen | Hindrance::Full))) => {
                 let directory = volume.map_or(directory, |it| &it.directory);
                 let first =

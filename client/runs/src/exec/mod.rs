@@ -8,11 +8,11 @@ use glockwork_proto::node::Policy;
 use serde::{Deserialize, Serialize};
 
 use crate::config::{Config, Expect};
+use crate::evaluation::excuse::Excuses;
 use crate::event::{Event, EventKind};
 use crate::humanize::{at, span};
 use crate::limits::EVENTS_MAX;
 use crate::run::FORMAT;
-use crate::verdict::excuse::Excuses;
 
 /// The result of a program on all nodes, as it is saved and as `--json` prints it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

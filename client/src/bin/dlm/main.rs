@@ -28,6 +28,7 @@ mod fence;
 mod files;
 mod graph;
 mod health;
+mod health_summary;
 mod history;
 mod lock;
 mod locks;
@@ -43,7 +44,6 @@ mod signals;
 mod status;
 mod table;
 mod top;
-mod verdict;
 mod waits;
 mod warning;
 mod watch;
@@ -73,7 +73,7 @@ fn main() -> ExitCode {
         }
         Err(CommandError::Usage(why)) => cli::usage(why),
         Err(error) => {
-            let error = verdict::explain(error, &cli.endpoints);
+            let error = health_summary::explain(error, &cli.endpoints);
             warning::say(&error);
             ExitCode::from(error.exit_code())
         }

@@ -26,7 +26,7 @@ use crate::output::{self, JsonFlag};
 use crate::server::state;
 use crate::table::{Table, or_dash, seconds};
 use crate::waits::{self, Waits};
-use crate::{files, verdict, warning};
+use crate::{files, health_summary, warning};
 
 #[derive(Debug, Args)]
 pub(crate) struct StatusArguments {
@@ -102,7 +102,7 @@ pub(crate) async fn run(
         Err(error) => {
             match unanswered {
                 _ if is_json => lines.iter().for_each(warning::say),
-                Some(health) => print(verdict::text(&health, None))?,
+                Some(health) => print(health_summary::text(&health, None))?,
                 None => {}
             }
             return Err(error);
@@ -251,7 +251,7 @@ impl Document<'_> {
             + &section("warnings", self.warnings)
     }
 
-    /// Puts the verdict first, and leaves out what that has said.
+    /// Puts the health status first, and leaves out what that has said.
     fn text_on_host(&self, health: &Health) -> String {
         let (mut status, mut protection) = (self.status.clone(), self.protection.to_vec());
         status.lockspaces.retain(|name| !Health::is_auxiliary(name));
@@ -262,7 +262,7 @@ impl Document<'_> {
             blocked: Vec::new(),
             ..all.clone()
         });
-        verdict::text(health, self.cluster)
+        health_summary::text(health, self.cluster)
             + "\n"
             + &text("", &status, cluster.as_ref(), self.warnings)
             + &self.waits.text()

@@ -52,22 +52,22 @@ impl Resource {
             from,
         } = conversion;
         let own = step.locks[key].granted;
-        let mut verdict = self.can_grant(mode, own, flags, step.queue_length_max);
-        if verdict == Admission::Full {
+        let mut decision = self.can_grant(mode, own, flags, step.queue_length_max);
+        if decision == Admission::Full {
             return Err(Refusal::QueueLength);
         }
         let lock = &mut step.locks[key];
         let holder = core::mem::replace(&mut lock.owner, owner);
         lock.accept(flags);
         lock.status = status;
-        if verdict == Admission::Demote {
+        if decision == Admission::Demote {
             self.demote(step, key);
             self.grant_converting(step);
-            verdict = self
+            decision = self
                 .offer_on_arrival(mode, Some(Mode::Nl), flags)
                 .map_or(Admission::Queue, Admission::Grant);
         }
-        match verdict {
+        match decision {
             Admission::Grant(offer) => {
                 self.dequeue(step, key);
                 step.locks[key].op = op;
@@ -75,7 +75,7 @@ impl Resource {
                 self.settle(step);
             }
             Admission::TryFailed | Admission::Deadlock => {
-                let tried = verdict == Admission::TryFailed;
+                let tried = decision == Admission::TryFailed;
                 let status = if tried {
                     Status::TryFailed
                 } else {

@@ -13,13 +13,13 @@
 //! `GLOCKWORK_STRETCH` is for a slow machine, and such a run is never strict. A value of 3 triples the leases and the
 //! faults' lengths, but not the time to recover.
 
+mod checker;
 mod faults;
 mod guest;
 mod healthy;
 mod hosts;
 mod network;
 mod programs;
-mod verdict;
 
 use std::env;
 use std::sync::atomic::AtomicU64;
@@ -32,10 +32,10 @@ use glockwork_testing::wait::until;
 use rand::SeedableRng;
 use rand::rngs::StdRng;
 
+use self::checker::Checker;
 use self::faults::{DEVICE_MIB, Fault, Injector};
 use self::hosts::{Cluster, Fence, Host, Unit};
 use self::programs::{PROGRAMS, Programs};
-use self::verdict::Checker;
 use super::expected::ExpectedState;
 use crate::growth::enlarge;
 use crate::site::together;

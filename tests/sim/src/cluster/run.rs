@@ -147,7 +147,7 @@ pub struct Outcome {
     pub replayed: usize,
 }
 
-type Verdict = Result<Outcome, (Violation, Box<World<AnyProcess>>)>;
+type TestResult = Result<Outcome, (Violation, Box<World<AnyProcess>>)>;
 
 /// Starts the servers and clients of a seed.
 #[must_use]
@@ -217,12 +217,12 @@ pub(super) fn world_of(
 }
 
 /// Runs a seed. On a violation, also returns the world for the report.
-pub fn run(seed: u64, scenario: Scenario) -> Verdict {
+pub fn run(seed: u64, scenario: Scenario) -> TestResult {
     run_with(seed, scenario, None)
 }
 
 /// Runs a seed whose clients hold glocks (cached locks). `borrowers` puts a test's cache on top of one of the glocks.
-pub fn run_borrowers(seed: u64, borrowers: Rc<dyn Borrowers>) -> Verdict {
+pub fn run_borrowers(seed: u64, borrowers: Rc<dyn Borrowers>) -> TestResult {
     let scenario = Scenario {
         workload: Some(Workload::Glocks),
         ..Scenario::default()
@@ -230,7 +230,7 @@ pub fn run_borrowers(seed: u64, borrowers: Rc<dyn Borrowers>) -> Verdict {
     run_with(seed, scenario, Some(&borrowers))
 }
 
-fn run_with(seed: u64, scenario: Scenario, borrowers: Option<&Rc<dyn Borrowers>>) -> Verdict {
+fn run_with(seed: u64, scenario: Scenario, borrowers: Option<&Rc<dyn Borrowers>>) -> TestResult {
     let counters = Counters::default();
     let mut world = world_with(seed, scenario, &counters, borrowers);
     let (servers, clients) = world.ids().partition(|id| id.0 < SERVERS);

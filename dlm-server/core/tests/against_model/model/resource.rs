@@ -51,7 +51,7 @@ pub(crate) struct Step<'a> {
 }
 
 /// Whether a lock can be granted. `Demote` is a conversion deadlock that `CONVDEADLK` resolves by falling back to NL.
-enum Verdict {
+enum Decision {
     Grant(Mode),
     Demote,
     Deadlock,
@@ -175,16 +175,16 @@ impl Resource {
     }
 
     /// Decides on a lock's requested mode, and falls back to the alternative mode of `ALTPR` or `ALTCW`.
-    fn can_grant(&self, lock: &Lock, arrives: bool) -> Verdict {
+    fn can_grant(&self, lock: &Lock, arrives: bool) -> Decision {
         let wanted = lock.requested.expect("a requested mode");
         if self.is_grantable(lock, wanted, arrives) {
-            return Verdict::Grant(wanted);
+            return Decision::Grant(wanted);
         }
         let may_queue = !lock.flags.contains(F::NOQUEUE);
         if lock.granted.is_some() && may_queue && self.is_deadlocked(lock) {
             return match lock.flags.contains(F::CONVDEADLK) {
-                true => Verdict::Demote,
-                false => Verdict::Deadlock,
+                true => Decision::Demote,
+                false => Decision::Deadlock,
             };
         }
         let other = if wanted != Mode::Pr && lock.flags.contains(F::ALTPR) {
@@ -192,11 +192,11 @@ impl Resource {
         } else if wanted != Mode::Cw && lock.flags.contains(F::ALTCW) {
             Mode::Cw
         } else {
-            return Verdict::Wait;
+            return Decision::Wait;
         };
         match self.is_grantable(lock, other, arrives) {
-            true => Verdict::Grant(other),
-            false => Verdict::Wait,
+            true => Decision::Grant(other),
+            false => Decision::Wait,
         }
     }
 
@@ -281,7 +281,7 @@ impl Resource {
     }
 
     pub(crate) fn request(&mut self, step: &mut Step<'_>, lock: Lock) {
-        if let Verdict::Grant(mode) = self.can_grant(&lock, true) {
+        if let Decision::Grant(mode) = self.can_grant(&lock, true) {
             self.grant(step, lock, mode);
         } else if lock.flags.contains(F::NOQUEUE) {
             self.fail(step, &lock, lock.op);
@@ -296,10 +296,10 @@ impl Resource {
 
     /// Handles a conversion. `lock` is the granted lock as it will be if the conversion is accepted.
     pub(crate) fn convert(&mut self, step: &mut Step<'_>, mut lock: Lock, op: OpId) {
-        let mut verdict = self.can_grant(&lock, true);
+        let mut decision = self.can_grant(&lock, true);
         let may_queue = !lock.flags.contains(F::NOQUEUE);
-        let fails = matches!(verdict, Verdict::Deadlock) && !lock.flags.contains(F::NODLCKWT);
-        if !matches!(verdict, Verdict::Grant(_)) && may_queue && !fails && self.is_full(step) {
+        let fails = matches!(decision, Decision::Deadlock) && !lock.flags.contains(F::NODLCKWT);
+        if !matches!(decision, Decision::Grant(_)) && may_queue && !fails && self.is_full(step) {
             let (_, old) = self.find(lock.id).expect("a granted lock");
             let mut old = old.clone();
             old.status = StatusFlags::empty();
@@ -313,18 +313,18 @@ impl Resource {
             ..lock.clone()
         };
         *self.find_mut(lock.id).expect("a granted lock") = kept;
-        if matches!(verdict, Verdict::Demote) {
+        if matches!(decision, Decision::Demote) {
             lock.granted = Some(Mode::Nl);
             lock.status |= StatusFlags::DEMOTED;
             self.find_mut(lock.id).expect("a granted lock").granted = Some(Mode::Nl);
             self.grant_converting(step, &mut false);
             let wanted = lock.requested.expect("a requested mode");
-            verdict = match self.is_grantable(&lock, wanted, true) {
-                true => Verdict::Grant(wanted),
-                false => Verdict::Wait,
+            decision = match self.is_grantable(&lock, wanted, true) {
+                true => Decision::Grant(wanted),
+                false => Decision::Wait,
             };
         }
-        if let Verdict::Grant(mode) = verdict {
+        if let Decision::Grant(mode) = decision {
             self.take(lock.id);
             lock.op = op;
             self.grant(step, lock, mode);
@@ -351,25 +351,25 @@ impl Resource {
             for id in ids {
                 let lock = self.find(id).expect("a converting lock").1.clone();
                 match self.can_grant(&lock, false) {
-                    Verdict::Grant(mode) => {
+                    Decision::Grant(mode) => {
                         let (_, lock) = self.take(id);
                         self.grant(step, lock, mode);
                         granted = true;
                     }
-                    Verdict::Demote => {
+                    Decision::Demote => {
                         let lock = self.find_mut(id).expect("a converting lock");
                         lock.granted = Some(Mode::Nl);
                         lock.status |= StatusFlags::DEMOTED;
                         demoted = true;
                     }
-                    Verdict::Deadlock => {
+                    Decision::Deadlock => {
                         let lock = self.find_mut(id).expect("a converting lock");
                         let wanted = lock.requested.expect("a converting lock");
                         if lock.flags.contains(F::NODLCKWT) && lock.told < wanted {
                             step.send_callback(lock, wanted, wanted);
                         }
                     }
-                    Verdict::Wait => {
+                    Decision::Wait => {
                         strongest = strongest.max(lock.requested);
                         *cw |= lock.requested == Some(Mode::Cw);
                     }
@@ -392,7 +392,7 @@ impl Resource {
         let ids: Vec<Id> = self.waiting.iter().map(|lock| lock.id).collect();
         for id in ids {
             let lock = self.find(id).expect("a waiting lock").1.clone();
-            if let Verdict::Grant(mode) = self.can_grant(&lock, false) {
+            if let Decision::Grant(mode) = self.can_grant(&lock, false) {
                 let (_, lock) = self.take(id);
                 self.grant(step, lock, mode);
             } else {

@@ -6,8 +6,8 @@ use std::time::Duration;
 
 use serde_json::json;
 use tests::process::{
-    Contender, Contending, PATIENCE, Process, Pulse, ServersOptions, Stage, StageOptions, Verdict,
-    now_us, within,
+    Contender, Contending, PATIENCE, Process, Pulse, ServersOptions, Stage, StageOptions,
+    TestResult, now_us, within,
 };
 use tokio::process::Command;
 use tokio::time::sleep;
@@ -108,7 +108,7 @@ async fn run_once(load: Load, lasts: Duration, as_json: bool) -> bool {
     }
     let files: Vec<_> = fast.iter().map(|one| one.pulse().to_owned()).collect();
     let grants = Pulse::read(&files).total(from_us, until_us);
-    let verdict = stage.verify().await;
+    let result = stage.verify().await;
     let results = Results {
         seconds: lasts.as_secs().max(1),
         grants,
@@ -117,15 +117,15 @@ async fn run_once(load: Load, lasts: Duration, as_json: bool) -> bool {
             term: after.term - before.term,
             recoveries: after.recoveries - before.recoveries,
         },
-        sessions_over: lost + verdict.lost.len(),
+        sessions_over: lost + result.lost.len(),
         gap,
     };
-    results.print_results(load, &verdict, as_json);
+    results.print_results(load, &result, as_json);
     let failures = [
         (results.counts.false_failovers > 0, "a false failover"),
         (results.sessions_over > 0, "a lost session"),
-        (verdict.locks_lost > 0, "a lost lock"),
-        (verdict.violation.is_some(), "a violation"),
+        (result.locks_lost > 0, "a lost lock"),
+        (result.violation.is_some(), "a violation"),
     ];
     let mut passed = true;
     for (_, failure) in failures.iter().filter(|(happened, _)| *happened) {
@@ -146,7 +146,7 @@ struct Results {
 }
 
 impl Results {
-    fn print_results(&self, load: Load, verdict: &Verdict, as_json: bool) {
+    fn print_results(&self, load: Load, result: &TestResult, as_json: bool) {
         let per_second = self.grants as u64 / self.seconds;
         let Counts {
             false_failovers,
@@ -164,8 +164,8 @@ impl Results {
                 "slots_recovered": recoveries,
                 "sessions_over": over,
                 "no_grant_us": self.gap.as_micros() as u64,
-                "locks_lost": verdict.locks_lost,
-                "violation": verdict.violation,
+                "locks_lost": result.locks_lost,
+                "violation": result.violation,
             });
             println!("{document}");
             return;
@@ -175,9 +175,9 @@ impl Results {
              {recoveries} slots recovered, {over} sessions over; no grant for {} ms at most; {} locks lost",
             load.name(),
             self.gap.as_millis(),
-            verdict.locks_lost
+            result.locks_lost
         );
-        if let Some(violation) = &verdict.violation {
+        if let Some(violation) = &result.violation {
             println!("    WRONG: {violation}");
         }
     }

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use dlm_core::link::SlotMap;
 use serde_json::json;
-use tests::process::{PATIENCE, Stage, StageOptions, Verdict, now_us, within};
+use tests::process::{PATIENCE, Stage, StageOptions, TestResult, now_us, within};
 use tokio::time::sleep;
 
 use super::table::progress;
@@ -51,13 +51,13 @@ async fn run_once(as_json: bool) -> bool {
     let mut stage = Stage::start(options).await;
     let back = measure_return(&mut stage).await;
     let removal = measure_removal(&mut stage).await;
-    let verdict = stage.verify().await;
+    let result = stage.verify().await;
     progress("");
-    let mut passed = verdict.locks_lost == 0 && verdict.lost.is_empty();
-    passed &= verdict.violation.is_none();
+    let mut passed = result.locks_lost == 0 && result.lost.is_empty();
+    passed &= result.violation.is_none();
     for moves in [back, removal] {
         passed &= moves.gaps.iter().all(|gap| *gap <= PAUSE_MAX);
-        moves.print_results(&verdict, as_json);
+        moves.print_results(&result, as_json);
     }
     passed
 }
@@ -119,7 +119,7 @@ async fn measure(stage: &Stage, what: &'static str, before: &SlotMap, from_us: u
 }
 
 impl Moves {
-    fn print_results(&self, verdict: &Verdict, as_json: bool) {
+    fn print_results(&self, result: &TestResult, as_json: bool) {
         let middle = self.gaps.get(self.gaps.len() / 2).copied();
         let (middle, longest) = (middle.unwrap_or_default(), self.gaps.last().copied());
         let longest = longest.unwrap_or_default();
@@ -131,9 +131,9 @@ impl Moves {
                 "no_grant_middle_us": middle.as_micros() as u64,
                 "no_grant_us": longest.as_micros() as u64,
                 "no_grant_elsewhere_us": self.stayed.as_micros() as u64,
-                "locks_lost": verdict.locks_lost,
-                "violation": verdict.violation,
-                "sessions_over": verdict.lost,
+                "locks_lost": result.locks_lost,
+                "violation": result.violation,
+                "sessions_over": result.lost,
             });
             println!("{document}");
             return;
@@ -147,10 +147,10 @@ impl Moves {
             middle.as_millis(),
             longest.as_millis(),
             self.stayed.as_millis(),
-            verdict.locks_lost,
-            verdict.lost.len()
+            result.locks_lost,
+            result.lost.len()
         );
-        if let Some(violation) = &verdict.violation {
+        if let Some(violation) = &result.violation {
             println!("    WRONG: {violation}");
         }
     }

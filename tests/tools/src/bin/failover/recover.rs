@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use serde_json::json;
 use tests::process::{
-    Masters, PATIENCE, Stage, StageOptions, Verdict, not_served, now_us, slots_of, within,
+    Masters, PATIENCE, Stage, StageOptions, TestResult, not_served, now_us, slots_of, within,
 };
 use tokio::time::sleep;
 
@@ -70,9 +70,9 @@ async fn run_once(locks: usize, leads: bool, as_json: bool) -> bool {
     let gap = gaps.max().unwrap_or_default();
     stage.servers.ready().await;
     progress("everybody is asked what is left");
-    let verdict = stage.verify().await;
+    let result = stage.verify().await;
     progress("");
-    print_results((locks, share, leads), timings, gap, &verdict, as_json)
+    print_results((locks, share, leads), timings, gap, &result, as_json)
 }
 
 /// Returns the number of locks that a server reports for itself.
@@ -114,7 +114,7 @@ fn print_results(
     (locks, share, leads): (usize, u64, bool),
     timings: Timings,
     gap: Duration,
-    verdict: &Verdict,
+    result: &TestResult,
     as_json: bool,
 ) -> bool {
     let ms = |us: u64| us / 1000;
@@ -128,9 +128,9 @@ fn print_results(
             "served_us": timings.served_us,
             "reasserted_us": asserted_us,
             "no_grant_us": gap.as_micros() as u64,
-            "locks_lost": verdict.locks_lost,
-            "violation": verdict.violation,
-            "sessions_over": verdict.lost,
+            "locks_lost": result.locks_lost,
+            "violation": result.violation,
+            "sessions_over": result.lost,
         });
         println!("{document}");
     } else {
@@ -142,13 +142,13 @@ fn print_results(
             ms(timings.served_us),
             ms(asserted_us),
             gap.as_millis(),
-            verdict.locks_lost,
-            verdict.lost.len()
+            result.locks_lost,
+            result.lost.len()
         );
-        if let Some(violation) = &verdict.violation {
+        if let Some(violation) = &result.violation {
             println!("    WRONG: {violation}");
         }
     }
-    let nothing_lost = verdict.locks_lost == 0 && verdict.lost.is_empty();
-    nothing_lost && verdict.violation.is_none() && asserted_us <= 1_000_000
+    let nothing_lost = result.locks_lost == 0 && result.lost.is_empty();
+    nothing_lost && result.violation.is_none() && asserted_us <= 1_000_000
 }

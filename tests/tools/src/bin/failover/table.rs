@@ -6,7 +6,7 @@ use std::io::{IsTerminal, Write};
 use std::time::Duration;
 
 use serde_json::json;
-use tests::process::{PATIENCE, Stage, StageOptions, Verdict, now_us, within};
+use tests::process::{PATIENCE, Stage, StageOptions, TestResult, now_us, within};
 use tokio::time::sleep;
 
 use super::faults::{CLIENT, Ends, FAULTS, Fault, Victim, inject};
@@ -17,7 +17,7 @@ const CALM: Duration = Duration::from_millis(1000);
 /// The result of one run of a fault.
 struct Row {
     fault: &'static Fault,
-    verdict: Verdict,
+    result: TestResult,
     /// The longest time without a grant among the victim's locks. `other_gap` is the same for all other locks.
     gap: Duration,
     other_gap: Duration,
@@ -91,10 +91,10 @@ async fn run_once(fault: &'static Fault) -> Row {
         .filter(|it| !injected.locks.contains(it));
     let other_gap = longest(&mut others);
     let client = stage.contenders[CLIENT].name().to_owned();
-    let verdict = stage.verify().await;
+    let result = stage.verify().await;
     let mut row = Row {
         fault,
-        verdict,
+        result,
         gap,
         other_gap,
         failures: Vec::new(),
@@ -106,9 +106,9 @@ async fn run_once(fault: &'static Fault) -> Row {
 impl Row {
     fn find_failures(&self, stage: &Stage, client: &str) -> Vec<String> {
         let mut failures = Vec::new();
-        failures.extend(self.verdict.violation.clone());
-        if self.verdict.locks_lost > 0 {
-            let lost = self.verdict.locks_lost;
+        failures.extend(self.result.violation.clone());
+        if self.result.locks_lost > 0 {
+            let lost = self.result.locks_lost;
             failures.push(format!("{lost} locks of living sessions were lost"));
         }
         let killed = self.fault.victim == Victim::Client && self.fault.ms == 0;
@@ -120,11 +120,11 @@ impl Row {
             Ends::Client => BTreeSet::from([client]),
             Ends::All => names.collect(),
         };
-        let lost: BTreeSet<&str> = self.verdict.lost.keys().map(String::as_str).collect();
+        let lost: BTreeSet<&str> = self.result.lost.keys().map(String::as_str).collect();
         if lost != expected {
             failures.push(format!(
                 "sessions that ended: {:?}, expected {expected:?}",
-                self.verdict.lost
+                self.result.lost
             ));
         }
         if let Some(max_ms) = self.fault.gap_ms_max
@@ -136,7 +136,7 @@ impl Row {
     }
 
     fn ended_sessions(&self) -> String {
-        let count = self.verdict.lost.len();
+        let count = self.result.lost.len();
         match self.fault.ends {
             Ends::Client if count == 0 => "1, killed".into(),
             _ if count == 0 => "none".into(),
@@ -145,7 +145,7 @@ impl Row {
     }
 
     fn print(&self) {
-        let verdict = &self.verdict;
+        let result = &self.result;
         println!(
             "{:37}  {:>6}  {:>17}  {:>9}  {:>9}  {:>5}  {:>10}  {:>6}",
             self.fault.name,
@@ -153,9 +153,9 @@ impl Row {
             self.ended_sessions(),
             self.gap.as_millis(),
             self.other_gap.as_millis(),
-            verdict.locks_lost,
-            u8::from(verdict.violation.is_some()),
-            verdict.grants
+            result.locks_lost,
+            u8::from(result.violation.is_some()),
+            result.grants
         );
         for failures in &self.failures {
             println!("    WRONG: {failures}");
@@ -166,12 +166,12 @@ impl Row {
         json!({
             "fault": self.fault.name,
             "for_ms": self.fault.ms,
-            "sessions_over": self.verdict.lost,
+            "sessions_over": self.result.lost,
             "no_grant_us": self.gap.as_micros() as u64,
             "no_grant_elsewhere_us": self.other_gap.as_micros() as u64,
-            "locks_lost": self.verdict.locks_lost,
-            "violation": self.verdict.violation,
-            "grants": self.verdict.grants,
+            "locks_lost": self.result.locks_lost,
+            "violation": self.result.violation,
+            "grants": self.result.grants,
             "wrong": self.failures,
         })
     }

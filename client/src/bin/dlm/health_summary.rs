@@ -1,9 +1,9 @@
-//! The opening of `dlm status` on a host of `dlm cluster`: the verdict, the problems, the hosts and the volumes.
+//! The opening of `dlm status` on a host of `dlm cluster`: the health status, the problems, the hosts and the volumes.
 
 use dlm_admin::inspect::ClusterStatus;
 use dlm_core::visible;
 use dlm_locks::{ConnectError, Servers};
-use glockwork_hosts::health::{self, Health, Verdict};
+use glockwork_hosts::health::{self, Health, HealthStatus};
 
 use crate::cluster::{self, this_host};
 use crate::error::CommandError;
@@ -19,13 +19,15 @@ pub(crate) fn text(health: &Health, cluster: Option<&ClusterStatus>) -> String {
         count(health.volumes.len(), "volume")
     );
     let mut text = match health.verdict {
-        Verdict::Healthy => format!("HEALTHY: {size}\n"),
-        Verdict::Degraded => format!(
+        HealthStatus::Healthy => format!("HEALTHY: {size}\n"),
+        HealthStatus::Degraded => format!(
             "DEGRADED: {size}, {}\n",
             count(health.problems.len(), "problem")
         ),
-        Verdict::Down if cluster.is_none() => "DOWN: no lock server answers this host\n".into(),
-        Verdict::Down => "DOWN: nobody leads, so no lock is granted\n".into(),
+        HealthStatus::Down if cluster.is_none() => {
+            "DOWN: no lock server answers this host\n".into()
+        }
+        HealthStatus::Down => "DOWN: nobody leads, so no lock is granted\n".into(),
     };
     for problem in &health.problems {
         text += &format!(
