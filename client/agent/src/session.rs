@@ -128,8 +128,8 @@ pub(crate) fn begin(
     })
 }
 
-/// Continues an earlier agent's session. Gives up after one lease, because no server keeps a silent session for longer.
-/// The inner error says why the session is lost, and the agent then joins anew. The outer error ends the agent.
+/// Continues an earlier agent's session. Gives up after one lease, because no server keeps an unresponsive session for
+/// longer. The inner error says why the session is lost, and the agent then joins anew. The outer error ends the agent.
 pub(crate) async fn resume(
     options: ConnectOptions,
     saved: SavedSession,

@@ -110,7 +110,7 @@ pub struct OpId(pub u64);
 pub struct Owner(pub u64);
 
 impl Owner {
-    /// The task for work that can be put off. Its requests end no silent session, so it must not wait for long.
+    /// The task for work that can be put off. Its requests end no unresponsive session, so it must not wait for long.
     #[doc(hidden)]
     pub const HOUSEKEEPING: Self = Self((1 << 53) - 1);
 }

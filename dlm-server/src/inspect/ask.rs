@@ -59,7 +59,8 @@ where
     Ok(answers)
 }
 
-/// Asks the live sessions that are `wanted` which tasks use their locks. Returns the reports and the silent sessions.
+/// Asks the live sessions that are `wanted` which tasks use their locks. Returns the reports and the unresponsive
+/// sessions.
 pub(super) async fn holders<L: Look>(
     look: &L,
     wanted: impl Fn(&SessionId) -> bool + Send + 'static,

@@ -67,7 +67,7 @@ const TURN_US: u64 = 1_000;
 
 type Fencing = (Arc<Fencer>, Arc<dyn Servers>);
 
-/// Starts to ask another server about silent sessions.
+/// Starts to ask another server about unresponsive sessions.
 type Inquire = Box<dyn Fn(ServerId, Inquiry) + Send>;
 
 pub(super) struct ServerLoop {

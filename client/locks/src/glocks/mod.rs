@@ -141,7 +141,7 @@ impl Glocks {
     }
 
     /// Returns the task for work that can be put off, or `None` while a request could get stuck in a recovering slot.
-    /// Its requests end no silent session, so they need a time limit.
+    /// Its requests end no unresponsive session, so they need a time limit.
     #[doc(hidden)]
     #[must_use]
     pub fn housekeeper(&self) -> Option<Owner> {

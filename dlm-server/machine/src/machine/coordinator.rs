@@ -31,7 +31,7 @@ use dlm_core::{Epoch, Incarnation, LockspaceId, LogIndex, SessionId, SlotId, Tic
 
 use super::ages::{Ages, SessionAge};
 use super::fence_rule::FenceRule;
-use super::silence::Silences;
+use super::unresponsive::UnresponsiveSessions;
 use crate::replica::Context;
 
 /// The time after which a proposal that was not applied is repeated.
@@ -106,7 +106,7 @@ pub(super) struct Coordinator<R> {
     sessions: BTreeMap<SessionId, Tick>,
     /// No session's lease runs out before this time.
     sessions_safe_until: Tick,
-    pub(super) silences: Silences,
+    pub(super) unresponsive: UnresponsiveSessions,
     /// The sessions that joined, died or were purged since the last tick.
     changed: Vec<SessionId>,
     /// No slot has changed after this entry.
@@ -166,7 +166,7 @@ impl<R: Copy> Coordinator<R> {
             suspect: None,
             sessions: BTreeMap::new(),
             sessions_safe_until: Tick(0),
-            silences: Silences::default(),
+            unresponsive: UnresponsiveSessions::default(),
             changed: Vec::new(),
             map_index: LogIndex(0),
             ages: Ages::new(),
@@ -331,7 +331,7 @@ impl<R: Copy> Coordinator<R> {
                     lives && {
                         let until = now.plus(state.lease_of(session, &self.timing).us);
                         self.sessions.insert(session, until);
-                        self.silences.renewed(now, session, self.sessions.len());
+                        self.unresponsive.renewed(now, session, self.sessions.len());
                         self.sessions_safe_until = self.sessions_safe_until.min(until);
                         true
                     }
@@ -357,10 +357,10 @@ impl<R: Copy> Coordinator<R> {
 
     /// Returns whether the lease has expired by this leader's count. **An expired lease is never renewed**: the
     /// entry that ends it may be in the log already, and applying it gives the locks or slots away. Until then
-    /// the renewal gets no reply. The exception is a silent session whose death is not decided yet.
+    /// the renewal gets no reply. The exception is an unresponsive session whose death is not decided yet.
     fn ran_out(&self, now: Tick, renewal: &Renewal<R>) -> bool {
         let until = match renewal {
-            Renewal::Session { session, .. } if self.silences.may_return(*session) => None,
+            Renewal::Session { session, .. } if self.unresponsive.may_return(*session) => None,
             Renewal::Session { session, .. } => self.sessions.get(session),
             Renewal::Server { incarnation, .. } => self.servers.get(incarnation),
         };
@@ -478,7 +478,7 @@ impl<R: Copy> Coordinator<R> {
                 self.sessions_safe_until = self.sessions_safe_until.min(fresh);
             } else {
                 self.sessions.remove(&session);
-                self.silences.forget(session);
+                self.unresponsive.forget(session);
             }
         }
     }
@@ -499,7 +499,7 @@ impl<R: Copy> Coordinator<R> {
         let over = self.sessions.iter().filter(|&(&session, &until)| {
             until < soon
                 && until.since(now) <= state.lease_of(session, &self.timing).us / 2
-                && self.silences.must_die(
+                && self.unresponsive.must_die(
                     now,
                     (session, until),
                     replayers.contains(&session),

@@ -12,7 +12,7 @@ use super::config::ASK_AGAIN_US;
 use super::coordinator::{Coordinator, Duty, Renewal};
 use super::membership::{LAG_MAX, role_of};
 use super::message::{Notice, Output, Proposal};
-use super::silence::{GRACE_US, Inquiry};
+use super::unresponsive::{GRACE_US, Inquiry};
 use crate::replica::{self, Context, Event};
 
 /// How long after its own start a leader waits for the other servers to announce themselves in the log. A client keeps
@@ -60,15 +60,15 @@ impl ServerMachine {
             let quiet_us = self.now.since(self.replica.last_round());
             coordinator.suspect(process.incarnation, quiet_us, &self.state);
         }
-        coordinator.silences.limit_us = self.silence_us_max;
-        for (session, silent_us) in self.needs.silences(self.now) {
+        coordinator.unresponsive.limit_us = self.silence_us_max;
+        for (session, silent_us) in self.needs.unresponsive(self.now) {
             coordinator
-                .silences
+                .unresponsive
                 .inherit(session, silent_us, &self.state);
         }
         for (session, grace_us) in self.needs.graces(self.now) {
             coordinator
-                .silences
+                .unresponsive
                 .give_grace(session, Tick(grace_us), &self.state);
         }
         coordinator
@@ -79,7 +79,7 @@ impl ServerMachine {
     pub const fn limit_silence(&mut self, us_max: u64) {
         self.silence_us_max = us_max;
         if let Some(coordinator) = &mut self.coordinator {
-            coordinator.silences.limit_us = us_max;
+            coordinator.unresponsive.limit_us = us_max;
         }
     }
 
@@ -110,18 +110,20 @@ impl ServerMachine {
         {
             let end = coordinator.counted_time(now).plus(GRACE_US);
             for &session in self.state.pausable() {
-                coordinator.silences.give_grace(session, end, &self.state);
+                coordinator
+                    .unresponsive
+                    .give_grace(session, end, &self.state);
             }
         }
     }
 
-    /// Returns the question that is due about silent sessions, and the other servers whose
+    /// Returns the question that is due about unresponsive sessions, and the other servers whose
     /// [`inquire`](Self::inquire) is to get it. Call it after each tick.
     #[doc(hidden)]
     pub fn take_inquiry(&mut self) -> Option<(Inquiry, Vec<ServerId>)> {
         let (coordinator, us) = (self.coordinator.as_mut()?, self.config.server);
         let now = coordinator.counted_time(self.now);
-        let inquiry = coordinator.silences.inquiry(now, &self.state)?;
+        let inquiry = coordinator.unresponsive.inquiry(now, &self.state)?;
         let needed = self.inquire(self.now, &inquiry);
         self.inquiry_answered(self.now, us, &needed);
         let running = self.state.running().map(|one| one.server);
@@ -132,7 +134,7 @@ impl ServerMachine {
     pub fn inquiry_answered(&mut self, now: Tick, master: ServerId, needed: &[SessionId]) {
         if let Some(coordinator) = &mut self.coordinator {
             let now = coordinator.counted_time(now);
-            coordinator.silences.answered(now, master, needed);
+            coordinator.unresponsive.answered(now, master, needed);
         }
     }
 
@@ -141,7 +143,7 @@ impl ServerMachine {
     pub fn end_silence(&mut self, now: Tick, session: SessionId) -> bool {
         self.coordinator.as_mut().is_some_and(|coordinator| {
             let now = coordinator.counted_time(now);
-            coordinator.silences.end(now, session)
+            coordinator.unresponsive.end(now, session)
         })
     }
 

@@ -30,7 +30,7 @@
 //! | `calls.rs` | clients' calls, and relayed keepalives |
 //! | `lease.rs` | the server's own lease |
 //! | `reach.rs` | probing the other servers, and giving way if late |
-//! | `silence.rs`, `needs.rs` | letting a silent session live until it is needed |
+//! | `unresponsive.rs`, `needs.rs` | letting an unresponsive session live until it is needed |
 //! | `proposals.rs` | this server's proposals to the leader |
 //! | `coordinator.rs`, `leading.rs`, `ages.rs`, `fence_rule.rs` | the leader's duties: leases, fences, moves |
 //! | `membership.rs` | adding and removing servers |
@@ -63,13 +63,13 @@ mod reach;
 mod recording;
 mod reply_cache;
 mod requests;
-mod silence;
 mod status;
 mod streams;
 #[cfg(test)]
 mod tests;
 mod tries;
 mod trouble;
+mod unresponsive;
 mod volumes;
 mod waiting;
 
@@ -90,8 +90,8 @@ pub use streams::StreamStatus;
 pub mod internal {
     pub use super::calls::JoinTerms;
     pub use super::fence_rule::FenceRule;
-    pub use super::silence::{GRACE_US, Inquiry, SILENCE_US_MAX_DEFAULT};
     pub use super::trouble::Trouble;
+    pub use super::unresponsive::{GRACE_US, Inquiry, SILENCE_US_MAX_DEFAULT};
     pub use crate::replica::rollback::Rollback;
 }
 
@@ -115,8 +115,8 @@ use membership::PendingChange;
 use needs::Needs;
 use proposals::PendingProposals;
 use reach::Reach;
-use silence::SILENCE_US_MAX_DEFAULT;
 use streams::Streams;
+use unresponsive::SILENCE_US_MAX_DEFAULT;
 
 #[doc(hidden)]
 pub use {MachineConfig as NodeConfig, ServerMachine as Node, StreamStatus as LinkSight};

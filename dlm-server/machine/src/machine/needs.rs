@@ -1,8 +1,9 @@
 //! Finds out, at a master, which absent sessions are *needed*: another session waits or tries for one of their locks,
-//! or for a slot that awaits their claims. Requests of silent sessions and of [`Owner::HOUSEKEEPING`] do not count.
+//! or for a slot that awaits their claims. Requests of unresponsive sessions and of [`Owner::HOUSEKEEPING`] do not
+//! count.
 //!
-//! The leader asks this about silent sessions (`silence.rs`). The master asks it itself about a session that renews
-//! its lease but keeps no stream here, not even through a relay, and evicts that as a last resort.
+//! The leader asks this about unresponsive sessions (`unresponsive.rs`). The master asks it itself about a session that
+//! renews its lease but keeps no stream here, not even through a relay, and evicts that as a last resort.
 //!
 //! In doubt a session counts as needed, because a wrong "no" is a hang.
 
@@ -18,7 +19,7 @@ use dlm_core::{LockspaceId, Mode, Owner, ResourceName, SessionId, Tick};
 use super::ServerMachine;
 use super::masters::{Mastered, Work};
 use super::per_slot::Key;
-use super::silence::Inquiry;
+use super::unresponsive::Inquiry;
 use super::waiting::WaitReason;
 
 /// How many locks one search may visit: about a millisecond of work.
@@ -41,7 +42,7 @@ pub(super) struct Needs {
     expired: BTreeMap<SessionId, Tick>,
     /// When each session was last without its lease, or in its grace. Kept for as long as a session may take to claim.
     excused: BTreeMap<SessionId, Tick>,
-    /// When a try last met each silent session.
+    /// When a try last met each unresponsive session.
     tried: BTreeMap<SessionId, Tick>,
     check_at: Tick,
     /// In how many checks in a row each session was needed, and had no stream.
@@ -59,8 +60,8 @@ impl Needs {
         !self.excused.is_empty() && master.awaited().any(|it| self.excused.contains_key(&it))
     }
 
-    /// Returns how long each silent session has been without its lease, for the next leader.
-    pub(super) fn silences(&self, now: Tick) -> impl Iterator<Item = (SessionId, u64)> {
+    /// Returns how long each unresponsive session has been without its lease, for the next leader.
+    pub(super) fn unresponsive(&self, now: Tick) -> impl Iterator<Item = (SessionId, u64)> {
         let known = self
             .expired
             .iter()
@@ -195,7 +196,7 @@ impl ServerMachine {
         Some(())
     }
 
-    /// Notes the silent sessions that make a try fail. The table keeps no trace of it.
+    /// Notes the unresponsive sessions that make a try fail. The table keeps no trace of it.
     #[cold]
     pub(super) fn note_try(&mut self, key: Key, operation: &Operation) -> Option<()> {
         let (kind, master) = (operation.as_try()?, &self.masters.all.get(&key)?.master);

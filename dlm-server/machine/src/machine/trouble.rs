@@ -37,7 +37,7 @@ impl ServerMachine {
         let silent = self
             .coordinator
             .iter()
-            .flat_map(|it| it.silences.list(it.counted_time(now)));
+            .flat_map(|it| it.unresponsive.list(it.counted_time(now)));
         let silent = silent.filter_map(|(session, left_us, grace_us)| {
             let [left, grace] = [left_us, grace_us].map(|us| us.div_ceil(1_000_000));
             let fate = match grace {

@@ -29,7 +29,7 @@ use super::{Cancel, NodeConfig, NodeError, device_size, recover};
 use crate::filesystem::error::IoError;
 use crate::filesystem::store::ownership::{self, VolumeOwnership};
 use crate::filesystem::store::reservations::{Registration, SharedDisk};
-use crate::filesystem::store::silence::{ASKING, RESOURCE, Silence};
+use crate::filesystem::store::takeover::{ASKING, RESOURCE, Silence};
 use crate::filesystem::store::{GuardedDevice, Store, VolumeError};
 use crate::filesystem::vfs::Retirement;
 use crate::filesystem::volume::Volume;

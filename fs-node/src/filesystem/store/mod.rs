@@ -28,7 +28,7 @@ pub(crate) mod ownership;
 #[doc(hidden)]
 pub mod reservations;
 pub(crate) mod shutdown_record;
-pub(crate) mod silence;
+pub(crate) mod takeover;
 mod temporary;
 mod unconfirmed;
 
@@ -48,7 +48,7 @@ pub(crate) use lease_timer::{has_time_for_a_write, time_for_writes};
 pub use lone_session::is_lone_session;
 pub(crate) use overlay::Overlay;
 pub use ownership::{is_copy, live_owner, live_owner_asking};
-pub use silence::{Silence, process_name};
+pub use takeover::{Silence, process_name};
 pub use temporary::is_temporary;
 pub(crate) use unconfirmed::UnconfirmedWrites;
 

@@ -22,7 +22,7 @@ use fs_core::tenure::{
 use rustix::time::{ClockId, clock_gettime};
 use tokio::runtime::Builder;
 
-use super::silence::{self, Silence};
+use super::takeover::{self, Silence};
 use super::{AlignedBuf, DeviceFile, RawBuf, Store, read_block};
 use crate::filesystem::locked;
 
@@ -234,7 +234,7 @@ pub fn is_copy(path: &Path, servers: &Servers, lockspace: &str) -> io::Result<bo
     let device = DeviceFile::open(path).map_err(io::Error::other)?;
     let runtime = Builder::new_current_thread().enable_all().build()?;
     let before = read_heartbeat(&device)?;
-    let has_written_heartbeat = runtime.block_on(silence::any_node_writes_heartbeats(
+    let has_written_heartbeat = runtime.block_on(takeover::any_node_writes_heartbeats(
         servers, lockspace, PROOF_MAX,
     ));
     Ok(has_written_heartbeat && read_heartbeat(&device)? == before)

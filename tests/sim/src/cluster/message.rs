@@ -44,7 +44,7 @@ pub enum Message {
     },
     /// A call or hello for another server, and whether it has passed a relay already.
     Relayed(Endpoint, bool, Box<Self>),
-    /// The leader's question about silent sessions, and a master's answer.
+    /// The leader's question about unresponsive sessions, and a master's answer.
     Inquiry(Inquiry),
     Needed(Vec<SessionId>),
     /// The first message of a stream.

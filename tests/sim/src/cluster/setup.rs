@@ -37,7 +37,7 @@ pub struct Setup {
     /// How long a client may keep its session after its lease has ended, while it waits for a new lease.
     pub pause_us_max: u64,
     pub timing: Timing,
-    /// How long the servers keep a silent session that nobody needs.
+    /// How long the servers keep an unresponsive session that nobody needs.
     pub silence_us_max: u64,
     /// Whether the run has a client with very many locks ([`PlanKind::Large`](super::PlanKind::Large)).
     pub large: bool,

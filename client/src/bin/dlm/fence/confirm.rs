@@ -24,7 +24,7 @@ const WATCH_MAX: Duration = Duration::from_secs(30);
 
 #[derive(Debug, Args)]
 pub(super) struct ConfirmArguments {
-    /// A host's name, for all its dead and silent sessions; or one session's number, as `dlm sessions` shows it.
+    /// A host's name, for all its dead and unresponsive sessions; or one session's number, as `dlm sessions` shows it.
     #[arg(value_name = "NODE", value_parser = clap::builder::NonEmptyStringValueParser::new())]
     node: String,
 }

@@ -12,7 +12,7 @@ mod operator;
 mod outages;
 mod sessions;
 mod settings;
-mod silence;
+mod unresponsive;
 mod volumes;
 mod world;
 

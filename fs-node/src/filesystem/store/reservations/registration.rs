@@ -17,7 +17,7 @@ use rustix::time::{ClockId, clock_gettime};
 use tokio::time::{sleep, timeout};
 
 use super::{Paths, SharedDisk, kernel, to_error};
-use crate::filesystem::store::silence::any_node_writes_heartbeats;
+use crate::filesystem::store::takeover::any_node_writes_heartbeats;
 use crate::filesystem::store::temporary::{is_temporary, retry_while_temporary, temporary};
 
 /// The lock that a node holds while it removes keys. A key disappears before its owner's writes have ended, so no other

@@ -8,7 +8,7 @@ use dlm_core::cluster::{ClusterOptions, Timing};
 use dlm_core::{Mode, Owner, RequestFlags, Status};
 
 use super::super::Notice;
-use super::super::silence::GRACE_US;
+use super::super::unresponsive::GRACE_US;
 use super::seeds;
 use super::world::World;
 

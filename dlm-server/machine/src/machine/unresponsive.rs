@@ -1,4 +1,4 @@
-//! Decides, at the leader, when a *silent* session dies: one that can pause, and has not renewed its lease.
+//! Decides, at the leader, when an *unresponsive* session dies: one that can pause, and has not renewed its lease.
 //!
 //! | its lease is over, and | it |
 //! |---|---|
@@ -9,8 +9,8 @@
 //! | it has a journal to replay | dies |
 //! | otherwise | lives |
 //!
-//! This only delays deaths. A silent session uses no lock until it is renewed, and keeps all of them until it is dead.
-//! **Once its death is decided, it is never renewed**, because that entry may be in the log already.
+//! This only delays deaths. An unresponsive session uses no lock until it is renewed, and keeps all of them until it is
+//! dead. **Once its death is decided, it is never renewed**, because that entry may be in the log already.
 //!
 //! The leader asks about a session from half its lease on. So a waiter loses no time by the question, and one that is
 //! in the same outage is known to be absent too.
@@ -23,7 +23,7 @@ use dlm_core::cluster::ClusterState;
 use dlm_core::{ServerId, SessionId, Tick};
 use glockwork_proto::wire::InquiredSession;
 
-/// How long a session may be silent if nobody needs it, unless the settings say otherwise.
+/// How long a session may be unresponsive if nobody needs it, unless the settings say otherwise.
 pub const SILENCE_US_MAX_DEFAULT: u64 = 300_000_000;
 
 /// How long a session may stay away after a general outage. A port under the spanning tree protocol takes 30 s.
@@ -41,10 +41,10 @@ const MUTE_US: u64 = 3_000_000;
 pub type Inquiry = Vec<InquiredSession>;
 
 #[derive(Debug, Default)]
-pub(super) struct Silences {
+pub(super) struct UnresponsiveSessions {
     /// With 0, every session dies with its lease.
     pub(super) limit_us: u64,
-    silent: BTreeMap<SessionId, Silent>,
+    silent: BTreeMap<SessionId, Unresponsive>,
     /// The sessions whose death is decided.
     ended: BTreeSet<SessionId>,
     /// When the next inquiry is due, unless the last one was empty.
@@ -54,17 +54,17 @@ pub(super) struct Silences {
 }
 
 #[derive(Debug, Default)]
-struct Silent {
+struct Unresponsive {
     /// `None` while the session has most of a new leader's lease.
     lease_end: Option<Tick>,
     grace_end: Option<Tick>,
     needed_until: Tick,
-    /// When it reaches the limit, if it fell silent under an earlier leader.
+    /// When it reaches the limit, if it fell unresponsive under an earlier leader.
     inherited_end: Option<Tick>,
 }
 
-impl Silences {
-    fn entry(&mut self, session: SessionId, state: &ClusterState) -> Option<&mut Silent> {
+impl UnresponsiveSessions {
+    fn entry(&mut self, session: SessionId, state: &ClusterState) -> Option<&mut Unresponsive> {
         let may_live = self.limit_us > 0
             && state.pausable().contains(&session)
             && state
@@ -112,7 +112,7 @@ impl Silences {
         (is_too_long || is_needed && !has_grace) && self.end(now, session)
     }
 
-    /// Decides the death of a silent session if its lease is over, and returns whether it was.
+    /// Decides the death of an unresponsive session if its lease is over, and returns whether it was.
     pub(super) fn end(&mut self, now: Tick, session: SessionId) -> bool {
         let lease_end = self.silent.get(&session).and_then(|it| it.lease_end);
         let is_over = lease_end.is_some_and(|end| end < now);
@@ -128,8 +128,8 @@ impl Silences {
         self.silent.contains_key(&session)
     }
 
-    /// Notes a renewal. If all of the `live` sessions were silent until now, as behind a lone server's port, the outage
-    /// was general too, and the others get their grace.
+    /// Notes a renewal. If all of the `live` sessions were unresponsive until now, as behind a lone server's port, the
+    /// outage was general too, and the others get their grace.
     pub(super) fn renewed(&mut self, now: Tick, session: SessionId, live: usize) {
         let were_all_silent = self.silent.len() == live;
         let lease_end = self.silent.remove(&session).and_then(|it| it.lease_end);
@@ -186,7 +186,7 @@ impl Silences {
     }
 }
 
-impl Silent {
+impl Unresponsive {
     fn grace_us(&self, now: Tick) -> u64 {
         self.grace_end.map_or(0, |end| end.since(now))
     }
