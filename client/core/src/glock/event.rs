@@ -130,7 +130,7 @@ pub enum Message {
 /// Why a holder was not granted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Failure {
-    /// A try would have had to wait.
+    /// A trylock would have had to wait.
     TryFailed,
     /// Its wait was cancelled.
     Interrupted,

@@ -88,7 +88,7 @@ impl Queue {
         self.granted < self.holders.len()
     }
 
-    /// Returns whether any waiter is not a try.
+    /// Returns whether any waiter is not a trylock.
     pub(crate) fn any_blocking_waiter(&self) -> bool {
         self.waiters().any(|waiter| !waiter.is_try())
     }

@@ -50,8 +50,8 @@ pub(crate) const fn plan(from: State, to: State) -> Plan {
 
 /// Returns the flags of the message that requests `to` for a holder with `flags`.
 ///
-/// As in gfs2, a try does not queue at the master, and a blocking conversion that is not downward queues behind earlier
-/// conversions.
+/// As in gfs2, a trylock does not queue at the master, and a blocking conversion that is not downward queues behind
+/// earlier conversions.
 pub(crate) fn promote_flags(
     linked: bool,
     from: State,

@@ -40,9 +40,10 @@ impl Glock {
 
     /// Checks whether the holder may enter the queue.
     ///
-    /// As in gfs2, a try fails here if it conflicts with a granted holder or if any waiter is not a try. It can still
-    /// fail in the queue, and does so at once if a due demotion is waiting for holders (see [`Glock::run_demand`]). All
-    /// its waits are bounded: hooks, a demotion in progress, and a message that the master does not queue.
+    /// As in gfs2, a trylock fails here if it conflicts with a granted holder or if any waiter is not a trylock. It can
+    /// still fail in the queue, and does so at once if a due demotion is waiting for holders (see
+    /// [`Glock::run_demand`]). All its waits are bounded: hooks, a demotion in progress, and a message that the master
+    /// does not queue.
     fn admit(&self, now: Tick, holder: &Holder) -> Result<(), Failure> {
         if matches!(self.phase, GlockPhase::Lost(_)) {
             return Err(Failure::Lost);
@@ -120,13 +121,13 @@ impl Glock {
             return;
         }
         if self.queue.any_granted() {
-            // A holder blocks the first waiter. If that waiter is a try, failing it may unblock the next.
+            // A holder blocks the first waiter. If that waiter is a trylock, failing it may unblock the next.
             if self.fail_tries(out) {
                 self.grant(now, out);
             }
             return;
         }
-        // If the first waiter is not a try, none is: a try is admitted only if all waiters are tries.
+        // If the first waiter is not a trylock, none is: a trylock is admitted only if all waiters are tries.
         if let Some(first) = self.queue.first_waiter().copied() {
             self.kept.take_if(|until| *until <= now);
             self.start(first.state, Why::Promote, out);

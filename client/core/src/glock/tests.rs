@@ -8,7 +8,7 @@ mod loans;
 mod newcomer;
 mod queued_demotion;
 mod quick;
-mod tries;
+mod trylocks;
 mod values;
 
 use alloc::vec::Vec;

@@ -6,7 +6,7 @@
 //! (`backlog.rs`). `NOQUEUE` operations must not wait, so they fail at once, which is safe because it changes no lock.
 //! The outputs of a step that ran under the lease may still be sent after the lease has expired.
 //!
-//! This file and `tries.rs` import each other, because a try that is held back is work for a master.
+//! This file and `trylocks.rs` import each other, because a trylock that is held back is work for a master.
 //!
 //! **A slot's table of an earlier epoch is dropped**, so masters are identified by slot and epoch (a `Key`). Work for
 //! an epoch that has no master here is answered with `NotMaster`. If the work names a later epoch than this server
@@ -34,7 +34,7 @@ use super::operator::Purge;
 use super::per_slot::{Key, PerSlot};
 use super::recording::record;
 use super::reply_cache::ReplyCache;
-use super::tries::Tries;
+use super::trylocks::Trylocks;
 use super::waiting::{WaitReason, Waiting};
 use crate::history;
 
@@ -44,7 +44,7 @@ pub(super) struct Masters {
     /// Masters that may not serve yet, and so need ticks for their timeouts.
     starting: BTreeSet<Key>,
     pub(super) waiting: Waiting,
-    pub(super) tries: Tries,
+    pub(super) trylocks: Trylocks,
     /// The bulk operations in progress, which remove locks in all slots, such as those of an owner that has ended. Each
     /// has the masters that have not answered, and the number of locks removed so far.
     bulk: BTreeMap<(SessionId, OpId), (BTreeSet<Key>, u32)>,
@@ -146,9 +146,9 @@ impl ServerMachine {
         }
     }
 
-    /// Returns the failure for a try (a `NOQUEUE` operation) that arrives while the server has no lease. Returns `None`
-    /// if the try has to wait after all: a previous master may have granted it already, so that a failure would be
-    /// untrue, or the reply needs the lock's current mode and the table does not have it.
+    /// Returns the failure for a trylock (a `NOQUEUE` operation) that arrives while the server has no lease. Returns
+    /// `None` if the trylock has to wait after all: a previous master may have granted it already, so that a failure
+    /// would be untrue, or the reply needs the lock's current mode and the table does not have it.
     fn try_fails(&self, key: Key, operation: &Operation) -> Option<Done> {
         let Operation { session, op, .. } = *operation;
         let kind = operation.as_try()?;
@@ -197,7 +197,7 @@ impl ServerMachine {
         }
         let master = &mut mastered.master;
         let waits = match master.phase() {
-            // Even a try waits: the arriving table may have granted it.
+            // Even a trylock waits: the arriving table may have granted it.
             PhaseName::Arriving => true,
             PhaseName::Recovering => operation.as_try().is_none(),
             PhaseName::Serving | PhaseName::Leaving | PhaseName::Broken => false,

@@ -67,8 +67,8 @@ mod status;
 mod streams;
 #[cfg(test)]
 mod tests;
-mod tries;
 mod trouble;
+mod trylocks;
 mod unresponsive;
 mod volumes;
 mod waiting;

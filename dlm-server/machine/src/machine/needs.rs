@@ -25,7 +25,7 @@ use super::waiting::WaitReason;
 /// How many locks one search may visit: about a millisecond of work.
 const VISITED_MAX: usize = 8192;
 
-/// How long an inquiry or a try counts. That covers an election.
+/// How long an inquiry or a trylock counts. That covers an election.
 const RECENT_US: u64 = 2_000_000;
 
 /// How often a session must be found needed and without a stream. The checks span the deadline for claims.
@@ -42,7 +42,7 @@ pub(super) struct Needs {
     expired: BTreeMap<SessionId, Tick>,
     /// When each session was last without its lease, or in its grace. Kept for as long as a session may take to claim.
     excused: BTreeMap<SessionId, Tick>,
-    /// When a try last met each unresponsive session.
+    /// When a trylock last met each unresponsive session.
     tried: BTreeMap<SessionId, Tick>,
     check_at: Tick,
     /// In how many checks in a row each session was needed, and had no stream.
@@ -196,7 +196,7 @@ impl ServerMachine {
         Some(())
     }
 
-    /// Notes the unresponsive sessions that make a try fail. The table keeps no trace of it.
+    /// Notes the unresponsive sessions that make a trylock fail. The table keeps no trace of it.
     #[cold]
     pub(super) fn note_try(&mut self, key: Key, operation: &Operation) -> Option<()> {
         let (kind, master) = (operation.as_try()?, &self.masters.all.get(&key)?.master);

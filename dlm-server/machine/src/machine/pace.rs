@@ -26,7 +26,7 @@ impl ServerMachine {
             && self.member_changes.is_empty()
             && self.proposals.are_settled()
             && !self.masters.any_starting()
-            && !self.masters.tries.any()
+            && !self.masters.trylocks.any()
             && !self.streams.spreads_map();
         let deadline = self.replica.idle_until().filter(|_| is_idle)?;
         // A lease is long enough to survive two lost renewals. A server without peers sends its renewals to itself and

@@ -15,7 +15,7 @@ use super::ServerMachine;
 use super::masters::Work;
 use super::message::{Output, StreamId};
 use super::streams::SequenceCheck;
-use super::tries::take_patience;
+use super::trylocks::take_patience;
 
 impl ServerMachine {
     pub(super) fn open_stream(&mut self, stream: StreamId, hello: &Hello, out: &mut Vec<Output>) {
@@ -72,7 +72,7 @@ impl ServerMachine {
             }
             ToServer::Acknowledge { sequence } => {
                 self.streams.acknowledge(session, *sequence, out);
-                if self.masters.tries.any() {
+                if self.masters.trylocks.any() {
                     self.streams.hear(self.now, session);
                     self.note_sign_of_life(session, out);
                 }
@@ -103,7 +103,7 @@ impl ServerMachine {
     }
 
     fn dispatch(&mut self, session: SessionId, message: ToServer, out: &mut Vec<Output>) {
-        if self.masters.tries.any() {
+        if self.masters.trylocks.any() {
             self.note_sign_of_life(session, out);
         }
         match message {
@@ -116,7 +116,7 @@ impl ServerMachine {
             } => {
                 let is_patient = take_patience(&mut kind);
                 let action = Action::Single(kind);
-                if self.masters.tries.any() {
+                if self.masters.trylocks.any() {
                     self.pass_tries_before(session, &action, out);
                 }
                 let operation = Operation {

@@ -31,7 +31,7 @@ pub(super) fn page(set: &mut LockSet, page: Page, out: &mut Vec<Action>) {
     }
 }
 
-/// Handles a failed try for the lock of `page`.
+/// Handles a failed trylock for the lock of `page`.
 pub(super) fn refused(set: &mut LockSet, page: Page, out: &mut Vec<Action>) {
     cycle(set, page.needed(), out);
 }

@@ -23,7 +23,8 @@ pub(super) fn page(set: &mut LockSet, page: Page, out: &mut Vec<Action>) {
     }
 }
 
-/// Handles a failed try: submits the pinned pages, then waits if the lock sorts above the target, and otherwise cycles.
+/// Handles a failed trylock: submits the pinned pages, then waits if the lock sorts above the target, and otherwise
+/// cycles.
 pub(super) fn refused(set: &mut LockSet, page: Page, trial: Trial, out: &mut Vec<Action>) {
     let next = match trial {
         Trial::Local => AfterSubmit::Wait,

@@ -48,7 +48,7 @@ fn no_nl_request_is_sent_if_the_waiter_has_left() {
     );
 }
 
-/// A try sends its own request and skips the NL step, because its waits must be bounded.
+/// A trylock sends its own request and skips the NL step, because its waits must be bounded.
 #[test]
 fn a_try_skips_the_nl_request() {
     let mut node = TestNode::new();

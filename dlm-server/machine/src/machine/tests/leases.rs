@@ -34,7 +34,7 @@ fn a_server_that_is_cut_off_serves_nothing_after_its_lease() {
         let leader = world.leader().expect("a leader");
         let running = world.machine(leader).state().running().count();
         assert_eq!(running, 3, "nobody else serves its slots yet");
-        // The client still reaches the server. A try fails, and a normal request waits.
+        // The client still reaches the server. A trylock fails, and a normal request waits.
         let tried = world.clients[0].try_lock(2, &text, Mode::Pr);
         let waits = world.clients[0].lock(3, &text, Mode::Pr);
         world.run(25_000);

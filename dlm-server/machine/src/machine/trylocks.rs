@@ -1,7 +1,7 @@
 //! Holds a *patient* try back while it would fail only because of sessions that may be gone. A program that starts a
 //! guest tries its lock once, and takes a failure for a running guest.
 //!
-//! | in the try's way is | it |
+//! | in the trylock's way is | it |
 //! |---|---|
 //! | nothing | goes on, and is granted |
 //! | a session that this server has just heard from | goes on, and fails |
@@ -25,18 +25,19 @@ use super::masters::Work;
 use super::message::Output;
 use super::per_slot::Key;
 
-/// How long a try waits: a mount's lease, the grace after an outage, and nearly a minute for the fence and the replay.
+/// How long a trylock waits: a mount's lease, the grace after an outage, and nearly a minute for the fence and the
+/// replay.
 const TRY_WAIT_US_MAX: u64 = 120_000_000;
 
-/// How many tries a server holds, and how many locks it looks at for each. Beyond that, a try does not wait.
+/// How many tries a server holds, and how many locks it looks at for each. Beyond that, a trylock does not wait.
 const HELD_TRIES_MAX: usize = 1024;
 const VISITED_MAX: usize = 256;
 
-/// A session that was heard so shortly before a try need not be asked.
+/// A session that was heard so shortly before a trylock need not be asked.
 const HEARD_LASTS_US: u64 = 50_000;
 
 #[derive(Debug, Default)]
-pub(super) struct Tries {
+pub(super) struct Trylocks {
     held: Vec<Held>,
     /// The sessions that owe a sign of life.
     asked: BTreeSet<SessionId>,
@@ -49,7 +50,7 @@ struct Held {
     since: Tick,
 }
 
-impl Tries {
+impl Trylocks {
     #[inline]
     pub(super) const fn any(&self) -> bool {
         !self.held.is_empty()
@@ -74,7 +75,7 @@ impl Held {
     }
 }
 
-/// Takes [`RequestFlags::PATIENT`] from an operation, and returns whether that is a try which had it.
+/// Takes [`RequestFlags::PATIENT`] from an operation, and returns whether that is a trylock which had it.
 #[inline]
 pub(super) fn take_patience(kind: &mut OperationKind) -> bool {
     let (OperationKind::Request { flags, .. } | OperationKind::Convert { flags, .. }) = kind else {
@@ -85,7 +86,7 @@ pub(super) fn take_patience(kind: &mut OperationKind) -> bool {
     is_patient && !flags.contains(RequestFlags::ORPHAN)
 }
 
-/// Returns the resource, mode and flags of a try, unless nothing can be in its way.
+/// Returns the resource, mode and flags of a trylock, unless nothing can be in its way.
 fn wanted(
     master: &SlotMaster,
     operation: &Operation,
@@ -108,7 +109,7 @@ fn wanted(
     }
 }
 
-/// Lists the sessions that make a try fail. Waiters count only if no holder does.
+/// Lists the sessions that make a trylock fail. Waiters count only if no holder does.
 fn obstacles(master: &SlotMaster, operation: &Operation) -> Option<BTreeSet<SessionId>> {
     let (lockspace, name, mode, flags) = wanted(master, operation)?;
     let own = (operation.session, operation.as_try()?.lock());
@@ -143,8 +144,8 @@ fn obstacles(master: &SlotMaster, operation: &Operation) -> Option<BTreeSet<Sess
 impl ServerMachine {
     #[cold]
     pub(super) fn try_patiently(&mut self, key: Key, operation: Operation, out: &mut Vec<Output>) {
-        if !self.masters.tries.any() {
-            self.masters.tries.asked.clear();
+        if !self.masters.trylocks.any() {
+            self.masters.trylocks.asked.clear();
         }
         let since = self.now;
         self.hold_or_pass(
@@ -159,7 +160,7 @@ impl ServerMachine {
 
     /// Passes on the tries that have nothing left to wait for.
     pub(super) fn review_tries(&mut self, out: &mut Vec<Output>) {
-        for held in std::mem::take(&mut self.masters.tries.held) {
+        for held in std::mem::take(&mut self.masters.trylocks.held) {
             self.hold_or_pass(held, out);
         }
     }
@@ -167,7 +168,7 @@ impl ServerMachine {
     /// Notes a session's message, before that has any effect.
     #[cold]
     pub(super) fn note_sign_of_life(&mut self, session: SessionId, out: &mut Vec<Output>) {
-        if self.masters.tries.asked.remove(&session) {
+        if self.masters.trylocks.asked.remove(&session) {
             self.review_tries(out);
         }
     }
@@ -181,20 +182,20 @@ impl ServerMachine {
         out: &mut Vec<Output>,
     ) {
         let is_due = |it: &mut Held| it.operation.session == session && it.must_precede(later);
-        for held in Vec::from_iter(self.masters.tries.held.extract_if(.., is_due)) {
+        for held in Vec::from_iter(self.masters.trylocks.held.extract_if(.., is_due)) {
             self.route(held.key, Work::Operation(held.operation), out);
         }
     }
 
     fn hold_or_pass(&mut self, held: Held, out: &mut Vec<Output>) {
-        let may_wait = self.masters.tries.held.len() < HELD_TRIES_MAX
+        let may_wait = self.masters.trylocks.held.len() < HELD_TRIES_MAX
             && self.now.since(held.since) < TRY_WAIT_US_MAX
             && self.is_live(held.operation.session);
         let Some(absent) = self.awaited_by(&held).filter(|_| may_wait) else {
             return self.route(held.key, Work::Operation(held.operation), out);
         };
         for session in absent {
-            if self.masters.tries.asked.insert(session) {
+            if self.masters.trylocks.asked.insert(session) {
                 // Clients of all versions acknowledge this reply to no operation, and otherwise ignore it.
                 self.notify(
                     session,
@@ -210,10 +211,10 @@ impl ServerMachine {
         if self.needs.any_silent() {
             self.note_try(held.key, &held.operation);
         }
-        self.masters.tries.held.push(held);
+        self.masters.trylocks.held.push(held);
     }
 
-    /// Returns the sessions that a try waits for, which are none if it waits for its slot. `None` lets it go on.
+    /// Returns the sessions that a trylock waits for, which are none if it waits for its slot. `None` lets it go on.
     fn awaited_by(
         &self,
         Held {
