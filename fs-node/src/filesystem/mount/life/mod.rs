@@ -1,12 +1,12 @@
 //! Steps the state machine for the mount's life, [`fs_core::internal::mount_life`], which has the rules and the terms.
 //!
-//! `pause.rs` carries out its outputs for a pause, and `saving.rs` those for changes and `fsync`. `rejoin.rs` moves the
+//! `pause.rs` carries out its outputs for a pause, and `flushing.rs` those for changes and `fsync`. `rejoin.rs` moves the
 //! mount to a new node, and `copy.rs` keeps the list of losses for the next daemon.
 
 mod copy;
+mod flushing;
 mod pause;
 mod rejoin;
-mod saving;
 
 use std::collections::HashMap;
 use std::io;
