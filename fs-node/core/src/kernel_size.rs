@@ -107,7 +107,7 @@ struct Waiter {
 
 /// The range of sizes at which unlocked calls have cut. They can zero writes until [`Call::Locked`] has the inode lock.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
-struct Cut {
+struct Truncation {
     least: u64,
     most: u64,
     /// The threads that waited for the end of the last cut. They were not writing, so their zeros are their own data.
@@ -139,7 +139,7 @@ struct Correction {
     direct_end: u64,
     /// Whether a direct write was under way during a cut, and may undo it.
     awaits_direct: bool,
-    cut: Option<Cut>,
+    cut: Option<Truncation>,
     is_probing: bool,
     /// Whether the probe began after the last answer and raise. An earlier one proves nothing about them.
     is_probe_new: bool,
@@ -598,7 +598,7 @@ impl KernelSize {
             if is_calm && (!cuts || is_lock_stuck) {
                 let size = attributes.size;
                 if cuts {
-                    work.cut = Some(Cut {
+                    work.cut = Some(Truncation {
                         least: least.min(size),
                         most: most.max(size),
                         witnesses: BTreeSet::new(),

@@ -9,7 +9,7 @@
 //! [`Dinode::blocks`].
 
 mod allocate;
-mod cut;
+mod deallocate;
 mod map;
 mod read;
 mod tree;

@@ -9,7 +9,7 @@ use core::ops::Range;
 
 use glock_core::GlockName;
 
-use super::cut::cut;
+use super::deallocate::cut;
 use super::unstuff::unstuff_data;
 use super::{BYTES_MAX, blocks_of, check_changeable, extent, touch};
 use crate::gfs2::disk::{Dinode, DinodeFlags};

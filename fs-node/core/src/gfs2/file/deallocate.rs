@@ -37,7 +37,7 @@ pub(super) fn cut(
         jump: None,
     });
     let root = Node::root(tx, inode)?;
-    let mut cutting = Cutting {
+    let mut cutting = Deallocation {
         tx,
         inode,
         blocks,
@@ -61,14 +61,14 @@ enum Stripped {
 }
 
 /// The state of one step.
-struct Cutting<'t, 'a> {
+struct Deallocation<'t, 'a> {
     tx: &'t mut Transaction<'a>,
     inode: &'t mut Dinode,
     blocks: Range<u64>,
     freed: u64,
 }
 
-impl Cutting<'_, '_> {
+impl Deallocation<'_, '_> {
     /// Frees the part of the range that `node` covers, and then `node` itself if it is an empty indirect block. The
     /// tree's height bounds the recursion.
     fn strip(&mut self, mut node: Node) -> Result<Stripped, Error> {
