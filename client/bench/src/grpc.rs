@@ -29,15 +29,15 @@ const WAITING_MAX: usize = 4;
 pub(crate) async fn serve(listener: TcpListener) -> io::Result<()> {
     let serving = Server::builder()
         .tcp_nodelay(true)
-        .add_service(LinkServer::new(Answers))
+        .add_service(LinkServer::new(Replies))
         .serve_with_incoming(TcpListenerStream::new(listener));
     serving.await.map_err(io::Error::other)
 }
 
-struct Answers;
+struct Replies;
 
 #[tonic::async_trait]
-impl Link for Answers {
+impl Link for Replies {
     type StreamStream =
         Pin<Box<dyn Stream<Item = Result<wire::FromServerFrame, tonic::Status>> + Send>>;
 

@@ -40,7 +40,7 @@ const FIRST_LOOKS_EVERY: Duration = Duration::from_millis(200);
 const ANSWER_WAIT_MAX: Duration = Duration::from_secs(2);
 
 /// The fencing servers, as each server that has answered knows them. One with a fence lists itself.
-type Answers = BTreeMap<u64, BTreeSet<u64>>;
+type Replies = BTreeMap<u64, BTreeSet<u64>>;
 
 /// What the task needs of the server's state.
 struct Seen {
@@ -69,7 +69,7 @@ impl Seen {
         }
     }
 
-    fn is_majority(&self, answers: &Answers) -> bool {
+    fn is_majority(&self, answers: &Replies) -> bool {
         let voters = || self.members.iter().filter(|(_, votes)| **votes);
         2 * voters()
             .filter(|(one, _)| answers.contains_key(one))
@@ -164,7 +164,7 @@ impl ServiceContext {
     }
 
     /// Returns the answers that come in time, and this server's own.
-    async fn ask_for_fences(&self) -> Answers {
+    async fn ask_for_fences(&self) -> Replies {
         let (others, mut asking) = (self.others.borrow().clone(), JoinSet::new());
         for (server, endpoint) in others {
             let channel = self.channels.lazy(server, &endpoint);
@@ -205,7 +205,7 @@ impl ServiceContext {
 }
 
 /// Returns the fencing servers. What a server says of itself overrides what others remember.
-fn merge(answers: &Answers, members: &BTreeMap<u64, bool>) -> BTreeSet<u64> {
+fn merge(answers: &Replies, members: &BTreeMap<u64, bool>) -> BTreeSet<u64> {
     let has_fence = |server: &u64| answers.get(server).map(|own| own.contains(server));
     let has_successor = members.keys().any(|one| has_fence(one) == Some(true));
     let counts =

@@ -97,7 +97,7 @@ pub(crate) async fn run(
             lines.join("\n  ")
         ))?;
     }
-    let mut answers = match Answers::fetch(servers).await {
+    let mut answers = match Replies::fetch(servers).await {
         Ok(answers) => answers,
         Err(error) => {
             match unanswered {
@@ -165,7 +165,7 @@ fn assess(
 }
 
 /// What the servers have answered.
-struct Answers {
+struct Replies {
     status: ServerStatus,
     /// An older, standalone server has none.
     overview: Option<Overview>,
@@ -175,7 +175,7 @@ struct Answers {
     silent_services: Vec<String>,
 }
 
-impl Answers {
+impl Replies {
     async fn fetch(servers: &Servers) -> Result<Self, CommandError> {
         let status = inspect::status(servers).await?;
         let mut overview = match inspect::overview(servers).await {

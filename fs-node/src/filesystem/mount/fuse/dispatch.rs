@@ -11,8 +11,8 @@ use fs_core::internal::mounted_file;
 use fs_core::{kernel_names, kernel_size};
 use fuser::{FileHandle, INodeNo, LockOwner, ReplyAttr, ReplyEmpty, Request};
 
-use super::answers::Answer;
 use super::readers::{HandlerGuard, resume_reading};
+use super::replies::Answer;
 use super::waiters::{Effect, Pending};
 use crate::filesystem::advisory::LockKind;
 use crate::filesystem::locked;

@@ -1,10 +1,10 @@
 //! Speaks the kernel's FUSE protocol. No other module uses the crate `fuser`.
 
-mod answers; // Encodes replies.
 mod dispatch; // Passes each request to the thread that serves it.
 mod notify; // Sends notifications that change the kernel's caches.
 pub(super) mod readers; // Coordinates the threads that read `/dev/fuse`.
 mod replacement; // Puts a new mount in the place of a failed one.
+mod replies; // Encodes replies.
 mod requests; // Decodes requests.
 pub(super) mod session; // Mounts and unmounts.
 mod synchronous; // Reads the mount's options.

@@ -32,8 +32,8 @@ use fuser::{
     Version, WriteFlags,
 };
 
-use super::answers::{Answer, volume_time};
 use super::dispatch::{Requests, number};
+use super::replies::{Answer, volume_time};
 use super::waiters::Effect;
 use crate::filesystem::mount::call::Call;
 use crate::filesystem::mount::callers::caller::Caller;

@@ -15,7 +15,7 @@ use fs_core::internal::mount_life::{self as life, Early};
 use fs_core::internal::mounted_file::Input;
 use fuser::ReplyWrite;
 
-use super::answers::{Answer, Refuse};
+use super::replies::{Answer, Refuse};
 use crate::filesystem::locked;
 use crate::filesystem::mount::callers::caller::{Caller, has_ended};
 use crate::filesystem::mount::daemon::Daemon;
