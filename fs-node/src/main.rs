@@ -108,16 +108,16 @@ fn log_filter() -> EnvFilter {
         );
         LOG_DEFAULT.into()
     });
-    EnvFilter::new(with_folders(&filter))
+    EnvFilter::new(with_directories(&filter))
 }
 
-/// Lets a filter name a module without its top folder, as the library's public paths do: `fs_node::mount=debug`.
-fn with_folders(filter: &str) -> String {
+/// Lets a filter name a module without its top directory, as the library's public paths do: `fs_node::mount=debug`.
+fn with_directories(filter: &str) -> String {
     let mut all = filter.to_owned();
     for directive in filter.split(',') {
         if let Some(rest) = directive.strip_prefix("fs_node::") {
-            for folder in ["filesystem", "commands", "laboratory"] {
-                all += &format!(",fs_node::{folder}::{rest}");
+            for directory in ["filesystem", "commands", "laboratory"] {
+                all += &format!(",fs_node::{directory}::{rest}");
             }
         }
     }
@@ -286,9 +286,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_log_filter_needs_no_top_folder() {
-        assert_eq!(with_folders(LOG_DEFAULT), LOG_DEFAULT);
-        let filter = with_folders("warn,fs_node::mount=debug,fs_node::service=info");
+    fn a_log_filter_needs_no_top_directory() {
+        assert_eq!(with_directories(LOG_DEFAULT), LOG_DEFAULT);
+        let filter = with_directories("warn,fs_node::mount=debug,fs_node::service=info");
         let targets: Targets = filter.parse().unwrap();
         assert!(targets.would_enable("fs_node::filesystem::mount::pages", &Level::DEBUG));
         assert!(targets.would_enable("fs_node::commands::service::serve", &Level::INFO));

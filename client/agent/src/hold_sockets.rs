@@ -62,9 +62,9 @@ pub(crate) fn start(
     let contained = directory.join(CONTAINERS_SOCKET);
     let own = listen(directory, &path, SocketType::STREAM).map_err(at(&path))?;
     let mut listeners = vec![(own, false)];
-    // The folder itself stays, because containers have it mounted.
-    let folder = contained.parent().map_or(Ok(()), fs::create_dir_all);
-    match folder.and_then(|()| listen(directory, &contained, SocketType::STREAM)) {
+    // The directory itself stays, because containers have it mounted.
+    let created = contained.parent().map_or(Ok(()), fs::create_dir_all);
+    match created.and_then(|()| listen(directory, &contained, SocketType::STREAM)) {
         Ok(listener) => listeners.push((listener, true)),
         // A container that may write there must not keep the agent from starting.
         Err(error) => warn(&format!(

@@ -146,7 +146,7 @@ fn lock_directory(directory: &Path) -> Result<File, AgentError> {
     rustix::process::umask(Mode::WGRP | Mode::WOTH);
     fs::create_dir_all(directory).map_err(at(directory))?;
     let state = directory.join("state");
-    // Keep the folder private: the journal holds the session's nonce, which is its password.
+    // Keep the directory private: the journal holds the session's nonce, which is its password.
     let made = DirBuilder::new().recursive(true).mode(0o700).create(&state);
     let lock = made.and_then(|()| File::open(&state)).map_err(at(&state))?;
     match flock(&lock, FlockOperation::NonBlockingLockExclusive) {

@@ -71,7 +71,7 @@ pub(crate) struct Sockets {
     /// Connections that have not sent their call yet.
     silent: HashMap<RawFd, (Connection, Instant)>,
     descriptors: Quota,
-    folder: PathBuf,
+    pipes_directory: PathBuf,
     pipes: HashMap<u64, Pipe>,
     /// The pipes that are full: maps the sequence number of each one's oldest unsent event to the pipe's owner.
     backlogs: BTreeMap<u64, u64>,
@@ -111,8 +111,8 @@ pub(crate) fn send(socket: &OwnedFd, reply: &Reply, pipe: Option<&OwnedFd>) {
 
 impl Sockets {
     pub(crate) fn new(directory: &Path, descriptors: Quota) -> io::Result<Self> {
-        let folder = directory.join("state/pipes");
-        fs::create_dir_all(&folder)?;
+        let pipes_directory = directory.join("state/pipes");
+        fs::create_dir_all(&pipes_directory)?;
         let epoll = epoll::create(CreateFlags::CLOEXEC)?;
         let mut sockets = Self {
             epoll: pipe::Receiver::from_owned_fd_unchecked(epoll)?,
@@ -120,7 +120,7 @@ impl Sockets {
             is_listening: false,
             silent: HashMap::new(),
             descriptors,
-            folder,
+            pipes_directory,
             pipes: HashMap::new(),
             backlogs: BTreeMap::new(),
         };
@@ -228,7 +228,7 @@ impl Sockets {
 
     /// Makes a handle's pipe, and returns the program's end.
     pub(crate) fn new_pipe(&mut self, owner: u64, account: Account) -> Result<OwnedFd, Errno> {
-        let path = self.folder.join(owner.to_string());
+        let path = self.pipes_directory.join(owner.to_string());
         let _ = fs::remove_file(&path);
         mkfifoat(CWD, &path, Mode::RUSR | Mode::WUSR)?;
         // Open the program's end for writing too, so that it sees no end of file while no agent runs.
@@ -240,7 +240,11 @@ impl Sockets {
     /// Opens the agent's end of a pipe. Fails with `ENXIO` if no program has the other end open.
     pub(crate) fn reopen_pipe(&mut self, owner: u64, account: Account) -> Result<(), Errno> {
         let flags = OFlags::WRONLY | OFlags::NONBLOCK | OFlags::CLOEXEC;
-        let writer = open(self.folder.join(owner.to_string()), flags, Mode::empty())?;
+        let writer = open(
+            self.pipes_directory.join(owner.to_string()),
+            flags,
+            Mode::empty(),
+        )?;
         let data = EventData::new_u64(owner | PIPE);
         epoll::add(&self.epoll, &writer, data, EventFlags::OUT | EventFlags::ET)?;
         let pipe = Pipe {
@@ -260,7 +264,7 @@ impl Sockets {
                 .front()
                 .map(|first| self.backlogs.remove(&first.sequence));
         }
-        let _ = fs::remove_file(self.folder.join(owner.to_string()));
+        let _ = fs::remove_file(self.pipes_directory.join(owner.to_string()));
     }
 
     pub(crate) fn has_full_backlog(&self, owner: u64) -> bool {

@@ -34,12 +34,12 @@ pub(crate) struct Configfs {
     joined: watch::Sender<Joined>,
 }
 
-/// Makes `folder` have exactly these subfolders. The folders themselves stay, because they may be bind-mounted.
-fn set_subfolders(folder: &Path, names: &BTreeSet<String>) -> io::Result<()> {
+/// Makes `directory` have exactly these subfolders. The directories themselves stay, because they may be bind-mounted.
+fn set_subfolders(directory: &Path, names: &BTreeSet<String>) -> io::Result<()> {
     for name in names {
-        fs::create_dir_all(folder.join(name))?;
+        fs::create_dir_all(directory.join(name))?;
     }
-    for entry in fs::read_dir(folder)? {
+    for entry in fs::read_dir(directory)? {
         let entry = entry?;
         if !entry
             .file_name()

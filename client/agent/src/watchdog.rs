@@ -48,7 +48,7 @@ const DEV_WATCHDOG: (u32, u32) = (10, 130);
 
 pub(crate) struct Watchdog {
     path: PathBuf,
-    /// Its folder in sysfs. A file that stands in for a watchdog has none.
+    /// Its directory in sysfs. A file that stands in for a watchdog has none.
     attributes: Option<PathBuf>,
     /// This file exists while an agent of this directory may have left the watchdog running.
     marker: PathBuf,
@@ -83,12 +83,13 @@ fn find_in_sysfs(path: &Path, is_all_local: bool) -> Result<Option<PathBuf>, Age
     if metadata.is_file() && is_all_local && !is_in_dev {
         return Ok(None);
     }
-    let folder = PathBuf::from(match (major(metadata.rdev()), minor(metadata.rdev())) {
+    let directory = PathBuf::from(match (major(metadata.rdev()), minor(metadata.rdev())) {
         DEV_WATCHDOG => "/sys/class/watchdog/watchdog0".to_owned(),
         (major, minor) => format!("/sys/dev/char/{major}:{minor}"),
     });
-    let class = fs::read_link(folder.join("subsystem"));
-    let has_text = |name, value| fs::read_to_string(folder.join(name)).is_ok_and(|it| it == value);
+    let class = fs::read_link(directory.join("subsystem"));
+    let has_text =
+        |name, value| fs::read_to_string(directory.join(name)).is_ok_and(|it| it == value);
     let why = if !metadata.file_type().is_char_device()
         || !class.is_ok_and(|class| class.ends_with("watchdog"))
     {
@@ -98,7 +99,7 @@ fn find_in_sysfs(path: &Path, is_all_local: bool) -> Result<Option<PathBuf>, Age
     } else if has_text("identity", "Software Watchdog\n") && softdog_only_logs() {
         "it cannot reset this machine; load softdog without soft_noboot"
     } else {
-        return Ok(Some(folder));
+        return Ok(Some(directory));
     };
     Err(unusable(path, why))
 }
@@ -198,12 +199,12 @@ impl Watchdog {
     }
 
     fn is_running(&self) -> Result<bool, AgentError> {
-        let Some(folder) = &self.attributes else {
+        let Some(directory) = &self.attributes else {
             let written = fs::read(&self.path).map_err(|error| failed(&self.path, error))?;
             return Ok(written.ends_with(FEED));
         };
         let why = "sysfs does not show whether it runs; use a kernel with CONFIG_WATCHDOG_SYSFS";
-        let state = fs::read(folder.join("state")).map_err(|_| unusable(&self.path, why))?;
+        let state = fs::read(directory.join("state")).map_err(|_| unusable(&self.path, why))?;
         Ok(state == b"active\n")
     }
 

@@ -17,8 +17,8 @@ const HIDE_IDS: &str = "for disk in /dev/mapper/*; do mount -t tmpfs none /sys/d
 
 pub(crate) struct Containers {
     start: String,
-    /// The folder that all see as `/site`.
-    folder: PathBuf,
+    /// The directory that all see as `/site`.
+    directory: PathBuf,
 }
 
 fn docker(arguments: &[&str]) -> Outcome {
@@ -39,7 +39,7 @@ impl Containers {
     pub(crate) fn given() -> Option<Self> {
         let site = Self {
             start: env::var("GLOCKWORK_HOSTS").ok()?,
-            folder: env::var("GLOCKWORK_SITE").ok()?.into(),
+            directory: env::var("GLOCKWORK_SITE").ok()?.into(),
         };
         site.shell(
             0,
@@ -144,7 +144,7 @@ impl Site for Containers {
                 format!("echo 'mkdir /dev/late; mv /dev/mapper/{name} /dev/late' >>/etc/at-boot")
             }
         };
-        let path = self.folder.join(format!("{}.sh", NAMES[machine]));
+        let path = self.directory.join(format!("{}.sh", NAMES[machine]));
         writeln!(
             OpenOptions::new()
                 .create(true)
@@ -172,7 +172,7 @@ impl Site for Containers {
     }
 
     fn holding(&self, machine: usize, during: &mut dyn FnMut()) -> bool {
-        let held = self.folder.join("held");
+        let held = self.directory.join("held");
         let line = "dlm lock --try walk -- sh -c '>/site/held; while [ -e /site/held ]; do sleep 0.1; done'";
         std::thread::scope(|scope| {
             let holder = scope.spawn(|| self.shell(machine, line));
@@ -213,7 +213,7 @@ impl Site for Containers {
     fn copy_disk(&self, from: &str, to: &str) {
         let mut copy = process::Command::new("cp");
         copy.args(["--sparse=always", from, to])
-            .current_dir(self.folder.join(".."));
+            .current_dir(self.directory.join(".."));
         assert!(copy.status().unwrap().success());
     }
 

@@ -333,11 +333,11 @@ fn of_two_hosts_that_remove_each_other_one_stays_with_its_volume() {
 fn a_host_takes_no_more_volumes_than_its_limit() {
     let site = Threads::new(1);
     add(&site, 0, "a");
-    let folder = site.computers[0].place("etc/glockwork/volumes");
+    let directory = site.computers[0].place("etc/glockwork/volumes");
     for number in 1..256 {
         fs::copy(
-            folder.join("srv-a.json"),
-            folder.join(format!("{number}.json")),
+            directory.join("srv-a.json"),
+            directory.join(format!("{number}.json")),
         )
         .unwrap();
     }

@@ -40,14 +40,14 @@ impl Threads {
         let computers = NAMES.map(|name| {
             let computer = Computer::new(directory.path().join(name));
             fs::create_dir_all(computer.place("dev/mapper")).unwrap();
-            for (disk, folder) in [
+            for (disk, parent) in [
                 ("a", directory.path()),
                 ("b", directory.path()),
                 ("spare", directory.path()),
                 ("local", &computer.root),
             ] {
-                fs::write(folder.join(disk), "").unwrap();
-                symlink(folder.join(disk), computer.place("dev/mapper").join(disk)).unwrap();
+                fs::write(parent.join(disk), "").unwrap();
+                symlink(parent.join(disk), computer.place("dev/mapper").join(disk)).unwrap();
             }
             let mut state = computer.state();
             (state.machine.hostname, state.machine.hardware) = (name.into(), Some(name.into()));
@@ -231,9 +231,9 @@ impl Site for Threads {
             )
             .unwrap(),
             Surgery::SwapDisks(one, other) => {
-                let folder = computer.place("dev/mapper");
+                let parent = computer.place("dev/mapper");
                 for (old, new) in [(*one, "c"), (other, one), ("c", other)] {
-                    fs::rename(folder.join(old), folder.join(new)).unwrap();
+                    fs::rename(parent.join(old), parent.join(new)).unwrap();
                 }
             }
         }

@@ -282,11 +282,11 @@ fn libraries() -> anyhow::Result<OsString> {
 
 /// Returns whether a 64-bit ELF program lacks an interpreter, or `None` for any other file. See elf(5).
 fn is_static(program: &OsStr) -> Option<bool> {
-    let folders = env::var_os("PATH")
+    let directories = env::var_os("PATH")
         .filter(|_| Path::new(program).components().count() == 1)
         .unwrap_or_default();
-    let file =
-        env::split_paths(&folders).find_map(|folder| fs::File::open(folder.join(program)).ok())?;
+    let file = env::split_paths(&directories)
+        .find_map(|directory| fs::File::open(directory.join(program)).ok())?;
     let field = |at: u64, bytes: usize| {
         let mut value = [0; 8];
         file.read_exact_at(&mut value[..bytes], at).ok()?;

@@ -34,11 +34,12 @@ pub(crate) fn mount(
     options.inodes_max = args.inodes_max.unwrap_or(options.inodes_max);
     options.async_direct_io = args.async_direct_io;
     options.may_rejoin = args.rejoin;
-    let runtime_folder = match rustix::process::geteuid().is_root() {
+    let runtime_directory = match rustix::process::geteuid().is_root() {
         true => Some("/run".into()),
         false => std::env::var_os("XDG_RUNTIME_DIR"),
     };
-    options.unsaved_folder = runtime_folder.map(|it| Path::new(&it).join("glockwork-unsaved"));
+    options.unsaved_directory =
+        runtime_directory.map(|it| Path::new(&it).join("glockwork-unsaved"));
     let seconds = |count: u32| Duration::from_secs(count.into());
     let mount = config.mount.insert(MountConfig {
         sharing: args.sharing(),

@@ -42,30 +42,30 @@ fn stage(session_lease_ms: u32) -> Option<Stage> {
     })
 }
 
-fn records(folder: &Path) -> Vec<PathBuf> {
-    let entries = fs::read_dir(folder).unwrap();
+fn records(directory: &Path) -> Vec<PathBuf> {
+    let entries = fs::read_dir(directory).unwrap();
     entries.map(|entry| entry.unwrap().path()).collect()
 }
 
-/// Starts the node `one` in a mount namespace of its own, with its records in `folder`. `hardware` and `boot` fake the
-/// machine's hardware ID and boot ID.
-fn boot(stage: &Stage, hardware: u8, boot: u8, folder: &str) -> Process {
+/// Starts the node `one` in a mount namespace of its own, with its records in `directory`. `hardware` and `boot` fake
+/// the machine's hardware ID and boot ID.
+fn boot(stage: &Stage, hardware: u8, boot: u8, directory: &str) -> Process {
     fs::create_dir_all(stage.path("one")).unwrap();
     let mut command = stage.command("unshare");
     disguise(&mut command, hardware, boot).arg(program("fs-node"));
     command.args("mount --foreground --fenced --wait forever --name one volume one".split(' '));
-    Process::start(command.env("GLOCKWORK_SESSIONS", stage.path(folder)))
+    Process::start(command.env("GLOCKWORK_SESSIONS", stage.path(directory)))
 }
 
-fn attest_after_boot(stage: &Stage, hardware: u8, folder: &str, wait: &str) -> Command {
+fn attest_after_boot(stage: &Stage, hardware: u8, directory: &str, wait: &str) -> Command {
     let mut command = stage.command("unshare");
     disguise(&mut command, hardware, 2).arg(program("fs-node"));
     command.args(["vouch", "--wait", wait]);
-    command.env("GLOCKWORK_SESSIONS", stage.path(folder));
+    command.env("GLOCKWORK_SESSIONS", stage.path(directory));
     command
 }
 
-/// Copies the record in the folder `disk` into the folder `copy`, and returns the new one.
+/// Copies the record in the directory `disk` into the directory `copy`, and returns the new one.
 fn clone_disk(stage: &Stage) -> PathBuf {
     let record = fs::read_to_string(&records(&stage.path("disk"))[0]).unwrap();
     let copy = stage.path("copy/1.session");

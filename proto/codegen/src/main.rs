@@ -114,9 +114,9 @@ fn generate(out: &Path) -> Result<(), Box<dyn Error>> {
 
 /// Fails if a generated file differs from what its sources give.
 fn check() -> Result<(), Box<dyn Error>> {
-    let folder = tempfile::tempdir()?;
-    generate(folder.path())?;
-    let (fresh, kept) = (files(folder.path())?, files(Path::new(GENERATED))?);
+    let directory = tempfile::tempdir()?;
+    generate(directory.path())?;
+    let (fresh, kept) = (files(directory.path())?, files(Path::new(GENERATED))?);
     let mut names = fresh.keys().chain(kept.keys());
     match names.find(|&name| fresh.get(name) != kept.get(name)) {
         Some(name) => Err(format!(
@@ -128,9 +128,9 @@ fn check() -> Result<(), Box<dyn Error>> {
     }
 }
 
-fn files(folder: &Path) -> io::Result<BTreeMap<OsString, Vec<u8>>> {
+fn files(directory: &Path) -> io::Result<BTreeMap<OsString, Vec<u8>>> {
     let read = |entry: fs::DirEntry| Ok((entry.file_name(), fs::read(entry.path())?));
-    fs::read_dir(folder)?.map(|entry| read(entry?)).collect()
+    fs::read_dir(directory)?.map(|entry| read(entry?)).collect()
 }
 
 /// Redefines the service for session streams, with frame types that bypass the generated messages.

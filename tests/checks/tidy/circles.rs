@@ -12,7 +12,7 @@ use crate::tidy::{read, sources};
 /// The phrase with which a comment justifies a circle.
 const DEFENCE: &str = "import each other";
 
-/// A path as written, or an absolute one whose first segment is the crate's source folder.
+/// A path as written, or an absolute one whose first segment is the crate's source directory.
 type Segments = Vec<String>;
 
 #[derive(Default)]

@@ -14,7 +14,7 @@ const DESIGNS: [&str; 3] = [
 
 fn documents() -> Vec<String> {
     let mut all = ["docs", "deploy", "tests/data"]
-        .map(|folder| files(folder, ".md"))
+        .map(|directory| files(directory, ".md"))
         .concat();
     let top = repository("").read_dir().expect("the workspace");
     let names = top.map(|entry| entry.expect("an entry").file_name().display().to_string());

@@ -8,7 +8,7 @@ use syn::{Attribute, Item, ItemMod, LitStr, UseTree, Visibility};
 
 use crate::tidy::{read, sources};
 
-/// A module, as the path of its folder, and a name in it.
+/// A module, as the path of its directory, and a name in it.
 type Place = (String, String);
 
 #[derive(Default)]

@@ -65,12 +65,12 @@ const BANNED_TEXT: [&str; 5] = ["TO\x44O", "FIX\x4dE", "XX\x58", "#[ig\x6eore", 
 
 const LINES_MAX: usize = 800;
 
-/// Lists the files below `folder` that end in `extension`, as paths from the root.
-fn files(folder: &str, extension: &str) -> Vec<String> {
+/// Lists the files below `directory` that end in `extension`, as paths from the root.
+fn files(directory: &str, extension: &str) -> Vec<String> {
     let mut found = Vec::new();
-    for entry in fs::read_dir(repository(folder)).expect("a folder") {
+    for entry in fs::read_dir(repository(directory)).expect("a folder") {
         let name = entry.expect("an entry").file_name();
-        let path = format!("{folder}/{}", name.display());
+        let path = format!("{directory}/{}", name.display());
         if repository(&path).is_dir() && name != "target" {
             found.extend(files(&path, extension));
         } else if path.ends_with(extension) {
@@ -81,8 +81,10 @@ fn files(folder: &str, extension: &str) -> Vec<String> {
 }
 
 fn sources() -> Vec<String> {
-    let folders = ["proto", "dlm-server", "client", "fs-node", "tests"];
-    let mut sources = folders.map(|folder| files(folder, ".rs")).concat();
+    let directories = ["proto", "dlm-server", "client", "fs-node", "tests"];
+    let mut sources = directories
+        .map(|directory| files(directory, ".rs"))
+        .concat();
     sources.retain(|path| !path.starts_with("proto/generated/"));
     assert!(sources.len() > 50, "the walk found the sources");
     sources

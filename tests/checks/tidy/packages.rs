@@ -19,7 +19,7 @@ const KINDS: [&str; 4] = ["library", "laboratory", "program", "test"];
 
 /// A row of ARCHITECTURE.md's table of packages.
 struct Row {
-    folder: String,
+    directory: String,
     /// An index into [`KINDS`].
     kind: usize,
     imports: BTreeSet<String>,
@@ -28,11 +28,11 @@ struct Row {
 fn table() -> BTreeMap<String, Row> {
     let parse = |line: &str| {
         let cells: Vec<&str> = line.split('|').map(str::trim).collect();
-        let ["", name, folder, kind, imports, _, ""] = cells[..] else {
+        let ["", name, directory, kind, imports, _, ""] = cells[..] else {
             return None;
         };
         let row = Row {
-            folder: folder.replace('`', ""),
+            directory: directory.replace('`', ""),
             kind: KINDS.iter().position(|known| *known == kind)?,
             imports: imports
                 .split('`')
@@ -89,11 +89,11 @@ fn imports_point_one_way() {
         let row = &table[&name];
         imports.retain(|import| table.contains_key(import));
         assert_eq!(imports, row.imports, "ARCHITECTURE.md's row for {name}");
-        let manifest = read(&format!("{}Cargo.toml", row.folder));
+        let manifest = read(&format!("{}Cargo.toml", row.directory));
         assert!(
             manifest.contains(&format!("name = \"{name}\"")),
             "{name} is not in {}",
-            row.folder
+            row.directory
         );
         for import in imports {
             assert!(
@@ -139,7 +139,7 @@ fn the_images_and_packages_have_the_features_that_their_programs_require() {
             "{recipe} links the server into fs-node"
         );
         for name in ["dlm-server", "dlm-client", "fs-node"] {
-            let manifest = read(&format!("{}Cargo.toml", table()[name].folder));
+            let manifest = read(&format!("{}Cargo.toml", table()[name].directory));
             assert!(
                 !manifest.contains("required-features")
                     || text.contains(&format!("{name}/default")),
@@ -153,7 +153,7 @@ fn the_images_and_packages_have_the_features_that_their_programs_require() {
 fn pure_crates_are_pure() {
     let (table, dependencies) = (table(), dependencies());
     for name in PURE {
-        let lib = read(&format!("{}src/lib.rs", table[name].folder));
+        let lib = read(&format!("{}src/lib.rs", table[name].directory));
         assert!(
             lib.lines().any(|line| line == "#![no_std]"),
             "{name} is no_std"
@@ -186,13 +186,13 @@ fn tests_and_programs_share_their_dependencies() {
     assert!(changed.is_empty(), "tests add features to {changed:#?}");
 }
 
-/// Reads the sources of a Cargo target: its one file, or the whole folder if that file is `main.rs` or `lib.rs`.
+/// Reads the sources of a Cargo target: its one file, or the whole directory if that file is `main.rs` or `lib.rs`.
 fn text_of(target: &Value) -> String {
     let file = Path::new(target["src_path"].as_str().expect("a path"));
     let file = file.strip_prefix(repository("")).expect("one of ours");
-    let folder = file.parent().expect("a folder");
+    let directory = file.parent().expect("a folder");
     let is_root = file.ends_with("main.rs") || file.ends_with("lib.rs");
-    let belongs = |path: &&String| match Path::new(path).strip_prefix(folder) {
+    let belongs = |path: &&String| match Path::new(path).strip_prefix(directory) {
         Ok(below) => is_root && !below.starts_with("bin") || Path::new(path) == file,
         Err(_) => false,
     };

@@ -1,8 +1,8 @@
 //! Tests that a host stops writing to shared storage once its `dlm agent`, the daemon that holds locks for local
 //! programs, has lost them. The tests need a kernel's watchdog or device mapper, so they run as shell scripts in qemu.
 //!
-//! `GLOCKWORK_OLD_KERNEL` names the machine's `vmlinuz`. The same path plus `.modules` is a folder with `watchdog.ko`,
-//! `softdog.ko` and `dm-mod.ko`.
+//! `GLOCKWORK_OLD_KERNEL` names the machine's `vmlinuz`. The same path plus `.modules` is a directory with
+//! `watchdog.ko`, `softdog.ko` and `dm-mod.ko`.
 
 use std::os::unix::fs::symlink;
 use std::path::Path;

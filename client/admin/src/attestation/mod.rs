@@ -22,7 +22,7 @@ use tokio::task::{JoinSet, spawn_blocking};
 use tokio::time::{sleep, timeout};
 
 pub use self::machine::machine_ids;
-pub use self::record::{FOLDER_VARIABLE, Record, Writer};
+pub use self::record::{DIRECTORY_VARIABLE, Record, Writer};
 use self::record::{FormerSession, Proof};
 use self::watch::{Fate, await_fate, find, find_unfenced, is_gone, is_renewing, leaders_status};
 use crate::inspect::{self, Resource};

@@ -23,8 +23,8 @@ use super::counter::Counter;
 use super::machine::Machine;
 use crate::machine::DIRECTORY;
 
-/// The environment variable that names the folder of the records.
-pub const FOLDER_VARIABLE: &str = "GLOCKWORK_SESSIONS";
+/// The environment variable that names the directory of the records.
+pub const DIRECTORY_VARIABLE: &str = "GLOCKWORK_SESSIONS";
 
 /// The limit on records that no process has locked. The oldest are removed first, so records of clusters that no longer
 /// exist disappear eventually.
@@ -155,7 +155,7 @@ impl FormerSession {
     }
 }
 
-fn folder() -> io::Result<PathBuf> {
+fn directory() -> io::Result<PathBuf> {
     let named = |variable| env::var_os(variable).filter(|value| !value.is_empty());
     let below = |variable, rest| named(variable).map(|base| Path::new(&base).join(rest));
     // The lock server's user owns /var/lib/glockwork.
@@ -164,7 +164,7 @@ fn folder() -> io::Result<PathBuf> {
             .is_root()
             .then(|| "/var/lib/glockwork-sessions".into())
     };
-    named(FOLDER_VARIABLE)
+    named(DIRECTORY_VARIABLE)
         .map(PathBuf::from)
         .or_else(|| below("XDG_STATE_HOME", "glockwork-sessions"))
         .or_else(of_root)
@@ -210,28 +210,28 @@ impl Record {
             machine: Machine::here(),
             file: (0, 0),
         };
-        let kept = folder().and_then(|folder| {
-            let named = |error| io::Error::other(format!("{}: {error}", folder.display()));
-            Self::write(&folder, content).map_err(named)
+        let kept = directory().and_then(|directory| {
+            let named = |error| io::Error::other(format!("{}: {error}", directory.display()));
+            Self::write(&directory, content).map_err(named)
         });
         kept.map_err(|error| {
             format!(
-                "cannot record the session ({error}), so a crash costs a fence; name a folder in {FOLDER_VARIABLE}"
+                "cannot record the session ({error}), so a crash costs a fence; name a folder in {DIRECTORY_VARIABLE}"
             )
         })
     }
 
-    fn write(folder: &Path, mut content: Content) -> io::Result<Self> {
+    fn write(directory: &Path, mut content: Content) -> io::Result<Self> {
         DirBuilder::new()
             .recursive(true)
             .mode(0o700)
-            .create(folder)?;
+            .create(directory)?;
         // Session ids repeat across clusters, so the name includes part of the nonce.
         let name = format!(
             "{}-{:08x}.{EXTENSION}",
             content.session, content.nonce as u32
         );
-        let path = folder.join(name);
+        let path = directory.join(name);
         let mut options = OpenOptions::new();
         let mut file = open(
             options.read(true).append(true).create(true).mode(0o600),
@@ -244,7 +244,7 @@ impl Record {
             content.file = (meta.dev(), meta.ino());
             file.write_all((serde_json::to_string(&content)? + "\n").as_bytes())?;
             file.sync_all()?;
-            File::open(folder)?.sync_all()?;
+            File::open(directory)?.sync_all()?;
         }
         Ok(Self {
             path,
@@ -308,14 +308,14 @@ fn without_process_id(name: &str) -> &str {
 
 /// Lists the sessions that this machine no longer uses. Removes the excess of old records.
 pub(super) fn list_former() -> Vec<FormerSession> {
-    folder().map_or_else(
+    directory().map_or_else(
         |_| Vec::new(),
-        |folder| former_in(&folder, &Machine::here()),
+        |directory| former_in(&directory, &Machine::here()),
     )
 }
 
-fn former_in(folder: &Path, here: &Machine) -> Vec<FormerSession> {
-    let entries = fs::read_dir(folder).into_iter().flatten().flatten();
+fn former_in(directory: &Path, here: &Machine) -> Vec<FormerSession> {
+    let entries = fs::read_dir(directory).into_iter().flatten().flatten();
     let paths = entries.map(|entry| entry.path());
     let paths = paths.filter(|path| path.extension().is_some_and(|it| it == EXTENSION));
     let mut unowned = Vec::from_iter(paths.filter_map(|path| Some((read(&path).ok()?, path))));
@@ -388,7 +388,7 @@ mod tests {
         }
     }
 
-    fn record(folder: &Path, session: u64, writer: Writes, machine: Machine) -> Record {
+    fn record(directory: &Path, session: u64, writer: Writes, machine: Machine) -> Record {
         let content = Content {
             session,
             nonce: u128::MAX - 7,
@@ -400,7 +400,7 @@ mod tests {
             machine,
             file: (0, 0),
         };
-        Record::write(folder, content).unwrap()
+        Record::write(directory, content).unwrap()
     }
 
     fn crash(record: &Record) {
@@ -408,9 +408,9 @@ mod tests {
         flock(&file, FlockOperation::Unlock).unwrap();
     }
 
-    fn count(folder: &Path, name: &str, servers: &str, here: &Machine) -> usize {
+    fn count(directory: &Path, name: &str, servers: &str, here: &Machine) -> usize {
         let (servers, name) = (Servers::parse(servers).unwrap(), name.into());
-        let (options, all) = (ConnectOptions { servers, name }, former_in(folder, here));
+        let (options, all) = (ConnectOptions { servers, name }, former_in(directory, here));
         let proven = all.iter().filter(|one| one.proof != Proof::Lacking);
         proven.filter(|one| one.belongs_to(&options)).count()
     }
@@ -427,7 +427,7 @@ mod tests {
         let released = serde_json::from_str("\"Process\"").unwrap();
         let lost_count = Writes::Counted(Counter(0));
         type End = fn(&Record);
-        // For each of `places`: the sessions found in the original folder, and in a copy of it.
+        // For each of `places`: the sessions found in the original directory, and in a copy of it.
         let cases: [(Writes, End, _, _); 9] = [
             (released, crash, [0, 1, 0, 0], [0, 0, 0, 0]),
             (released, Record::end, [0, 1, 0, 0], [0, 0, 0, 0]),
@@ -440,8 +440,8 @@ mod tests {
             (Writes::Machine, Record::end, [1, 1, 1, 1], [1, 1, 1, 1]),
         ];
         for (nth, (writer, end, of_file, of_copy)) in cases.into_iter().enumerate() {
-            let [folder, copy] = [(); 2].map(|()| tempfile::tempdir().unwrap());
-            let record = record(folder.path(), 1, writer, original.clone());
+            let [directory, copy] = [(); 2].map(|()| tempfile::tempdir().unwrap());
+            let record = record(directory.path(), 1, writer, original.clone());
             end(&record);
             fs::copy(&record.path, copy.path().join("1.session")).unwrap();
             drop(record);
@@ -450,7 +450,7 @@ mod tests {
                     .each_ref()
                     .map(|here| count(at, "host:34", "b:1", here))
             };
-            let found = (counts(folder.path()), counts(copy.path()));
+            let found = (counts(directory.path()), counts(copy.path()));
             assert_eq!(found, (of_file, of_copy), "case {nth}");
         }
     }
@@ -471,30 +471,30 @@ mod tests {
 
     #[test]
     fn a_reboot_proves_nothing_on_a_machine_without_a_hardware_id() {
-        let folder = tempfile::tempdir().unwrap();
+        let directory = tempfile::tempdir().unwrap();
         crash(&record(
-            folder.path(),
+            directory.path(),
             1,
             Writes::Local,
             machine("first", None),
         ));
-        let count = |boot| count(folder.path(), "host", "a:1", &machine(boot, None));
+        let count = |boot| count(directory.path(), "host", "a:1", &machine(boot, None));
         assert_eq!((count("first"), count("second")), (1, 0));
     }
 
     #[test]
     fn records_of_other_names_or_clusters_are_ignored_and_excess_files_are_removed() {
-        let (folder, here) = (tempfile::tempdir().unwrap(), machine("first", None));
-        let folder = folder.path();
-        let live = record(folder, 1, Writes::Local, here.clone());
-        record(folder, 2, Writes::Local, here.clone()).end();
-        assert_eq!(count(folder, "other:12", "a:1", &here), 0);
-        assert_eq!(count(folder, "host:12", "c:1", &here), 0);
+        let (directory, here) = (tempfile::tempdir().unwrap(), machine("first", None));
+        let directory = directory.path();
+        let live = record(directory, 1, Writes::Local, here.clone());
+        record(directory, 2, Writes::Local, here.clone()).end();
+        assert_eq!(count(directory, "other:12", "a:1", &here), 0);
+        assert_eq!(count(directory, "host:12", "c:1", &here), 0);
         for nth in 0..RECORDS_MAX + 9 {
-            fs::write(folder.join(format!("{nth}.session")), b"\xff torn").unwrap();
+            fs::write(directory.join(format!("{nth}.session")), b"\xff torn").unwrap();
         }
-        count(folder, "other", "a:1", &here);
-        assert_eq!(fs::read_dir(folder).unwrap().count(), RECORDS_MAX + 1);
+        count(directory, "other", "a:1", &here);
+        assert_eq!(fs::read_dir(directory).unwrap().count(), RECORDS_MAX + 1);
         assert!(live.path.exists());
     }
 }

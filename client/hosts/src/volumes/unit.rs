@@ -94,8 +94,8 @@ impl<'a> Unit<'a> {
     /// Lists the mount points that `fs-node add` has set up, or has begun to.
     pub(super) fn all(store: &'a Store) -> Vec<Self> {
         let mut instances = BTreeSet::new();
-        for (folder, start, end) in [("", "mount-", ".conf"), ("volumes", "", ".json")] {
-            let files = fs::read_dir(store.directory().join(folder))
+        for (directory, start, end) in [("", "mount-", ".conf"), ("volumes", "", ".json")] {
+            let files = fs::read_dir(store.directory().join(directory))
                 .into_iter()
                 .flatten()
                 .flatten();

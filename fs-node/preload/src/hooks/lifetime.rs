@@ -112,8 +112,9 @@ unsafe fn is_command(name: Name) -> bool {
     if bytes.contains(&b'/') || process::is_forked() {
         return is_program(AT_FDCWD, name);
     }
-    let has_it =
-        |folders| env::split_paths(&folders).any(|it| it.join(OsStr::from_bytes(bytes)).is_file());
+    let has_it = |directories| {
+        env::split_paths(&directories).any(|it| it.join(OsStr::from_bytes(bytes)).is_file())
+    };
     in_node(|| env::var_os("PATH").is_none_or(has_it))
 }
 

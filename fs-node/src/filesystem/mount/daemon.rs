@@ -1,7 +1,7 @@
-//! The daemon, which joins the states of the mount's folders, and starts their jobs.
+//! The daemon, which joins the states of the mount's directories, and starts their jobs.
 //!
-//! This file and those folders import each other, because a request passes through several of them, on several threads,
-//! and carries the daemon along. Each folder's state is private to it.
+//! This file and those directories import each other, because a request passes through several of them, on several
+//! threads, and carries the daemon along. Each directory's state is private to it.
 
 use std::io;
 use std::path::{Path, PathBuf};

@@ -8,7 +8,7 @@
 //! | pin | A reference that keeps all nodes from freeing an inode. The kernel's pinned *pages* are unrelated. |
 //! | pause | The time in which the node's *lease*, its time-limited right to its locks, is not renewed. Requests wait. |
 //!
-//! | folder | job |
+//! | directory | job |
 //! |---|---|
 //! | `fuse/` | speaks the kernel's protocol |
 //! | `names/` | serves directories, and keeps the kernel's cached names coherent |
@@ -98,8 +98,9 @@ impl Mount {
     pub fn start(node: &Node, at: &Path, options: &MountOptions) -> io::Result<Self> {
         let daemon = Arc::new(Daemon::new(node, at, options)?);
         attach(&daemon)?;
-        if let Some(folder) = (options.unsaved_folder.as_ref()).filter(|_| options.may_rejoin) {
-            daemon.inherit_losses(folder)?;
+        if let Some(directory) = (options.unsaved_directory.as_ref()).filter(|_| options.may_rejoin)
+        {
+            daemon.inherit_losses(directory)?;
         }
         let first = Arc::new(Mutex::new(Arc::clone(&daemon)));
         let (current, ended) = (Arc::new(Mutex::new(Arc::clone(&first))), Ended::default());

@@ -41,9 +41,9 @@ pub struct MountOptions {
     pub hold: Duration,
     /// Whether the mount tracks unsaved changes and file locks, so that a new node can serve it if its session expires.
     pub may_rejoin: bool,
-    /// With `may_rejoin`, the folder in which the mount lists its unsaved files, so that the next mount can report their
-    /// loss if this process dies. It should be in memory, and empty after a boot.
-    pub unsaved_folder: Option<PathBuf>,
+    /// With `may_rejoin`, the directory in which the mount lists its unsaved files, so that the next mount can report
+    /// their loss if this process dies. It should be in memory, and empty after a boot.
+    pub unsaved_directory: Option<PathBuf>,
 }
 
 impl Default for MountOptions {
@@ -63,7 +63,7 @@ impl Default for MountOptions {
             async_direct_io: false,
             hold: Duration::from_micros(Timing::DEFAULT.hold),
             may_rejoin: false,
-            unsaved_folder: None,
+            unsaved_directory: None,
         }
     }
 }

@@ -116,8 +116,8 @@ impl Database<'_> {
 
 fn find_programs() -> Option<PathBuf> {
     let versions = fs::read_dir("/usr/lib/postgresql").into_iter().flatten();
-    let mut folders = versions.flatten().map(|one| one.path().join("bin"));
-    let found = folders.find(|folder| folder.join("postgres").exists());
+    let mut directories = versions.flatten().map(|one| one.path().join("bin"));
+    let found = directories.find(|directory| directory.join("postgres").exists());
     has("postgresql", found.as_ref().ok_or("it is not installed")).then_some(found)?
 }
 

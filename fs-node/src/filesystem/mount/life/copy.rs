@@ -33,11 +33,11 @@ pub(super) struct ListCopy {
 impl ListCopy {
     /// Opens the copy, and returns what an earlier daemon has left there.
     pub(super) fn open(path: PathBuf) -> io::Result<(Self, Losses)> {
-        let folder = path.parent().unwrap_or(&path);
+        let directory = path.parent().unwrap_or(&path);
         DirBuilder::new()
             .recursive(true)
             .mode(0o700)
-            .create(folder)?;
+            .create(directory)?;
         File::options().create(true).append(true).open(&path)?;
         let mut left = HashSet::new();
         for line in fs::read(&path)?.split(|&byte| byte == b'\n') {
@@ -94,8 +94,8 @@ mod tests {
 
     #[test]
     fn the_next_daemon_finds_what_is_listed_in_a_file_of_bounded_length() {
-        let folder = tempfile::tempdir().unwrap();
-        let path = folder.path().join("list");
+        let directory = tempfile::tempdir().unwrap();
+        let path = directory.path().join("list");
         fs::write(
             &path,
             "[true,{\"Inode\":[1,2]}]\n[true,{\"Path\":\"a\\nb\"}]\n[true,{\"Ino",
@@ -122,9 +122,9 @@ mod tests {
 
     #[test]
     fn a_copy_that_cannot_be_written_fails_each_update() {
-        let folder = tempfile::tempdir().unwrap();
-        let (mut copy, losses) = ListCopy::open(folder.path().join("list")).unwrap();
-        drop(folder);
+        let directory = tempfile::tempdir().unwrap();
+        let (mut copy, losses) = ListCopy::open(directory.path().join("list")).unwrap();
+        drop(directory);
         assert!(copy.update(&losses, &[Target::Inode(1, 1)]).is_err());
         assert!(copy.update(&losses, &[]).is_err());
     }

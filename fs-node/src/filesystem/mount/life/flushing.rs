@@ -23,14 +23,14 @@ impl Inode {
 }
 
 impl Daemon {
-    /// Takes over the list that the last daemon of this volume and mount point has left in `folder`.
-    pub(crate) fn inherit_losses(&self, folder: &Path) -> io::Result<()> {
+    /// Takes over the list that the last daemon of this volume and mount point has left in `directory`.
+    pub(crate) fn inherit_losses(&self, directory: &Path) -> io::Result<()> {
         let uuid = u128::from_be_bytes(self.filesystem.volume.superblock().uuid);
         let at = self.mount_point.to_string_lossy();
         let at = at.replace(|letter: char| !letter.is_ascii_alphanumeric(), "-");
         // A file's name has at most 255 bytes.
         let name = format!("{uuid:032x}{}", &at[at.len().saturating_sub(200)..]);
-        self.life.open_list(folder.join(name))
+        self.life.open_list(directory.join(name))
     }
 
     /// Makes all changes durable that the daemon has applied. A failure withdraws the node.

@@ -139,8 +139,8 @@ impl Life {
         match ListCopy::open(path.clone()) {
             Ok((copy, losses)) => self.inherit(losses, Some(copy)),
             Err(error) => {
-                let folder = path.parent().unwrap_or(&path).display();
-                tracing::warn!(%error, "if this daemon is killed, fsync will not report the changes that it loses; make {folder} writable");
+                let directory = path.parent().unwrap_or(&path).display();
+                tracing::warn!(%error, "if this daemon is killed, fsync will not report the changes that it loses; make {directory} writable");
                 Ok(())
             }
         }

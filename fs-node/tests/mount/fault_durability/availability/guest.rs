@@ -57,8 +57,8 @@ fn a_virtual_machine_sees_no_error_in_an_outage() {
     let Some(mut emulator) = Emulator::find() else {
         return;
     };
-    let folder = PathBuf::from(format!("{}.modules", emulator.kernel.display()));
-    let modules = MODULES.map(|name| folder.join(format!("{name}.ko")));
+    let directory = PathBuf::from(format!("{}.modules", emulator.kernel.display()));
+    let modules = MODULES.map(|name| directory.join(format!("{name}.ko")));
     if !has("old-modules", modules[0].metadata()) || !has_netns() {
         return;
     }
