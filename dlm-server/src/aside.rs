@@ -32,7 +32,7 @@ const UNREAD_MAX: Duration = Duration::from_secs(600);
 /// The same limit for a message of many megabytes, which a client can use only once it has all of it.
 const LARGE_UNREAD_MAX: Duration = Duration::from_secs(10);
 
-/// Added to this thread's nice value. If processors are scarce, it gets a third of the lock thread's CPU share.
+/// Added to this thread's nice value. If CPUs are scarce, it gets a third of the lock thread's CPU share.
 const NICER_BY: i32 = 5;
 
 /// Starts the thread if it is not running yet. All servers of a process share it.

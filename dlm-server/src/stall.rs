@@ -17,7 +17,7 @@ const LOOK_EVERY: Duration = Duration::from_secs(1);
 /// How long the thread may be blocked: two default session leases. By design it should never block.
 const BLOCKED_MAX: Duration = Duration::from_secs(10);
 
-/// How long one step may take while the thread computes or waits for a processor.
+/// How long one step may take while the thread computes or waits for a CPU.
 const BUSY_MAX: Duration = Duration::from_secs(60);
 
 /// Watches the thread that polls this future, until the future is dropped. A stall makes another thread call `stalled`.

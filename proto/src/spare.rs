@@ -1,7 +1,7 @@
 //! A per-thread pool of vectors for frames, the batches of messages that a session and a lock server exchange.
 //!
 //! A busy session's frame has hundreds of messages, so its vector is too large for the allocator's thread cache. In a
-//! process that has once held many locks, each new vector then lands in memory that is not in the processor's caches.
+//! process that has once held many locks, each new vector then lands in memory that is not in the CPU's caches.
 //! Without the pool, such a client takes a third more time per lock.
 
 use std::cell::RefCell;

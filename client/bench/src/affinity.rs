@@ -1,4 +1,4 @@
-//! Pins the benchmark and its servers to processors. A wake-up across processors, or a migration, costs more than the
+//! Pins the benchmark and its servers to CPUs. A wake-up across CPUs, or a migration, costs more than the
 //! work being measured.
 
 use std::fs;
@@ -15,7 +15,7 @@ pub(crate) struct Pinned {
 }
 
 impl Pinned {
-    /// Pins all threads of this process and of `others` to the same processor.
+    /// Pins all threads of this process and of `others` to the same CPU.
     pub(crate) fn together(others: &[u32]) -> io::Result<Self> {
         let pinned = Self::new(others)?;
         let (last, _) = split_off_last(&pinned.before);
@@ -23,7 +23,7 @@ impl Pinned {
         Ok(pinned)
     }
 
-    /// Pins this process to one processor and `others` to the rest, if there are several.
+    /// Pins this process to one CPU and `others` to the rest, if there are several.
     pub(crate) fn apart(others: &[u32]) -> io::Result<Self> {
         let pinned = Self::new(others)?;
         let (last, rest) = split_off_last(&pinned.before);
@@ -62,7 +62,7 @@ impl Drop for Pinned {
     }
 }
 
-/// Splits off the last processor, because the kernel's own work tends to run on the first.
+/// Splits off the last CPU, because the kernel's own work tends to run on the first.
 fn split_off_last(all: &CpuSet) -> (CpuSet, CpuSet) {
     let last = (0..CpuSet::MAX_CPU).rev().find(|&one| all.is_set(one));
     let last = last.expect("the set has a processor");

@@ -4,12 +4,12 @@ use std::net::{SocketAddr, TcpListener};
 use std::path::PathBuf;
 use std::{env, fs, io};
 
-/// Accumulated processor time and current memory.
+/// Accumulated CPU time and current memory.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Usage {
-    /// Processor seconds of this process.
+    /// CPU seconds of this process.
     pub(crate) client: f64,
-    /// Processor seconds of the servers, if the benchmark started them.
+    /// CPU seconds of the servers, if the benchmark started them.
     pub(crate) servers: Option<f64>,
     /// Resident bytes of the servers.
     pub(crate) memory: u64,

@@ -67,7 +67,7 @@ pub async fn measure<E: From<BenchError>>(
                 bench.turn(scenario).await?;
             }
         }
-        // Even idle services take processor time from the one being measured.
+        // Even idle services take CPU time from the one being measured.
         bench.peers.clear();
     }
     if wanted.contains(&Scenario::Failover) {
@@ -194,7 +194,7 @@ impl Bench {
         Ok(result)
     }
 
-    /// Pins this process and the servers to one processor to measure latency, or to different ones to measure one
+    /// Pins this process and the servers to one CPU to measure latency, or to different ones to measure one
     /// client's throughput. Without `--start` Glockwork's servers cannot be pinned, so for fairness no service is.
     fn pin(
         &self,

@@ -96,7 +96,7 @@ pub struct Failover {
 /// The benchmark's result, as `--json` prints it.
 #[derive(Debug, Serialize)]
 pub struct Document {
-    /// Processors of this machine.
+    /// CPUs of this machine.
     pub processors: usize,
     pub clients: usize,
     /// `None` if the benchmark used existing servers.
@@ -129,7 +129,7 @@ pub struct Row {
     pub p50_us: Option<u32>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub p99_us: Option<u32>,
-    /// Processor seconds per 10,000 pairs.
+    /// CPU seconds per 10,000 pairs.
     pub cpu_client: f64,
     pub cpu_servers: Option<f64>,
     /// The busiest client's count divided by the least busy client's.

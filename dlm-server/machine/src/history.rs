@@ -108,7 +108,7 @@ impl LockHistory {
     }
 
     /// Cuts the ring back to the events that the status web page shows at first, unless there is a watcher. A full
-    /// ring fills most of a processor's cache. The resources keep their events.
+    /// ring fills most of a CPU's cache. The resources keep their events.
     pub(crate) fn drop_unwatched(&mut self) {
         if self.last.len() > UNWATCHED_MAX && Arc::strong_count(&self.watching.0) == 1 {
             // Draining the front would move the ring through its whole buffer, and so out of the cache.

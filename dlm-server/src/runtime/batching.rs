@@ -1,7 +1,7 @@
 //! Switches a busy lock server to `SCHED_BATCH`, so that it handles its clients' frames (messages) in batches.
 //!
-//! A woken server usually takes the processor from a client on the same machine, handles that one frame and sleeps
-//! again. Under `SCHED_BATCH` it preempts no other program: it runs once a processor is free, and then finds many
+//! A woken server usually takes the CPU from a client on the same machine, handles that one frame and sleeps
+//! again. Under `SCHED_BATCH` it preempts no other program: it runs once a CPU is free, and then finds many
 //! frames. With few clients there is nothing to batch, and their requests would only wait for other programs' time
 //! slices to end. So the server uses this policy only while it is busy.
 

@@ -58,7 +58,7 @@ const LOG_TARGET: &str = "dlm_server::runtime::engine";
 /// The interval of housekeeping (the *sweep*): updating gauges and connections, and dropping abandoned calls.
 const SWEEP_US: u64 = 1_000_000;
 
-/// A frame's messages are handled in batches of this size, so that their outputs are still in the processor's
+/// A frame's messages are handled in batches of this size, so that their outputs are still in the CPU's
 /// cache when they are sent.
 const AT_ONCE: usize = 32;
 

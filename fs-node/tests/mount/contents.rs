@@ -17,7 +17,7 @@ use crate::stage::appender;
 /// How many times each thread must see a change by the other node. Each such change counts as one *turn*.
 const TURNS: u32 = 50;
 
-/// Leaves the processor to the daemons, and spreads a thread's work over many turns.
+/// Leaves the CPU to the daemons, and spreads a thread's work over many turns.
 fn pause() {
     thread::sleep(Duration::from_micros(200));
 }

@@ -113,7 +113,7 @@ impl FarDisk {
         result
     }
 
-    /// Counts what `work` asks of the disk. The delay is long enough for a slow processor to send a whole batch.
+    /// Counts what `work` asks of the disk. The delay is long enough for a slow CPU to send a whole batch.
     pub(crate) fn cost(&self, work: impl FnOnce()) -> Counts {
         let before = self.counts();
         self.with_delay(4 * DELAY, work);

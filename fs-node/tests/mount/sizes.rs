@@ -26,7 +26,7 @@ use crate::site::{NO_HOLD, Site, on_two_mounts, on_two_mounts_with, together};
 use crate::stage::{Stage, appender};
 
 /// The number of threads. Sides 0 and 1 do the work. Two more read the file's start without a lock, and the rest keep
-/// the processors busy.
+/// the CPUs busy.
 const CROWD: usize = 8;
 
 /// Runs side 2 or higher of [`CROWD`].

@@ -1,5 +1,5 @@
 //! Detects that a hypervisor has paused this virtual machine, so that leases expire on time. During a pause the
-//! processor's time stamp counter advances, and boot time (`CLOCK_BOOTTIME`) does not.
+//! CPU's time stamp counter advances, and boot time (`CLOCK_BOOTTIME`) does not.
 //!
 //! Every clock reading checks the counter, so no thread can get a stale time after a pause. The two clocks are compared
 //! only if the counter has advanced by [`COMPARE_US`] since the last comparison.
@@ -9,7 +9,7 @@ use std::sync::{LazyLock, Mutex, PoisonError};
 use std::time::Duration;
 use std::{array, fs, thread};
 
-use crate::{boot_us, processor};
+use crate::{boot_us, cpu};
 
 const COMPARE_US: f64 = 20_000.0;
 
@@ -34,14 +34,14 @@ pub(crate) fn is_watched() -> bool {
 }
 
 /// Returns whether this is a virtual machine whose kernel trusts the counter but uses another clock source. The kernel
-/// removes the counter from its list if the counter changes its rate or differs between processors.
+/// removes the counter from its list if the counter changes its rate or differs between CPUs.
 fn is_second_clock() -> bool {
     let names_it = |which: &str| {
         let path = format!("/sys/devices/system/clocksource/clocksource0/{which}_clocksource");
         let names = fs::read_to_string(path).unwrap_or_default();
         names.split_whitespace().any(|name| name == "tsc")
     };
-    processor::is_virtual() && names_it("available") && !names_it("current")
+    cpu::is_virtual() && names_it("available") && !names_it("current")
 }
 
 struct Watch {
@@ -78,7 +78,7 @@ impl Watch {
     #[inline]
     fn is_due(&self) -> bool {
         let compared = self.compared.load(Ordering::Acquire);
-        processor::ticks().abs_diff(compared) > self.span
+        cpu::ticks().abs_diff(compared) > self.span
     }
 
     #[cold]
@@ -106,7 +106,7 @@ impl Reading {
     fn take() -> Self {
         Self {
             before_us: boot_us(),
-            ticks: processor::ticks(),
+            ticks: cpu::ticks(),
             after_us: boot_us(),
         }
     }
@@ -122,7 +122,7 @@ impl Reading {
 struct Meter {
     last: Reading,
     rates: [f64; INTERVALS],
-    /// Whether the counter has ever gone back. If so, it may differ between processors, and a step forward proves
+    /// Whether the counter has ever gone back. If so, it may differ between CPUs, and a step forward proves
     /// nothing.
     is_erratic: bool,
 }

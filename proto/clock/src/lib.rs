@@ -2,13 +2,13 @@
 //!
 //! Boot time (`CLOCK_BOOTTIME`) goes on while a process is stopped and while the machine is suspended. It may stand
 //! still while a hypervisor pauses the machine. So in a virtual machine on x86-64 two more clocks are compared with
-//! it: the processor's time stamp counter and the real-time clock. If the hypervisor stops those too, nothing in the
+//! it: the CPU's time stamp counter and the real-time clock. If the hypervisor stops those too, nothing in the
 //! machine can tell that it was paused.
 //!
 //! This file, `counter.rs` and `rtc.rs` import each other, because each clock measures the pauses of the one before it.
 
 mod counter;
-mod processor;
+mod cpu;
 mod rtc;
 mod skip;
 

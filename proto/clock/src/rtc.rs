@@ -10,7 +10,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::thread;
 use std::time::{Duration, UNIX_EPOCH};
 
-use crate::{US_PER_S, grantor_us, processor};
+use crate::{US_PER_S, cpu, grantor_us};
 
 const READ_EVERY: Duration = Duration::from_millis(200);
 
@@ -21,7 +21,7 @@ const PAUSE_S_MIN: u64 = 2;
 const ZONE_S: u64 = 15 * 60;
 
 static PAUSED_US: AtomicU64 = AtomicU64::new(0);
-static IS_WATCHED: LazyLock<bool> = LazyLock::new(|| processor::is_virtual() && watch().is_some());
+static IS_WATCHED: LazyLock<bool> = LazyLock::new(|| cpu::is_virtual() && watch().is_some());
 
 #[inline]
 pub(crate) fn paused_us() -> u64 {

@@ -54,7 +54,7 @@ const UNSAFE: &[&str] = &[
     "fs-node/tests/mount/locks/program.rs",
     "fs-node/tests/mount/page.rs",
     "fs-node/volume/src/usage/kernel.rs",
-    "proto/clock/src/processor.rs",
+    "proto/clock/src/cpu.rs",
     "tests/machines/benches/lock_table.rs",
 ];
 

@@ -56,7 +56,7 @@ pub(crate) struct Host<P: Process> {
     pub(crate) process: Option<P>,
     /// Streams that the process knows.
     pub(crate) known: BTreeSet<StreamKey>,
-    /// When the processor finishes the steps so far. The flag is set if that was more than `BEHIND_US_MAX` ahead at the
+    /// When the CPU finishes the steps so far. The flag is set if that was more than `BEHIND_US_MAX` ahead at the
     /// last step. Arrivals then wait in `inbox`.
     pub(crate) busy: (Tick, bool),
     /// Arrivals queued while the process was suspended or busy.

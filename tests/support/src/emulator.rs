@@ -16,7 +16,7 @@ const PASSED: &str = "the guest has passed";
 
 /// The maximum wait for the next line on the guest's console.
 const SILENCE_MAX: Duration = Duration::from_secs(180);
-/// The maximum number of attempts to boot. With two emulated processors, the kernel sometimes hangs before it starts
+/// The maximum number of attempts to boot. With two emulated CPUs, the kernel sometimes hangs before it starts
 /// any program.
 const BOOTS_MAX: usize = 3;
 const BOOT_SILENCE_MAX: Duration = Duration::from_secs(60);

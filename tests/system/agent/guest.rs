@@ -19,7 +19,7 @@ use super::stage::run;
 
 const RUN_MAX: Duration = Duration::from_secs(900);
 
-/// Long leases, because the guest's one processor runs unoptimized programs.
+/// Long leases, because the guest's one CPU runs unoptimized programs.
 const LEASES: &str = "server-lease-ms = 5000\nsession-lease-ms = 30000\n";
 
 /// The start of the guest's init script, which runs a lock server. Each test appends its own lines.

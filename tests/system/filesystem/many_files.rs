@@ -12,16 +12,16 @@ use super::{cluster_of, finish, on_nodes};
 /// The maximum number of unused inodes in a node's cache.
 const INODES_CACHED: usize = 8192;
 
-fn processor_time() -> Duration {
+fn cpu_time() -> Duration {
     let time = clock_gettime(ClockId::ProcessCPUTime);
     time.try_into().expect("a duration")
 }
 
 /// Prints what `work` costs this process, which runs the nodes and the lock server.
 fn measured<T>(what: &str, work: impl FnOnce() -> T) -> T {
-    let (began, used) = (Instant::now(), processor_time());
+    let (began, used) = (Instant::now(), cpu_time());
     let result = work();
-    let (took, used) = (began.elapsed(), processor_time() - used);
+    let (took, used) = (began.elapsed(), cpu_time() - used);
     let status = std::fs::read_to_string("/proc/self/status").expect("a status");
     let memory = status.lines().find_map(|line| line.strip_prefix("VmRSS:"));
     let memory = memory.unwrap_or_default().trim();

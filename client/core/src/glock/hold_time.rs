@@ -87,10 +87,10 @@ impl HoldTime {
     };
 
     /// Glockwork's values. A thread runs again about 60 microseconds after its fault is served, even on another
-    /// processor, so a hundredth of gfs2's time is ample. The ratios of the steps to the time are gfs2's.
+    /// CPU, so a hundredth of gfs2's time is ample. The ratios of the steps to the time are gfs2's.
     ///
     /// Measured with the `cross` workload (direct I/O between files, through mapped buffers) in rings, on three nodes
-    /// of one machine with two processors: 90 operations a second at 50 ms, 280 at 10 ms, 560 at 2 ms, and 750 with no
+    /// of one machine with two CPUs: 90 operations a second at 50 ms, 280 at 10 ms, 560 at 2 ms, and 750 with no
     /// hold time, which takes 50% more messages than 2 ms.
     pub const GLOCKWORK: Self = Self {
         now: 2_000,

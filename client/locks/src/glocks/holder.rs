@@ -14,7 +14,7 @@ use super::shard::HolderLabel;
 use super::table::GlockTable;
 use crate::clock;
 
-/// Each clone of `Glocks` has its own outer `Arc`, which its holders clone. So tasks on different processors do not
+/// Each clone of `Glocks` has its own outer `Arc`, which its holders clone. So tasks on different CPUs do not
 /// contend for one reference count.
 pub(super) type TableRef = Arc<Arc<GlockTable>>;
 

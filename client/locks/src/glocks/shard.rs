@@ -111,7 +111,7 @@ impl Shard {
         let entry = self.glocks.get_mut(&request.name)?;
         let asked = (request.state, request.flags, request.owner);
         let token = entry.glock.hold_at_once(now, id, asked)?;
-        // `push` would build the slot on the stack first, and reading it back stalls the processor.
+        // `push` would build the slot on the stack first, and reading it back stalls the CPU.
         let slot = || HolderSlot::new(id, request.role);
         entry.slots.resize_with(entry.slots.len() + 1, slot);
         entry.last_holder = id;

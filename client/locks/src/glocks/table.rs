@@ -33,7 +33,7 @@ use crate::command::{Command, GlockListener, Listener, ReplyTo};
 use crate::session::{Session, Shared};
 use crate::{clock, traces};
 
-/// The number of shards, each with its own mutex. It exceeds a node's number of processors.
+/// The number of shards, each with its own mutex. It exceeds a node's number of CPUs.
 pub(super) const SHARDS: usize = 64;
 
 /// The work that a step leaves for after the shard is unlocked.

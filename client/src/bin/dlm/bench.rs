@@ -164,7 +164,7 @@ impl Tables<'_> {
         }
         let (one, all) = (Scenario::Cached, Scenario::Threads);
         if let (Some(one), Some(all)) = (self.rows_of(one).next(), self.rows_of(all).next()) {
-            // If the machine has no spare processors, only the second ratio shows contention between the threads.
+            // If the machine has no spare CPUs, only the second ratio shows contention between the threads.
             let (threads, speedup) = (self.0.threads, all.per_second[1] / one.per_second[1]);
             let cpu_ratio = all.cpu_client / one.cpu_client;
             writeln!(

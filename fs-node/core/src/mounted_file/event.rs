@@ -276,7 +276,7 @@ pub enum Output {
     /// Invalidate these pages, on a thread that serves no request. A range that ends at `u64::MAX` has no upper bound.
     Invalidate(Purpose, Vec<Range<u64>>),
     /// Wait until this write's repair has ended, or is blocked on the page that the writer has locked. The machine
-    /// suspects that from the elapsed time, but the repair's thread may only be waiting for a processor.
+    /// suspects that from the elapsed time, but the repair's thread may only be waiting for a CPU.
     AwaitRepair(u64),
     /// Queue for the inode lock with an own call, to learn when the thread of this append leaves its `write(2)`.
     AwaitWriter(u64),

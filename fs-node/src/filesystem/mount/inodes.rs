@@ -326,7 +326,7 @@ impl Inodes {
         }
     }
 
-    /// Drops the pins of old lookups, unless their threads may still be waiting for a processor.
+    /// Drops the pins of old lookups, unless their threads may still be waiting for a CPU.
     pub(super) fn end_lingering(&self) {
         let mut lingering = locked(&self.lingering);
         let old = lingering.partition_point(|(since, ..)| since.elapsed() > LINGER);

@@ -79,7 +79,7 @@ pub(crate) struct BenchArgs {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub(super) enum Scenario {
     /// Page faults from loads and stores on cached pages, compared with faults that are answered immediately; all on
-    /// one processor, and only with userfaultfd
+    /// one CPU, and only with userfaultfd
     Fault,
     /// Reads through the node's page cache, compared with the kernel's
     Read,

@@ -1,7 +1,7 @@
 //! The `fault` scenario of `fs-node bench`. It times page faults that a node serves from its cache, and compares them
 //! with *bare* faults, whose handler answers at once without a node. A *turn* is one timed measurement of both.
 //!
-//! All threads run on one processor, because waking a thread on another takes longer than a fault.
+//! All threads run on one CPU, because waking a thread on another takes longer than a fault.
 
 use std::rc::Rc;
 use std::time::Duration;
@@ -66,8 +66,8 @@ impl Touch {
             let load = |at| mapping.try_load_u64(at);
             self.every_page(tally, load, |at| mapping.try_store_u64(at, 1))
         };
-        // The faulting thread and the fault handler run alternately, so one processor is enough.
-        let _pinned = OneProcessor::pin()?;
+        // The faulting thread and the fault handler run alternately, so one CPU is enough.
+        let _pinned = OneCpu::pin()?;
         Trial::with_baseline(duration, bare, node)
     }
 
@@ -91,17 +91,17 @@ impl Touch {
     }
 }
 
-/// Pins all threads to one processor until it is dropped, including threads that start meanwhile.
-struct OneProcessor {
+/// Pins all threads to one CPU until it is dropped, including threads that start meanwhile.
+struct OneCpu {
     /// The previous affinity mask.
     all: CpuSet,
 }
 
-impl OneProcessor {
+impl OneCpu {
     fn pin() -> Result<Self, BenchError> {
         let refused = BenchError::system("pinning to one processor");
         let all = sched_getaffinity(None).map_err(|errno| refused(errno.into()))?;
-        // Use the last processor, because the system's own work tends to run on the first.
+        // Use the last CPU, because the system's own work tends to run on the first.
         let last = (0..CpuSet::MAX_CPU).rev().find(|&one| all.is_set(one));
         let mut one = CpuSet::new();
         one.set(last.unwrap_or(0));
@@ -110,7 +110,7 @@ impl OneProcessor {
     }
 }
 
-impl Drop for OneProcessor {
+impl Drop for OneCpu {
     fn drop(&mut self) {
         // The previous mask was valid, so this should not fail.
         let _ = set_affinity_of_all_threads(&self.all);

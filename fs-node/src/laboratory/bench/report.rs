@@ -16,7 +16,7 @@ use crate::laboratory::outcome::RunOutcome;
 /// All turns of all cases.
 #[derive(Debug, Serialize)]
 pub(super) struct Report {
-    /// The number of processors on the host.
+    /// The number of CPUs on the host.
     processors: usize,
     rows: Vec<Row>,
     hold_rule: &'static str,

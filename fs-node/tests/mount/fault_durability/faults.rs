@@ -46,7 +46,7 @@ enum Kind {
     LongCut,
     CutBetweenServers,
     DyingServer,
-    BusyProcessors,
+    BusyCpus,
 }
 
 /// Each kind, with its minimum and maximum duration in milliseconds.
@@ -64,7 +64,7 @@ const KINDS: [(Kind, u32, u32); 14] = [
     (Kind::LongCut, LEASE_MS, LEASE_MS + 2000),
     (Kind::CutBetweenServers, 500, 2000),
     (Kind::DyingServer, 100, 2000),
-    (Kind::BusyProcessors, 500, 2000),
+    (Kind::BusyCpus, 500, 2000),
 ];
 
 /// The number of faults that includes one of each kind.
@@ -220,7 +220,7 @@ impl Injector<'_> {
             Kind::DyingServer => self
                 .stage
                 .crash_server(fault.victim, || sleep(fault.length)),
-            Kind::BusyProcessors => keep_processors_busy(fault.length),
+            Kind::BusyCpus => keep_cpus_busy(fault.length),
         }
         true
     }
@@ -269,7 +269,7 @@ impl Injector<'_> {
     }
 }
 
-fn keep_processors_busy(length: Duration) {
+fn keep_cpus_busy(length: Duration) {
     let end = Instant::now() + length;
     let processors = thread::available_parallelism().map_or(2, NonZero::get);
     thread::scope(|scope| {

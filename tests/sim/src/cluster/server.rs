@@ -202,7 +202,7 @@ impl Server {
         }
     }
 
-    /// Returns the simulated processor time of the last step, in microseconds.
+    /// Returns the simulated CPU time of the last step, in microseconds.
     pub(super) const fn step_us(&self) -> u64 {
         self.work * UNIT_NS * if self.large { LARGE_SCALE } else { 1 } / 1000
     }

@@ -33,7 +33,7 @@ const SEEDS_LONG: u64 = 10_000;
 /// The number of seeds between progress reports in a long run.
 const PROGRESS_EVERY: u64 = 100;
 
-/// Runs the seeds on all processors, reports each failure at once, and panics at the end if any seed failed.
+/// Runs the seeds on all CPUs, reports each failure at once, and panics at the end if any seed failed.
 fn run_seeds(seeds: std::ops::Range<u64>, scenario: Scenario, test: &'static str) -> Vec<Outcome> {
     let threads = std::thread::available_parallelism().map_or(1, std::num::NonZero::get);
     let next = AtomicU64::new(seeds.start);

@@ -93,7 +93,7 @@ impl Caller {
     }
 }
 
-/// Returns whether a thread is known to be running, or to be waiting for a processor.
+/// Returns whether a thread is known to be running, or to be waiting for a CPU.
 pub(crate) fn is_running(thread: u32) -> bool {
     state_of(thread) == Some('R')
 }
@@ -123,7 +123,7 @@ impl OwnThread {
         Self { id, id_in_proc }
     }
 
-    /// Returns whether the thread is known to be running, or to be waiting for a processor.
+    /// Returns whether the thread is known to be running, or to be waiting for a CPU.
     pub(crate) fn is_running(self) -> bool {
         self.state() == Some('R')
     }

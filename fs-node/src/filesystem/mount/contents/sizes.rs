@@ -75,7 +75,7 @@ impl Daemon {
     pub(super) fn make_call(self: &Arc<Self>, inode: &Arc<Inode>, call: size::Call) -> CallEnd {
         let (inum, since) = (inode.inum(), Instant::now());
         let changer = || inode.state().file.changer();
-        // A thread that waits for a processor may yet apply an older answer, which would undo an unlocked call.
+        // A thread that waits for a CPU may yet apply an older answer, which would undo an unlocked call.
         let is_starved = || changer().is_some_and(is_running);
         while call == size::Call::Unlocked && since.elapsed() < ASLEEP_MAX && is_starved() {
             sleep(POLL_INTERVAL);

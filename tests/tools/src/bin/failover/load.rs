@@ -23,9 +23,9 @@ const TASKS: usize = 4;
 enum Load {
     /// Clients that lock and unlock as fast as they can.
     Locks,
-    /// The same clients, plus one busy-looping process per processor.
+    /// The same clients, plus one busy-looping process per CPU.
     Busy,
-    /// The same clients, with four busy-looping processes per processor.
+    /// The same clients, with four busy-looping processes per CPU.
     Flooded,
 }
 

@@ -53,7 +53,7 @@ struct Run {
     bystander: Client,
     /// The bystander's longest wait for a lock in this phase.
     longest_us: Arc<AtomicU64>,
-    /// When this phase began, and the processor time that the servers and this process had used by then.
+    /// When this phase began, and the CPU time that the servers and this process had used by then.
     begun: (Instant, Vec<Duration>),
     /// How many times the cluster has declared a running server lost.
     false_failovers: usize,
@@ -101,7 +101,7 @@ impl Run {
             .enable_all()
             .build()
             .expect("a runtime");
-        self.begun = (Instant::now(), self.processor_times());
+        self.begun = (Instant::now(), self.cpu_times());
         self.join_all(&runtime).await;
         if self.crowd.len() + 1 == SESSIONS_MAX {
             let refusal = join(self.servers.endpoints(), 0, 0)
@@ -221,8 +221,8 @@ impl Run {
             .expect("the server has this metric")
     }
 
-    /// Returns the processor time of each server, and of this process.
-    fn processor_times(&mut self) -> Vec<Duration> {
+    /// Returns the CPU time of each server, and of this process.
+    fn cpu_times(&mut self) -> Vec<Duration> {
         let pids = self
             .servers
             .numbers()
@@ -242,7 +242,7 @@ impl Run {
 
     /// Prints the line of a phase, and begins the next one.
     fn report(&mut self, phase: &str) {
-        let now = (Instant::now(), self.processor_times());
+        let now = (Instant::now(), self.cpu_times());
         let (since, before) = std::mem::replace(&mut self.begun, now);
         let seconds = since.elapsed().as_secs_f64();
         let used = self.begun.1.iter().zip(before);

@@ -1,4 +1,4 @@
-//! Asks the processor whether it runs under a hypervisor, and reads its time stamp counter. The lease clock needs both
+//! Asks the CPU whether it runs under a hypervisor, and reads its time stamp counter. The lease clock needs both
 //! to detect that a virtual machine was paused. Only x86-64 is supported.
 
 pub(crate) use arch::{is_virtual, ticks};
@@ -10,13 +10,13 @@ mod arch {
     #[allow(unused_unsafe, reason = "only newer compilers take CPUID as safe")]
     pub(crate) fn is_virtual() -> bool {
         const HYPERVISOR: u32 = 1 << 31;
-        // SAFETY: every x86-64 processor has this leaf.
+        // SAFETY: every x86-64 CPU has this leaf.
         unsafe { __cpuid(1) }.ecx & HYPERVISOR != 0
     }
 
     #[inline]
     pub(crate) fn ticks() -> u64 {
-        // SAFETY: every x86-64 processor has the instruction, and it touches no memory.
+        // SAFETY: every x86-64 CPU has the instruction, and it touches no memory.
         unsafe { _rdtsc() }
     }
 }
