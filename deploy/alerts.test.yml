@@ -142,7 +142,7 @@ tests:
         eval_time: 2m
         exp_alerts:
           - exp_labels: { instance: node1, disk: /dev/sdb }
-            exp_annotations: { summary: the disk /dev/sdb of node1 does not answer }
+            exp_annotations: { summary: the disk /dev/sdb of node1 is not responding }
 
   # Two certificates come within 30 days of their end. The server's is renewed.
   - interval: 1m

@@ -32,7 +32,7 @@ groups:
         annotations: { summary: "background work on {{ $labels.instance }} is stuck: its /health names the operation" }
       - alert: DiskHangs
         expr: glockwork_node_disk_wait_seconds > 30
-        annotations: { summary: "the disk {{ $labels.disk }} of {{ $labels.instance }} does not answer" }
+        annotations: { summary: "the disk {{ $labels.disk }} of {{ $labels.instance }} is not responding" }
       - alert: MountPaused
         expr: glockwork_node_mount_paused_seconds > 10
         annotations: { summary: "the mount of {{ $labels.instance }} is paused, because it cannot renew its lease" }

@@ -52,7 +52,7 @@ pub(crate) enum Command {
     ///
     /// This is a last resort and cannot be undone. It loses committed log entries that this server had not received, so
     /// choose the server with the longest log. Make sure that no other server of the cluster is running or will ever
-    /// restart with its old storage, then wait for the longest lease that a session may have. See docs/recovery.md for
+    /// restart with its old storage, then wait for the longest lease that a session may have. See docs/troubleshooting.md for
     /// all steps.
     #[command(after_long_help = FORCE_SINGLE_EXAMPLES)]
     ForceSingle(ForceSingle),

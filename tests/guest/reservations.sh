@@ -421,15 +421,15 @@ test_nvme() {
 
 clear_nvme() { nvme resv-release "$1" -n 1 --rrela=1 --crkey="$(fs-node reservations "$1" | awk '/^key/ { print $2 }')"; }
 
-test_service() {
-    GLOCKWORK_STRETCH=1 GLOCKWORK_FAULTS=${faults:?} run_judge availability::a_cluster_without_a_fence_comes_back
+test_availability() {
+    GLOCKWORK_STRETCH=1 GLOCKWORK_FAULTS=${faults:?} run_mount_test availability::a_cluster_without_a_fence_comes_back
 }
 
-test_judge() { run_judge no_acknowledged_byte_is_lost_whatever_faults; }
+test_durability() { run_mount_test no_acknowledged_byte_is_lost_under_any_fault; }
 
-run_judge() {
+run_mount_test() {
     GLOCKWORK_DISKS=$one:$two:$map GLOCKWORK_PROGRAMS=/opt/bin GLOCKWORK_REQUIRE=fuse,gfs2-utils \
-        mount-tests --nocapture --exact "fault_durability::$1" | tee /run/judge
-    grep -q '^test result: ok. 1 passed' /run/judge
+        mount-tests --nocapture --exact "fault_durability::$1" | tee /run/result
+    grep -q '^test result: ok. 1 passed' /run/result
     shows $one 'setting *on' 1
 }

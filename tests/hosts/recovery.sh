@@ -17,10 +17,10 @@ lengthen_leases() {
         systemctl daemon-reload; systemctl try-restart dlm-server'
 }
 
-# Runs the block of docs/recovery.md with the words $2 on the host $1, from its line $3 on.
+# Runs the block of docs/troubleshooting.md with the words $2 on the host $1, from its line $3 on.
 repair() {
     local lines line
-    lines=$(block docs/recovery.md "$2" | tail -n "+${3:-1}" |
+    lines=$(block docs/troubleshooting.md "$2" | tail -n "+${3:-1}" |
         sed -E "s/^# //; s/(add|remove) 2/\1 $(server_of "$1")/; s/10\.0\.0\.2/$subnet.${number[$1]}/")
     while read -r line; do
         echo "$1# $line"
@@ -79,9 +79,9 @@ server_down() {
 }
 
 disk_fails() {
-    local mishap
-    for mishap in 'rm -r /var/lib/glockwork' ': >/var/lib/glockwork/identity'; do
-        spoil "$1" "$mishap"
+    local damage
+    for damage in 'rm -r /var/lib/glockwork' ': >/var/lib/glockwork/identity'; do
+        spoil "$1" "$damage"
         held one two three
         await "$1" 'dlm status | grep -w down'
         repair "$1" 'server remove'

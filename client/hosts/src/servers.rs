@@ -232,7 +232,7 @@ fn other_voters<'a>(cluster: &'a ClusterStatus, host: &Host) -> Vec<&'a ClusterS
 fn check_majority(cluster: &ClusterStatus, host: &Host) -> Result<()> {
     ensure!(
         cluster.leader.is_some(),
-        "the cluster has no leader; start more of its servers, or see docs/recovery.md if most are lost"
+        "the cluster has no leader; start more of its servers, or see docs/troubleshooting.md if most are lost"
     );
     let voters = other_voters(cluster, host);
     let running = voters

@@ -216,7 +216,7 @@ impl Service {
             .is_some_and(|known| identity::has_foreign_data(store, known));
         if is_foreign {
             store.system.say(
-                "this host's lock server has another cluster's data; see \"A disk fails\" in docs/recovery.md",
+                "this host's lock server has another cluster's data; see \"A disk fails\" in docs/troubleshooting.md",
             );
         }
         if has_moved || is_foreign {

@@ -47,6 +47,6 @@ pub async fn check_cluster(channel: &Channel, tls: Option<&Tls>) -> Result<(), S
         return Ok(());
     }
     Err(Status::unavailable(format!(
-        "it belongs to cluster {theirs:032x}, and this host to {ours:032x}; see \"A disk fails\" in docs/recovery.md"
+        "it belongs to cluster {theirs:032x}, and this host to {ours:032x}; see \"A disk fails\" in docs/troubleshooting.md"
     )))
 }

@@ -115,7 +115,7 @@ async fn found_or_join(
     let has_cluster = trusted(config) != TrustedCluster::Any;
     if has_cluster && config.peers.keys().all(|one| *one == config.server) {
         error!(
-            "only dlm cluster init founds this host's cluster; see \"All servers are lost\" in docs/recovery.md"
+            "only dlm cluster init founds this host's cluster; see \"All servers are lost\" in docs/troubleshooting.md"
         );
         let dir = dir.to_owned();
         return Err(StorageError::NotCreated { dir }.into());

@@ -42,6 +42,6 @@ pub fn is_retired(dir: &Path) -> bool {
 fn refusal(dir: &Path, cause: &str) -> StorageError {
     StorageError::Corrupt {
         dir: dir.to_owned(),
-        what: format!("{cause}; see \"A disk fails\" in docs/recovery.md"),
+        what: format!("{cause}; see \"A disk fails\" in docs/troubleshooting.md"),
     }
 }

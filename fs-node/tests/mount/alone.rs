@@ -169,11 +169,11 @@ fn a_rescue_needs_no_superblock() {
     fails(&mut rescue, 1, "the right device");
 }
 
-/// Runs the shell commands in docs/damage.md.
+/// Runs the shell commands in docs/troubleshooting.md.
 #[test]
 fn the_manual_rescues_a_damaged_volume() {
     let Some(stage) = lone() else { return };
-    let page = fs::read_to_string(repository("docs/damage.md")).unwrap();
+    let page = fs::read_to_string(repository("docs/troubleshooting.md")).unwrap();
     let lines = page.lines().filter_map(|line| line.strip_prefix("   # "));
     let script = Vec::from_iter(lines).join("\n");
     let script = (script

@@ -1,5 +1,5 @@
 //! Attests for sessions that have provably stopped writing, so that they need no fence. To attest is to send the
-//! cluster an *attestation*: the session's id and nonce. docs/restarts.md lists the proofs, such as a reboot. A
+//! cluster an *attestation*: the session's id and nonce. docs/failures.md lists the proofs, such as a reboot. A
 //! *recorded* session is one that this host has noted in a file. A node's *predecessor* is its session from before a
 //! restart.
 //!

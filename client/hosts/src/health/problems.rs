@@ -16,7 +16,7 @@ use crate::servers::{is_wanted, server_of};
 use crate::units;
 use crate::volumes::unit_name;
 
-const SOON: &str = "this should end within seconds; if not, see docs/recovery.md";
+const SOON: &str = "this should end within seconds; if not, see docs/troubleshooting.md";
 
 /// The part of a host that shows a symptom.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
@@ -394,7 +394,7 @@ impl<'a> Finder<'a> {
             .filter(|line| !self.is_explained(line))
         {
             let usual =
-                "see journalctl -u dlm-server on that server's host, and docs/partitions.md";
+                "see journalctl -u dlm-server on that server's host, and docs/failures.md";
             let (what, next) = line.rsplit_once("; ").unwrap_or((line, usual));
             let same = by_advice.entry(next).or_default();
             let fence = what.find(FENCE_FAILS).map(|at| &what[at..]);
