@@ -11,8 +11,7 @@ use tonic_health::pb::HealthCheckRequest;
 use tonic_health::pb::health_client::HealthClient;
 
 /// The health service gives no reason, so this text lists every reason for which our programs may not be serving.
-const NOT_YET: &str = "it is not ready (a lock server has not found its cluster yet or is stopping, \
-     a container fencer cannot reach its engine); see its log";
+const NOT_YET: &str = "it is not ready (a lock server may be stopping or still looking for its cluster, and a container fencer may be unable to reach its engine); see its log";
 
 /// Why a health check failed.
 #[derive(Clone, Debug, thiserror::Error)]
@@ -29,7 +28,7 @@ pub enum HealthError {
         why: String,
     },
     /// The check timed out.
-    #[error("{at} does not answer within {} s; is it stopped?", within.as_secs_f64())]
+    #[error("{at} did not respond within {} s; is it stopped?", within.as_secs_f64())]
     Late {
         /// The address that was checked.
         at: String,

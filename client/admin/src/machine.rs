@@ -21,7 +21,7 @@ pub const SETTINGS_NAME: &str = "client.conf";
 /// The advice for the operator of a cluster with two servers.
 pub const TWO_SERVERS: &str = "\
 With two lock servers, all hosts wait while either is down. Add a third.
-It may be a small machine, and needs no shared disk.\n";
+It can run on a small host, and needs no shared disk.\n";
 
 /// The environment variables for which the settings file can give a default.
 const VARIABLES: [&str; 6] = [
@@ -201,7 +201,7 @@ pub fn sync() -> io::Result<()> {
 /// A line for the user.
 pub fn check_systemd(unit: &str, package: &str) -> io::Result<()> {
     if !Path::new("/run/systemd/system").exists() {
-        let why = "this machine does not run systemd; set it up by hand, as in docs/servers.md and docs/mount.md";
+        let why = "this host does not run systemd; set it up manually, as described in docs/servers.md and docs/mount.md";
         return Err(io::Error::other(why));
     }
     let missing = |_| {

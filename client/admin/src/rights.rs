@@ -86,7 +86,7 @@ async fn ask_all(
     }
     let mut failures = Vec::new();
     while let Some(Ok((endpoint, answer))) = asking.join_next().await {
-        match answer.unwrap_or_else(|_| Err(Status::unavailable("it did not answer in time"))) {
+        match answer.unwrap_or_else(|_| Err(Status::unavailable("it did not respond in time"))) {
             Ok(reply) => return Ok((endpoint, reply.into_inner())),
             Err(status) => failures.push((endpoint, status)),
         }
@@ -112,7 +112,7 @@ pub(crate) async fn require_trusted_user<T: Sync>(request: &Request<T>) -> Resul
         _ => "an unknown user".into(),
     };
     Err(Status::permission_denied(format!(
-        "{who} may not give this node orders; ask as root or as the node's user, or set up TLS"
+        "{who} may not send commands to this node; run the command as root or as the node's user, or set up TLS"
     )))
 }
 
@@ -172,7 +172,7 @@ impl AccessChecker {
         // A lock server without TLS would grant everything.
         let (Some(certificate), Some(_)) = (certificate, self.servers.tls()) else {
             return Err(Status::permission_denied(
-                "rights cannot be checked; use TLS to the lock servers, too",
+                "permissions cannot be checked; also use TLS for the connection to the lock servers",
             ));
         };
         match self
@@ -249,7 +249,7 @@ fn no_answer_message(failures: &[(String, Status)]) -> String {
     let advice = if lack_rights_service(failures) {
         "upgrade the lock servers"
     } else {
-        "give the fencer or node --endpoints (GLOCKWORK_ENDPOINTS) that it reaches"
+        "give the fencer or node reachable --endpoints (GLOCKWORK_ENDPOINTS)"
     };
-    format!("no lock server answered the access check; {advice}; asked {tried}")
+    format!("no lock server replied to the access check; {advice}; asked {tried}")
 }

@@ -85,10 +85,10 @@ impl Guard {
             return;
         }
         let consequence = match (self.resets(), &self.command) {
-            (true, _) => "the watchdog resets this machine unless they are released in time",
+            (true, _) => "the watchdog will reset this host unless they are released in time",
             (false, Some(_)) => "running the stop command",
             (false, None) => {
-                "NOTHING STOPS THIS MACHINE'S WRITING: stop it by hand, then run dlm fence confirm"
+                "NOTHING STOPS THIS HOST FROM WRITING: stop it manually, then run dlm fence confirm"
             }
         };
         warn(&format!(
@@ -109,7 +109,7 @@ impl Guard {
                     Err(error) => error.to_string(),
                 };
                 warn(&format!(
-                    "the stop command failed ({why}), and runs again in {COMMAND_PAUSE:?}"
+                    "the stop command failed ({why}), and will run again in {COMMAND_PAUSE:?}"
                 ));
                 tokio::time::sleep(COMMAND_PAUSE).await;
             }

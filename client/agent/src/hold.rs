@@ -222,7 +222,7 @@ fn status(errno: i32) -> Status {
             Status::already_exists("the lock is held by others; try again later, or wait longer")
         }
         Errno::TIMEDOUT => {
-            Status::unavailable("no lock server has answered the agent; see dlm status")
+            Status::unavailable("no lock server has responded to the agent; see dlm status")
         }
         Errno::DEADLK => Status::aborted(DEADLOCK),
         Errno::STALE => Status::aborted("the lock is lost: the agent has no lock with this ticket"),
@@ -234,7 +234,8 @@ fn status(errno: i32) -> Status {
             "the lockspace needs a name of 1 to 64 bytes that no volume uses, and the value must fit its value blocks",
         ),
         _ => Status::resource_exhausted(
-            "the servers have reached their limit of resources, of this machine's locks, or of this lock's waiters; see docs/limits.md",
+            "the servers have reached their limit of resources, of this host's locks, or of this lock's waiters; see \
+             docs/limits.md",
         ),
     }
 }
@@ -367,7 +368,7 @@ impl Hold {
             (self.opened.handle, self.opened.secret) = (ticket as u64, (ticket >> 64) as u64);
         } else if !first.ticket.is_empty() {
             return Err(Status::invalid_argument(
-                "the ticket is not one of this agent's",
+                "the ticket was not issued by this agent",
             ));
         } else if !(1..=64).contains(&first.name.len()) {
             return Err(Status::invalid_argument(

@@ -72,7 +72,7 @@ pub(crate) async fn serve(mut connection: UnixStream, peer: Peer, service: Servi
         };
         let writing = async {
             while let Some(reply) = replies.next().await {
-                // If the client has gone, `reading` reports whether it released the lock or died.
+                // If the client has disconnected, `reading` reports whether it released the lock or died.
                 let _ = writer.write_all(&line(&state(&reply?))).await;
             }
             Ok(())
@@ -95,9 +95,9 @@ async fn read<T: DeserializeOwned>(from: &mut (impl AsyncBufRead + Unpin)) -> Re
         Some(b'\n') => serde_json::from_slice(&line)
             .map_err(|error| Status::invalid_argument(format!("invalid request line: {error}"))),
         _ if line.len() as u64 == LINE_BYTES_MAX => Err(Status::invalid_argument(
-            "a name has 1 to 64 bytes, and a value must fit the lockspace's value blocks",
+            "a name must have 1 to 64 bytes, and a value must fit the lockspace's value blocks",
         )),
-        _ => Err(Status::cancelled("the client has gone")),
+        _ => Err(Status::cancelled("the client has disconnected")),
     }
 }
 

@@ -80,7 +80,7 @@ pub(crate) fn start(
             tokio::select! {
                 _ = stopped => {}
                 Err(error) = serve(listeners, descriptors, agent_state) => {
-                    warn(&format!("Hold is no longer served: {error}; restart the agent"));
+                    warn(&format!("the Hold service has stopped: {error}; restart the agent"));
                 }
             }
         });

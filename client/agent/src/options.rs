@@ -51,8 +51,8 @@ pub enum AgentError {
     #[error("cannot use {}: {source}; fix that, or name another --directory", path.display())]
     File { path: PathBuf, source: io::Error },
     #[error(
-        "cannot read the previous agent's state in {}: {why}; start that version again, or stop all \
-         that uses this machine's locks and delete the file",
+        "cannot read the previous agent's state in {}: {why}; start that version again, or stop everything that uses \
+         this host's locks and delete the file",
         path.display()
     )]
     State { path: PathBuf, why: String },

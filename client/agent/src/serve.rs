@@ -353,7 +353,7 @@ impl Agent {
         }
         if waiting.opens {
             let Ok(drawn) = draw() else {
-                let why = "the agent gets no random numbers";
+                let why = "the agent cannot get random numbers from the kernel";
                 return self.answer(call.id, waiting, refusal(Errno::IO), why);
             };
             let name = fs::read_to_string(format!("/proc/{}/comm", caller.process));
@@ -581,7 +581,8 @@ impl Agent {
         }
         if self.agent_state.session().is_some() {
             warn(
-                "the session stays for the next agent: unless one starts within the lease, this machine's locks are lost and it is fenced",
+                "the session stays for the next agent: unless an agent starts before the lease expires, this host \
+                 loses its locks and is fenced",
             );
         } else {
             for name in [SOCKET, HOLD_SOCKET, CONTAINERS_SOCKET] {
@@ -592,6 +593,5 @@ impl Agent {
     }
 }
 
-const UNGUARDED: &str = "NOT SAFE FOR SHARED STORAGE: if this machine loses its session, nothing here stops its writing, and its locks \
-     stay until the cluster's fence command or dlm fence confirm reports it fenced; start the agent with --watchdog \
-     or --stop-command, unless that fence command powers this machine off";
+const UNGUARDED: &str = "NOT SAFE FOR SHARED STORAGE: if this host loses its session, nothing on it stops its writes, and its locks stay held until the cluster's fence command or dlm fence confirm reports it fenced; start the agent with --watchdog \
+     or --stop-command, unless that fence command powers this host off";

@@ -111,7 +111,7 @@ pub(crate) fn begin(
         };
         for former in attestation::for_former(&options).await {
             warn(&format!(
-                "the agent has vouched for this machine's former session {}",
+                "the agent has attested for this host's former session {}",
                 former.0
             ));
         }
@@ -148,7 +148,7 @@ pub(crate) async fn resume(
             }
         }
     };
-    let silent = "no lock server has answered within its lease".to_owned();
+    let silent = "no lock server has responded within its lease".to_owned();
     timeout(lease, trying).await.unwrap_or(Ok(Err(silent)))
 }
 

@@ -98,7 +98,7 @@ async fn list_nodes(spaces: PathBuf, servers: Servers, mut joined: watch::Receiv
             && !has_warned
         {
             warn(&format!(
-                "cannot list the machines of lockspaces, so vgremove refuses: {error}"
+                "cannot list the hosts that use each lockspace, so vgremove will fail: {error}"
             ));
         }
         has_warned = listed.is_err();
@@ -115,7 +115,7 @@ async fn list_nodes(spaces: PathBuf, servers: Servers, mut joined: watch::Receiv
             }
             if let Err(error) = set_subfolders(&spaces.join(&name).join("nodes"), &nodes) {
                 warn(&format!(
-                    "cannot list the machines of {name} in {}: {error}",
+                    "cannot list the hosts that use the lockspace {name} in {}: {error}",
                     spaces.display()
                 ));
             }

@@ -65,7 +65,7 @@ fn unusable(path: &Path, why: &str) -> AgentError {
 
 fn failed(path: &Path, error: impl Into<io::Error>) -> AgentError {
     let error = error.into();
-    let why = format!("{error}; load its driver and keep other programs from it");
+    let why = format!("{error}; load its driver and make sure that no other program uses it");
     AgentError::Watchdog {
         path: path.to_owned(),
         source: io::Error::new(error.kind(), why),
@@ -93,11 +93,11 @@ fn find_in_sysfs(path: &Path, is_all_local: bool) -> Result<Option<PathBuf>, Age
     let why = if !metadata.file_type().is_char_device()
         || !class.is_ok_and(|class| class.ends_with("watchdog"))
     {
-        "it is not listed in /sys/class/watchdog, so it cannot reset this machine; run modprobe softdog"
+        "it is not listed in /sys/class/watchdog, so it cannot reset this host; run modprobe softdog"
     } else if has_text("nowayout", "1\n") {
         "it cannot be stopped; load its driver with nowayout=0"
     } else if has_text("identity", "Software Watchdog\n") && softdog_only_logs() {
-        "it cannot reset this machine; load softdog without soft_noboot"
+        "it cannot reset this host; load softdog without soft_noboot"
     } else {
         return Ok(Some(directory));
     };
@@ -126,9 +126,9 @@ fn softdog_only_logs() -> bool {
 /// Returns the reason if a watchdog with these options and this timeout cannot guarantee a reset in time.
 fn defect(options: u32, seconds: c_int) -> Option<String> {
     let why = if options & ALARM_ONLY != 0 {
-        "it only raises an alarm, and cannot reset this machine".to_owned()
+        "it only raises an alarm, and cannot reset this host".to_owned()
     } else if options & MAGIC_CLOSE == 0 {
-        "it stops if the agent dies, and then cannot reset this machine".to_owned()
+        "it stops if the agent dies, and then cannot reset this host".to_owned()
     } else if !(1..=WATCHDOG_SECONDS.cast_signed()).contains(&seconds) {
         format!("it does not accept a timeout of {WATCHDOG_SECONDS} s, so its reset may come late")
     } else {
@@ -176,13 +176,12 @@ impl Watchdog {
             started.and(stopped)?;
         } else if !watchdog.may_run {
             // The agent's state may have been deleted, while volumes are still active.
-            let why = "it is running, but not for the locks that this agent knows of; end the program that uses it, or \
-                stop this machine's writing and then write V to it";
+            let why = "it is running, but not for the locks that this agent knows of; end the program that uses it, or stop this host's writes to shared storage and then write V to the watchdog";
             return Err(unusable(path, why));
         }
         if !watchdog.resets() {
             warn(&format!(
-                "{} is a file, and CANNOT RESET THIS MACHINE: it stands in for a watchdog only because all lock \
+                "{} is a file, and CANNOT RESET THIS HOST: it is accepted as a mock watchdog only because all lock \
                  servers are on loopback",
                 path.display()
             ));

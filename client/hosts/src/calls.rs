@@ -90,7 +90,7 @@ impl Reply {
         match self {
             Self::Done(member_list) => Ok(member_list),
             Self::Refused(why) => bail!("{who} says: {why}"),
-            Self::Settings(_) => bail!("{who} gives an unexpected answer; upgrade all hosts"),
+            Self::Settings(_) => bail!("{who} sent an unexpected reply; upgrade all hosts"),
         }
     }
 }
@@ -178,14 +178,14 @@ pub(crate) async fn call(
     };
     let silent = || {
         format!(
-            "{address} does not answer on port {PORT}; check glockwork-host.service there, and the firewall"
+            "{address} does not respond on port {PORT}; check glockwork-host.service there, and the firewall"
         )
     };
     let opened = timeout(STEP_MAX, opening).await.ok().with_context(silent)?;
     let mut stream = opened.map_err(|why| anyhow!("{} ({why})", silent()))?;
     if peer(stream.get_ref().1).as_deref() != Some(id) {
         bail!(
-            "the host at {address} has another key than expected: it is an impostor, or of another cluster"
+            "the host at {address} has an unexpected key: it is an impostor, or belongs to another cluster"
         );
     }
     let limit = match request {

@@ -93,7 +93,7 @@ impl ClusterLock<'_> {
                 .filter(|(_, host)| silent.contains(&host.name));
             ensure!(
                 2 * missing.count() < voters.len().max(1),
-                "too few hosts answer; check glockwork-host.service and port {PORT} on {}, and run this again",
+                "too few hosts respond; check glockwork-host.service and port {PORT} on {}, and run this again",
                 silent.join(", ")
             );
             Ok(silent)
@@ -107,7 +107,7 @@ impl ClusterLock<'_> {
     pub(crate) fn check(&self) -> Result<()> {
         ensure!(
             !self.guard.is_lost() && self.client.lease().is_ok(),
-            "this command has lost the lock servers; see dlm status, and run it again"
+            "this command has lost contact with the lock servers; see dlm status, and run it again"
         );
         Ok(())
     }

@@ -25,7 +25,7 @@ use crate::volumes::guard_of;
 /// Leaves time for one lost packet, which TCP repeats after a second.
 const SERVICE_WAIT_MAX: Duration = Duration::from_millis(1500);
 
-pub const TWO_SERVERS: &str = "two servers stop if either is down; add a third, which may be small";
+pub const TWO_SERVERS: &str = "with only two lock servers, locking stops if either is down; add a third, which can be a small host";
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "snake_case")]
@@ -194,7 +194,7 @@ pub fn assess_with(
     }
     match seen {
         None => health.add(
-            "no lock server answers",
+            "no lock server responds",
             "check the network, and systemctl status dlm-server on each host",
         ),
         Some(seen) => {
@@ -253,7 +253,7 @@ impl Health {
                     "{} at {} has the name of another host, {hostname}",
                     host.name, host.address
                 );
-                self.add(what, "give it another with hostnamectl");
+                self.add(what, "rename it with hostnamectl");
             }
         }
     }

@@ -25,7 +25,7 @@ pub async fn init(store: &Store, address: Option<&str>) -> Result<String> {
         units::check_unused(store)?;
         ensure!(
             units::can_serve(store),
-            "the first host runs a lock server; install the package glockwork-server"
+            "the first host must run a lock server; install the package glockwork-server"
         );
         let mut own = describe(store, address, &UNASSIGNED_ADDRESSES)?;
         let authority = store.create_authority()?;
@@ -62,7 +62,7 @@ pub async fn join(store: &Store, token: &Token, address: Option<&str>) -> Result
         ensure!(
             member_list.hosts.contains_key(&token.authority)
                 || member_list.removed.contains(&token.authority),
-            "this host belongs to another cluster than the token; run dlm cluster remove for it first, or \
+            "this host belongs to another cluster than the token's; run dlm cluster remove for it first, or \
              dlm cluster reset"
         );
     } else {
@@ -98,7 +98,7 @@ pub(crate) async fn present_token(store: &Store, token: &Token, own: Host) -> Re
         .filter(|own| own.name == name)
         .cloned();
     let own = own.context(
-        "this host's key was removed, or is another's; run dlm cluster reset, and join again",
+        "this host's key was removed, or belongs to another host; run dlm cluster reset, and join again",
     )?;
     store.begin(Membership::new(own, member_list))
 }
@@ -108,7 +108,7 @@ fn describe(store: &Store, given: Option<&str>, targets: &[&str]) -> Result<Host
     let machine = store.system.machine();
     let name = keys::host_name(&machine.hostname).map_err(|_| {
         anyhow!(
-            "{:?} is no DNS name; give this machine one with hostnamectl",
+            "{:?} is not a valid DNS name; rename this host with hostnamectl",
             machine.hostname
         )
     })?;
@@ -125,11 +125,11 @@ fn describe(store: &Store, given: Option<&str>, targets: &[&str]) -> Result<Host
     };
     let address = given.map(str::to_owned).or_else(routed);
     let address =
-        address.context("no route shows this host's address; give the one that the other hosts reach with --address")?;
+        address.context("cannot determine this host's address from its routes; use --address to give an address that the other hosts can reach")?;
     // A name may stand for another address here than on the other hosts.
     ensure!(
         address.parse::<IpAddr>().is_err() || store.system.has_address(&address),
-        "this machine does not have the address {address}; ip address lists its own"
+        "this host does not have the address {address}; run ip address to list its addresses"
     );
     Ok(Host {
         name,
@@ -162,7 +162,7 @@ async fn start(store: &Store, address: Option<&str>) -> Result<String> {
     let learned = retry(store, async || {
         ensure!(
             identity::learn(store).await? || !all.may_found,
-            "the lock server does not name its cluster; see journalctl -u dlm-server, and run this again"
+            "the lock server has not reported its cluster ID; see journalctl -u dlm-server, and run this again"
         );
         store.publish(now())
     });

@@ -46,7 +46,7 @@ fn hexadecimal(bytes: &[u8]) -> String {
 fn random() -> Result<[u8; SECRET_BYTES]> {
     let mut bytes = [0; SECRET_BYTES];
     let filled = SystemRandom::new().fill(&mut bytes);
-    filled.map_err(|_| anyhow!("the kernel gives no random numbers"))?;
+    filled.map_err(|_| anyhow!("cannot get random numbers from the kernel"))?;
     Ok(bytes)
 }
 

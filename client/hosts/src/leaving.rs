@@ -30,7 +30,7 @@ pub async fn remove(store: &Store, name: &str, is_off: bool) -> Result<String> {
     if is_off {
         ensure!(
             !answers(store, (id, host)).await?,
-            "{name} answers, so it is not powered off; leave --powered-off out"
+            "{name} responds, so it is not powered off; omit --powered-off"
         );
         // This comes before the turn, because the host may have died in its own.
         for session in await_sessions(store, &servers, id, |_| false).await? {
@@ -60,7 +60,7 @@ async fn remove_under_cluster_lock(cluster_lock: &ClusterLock<'_>, name: &str) -
     let all = store.membership()?;
     ensure!(
         !all.is_removed(),
-        "this host has just been removed; run this on another one"
+        "this host has just been removed; run this on another host"
     );
     let (id, host) = find(&all.member_list, name)?;
     await_majority(store, servers, host).await?;
@@ -89,13 +89,13 @@ async fn remove_under_cluster_lock(cluster_lock: &ClusterLock<'_>, name: &str) -
     let mut report = format!("{name} is removed, and its certificates are revoked.\n{replaced}");
     if !silent.is_empty() {
         report += &format!(
-            "These hosts did not answer, and will learn of the removal when they are back: {}.\n",
+            "These hosts did not respond, and will learn of the removal when they are back: {}.\n",
             silent.join(", ")
         );
     }
     for session in unfenced {
         report += &format!(
-            "Its files wait for its fence. Once it is powered off, run: dlm fence confirm {session}\n"
+            "Its files stay locked until it is fenced. Once it is powered off, run: dlm fence confirm {session}\n"
         );
     }
     Ok(report + server_count_advice(&cluster))
@@ -145,7 +145,7 @@ async fn revoke(store: &Store, id: &Digest) -> Result<Vec<String>> {
     match store.find()? {
         Some(all) if all.member_list.removed.contains(id) => silent,
         Some(_) => {
-            bail!("no other host answers; check glockwork-host.service there, and run this again")
+            bail!("no other host responds; check glockwork-host.service there, and run this again")
         }
         None => Ok(silent.unwrap_or_default()),
     }

@@ -261,9 +261,11 @@ pub(crate) enum Refusal {
         "the cluster has the host {name} at {address} already; to replace it, first run dlm cluster remove {name}"
     )]
     Taken { name: String, address: String },
-    #[error("the cluster has {HOSTS_MAX} hosts, or has removed {REMOVED_MAX}, and takes no more")]
+    #[error(
+        "the cluster has {HOSTS_MAX} hosts, or has removed {REMOVED_MAX}, and cannot accept more"
+    )]
     Full,
-    #[error("{INVITATIONS_MAX} tokens are open; use them, or wait until they expire")]
+    #[error("{INVITATIONS_MAX} tokens are still unused; use them, or wait until they expire")]
     TooManyInvitations,
 }
 

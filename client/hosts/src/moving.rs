@@ -64,7 +64,7 @@ pub async fn change_addresses(store: &Store, wanted: &[(String, String)]) -> Res
     let silent = calls::exchange_with_all(store).await?;
     if !silent.is_empty() {
         report += &format!(
-            "These hosts did not answer: {}. If they have moved, name them too.\n",
+            "These hosts did not respond: {}. If they have moved, name them too.\n",
             silent.join(", ")
         );
     }

@@ -67,7 +67,8 @@ pub(crate) async fn give(
             "no host has sent its server's settings; copy any fences, rules and leases to dlm-server.toml on {name}"
         )),
         Some(text) if server_file::has_fence(text) => store.system.say(&format!(
-            "server {number} on {name} gets the others' fence; check that it works there, and that it covers {name}"
+            "server {number} on {name} gets the other servers' fence settings; check that they work there, and that \
+             they cover {name}"
         )),
         Some(_) => {}
     }
@@ -156,7 +157,7 @@ pub(crate) fn start(store: &Store, number: u64, shared: Option<&str>) -> Result<
     })?;
     ensure!(
         has_number,
-        "this host has another server than {number}; run this again"
+        "this host's lock server has a number other than {number}; run this again"
     );
     store.publish(now())?;
     if !store.has_server_settings()? {
@@ -216,7 +217,7 @@ pub(crate) async fn await_majority(store: &Store, servers: &Servers, host: &Host
     }
     store
         .system
-        .say("waiting for a leader, and for most of the other lock servers");
+        .say("waiting for a leader, and for a majority of the other lock servers");
     retry(store, async || {
         check_majority(&inspect::cluster(servers).await?, host)
     })
@@ -232,7 +233,7 @@ fn other_voters<'a>(cluster: &'a ClusterStatus, host: &Host) -> Vec<&'a ClusterS
 fn check_majority(cluster: &ClusterStatus, host: &Host) -> Result<()> {
     ensure!(
         cluster.leader.is_some(),
-        "the cluster has no leader; start more of its servers, or see docs/troubleshooting.md if most are lost"
+        "the cluster has no leader; start more of its servers, or see docs/troubleshooting.md if a majority is lost"
     );
     let voters = other_voters(cluster, host);
     let running = voters

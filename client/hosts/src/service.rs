@@ -330,7 +330,7 @@ impl Service {
     fn recall(&self, admission: &Admission) -> Result<()> {
         ensure!(
             self.own.has_sealed(admission),
-            "this host has not sealed that"
+            "this host did not issue that admission"
         );
         self.store.change(|all| {
             let (member_list, host) = (&all.member_list, &admission.host);
@@ -353,7 +353,7 @@ impl Service {
         ensure!(
             keys::address(&address).as_ref() == Ok(&address)
                 && (address.parse::<IpAddr>().is_err() || store.system.has_address(&address)),
-            "it does not have the address {address}; ip address lists its own"
+            "it does not have the address {address}; run ip address there to list its addresses"
         );
         let Some(theirs) = member_list else {
             return Ok(());

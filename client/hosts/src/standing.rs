@@ -60,11 +60,11 @@ impl Standing {
         Some(match self {
             Self::Own => return None,
             Self::Moved => format!(
-                "this machine lacks the address {address} of the host {name}; if that has changed, run {moved}, and \
-                 on a clone, {anew}"
+                "this host lacks the address {address}, which the cluster has recorded for {name}; if the address has \
+                 changed, run {moved}, or if this is a clone, run {anew}"
             ),
             Self::Clone => format!(
-                "this machine is a clone of the host {name}; run {anew} here and then join, or {moved} if it \
+                "this host is a clone of the host {name}; run {anew} here and then join, or {moved} if it \
                  replaces its original"
             ),
             Self::Outdated => format!(

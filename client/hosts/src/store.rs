@@ -141,7 +141,7 @@ impl Store {
         let stored: Stored = serde_json::from_str(&text).map_err(|why| damaged(&path, &why))?;
         ensure!(
             stored.format == FORMAT,
-            "{} is of a later version; upgrade dlm",
+            "{} was written by a later version; upgrade dlm",
             path.display()
         );
         Ok(Some(stored.membership))
@@ -420,7 +420,8 @@ pub(crate) fn read(path: &Path) -> Result<Option<String>> {
 
 fn damaged(path: &Path, why: &dyn std::fmt::Display) -> anyhow::Error {
     anyhow!(
-        "{} is damaged ({why}); remove this host on another one, run dlm cluster reset here, and join again",
+        "{} is damaged ({why}); run dlm cluster remove for this host on another host, run dlm cluster reset here, and \
+         join again",
         path.display()
     )
 }

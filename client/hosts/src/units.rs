@@ -28,13 +28,13 @@ pub(crate) fn check_unused(store: &Store) -> Result<()> {
     } else if store.has_server_settings()? {
         format!("{} has settings", store.server_settings().display())
     } else if store.system.systemctl(&["is-active", SERVER]).is_ok() {
-        format!("{SERVER} runs")
+        format!("{SERVER} is running")
     } else if has_data {
         format!("{} has a lock server's data", store.server_data().display())
     } else {
         return Ok(());
     };
-    bail!("this machine is set up already: {found}; if you no longer need that, remove it first")
+    bail!("this host is set up already: {found}; if you no longer need that, remove it first")
 }
 
 /// Undoes the set-up, but does not stop the host's service, which may be the caller. After an interruption it can be

@@ -124,7 +124,7 @@ fn create_on_an_unshared_disk_is_refused_also_at_once_and_while_no_host_has_the_
             ..site.wanted("a", "/srv/a")
         })
     };
-    site.refuses(2, &with(Some(Fence::Manual)), "leave --fence out", &[2]);
+    site.refuses(2, &with(Some(Fence::Manual)), "omit --fence", &[2]);
     assert!(site.must(2, &with(None)).contains("the lease only"));
     assert!(
         site.must(2, &Command::Status)
@@ -276,7 +276,7 @@ fn new_addresses_are_named_and_one_command_keeps_the_volumes() {
     site.refuses(
         1,
         &Command::Address(vec![wanted[0].clone(), ("two".into(), new_address())]),
-        "does not answer",
+        "does not respond",
         &[0],
     );
     site.must(1, &Command::Address(wanted));
@@ -303,7 +303,7 @@ fn a_removal_waits_for_an_election() {
     site.power_on(2);
     until("one server runs alone", || {
         let status = site.run(2, &Command::Status);
-        status.is_ok_and(|status| status.contains("nobody leads"))
+        status.is_ok_and(|status| status.contains("the cluster has no leader"))
     });
     let (host, is_off) = (NAMES[0].into(), true);
     thread::scope(|scope| {

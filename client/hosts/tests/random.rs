@@ -197,8 +197,9 @@ impl<'a> RandomTest<'a> {
             let _ = self.site.start(commands[0].0, &commands[0].1, interruption);
         }
         for (place, outcome) in self.site.at_once(commands).into_iter().enumerate() {
-            let was_done =
-                |why: &String| why.contains("has no host") || why.contains("has put no volume");
+            let was_done = |why: &String| {
+                why.contains("has no host") || why.contains("has not set up a volume")
+            };
             let was_done =
                 place == 0 && interruption.is_some() && outcome.as_ref().is_err_and(was_done);
             assert!(
@@ -342,7 +343,7 @@ impl<'a> RandomTest<'a> {
                     fence,
                     ..self.wanted(other, volume)
                 }),
-                "leave --fence out",
+                "omit --fence",
             ),
             (other, self.removal(host, true), "not powered off"),
             (other, self.removal(host, false), "busy"),

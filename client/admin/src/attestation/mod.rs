@@ -68,16 +68,16 @@ pub async fn for_machine(patience: Duration) -> Vec<Result<String, String>> {
         while leaders_status(&options.servers).await.is_none() {
             if began.elapsed() >= patience {
                 let servers = &options.servers;
-                return Err(format!("{who}: no leader answers at {servers}; try --wait"));
+                return Err(format!("{who}: no leader responds at {servers}; try --wait"));
             }
             sleep(LEADER_PAUSE).await;
         }
         Ok(match for_recorded(&options, &former, patience).await {
             Some(_) => format!("{who} needs no fence"),
             None if former.proof == Proof::Lacking => {
-                format!("{who} needs its fence or a reboot of this machine, because a write of it may still arrive")
+                format!("{who} needs its fence or a reboot of this host, because one of its writes may still reach the disk")
             }
-            None => format!("{who} is left to its cluster"),
+            None => format!("{who} was not attested; its cluster will handle it"),
         })
     }));
     all.join_all().await

@@ -141,7 +141,10 @@ impl FormerSession {
         let mut servers = servers.map_err(|error| error.to_string())?;
         if let Some(paths) = &self.content.tls {
             let [ca, identity @ ..] = &paths[..] else {
-                return Err("its certificates were not in files".into());
+                return Err(
+                    "its TLS certificates were not loaded from files, so they cannot be used again"
+                        .into(),
+                );
             };
             let identity = identity.first().zip(identity.get(1));
             let tls = Tls::read(
@@ -169,7 +172,7 @@ fn directory() -> io::Result<PathBuf> {
         .or_else(|| below("XDG_STATE_HOME", "glockwork-sessions"))
         .or_else(of_root)
         .or_else(|| below("HOME", ".local/state/glockwork-sessions"))
-        .ok_or_else(|| io::Error::other("this user has no home"))
+        .ok_or_else(|| io::Error::other("this user has no home directory"))
 }
 
 impl Record {
@@ -216,7 +219,8 @@ impl Record {
         });
         kept.map_err(|error| {
             format!(
-                "cannot record the session ({error}), so a crash costs a fence; name a folder in {DIRECTORY_VARIABLE}"
+                "cannot record the session ({error}), so it must be fenced after a crash; set {DIRECTORY_VARIABLE} to \
+                 a writable directory"
             )
         })
     }

@@ -27,7 +27,7 @@ pub enum AskError {
         why: String,
     },
     /// The request timed out.
-    #[error("the container fencer at {agents} does not answer within {} s", within.as_secs_f64())]
+    #[error("the container fencer at {agents} did not respond within {} s", within.as_secs_f64())]
     Late {
         /// The addresses that were tried.
         agents: String,
@@ -41,7 +41,7 @@ pub enum AskError {
         why: String,
     },
     /// The reply is malformed.
-    #[error("cannot decode the container fencer's answer: {why}; is it a newer version?")]
+    #[error("cannot decode the container fencer's response: {why}; is it a newer version?")]
     Answer {
         /// The decoding error.
         why: WireError,

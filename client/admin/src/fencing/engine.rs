@@ -33,13 +33,13 @@ pub enum EngineError {
         why: String,
     },
     /// The request timed out.
-    #[error("the container engine at {} does not answer", socket.display())]
+    #[error("the container engine at {} does not respond", socket.display())]
     Late {
         /// The path of the engine's socket.
         socket: PathBuf,
     },
     /// The engine returned an error.
-    #[error("the container engine does not {what}: {why}")]
+    #[error("the container engine failed to {what}: {why}")]
     Refused {
         /// The requested action.
         what: &'static str,
@@ -47,7 +47,9 @@ pub enum EngineError {
         why: String,
     },
     /// The response is malformed.
-    #[error("cannot decode the container engine's answer: {why}; does it use another API version?")]
+    #[error(
+        "cannot decode the container engine's response: {why}; does it use another API version?"
+    )]
     Answer {
         /// The decoding error.
         why: String,
@@ -123,7 +125,7 @@ impl Engine {
     pub async fn ping(&self) -> Result<(), EngineError> {
         let response = self.send(Method::GET, "/_ping").await?;
         response
-            .expect("answer a ping", &[StatusCode::OK])
+            .expect("respond to a ping", &[StatusCode::OK])
             .map(drop)
     }
 
@@ -241,7 +243,7 @@ impl EngineResponse {
         }
         let error_body = serde_json::from_slice(&self.body);
         let why = error_body.map_or_else(
-            |_| format!("it answers {}", self.status),
+            |_| format!("it returned {}", self.status),
             |ErrorBody { message }| message,
         );
         Err(EngineError::Refused { what, why })

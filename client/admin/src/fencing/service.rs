@@ -24,7 +24,7 @@ const PING_INTERVAL: Duration = Duration::from_secs(2);
 #[derive(Debug, thiserror::Error)]
 pub enum AgentServiceError {
     /// The socket could not be bound.
-    #[error("cannot listen on {addr}: {source}; give another --listen")]
+    #[error("cannot listen on {addr}: {source}; choose another address with --listen")]
     Listen {
         /// The requested address.
         addr: SocketAddr,

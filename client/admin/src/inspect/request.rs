@@ -31,7 +31,7 @@ pub enum InspectError {
     Connect(#[from] ConnectError),
     /// The request timed out.
     #[error(
-        "the lock server at {endpoint} did not answer within {} s; is it overloaded?",
+        "the lock server at {endpoint} did not respond within {} s; is it overloaded?",
         ANSWER_WAIT_MAX.as_secs()
     )]
     Late {
@@ -64,7 +64,7 @@ pub enum InspectError {
     },
     /// The reply is malformed.
     #[error(
-        "cannot decode the answer of the lock server at {endpoint}: {why}; is it a newer version?"
+        "cannot decode the response from the lock server at {endpoint}: {why}; is it a newer version?"
     )]
     Answer {
         /// The server's address.

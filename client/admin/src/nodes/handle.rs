@@ -42,7 +42,7 @@ pub enum NodeCallError {
         why: String,
     },
     /// The request timed out.
-    #[error("{node} at {address} does not answer; is it stopped, or cut off?")]
+    #[error("{node} at {address} does not respond; is it stopped, or cut off from the network?")]
     Late {
         /// The node's name.
         node: String,
@@ -58,7 +58,7 @@ pub enum NodeCallError {
         why: String,
     },
     /// The reply is malformed.
-    #[error("cannot decode the answer of {node}: {why}; is it a newer version?")]
+    #[error("cannot decode the response from {node}: {why}; is it a newer version?")]
     Answer {
         /// The node's name.
         node: String,

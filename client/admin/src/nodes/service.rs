@@ -80,7 +80,7 @@ impl From<OrderError> for Status {
 #[derive(Debug, thiserror::Error)]
 pub enum NodeServiceError {
     /// The socket could not be bound.
-    #[error("cannot listen on {addr}: {source}; give another --listen")]
+    #[error("cannot listen on {addr}: {source}; choose another address with --listen")]
     Listen {
         /// The requested address.
         addr: SocketAddr,
@@ -91,7 +91,7 @@ pub enum NodeServiceError {
     #[error("cannot set up TLS for the node: {0}; check --tls-ca, --tls-cert and --tls-key")]
     Tls(String),
     /// The gRPC server failed.
-    #[error("the node's listener for orders failed: {0}; restart the node")]
+    #[error("the listener for node commands failed: {0}; restart the node")]
     Broken(String),
 }
 

@@ -95,7 +95,8 @@ impl AgentState {
                 return Err(Errno::INVAL);
             }
             Kind::Lock if self.awaited.len() >= OPERATIONS_IN_FLIGHT_MAX => {
-                let what = format!("programs have {OPERATIONS_IN_FLIGHT_MAX} operations under way");
+                let what =
+                    format!("programs have {OPERATIONS_IN_FLIGHT_MAX} operations in progress");
                 return Err(self.at_limit(Errno::NOMEM, &what));
             }
             Kind::Lock if !flags.contains(RequestFlags::CONVERT) => {

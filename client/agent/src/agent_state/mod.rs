@@ -45,7 +45,7 @@ const PARKED_US_MAX: u64 = 10_000_000;
 const LOG_PAUSE_US: u64 = 1_000_000;
 
 /// Ends the text of a refusal if the servers denied access. The loop then appends the server's explanation.
-pub(crate) const NO_RIGHT: &str = "the lock servers deny it to this machine";
+pub(crate) const NO_RIGHT: &str = "the lock servers deny this host access to it";
 
 /// The process behind a call.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

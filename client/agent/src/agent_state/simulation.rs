@@ -102,7 +102,7 @@ impl Cluster {
                 };
                 return self.answer(ticket, opened, None);
             }
-            other => panic!("the desk never asks for {other:?}"),
+            other => panic!("the agent state never asks for {other:?}"),
         };
         self.ops.insert(op, (ticket, kind));
         let operation = Operation {
@@ -362,7 +362,7 @@ impl World {
             let lock = agent_state
                 .table
                 .numbered(space, program.lock)
-                .expect("the desk knows a held lock");
+                .expect("the agent state knows every held lock");
             assert!(
                 self.master_covers(lock.id(), mode),
                 "the master lacks {mode:?} of {lock:?}"
@@ -461,7 +461,7 @@ fn no_program_relies_on_an_ungranted_mode_across_agent_restarts() {
     let mut grants = 0;
     seeds::run_each(
         effort::pick(50, 1000, 30_000),
-        "--workspace desk::simulation",
+        "--workspace agent_state::simulation",
         |seed| grants += run(seed, false),
     );
     assert!(grants > 50 || seeds::given().is_some(), "{grants}");

@@ -106,7 +106,7 @@ impl AgentState {
                 format!("user {user} uses {USER_SPACES_MAX} lockspaces"),
             )),
             _ if self.machine.spaces.len() >= max => {
-                Some((None, format!("this machine uses {max} lockspaces")))
+                Some((None, format!("this host uses {max} lockspaces")))
             }
             _ => None,
         };
@@ -241,7 +241,7 @@ impl AgentState {
                 is_fenced: false, ..
             } if fenced => Some(NOT_FENCED),
             _ if space.value_bytes as usize != VALUE_BYTES => {
-                Some("its values do not have libdlm's 32 bytes")
+                Some("its value blocks are not 32 bytes long, as libdlm requires")
             }
             _ => None,
         };
@@ -282,8 +282,8 @@ impl AgentState {
         if !root_may_use && !self.may_open(caller, &name) {
             let user = caller.user;
             let who = match caller.is_privileged {
-                true => "is libdlm's, so a container".to_owned(),
-                false => format!("is not open to all, so user {user}"),
+                true => "is used through libdlm, so a container".to_owned(),
+                false => format!("is not open to all users, so user {user}"),
             };
             let why = format!(
                 "the lockspace {name} {who} may not use it; start the agent with --allow {user}={name}"

@@ -16,7 +16,7 @@ use crate::servers::{is_wanted, server_of};
 use crate::units;
 use crate::volumes::unit_name;
 
-const SOON: &str = "this should end within seconds; if not, see docs/troubleshooting.md";
+const SOON: &str = "this should resolve within seconds; if not, see docs/troubleshooting.md";
 
 /// The part of a host that shows a symptom.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
@@ -104,7 +104,7 @@ impl<'a> Finder<'a> {
             Part::Sessions => self.add(format!("{name} is down or out of reach: {what}"), next),
             _ => self.add(
                 format!("{name} is down or out of reach"),
-                format!("start {name}, or repair its network; if it is off for good, run dlm cluster remove --powered-off {name}"),
+                format!("start {name}, or repair its network; if it is permanently off, run dlm cluster remove --powered-off {name}"),
             ),
         }
     }
@@ -135,8 +135,8 @@ impl<'a> Finder<'a> {
             let line = blocked.to_string();
             match blocked {
                 Blocked::NoLeader => self.add(
-                    "nobody leads",
-                    "start most of the lock servers, or repair their network",
+                    "the cluster has no leader",
+                    "start a majority of the lock servers, or repair their network",
                 ),
                 Blocked::Fence {
                     session,
@@ -185,7 +185,7 @@ impl<'a> Finder<'a> {
             let next =
                 format!("check {name} and its network; if it is off, run dlm fence confirm {name}");
             let what = format!(
-                "the session {} ({}) is silent",
+                "the session {} ({}) is unresponsive",
                 session.name, session.session
             );
             self.add_for(&name, Part::Sessions, what, next);
@@ -204,16 +204,16 @@ impl<'a> Finder<'a> {
             .find(|it| it.mounts.iter().any(|it| is_this(&it)));
         let restart = match volume {
             Some(_) => format!(
-                "end its programs, and run systemctl restart {} there",
+                "stop the programs that use it, and run systemctl restart {} there",
                 unit_name(directory)
             ),
-            None => "end its programs, and mount it again".into(),
+            None => "stop the programs that use it, and mount it again".into(),
         };
         let (what, next) = match (&mount.failure, &mount.stall, mount.hindrance) {
             (Some(why), ..) => (format!("{directory} has failed on {name}: {why}"), restart),
             (_, Some(why), _) => (
                 format!("{directory} on {name}: {why}"),
-                "check that host's way to the disk".into(),
+                "check that host's connection to the disk".into(),
             ),
             (.., Some(why @ Hindrance::Detached)) => {
                 (format!("the mount of {directory} on {name} {why}"), restart)
@@ -328,7 +328,7 @@ impl<'a> Finder<'a> {
     fn services(&mut self) {
         for name in BTreeSet::from_iter(self.silent_services) {
             let what = format!(
-                "{} does not answer on {name}, which renews its certificate",
+                "{} does not respond on {name}, so that host's certificate may not be renewed",
                 units::HOST
             );
             let next = format!(
@@ -383,7 +383,7 @@ impl<'a> Finder<'a> {
         for line in &overview.disagreements {
             self.add(
                 line,
-                "make dlm-server.toml equal, and restart one server at a time",
+                "use the same settings in each dlm-server.toml, and restart one server at a time",
             );
         }
         // Warnings with the same advice, such as those of all servers about one fence or link, are one problem.
@@ -393,8 +393,7 @@ impl<'a> Finder<'a> {
             .iter()
             .filter(|line| !self.is_explained(line))
         {
-            let usual =
-                "see journalctl -u dlm-server on that server's host, and docs/failures.md";
+            let usual = "see journalctl -u dlm-server on that server's host, and docs/failures.md";
             let (what, next) = line.rsplit_once("; ").unwrap_or((line, usual));
             let same = by_advice.entry(next).or_default();
             let fence = what.find(FENCE_FAILS).map(|at| &what[at..]);

@@ -128,7 +128,8 @@ async fn add_or_replace(
     let (directory, unit) = (&wanted.directory, addition.unit.name());
     ensure!(
         store.system.mounted_on(&store.place(directory)).is_some(),
-        "{directory} is not mounted although its daemon runs, as after umount -l; end its programs, and run systemctl restart {unit}"
+        "{directory} is not mounted although its daemon is running, as happens after umount -l; stop the programs that \
+         use it, and run systemctl restart {unit}"
     );
     Ok(addition.report)
 }
@@ -165,7 +166,7 @@ impl Addition<'_> {
         .await?;
         ensure!(
             records.are_kept || !self.replaces,
-            "--replace needs lock servers of 0.1.3; upgrade all hosts first"
+            "--replace needs lock servers of version 0.1.3 or later; upgrade all hosts first"
         );
         let cluster = Cluster {
             overview: inspect::overview(cluster_lock.servers).await?,
@@ -202,7 +203,7 @@ impl Addition<'_> {
             .filter(|usual| *usual != directory)
         {
             store.system.say(&format!(
-                "other hosts have this volume on {usual}, so its files have other paths here"
+                "other hosts have this volume on {usual}, so its files have different paths on this host"
             ));
         }
         if is_mounted && has_changed {
@@ -266,7 +267,7 @@ impl Addition<'_> {
         );
         ensure!(
             Unit::all(unit.store).len() < MOUNTS_MAX,
-            "this host has {MOUNTS_MAX} volumes of fs-node add; remove one, or use /etc/fstab"
+            "this host has {MOUNTS_MAX} volumes from fs-node add, which is the limit; remove one, or use /etc/fstab"
         );
         match fs::read_dir(unit.store.place(directory)).map(|mut entries| entries.next().is_none())
         {
@@ -381,7 +382,8 @@ impl Addition<'_> {
             return Ok(());
         };
         let has = uuid.map_or("none", |_| "another");
-        let ways = "choose another directory, or add --replace to give all hosts this disk instead";
+        let ways =
+            "choose another directory, or add --replace to mount this disk on all hosts instead";
         match (own, cluster.host_on(directory)) {
             _ if self.replaces => record.map_or(Ok(()), |it| {
                 check_unmounted(it, &cluster.overview, &self.unit.name())
@@ -472,7 +474,8 @@ impl Addition<'_> {
             };
             ensure!(
                 !(is_same && directory != record.directory && is_mounted()),
-                "this host has that volume on {directory}; use mount --bind, or give a copy -o lockspace=NAME"
+                "this host has that volume on {directory}; use mount --bind, or, if this disk is a copy, add -o \
+                 lockspace=NAME"
             );
         }
         Ok(())

@@ -227,8 +227,8 @@ impl Disks {
                  fs-node add if the volume has moved"
             ),
             ([], Some((name, _))) => bail!(
-                "no disk has the volume {uuid}; attach it, or name its disk in fs-node add. To take the other volume \
-                 on {name}, use fs-node add --replace"
+                "no disk has the volume {uuid}; attach it, or name its disk in fs-node add. To use the other volume on \
+                 {name}, use fs-node add --replace"
             ),
             ([], None) => bail!(
                 "no disk has the volume {uuid}; attach it, or repeat fs-node add if it has moved"

@@ -40,9 +40,9 @@ pub(crate) const fn guard_of(volume: &Volume, servers_have_fence: bool) -> Guard
 
 pub(super) fn none_found(device: &Path, why: &str) -> anyhow::Error {
     anyhow!(
-        "{}: the disk cannot fence a dead host, because {why}; add --fence manual, and that host's files wait until \
-         it has rebooted or you confirm that it is off, or --fence lease, and a host that was only paused can corrupt \
-         the volume",
+        "{}: the disk cannot fence a dead host, because {why}; add --fence manual (a dead host's files stay locked \
+         until it has rebooted or you confirm that it is off) or --fence lease (a host that was only paused can \
+         corrupt the volume)",
         device.display()
     )
 }
@@ -70,7 +70,8 @@ pub(super) fn choose(
     volume.is_fenced = agreed.or(wanted).unwrap_or(!volume.has_reservations);
     ensure!(
         wanted.is_none_or(|wanted| wanted == volume.is_fenced),
-        "{}: its other hosts rely on {}; leave --fence out, or first run fs-node remove on all of them",
+        "{}: the volume's other hosts use a different fence ({}); omit --fence, or first run fs-node remove on all of \
+         them",
         device.display(),
         guard_of(volume, overview.has_fence_command).words()[0]
     );

@@ -123,7 +123,9 @@ fn cover(unit: &Unit<'_>) -> Result<()> {
         .and_then(|all| unit.path_in(all.as_ref(), "DIRECTORY"));
     let directory = named.or_else(|_| unit.directory())?;
     let covered = unit.store.system.cover(&unit.store.place(&directory));
-    covered.map_err(|why| anyhow!("cannot cover {directory}: {why}; repeat fs-node add"))
+    covered.map_err(|why| {
+        anyhow!("cannot write-protect the mount point {directory}: {why}; repeat fs-node add")
+    })
 }
 
 /// Notes the disks that are mounted, before a boot can take others. 0.1.1 has noted none, and 0.1.2 could note a copy.
@@ -197,7 +199,7 @@ fn find(
         let candidate = found.candidate();
         ensure!(
             uuid.is_none_or(|uuid| *uuid == candidate.uuid),
-            "{named} has another volume than {} had; correct VOLUME, or run fs-node add --replace",
+            "{named} has another volume than the one last mounted on {}; correct VOLUME, or run fs-node add --replace",
             found.directory
         );
         if let Some(record) = candidate.record(records).map_err(Error::msg)?

@@ -32,7 +32,7 @@ pub(crate) fn remove_here(store: &Store, wanted: Option<&str>) -> Result<String>
         let directory = directory.filter(|found| wanted.is_none_or(|wanted| wanted == found));
         let missing = || {
             anyhow!(
-                "{}: fs-node add has put no volume there",
+                "{}: fs-node add has not set up a volume there",
                 wanted.unwrap_or_default()
             )
         };
@@ -44,7 +44,9 @@ pub(crate) fn remove_here(store: &Store, wanted: Option<&str>) -> Result<String>
     let mut report = String::new();
     for (directory, unit) in &units {
         delete_unit(unit, &store.place(directory))?;
-        report += &format!("{directory} is unmounted for good. The volume keeps its files.\n");
+        report += &format!(
+            "{directory} is unmounted, and will not be mounted at boot. The volume keeps its files.\n"
+        );
     }
     Ok(report)
 }

@@ -245,7 +245,7 @@ class Lock:
         threading.Thread(target=self._run, name="glockwork", daemon=True).start()
 
     def _end(self) -> bool:
-        """Starts to release the lock, or to leave its queue. Returns whether to wait for the agent's answer."""
+        """Starts to release the lock, or to leave its queue. Returns whether to wait for the agent's reply."""
         # At interpreter shutdown, the lock's thread may have been stopped while it held the condition.
         with contextlib.nullcontext() if sys.is_finalizing() else self._changed:
             _locks.discard(self)
@@ -326,7 +326,7 @@ class Lock:
         except LockError:  # LockBusy is an OSError too
             raise
         except OSError:
-            raise _Broken(f"no agent answers at {self._path}; start dlm agent, or set GLOCKWORK_AGENT") from None
+            raise _Broken(f"no agent responds at {self._path}; start dlm agent, or set GLOCKWORK_AGENT") from None
         finally:
             with self._changed:
                 self._connection = None
@@ -367,7 +367,7 @@ class Lock:
             if self._is_queued and _now() > self._began + patience:
                 raise self._failure(LockBusy, "the lock is held by others; try again later, or wait longer")
             if _now() > self._began + max(patience, _ANSWER_SECONDS):
-                raise self._failure(AgentUnavailable, "the agent or its servers do not answer; see dlm status")
+                raise self._failure(AgentUnavailable, "the agent or its servers do not respond; see dlm status")
 
     def _handle_reply(self, reply: dict[str, Any], started: float) -> None:
         with self._changed:
