@@ -38,6 +38,6 @@ pub struct SessionCache {
 pub struct Caches {
     /// By session and lockspace.
     pub caches: Vec<SessionCache>,
-    /// Live sessions that did not answer in time, sorted by number, with their names.
+    /// Live sessions that did not reply in time, sorted by number, with their names.
     pub silent: Vec<(SessionId, String)>,
 }

@@ -1,14 +1,17 @@
-//! Encodes and decodes *frames*: the batches of protobuf messages between a client's session and a lock server.
+//! Encodes and decodes *frames*, the batches of protobuf messages between a client's session and a lock server.
 //!
-//! A lock operation is a few numbers and a name. Building its generated message first takes four times the
-//! instructions, so this module codes operations, acknowledgements and their replies directly. Any other frame goes
-//! through [`render`], prost and [`convert`]. The receiver cannot tell which encoder wrote a frame. If the fast decoder
-//! gives up, the general one reads the frame or reports the error.
+//! A lock operation consists of only a few numbers and a name. Converting it through the message type that prost
+//! generates takes four times as many instructions as encoding it directly. So this module has a fast path that encodes
+//! and decodes operations, acknowledgements and their replies directly. All other frames go through [`render`], prost
+//! and [`convert`].
 //!
-//! | file | what |
+//! The receiver cannot tell which of the two encoders wrote a frame. If the fast decoder cannot handle a frame, the
+//! general decoder reads that frame or reports the error.
+//!
+//! | file | contents |
 //! |---|---|
-//! | `to_server.rs`, `from_server.rs` | the two kinds of frames |
-//! | `writer.rs`, `reader.rs` | the fields of a protobuf message |
+//! | `to_server.rs`, `from_server.rs` | the fast path for each direction |
+//! | `writer.rs`, `reader.rs` | encoding and decoding of protobuf fields |
 //! | `codec.rs` | the adapter for tonic |
 
 #[cfg(feature = "grpc")]

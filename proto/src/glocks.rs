@@ -84,7 +84,7 @@ pub struct GlocksPage {
     pub session_name: String,
     /// Sorted by name.
     pub glocks: Vec<Glock>,
-    /// Whether the session failed to answer, so that its remaining glocks are unknown.
+    /// Whether the session failed to reply, so that its remaining glocks are unknown.
     pub silent: bool,
 }
 

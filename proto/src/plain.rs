@@ -1,8 +1,11 @@
-//! The plain link: carries frames (batches of messages) between a client and a lock server without HTTP/2, for speed.
-//! Its unit is the *record*: a frame, a final status, a ping or a pong. PROTOCOL.md has the format.
+//! The *plain link*, a lightweight transport between a client and a lock server.
 //!
-//! One task does all of a connection's work inside [`Link::message`]. If the caller queues a reply to a frame, its next
-//! call writes that reply, so a request costs one read, one write and one wait.
+//! Lock messages are small, so HTTP/2 adds considerable overhead to each of them. The plain link instead sends
+//! *records* directly over the connection. A record is a frame (a batch of messages), a final status, a ping or a pong.
+//! PROTOCOL.md specifies the format.
+//!
+//! A single task does all of a connection's I/O, inside [`Link::message`]. If the caller queues a reply to a frame, the
+//! next call of that method writes the reply. A request therefore costs one read, one write and one wait.
 
 use std::future::poll_fn;
 use std::io;

@@ -47,7 +47,7 @@ fn decode(bytes: &[u8]) -> Result<String, Unreadable> {
     Ok(text)
 }
 
-/// Describes any artefact of pasting from a word CPU or a web page in the line at which a parser failed. The
+/// Describes any artefact of pasting from a word processor or a web page in the line at which a parser failed. The
 /// parser's own message is misleading in that case, because the line looks right.
 #[must_use]
 pub fn pasted(text: &str, offset: usize) -> Option<String> {

@@ -35,7 +35,7 @@ pub struct ConnectOptions {
 /// How a session begins.
 #[derive(Clone, Debug)]
 pub enum Beginning {
-    /// Joins as a new session. With an `Attest`, it attests that an earlier session cannot have written anything.
+    /// Joins as a new session. An `Attest` is the proof that an earlier session cannot have written anything.
     Join(Option<Attest>),
     /// Continues a session that an earlier process has saved.
     Resume(Box<SavedSession>),

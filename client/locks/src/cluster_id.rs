@@ -1,5 +1,8 @@
-//! Keeps a client away from the servers of another cluster, if its file of authorities names its own. Such a server
-//! would grant locks that are held, and declare live sessions unknown.
+//! Prevents a client from using a lock server that belongs to another cluster.
+//!
+//! A server that has lost its state and founded a new cluster can still have a valid certificate. Such a server would
+//! grant locks that are held in the real cluster, and would reject live sessions as unknown. So if the client's CA file
+//! names a cluster id, the client compares each server's cluster id with it before an RPC.
 
 use glockwork_net::internal::TrustedCluster;
 use glockwork_proto::wire::founding_client::FoundingClient;

@@ -1,7 +1,8 @@
-//! Commands for the driver, which is the session's event loop, and the delivery of their results.
+//! Defines the commands that a program sends to the driver (the session's event loop), and delivers their results.
 //!
-//! A request carries its [`ReplyTo`] through the session's state machine, and a granted lock keeps its [`Listener`]
-//! there. So the driver has no table of operations or locks.
+//! The driver has to find the caller for each result and each blocking callback. To avoid a table of operations or
+//! locks in the driver, the session's state machine stores the receivers: each request carries its [`ReplyTo`], and
+//! each granted lock keeps its [`Listener`].
 
 use std::any::Any;
 use std::sync::{Arc, Weak};

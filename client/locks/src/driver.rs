@@ -1,9 +1,10 @@
-//! The driver: the event loop of a client session. In each iteration (a *iteration*) it waits for inputs, passes them
-//! to the session's state machine (*the machine*), and executes the resulting actions.
+//! The driver, which is the event loop of a client session. In each iteration, it waits for inputs, passes them to the
+//! session's state machine, and executes the resulting actions.
 //!
-//! Every input carries the current time, and the machine checks its lease first. So a process that was stopped for
-//! longer than its lease sees the session's end before any event that arrived meanwhile. The driver reads the clock
-//! once an iteration, after it has taken the iteration's inputs, so none of them is newer than that reading.
+//! A process can be stopped for longer than its lease. When it resumes, it must not act on a grant that arrived in the
+//! meantime, because the lock may already belong to another session. So every input carries the current time, and the
+//! state machine checks the lease before it handles the input. The driver reads the clock once per iteration, after it
+//! has collected that iteration's inputs, so no input is newer than the timestamp that it carries.
 
 use std::collections::{BTreeSet, VecDeque};
 use std::panic::{AssertUnwindSafe, catch_unwind};

@@ -34,7 +34,7 @@ pub enum ConnectError {
     /// The client's name is invalid.
     #[error("the client's name is invalid: {0}")]
     Name(#[source] TextRefusal),
-    /// The certificates are unusable, or the servers' rules deny them a right or a lease.
+    /// The certificates are unusable, or the servers' rules deny them a permission or a lease.
     #[error(
         "{}{why}{}",
         if has_released_words(why) { "" } else { "TLS is not possible: " },
@@ -137,7 +137,7 @@ pub fn has_expired(why: &str) -> bool {
 /// Why a lock operation failed.
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
 pub enum LockError {
-    /// A try would have had to wait.
+    /// A trylock would have had to wait.
     #[error("another holder has a conflicting lock; try again later, or wait for it")]
     TryFailed,
     /// The request was ended to break a deadlock. A new lock is not held; a conversion keeps its old mode.

@@ -1,5 +1,5 @@
-//! `Guard`, the handle of an ordinary lock, which is released on drop instead of staying cached: its conversions, value
-//! block and blocking callbacks.
+//! `Guard`, the RAII handle of an ordinary lock. It gives access to the lock's conversions, value block and blocking
+//! callbacks. Unlike a glock, the lock does not stay cached: dropping the guard releases it.
 
 use std::future::poll_fn;
 use std::panic::{AssertUnwindSafe, catch_unwind};

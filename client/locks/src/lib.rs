@@ -1,4 +1,4 @@
-//! Distributed locks for Rust programs, with the semantics of Linux' fs/dlm.
+//! Distributed locks for Rust programs, with the semantics of Linux's fs/dlm.
 //!
 //! ```
 //! # #[tokio::main(flavor = "current_thread")]
@@ -36,7 +36,7 @@
 //! # Reading the source
 //!
 //! A request travels from `guard.rs` through `mailbox.rs` to `driver.rs`, the loop around the state machine of
-//! [`glock_core::session`], and leaves through `stream.rs`. `command.rs` delivers the answer.
+//! [`glock_core::session`], and leaves through `stream.rs`. `command.rs` delivers the reply.
 
 #![warn(missing_docs)]
 

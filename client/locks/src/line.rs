@@ -1,7 +1,10 @@
-//! `Line`, the low-level session that `dlm agent` uses for the locks of local programs. Every answer and callback
-//! arrives as a `Report`, so the owner can save each lock's state and another process can continue the session.
+//! `Line`, the low-level session with which `dlm agent` takes locks on behalf of local programs.
 //!
-//! Unlike a [`Client`], it sends no goodbye if it is dropped: its locks belong to other programs.
+//! Those programs must keep their locks while the agent restarts. So every reply and callback is delivered as a
+//! `Report`. The agent can then store the state of each lock, and a new process can continue the session.
+//!
+//! Unlike a [`Client`], a `Line` does not end its session when it is dropped, because that would release locks that
+//! other programs are still using.
 
 use std::collections::BTreeMap;
 

@@ -49,7 +49,7 @@ pub(crate) enum StreamEvent {
 /// The driver as its mailbox sees it.
 pub(crate) trait EventLoop: Send {
     /// Works until it is idle. Returns true if the session is over, and false if the driver must yield.
-    fn poll_turns(&mut self, context: &mut Context<'_>) -> Poll<bool>;
+    fn poll_iterations(&mut self, context: &mut Context<'_>) -> Poll<bool>;
 
     /// Handles an event on its stream's task, if the driver's own task sleeps.
     fn run_inline(&mut self, event: StreamEvent) -> Inline<StreamEvent>;
@@ -140,7 +140,7 @@ impl TaskSender {
     /// Runs the driver of this mailbox until the session is over.
     pub(crate) async fn drive(&self, driver: Box<dyn EventLoop>) {
         let _running = self.0.start(Box::new(driver));
-        while !poll_fn(|context| self.0.with(|driver| driver.poll_turns(context))).await {
+        while !poll_fn(|context| self.0.with(|driver| driver.poll_iterations(context))).await {
             yield_now().await;
         }
     }

@@ -1,7 +1,9 @@
-//! A session's message stream to one lock server: over a *plain link* (frames without HTTP/2) if the server offers one,
-//! and otherwise over gRPC. The session's *driver*, its main task, owns the stream.
+//! A session's message stream to one lock server.
 //!
-//! Messages that queue while the transport is busy share the next frame. `reports.rs` answers the server's queries.
+//! The stream uses the *plain link*, which carries frames directly without HTTP/2, if the server supports it.
+//! Otherwise, it uses gRPC. Messages that are queued while the transport is busy are sent together in the next frame.
+//!
+//! The session's event loop (`driver.rs`) owns the stream, and `reports.rs` replies to the server's queries.
 
 use std::collections::VecDeque;
 use std::sync::Arc;

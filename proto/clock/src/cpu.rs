@@ -1,5 +1,5 @@
-//! Asks the CPU whether it runs under a hypervisor, and reads its time stamp counter. The lease clock needs both
-//! to detect that a virtual machine was paused. Only x86-64 is supported.
+//! Detects whether the CPU runs under a hypervisor, and reads the CPU's time stamp counter (TSC). The lease clock needs
+//! both to detect that a virtual machine was paused. Only x86-64 is supported.
 
 pub(crate) use arch::{is_virtual, ticks};
 

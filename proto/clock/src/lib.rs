@@ -1,11 +1,13 @@
 //! The clock that measures leases, in microseconds.
 //!
-//! Boot time (`CLOCK_BOOTTIME`) goes on while a process is stopped and while the machine is suspended. It may stand
-//! still while a hypervisor pauses the machine. So in a virtual machine on x86-64 two more clocks are compared with
-//! it: the CPU's time stamp counter and the real-time clock. If the hypervisor stops those too, nothing in the
-//! machine can tell that it was paused.
+//! A client must notice that its lease has expired even if it was not running at the time. `CLOCK_BOOTTIME` keeps
+//! advancing while a process is stopped and while the host is suspended, but it may stand still while a hypervisor
+//! pauses a virtual machine. So in a virtual machine on x86-64, this crate compares it with two other clocks: the CPU's
+//! time stamp counter and the real-time clock (RTC). If the hypervisor stops those clocks too, the guest cannot detect
+//! the pause.
 //!
-//! This file, `counter.rs` and `rtc.rs` import each other, because each clock measures the pauses of the one before it.
+//! This file, `counter.rs` and `rtc.rs` import each other, because each clock measures the pauses of the previous
+//! clock.
 
 mod counter;
 mod cpu;

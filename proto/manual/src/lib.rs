@@ -1,4 +1,5 @@
-//! The commands `manual` and `completions` of all programs, generated from the definitions that parse the command line.
+//! Implements the `manual` and `completions` commands of all programs. It generates man pages and shell completions
+//! from each program's clap definitions.
 
 use std::path::PathBuf;
 use std::{fs, io};

@@ -32,7 +32,7 @@ pub(crate) const OPENING_MAX: Duration = Duration::from_secs(10);
 pub enum Port {
     /// gRPC of a lock server.
     Locks,
-    /// gRPC commands to a filesystem node, or to the service that fences containers.
+    /// gRPC for node commands (such as `dlm node withdraw`), or for requests to the container fencer.
     Orders,
     /// A web page or metrics.
     Http,

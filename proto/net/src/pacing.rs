@@ -1,8 +1,11 @@
-//! Keeps tokio's run queue short if thousands of tasks become ready at once.
+//! Keeps tokio's run queue short when thousands of tasks become ready at once.
 //!
-//! tokio runs tasks in the order in which they were woken. A message between lock servers passes several tasks, and
-//! behind 4,096 clients each of them would wait for longer than a lease. So clients' tasks are woken through a
-//! [`Turns`], which lets only a few of them into each pass over the queue. Other tasks overtake the waiting clients.
+//! tokio runs tasks in the order in which they were woken. A message between lock servers passes through several tasks.
+//! If each of those tasks had to queue behind the tasks of 4,096 clients, the message would be delayed for longer than
+//! a lease.
+//!
+//! So the clients' tasks are woken through a second FIFO queue, [`Turns`], which moves only a few of them to the run
+//! queue at a time. All other tasks go directly to the run queue, and so overtake the waiting clients.
 
 use std::collections::VecDeque;
 use std::future::poll_fn;
@@ -14,7 +17,7 @@ use std::task::{Context, Poll, Wake, Waker};
 use tokio::runtime::Handle;
 use tokio_stream::Stream;
 
-/// A queue of tasks that are woken in order, a few at a time.
+/// A FIFO queue that paces wakeups: its tasks are woken in order, in small batches.
 #[derive(Clone, Debug)]
 pub struct Turns(Arc<Mutex<Line>>);
 
@@ -46,15 +49,15 @@ impl Turns {
 
     /// Makes a future or a stream wait in this queue whenever it is woken.
     pub fn pace<T>(&self, inner: T) -> Paced<T> {
-        let (turns, wakers) = (self.clone(), None);
+        let (queue, wakers) = (self.clone(), None);
         Paced {
             inner,
-            turns,
+            queue,
             wakers,
         }
     }
 
-    /// Waits for one turn.
+    /// Yields until this queue wakes the task again.
     pub(crate) async fn wait(&self) {
         let mut queued = false;
         let once = poll_fn(|context| {
@@ -101,10 +104,10 @@ struct QueuedWaker {
 
 impl Wake for QueuedWaker {
     fn wake(self: Arc<Self>) {
-        let Some(turns) = self.line.upgrade().map(Turns) else {
+        let Some(queue) = self.line.upgrade().map(Turns) else {
             return;
         };
-        let mut line = turns.line();
+        let mut line = queue.line();
         // Outside a runtime, no task could serve the queue.
         if line.free > 0 || Handle::try_current().is_err() {
             line.free = line.free.saturating_sub(1);
@@ -114,17 +117,17 @@ impl Wake for QueuedWaker {
             line.waiting.push_back(Arc::clone(&self));
             if line.waiting.len() == 1 {
                 drop(line);
-                tokio::spawn(poll_fn(move |context| turns.serve(context)));
+                tokio::spawn(poll_fn(move |context| queue.serve(context)));
             }
         }
     }
 }
 
-/// A future or a stream that is woken in its turn; see [`Turns::pace`].
+/// A future or a stream whose wakeups go through the queue; see [`Turns::pace`].
 #[derive(Debug)]
 pub struct Paced<T> {
     inner: T,
-    turns: Turns,
+    queue: Turns,
     /// The task's own waker, and the one that goes through the queue.
     wakers: Option<(Waker, Waker)>,
 }
@@ -139,7 +142,7 @@ impl<T: Unpin> Paced<T> {
         self.wakers.take_if(|(own, _)| !own.will_wake(task));
         let (_, paced) = self.wakers.get_or_insert_with(|| {
             let place = QueuedWaker {
-                line: Arc::downgrade(&self.turns.0),
+                line: Arc::downgrade(&self.queue.0),
                 task: task.clone(),
                 waits: AtomicBool::new(false),
             };
@@ -173,11 +176,11 @@ mod tests {
 
     #[tokio::test]
     async fn an_unpaced_task_overtakes_paced_tasks_which_keep_their_order() {
-        let (turns, (ran, mut order)) = (Turns::new(16), mpsc::unbounded_channel());
+        let (queue, (ran, mut order)) = (Turns::new(16), mpsc::unbounded_channel());
         let mut bells = Vec::new();
         for number in 0..4096 {
             let (bell, rung) = oneshot::channel::<()>();
-            let (rung, ran) = (turns.pace(rung), ran.clone());
+            let (rung, ran) = (queue.pace(rung), ran.clone());
             tokio::spawn(async move {
                 let _ = rung.await;
                 ran.send(Some(number))

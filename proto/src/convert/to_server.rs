@@ -1,7 +1,7 @@
-//! The fallback decoder for frames (batches of protobuf messages) that a client's session sends to a lock server.
+//! The fallback decoder for the frames (batches of protobuf messages) that a client sends to a lock server.
 //!
-//! **The usual frames never get here: `frames/to_server.rs` decodes them straight from their bytes.** This file
-//! handles all other frames, and reports what is wrong with a malformed one.
+//! **Common frames never reach this file, because `frames/to_server.rs` decodes them directly from their bytes.** This
+//! file decodes all other frames, and reports what is wrong with a malformed frame.
 
 use dlm_core::link::{EverywhereKind, Hello, OperationKind, ToServer};
 use dlm_core::recovery::{Claim, KnownValue, Stands};

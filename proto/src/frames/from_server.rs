@@ -1,5 +1,6 @@
-//! Hand-written protobuf code for a lock server's common frames (batches of messages) to a client: completions, queue
-//! notices and blocking callbacks. The literal numbers are the field numbers of the `.proto` messages.
+//! The fast path for the common frames from a lock server to a client: completions, notices that a request was queued,
+//! and blocking callbacks. It reads and writes protobuf directly, without generated code. The numeric literals are the
+//! field numbers from the `.proto` files.
 
 use dlm_core::link::{Done, Event, FromServer};
 use dlm_core::{Epoch, LockId, OpId, SlotId, StatusFlags, Token, ValueBlock};

@@ -1,5 +1,6 @@
-//! Hand-written protobuf code for a client's common frames (batches of messages) to a lock server: lock operations and
-//! acknowledgements. The literal numbers are the field numbers of the `.proto` messages.
+//! The fast path for the common frames from a client to a lock server: lock operations and acknowledgements. It reads
+//! and writes protobuf directly, without generated code. The numeric literals are the field numbers from the `.proto`
+//! files.
 
 use dlm_core::link::{OperationKind, ToServer};
 use dlm_core::{

@@ -1,4 +1,5 @@
-//! What our servers and clients share beyond the released interface. It may change in any version.
+//! Definitions that Glockwork's servers and clients share, but that are not part of the public API. They may change in
+//! any version.
 
 pub mod carriers;
 pub mod details;

@@ -21,7 +21,8 @@ pub const WORKLOAD_FILES_MAX: usize = 256;
 pub const WORKLOAD_PAGES_MAX: usize = 1024;
 /// The maximum number of pages in one task's part of a file (64 MiB). A task has memory for two parts.
 pub const PART_PAGES_MAX: usize = 1 << 14;
-/// The maximum number of pages that a node's tasks write across all files. Their ledgers must fit into one message.
+/// The maximum number of pages that a node's tasks write across all files. Their expected contents (the
+/// *ledgers*) must fit into one message.
 pub const LEDGER_PAGES_MAX: usize = 1 << 20;
 
 /// Which operations a workload is made of.
@@ -222,7 +223,8 @@ pub struct Legal {
     pub attempted: u64,
 }
 
-/// The expected contents of the pages that only one task writes: by file, then by page.
+/// A task's expected state (its *ledger*): the expected contents of the pages that only this task writes, by file and
+/// then by page.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename = "Ledger", expecting = "struct Ledger")]
 pub struct WorkloadLedger {

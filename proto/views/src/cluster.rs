@@ -136,7 +136,7 @@ impl ClusterServer {
 }
 
 impl ClusterSession {
-    /// Returns whether the cluster has not declared it dead. It may be [silent](Self::is_silent).
+    /// Returns whether the cluster has not declared it dead. It may be [unresponsive](Self::is_silent).
     #[must_use]
     pub fn is_live(&self) -> bool {
         self.state == LIVE
@@ -154,7 +154,8 @@ impl ClusterSession {
         self.state == FENCED
     }
 
-    /// Returns whether its lease is over, and it lives only because nobody has needed its locks.
+    /// Returns whether the session is unresponsive: its lease has expired, but it has not been declared dead because no
+    /// other session has needed its locks.
     #[must_use]
     pub fn is_silent(&self) -> bool {
         self.lease_left_us == Some(0)

@@ -1,11 +1,16 @@
-//! Decides when a glock (a cached cluster lock) is demoted. A *demand* is a request to demote, usually from another
-//! node's blocking callback. If the node obeyed at once, it could lose the glock before its *holders* (the local tasks
-//! that use it) got any work done. So three things can delay a demand:
+//! Decides when a glock is demoted to a weaker state.
 //!
-//! - The *minimum hold time* (the field `hold.now`) lets a thread use the page that it has just faulted in.
-//! - If an operation needs several glocks at once, they are *kept* for the time `hold.together`. Otherwise nodes would
-//!   take single glocks from each other, and each would have to collect the set again for every operation.
-//! - A glock *lingers* briefly after a release if the caller expects another operation on it to follow.
+//! A request to demote usually comes from a blocking callback, which means that another node wants the glock. The code
+//! calls a pending request a *demand*. If the node demoted immediately, it could lose the glock before its local tasks
+//! had done any work, and two nodes could pass the glock back and forth forever. Three mechanisms therefore delay a
+//! demand:
+//!
+//! - The *minimum hold time* (the field `hold.now`) lets a thread use the page that it has just faulted in. gfs2 has a
+//!   minimum hold time for the same reason.
+//! - If an operation needs several glocks at once, the node *keeps* them for a time slice (`hold.together`). Otherwise,
+//!   nodes would take individual glocks from each other, and would have to collect the whole set again for every
+//!   operation.
+//! - A glock *lingers* briefly after a release if the caller expects to use it again immediately.
 
 use dlm_core::{Mode, Tick};
 

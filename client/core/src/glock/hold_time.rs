@@ -7,7 +7,8 @@ use core::str::FromStr;
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 #[non_exhaustive]
 pub enum HoldRule {
-    /// Those after a page fault, and those of glocks that an operation needs together.
+    /// Time slices: a demotion is delayed after a page fault, and if an operation needs several glocks together. Nodes
+    /// that contend for those glocks get alternating time slices.
     #[default]
     Turns,
     /// For comparison, as in `fs/gfs2/glock.c` of Linux 6.1 and 6.12: a demotion is delayed if its callback finds a
@@ -45,7 +46,7 @@ impl FromStr for HoldRule {
     fn from_str(text: &str) -> Result<Self, Self::Err> {
         let mut all = Self::ALL.iter().copied();
         all.find(|it| it.name().eq_ignore_ascii_case(text))
-            .ok_or("give turns or gfs2")
+            .ok_or("the hold rule must be `turns` or `gfs2`")
     }
 }
 
@@ -90,7 +91,7 @@ impl HoldTime {
     /// CPU, so a hundredth of gfs2's time is ample. The ratios of the steps to the time are gfs2's.
     ///
     /// Measured with the `cross` workload (direct I/O between files, through mapped buffers) in rings, on three nodes
-    /// of one machine with two CPUs: 90 operations a second at 50 ms, 280 at 10 ms, 560 at 2 ms, and 750 with no
+    /// of one host with two CPUs: 90 operations a second at 50 ms, 280 at 10 ms, 560 at 2 ms, and 750 with no
     /// hold time, which takes 50% more messages than 2 ms.
     pub const GLOCKWORK: Self = Self {
         now: 2_000,

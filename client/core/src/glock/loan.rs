@@ -1,15 +1,21 @@
 //! Lends a glock to a cache that the glock's sync and invalidate hooks cannot empty, such as the kernel's page cache
-//! above a FUSE mount. A *loan* lets that cache keep data without a holder, like a delegation in NFS. To *recall* the
-//! loan is to ask the cache to empty itself. A *demand* is a pending request to demote the glock.
+//! above a FUSE mount.
 //!
-//! Emptying such a cache needs new *holders* (local users of the glock): the kernel writes dirty pages back, and waits
-//! for reads in flight. If those holders queued behind a demand, which waits for the cache to empty, they would
-//! deadlock. So a lent glock keeps its state and grants every holder that the state covers, even ahead of a due demand
-//! or of a waiter that needs a stronger state. The demand or waiter recalls the loan, and proceeds once it is returned.
+//! Emptying such a cache requires the glock, because the kernel writes back dirty pages and waits for reads in flight.
+//! Under the normal rules, that would deadlock:
 //!
-//! A promotion from SH to EX normally recalls the loan too: if the lock manager refuses the conversion, the glock has
-//! to drop to UN and ask again. Only a reader's loan ([`Glock::lend_to_reader`]) stays through a promotion, and is
-//! recalled if that refusal happens.
+//! 1. Another node wants the glock, so this node asks the kernel to empty its cache before the demotion.
+//! 2. The kernel sends a write request for a dirty page. That request needs a holder of the glock.
+//! 3. The holder queues behind the pending demotion, which is waiting for the write.
+//!
+//! A *loan* solves this problem. Like a delegation in NFS, it lets the cache keep data while the glock has no holder. A
+//! lent glock stays in its state, and grants every holder that this state allows. Such holders even overtake a demotion
+//! that is due, and a waiter that needs a stronger state. The demotion or the waiter *recalls* the loan, which asks the
+//! cache to empty itself, and proceeds when the loan has been returned.
+//!
+//! A promotion from SH to EX normally recalls the loan too, because the glock has to drop to UN and retry if the lock
+//! manager refuses the conversion. The exception is a reader's loan ([`Glock::lend_to_reader`]). It survives a
+//! promotion, and is recalled only if the conversion is refused.
 
 use dlm_core::Tick;
 

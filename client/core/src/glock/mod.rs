@@ -1,33 +1,42 @@
-//! One glock: a cluster lock that the node caches and grants to its own *holders*, the local tasks that use it.
+//! The state machine of one glock: a cluster lock that the node caches, and grants to local tasks (its *holders*).
+//!
+//! Asking the lock manager for every operation would be slow, and would not allow the node to cache data. So, as in
+//! gfs2, a node keeps a lock after use, and demotes it only on request, usually because another node wants it. The code
+//! calls a pending request to demote a *demand*. A demand may be delayed, and is *due* when its delay has expired.
 //!
 //! [`Glock::step`] takes an [`Input`] and emits [`Output`]s. The rules are gfs2's (`fs/gfs2/glock.c`, `lock_dlm.c`),
 //! with these differences:
 //!
-//! - The minimum hold time protects only page faults ([`demote`]): it delays a demotion so that a faulting thread can
-//!   use its page. gfs2 delays the demotion of every inode glock with queued holders. The deadline is fixed when the
-//!   callback arrives, and releases do not extend it.
-//! - A *demand* is a request to demote, and it is *due* once its delay is over. If serving a fault takes longer than
-//!   the hold time, the faulting thread gets a new hold time. A due demand still blocks new grants meanwhile.
-//! - If an operation needs several glocks at once, their demotions are delayed for a time (`Input::Keep`), and longer
-//!   if they stay in use. Otherwise nodes would take single glocks from each other after every operation.
+//! - The minimum hold time applies only after page faults ([`demote`]). It delays a demotion so that the faulting
+//!   thread can use its page. gfs2 delays the demotion of every inode glock that has queued holders. Here, the deadline
+//!   is set when the blocking callback arrives, and releases do not extend it.
+//! - If handling a page fault takes longer than the hold time, the faulting thread gets a new hold time. A demand that
+//!   is due still blocks new grants during that time.
+//! - If an operation needs several glocks at once, their demotions are delayed for a time slice (`Input::Keep`), and
+//!   for longer if they stay in use. Otherwise, nodes would take individual glocks from each other after every
+//!   operation.
 //! - If the caller expects another operation to follow, it can delay a demotion briefly ([`Glock::linger`]).
-//! - A holder that backs off to avoid a deadlock ([`Release::Yield`]) ends these delays.
-//! - A demotion never waits at the lock manager. If one between SH and DF cannot be granted at once, the glock goes to
-//!   UN instead (`plan.rs`). [`HoldRule::Gfs2`] queues such a demotion, as gfs2 does (`queued_demotion.rs`).
-//! - A trylock waits for the *hooks* that sync, invalidate or read the cached data, and for the lock manager's
-//!   immediate replies, but never for another task. So it also fails while a due demotion waits for holders.
+//! - A holder that backs off to avoid a deadlock ([`Release::Yield`]) cancels these delays.
+//! - A demotion never waits in the lock manager's queue. If a demotion between SH and DF cannot be granted immediately,
+//!   the glock goes to UN instead (`plan.rs`). Only [`HoldRule::Gfs2`] queues such a demotion, as gfs2 does
+//!   (`queued_demotion.rs`).
+//! - A trylock waits for the hooks that sync, invalidate or load the cached data, and for the lock manager's immediate
+//!   replies, but never for another task. So it also fails while a due demotion is waiting for holders.
 //! - A second holder from the same task is an error, whereas gfs2 crashes the kernel.
-//! - The sync hook runs only on leaving EX. gfs2 always calls it, and finds nothing dirty in other states.
+//! - The sync hook runs only when the glock leaves EX. gfs2 always calls it, and finds nothing dirty in other states.
 //! - Other nodes' conversions cannot starve a node's first request (`newcomer.rs`).
-//! - A glock can be lent to a cache outside the process, which suspends the fairness below until the loan is returned
-//!   (`loan.rs`).
+//! - A glock can be lent to a cache outside the process (`loan.rs`). The fairness rules below do not apply until the
+//!   loan is returned.
 //!
-//! Fairness: a due demand precedes every local waiter. Only two groups can still use the glock before the demotion:
-//! the holders that were already granted, and the waiters for which a request to the lock manager is already under way.
-//! A delayed demand has a fixed deadline (`Due`). Local holders are served in arrival order.
+//! # Fairness
 //!
-//! This file and those of the state machine's parts import each other: [`Glock`] stores each part's state, such as its
-//! demand or its transition, and each part's file holds that type together with the methods of `Glock` that change it.
+//! A demand that is due takes priority over every local waiter. Only two groups of tasks can still use the glock before
+//! the demotion: holders that were already granted, and waiters for which a request to the lock manager is already in
+//! flight. A delayed demand has a fixed deadline (`Due`). Local holders are granted in arrival order.
+//!
+//! This file and the files for the parts of the state machine import each other. [`Glock`] stores the state of each
+//! part, such as the demand or the transition. Each part's file defines that state's type, and the methods of `Glock`
+//! that change it.
 
 pub mod demote;
 pub mod dump;

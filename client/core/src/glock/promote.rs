@@ -127,7 +127,7 @@ impl Glock {
             }
             return;
         }
-        // If the first waiter is not a trylock, none is: a trylock is admitted only if all waiters are tries.
+        // If the first waiter is not a trylock, none is: a trylock is admitted only if all waiters are trylocks.
         if let Some(first) = self.queue.first_waiter().copied() {
             self.kept.take_if(|until| *until <= now);
             self.start(first.state, Why::Promote, out);
@@ -135,7 +135,7 @@ impl Glock {
         }
     }
 
-    /// Fails all waiting tries, and returns whether there were any.
+    /// Fails all waiting trylocks, and returns whether there were any.
     pub(super) fn fail_tries(&mut self, out: &mut Outputs) -> bool {
         let before = out.len();
         self.fail_waiters(Failure::TryFailed, Holder::is_try, out);

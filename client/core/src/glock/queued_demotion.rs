@@ -1,8 +1,8 @@
 //! Demotions between SH and DF as Linux's gfs2 does them. Only [`HoldRule::Gfs2`] uses this file.
 //!
-//! SH and DF exclude each other, so a change between them is not a downward conversion, and the lock manager may be
-//! unable to grant it at once. By default, Glockwork then drops the glock to UN and stays there. gfs2 instead queues
-//! the conversion at the lock master (`do_xmote` and `finish_xmote` in `fs/gfs2/glock.c`). For example:
+//! SH and DF are incompatible, so a change between them is not a downward conversion, and the lock manager may be
+//! unable to grant it immediately. By default, Glockwork then drops the glock to UN and leaves it there. gfs2 instead
+//! queues the conversion at the lock master (`do_xmote` and `finish_xmote` in `fs/gfs2/glock.c`). For example:
 //!
 //! 1. Node A has the glock in DF. Node B queues a conversion from UN to SH, so A gets a blocking callback.
 //! 2. A queues its conversion from DF to SH behind B's conversion, which waits for A's DF. The master refuses A's

@@ -1,8 +1,14 @@
-//! One change of a glock's cached state, from the first hook to the lock manager's reply (gfs2's `do_xmote` and
-//! `finish_xmote`). The *hooks* are the caller's functions that write back, drop or load the cached data.
+//! Changes a glock's cached state, like gfs2's `do_xmote` and `finish_xmote`.
 //!
-//! The order is fixed: sync, invalidate, message. The glock never gives up a mode before the data cached under it is
-//! written back and dropped.
+//! If a node gave up a lock mode while it still had data cached under that mode, other nodes would read stale data from
+//! the disk, and this node would read stale data from its cache. So a state change always takes these steps in order,
+//! and skips those that it does not need:
+//!
+//! 1. The sync hook writes back dirty data.
+//! 2. The invalidate hook drops the cached data that the new state does not allow.
+//! 3. The glock sends its request to the lock manager, and waits for the reply.
+//!
+//! The *hooks* are functions that the caller provides to write back, drop or load the cached data.
 
 use dlm_core::{Mode, Owner, RequestFlags, Status, Tick, Token};
 

@@ -1,9 +1,14 @@
-//! Decides whether a session's stream goes to its master directly, or through a *relay*: the server that has last
-//! passed on a keepalive. That server reaches the leader, and the leader reaches every master. So a session that keeps
-//! its lease can also use its locks, and no other session or slot is affected.
+//! Decides whether a session's stream to a master is direct, or is relayed through another lock server.
 //!
-//! After two direct failures, attempts alternate between both ways. While a stream is relayed, a *probe* goes straight
-//! to its master with each keepalive, and the stream returns once a few in a row were answered in time.
+//! In a partial network partition, a client may reach some lock servers, but not the master of its locks. Its session
+//! would stay alive, and yet be unable to use or release those locks. So the session can use a *relay*: the server that
+//! most recently forwarded one of its keepalives. That server can reach the leader, and the leader can reach every
+//! master. A session that can renew its lease can therefore also use its locks, and no other session or slot is
+//! affected.
+//!
+//! After two direct streams have failed, the session alternates between relayed and direct attempts. While a stream is
+//! relayed, the session sends a probe directly to the master with each keepalive. It switches back to a direct stream
+//! when three consecutive probes have received a reply in time.
 
 use dlm_core::Tick;
 use dlm_core::cluster::Endpoint;

@@ -1,7 +1,8 @@
-//! A client session's streams to all lock masters, and the messages that arrive on them.
+//! Manages a client session's streams to all masters, and handles the messages that arrive on them.
 //!
-//! A *slot* is a shard of the lock resources, with one server as its master in each *epoch*. If a master is lost, the
-//! session *claims* its locks: it reports them to the new master. An *incarnation* is one run of a server's process.
+//! Resources are sharded into *slots*, and each slot has one lock server as its master. The slot's *epoch* increases
+//! when the slot gets a new master. If a master fails, the session reports its locks to the new master in *claims*. An
+//! *incarnation* identifies one run of a server's process, so that the session can detect a restart.
 
 use alloc::vec::Vec;
 

@@ -1,49 +1,69 @@
-//! The client's side of a session with the lock servers, as a state machine without I/O or a clock. Locks are safe only
-//! if the client fulfils the duties below.
+//! The client's side of a session with the lock servers, as a state machine without I/O or a clock.
 //!
-//! A *slot* is a shard of the lock resources, with one server as its master in each *epoch*. The *lock book* is the
-//! session's table of its locks, and a *claim* reports one of them to a new master.
+//! The servers alone cannot guarantee mutual exclusion. They give a dead session's locks to other sessions, and they
+//! keep locks only in memory. So the client must stop using its locks in time, and must help to rebuild them when a
+//! server fails. The sections below describe these duties.
+//!
+//! Resources are sharded into *slots*. Each slot has one lock server as its master, and a new master starts a new
+//! *epoch* of the slot. The session records its own locks in a table, the *lock book*. A *claim* reports one of these
+//! locks to a new master.
 //!
 //! | file | topic |
 //! |---|---|
 //! | `event.rs` | the interface: requests with their tags, other inputs, and actions |
-//! | `compat.rs` | the same machine with numbers as tags |
-//! | `lease.rs` | the lease, by the client's clock |
-//! | `calls.rs` | calls to the cluster, with retries |
+//! | `compat.rs` | the same state machine with numbers as tags |
+//! | `lease.rs` | the lease, measured by the client's clock |
+//! | `calls.rs` | RPCs to the cluster, with retries |
 //! | `map.rs` | the master of each slot |
 //! | `streams.rs`, `links.rs` | one reliable stream to each master |
-//! | `detour.rs` | passing a stream through another server |
+//! | `detour.rs` | relaying a stream through another server |
 //! | `locks.rs`, `by_slot.rs` | the lock book and its index by slot |
-//! | `operations.rs`, `bulk.rs` | unanswered operations on one lock and on many |
-//! | `reassert.rs` | claims after the loss of a master |
-//! | `replays.rs` | orders to replay dead sessions' journals |
+//! | `operations.rs`, `bulk.rs` | pending operations on one lock and on many locks |
+//! | `reassert.rs` | claims after a master has failed |
+//! | `replays.rs` | requests to replay dead sessions' journals |
 //! | `resume.rs` | continuing a session in another process |
 //! | `invariants.rs` | the invariants |
 //!
-//! This file, `operations.rs`, `bulk.rs` and `replays.rs` import each other: [`SessionMachine`] stores the record that
-//! each of them defines, and their methods need the whole machine's streams, book and calls.
+//! This file, `operations.rs`, `bulk.rs` and `replays.rs` import each other. [`SessionMachine`] stores a record that
+//! each of those files defines, and their methods need the state machine's streams, lock book and RPCs.
 //!
-//! **Duties.** The session ends before the cluster declares it dead, and reports that once. It ignores slot maps from
-//! before it joined. It numbers its messages, so that each is applied once. If a slot's master is lost, it sends the
-//! new master its held and waiting locks, and from then on ignores events of earlier epochs.
+//! # The client's duties
 //!
-//! **A pause.** With [`SessionMachine::allow_pause`], the session outlasts its lease, and keeps its locks and requests.
-//! Its caller must not act on any lock until the lease is renewed. The leader renews only a session that was never
-//! declared dead, so none of its locks was given away in between.
+//! - The session ends before the cluster declares it dead, and reports its end exactly once.
+//! - It ignores slot maps from before it joined.
+//! - It numbers its messages, so that each message is applied only once.
+//! - If a slot's master fails, the session sends its granted and waiting locks to the new master. From then on, it
+//!   ignores events from the slot's earlier epochs.
 //!
-//! **Sending to a master.** The session sends only to the server process that the slot map names as master, and only
-//! after that process is known to have the log entry that made it master. So [`link::Event::NotMaster`] always means
-//! that the slot has moved on, and the session does not resend because of that event. It resends when it learns of a
-//! newer epoch of the slot. How it does so depends on what happened to the slot's lock table:
+//! # Pausing
 //!
-//! - *The table moved* (planned): unanswered operations go to the new master under the same [`OpId`]. Each either moved
-//!   with the table or was never applied.
-//! - *The table was lost*: unanswered operations are claimed or resent, according to the table at
-//!   [`Claim`](dlm_core::recovery::Claim).
+//! With [`SessionMachine::allow_pause`], the session survives the expiry of its lease, and keeps its locks and
+//! requests. The caller must not rely on any lock until the lease is renewed. The leader renews a lease only if the
+//! session was never declared dead, so a renewal proves that none of its locks was granted to another session in
+//! between.
 //!
-//! **Blocking callbacks.** After a move, the new master sends blocking callbacks itself. Such a callback may overtake
-//! the lock's grant, which is still on the old master's slower stream. A lock gets its *listener* (the receiver of its
-//! callbacks) only with the grant, so the session repeats the callback after the grant.
+//! # Sending to a master
+//!
+//! The session sends only to the server process that the slot map names as master, and only once that process is known
+//! to have the log entry that made it master. So [`link::Event::NotMaster`] always means that the slot has since moved
+//! to another server. The session does not resend on that event, but when it learns of the slot's newer epoch. How it
+//! resends depends on what happened to the slot's lock table:
+//!
+//! - If the table was handed over in a planned move, pending operations go to the new master with the same [`OpId`].
+//!   Each operation either moved with the table or was never applied.
+//! - If the table was lost, each pending operation is either included in a claim or resent. The documentation of
+//!   [`Claim`](dlm_core::recovery::Claim) has the rules.
+//!
+//! # Blocking callbacks after a move
+//!
+//! A blocking callback can overtake the grant of its lock:
+//!
+//! 1. The old master grants a lock, but its stream to the client is slow.
+//! 2. The slot moves, and the new master sends a blocking callback for that lock.
+//! 3. The callback arrives before the grant.
+//!
+//! A lock gets its *listener*, which receives its callbacks, only with the grant. So the session delivers the callback
+//! again after the grant.
 
 mod bulk;
 mod by_slot;

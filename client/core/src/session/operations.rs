@@ -1,7 +1,8 @@
-//! A client session's operations on single locks, from the caller's request to the master's answer.
+//! Handles a client session's operations on single locks, from the caller's request to the master's reply.
 //!
-//! A *slot* is a shard of the lock resources, with one server as its master. The *lock book* is the session's table of
-//! its locks. If a master is lost, the session reports each lock to the new one in a *claim*.
+//! A master can fail or hand over its slot before it replies. So the session keeps each operation until the reply has
+//! arrived, and records the result in its own table of locks, the *lock book*. If a master fails, `reassert.rs` uses
+//! both to report the session's locks to the new master.
 
 use alloc::boxed::Box;
 use alloc::vec::Vec;

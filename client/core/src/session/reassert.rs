@@ -1,9 +1,14 @@
-//! Lock recovery on the client. If the master of a slot (a shard of the lock resources) is lost, the session sends the
-//! new master a *claim* for each of its locks there, from which that master rebuilds the lock table.
+//! The client's part of lock recovery.
 //!
-//! The lost master may or may not have applied an operation that it did not answer. So the session claims only the mode
-//! that the lock holds either way, and lowers the lock to that mode. The table at [`Claim`] has the rules. A claim may
-//! *name* such an operation by its id, and the new master then answers it. The session resends all other operations.
+//! A master keeps its locks only in memory, so they are lost if it fails. As in the recovery of Linux's DLM, the new
+//! master rebuilds the lock table from what the lock owners report. The session sends one *claim* for each lock that it
+//! has in the affected slot.
+//!
+//! If an operation had no reply yet, the session cannot know whether the failed master applied it. For example, after a
+//! conversion from EX to PR, the master may already have granted PR to another session. So the session claims only the
+//! mode that it holds in both cases, here PR, and lowers its own record of the lock to that mode. The documentation of
+//! [`Claim`] has the rules. A claim may include the id of the pending operation, and the new master then replies to
+//! that operation. The session resends all other pending operations.
 
 use alloc::boxed::Box;
 use alloc::collections::BTreeSet;

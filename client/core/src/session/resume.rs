@@ -1,9 +1,14 @@
-//! Continues a client's session with the lock servers in a new process, from what the previous process saved.
+//! Continues a client's session in a new process, from the state that the previous process stored. This lets the agent
+//! restart without losing its programs' locks.
 //!
-//! The new process does not know the sequence numbers of the session's messages, so it takes them from each server's
-//! *welcome*, the first reply on a stream. Nor does it know which unanswered operations took effect, so the caller
-//! repeats them. The session counts as live only once the cluster acknowledges a keepalive. That proves that the
-//! cluster has not declared the session dead, and so has given none of its locks away.
+//! The new process is missing three pieces of information:
+//!
+//! - It does not know the sequence numbers of the session's messages. It takes them from each server's *welcome*, which
+//!   is the first reply on a stream.
+//! - It does not know which pending operations took effect. The caller repeats those operations.
+//! - It does not know whether the session is still alive. So the session counts as live only after the cluster has
+//!   acknowledged a keepalive. The acknowledgement proves that the cluster has not declared the session dead, and so
+//!   has not granted any of its locks to another session.
 
 use alloc::boxed::Box;
 use alloc::vec::Vec;

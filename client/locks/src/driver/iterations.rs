@@ -1,11 +1,11 @@
-//! The iterations (*iterations*) of the driver, a client session's event loop: when it runs, and in which order it
-//! handles its inputs. A *frame* is a batch of messages from a server.
+//! Decides when the driver (a client session's event loop) runs an iteration, and in which order it handles its inputs.
 //!
 //! A heavy load must neither delay the renewal of the session's lease nor starve other tasks. So each iteration starts
-//! with the replies to all finished RPCs, which include keepalives. A long frame or a long queue of the program's
-//! commands is spread over several iterations.
+//! with the replies to all completed RPCs, which include the keepalives. A long frame (a batch of messages from a
+//! server) or a long queue of commands from the program is spread over several iterations.
 //!
-//! If the driver's task sleeps, the task that has read a frame runs the iteration (`run_inline`), which saves a wakeup.
+//! If the driver's task is asleep when a frame arrives, the task that read the frame runs the iteration itself
+//! (`run_inline`). This avoids a wakeup.
 
 use std::task::{Context, Poll, ready};
 
@@ -18,9 +18,9 @@ use crate::limits::STEPS_AT_ONCE_MAX;
 use crate::mailbox::{EventLoop, StreamEvent, Wants};
 
 impl EventLoop for Driver {
-    fn poll_turns(&mut self, context: &mut Context<'_>) -> Poll<bool> {
+    fn poll_iterations(&mut self, context: &mut Context<'_>) -> Poll<bool> {
         while !self.is_over() {
-            if !ready!(self.poll_turn(context)) {
+            if !ready!(self.poll_iteration(context)) {
                 return Poll::Ready(false);
             }
         }
@@ -56,7 +56,7 @@ impl Driver {
     }
 
     /// Waits for an input or a timer, then runs one iteration. Returns false if the driver must yield first.
-    pub(super) fn poll_turn(&mut self, context: &mut Context<'_>) -> Poll<bool> {
+    pub(super) fn poll_iteration(&mut self, context: &mut Context<'_>) -> Poll<bool> {
         if !self.is_asleep {
             self.flush_streams();
             self.steps += 1;

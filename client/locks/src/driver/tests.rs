@@ -1,5 +1,5 @@
-//! Tests that the driver, a client session's event loop, stays responsive under load. A *iteration* is one iteration of
-//! the loop, a *frame* is a batch of messages from a server, and *the machine* is the session's state machine.
+//! Tests that the driver, a client session's event loop, stays responsive under load. A *frame* is a batch of messages
+//! from a server, and `machine` is the session's state machine.
 
 mod delivery;
 
@@ -62,7 +62,7 @@ fn driver() -> (Driver, CallId, Session) {
 
 /// Runs one iteration, yielding first if the driver wants to.
 async fn iteration(driver: &mut Driver) {
-    while !poll_fn(|context| driver.poll_turn(context)).await {
+    while !poll_fn(|context| driver.poll_iteration(context)).await {
         yield_now().await;
     }
 }
@@ -111,7 +111,7 @@ async fn answer_to_a_call_overtakes_queued_frames() {
     sender.answered(answered);
     iteration(&mut driver).await;
     assert!(driver.machine.lease_ends().unwrap() > before);
-    assert!(sender.room() <= 1, "a turn takes one frame");
+    assert!(sender.room() <= 1, "an iteration takes one frame");
 }
 
 #[tokio::test]

@@ -40,7 +40,7 @@ pub trait Objects: Send + Sync + 'static {
 
     /// Signals that another node needs this node's glock demoted to `to` (gfs2's `go_callback`). A glock without
     /// holders is demoted automatically after this call. A long-term holder can use it to release: a node with an open
-    /// file holds its iopen glock in SH, and learns here that another node wants to delete the file. Tries with
+    /// file holds its iopen glock in SH, and learns here that another node wants to delete the file. Trylocks with
     /// [`glock_core::HolderFlags::TRY_1CB`] cause a call too.
     ///
     /// Remember the request: a further call is guaranteed only for a stronger request or after a new grant, though

@@ -12,7 +12,7 @@ use crate::session::NoRoom;
 /// Why a holder was not granted. The caller then holds nothing.
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
 pub enum GlockError {
-    /// A try request would have had to wait.
+    /// A trylock would have had to wait.
     #[error("another holder has the glock; release what you hold, or wait for it")]
     TryFailed,
     /// The glock was not granted within the given time.

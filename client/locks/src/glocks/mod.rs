@@ -1,8 +1,12 @@
-//! Glocks: cluster locks that this node caches and hands out to its own tasks.
+//! Glocks: cluster locks that this node caches after use, and grants to its own tasks.
 //!
-//! [`Glocks`] is a table of one lockspace's glocks, each a state machine of [`glock_core`]. Each event (a request, a
-//! release, a message from the server, a finished hook, a timer) is one step of a machine under a mutex (`table.rs`).
-//! Nothing waits while it holds that mutex.
+//! A round trip to a lock server for every operation would be slow, and a node could not cache data between operations.
+//! So, as in gfs2, a node keeps each lock until another node wants it. The node then calls the program's hooks to write
+//! back and invalidate the cached data, and gives up the lock.
+//!
+//! [`Glocks`] is the table of one lockspace's glocks. Each glock is a state machine from [`glock_core`]. Every event,
+//! such as a request, a release, a message from the server, a completed hook or a timer, runs one step of that state
+//! machine under a mutex (`table.rs`). No code blocks while it holds that mutex.
 //!
 //! # Example
 //! ```
@@ -141,7 +145,7 @@ impl Glocks {
     }
 
     /// Returns the task for work that can be put off, or `None` while a request could get stuck in a recovering slot.
-    /// Its requests end no unresponsive session, so they need a time limit.
+    /// Its requests never cause an unresponsive session to be declared dead, so they need a timeout.
     #[doc(hidden)]
     #[must_use]
     pub fn housekeeper(&self) -> Option<Owner> {

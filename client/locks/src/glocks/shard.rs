@@ -221,7 +221,7 @@ const fn number(role: Role) -> u8 {
 /// Counts of a glock table since it was made.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct GlockCounters {
-    /// Requested holders, including failed tries.
+    /// Requested holders, including failed trylocks.
     pub requests: u64,
     /// Holders granted.
     pub granted: u64,
@@ -229,7 +229,7 @@ pub struct GlockCounters {
     pub cached: u64,
     /// Holders that had to wait for any reason.
     pub waits: u64,
-    /// Tries that failed.
+    /// Trylocks that failed.
     pub try_failed: u64,
     /// Waits that were interrupted.
     pub interrupted: u64,

@@ -1,17 +1,17 @@
-//! Adapts the *time slice*, the time for which a node keeps the glocks of one operation together, to the cost of a
-//! *hand-over* of those glocks to another node.
+//! Adapts the length of the time slice to the latency of the link to the lock server. The time slice is the period for
+//! which a node keeps all glocks of an operation before it hands them over to another node.
 //!
-//! A node collects its glocks one after the other, and its slice starts with the first of them. Each further glock
-//! takes about two round trips to the lock server: the request and the blocking callback, then the other node's
-//! demotion and the grant. With 5 ms to the server, that is 20 ms. A fixed slice of 20 ms would be over before the node
-//! has both of its glocks, so the nodes would do one operation for each hand-over.
+//! A node acquires its glocks one at a time, and its slice starts when it gets the first. Each further glock takes
+//! about two round trips to the lock server: one for the request and the blocking callback, and one for the other
+//! node's demotion and the grant. With a one-way delay of 5 ms, that adds up to 20 ms. A fixed slice of 20 ms would
+//! expire before the node had its second glock, so the nodes would complete only one operation per hand-over.
 //!
-//! So the node measures how long its own demotions take, from the start of the write-back to the server's reply. That
-//! time includes one round trip, but no wait for another node. The other nodes' slices therefore cannot inflate it. The
-//! slice is twice that time for each glock of the operation.
+//! So the node measures how long its own demotions take, from the start of the write-back to the server's reply. The
+//! slice is twice that time for each glock of the operation. The measurement includes one round trip, but no wait for
+//! another node, so the slices of other nodes cannot inflate it.
 //!
-//! Like TCP's round-trip estimate, this times one demotion at a time. Like BBR, it uses the minimum of the recent
-//! samples, so that a single slow reply, for example during a failover, does not lengthen the slice.
+//! Like TCP's round-trip time estimator, the node times one demotion at a time. Like BBR, it uses the minimum of the
+//! recent samples, so that a single slow reply, for example during a failover, does not lengthen the slice.
 
 use dlm_core::Tick;
 use glock_core::GlockName;

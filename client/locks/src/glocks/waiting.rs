@@ -1,5 +1,5 @@
-//! Blocking waits for glocks (cluster locks that this node caches), with a timeout: for one glock, for several at once,
-//! and to prefetch them. A *holder* is one task's request for a glock.
+//! Lets a thread wait for glocks with a timeout. It can acquire one glock or several at once, or prefetch glocks so
+//! that they are already cached when a task needs them.
 
 use std::pin::Pin;
 use std::sync::Arc;

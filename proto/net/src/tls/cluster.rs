@@ -1,7 +1,9 @@
-//! The line in a file of certificate authorities that names the only cluster to trust. `dlm cluster` writes it.
+//! Reads and formats the comment line in a CA file that names the only cluster to trust. `dlm cluster` writes this
+//! line.
 //!
-//! A certificate shows that a server runs on one of the cluster's hosts, but not that it still has the cluster's state.
-//! The line is in this file because all programs of a host read and reload that, and earlier versions skip comments.
+//! A certificate proves that a server runs on one of the cluster's hosts, but not that the server still has the
+//! cluster's state. So clients also need to know the cluster's id. The id is stored in the CA file because every
+//! program on a host already reads and reloads that file. It is a comment so that earlier versions ignore it.
 
 const START: &str = "# glockwork-cluster ";
 

@@ -1,5 +1,5 @@
-//! Tests of a glock's try-locks (*tries*): when they fail at once, what they send to the lock manager, and that they
-//! never wait for another task. `TestNode` drives one glock, and each of its steps returns the glock's outputs.
+//! Tests of trylocks on a glock: when they fail immediately, what they send to the lock manager, and that they never
+//! wait for another task. `TestNode` drives one glock, and each of its steps returns the glock's outputs.
 
 use super::*;
 
@@ -13,7 +13,7 @@ fn try_failed(id: u64) -> Output {
 }
 
 #[test]
-fn a_try_fails_behind_a_conflicting_holder_or_a_blocking_waiter() {
+fn a_trylock_fails_behind_a_conflicting_holder_or_a_blocking_waiter() {
     let mut node = TestNode::cached(State::Sh);
     node.enqueue(1, State::Sh, PLAIN);
     assert_eq!(node.enqueue(2, State::Ex, TRY), [try_failed(2)]);
@@ -23,7 +23,7 @@ fn a_try_fails_behind_a_conflicting_holder_or_a_blocking_waiter() {
 }
 
 #[test]
-fn a_try_that_is_not_cached_asks_without_queueing() {
+fn a_trylock_that_is_not_cached_asks_without_queueing() {
     let mut node = TestNode::new();
     assert_eq!(
         node.enqueue(1, State::Sh, TRY),
@@ -37,7 +37,7 @@ fn a_try_that_is_not_cached_asks_without_queueing() {
     assert_eq!(
         node.enqueue(3, State::Sh, TRY),
         [],
-        "the try waits for the pending reply"
+        "the trylock waits for the pending reply"
     );
     assert_eq!(node.enqueue(4, State::Sh, PLAIN), []);
     assert_eq!(
@@ -48,7 +48,7 @@ fn a_try_that_is_not_cached_asks_without_queueing() {
 }
 
 #[test]
-fn a_failed_try_can_cost_the_cached_data() {
+fn a_failed_trylock_can_cost_the_cached_data() {
     let mut node = TestNode::cached(State::Sh);
     assert_eq!(node.enqueue(1, State::Df, TRY), [invalidate(State::Df)]);
     assert_eq!(node.hook_done(), [convert(Mode::Cw, NOQUEUE, 1)]);
@@ -60,7 +60,7 @@ fn a_failed_try_can_cost_the_cached_data() {
 }
 
 #[test]
-fn a_try_fails_while_a_demotion_waits_for_a_holder() {
+fn a_trylock_fails_while_a_demotion_waits_for_a_holder() {
     let mut node = TestNode::cached(State::Sh);
     node.enqueue(1, State::Sh, PLAIN);
     assert_eq!(node.callback(Mode::Ex), []);
@@ -76,7 +76,7 @@ fn a_try_fails_while_a_demotion_waits_for_a_holder() {
 }
 
 #[test]
-fn a_failed_try_does_not_block_later_waiters() {
+fn a_failed_trylock_does_not_block_later_waiters() {
     let mut node = TestNode::new();
     node.enqueue(1, State::Sh, TRY | HolderFlags::SKIP);
     node.enqueue(2, State::Ex, TRY);
