@@ -115,7 +115,10 @@ impl<S: Connected<ConnectInfo: Unpin> + Io> Incoming<S> {
                 openings.wait().await;
             }
             let (within, late) = match permit.share {
-                Share::Unknown => (OPENING_IF_FULL_MAX, files::shortage(permit.party)),
+                Share::Unidentified => (
+                    OPENING_IF_FULL_MAX,
+                    files::too_many_connections(permit.party),
+                ),
                 _ => (OPENING_MAX, "the caller did not begin gRPC in time".into()),
             };
             let mut permit = permit;
@@ -223,12 +226,14 @@ async fn open<S: Connected + Io>(
     }
     // The caller was over its connection limit, and has only a temporary permit. It may stay if there is room by now,
     // or if it is another lock server, for which descriptors are reserved.
-    if permit.share == Share::Unknown {
+    if permit.share == Share::Unidentified {
         let party = permit.party;
-        let freed = port.permit(party).filter(|one| one.share != Share::Unknown);
+        let freed = port
+            .permit(party)
+            .filter(|one| one.share != Share::Unidentified);
         let kept = || Share::Servers.take(party).filter(|_| read == of_server);
         let Some(lasting) = freed.or_else(kept) else {
-            let why = files::shortage(party);
+            let why = files::too_many_connections(party);
             let answer = greeting::overloaded(&why);
             return Err(Failure::Refused { why, io, answer });
         };

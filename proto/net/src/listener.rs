@@ -41,8 +41,8 @@ pub enum Port {
 impl Port {
     pub(crate) fn permit(self, party: Party) -> Option<Permit> {
         let (usual, spare) = match self {
-            Self::Locks => (Share::Clients, Share::Unknown),
-            Self::Orders => (Share::Orders, Share::Unknown),
+            Self::Locks => (Share::Clients, Share::Unidentified),
+            Self::Orders => (Share::Commands, Share::Unidentified),
             Self::Http => (Share::Clients, Share::Http),
         };
         usual.take(party).or_else(|| spare.take(party))
@@ -161,12 +161,12 @@ impl Listener {
 
     fn admit(&self, party: Party) -> Result<Permit, String> {
         let permit = self.port.permit(party);
-        let permit = permit.ok_or_else(|| files::shortage(party))?;
+        let permit = permit.ok_or_else(|| files::too_many_connections(party))?;
         let Some((most, places)) = &self.bound else {
             return Ok(permit);
         };
         match places.take(party, (files::limit() / 8).min(*most)) {
-            Some(place) => Ok(permit.with(place)),
+            Some(place) => Ok(permit.with_port_place(place)),
             None => Err(format!(
                 "too many connections from {party} to this port; close some"
             )),

@@ -259,7 +259,7 @@ impl Glock {
     }
 
     /// Returns the state to demote to. A kept glock goes to UN if no cached page would remain anyway. A shared state
-    /// would save little, and block the other node's next conversion, which would end its turn after one operation.
+    /// would save little, and block the other node's next conversion, which would end its slice after one operation.
     fn demotion_for(&self, demand: Demand) -> State {
         if self.rule == HoldRule::Gfs2 {
             return demand.to;
@@ -281,7 +281,7 @@ impl Glock {
     }
 
     /// Sets the deadline of a demand that was waiting for the reply. A kept glock has its deadline already: a store
-    /// between two I/Os converts it to EX, and that must not end the node's turn.
+    /// between two I/Os converts it to EX, and that must not end the node's time slice.
     pub(super) fn fix_due_after_reply(&mut self, now: Tick) {
         if self.rule == HoldRule::Gfs2 {
             self.changed_at = now;
