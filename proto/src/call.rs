@@ -13,7 +13,7 @@ use crate::cluster::{Alive, CallOutcome, Joined, Opened};
 
 /// The answer does not match the call's method: the server has mixed up two calls.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Error)]
-#[error("the answer belongs to another call; the server is broken, ask another one")]
+#[error("the reply belongs to a different call; this is a bug in the server, try another server")]
 pub struct OtherCall;
 
 impl<T> CallOutcome<T> {

@@ -164,7 +164,9 @@ pub enum WireError {
     #[error("a histogram with a bucket {bucket} out of order; the sender is broken")]
     Latencies { bucket: u32 },
     /// A test workload's ledger, the record of the pages that a task wrote, is inconsistent or exceeds a limit.
-    #[error("the ledger of task {task} on node {node} is inconsistent; the sender is broken")]
+    #[error(
+        "the expected state of task {task} on node {node} is inconsistent; the sender is broken"
+    )]
     Ledger {
         /// The node's index.
         node: u32,

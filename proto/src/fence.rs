@@ -38,10 +38,12 @@ impl fmt::Display for FenceAnswer {
         let containers = self.containers.join(", ");
         match self.outcome {
             FenceOutcome::Killed => write!(f, "{containers} was killed"),
-            FenceOutcome::Down => write!(f, "{containers} does not run"),
+            FenceOutcome::Down => write!(f, "{containers} is not running"),
             FenceOutcome::Earlier if containers.is_empty() => f.write_str("it was fenced earlier"),
-            FenceOutcome::Earlier => write!(f, "{containers} was started after it had joined"),
-            FenceOutcome::Lease => f.write_str("it has no container, and its lease is over"),
+            FenceOutcome::Earlier => {
+                write!(f, "{containers} was started after the session had joined")
+            }
+            FenceOutcome::Lease => f.write_str("it has no container, and its lease has expired"),
         }
     }
 }

@@ -160,7 +160,9 @@ where
         let pings = !self.has_heard && !is_receiving;
         (self.has_heard, self.has_read, self.has_parsed) = (false, false, false);
         if std::mem::replace(&mut self.has_pinged, pings) && pings {
-            return Err(Status::unavailable("the other end does not answer a ping"));
+            return Err(Status::unavailable(
+                "the other end does not respond to pings",
+            ));
         }
         if pings {
             self.push_record(PING, |_| {});

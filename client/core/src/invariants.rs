@@ -37,7 +37,7 @@ impl fmt::Display for Violation {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(
             f,
-            "the glock breaks its invariant `{}`; this is a bug, report it",
+            "the glock violates its invariant `{}`; this is a bug, report it",
             self.invariant
         )
     }

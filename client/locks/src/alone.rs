@@ -262,7 +262,7 @@ impl LocalDriver {
 impl Drop for LocalDriver {
     fn drop(&mut self) {
         if self.shared.lost().is_none() {
-            self.shared.lose("its driver has stopped".to_owned());
+            self.shared.lose("its event loop has stopped".to_owned());
         }
         let taken = self.unlocks.drain(..).chain(self.taken.commands.drain(..));
         taken.chain(self.mailbox.close()).for_each(Command::lost);

@@ -207,8 +207,8 @@ pub(crate) async fn call(
             {
                 tracing::warn!(
                     target: "dlm_client::connect",
-                    "the lease is {:?} instead of {:?}, because a lock server is of an earlier version or has never \
-                     run; upgrade or remove it, and join again",
+                    "the lease is {:?} instead of {:?}, because a lock server runs an earlier version or has never \
+                     been started; upgrade or remove it, and join again",
                     Duration::from_micros(lease_us),
                     Duration::from_micros(to.joiner.lease_us),
                 );

@@ -583,7 +583,7 @@ fn may_wait(message: &ToServer, machine: &SessionMachine<ReplyTo>) -> bool {
 impl Drop for Driver {
     fn drop(&mut self) {
         // The cause of a panic may strike again here, and that must not abort the user's program.
-        let why = || "its driver has stopped".to_owned();
+        let why = || "its event loop has stopped".to_owned();
         _ = catch_unwind(AssertUnwindSafe(|| self.announce_end(why().into())));
         _ = catch_unwind(AssertUnwindSafe(|| self.fail(why())));
         self.mailbox.close().into_iter().for_each(Command::lost);

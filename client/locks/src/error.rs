@@ -25,7 +25,7 @@ pub enum ConnectError {
     },
     /// There are too many endpoints.
     #[error(
-        "{count} endpoints are too many; give at most {ENDPOINTS_MAX}, since any server knows the others"
+        "too many endpoints ({count}); give at most {ENDPOINTS_MAX}, since any server can name the others"
     )]
     Endpoints {
         /// How many were given.
@@ -186,7 +186,7 @@ pub enum LockError {
     QueueFull,
     /// [`OPERATIONS_IN_FLIGHT_MAX`] operations are unanswered, including those that wait for locks.
     #[error(
-        "{OPERATIONS_IN_FLIGHT_MAX} operations of this session are already waiting for answers; wait for some of \
+        "{OPERATIONS_IN_FLIGHT_MAX} operations of this session are already waiting for replies; wait for some of \
          them, or drop them"
     )]
     InFlight,

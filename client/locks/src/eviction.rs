@@ -70,6 +70,6 @@ async fn check(
         client.check(CheckEvictionRequest { nonce }).await
     })
     .await;
-    let reply = reply.map_err(|_| Status::deadline_exceeded("it does not answer"))?;
+    let reply = reply.map_err(|_| Status::deadline_exceeded("it does not respond"))?;
     Ok(reply?.into_inner())
 }

@@ -59,7 +59,7 @@ impl Joining {
                 self.reached = true;
                 self.full |= *other == Ok(CallAnswer::Refused(CommandRefusal::Sessions));
                 match other {
-                    Err(_) => "it did not answer in time".to_owned(),
+                    Err(_) => "it did not reply in time".to_owned(),
                     Ok(CallAnswer::NotLeader(None)) => "it knows of no leader".to_owned(),
                     Ok(CallAnswer::NotLeader(Some(leader))) => {
                         format!("it names {leader} as the leader")
@@ -111,7 +111,7 @@ impl Joining {
             .collect();
         if tried.is_empty() {
             let all = self.servers.endpoints().iter();
-            tried.extend(all.map(|each| (each.to_string(), "it was not asked".to_owned())));
+            tried.extend(all.map(|each| (each.to_string(), "it was not contacted".to_owned())));
         }
         let tried = Tried(tried);
         let error = if hopeless {

@@ -24,7 +24,7 @@ pub const ASTS_QUEUED_MAX: usize = 1 << 18;
 
 const _: () = assert!(
     2 * OPERATIONS_IN_FLIGHT_MAX <= ASTS_QUEUED_MAX,
-    "an answer and a callback for each operation in flight must fit"
+    "a reply and a callback for each operation in flight must fit"
 );
 
 /// The default limit on glocks cached by one [`crate::glocks::Glocks`]. It equals the server's default limit on locks

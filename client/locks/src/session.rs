@@ -325,7 +325,7 @@ impl Shared {
     pub(crate) fn lost_error(&self) -> SessionLost {
         let unknown = || SessionLost {
             servers: self.servers.clone(),
-            why: "its driver has stopped".to_owned(),
+            why: "its event loop has stopped".to_owned(),
         };
         self.lost().cloned().unwrap_or_else(unknown)
     }

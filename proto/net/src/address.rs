@@ -113,7 +113,7 @@ fn interface(zone: &str) -> io::Result<u32> {
     let named = name_to_index(UnixDatagram::unbound()?, zone);
     named.or_else(|_| zone.parse()).map_err(|_| {
         io::Error::other(format!(
-            "this machine has no interface {zone}; name one that `ip link` shows"
+            "this host has no interface {zone}; name one that `ip link` shows"
         ))
     })
 }

@@ -305,7 +305,7 @@ fn explain(error: &io::Error, socket: &Socket, wanted: Protocol) -> String {
         Protocol::Http1 => "that is an HTTP port, not one for gRPC; name the port of --listen".into(),
         Protocol::Ssh => "that is an ssh port; name the port of --listen".into(),
         Protocol::Unknown => format!(
-            "another kind of program answers there, with \"{}\"; name the port of --listen",
+            "a different kind of program is listening there, and sent \"{}\"; name the port of --listen",
             socket.first.escape_ascii()
         ),
     }
@@ -336,7 +336,7 @@ impl Service<Uri> for Connector {
                 Some(io) => io,
                 None => dialer.socket().await?,
             };
-            let silent = "it accepts the connection and does not answer; is it stopped, or another program's port?";
+            let silent = "it accepts the connection but does not respond; is it stopped, or another program's port?";
             let greeted = timeout(dialer.answer_max, dialer.greet(io)).await;
             let greeted = greeted.unwrap_or_else(|_| Err(silent.into()));
             greeted.map(TokioIo::new).map_err(io::Error::other)

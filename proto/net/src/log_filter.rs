@@ -57,7 +57,7 @@ pub fn log_filter(text: &str) -> Result<String, String> {
     EnvFilter::try_new(&filter).map_err(|error| wrong(&error.to_string()))?;
     if !directives.iter().any(|directive| selects(directive)) {
         return Err(wrong(
-            "it names no level and no part of the program, so nothing would be logged",
+            "it names no log level and no module, so nothing would be logged",
         ));
     }
     Ok(filter)

@@ -21,9 +21,9 @@ const FEW_MAX: u64 = 32;
 /// A user or host whose connections are counted together.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Party {
-    /// Root or the process's own user, at one of the machine's addresses.
+    /// Root or the process's own user, at one of the host's addresses.
     Trusted(IpAddr),
-    /// Another user of this machine, who could choose among millions of addresses.
+    /// Another user of this host, who could choose among millions of addresses.
     User(u32),
     /// Local users whom the kernel does not identify.
     Unnamed,
@@ -35,7 +35,7 @@ impl fmt::Display for Party {
         match self {
             Self::Trusted(ip) | Self::Host(ip) => ip.fmt(f),
             Self::User(user) => write!(f, "user {user}"),
-            Self::Unnamed => f.write_str("this machine"),
+            Self::Unnamed => f.write_str("this host"),
         }
     }
 }

@@ -170,7 +170,7 @@ pub fn call(wire: wire::CallAsked) -> Result<Call, WireError> {
 pub fn call_answer(wire: wire::CallAnswered) -> Result<CallAnswer, WireError> {
     use wire::call_answered::Kind;
 
-    Ok(match required("an answer", wire.kind)? {
+    Ok(match required("a reply", wire.kind)? {
         Kind::Join(reply) => join_reply(reply)?.into(),
         Kind::KeepAlive(reply) => keepalive_reply(reply)?.into(),
         Kind::OpenLockspace(reply) => open_lockspace_reply(reply)?.into(),

@@ -85,7 +85,7 @@ fn store_fault(value: i32, us: u64) -> Result<StoreFault, WireError> {
         Ok(Wire::Fail) => Ok(StoreFault::Fail),
         Ok(Wire::Delay) if us <= STORE_DELAY_US_MAX => Ok(StoreFault::Delay { us }),
         Ok(Wire::Delay) => Err(WireError::StoreDelay { us }),
-        Ok(Wire::Unspecified) | Err(_) => Err(unknown("fault of a store", value)),
+        Ok(Wire::Unspecified) | Err(_) => Err(unknown("kind of storage fault", value)),
     }
 }
 

@@ -123,7 +123,7 @@ fn message(wire: wire::PeerItem) -> Result<PeerMessage, WireError> {
         },
         Kind::Relayed(relayed) => PeerMessage::Relayed {
             call: CallId(relayed.call),
-            answer: call_answer(required("an answer", relayed.answer)?)?,
+            answer: call_answer(required("a reply", relayed.answer)?)?,
         },
         Kind::Propose(proposed) => PeerMessage::Propose(proposal(proposed)?),
         Kind::ImageWanted(wanted) => PeerMessage::ImageWanted {

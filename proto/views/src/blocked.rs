@@ -71,14 +71,14 @@ fn fence(
 ) -> fmt::Result {
     write!(f, "the locks of {session} wait for its fence")?;
     if !command {
-        return f.write_str(", which is the end of its lease");
+        return f.write_str(", which completes when its lease expires");
     }
     match failures {
-        0 if failure.is_empty() => return f.write_str(" command to end"),
+        0 if failure.is_empty() => return f.write_str(" command to finish"),
         0 => write!(f, ", and {failure}")?,
-        1 if failure.is_empty() => f.write_str(", which failed and is tried again")?,
+        1 if failure.is_empty() => f.write_str(", which failed and is being retried")?,
         _ if failure.is_empty() => write!(f, ", which failed {failures} times")?,
-        1 => write!(f, ", which failed with \"{failure}\" and is tried again")?,
+        1 => write!(f, ", which failed with \"{failure}\" and is being retried")?,
         _ => write!(
             f,
             ", which failed {failures} times, the last time with \"{failure}\""
@@ -87,7 +87,7 @@ fn fence(
     let number = session.number;
     write!(
         f,
-        "; when the machine is surely down: dlm fence confirm {number}"
+        "; once you are sure that its host is down: dlm fence confirm {number}"
     )
 }
 
@@ -100,12 +100,12 @@ impl fmt::Display for Blocked {
             ),
             Self::NoLease { server, slots } => write!(
                 f,
-                "{} of server {server} wait for its lease: it does not reach the leader, or has just restarted without --data",
+                "{} of server {server} wait for its lease: it cannot reach the leader, or has just restarted without --data",
                 slot_count(*slots)
             ),
             Self::NoMaster { slots } => write!(
                 f,
-                "{} wait for a master: start a server that may take them",
+                "{} wait for a master: start a server that is allowed to take them",
                 slot_count(*slots)
             ),
             Self::Reassert { session, slots } => write!(
@@ -144,7 +144,7 @@ impl fmt::Display for Blocked {
                 slots,
             } => write!(
                 f,
-                "{lockspace} is closed in {} until {session} is fenced: its locks there are unknown",
+                "{lockspace} is unavailable in {} until {session} is fenced: that session's locks there are unknown",
                 slot_count(*slots)
             ),
         }
@@ -215,7 +215,7 @@ mod tests {
         assert_eq!(
             text,
             "the locks of node3 (7) wait for its fence, which failed 2 times, the last time with \"no route\"; \
-             when the machine is surely down: dlm fence confirm 7"
+             once you are sure that its host is down: dlm fence confirm 7"
         );
     }
 

@@ -63,8 +63,8 @@ impl Coverage {
         let missing = SLOTS.saturating_sub(self.slots);
         if missing > 0 {
             lines.push(format!(
-                "{missing} of {SLOTS} slots were not seen: they recover, move, or belong to a server that was \
-                 not reached"
+                "{missing} of {SLOTS} slots were not seen: they are recovering, are moving, or belong to an \
+                 unreachable server"
             ));
         }
         lines

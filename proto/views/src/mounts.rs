@@ -28,7 +28,7 @@ pub const FREEZE_LIMIT: &str = "freeze limit";
 #[serde(rename_all = "snake_case")]
 #[non_exhaustive]
 pub enum Hindrance {
-    /// The mount has left its directory, as by `umount -l`.
+    /// The mount is detached from its mount point, as by `umount -l`.
     Detached,
     Frozen,
     Full,
@@ -65,9 +65,11 @@ impl Hindrance {
 impl fmt::Display for Hindrance {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::Detached => f.write_str("has left its directory, and programs still use it"),
+            Self::Detached => {
+                f.write_str("is detached from its mount point, but programs still use it")
+            }
             Self::Frozen | Self::Full => write!(f, "is {}", self.word()),
-            Self::Waiting { seconds } => write!(f, "has not answered a request for {seconds} s"),
+            Self::Waiting { seconds } => write!(f, "has not replied to a request for {seconds} s"),
         }
     }
 }

@@ -37,11 +37,11 @@ impl Guard {
     #[must_use]
     pub const fn words(self) -> [&'static str; 2] {
         match self {
-            Self::Lease => ["the lease only", "a paused machine, a delayed write"],
-            Self::Operator => ["an operator's word", "a wrong confirmation"],
-            Self::FenceCommand => ["the fence command", "a command that succeeds wrongly"],
-            Self::FenceAgents => ["fence agents", "a wrong plug in the settings"],
-            Self::Reservations => ["the disk's reservations", "keys that were cleared"],
+            Self::Lease => ["the lease only", "a paused host, a delayed write"],
+            Self::Operator => ["manual confirmation", "a mistaken confirmation"],
+            Self::FenceCommand => ["the fence command", "a false report of success"],
+            Self::FenceAgents => ["fence agents", "a wrong plug setting"],
+            Self::Reservations => ["the disk's reservations", "cleared reservation keys"],
         }
     }
 }

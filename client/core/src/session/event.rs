@@ -229,7 +229,7 @@ pub enum Loss {
 impl fmt::Display for Loss {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::Lease => f.write_str("the lease ran out; look for a stopped machine or network"),
+            Self::Lease => f.write_str("the lease ran out; look for a stalled host or network"),
             Self::Dead => f.write_str("the cluster declared the session dead; see its log"),
             Self::Join(why) => write!(f, "the cluster refused it: {why}"),
             Self::Numbers => f.write_str(

@@ -35,7 +35,7 @@ impl fmt::Display for Violation {
         let invariant = self.invariant;
         write!(
             f,
-            "the session breaks its invariant `{invariant}`; this is a bug, report it"
+            "the session violates its invariant `{invariant}`; this is a bug, report it"
         )
     }
 }

@@ -72,7 +72,7 @@ impl From<NoRoom> for GlockError {
                 max: OPERATIONS_QUEUED_MAX,
             },
             NoRoom::InFlight => Self::Limit {
-                what: "operations waiting for their answers",
+                what: "operations waiting for replies",
                 max: OPERATIONS_IN_FLIGHT_MAX,
             },
         }

@@ -439,7 +439,7 @@ impl GlockTable {
         }
         if entry.glock.is_lost() && self.session.shared.lost().is_none() {
             let why = format!(
-                "the server's answer for glock {} is invalid",
+                "the server's reply for glock {} is invalid",
                 entry.glock.name()
             );
             self.session.send(Command::Abort { why });

@@ -36,7 +36,7 @@ pub(crate) fn for_dialer(error: &io::Error) -> String {
             None => format!("TLS failed: {error}; see its log"),
         },
         None if error.kind() == ErrorKind::UnexpectedEof => {
-            "it closed the connection without an answer".into()
+            "it closed the connection without a reply".into()
         }
         None => error.to_string(),
     }
@@ -79,7 +79,7 @@ fn flaw(error: &CertificateError) -> (String, &'static str) {
         }
         // rustls has no variant of its own for these two, which are what short openssl commands make.
         E::Other(other) if other.to_string().contains("CaUsedAsEndEntity") => (
-            "is self-signed or that of an authority",
+            "is self-signed or is a CA certificate",
             "have the authority in --tls-ca issue one with CA:FALSE",
         ),
         E::Other(other) if other.to_string().contains("UnsupportedCertVersion") => VERSION,

@@ -146,8 +146,8 @@ fn a_message_with_a_missing_field_is_refused() {
     assert_eq!(missing(None), "a known kind");
     assert_eq!(missing(relay(None)), "a call");
     assert_eq!(missing(relay(Some(wire::CallAsked::default()))), "a call");
-    assert_eq!(missing(relayed(None)), "an answer");
-    assert_eq!(missing(relayed(Some(empty))), "an answer");
+    assert_eq!(missing(relayed(None)), "a reply");
+    assert_eq!(missing(relayed(Some(empty))), "a reply");
     let proposed = wire::Proposed::default();
     assert_eq!(missing(Some(Kind::Propose(proposed))), "a proposal");
     let image = |image| missing(Some(Kind::Image(image)));

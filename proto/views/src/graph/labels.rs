@@ -10,7 +10,7 @@ use glockwork_proto::internal::details::FIRST_PROGRAM;
 use super::{Edge, Object, nesting};
 use crate::ranges::{Bytes, SUFFIX};
 
-const UNOPPOSED: &str = "with no lock in its way";
+const UNOPPOSED: &str = "with no conflicting lock";
 
 impl Object {
     /// Decodes the name as a glock's, if it has gfs2's layout: 24 bytes, with the type in columns 0 to 7 and the

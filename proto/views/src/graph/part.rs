@@ -75,7 +75,7 @@ impl LeftOut {
                 "too many waits: only deadlocks and the longest are shown; dlm locks --waiting lists all"
             }
             Self::Unsearched => {
-                "too many locks wait to search all for deadlocks; try dlm graph --lockspace or --resource"
+                "too many waiting locks for a complete deadlock search; try dlm graph --lockspace or --resource"
             }
         })
     }
