@@ -1,8 +1,8 @@
-# The image of the three programs, where base images can be had:
+# Builds the image of dlm-server, dlm and fs-node. This needs access to a registry for the base images:
 #
 #   docker build -f deploy/Dockerfile -t glockwork .
 #
-# docker compose up does that if the image is missing. deploy/image makes the image without any base.
+# docker compose up runs this build if the image is missing. deploy/image builds the image without a base image.
 
 ARG GLOCKWORK_RUST_IMAGE
 ARG GLOCKWORK_BASE_IMAGE
@@ -31,7 +31,7 @@ RUN $BUILD
 # The commit that --version prints; the build has no .git.
 ARG GLOCKWORK_COMMIT
 COPY . .
-# Cargo goes by the files' times, and would keep the empty programs.
+# Cargo compares modification times, and would otherwise keep the empty programs.
 RUN find . -path ./target -prune -o -name '*.rs' -exec touch {} + \
     && $BUILD \
     && cd "target/$(echo "$GLOCKWORK_PROFILE" | sed 's/^dev$/debug/')" \

@@ -1,4 +1,4 @@
-# Adds to docker-compose.yml what the nodes need to mount the volume at /mnt. It is a file of its own because a
+# Extends docker-compose.yml with what the nodes need to mount the volume at /mnt. This is a separate file because a
 # container does not start if the host lacks one of its devices.
 
 x-mounted: &mounted
@@ -9,7 +9,7 @@ x-mounted: &mounted
   security_opt: ["apparmor:${GLOCKWORK_APPARMOR:-unconfined}"]
   environment:
     GLOCKWORK_MOUNT: /mnt
-  # fs-node must be process 1. The end of an init would also kill the process that aborts a dead node's mount.
+  # fs-node must be process 1. The exit of an init would also kill the process that aborts a dead node's mount.
   init: false
   # For the user's programs.
   tmpfs: ["/tmp:size=256m,mode=1777"]

@@ -1,5 +1,5 @@
-# Adds to docker-compose.mount.yml: the nodes run fs-node mount, as real hosts do. It refuses workloads, and pauses if
-# its lease runs out, whereas fs-node run ends then.
+# Extends docker-compose.mount.yml so that the nodes run fs-node mount, as real hosts do. Such a node refuses workloads.
+# If its lease expires, it pauses, whereas fs-node run exits.
 
 services:
   node1:

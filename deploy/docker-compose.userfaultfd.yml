@@ -1,5 +1,5 @@
-# Adds to docker-compose.yml the device that fs-node exec needs, and that workloads use if they have it. It is a file of
-# its own because a container does not start if the host lacks one of its devices.
+# Extends docker-compose.yml with /dev/userfaultfd, which fs-node exec needs and workloads use if available. This is a
+# separate file because a container does not start if the host lacks one of its devices.
 
 x-faulting: &faulting
   devices: ["/dev/userfaultfd:/dev/userfaultfd:rw"]

@@ -2,24 +2,24 @@
 # with docker compose up in the repository's root, whose .env names this file. docker-compose 1.29 works too.
 #
 # Variables:
-#   GLOCKWORK_CLUSTER   what the cluster is called: the project, its containers and its network [glockwork]
+#   GLOCKWORK_CLUSTER   the name of the Compose project, and of its containers and network [glockwork]
 #   GLOCKWORK_IMAGE     the image of all programs; if it is missing, Compose builds it [glockwork]
 #   GLOCKWORK_PROFILE   cargo's profile for that build; release takes three times as long, and runs faster [dev]
-#   GLOCKWORK_RUST_IMAGE, GLOCKWORK_BASE_IMAGE   other base images for that build than those in the Dockerfile
-#   GLOCKWORK_NET       the first three numbers of the network's addresses [10.71.70]
-#   GLOCKWORK_PUBLISH   the first three numbers of the addresses at which its ports are published here [127.71.70]
-#   GLOCKWORK_VOLUME_SIZE, GLOCKWORK_JOURNALS   the volume and its nodes at most, where it is made [1g, 8]
-#   GLOCKWORK_POLICY    the policy of direct I/O that nodes begin with [ordered]
-#   GLOCKWORK_FENCE     what becomes of a dead node's container: reboot or off [reboot]
-#   GLOCKWORK_FAULTS    whether dlm fault may make servers and nodes fail [true]
+#   GLOCKWORK_RUST_IMAGE, GLOCKWORK_BASE_IMAGE   base images for that build, instead of the Dockerfile's defaults
+#   GLOCKWORK_NET       the first three octets of the addresses in the cluster's network [10.71.70]
+#   GLOCKWORK_PUBLISH   the first three octets of the host addresses on which ports are published [127.71.70]
+#   GLOCKWORK_VOLUME_SIZE, GLOCKWORK_JOURNALS   a new volume's size, and its number of journals (one per node) [1g, 8]
+#   GLOCKWORK_POLICY    the nodes' initial policy for direct I/O [ordered]
+#   GLOCKWORK_FENCE     what fencing does to a dead node's container: reboot or off [reboot]
+#   GLOCKWORK_FAULTS    whether dlm fault may inject faults into servers and nodes [true]
 #   GLOCKWORK_ENGINE_SOCKET   the container engine's socket, for the container fencer [/var/run/docker.sock]
 #
-# A member's last number is the same in the network and where it is published: servers from .11 on, nodes from .21 on.
-# Members tell others the network's addresses, which the host of the containers reaches, too.
+# A member's network address and published address have the same last octet. Servers start at .11, and nodes at .21.
+# Members advertise their network addresses, which are also reachable from the host.
 
 x-member: &member
   image: ${GLOCKWORK_IMAGE:-glockwork}
-  # A registry's image of this name would be a stranger's.
+  # An image with this name in a registry would not be ours.
   pull_policy: never
   restart: unless-stopped
   read_only: true
@@ -56,7 +56,7 @@ x-server: &server
 
 x-node: &node
   <<: *member
-  # The volume and the devices belong to root; nothing else of root's is left.
+  # Root owns the volume and the devices. All of root's capabilities are dropped.
   user: "0:0"
   volumes: ["volume:/volume"]
   environment:
@@ -134,7 +134,7 @@ services:
       test: ["CMD", "dlm", "health", "127.0.0.1:7179"]
     networks: { fencing: {} }
 
-  # Makes the volume where there is none, and ends.
+  # Creates the volume if it does not exist, and exits.
   mkfs:
     <<: *member
     build:
@@ -202,7 +202,7 @@ services:
       - "${GLOCKWORK_PUBLISH:-127.71.70}.24:7191:7191"
     networks: { cluster: { ipv4_address: "${GLOCKWORK_NET:-10.71.70}.24" } }
 
-  # What is counted, with pictures: deploy/cluster up --watch. These images come from a registry.
+  # Metrics and dashboards, for deploy/cluster up --watch. These images come from a registry.
   prometheus:
     image: ${GLOCKWORK_PROMETHEUS_IMAGE:-prom/prometheus:v3.5.0}
     profiles: [watch]
@@ -247,7 +247,7 @@ networks:
     labels: { io.glockwork.cluster: "${GLOCKWORK_CLUSTER:-glockwork}" }
     ipam:
       config:
-        # What is not fixed is taken from the upper half.
+        # Dynamic addresses come from the upper half of the subnet.
         - subnet: ${GLOCKWORK_NET:-10.71.70}.0/24
           ip_range: ${GLOCKWORK_NET:-10.71.70}.128/25
   fencing:

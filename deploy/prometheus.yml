@@ -1,4 +1,4 @@
-# What Prometheus asks, by the names that members have on the cluster's network.
+# Prometheus scrapes the members by their host names on the cluster's network.
 global:
   scrape_interval: 5s
   evaluation_interval: 5s
