@@ -50,22 +50,22 @@ mod pages;
 mod patch;
 mod pause;
 mod reach;
+mod recall;
 pub(crate) mod rest;
 #[cfg(test)]
 mod tests;
 
 use alloc::vec::Vec;
-use core::mem::take;
 use core::ops::Range;
 
 use glock_core::State;
 pub use glock_core::Tick;
 
 pub use self::event::{Input, Kind, Output, Purpose, Request};
-use self::pages::{ALL, PAGE, PageSet, overlap, touched};
+use self::pages::{PAGE, PageSet, overlap, touched};
 pub use self::patch::Patch;
 use self::pause::{Pause, is_sweep};
-use self::reach::{CACHED_APPEND, conflict, fills, keeps, locked, may_continue, reach};
+use self::reach::{conflict, fills, locked, may_continue, reach};
 
 /// Delays in microseconds. They decide how soon a recall ends, and no delay can cause a deadlock.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
@@ -562,119 +562,6 @@ impl KernelCache {
         }
         let waiting = self.invalidations.iter().filter_map(|one| one.answer_at);
         waiting.min().unwrap_or(NEVER)
-    }
-
-    /// Returns whether a recall has to wait: for a `Request::keep`, a deferred request, or a pause and its backlog.
-    fn is_kept(&self) -> bool {
-        let is_keeping = |(request, stage): &(_, _)| {
-            keeps(request) && *stage == Stage::Serving || *stage == Stage::Deferred
-        };
-        !self.is_lost && (self.pause.holds_back() || self.requests.iter().any(is_keeping))
-    }
-
-    fn is_passing(&self) -> bool {
-        let mut running = self.invalidations.iter();
-        running.any(|one| one.purpose == Purpose::Pass)
-    }
-
-    /// Starts the next pass of a recall, or ends the loan. Returns the next deadline.
-    fn recall(&mut self, now: Tick, out: &mut Vec<Output>) -> Tick {
-        if !self.is_recalled || self.is_passing() || self.is_kept() {
-            return NEVER;
-        }
-        let not_before = self.held_until.max(self.next_pass);
-        if now < not_before {
-            return not_before;
-        }
-        let pages = self.pages_of_pass();
-        if !pages.is_empty() {
-            self.invalidate(Invalidation::new(Purpose::Pass, pages, now), out);
-            return NEVER;
-        }
-        if now < self.appending_until {
-            return self.appending_until;
-        }
-        let can_wait = |(request, stage): &(Request, Stage)| {
-            matches!(stage, Stage::Waiting { .. }) && request.kind != Kind::WriteBack
-        };
-        if self.invalidations.is_empty() && self.requests.iter().all(can_wait) {
-            (self.loan, self.is_recalled, self.has_passed) = (State::Un, false, false);
-            self.read_lately = PageSet::default();
-            self.back_off(0, 0);
-            self.refilled = self.refilled.take().map(|_| PageSet::default());
-            out.push(Output::Lend(State::Un));
-        }
-        NEVER
-    }
-
-    fn pages_of_pass(&mut self) -> PageSet {
-        let mut pages = take(&mut self.filled);
-        if !pages.is_empty() && !self.has_passed {
-            // The kernel can fill a page beyond the end of the file without asking.
-            pages.add(ALL);
-            self.has_passed = true;
-        }
-        for (request, stage) in &self.requests {
-            if request.kind == Kind::Read && *stage != Stage::Serving {
-                pages.remove(&locked(request));
-            }
-        }
-        pages
-    }
-
-    /// Decides which waiting requests are served under this loan. Returns the next deadline.
-    fn admit(&mut self, now: Tick) -> Tick {
-        let mut due = NEVER;
-        for at in 0..self.requests.len() {
-            let (request, Stage::Waiting { since }) = &self.requests[at] else {
-                continue;
-            };
-            let from = self.admission(now, request, *since);
-            if now < from {
-                due = due.min(from);
-                continue;
-            }
-            if self.is_passing() && !fills(request).is_empty() {
-                // `NEVER` makes `invalidated` start the `settle` delay when this pass ends.
-                self.next_pass = NEVER;
-            }
-            self.requests[at].1 = Stage::Admitted;
-        }
-        due
-    }
-
-    /// Returns the time from which a waiting request may be served.
-    fn admission(&self, now: Tick, request: &Request, since: Tick) -> Tick {
-        if self.loan != State::Ex && self.loan != self.needs(request) {
-            return NEVER;
-        }
-        let continues = request.kind == CACHED_APPEND
-            && request.bytes.start.is_multiple_of(PAGE)
-            && now < self.appending_until;
-        let is_parking = self.is_recalled && self.held_until <= now && !self.is_kept();
-        if !is_parking || continues || keeps(request) || request.kind == Kind::WriteBack {
-            return now;
-        }
-        // An invalidation that waits for a write-back is making progress, and is not yet blocked by this request.
-        let is_busy = self.is_writing_back();
-        let stall = self.timing.stall + self.slowness;
-        let stall_max = self.timing.stall_max + self.slowness_max;
-        let stalled = self.invalidations.iter().map(|one| {
-            let is_in_the_way = request.kind == Kind::Resize
-                || !one.is_draining && one.pages.overlaps(&locked(request));
-            let latest = since.max(one.since).plus(stall_max);
-            match is_in_the_way {
-                true if fills(request).is_empty() => since.max(one.since),
-                true if !is_busy => latest.min(since.max(one.saved_at).plus(stall)),
-                _ => latest,
-            }
-        });
-        stalled.min().unwrap_or(NEVER)
-    }
-
-    fn is_writing_back(&self) -> bool {
-        let mut requests = self.requests.iter();
-        requests.any(|(one, stage)| one.kind == Kind::WriteBack && *stage == Stage::Serving)
     }
 
     fn needs(&self, request: &Request) -> State {

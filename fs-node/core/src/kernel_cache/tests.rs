@@ -11,7 +11,8 @@
 
 use alloc::vec;
 
-use super::pages::covered;
+use super::pages::{ALL, covered};
+use super::reach::CACHED_APPEND;
 use super::*;
 
 #[test]
