@@ -30,7 +30,7 @@ pub fn check(set: &LockSet) -> Result<(), Violation> {
 pub(super) fn assert(set: &LockSet) {
     if let Err(violation) = check(set) {
         panic!(
-            "the fault protocol broke its invariant {}: {set:?}",
+            "the direct-I/O protocol broke its invariant {}: {set:?}",
             violation.0
         );
     }
@@ -46,7 +46,10 @@ fn waits_in_order(set: &LockSet) -> Result<(), Violation> {
         .is_none_or(|next| highest.is_none_or(|&held| held < next.key));
     let sorted = rest.windows(2).all(|pair| pair[0].key < pair[1].key);
     let in_order = set.policy != Policy::Ordered || (above && sorted);
-    in_order.then_some(()).ok_or(Violation("waits-in-order"))
+    if !in_order {
+        return Err(Violation("waits-in-order"));
+    }
+    Ok(())
 }
 
 fn cycles_bounded(set: &LockSet) -> Result<(), Violation> {
@@ -60,29 +63,35 @@ fn cycles_bounded(set: &LockSet) -> Result<(), Violation> {
     // Counts held and pending locks except the target. A finished lock set is empty, so it is exempt.
     let mappings = (set.held.len() + taking).saturating_sub(1);
     let bounded = set.phase == IoPhase::Over || set.stats.lock_cycles as usize <= 2 * mappings;
-    bounded.then_some(()).ok_or(Violation("cycles-bounded"))
+    if !bounded {
+        return Err(Violation("cycles-bounded"));
+    }
+    Ok(())
 }
 
 fn pins_under_locks(set: &LockSet) -> Result<(), Violation> {
     let held = set.held.contains_key(&set.target);
-    (!set.pinned || held)
-        .then_some(())
-        .ok_or(Violation("pins-under-locks"))
+    if set.pinned && !held {
+        return Err(Violation("pins-under-locks"));
+    }
+    Ok(())
 }
 
 fn waits_unpinned(set: &LockSet) -> Result<(), Violation> {
     let strict = matches!(set.policy, Policy::TryCycle | Policy::Nofault);
     let waiting = matches!(set.phase, IoPhase::Taking { .. } | IoPhase::Prefaulting);
-    (!(strict && waiting && set.pinned))
-        .then_some(())
-        .ok_or(Violation("waits-unpinned"))
+    if strict && waiting && set.pinned {
+        return Err(Violation("waits-unpinned"));
+    }
+    Ok(())
 }
 
 fn over_is_empty(set: &LockSet) -> Result<(), Violation> {
     let over = set.phase == IoPhase::Over;
-    (!over || (set.held.is_empty() && !set.pinned))
-        .then_some(())
-        .ok_or(Violation("over-is-empty"))
+    if over && (!set.held.is_empty() || set.pinned) {
+        return Err(Violation("over-is-empty"));
+    }
+    Ok(())
 }
 
 #[cfg(test)]

@@ -36,7 +36,7 @@ const DEPTH_MAX: usize = 256;
 const BATCH_TRANSFERS: usize = 8;
 const BATCH_BYTES: usize = 256 << 10;
 
-/// How long the reaper stays without work, and how long it may take for its answers.
+/// How long an idle reaper waits before it exits, and how long a reaper may take for its replies before it is replaced.
 const REAPER_PATIENCE: Duration = Duration::from_millis(100);
 
 /// A request whose transfer is under way, with the memory that the device uses.
@@ -48,7 +48,8 @@ pub(super) enum Submitted {
 }
 
 impl Submitted {
-    /// Answers the request, or gives it a thread if its transfer has failed, was short, or has outlasted the lease.
+    /// Replies to the request. If its transfer has failed, was short or has outlasted the lease, gives the request a
+    /// thread instead.
     fn end(self, io: Transfer, result: &io::Result<usize>) {
         match (io.end(result), self) {
             (true, Self::Read(read, data)) => read.answer(data),
@@ -67,7 +68,8 @@ type Ended = ((Transfer, Submitted), io::Result<usize>);
 pub(super) struct Queue {
     /// `None` if the kernel has refused AIO.
     transfers: OnceLock<Option<Transfers>>,
-    /// The transfers that await their answers. A stuck reaper must not keep them, because it may wait for one of them.
+    /// The completed transfers whose requests have no reply yet. They are shared, because a blocked reaper may be
+    /// waiting for one of them, and its replacement must be able to reply.
     ended: Mutex<VecDeque<Ended>>,
     threads: Mutex<Threads>,
 }
@@ -83,11 +85,12 @@ struct Threads {
     batch_of: Option<(OwnThread, Instant)>,
     /// When the reaper last began to wait, or `None` if there is none.
     reaped_at: Option<Instant>,
-    /// The number of the reaper. An earlier one ends as soon as it can.
+    /// The sequence number of the current reaper. An earlier reaper exits as soon as it can.
     reaper: u64,
 }
 
-/// The reader's right to prepare or submit transfers. It may block while it has this.
+/// A guard that the reader holds while it prepares or submits transfers. The reaper monitors the reader meanwhile, so
+/// the reader may block.
 pub(super) struct Submitter<'a> {
     daemon: &'a Daemon,
     thread: OwnThread,
@@ -127,7 +130,7 @@ impl Daemon {
         let thread = replaceable_reader()?;
         let transfers = self.contents.submitted.transfers.get_or_init(|| {
             let warn = |error: &io::Error| {
-                tracing::warn!(%error, "each direct read and write needs a thread, which is slower; raise fs.aio-max-nr, and allow io_setup");
+                tracing::warn!(%error, "cannot set up Linux AIO, so each direct read and write needs its own thread, which is slower; raise fs.aio-max-nr, and allow the system call io_setup");
             };
             Aio::new(DEPTH_MAX).inspect_err(warn).ok()
         });
@@ -167,15 +170,16 @@ impl Daemon {
         if has_room && !has_job() && self.kernel().readers.has_request_for(thread) {
             return;
         }
-        let (batch, watched) = (take(&mut threads.batch), self.watch(thread, &mut threads));
+        let batch = take(&mut threads.batch);
+        let watched = self.watch(thread, &mut threads);
         drop(threads);
         let count = batch.len();
         let refused = transfers.submit(batch, |it| it.0.submission());
         (self.counters.submitted).fetch_add((count - refused.len()) as u64, Ordering::Relaxed);
         drop(watched);
-        refused
-            .into_iter()
-            .for_each(|(io, request)| request.end(io, &Ok(0)));
+        for (io, request) in refused {
+            request.end(io, &Ok(0));
+        }
     }
 
     pub(crate) fn replace_stuck_reaper(self: &Arc<Self>) {
@@ -186,18 +190,21 @@ impl Daemon {
     }
 
     fn start_reaper(self: &Arc<Self>, threads: &mut Threads) {
-        (threads.reaper, threads.reaped_at) = (threads.reaper + 1, Some(Instant::now()));
+        threads.reaper += 1;
+        threads.reaped_at = Some(Instant::now());
         let number = threads.reaper;
         self.spawn_apart(move |daemon, _| daemon.reap(number));
     }
 
     /// Runs the reaper. The daemon does not count as idle meanwhile, and so not while a transfer is under way.
     fn reap(&self, number: u64) {
-        let Some(Some(transfers)) = self.contents.submitted.transfers.get() else {
+        let queue = &self.contents.submitted;
+        let Some(Some(transfers)) = queue.transfers.get() else {
             return;
         };
-        let (mut ended, mut worked_at) = (Vec::new(), Instant::now());
-        let next = || locked(&self.contents.submitted.ended).pop_front();
+        let mut ended = Vec::new();
+        let mut worked_at = Instant::now();
+        let next = || locked(&queue.ended).pop_front();
         loop {
             let mut has_worked = false;
             while let Some(((io, request), result)) = next() {
@@ -205,7 +212,8 @@ impl Daemon {
                 drop(catch_unwind(AssertUnwindSafe(|| request.end(io, &result))));
                 has_worked = true;
             }
-            let (mut threads, now) = (locked(&self.contents.submitted.threads), Instant::now());
+            let mut threads = locked(&queue.threads);
+            let now = Instant::now();
             if threads.reaper != number {
                 return;
             }
@@ -215,9 +223,10 @@ impl Daemon {
                 && threads.submitting.is_empty()
                 && threads.batch.is_empty()
                 && transfers.is_empty()
-                && locked(&self.contents.submitted.ended).is_empty()
+                && locked(&queue.ended).is_empty()
             {
-                return threads.reaped_at = None;
+                threads.reaped_at = None;
+                return;
             }
             threads.reaped_at = Some(now);
             // The mutex keeps the thread from going back to its read, so there are never two readers.
@@ -228,17 +237,15 @@ impl Daemon {
             {
                 let _ = self.kernel().readers.hand_over(thread);
             }
-            if !threads.batch.is_empty()
-                && threads
-                    .batch_of
-                    .is_some_and(|it| now - it.1 > SUBMISSION_MAX)
-            {
-                self.contents.submitted.give_up(take(&mut threads.batch));
+            let is_overdue =
+                |(_, prepared_at): (OwnThread, Instant)| now - prepared_at > SUBMISSION_MAX;
+            if !threads.batch.is_empty() && threads.batch_of.is_some_and(is_overdue) {
+                queue.give_up(take(&mut threads.batch));
                 continue;
             }
             drop(threads);
             transfers.wait(SUBMISSION_MAX, &mut ended);
-            locked(&self.contents.submitted.ended).extend(ended.drain(..));
+            locked(&queue.ended).extend(ended.drain(..));
         }
     }
 }

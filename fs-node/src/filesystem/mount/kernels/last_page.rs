@@ -18,11 +18,13 @@ use crate::filesystem::mount::daemon::Daemon;
 use crate::filesystem::mount::inodes::Inode;
 use crate::filesystem::mount::threads::{ASLEEP_MAX, poll_until};
 
-/// How long a doubtful write waits for a write-back's request, which the kernel sends only after it has zeroed the page.
+/// How long a write that may have been zeroed waits for a write-back request. The kernel zeroes the page before it
+/// sends that request, so the write can arrive first.
 const WRITE_BACK_WAIT: Duration = Duration::from_millis(20);
 
-/// Returns how long the drop of a write's pages must seem stuck before the write gets its answer. A write-back can make
-/// it seem so, and the program would then find the zeros in its mapping.
+/// Returns how long a write's reply waits for the invalidation of the write's pages, once the invalidation appears to
+/// be blocked. The invalidation may only be waiting for a write-back. If the daemon replied at once in that case, the
+/// program would see the zeroed bytes in its mapping.
 pub(crate) fn patience(inode: &Inode, job: u64) -> Duration {
     match inode.state().file.last_page().zeroing_of(job) {
         Zeroing::Proven => ASLEEP_MAX,
@@ -32,7 +34,7 @@ pub(crate) fn patience(inode: &Inode, job: u64) -> Duration {
 }
 
 impl Daemon {
-    /// Restores the exposed bytes of a write, as far as it can.
+    /// Restores the bytes of a write that a write-back may have zeroed, if the writer's memory is readable.
     pub(crate) fn restore_exposed(&self, inode: &Inode, id: u64, write: &mut Write) -> Exposed {
         static WARNING: Once = Once::new();
         let exposed = inode.state().file.last_page().exposed_by(id);
@@ -43,18 +45,17 @@ impl Daemon {
         let appends = inode.state().file.appends(id);
         let original = original(inode.number, write, appends, part.clone());
         let sent = &mut write.data[part];
-        let agrees = |it: &Vec<u8>| {
-            sent.iter()
-                .zip(it)
-                .all(|(sent, it)| [0, *it].contains(sent))
-        };
-        if let Some(original) = original.filter(agrees) {
+        if let Some(original) = original
+            && differs_only_by_zeroing(sent, &original)
+        {
             if *sent == original {
                 return Exposed::Intact;
             }
             sent.copy_from_slice(&original);
             return Exposed::Restored;
         }
+        // The original bytes are unknown. Zeros may be the program's real data, so wait to see whether a write-back
+        // arrives that could have caused them.
         let is_blank = sent.iter().all(|&byte| byte == 0);
         let since = Instant::now();
         let has_waited = || {
@@ -65,7 +66,7 @@ impl Daemon {
         if inode.state().file.last_page().had_write_back() {
             WARNING.call_once(|| tracing::warn!(
                 inode = inode.number,
-                "a program extends a file that is also changed through a mapping, and the daemon cannot see its buffer; Linux 6.17 and later can zero such a write, which then fails with EINTR or, rarely, stores zeros; write with O_WRONLY and O_APPEND, or extend it with ftruncate first"
+                "a program extends a file that is also changed through a mapping, and the daemon cannot read the program's buffer; Linux 6.17 and later can zero such a write, which then fails with EINTR or, rarely, stores zeros; open the file with O_WRONLY and O_APPEND, or extend it with ftruncate first"
             ));
         }
         match is_blank {
@@ -75,12 +76,24 @@ impl Daemon {
     }
 }
 
+/// Returns whether each byte that the kernel has `sent` is either zero or equal to its byte in `original`.
+///
+/// The daemon stores `original` in place of `sent` only if this holds. A write-back can only turn bytes into zeros. Any
+/// other difference means that `original` is not what the kernel copied, for example because the program has changed
+/// its buffer since, and storing it would corrupt the write.
+fn differs_only_by_zeroing(sent: &[u8], original: &[u8]) -> bool {
+    let mut pairs = sent.iter().zip(original);
+    pairs.all(|(&sent, &original)| sent == 0 || sent == original)
+}
+
+/// Converts a range of file offsets into indexes into the write's data.
 const fn indexes(write: &Write, bytes: &Range<u64>) -> Range<usize> {
     (bytes.start - write.offset) as usize..(bytes.end - write.offset) as usize
 }
 
-/// Reads a part of a write's data from the writer's memory. That may be a mapping of this mount, so the thread that
-/// does it may wait for this very write, and must not keep `/dev/fuse` open (`callers/own_calls.rs`).
+/// Reads a part of a write's data from the writer's memory. The buffer may be a mapping of this mount, so reading it
+/// may block on this very write. A separate thread therefore reads it, and must not keep `/dev/fuse` open
+/// (`callers/own_calls.rs`).
 fn original(inode: u64, write: &Write, appends: bool, part: Range<usize>) -> Option<Vec<u8>> {
     let call = SystemCall::of(write.caller.thread()?)?;
     // The kernel may have split the write, and the call does not show where an append began.
