@@ -197,7 +197,7 @@ impl LockSet {
             (IoPhase::Prefaulting, Event::Prefaulted { bytes }) => {
                 nofault::prefaulted(self, bytes, out);
             }
-            (phase, event) => panic!("{event:?} does not answer {phase:?}"),
+            (phase, event) => panic!("{event:?} is not a valid response in {phase:?}"),
         }
         invariants::assert(self);
     }
@@ -216,7 +216,7 @@ impl LockSet {
             self.stats.trylock_failed += 1;
         }
         match self.policy {
-            Policy::Block => unreachable!("block tries nothing"),
+            Policy::Block => unreachable!("the policy block uses no trylocks"),
             Policy::Nofault => nofault::refused(self, page, out),
             Policy::TryCycle => try_cycle::refused(self, page, trial, out),
             Policy::Ordered => ordered::refused(self, page, out),

@@ -122,23 +122,23 @@ impl<E: fmt::Display> fmt::Display for Failure<E> {
         match self {
             Self::Disk(error) => error.fmt(f),
             Self::Foreign => f.write_str(
-                "another program, such as fence_scsi, has reserved the device; once no machine that it fences uses \
-                 the device, stop it, and run fs-node reservations --clear",
+                "another program, such as fence_scsi, has reserved the device; once none of the hosts that it \
+                 fences uses the device, stop that program and run fs-node reservations --clear",
             ),
             Self::Fenced => f.write_str(
-                "the device no longer has this machine's key: another node has fenced it, or the keys were cleared",
+                "the device no longer has this host's key: another node has fenced this host, or the keys were cleared",
             ),
             Self::PathTaken => f.write_str(
-                "this machine has the key of a node that is not fenced; fence its former node, or give each machine its \
-                 own initiator name or host ID",
+                "this host still has the key of a node that is not fenced; fence this host's former node, or give each \
+                 host its own initiator name or host ID",
             ),
             Self::NotReserved => f.write_str(
-                "the device has lost its reservation, as in a restart, and fences nobody; unmount the volume on all \
-                 nodes, and mount it again",
+                "the device has lost its reservation, perhaps in a restart, and can no longer fence nodes; unmount the \
+                 volume on all nodes, and mount it again",
             ),
             Self::Stays(key) => write!(
                 f,
-                "the device does not remove the key {key}; it must support \"preempt and abort\""
+                "the device did not remove the key {key}; it must support \"preempt and abort\""
             ),
         }
     }

@@ -35,7 +35,8 @@ pub fn grow(directory: &Path, growth: Growth) -> io::Result<Grown> {
         let error = io::Error::last_os_error();
         return Err(io::Error::other(match error.raw_os_error() {
             Some(libc::ENOTTY | libc::EINVAL) => {
-                "its daemon is of an earlier version; unmount it, and mount it again".into()
+                "its daemon runs an earlier version of fs-node; unmount it, and mount it again"
+                    .into()
             }
             Some(libc::EPERM) => "run this as root, or as the user who mounted it".into(),
             Some(libc::EROFS) => "it is mounted read-only; run this on a writable mount".into(),

@@ -247,7 +247,7 @@ impl Mount {
                 .all()
                 .iter()
                 .all(|it| it.state().file.is_idle());
-        let busy = || (!is_idle).then(|| "its last requests to end".to_owned());
+        let busy = || (!is_idle).then(|| "its remaining requests to finish".to_owned());
         daemon.lost_lock().or_else(busy)
     }
 
@@ -277,7 +277,7 @@ impl Mount {
             })?,
             Some(loss) => self.replace(&new).map_err(|error| {
                 old.life.step(mount_life::Input::Barred);
-                io::Error::other(format!("{loss}, and cannot mount anew: {error}"))
+                io::Error::other(format!("{loss}, and the mount cannot be replaced: {error}"))
             })?,
         }
         if let Err(error) = self.start_threads(&new) {
@@ -365,10 +365,10 @@ impl Mount {
             let Some(next) = daemon.follow_lease(lease) else {
                 let unsaved = daemon.unsaved();
                 (self.flags.has_left_whole).store(unsaved.is_none(), Ordering::SeqCst);
-                let loss = unsaved.map(|what| format!(", and could not save {what}"));
+                let loss = unsaved.map(|what| format!(", and could not flush {what}"));
                 let loss = loss.unwrap_or_default();
                 return self.fail(&format!(
-                    "it was unmounted while the lock servers were away{loss}"
+                    "it was unmounted while the lock servers were unreachable{loss}"
                 ));
             };
             interval = next.min(LEASE_POLL_INTERVAL);

@@ -62,7 +62,7 @@ impl core::fmt::Display for SuperblockError {
         match self {
             Self::None => f.write_str(
                 "there is no gfs2 filesystem on it, or its superblock is lost; if it has held files, write nothing \
-                 to it, and save them with `fs-node mount --read-only`; only if it is new, use `fs-node mkfs`",
+                 to it, and rescue them with `fs-node mount --read-only`; only if it is new, use `fs-node mkfs`",
             ),
             Self::Format { name, value } => write!(
                 f,

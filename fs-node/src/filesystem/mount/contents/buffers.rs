@@ -196,7 +196,7 @@ impl Call {
         };
         WARNING.call_once(|| tracing::warn!(
             pid = self.caller.pid,
-            "a read past the cache fails with EINVAL, because its buffer may be a shared mapping of a file that another node has used meanwhile; {advice}"
+            "a read that bypasses the page cache fails with EINVAL, because its buffer may be a shared mapping of a file that another node has used meanwhile; {advice}"
         ));
         Errno(libc::EINVAL)
     }

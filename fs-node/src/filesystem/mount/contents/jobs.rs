@@ -77,7 +77,7 @@ fn report(inode: &Inode, refusal: Refusal) -> Errno {
         Refusal::Late => {
             tracing::error!(
                 inode = inode.number,
-                "the kernel wrote a page back after the file had gone to another node, so its stores are lost and msync reports EIO; mount as root, or use Linux 6.16"
+                "the kernel wrote a page back after the file had passed to another node, so the changes in that page are lost and msync reports EIO; mount as root, or use Linux 6.16 or later"
             );
             EIO
         }

@@ -188,7 +188,7 @@ impl Daemon {
             Purpose::Repair(_) => "repair",
         });
         let duties = &self.filesystem.retirement.duties;
-        let _duty = duties.begin("taking pages back from the kernel");
+        let _duty = duties.begin("invalidating the kernel's page cache");
         let work = || {
             let (log, number) = (&self.request_log, inode.number);
             for run in pages {

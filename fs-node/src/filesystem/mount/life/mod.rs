@@ -140,7 +140,7 @@ impl Life {
             Ok((copy, losses)) => self.inherit(losses, Some(copy)),
             Err(error) => {
                 let directory = path.parent().unwrap_or(&path).display();
-                tracing::warn!(%error, "if this daemon is killed, fsync will not report the changes that it loses; make {directory} writable");
+                tracing::warn!(%error, "if this daemon is killed, fsync will not report the changes that are lost; make {directory} writable");
                 Ok(())
             }
         }
@@ -159,7 +159,7 @@ impl Life {
         state.copy = copy;
         state.machine.inherit(losses, suspects).map_err(|_| {
             io::Error::other(format!(
-                "over {LOSSES_MAX} files have lost changes since this machine booted; reboot it"
+                "over {LOSSES_MAX} files have lost changes since this host booted; reboot the host"
             ))
         })
     }
