@@ -1,28 +1,59 @@
-//! Reads and changes a mount's settings file. Its syntax is that of systemd's `EnvironmentFile=` (systemd.exec(5)).
-//! Unlike systemd, this also understands a comment at a line's end, `export`, special spaces and a byte order mark.
+//! Reads and changes a mount's settings file, such as `/etc/glockwork/mount-srv-data.conf`.
+//!
+//! The syntax is that of systemd's `EnvironmentFile=` (systemd.exec(5)): lines of `NAME=VALUE`. Operators edit the
+//! file, so this parser accepts more than systemd does: a comment at the end of a line, `export` before a name, Unicode
+//! spaces and a byte order mark. [`Settings::for_systemd`] converts the file to a form that systemd reads correctly.
+//!
+//! A change replaces only the text of one value, so the operator's comments and layout are preserved.
 
 use std::fs;
 use std::io::ErrorKind;
 use std::ops::Range;
 use std::path::Path;
+use std::str::Chars;
 
 use anyhow::{Result, anyhow, bail};
 use glockwork_proto::text_file::{self, NOT_UTF8, Unreadable};
 
 const FILE_BYTES_MAX: u64 = 64 << 10;
 
+/// These names are accepted in upper or lower case.
+const CASE_INSENSITIVE_NAMES: [&str; 3] = ["VOLUME", "DIRECTORY", "OPTIONS"];
+
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Settings {
     pub(super) text: String,
-    lines: Vec<Line>,
+    assignments: Vec<Assignment>,
 }
 
+/// One `NAME=VALUE` in the file.
 #[derive(Clone, Debug, PartialEq, Eq)]
-struct Line {
+struct Assignment {
     name: String,
+    /// The value, without quotes and escapes.
     value: String,
-    /// The value's place in the text, with its quotes.
-    place: Range<usize>,
+    /// The value's byte range in the text, including its quotes.
+    span: Range<usize>,
+}
+
+impl Assignment {
+    /// Parses the assignment that begins at offset `start`, where `before_equals` is the text before its `=`.
+    fn parse(text: &str, start: usize, before_equals: &str) -> Result<Self> {
+        let Some((value, span)) = parse_value(text, start + before_equals.len() + 1) else {
+            bail!("a quote is not closed; close it");
+        };
+        let has_bad_encoding = |part: &str| part.contains(['\0', char::REPLACEMENT_CHARACTER]);
+        if has_bad_encoding(before_equals) || has_bad_encoding(&value) {
+            bail!("{NOT_UTF8}");
+        }
+        // Reject typographic quotes and dashes, except in a path, which may contain any character.
+        let before_path = value.split('/').next().unwrap_or_default();
+        if let Some(why) = text_file::pasted(before_path, 0) {
+            bail!("{why}");
+        }
+        let name = variable_name(before_equals);
+        Ok(Self { name, value, span })
+    }
 }
 
 impl Settings {
@@ -46,91 +77,73 @@ impl Settings {
             .map_err(|why| anyhow!("{shown}:{why}"))
     }
 
+    /// Parses a file's text. An error begins with the number of the invalid line.
     pub(super) fn parse(text: String) -> Result<Self> {
-        let (mut lines, mut at) = (Vec::new(), 0);
-        while let Some(line) = text[at..].split_inclusive('\n').next() {
+        let mut assignments = Vec::new();
+        let mut offset = 0;
+        while offset < text.len() {
+            let line = rest_of_line(&text, offset);
             let is_comment = line.trim_matches(is_space).starts_with(['#', ';']);
-            let number = text[..at].split('\n').count();
-            if let Some((name, _)) = line.split_once('=').filter(|_| !is_comment) {
-                let Some((value, place)) = value_at(&text, at + name.len() + 1) else {
-                    bail!("{number}: a quote is not closed; close it");
-                };
-                if [name, &value]
-                    .iter()
-                    .any(|part| part.contains(['\0', char::REPLACEMENT_CHARACTER]))
-                {
-                    bail!("{number}: {NOT_UTF8}");
-                }
-                let mut name = name
-                    .split(is_space)
-                    .rfind(|word| !word.is_empty())
-                    .unwrap_or_default()
-                    .to_owned();
-                if ["VOLUME", "DIRECTORY", "OPTIONS"].contains(&&*name.to_uppercase()) {
-                    name = name.to_uppercase();
-                }
-                // A path may have any character.
-                if let Some(why) = text_file::pasted(value.split('/').next().unwrap_or_default(), 0)
-                {
-                    bail!("{number}: {why}");
-                }
-                at = place.end;
-                lines.push(Line { name, value, place });
+            if !is_comment && let Some((before_equals, _)) = line.split_once('=') {
+                let line_number = text[..offset].split('\n').count();
+                let assignment = Assignment::parse(&text, offset, before_equals)
+                    .map_err(|why| anyhow!("{line_number}: {why}"))?;
+                // A value can span several lines.
+                offset = assignment.span.end;
+                assignments.push(assignment);
             }
-            at += text[at..].split_inclusive('\n').next().map_or(0, str::len);
+            offset += rest_of_line(&text, offset).len();
         }
-        Ok(Self { text, lines })
+        Ok(Self { text, assignments })
     }
 
     /// Returns a variable's value, which is empty if it is not set.
     pub(super) fn get(&self, name: &str) -> &str {
-        self.find(name).map_or("", |line| &line.value)
+        self.find(name).map_or("", |found| &found.value)
     }
 
-    fn find(&self, name: &str) -> Option<&Line> {
-        self.lines.iter().rfind(|line| line.name == name)
+    /// Finds the last assignment to a variable, which overrides the earlier ones.
+    fn find(&self, name: &str) -> Option<&Assignment> {
+        self.assignments.iter().rfind(|it| it.name == name)
     }
 
-    /// Changes one value, and keeps all else.
+    /// Changes or adds one value, and preserves the rest of the text.
     pub(super) fn set(&mut self, name: &str, value: &str) -> Result<()> {
         let mut text = self.text.clone();
         match self.find(name) {
-            Some(line) if line.value == value => {}
-            Some(line) => text.replace_range(line.place.clone(), &quoted(value)),
+            Some(found) if found.value == value => {}
+            Some(found) => text.replace_range(found.span.clone(), &quoted(value)),
             None => text = format!("{}\n{name}={}\n", text.trim_end(), quoted(value)),
         }
         *self = Self::parse(text)?;
         Ok(())
     }
 
-    /// Writes the values so that systemd reads the same.
+    /// Returns the assignments in a form from which systemd reads the same values as this parser.
     pub(super) fn for_systemd(&self) -> String {
-        self.lines
+        self.assignments
             .iter()
-            .map(|line| format!("{}={}\n", line.name, quoted(&line.value)))
+            .map(|it| format!("{}={}\n", it.name, quoted(&it.value)))
             .collect()
     }
 
-    /// Splits `OPTIONS` into the names and values of its flags and its lists after `-o`.
+    /// Splits `OPTIONS` into option names and values, so that a flag and its `-o` form give the same words. For
+    /// example, both `--name one` and `-oname=one` give `name` and `one`.
     fn option_words(&self) -> Vec<&str> {
-        let words = self
-            .get("OPTIONS")
+        self.get("OPTIONS")
             .split([' ', '\t', '\n', ',', '=', '"', '\''])
-            .filter(|word| !word.is_empty());
-        words
-            .map(|word| {
-                word.strip_prefix("--")
-                    .or_else(|| word.strip_prefix("-o"))
-                    .unwrap_or(word)
-            })
+            .filter(|word| !word.is_empty())
+            .map(without_option_prefix)
             .collect()
     }
 
     pub(super) fn is_fenced(&self) -> bool {
         let variable = self.get("GLOCKWORK_FENCED").to_lowercase();
-        self.option_words().contains(&"fenced") || ["true", "yes", "on", "1"].contains(&&*variable)
+        let is_set_by_variable = matches!(variable.as_str(), "true" | "yes" | "on" | "1");
+        is_set_by_variable || self.option_words().contains(&"fenced")
     }
 
+    /// Returns the value of the last `name` option.
     pub(super) fn node_name(&self) -> Option<&str> {
         self.option_words()
             .windows(2)
@@ -138,23 +151,23 @@ impl Settings {
             .map(|pair| pair[1])
     }
 
-    /// Returns the lockspace, if the settings name one in place of the volume's own.
+    /// Returns the lockspace, if the settings override the one that is stored on the volume.
     pub(super) fn lockspace(&self) -> Option<&str> {
-        let named = self
-            .option_words()
-            .windows(2)
-            .rev()
-            .find_map(|pair| match pair[0] {
-                "lockspace" => Some(pair[1]),
-                "locktable" => pair[1].rsplit(':').next(),
-                _ => None,
-            });
-        named
-            .or_else(|| Some(self.get("GLOCKWORK_LOCKSPACE")))
-            .filter(|name| !name.is_empty())
+        let mut name = self.get("GLOCKWORK_LOCKSPACE");
+        // An option overrides the variable, and a later option overrides an earlier one.
+        for pair in self.option_words().windows(2) {
+            let (option, value) = (pair[0], pair[1]);
+            match option {
+                "lockspace" => name = value,
+                // As in gfs2, a lock table has the form `CLUSTER:LOCKSPACE`.
+                "locktable" => name = value.rsplit(':').next().unwrap_or(value),
+                _ => {}
+            }
+        }
+        if name.is_empty() { None } else { Some(name) }
     }
 
-    /// Puts words at the end of `OPTIONS`, where they override others. `old` words go.
+    /// Removes the `old` options from `OPTIONS`, and appends `new`, which then overrides the options before it.
     pub(super) fn replace_options(&mut self, old: &[&str], new: &str) -> Result<()> {
         let mut options = format!(" {} ", self.get("OPTIONS"));
         for words in old {
@@ -164,59 +177,97 @@ impl Settings {
     }
 }
 
-fn is_space(each: char) -> bool {
-    each.is_whitespace() || each == '\u{feff}' || each == '\u{200b}'
+fn without_option_prefix(word: &str) -> &str {
+    word.strip_prefix("--")
+        .or_else(|| word.strip_prefix("-o"))
+        .unwrap_or(word)
 }
 
-/// Reads the value that begins at `start`. Returns `None` if a quote is not closed.
-fn value_at(text: &str, start: usize) -> Option<(String, Range<usize>)> {
+/// Returns whether a character is white space, a byte order mark or a zero-width space.
+fn is_space(character: char) -> bool {
+    character.is_whitespace() || character == '\u{feff}' || character == '\u{200b}'
+}
+
+/// Returns the text from `offset` up to and including the next newline.
+fn rest_of_line(text: &str, offset: usize) -> &str {
+    text[offset..].split_inclusive('\n').next().unwrap_or("")
+}
+
+/// Returns the last word before an `=`. This skips a leading `export`.
+fn variable_name(before_equals: &str) -> String {
+    let last_word = before_equals.split(is_space).rfind(|word| !word.is_empty());
+    let name = last_word.unwrap_or_default();
+    let upper_case = name.to_uppercase();
+    if CASE_INSENSITIVE_NAMES.contains(&upper_case.as_str()) {
+        upper_case
+    } else {
+        name.to_owned()
+    }
+}
+
+/// Parses the value that begins at offset `start`, and returns it with its byte range. Returns `None` if a quote is not
+/// closed.
+fn parse_value(text: &str, start: usize) -> Option<(String, Range<usize>)> {
     let mut rest = text[start..].chars();
-    let (mut value, mut gap, mut end) = (String::new(), String::new(), start);
-    // As in systemd, a quote that follows plain text is an ordinary character.
-    let mut is_plain = false;
-    while let Some(each) = rest.next() {
-        match each {
+    let mut value = String::new();
+    let mut end = start;
+    // Spaces belong to the value only if there is text before them and unquoted text after them.
+    let mut pending_spaces = 0;
+    // As in systemd, a quote that follows unquoted text is an ordinary character.
+    let mut has_unquoted_text = false;
+    while let Some(character) = rest.next() {
+        match character {
             '\n' => break,
-            '#' if !gap.is_empty() => break,
-            _ if is_space(each) => {
-                gap.push(' ');
+            // A `#` after a space begins a comment.
+            '#' if pending_spaces > 0 => break,
+            _ if is_space(character) => {
+                pending_spaces += 1;
                 continue;
             }
-            '\'' | '"' if !is_plain => loop {
-                match rest.next()? {
-                    last if last == each => break,
-                    '\\' if each == '"' => match rest.next()? {
-                        '\n' => {}
-                        escaped @ ('"' | '\\' | '`' | '$') => value.push(escaped),
-                        other => value.extend(['\\', other]),
-                    },
-                    other => value.push(other),
-                }
-            },
+            '\'' | '"' if !has_unquoted_text => value += &parse_quoted(&mut rest, character)?,
             _ => {
                 if !value.is_empty() {
-                    value += &gap;
+                    value += &" ".repeat(pending_spaces);
                 }
-                let plain = if each == '\\' {
-                    rest.next()
+                if character == '\\' {
+                    // A backslash escapes the next character, or continues the line.
+                    value.extend(rest.next().filter(|&escaped| escaped != '\n'));
                 } else {
-                    Some(each)
-                };
-                value.extend(plain.filter(|&plain| plain != '\n'));
-                is_plain = true;
+                    value.push(character);
+                }
+                has_unquoted_text = true;
             }
         }
-        gap.clear();
+        pending_spaces = 0;
         end = text.len() - rest.as_str().len();
     }
     Some((value, start..end))
 }
 
+/// Consumes `rest` up to and including the closing `quote`, and returns the quoted text, or `None` if the quote is not
+/// closed. As in a shell, a backslash is special only within double quotes.
+fn parse_quoted(rest: &mut Chars<'_>, quote: char) -> Option<String> {
+    let mut value = String::new();
+    loop {
+        match rest.next()? {
+            character if character == quote => return Some(value),
+            '\\' if quote == '"' => match rest.next()? {
+                '\n' => {}
+                escaped @ ('"' | '\\' | '`' | '$') => value.push(escaped),
+                other => value.extend(['\\', other]),
+            },
+            character => value.push(character),
+        }
+    }
+}
+
+/// Puts a value in double quotes if it needs them.
 fn quoted(value: &str) -> String {
-    let is_plain = |each: char| each.is_ascii_alphanumeric() || " -_=,.:/".contains(each);
-    match value.chars().all(is_plain) && value.trim() == value {
-        true => value.into(),
-        false => format!("\"{}\"", value.replace('\\', "\\\\").replace('"', "\\\"")),
+    let is_plain = |it: char| it.is_ascii_alphanumeric() || " -_=,.:/".contains(it);
+    if value.chars().all(is_plain) && value.trim() == value {
+        value.into()
+    } else {
+        format!("\"{}\"", value.replace('\\', "\\\\").replace('"', "\\\""))
     }
 }
 
