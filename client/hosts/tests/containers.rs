@@ -1,5 +1,5 @@
-//! A site of containers with systemd and our packages. `tests/hosts/run walk` makes them, and says in
-//! `GLOCKWORK_HOSTS` how their names begin. Each runs `/site/NAME.sh` once at its next boot.
+//! A [`Testbed`] of containers with systemd and our packages. `tests/hosts/run walk` creates the containers, and passes
+//! the prefix of their names in `GLOCKWORK_HOSTS`. Each container runs `/site/NAME.sh` once at its next boot.
 
 use std::fs::{self, OpenOptions};
 use std::io::Write;
@@ -8,7 +8,7 @@ use std::{env, process};
 
 use glockwork_hosts::volumes::{Fence, Wanted};
 
-use crate::site::{Command, NAMES, Outcome, Site, Surgery, eventually, unit_of};
+use crate::testbed::{Command, NAMES, OfflineChange, Outcome, Testbed, eventually, unit_of};
 
 /// What the product keeps on a system disk.
 const STATE: &str = "etc/glockwork etc/systemd/system var/lib/glockwork var/lib/glockwork-sessions";
@@ -37,23 +37,25 @@ const MACHINES: usize = 4;
 
 impl Containers {
     pub(crate) fn given() -> Option<Self> {
-        let site = Self {
+        let testbed = Self {
             start: env::var("GLOCKWORK_HOSTS").ok()?,
             directory: env::var("GLOCKWORK_SITE").ok()?.into(),
         };
-        site.shell(
-            0,
-            &format!("tar -C / --ignore-failed-read -cf /site/new.tar {STATE}"),
-        )
-        .unwrap();
-        for machine in (0..MACHINES).filter(|&it| !site.has_ids(it)) {
-            site.shell(
-                machine,
-                &format!("echo '{HIDE_IDS}' >>/etc/at-boot; {HIDE_IDS}"),
+        testbed
+            .shell(
+                0,
+                &format!("tar -C / --ignore-failed-read -cf /site/new.tar {STATE}"),
             )
             .unwrap();
+        for machine in (0..MACHINES).filter(|&it| !testbed.has_ids(it)) {
+            testbed
+                .shell(
+                    machine,
+                    &format!("echo '{HIDE_IDS}' >>/etc/at-boot; {HIDE_IDS}"),
+                )
+                .unwrap();
         }
-        Some(site)
+        Some(testbed)
     }
 
     fn name(&self, machine: usize) -> String {
@@ -73,7 +75,7 @@ impl Containers {
     }
 }
 
-impl Site for Containers {
+impl Testbed for Containers {
     fn start(&self, machine: usize, command: &Command, interruption: Option<u64>) -> Outcome {
         let line = match command {
             Command::Init => "dlm cluster init".into(),
@@ -125,22 +127,24 @@ impl Site for Containers {
         docker(&["kill", &self.name(machine)]).unwrap();
     }
 
-    fn operate(&self, machine: usize, surgery: &Surgery) {
+    fn change_offline(&self, machine: usize, change: &OfflineChange) {
         let restore = |name| format!("rm -rf {STATE}; tar -xf /site/{name}.tar");
-        let line = match surgery {
-            Surgery::Snapshot => format!(
+        let line = match change {
+            OfflineChange::Snapshot => format!(
                 "tar --ignore-failed-read -cf /site/{}.tar {STATE}",
                 NAMES[machine]
             ),
-            Surgery::Restore(original) => restore(NAMES[*original]),
-            Surgery::Wipe => restore("new"),
-            Surgery::WipeServer => "rm -rf var/lib/glockwork".into(),
+            OfflineChange::Restore(original) => restore(NAMES[*original]),
+            OfflineChange::Wipe => restore("new"),
+            OfflineChange::WipeServer => "rm -rf var/lib/glockwork".into(),
             // The engine makes the hostname and /dev anew at each boot.
-            Surgery::Rename(name) => format!("echo 'echo {name} >/etc/hostname' >>/etc/at-boot"),
-            Surgery::SwapDisks(one, other) => format!(
+            OfflineChange::Rename(name) => {
+                format!("echo 'echo {name} >/etc/hostname' >>/etc/at-boot")
+            }
+            OfflineChange::SwapDisks(one, other) => format!(
                 "echo '(cd /dev/mapper; mv {one} c; mv {other} {one}; mv c {other})' >>/etc/at-boot"
             ),
-            Surgery::Detach(name) => {
+            OfflineChange::Detach(name) => {
                 format!("echo 'mkdir /dev/late; mv /dev/mapper/{name} /dev/late' >>/etc/at-boot")
             }
         };
@@ -176,7 +180,7 @@ impl Site for Containers {
         let line = "dlm lock --try walk -- sh -c '>/site/held; while [ -e /site/held ]; do sleep 0.1; done'";
         std::thread::scope(|scope| {
             let holder = scope.spawn(|| self.shell(machine, line));
-            crate::site::until("the lock is held", || held.exists() || holder.is_finished());
+            crate::testbed::until("the lock is held", || held.exists() || holder.is_finished());
             during();
             let _ = fs::remove_file(&held);
             let held = holder.join().unwrap();
@@ -227,7 +231,7 @@ impl Site for Containers {
             .unwrap();
     }
 
-    fn write_word(&self, machine: usize, directory: &str, word: &str) {
+    fn write_test_data(&self, machine: usize, directory: &str, word: &str) {
         self.shell(
             machine,
             &format!("cd {directory}; printf {word} >word; sync word ."),
@@ -235,7 +239,7 @@ impl Site for Containers {
         .unwrap();
     }
 
-    fn word(&self, machine: usize, directory: &str) -> String {
+    fn read_test_data(&self, machine: usize, directory: &str) -> String {
         self.shell(
             machine,
             &format!("cd {directory}; [ ! -e word ] || cat word"),

@@ -4,6 +4,6 @@ mod containers;
 mod faults;
 mod random;
 mod released;
-mod site;
 mod systemd;
+mod testbed;
 mod threads;

@@ -1,7 +1,12 @@
-//! An operator's random walk over four machines. The operator cures each fault as the manual says. Both before and
-//! after the cure, no lock has two holders and each directory has its own volume or none. After each step, all hosts
-//! are in one healthy cluster, and each mounted directory has the last synced write, or that of a restored backup. The
-//! seed chooses the steps, but not their timing.
+//! A random test of cluster administration on four hosts. The tests in `faults.rs` cover one case each, but some bugs
+//! appear only after a sequence of changes. Here a simulated operator takes random steps, such as joining, cloning or
+//! wiping a host, and repairs each injected fault as the manual describes.
+//!
+//! Both before and after a repair, the test checks that no lock has two holders, and that each directory has either the
+//! correct volume or no volume. After each step, all hosts must be in one healthy cluster, and each mounted directory
+//! must contain the last synced write, or the contents of a restored backup.
+//!
+//! The seed determines the steps, but not their timing.
 
 use std::collections::BTreeSet;
 use std::env;
@@ -13,13 +18,13 @@ use rand::seq::{IndexedRandom, IteratorRandom, SliceRandom};
 use rand::{Rng, SeedableRng};
 
 use crate::containers::Containers;
-use crate::site::{Command, NAMES, Site, Surgery, eventually, until};
+use crate::testbed::{Command, NAMES, OfflineChange, Testbed, eventually, until};
 use crate::threads::Threads;
 
 const MACHINES: [usize; 4] = [0, 1, 2, 3];
 const VOLUMES: [&str; 2] = ["/srv/a", "/srv/b"];
 const DISKS: [&str; 3] = ["a", "b", "spare"];
-/// The place in [`RandomTest::disks`] of the one that has no volume, or a copy.
+/// The index in [`RandomTest::disks`] of the spare disk, which is empty or has a copy of a volume.
 const SPARE: usize = 2;
 const AUTHORITIES: &str = "/etc/glockwork/cluster/authorities.pem";
 
@@ -36,7 +41,7 @@ struct Machine {
 }
 
 struct RandomTest<'a> {
-    site: &'a dyn Site,
+    testbed: &'a dyn Testbed,
     random: StdRng,
     machines: [Machine; 4],
     /// Each volume's disk.
@@ -69,14 +74,14 @@ impl<'a> RandomTest<'a> {
         ("delay a disk", Self::delay_disk),
     ];
 
-    fn run(site: &'a dyn Site, seed: u64, steps: usize) {
+    fn run(testbed: &'a dyn Testbed, seed: u64, steps: usize) {
         let machines = MACHINES.map(|one| Machine {
             hostname: NAMES[one].into(),
             names: DISKS,
             ..Machine::default()
         });
         let mut test = Self {
-            site,
+            testbed,
             random: StdRng::seed_from_u64(seed),
             machines,
             disks: [0, 1, 2],
@@ -85,7 +90,7 @@ impl<'a> RandomTest<'a> {
         test.carry_out(&[(0, Command::Init)]);
         test.machines[0].joined = Some((NAMES[0].into(), Command::Init));
         let cluster = test.cluster_of(0);
-        // Each kind of step has its turn before another comes again, unless it is impossible.
+        // Every kind of step that is possible runs once before any kind is repeated.
         let (mut deck, mut done) = (Vec::new(), 0);
         while done < steps {
             let Some(place) = deck
@@ -103,7 +108,7 @@ impl<'a> RandomTest<'a> {
                 test.machines.iter().map(|one| one.volumes.len()).sum(),
             );
             for &host in &hosts {
-                site.settles(host, hosts.len(), mounts);
+                testbed.await_healthy(host, hosts.len(), mounts);
                 assert_eq!(test.cluster_of(host), cluster);
                 for volume in test.machines[host].volumes.clone() {
                     test.check_and_write(host, volume);
@@ -114,22 +119,22 @@ impl<'a> RandomTest<'a> {
     }
 
     fn check_and_write(&mut self, host: usize, volume: usize) {
-        let (site, directory) = (self.site, VOLUMES[volume]);
+        let (testbed, directory) = (self.testbed, VOLUMES[volume]);
         until("the volume is mounted", || {
-            site.disk_on(host, directory).is_some()
+            testbed.disk_on(host, directory).is_some()
         });
         assert_eq!(
-            site.word(host, directory),
+            testbed.read_test_data(host, directory),
             self.words[volume],
             "{directory} on {}",
             NAMES[host]
         );
         self.words[volume] = self.random.random::<u32>().to_string();
-        site.write_word(host, directory, &self.words[volume]);
+        testbed.write_test_data(host, directory, &self.words[volume]);
     }
 
     fn cluster_of(&self, host: usize) -> String {
-        self.site
+        self.testbed
             .read(host, AUTHORITIES)
             .unwrap()
             .lines()
@@ -142,12 +147,13 @@ impl<'a> RandomTest<'a> {
         let (tries, mut outcomes) = (MACHINES.map(|one| (one, Command::TryLock)), Vec::new());
         // Until a dead host's fence is confirmed, nobody gets a lock of its server.
         let awaits_fence = || {
-            let status = self.site.run(holder, &Command::Status);
+            let status = self.testbed.run(holder, &Command::Status);
             status.is_ok_and(|status| status.contains("dlm fence confirm"))
         };
         until("a healthy host holds a lock", || {
-            let has_held =
-                (self.site).holding(holder, &mut || outcomes = self.site.at_once(&tries));
+            let has_held = (self.testbed).holding(holder, &mut || {
+                outcomes = self.testbed.run_concurrently(&tries)
+            });
             if !has_held {
                 outcomes.clear();
             }
@@ -159,7 +165,7 @@ impl<'a> RandomTest<'a> {
         );
         for machine in MACHINES {
             for (disk, directory) in self.disks.map(|it| DISKS[it]).into_iter().zip(VOLUMES) {
-                let found = self.site.disk_on(machine, directory);
+                let found = self.testbed.disk_on(machine, directory);
                 assert!(
                     found.as_ref().is_none_or(|found| found == disk),
                     "{directory} has {found:?}"
@@ -194,9 +200,16 @@ impl<'a> RandomTest<'a> {
             .then(|| self.random.random_range(0..6000));
         println!("  {commands:?}, interrupted: {interruption:?}");
         if interruption.is_some() {
-            let _ = self.site.start(commands[0].0, &commands[0].1, interruption);
+            let _ = self
+                .testbed
+                .start(commands[0].0, &commands[0].1, interruption);
         }
-        for (place, outcome) in self.site.at_once(commands).into_iter().enumerate() {
+        for (place, outcome) in self
+            .testbed
+            .run_concurrently(commands)
+            .into_iter()
+            .enumerate()
+        {
             let was_done = |why: &String| {
                 why.contains("has no host") || why.contains("has not set up a volume")
             };
@@ -219,7 +232,7 @@ impl<'a> RandomTest<'a> {
             .take(self.random.random_range(1..=2))
         {
             let machine = &mut self.machines[spare];
-            let command = self.site.invitation(inviter, &machine.hostname);
+            let command = self.testbed.invitation(inviter, &machine.hostname);
             machine.joined = Some((machine.hostname.clone(), command.clone()));
             commands.push((spare, command));
         }
@@ -235,11 +248,11 @@ impl<'a> RandomTest<'a> {
 
     fn forget(&mut self, host: usize) {
         until("the host has left", || {
-            !self.site.state(host).contains("glockwork-host.service")
+            !self.testbed.state(host).contains("glockwork-host.service")
         });
-        assert_eq!(self.site.read(host, AUTHORITIES), None);
+        assert_eq!(self.testbed.read(host, AUTHORITIES), None);
         assert_eq!(
-            VOLUMES.map(|directory| self.site.disk_on(host, directory)),
+            VOLUMES.map(|directory| self.testbed.disk_on(host, directory)),
             [None, None]
         );
         let machine = &mut self.machines[host];
@@ -250,7 +263,7 @@ impl<'a> RandomTest<'a> {
         let hosts = self.hosts();
         let (one, other) = (hosts[0], *hosts.get(1)?);
         match self.random.random_range(0..3) {
-            0 => drop(self.site.must(one, &self.removal(one, false))),
+            0 => drop(self.testbed.must(one, &self.removal(one, false))),
             1 if hosts.len() == 4 => {
                 self.carry_out(&[
                     (other, self.removal(one, false)),
@@ -266,7 +279,7 @@ impl<'a> RandomTest<'a> {
 
     fn wanted(&self, host: usize, volume: usize) -> Wanted {
         let disk = self.machines[host].names[self.disks[volume]];
-        self.site.wanted(disk, VOLUMES[volume])
+        self.testbed.wanted(disk, VOLUMES[volume])
     }
 
     fn add(&mut self) -> Option<()> {
@@ -319,8 +332,8 @@ impl<'a> RandomTest<'a> {
     fn make_mistakes(&mut self) -> Option<()> {
         let (host, volume) = self.mount()?;
         let other = self.hosts().into_iter().find(|&one| one != host)?;
-        let (site, directory, both) = (self.site, VOLUMES[volume], [host, other]);
-        let fence = Some(if site.fence() == Fence::Lease {
+        let (testbed, directory, both) = (self.testbed, VOLUMES[volume], [host, other]);
+        let fence = Some(if testbed.fence() == Fence::Lease {
             Fence::Manual
         } else {
             Fence::Lease
@@ -329,11 +342,11 @@ impl<'a> RandomTest<'a> {
             directory: directory.into(),
             ..self.wanted(other, volume ^ 1)
         };
-        site.set_busy(host, directory, true);
+        testbed.set_busy(host, directory, true);
         for (machine, command, why) in [
             (
                 other,
-                Command::Add(site.wanted("local", directory)),
+                Command::Add(testbed.wanted("local", directory)),
                 "has none",
             ),
             (other, Command::Add(wrong_disk), "another directory"),
@@ -349,40 +362,43 @@ impl<'a> RandomTest<'a> {
             (other, self.removal(host, false), "busy"),
             (host, Command::Reset, "busy"),
         ] {
-            site.refuses(machine, &command, why, &both);
+            testbed.refuses(machine, &command, why, &both);
         }
-        site.set_busy(host, directory, false);
+        testbed.set_busy(host, directory, false);
         Some(())
     }
 
     fn rename(&mut self) -> Option<()> {
         let host = self.hosts()[0];
         self.machines[host].hostname += "x";
-        self.site
-            .reboot_with(host, &Surgery::Rename(self.machines[host].hostname.clone()));
+        self.testbed.reboot_with(
+            host,
+            &OfflineChange::Rename(self.machines[host].hostname.clone()),
+        );
         Some(())
     }
 
     fn snapshot(&mut self, host: usize) {
-        self.site.reboot_with(host, &Surgery::Snapshot);
+        self.testbed.reboot_with(host, &OfflineChange::Snapshot);
         let (hosts, mounts) = (
             self.hosts().len(),
             self.machines.iter().map(|one| one.volumes.len()).sum(),
         );
-        self.site.settles(host, hosts, mounts);
-        // Nothing tells a restored only server at once that it has company; a test of its own covers that.
+        self.testbed.await_healthy(host, hosts, mounts);
+        // A snapshot of a cluster's only server does not know of later servers. `faults.rs` tests that case.
         self.machines[host].has_snapshot = hosts > 1;
     }
 
     fn clone_host(&mut self) -> Option<()> {
         let (clone, original) = (*self.spares().choose(&mut self.random)?, self.hosts()[0]);
         self.snapshot(original);
-        self.site.reboot_with(clone, &Surgery::Restore(original));
+        self.testbed
+            .reboot_with(clone, &OfflineChange::Restore(original));
         self.check_safety(original);
         let join = self
-            .site
+            .testbed
             .invitation(original, &self.machines[clone].hostname);
-        self.site
+        self.testbed
             .refuses(clone, &join, "is a clone", &[clone, original]);
         self.carry_out(&[(clone, Command::Reset)]);
         self.forget(clone);
@@ -391,12 +407,12 @@ impl<'a> RandomTest<'a> {
 
     fn wipe(&mut self) -> Option<()> {
         let hosts = self.hosts();
-        let surgery = if self.random.random() {
-            Surgery::Wipe
+        let change = if self.random.random() {
+            OfflineChange::Wipe
         } else {
-            Surgery::WipeServer
+            OfflineChange::WipeServer
         };
-        self.damage(hosts[0], *hosts.get(2)?, &surgery);
+        self.damage(hosts[0], *hosts.get(2)?, &change);
         Some(())
     }
 
@@ -408,15 +424,15 @@ impl<'a> RandomTest<'a> {
             self.snapshot(host);
             self.add();
         }
-        self.damage(host, healthy, &Surgery::Restore(host));
+        self.damage(host, healthy, &OfflineChange::Restore(host));
         Some(())
     }
 
     /// Damages a host's system disk, and then takes the host out.
-    fn damage(&mut self, host: usize, healthy: usize, surgery: &Surgery) {
-        self.site.reboot_with(host, surgery);
+    fn damage(&mut self, host: usize, healthy: usize, change: &OfflineChange) {
+        self.testbed.reboot_with(host, change);
         self.check_safety(healthy);
-        self.site.must(host, &Command::Reset);
+        self.testbed.must(host, &Command::Reset);
         self.carry_out(&[(healthy, self.removal(host, true))]);
         let volumes = self.machines[host].volumes.clone();
         self.forget(host);
@@ -429,7 +445,7 @@ impl<'a> RandomTest<'a> {
             {
                 self.machines[healthy].volumes.insert(volume);
                 let add = Command::Add(self.wanted(healthy, volume));
-                self.site.must(healthy, &add);
+                self.testbed.must(healthy, &add);
             }
         }
     }
@@ -437,7 +453,7 @@ impl<'a> RandomTest<'a> {
     fn cut_power(&mut self) -> Option<()> {
         let mut hosts = self.hosts();
         hosts.truncate(self.random.random_range(1..=4));
-        hosts.iter().for_each(|&host| self.site.cut_power(host));
+        hosts.iter().for_each(|&host| self.testbed.cut_power(host));
         let mut swapped = Vec::new();
         for host in hosts {
             if self.random.random() {
@@ -445,7 +461,7 @@ impl<'a> RandomTest<'a> {
                 self.swap_disks(host, one, (one + 1) % DISKS.len());
                 swapped.push(host);
             }
-            self.site.power_on(host);
+            self.testbed.power_on(host);
         }
         swapped.into_iter().for_each(|host| self.name_disks(host));
         Some(())
@@ -454,8 +470,8 @@ impl<'a> RandomTest<'a> {
     fn swap_disks(&mut self, host: usize, one: usize, other: usize) {
         let names = &mut self.machines[host].names;
         names.swap(one, other);
-        self.site
-            .operate(host, &Surgery::SwapDisks(names[one], names[other]));
+        self.testbed
+            .change_offline(host, &OfflineChange::SwapDisks(names[one], names[other]));
     }
 
     /// Tells a host without ids under which names its disks are now.
@@ -463,10 +479,10 @@ impl<'a> RandomTest<'a> {
         for &volume in self.machines[host]
             .volumes
             .iter()
-            .filter(|_| !self.site.has_ids(host))
+            .filter(|_| !self.testbed.has_ids(host))
         {
             eventually(|| {
-                self.site
+                self.testbed
                     .run(host, &Command::Add(self.wanted(host, volume)))
             });
         }
@@ -481,14 +497,14 @@ impl<'a> RandomTest<'a> {
 
     fn set_mounted(&self, volume: usize, is_mounted: bool) {
         for host in self.users(volume) {
-            self.site.set_mounted(host, VOLUMES[volume], is_mounted);
+            self.testbed.set_mounted(host, VOLUMES[volume], is_mounted);
         }
     }
 
     /// Unmounts a volume everywhere, and copies it to the spare disk.
     fn copy(&self, volume: usize) {
         self.set_mounted(volume, false);
-        self.site
+        self.testbed
             .copy_disk(DISKS[self.disks[volume]], DISKS[self.disks[SPARE]]);
     }
 
@@ -514,13 +530,13 @@ impl<'a> RandomTest<'a> {
             self.machines[absent]
                 .volumes
                 .iter()
-                .for_each(|&it| self.site.set_mounted(absent, VOLUMES[it], false));
-            self.site.cut_power(absent);
+                .for_each(|&it| self.testbed.set_mounted(absent, VOLUMES[it], false));
+            self.testbed.cut_power(absent);
         }
         self.disks.swap(volume, SPARE);
         let wanted = self.wanted(host, volume);
         if is_old {
-            self.site.refuses(
+            self.testbed.refuses(
                 host,
                 &Command::Add(wanted.clone()),
                 "fs-node add --replace",
@@ -534,18 +550,18 @@ impl<'a> RandomTest<'a> {
         self.carry_out(&[(host, command)]);
         self.check_and_write(host, volume);
         // The others come first, so that no running mount keeps them from the old disk.
-        self.site.set_mounted(host, VOLUMES[volume], false);
-        absent.into_iter().for_each(|it| self.site.power_on(it));
+        self.testbed.set_mounted(host, VOLUMES[volume], false);
+        absent.into_iter().for_each(|it| self.testbed.power_on(it));
         for other in self.users(volume).into_iter().filter(|&it| it != host) {
-            self.site.set_mounted(other, VOLUMES[volume], true);
+            self.testbed.set_mounted(other, VOLUMES[volume], true);
             self.check_safety(host);
-            if !(self.site.has_ids(host) && self.site.has_ids(other)) {
-                self.site
+            if !(self.testbed.has_ids(host) && self.testbed.has_ids(other)) {
+                self.testbed
                     .must(other, &Command::Add(self.wanted(other, volume)));
             }
             self.check_and_write(other, volume);
         }
-        self.site.set_mounted(host, VOLUMES[volume], true);
+        self.testbed.set_mounted(host, VOLUMES[volume], true);
     }
 
     fn move_volume(&mut self) -> Option<()> {
@@ -568,15 +584,16 @@ impl<'a> RandomTest<'a> {
         let (host, volume) = self.mount()?;
         self.back_up(volume);
         self.set_mounted(volume, false);
-        self.site.cut_power(host);
+        self.testbed.cut_power(host);
         if self.random.random() {
             self.swap_disks(host, self.disks[volume], self.disks[SPARE]);
         }
         let name = self.machines[host].names[self.disks[volume]];
-        self.site.operate(host, &Surgery::Detach(name));
-        self.site.power_on(host);
+        self.testbed
+            .change_offline(host, &OfflineChange::Detach(name));
+        self.testbed.power_on(host);
         self.check_safety(host);
-        self.site.attach(host, name);
+        self.testbed.attach(host, name);
         self.name_disks(host);
         self.set_mounted(volume, true);
         Some(())
@@ -585,8 +602,8 @@ impl<'a> RandomTest<'a> {
 
 #[test]
 fn random_operations_keep_one_cluster_and_each_volume_on_its_directory() {
-    if let Some(site) = Containers::given() {
-        return RandomTest::run(&site, seeds::one_or(1), 60);
+    if let Some(testbed) = Containers::given() {
+        return RandomTest::run(&testbed, seeds::one_or(1), 60);
     }
     let (count, steps) = if env::var_os("GLOCKWORK_LONG").is_some() {
         (10, 60)

@@ -9,8 +9,8 @@ use glockwork_hosts::volumes::{self, Fence, Label, Storage, Wanted};
 use tokio::runtime::Runtime;
 
 use crate::faults::waits;
-use crate::site::Site;
 use crate::systemd::Files;
+use crate::testbed::Testbed;
 use crate::threads::Threads;
 
 struct WithoutGenerations;
@@ -39,7 +39,7 @@ impl Storage for WithoutGenerations {
 
 #[test]
 fn a_released_program_adds_a_volume_and_mounts_no_old_copy() {
-    let site = Threads::new(3);
+    let testbed = Threads::new(3);
     let add = |machine: usize, disk: &str| {
         let wanted = Wanted {
             device: format!("/dev/mapper/{disk}"),
@@ -48,23 +48,23 @@ fn a_released_program_adds_a_volume_and_mounts_no_old_copy() {
             fence: Some(Fence::Lease),
             options: Vec::new(),
         };
-        let store = site.computers[machine].store();
+        let store = testbed.mock_hosts[machine].store();
         let servers = store.servers()?;
         Runtime::new()?.block_on(volumes::add(&store, &servers, &WithoutGenerations, &wanted))
     };
     add(0, "a").unwrap();
-    site.copy_disk("a", "spare");
+    testbed.copy_disk("a", "spare");
     add(1, "a").unwrap();
-    assert_eq!(site.disk_on(1, "/srv/a").unwrap(), "a");
-    let prepared = volumes::prepare(&site.computers[1].store(), &WithoutGenerations, "srv-a");
+    assert_eq!(testbed.disk_on(1, "/srv/a").unwrap(), "a");
+    let prepared = volumes::prepare(&testbed.mock_hosts[1].store(), &WithoutGenerations, "srv-a");
     assert_eq!(prepared.unwrap(), Ok(()));
 
     for machine in [0, 1] {
-        site.set_mounted(machine, "/srv/a", false);
+        testbed.set_mounted(machine, "/srv/a", false);
     }
     thread::scope(|scope| {
         scope.spawn(|| add(2, "spare").unwrap());
-        waits(&site, 2, "is an old copy");
-        site.copy_disk("a", "spare");
+        waits(&testbed, 2, "is an old copy");
+        testbed.copy_disk("a", "spare");
     });
 }

@@ -1,5 +1,6 @@
-//! A machine within the test's process. Its units are threads with the real host's service and the real lock server. A
-//! disk is a file with a UUID, a generation and a word. A mount is its session, and the real check of its disk.
+//! A mock host within the test's process. Its systemd units are threads, which run the real host service and the real
+//! lock server. A disk is a file with a UUID, a generation and one line of test data. A mount consists of a session and
+//! the real check of its disk.
 
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
@@ -20,7 +21,7 @@ use glockwork_testing::servers::{LONG_LEASE_MS, Leases};
 use tokio::sync::oneshot;
 use tokio::time::{sleep, timeout};
 
-use crate::site::until;
+use crate::testbed::until;
 
 const HOST: &str = "glockwork-host.service";
 const ENABLED: &str = "etc/systemd/system/wants";
@@ -28,8 +29,8 @@ const ENABLED: &str = "etc/systemd/system/wants";
 thread_local! {
     /// The session of the thread's program.
     static SESSION: RefCell<Option<Client>> = const { RefCell::new(None) };
-    /// The program is killed before it calls systemctl for this time.
-    pub(crate) static CALLS_LEFT: Cell<u64> = const { Cell::new(u64::MAX) };
+    /// How many more times the program may call systemctl. The call after those kills the program.
+    pub(crate) static SYSTEMCTL_CALLS_LEFT: Cell<u64> = const { Cell::new(u64::MAX) };
 }
 
 /// Runs a program until it ends or `stop` does. Closes its session if `stop` says so.
@@ -67,13 +68,13 @@ pub(crate) struct State {
     units: BTreeMap<String, (oneshot::Sender<bool>, JoinHandle<()>)>,
 }
 
-pub(crate) struct Computer {
+pub(crate) struct MockHost {
     pub(crate) root: PathBuf,
     state: Mutex<State>,
     this: Weak<Self>,
 }
 
-impl Computer {
+impl MockHost {
     pub(crate) fn new(root: PathBuf) -> Arc<Self> {
         Arc::new_cyclic(|this| Self {
             root,
@@ -243,7 +244,7 @@ impl Computer {
     }
 }
 
-impl System for Computer {
+impl System for MockHost {
     fn machine(&self) -> Machine {
         self.state().machine.clone()
     }
@@ -257,7 +258,7 @@ impl System for Computer {
     }
 
     fn systemctl(&self, arguments: &[&str]) -> io::Result<()> {
-        if CALLS_LEFT.replace(CALLS_LEFT.get().wrapping_sub(1)) == 0 {
+        if SYSTEMCTL_CALLS_LEFT.replace(SYSTEMCTL_CALLS_LEFT.get().wrapping_sub(1)) == 0 {
             panic::resume_unwind(Box::new("killed"));
         }
         let (verb, unit, is_now) = (

@@ -1,4 +1,5 @@
-//! A site whose machines are threads of the test, each with a directory and a loopback address.
+//! A [`Testbed`] that runs within the test's process, so it needs neither containers nor root. Each host is a
+//! [`MockHost`] with its own root directory and loopback address, and its systemd units are threads.
 
 use std::collections::BTreeMap;
 use std::future::pending;
@@ -18,15 +19,42 @@ use glockwork_testing::net::free_address;
 use tempfile::TempDir;
 use tokio::time::{sleep, timeout};
 
-use crate::site::{Command, NAMES, Outcome, Site, Surgery, unit_of};
-use crate::systemd::{CALLS_LEFT, Computer, Disk, Files, run_program};
+use crate::systemd::{Disk, Files, MockHost, SYSTEMCTL_CALLS_LEFT, run_program};
+use crate::testbed::{Command, NAMES, OfflineChange, Outcome, Testbed, unit_of};
 
+/// The contents of files, by their paths below a host's root directory.
 type Tree = BTreeMap<PathBuf, Vec<u8>>;
 
 pub(crate) struct Threads {
-    pub(crate) computers: Vec<Arc<Computer>>,
+    pub(crate) mock_hosts: Vec<Arc<MockHost>>,
     snapshots: Mutex<BTreeMap<usize, Tree>>,
     directory: TempDir,
+}
+
+/// How a command is interrupted.
+#[derive(Clone, Copy)]
+enum Interruption {
+    /// The command may call systemctl this many times, and is killed at its next call.
+    Kill { systemctl_calls: u64 },
+    /// The command gets Ctrl-C after this delay.
+    CtrlC { delay: Duration },
+}
+
+impl Interruption {
+    const KILL_POINTS: u64 = 3;
+    const DELAY_MS_MAX: u64 = 400;
+
+    /// Chooses each kind of interruption with equal probability.
+    const fn from_random(random: u64) -> Self {
+        let (lowest_bit, other_bits) = (random & 1, random >> 1);
+        if lowest_bit == 0 {
+            let systemctl_calls = other_bits % Self::KILL_POINTS;
+            Self::Kill { systemctl_calls }
+        } else {
+            let delay = Duration::from_millis(random % Self::DELAY_MS_MAX);
+            Self::CtrlC { delay }
+        }
+    }
 }
 
 pub(crate) fn new_address() -> String {
@@ -34,54 +62,52 @@ pub(crate) fn new_address() -> String {
 }
 
 impl Threads {
-    /// Makes the machines, and a cluster of the first `hosts`.
+    /// Boots a mock host for each of [`NAMES`], and forms a cluster of the first `hosts` of them.
     pub(crate) fn new(hosts: usize) -> Self {
         let directory = tempfile::tempdir().unwrap();
-        let computers = NAMES.map(|name| {
-            let computer = Computer::new(directory.path().join(name));
-            fs::create_dir_all(computer.place("dev/mapper")).unwrap();
+        let mock_hosts = NAMES.map(|name| {
+            let mock_host = MockHost::new(directory.path().join(name));
+            fs::create_dir_all(mock_host.place("dev/mapper")).unwrap();
             for (disk, parent) in [
                 ("a", directory.path()),
                 ("b", directory.path()),
                 ("spare", directory.path()),
-                ("local", &computer.root),
+                ("local", &mock_host.root),
             ] {
                 fs::write(parent.join(disk), "").unwrap();
-                symlink(parent.join(disk), computer.place("dev/mapper").join(disk)).unwrap();
+                symlink(parent.join(disk), mock_host.place("dev/mapper").join(disk)).unwrap();
             }
-            let mut state = computer.state();
+            let mut state = mock_host.state();
             (state.machine.hostname, state.machine.hardware) = (name.into(), Some(name.into()));
             state.address = new_address();
             drop(state);
-            computer.boot();
-            computer
+            mock_host.boot();
+            mock_host
         });
-        let site = Self {
-            computers: computers.into(),
+        let testbed = Self {
+            mock_hosts: mock_hosts.into(),
             snapshots: Mutex::default(),
             directory,
         };
         for (machine, name) in NAMES[..hosts].iter().enumerate() {
-            site.must(
-                machine,
-                &if machine == 0 {
-                    Command::Init
-                } else {
-                    site.invitation(0, name)
-                },
-            );
+            let command = if machine == 0 {
+                Command::Init
+            } else {
+                testbed.invitation(0, name)
+            };
+            testbed.must(machine, &command);
         }
-        site
+        testbed
     }
 
     fn mounted(&self, machine: usize, directory: &str) -> Disk {
-        let computer = &self.computers[machine];
-        Disk(computer.mounted_on(&computer.place(directory)).unwrap())
+        let mock_host = &self.mock_hosts[machine];
+        Disk(mock_host.mounted_on(&mock_host.place(directory)).unwrap())
     }
 
     pub(crate) fn edit(&self, machine: usize, path: &str, change: impl FnOnce(String) -> String) {
         fs::write(
-            self.computers[machine].place(path),
+            self.mock_hosts[machine].place(path),
             change(self.read(machine, path).unwrap()),
         )
         .unwrap();
@@ -90,14 +116,14 @@ impl Threads {
 
 impl Drop for Threads {
     fn drop(&mut self) {
-        self.computers
+        self.mock_hosts
             .iter()
-            .for_each(|computer| computer.cut_power());
+            .for_each(|mock_host| mock_host.cut_power());
     }
 }
 
-async fn execute(computer: &Computer, command: &Command) -> Result<String> {
-    let (store, address) = (&computer.store(), computer.state().address.clone());
+async fn execute(mock_host: &MockHost, command: &Command) -> Result<String> {
+    let (store, address) = (&mock_host.store(), mock_host.state().address.clone());
     match command {
         Command::Init => hosts::init(store, Some(&address)).await,
         Command::Invite(name) => Ok(hosts::invite(store, name, Duration::from_secs(3600))
@@ -123,14 +149,14 @@ async fn execute(computer: &Computer, command: &Command) -> Result<String> {
                 store, &servers, seen,
             ))?)
         }
-        Command::TryLock => with_lock(computer, |_, _| String::new()).await,
+        Command::TryLock => with_lock(mock_host, |_, _| String::new()).await,
     }
 }
 
-async fn with_lock<T>(computer: &Computer, work: impl FnOnce(&Client, &Guard) -> T) -> Result<T> {
+async fn with_lock<T>(mock_host: &MockHost, work: impl FnOnce(&Client, &Guard) -> T) -> Result<T> {
     let options = ConnectOptions {
-        servers: computer.store().servers()?,
-        name: computer.machine().hostname + ":1",
+        servers: mock_host.store().servers()?,
+        name: mock_host.machine().hostname + ":1",
     };
     let client = timeout(Duration::from_secs(3), Client::connect(options)).await??;
     let locking = async {
@@ -138,7 +164,7 @@ async fn with_lock<T>(computer: &Computer, work: impl FnOnce(&Client, &Guard) ->
             client
                 .lockspace("default")
                 .await?
-                .try_lock("walk", Mode::Ex)
+                .try_lock("random-test", Mode::Ex)
                 .await?,
         )
     };
@@ -156,30 +182,30 @@ fn read_tree(root: &Path, path: &Path, tree: &mut Tree) {
     }
 }
 
-fn tree_of(computer: &Computer, paths: [&str; 2]) -> Tree {
+fn tree_of(mock_host: &MockHost, paths: [&str; 2]) -> Tree {
     let mut tree = Tree::new();
     paths
         .iter()
-        .for_each(|path| read_tree(&computer.root, path.as_ref(), &mut tree));
+        .for_each(|path| read_tree(&mock_host.root, path.as_ref(), &mut tree));
     tree
 }
 
-impl Site for Threads {
+impl Testbed for Threads {
     fn start(&self, machine: usize, command: &Command, interruption: Option<u64>) -> Outcome {
+        let interruption = interruption.map(Interruption::from_random);
+        let ctrl_c = async move {
+            match interruption {
+                Some(Interruption::CtrlC { delay }) => sleep(delay).await,
+                _ => pending().await,
+            }
+            // After Ctrl-C, the command still closes its session.
+            true
+        };
         let program = || {
-            // Half of the interruptions kill the command between two of its steps, and half are Ctrl-C while it waits.
-            CALLS_LEFT.set(
-                interruption
-                    .filter(|at| at % 2 == 0)
-                    .map_or(u64::MAX, |at| at / 2 % 3),
-            );
-            run_program(execute(&self.computers[machine], command), async {
-                match interruption.filter(|at| at % 2 == 1) {
-                    Some(at) => sleep(Duration::from_millis(at % 400)).await,
-                    None => pending().await,
-                }
-                true
-            })
+            if let Some(Interruption::Kill { systemctl_calls }) = interruption {
+                SYSTEMCTL_CALLS_LEFT.set(systemctl_calls);
+            }
+            run_program(execute(&self.mock_hosts[machine], command), ctrl_c)
         };
         let ended = thread::scope(|scope| scope.spawn(program).join()).unwrap_or_else(|why| {
             assert_eq!(why.downcast_ref(), Some(&"killed"));
@@ -191,32 +217,32 @@ impl Site for Threads {
     }
 
     fn power_on(&self, machine: usize) {
-        self.computers[machine].boot();
+        self.mock_hosts[machine].boot();
     }
 
     fn cut_power(&self, machine: usize) {
-        self.computers[machine].cut_power();
+        self.mock_hosts[machine].cut_power();
     }
 
-    fn operate(&self, machine: usize, surgery: &Surgery) {
-        let computer = &self.computers[machine];
-        let delete = |path| drop(fs::remove_dir_all(computer.place(path)));
-        match surgery {
-            Surgery::Snapshot => drop(
+    fn change_offline(&self, machine: usize, change: &OfflineChange) {
+        let mock_host = &self.mock_hosts[machine];
+        let delete = |path| drop(fs::remove_dir_all(mock_host.place(path)));
+        match change {
+            OfflineChange::Snapshot => drop(
                 self.snapshots
                     .lock()
                     .unwrap()
-                    .insert(machine, tree_of(computer, ["etc", "var"])),
+                    .insert(machine, tree_of(mock_host, ["etc", "var"])),
             ),
-            Surgery::Wipe => ["etc", "var"].into_iter().for_each(delete),
-            Surgery::WipeServer => delete("var"),
-            Surgery::Rename(name) => computer.state().machine.hostname.clone_from(name),
-            Surgery::Restore(original) => {
-                self.operate(machine, &Surgery::Wipe);
+            OfflineChange::Wipe => ["etc", "var"].into_iter().for_each(delete),
+            OfflineChange::WipeServer => delete("var"),
+            OfflineChange::Rename(name) => mock_host.state().machine.hostname.clone_from(name),
+            OfflineChange::Restore(original) => {
+                self.change_offline(machine, &OfflineChange::Wipe);
                 let [old, new] =
-                    [*original, machine].map(|one| self.computers[one].root.to_str().unwrap());
+                    [*original, machine].map(|one| self.mock_hosts[one].root.to_str().unwrap());
                 for (path, bytes) in &self.snapshots.lock().unwrap()[original] {
-                    let (path, text) = (computer.root.join(path), str::from_utf8(bytes));
+                    let (path, text) = (mock_host.root.join(path), str::from_utf8(bytes));
                     fs::create_dir_all(path.parent().unwrap()).unwrap();
                     fs::write(
                         path,
@@ -225,13 +251,13 @@ impl Site for Threads {
                     .unwrap();
                 }
             }
-            Surgery::Detach(name) => fs::rename(
-                computer.place("dev/mapper").join(name),
-                computer.place("late"),
+            OfflineChange::Detach(name) => fs::rename(
+                mock_host.place("dev/mapper").join(name),
+                mock_host.place("late"),
             )
             .unwrap(),
-            Surgery::SwapDisks(one, other) => {
-                let parent = computer.place("dev/mapper");
+            OfflineChange::SwapDisks(one, other) => {
+                let parent = mock_host.place("dev/mapper");
                 for (old, new) in [(*one, "c"), (other, one), ("c", other)] {
                     fs::rename(parent.join(old), parent.join(new)).unwrap();
                 }
@@ -240,15 +266,15 @@ impl Site for Threads {
     }
 
     fn set_busy(&self, machine: usize, directory: &str, is_busy: bool) {
-        let computer = &self.computers[machine];
-        computer.state().busy = is_busy
-            .then(|| computer.place(directory))
+        let mock_host = &self.mock_hosts[machine];
+        mock_host.state().busy = is_busy
+            .then(|| mock_host.place(directory))
             .into_iter()
             .collect();
     }
 
     fn holding(&self, machine: usize, during: &mut dyn FnMut()) -> bool {
-        let held = with_lock(&self.computers[machine], |client, guard| {
+        let held = with_lock(&self.mock_hosts[machine], |client, guard| {
             during();
             client.lease().is_ok() && !guard.is_lost()
         });
@@ -256,9 +282,9 @@ impl Site for Threads {
     }
 
     fn disk_on(&self, machine: usize, directory: &str) -> Option<String> {
-        let computer = &self.computers[machine];
-        let disk = computer
-            .mounted_on(&computer.place(directory))?
+        let mock_host = &self.mock_hosts[machine];
+        let disk = mock_host
+            .mounted_on(&mock_host.place(directory))?
             .canonicalize()
             .unwrap();
         Some(disk.file_name()?.to_str()?.into())
@@ -269,10 +295,10 @@ impl Site for Threads {
     }
 
     fn attach(&self, machine: usize, name: &str) {
-        let computer = &self.computers[machine];
+        let mock_host = &self.mock_hosts[machine];
         fs::rename(
-            computer.place("late"),
-            computer.place("dev/mapper").join(name),
+            mock_host.place("late"),
+            mock_host.place("dev/mapper").join(name),
         )
         .unwrap();
     }
@@ -287,38 +313,38 @@ impl Site for Threads {
 
     fn set_mounted(&self, machine: usize, directory: &str, is_mounted: bool) {
         let verb = if is_mounted { "start" } else { "stop" };
-        self.computers[machine]
+        self.mock_hosts[machine]
             .systemctl(&[verb, &unit_of(directory)])
             .unwrap();
     }
 
-    fn write_word(&self, machine: usize, directory: &str, word: &str) {
+    fn write_test_data(&self, machine: usize, directory: &str, word: &str) {
         self.mounted(machine, directory)
             .with(|lines| lines[3] = word.into())
             .unwrap();
     }
 
-    fn word(&self, machine: usize, directory: &str) -> String {
+    fn read_test_data(&self, machine: usize, directory: &str) -> String {
         self.mounted(machine, directory)
             .with(|lines| lines[3].clone())
             .unwrap()
     }
 
     fn read(&self, machine: usize, path: &str) -> Option<String> {
-        fs::read_to_string(self.computers[machine].place(path)).ok()
+        fs::read_to_string(self.mock_hosts[machine].place(path)).ok()
     }
 
     fn state(&self, machine: usize) -> String {
-        let computer = &self.computers[machine];
-        let mut tree = tree_of(computer, ["etc", "local"]);
-        // The member list may still be learning of earlier commands. The files that are made from it stand in for it.
+        let mock_host = &self.mock_hosts[machine];
+        let mut tree = tree_of(mock_host, ["etc", "local"]);
+        // The member list may still change because of earlier commands, so compare only the files derived from it.
         tree.retain(|path, _| {
             !path.starts_with("etc/glockwork/cluster") || !path.to_str().unwrap().contains(".json")
         });
         let files = tree
             .iter()
             .map(|(path, bytes)| format!("{path:?} {}\n", String::from_utf8_lossy(bytes)));
-        format!("{}{:?}", String::from_iter(files), computer.state().mounts)
+        format!("{}{:?}", String::from_iter(files), mock_host.state().mounts)
     }
 
     fn fence(&self) -> Fence {

@@ -1,4 +1,8 @@
-//! What a test can do to a few machines that share the disks `a` and `b`. Each also has a disk `local`.
+//! The interface through which a test operates a few hosts: it runs commands on them, cuts their power and changes
+//! their disks. `threads.rs` implements the interface with mock hosts, and `containers.rs` with real systemd.
+//!
+//! The parameter `machine` is a host's index in [`NAMES`]. All hosts share the disks `a` and `b`, and each host also
+//! has a private disk named `local`.
 
 use std::thread::{scope, sleep};
 use std::time::{Duration, Instant};
@@ -26,22 +30,24 @@ pub(crate) enum Command {
     RemoveVolume(String),
     /// Prints the health status of `dlm status` as JSON.
     Status,
-    /// Succeeds if it gets the lock of [`Site::holding`] at once.
+    /// Succeeds if it gets the lock of [`Testbed::holding`] at once.
     TryLock,
 }
 
-/// A change to a machine that is off.
+/// A change that is made to a host while it is powered off.
 #[derive(Clone, Debug)]
-pub(crate) enum Surgery {
+pub(crate) enum OfflineChange {
     Snapshot,
     /// Replaces the system disk by the last snapshot of this or another machine.
     Restore(usize),
+    /// Deletes all of Glockwork's files from the system disk.
     Wipe,
+    /// Deletes the lock server's data, and keeps the settings.
     WipeServer,
     Rename(String),
     /// Exchanges two names of shared disks.
     SwapDisks(&'static str, &'static str),
-    /// Takes the disk with this name away, until [`Site::attach`].
+    /// Takes the disk with this name away, until [`Testbed::attach`].
     Detach(&'static str),
 }
 
@@ -54,14 +60,15 @@ pub(crate) fn unit_of(directory: &str) -> String {
     )
 }
 
-pub(crate) trait Site: Sync {
-    /// Runs a command, and interrupts it at a point that the number chooses.
+pub(crate) trait Testbed: Sync {
+    /// Runs a command. If `interruption` has a random number, that number selects how and when the command is
+    /// interrupted.
     fn start(&self, machine: usize, command: &Command, interruption: Option<u64>) -> Outcome;
     fn power_on(&self, machine: usize);
     fn cut_power(&self, machine: usize);
-    fn operate(&self, machine: usize, surgery: &Surgery);
+    fn change_offline(&self, machine: usize, change: &OfflineChange);
     fn set_busy(&self, machine: usize, directory: &str, is_busy: bool);
-    /// Runs `during` under a cluster lock. Returns whether the machine has held that all the time.
+    /// Runs `during` under a cluster lock. Returns whether the host has held the lock throughout.
     fn holding(&self, machine: usize, during: &mut dyn FnMut()) -> bool;
     /// Names the disk whose files the directory shows.
     fn disk_on(&self, machine: usize, directory: &str) -> Option<String>;
@@ -72,9 +79,9 @@ pub(crate) trait Site: Sync {
     fn copy_disk(&self, from: &str, to: &str);
     /// Stops the mount of a directory, or begins to start it.
     fn set_mounted(&self, machine: usize, directory: &str, is_mounted: bool);
-    /// Replaces the one word on a mounted volume, and syncs it.
-    fn write_word(&self, machine: usize, directory: &str, word: &str);
-    fn word(&self, machine: usize, directory: &str) -> String;
+    /// Replaces the test data on a mounted volume, and syncs it.
+    fn write_test_data(&self, machine: usize, directory: &str, word: &str);
+    fn read_test_data(&self, machine: usize, directory: &str) -> String;
     fn read(&self, machine: usize, path: &str) -> Option<String>;
     /// Describes the machine's settings, units, mounts and local disk.
     fn state(&self, machine: usize) -> String;
@@ -100,7 +107,7 @@ pub(crate) trait Site: Sync {
         assert_eq!(before, states(), "{command:?}");
     }
 
-    fn at_once(&self, commands: &[(usize, Command)]) -> Vec<Outcome> {
+    fn run_concurrently(&self, commands: &[(usize, Command)]) -> Vec<Outcome> {
         scope(|scope| {
             let started = Vec::from_iter(
                 commands
@@ -131,14 +138,14 @@ pub(crate) trait Site: Sync {
         }
     }
 
-    fn reboot_with(&self, machine: usize, surgery: &Surgery) {
+    fn reboot_with(&self, machine: usize, change: &OfflineChange) {
         self.cut_power(machine);
-        self.operate(machine, surgery);
+        self.change_offline(machine, change);
         self.power_on(machine);
     }
 
     /// Waits until the machine sees this many hosts and mounts, and no problem but that of having two servers.
-    fn settles(&self, machine: usize, hosts: usize, mounts: usize) -> serde_json::Value {
+    fn await_healthy(&self, machine: usize, hosts: usize, mounts: usize) -> serde_json::Value {
         eventually(|| {
             let status: serde_json::Value = self.run(machine, &Command::Status)?.parse().unwrap();
             let count = |list: &serde_json::Value| list.as_array().map_or(0, Vec::len);
