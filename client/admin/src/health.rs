@@ -11,7 +11,8 @@ use tonic_health::pb::HealthCheckRequest;
 use tonic_health::pb::health_client::HealthClient;
 
 /// The health service gives no reason, so this text lists every reason for which our programs may not be serving.
-const NOT_YET: &str = "it is not ready (a lock server may be stopping or still looking for its cluster, and a container fencer may be unable to reach its engine); see its log";
+const NOT_YET: &str = "it is not ready (a lock server may be stopping or still looking for its cluster, and a \
+    container fencer may be unable to reach its engine); see its log";
 
 /// Why a health check failed.
 #[derive(Clone, Debug, thiserror::Error)]

@@ -1,10 +1,11 @@
 //! Administers a Glockwork cluster without joining it. To take locks, use [`dlm_locks`].
 //!
-//! - [`inspect`] lists locks, sessions and servers, fetches the lock [`graph`], and changes the cluster's members.
-//! - [`nodes`] finds filesystem nodes and sends them requests.
-//! - [`fencing`] stops the containers of dead nodes.
-//! - [`health`] checks whether a program serves, and [`rights`] what a certificate may do.
-//! - [`fault_injection`] cuts and delays the connections of servers that allow it.
+//! - [`inspect`] lists locks, sessions and servers, fetches the lock [`graph`], and adds or removes servers.
+//! - [`nodes`] finds filesystem nodes and sends them commands.
+//! - [`fencing`] fences dead nodes by stopping their containers.
+//! - [`health`] checks whether a lock server or another service is ready.
+//! - [`rights`] checks the permissions of a TLS certificate.
+//! - [`fault_injection`] partitions or delays the connections of servers that allow injected faults.
 
 #![warn(missing_docs)]
 

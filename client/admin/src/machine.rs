@@ -201,7 +201,8 @@ pub fn sync() -> io::Result<()> {
 /// A line for the user.
 pub fn check_systemd(unit: &str, package: &str) -> io::Result<()> {
     if !Path::new("/run/systemd/system").exists() {
-        let why = "this host does not run systemd; set it up manually, as described in docs/servers.md and docs/mount.md";
+        let why = "this host does not run systemd; set it up manually, as described in docs/servers.md \
+            and docs/mount.md";
         return Err(io::Error::other(why));
     }
     let missing = |_| {

@@ -1,7 +1,8 @@
 //! Access control for the gRPC services of filesystem nodes and container fencers.
 //!
-//! With TLS, the service asks the lock servers for the rights of the caller's certificate, because their settings files
-//! hold the only copy of the rules. Without TLS, it checks the Unix user of a caller on loopback.
+//! With TLS, the service asks the lock servers for the permissions of the caller's certificate, because their settings
+//! files hold the only copy of the rules. Without TLS, it checks the Unix user of a caller on loopback. In this API, a
+//! permission is called a [`Right`].
 
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -38,9 +39,9 @@ const CACHED_MAX: usize = 256;
 /// How often a node or a container fencer refreshes its list of servers.
 const REFRESH_EVERY: Duration = Duration::from_secs(60);
 
-/// Fails if the servers deny our own certificate a right. An empty `lockspace` stands for any. A command with several
-/// steps calls this first, so that its error names the right that the last step needs. This enforces nothing: if no
-/// server replies, it succeeds and leaves the error to the steps.
+/// Fails if our own certificate lacks the permission `right`. An empty `lockspace` stands for any. A command with
+/// several steps calls this first, so that its error names the permission that the last step needs. This enforces
+/// nothing: if no server replies, it succeeds and leaves the error to the steps.
 ///
 /// # Errors
 /// [`InspectError::Refused`].

@@ -1,9 +1,11 @@
-//! The `Hold` stream, through which a client holds one lock, over gRPC or as lines of JSON. Each stream is a task that
-//! calls the [agent state](crate::agent state) as a program would: it opens a handle, takes the lock, and closes the
-//! handle.
+//! The `Hold` stream, through which a client holds one lock, over gRPC or as lines of JSON.
 //!
-//! The agent state is the agent's state machine for this host's locks, and a handle is an open lockspace. The client
-//! gets a *ticket* (the handle's number and secret), with which it reclaims its lock after the agent has restarted.
+//! The stream lets programs in any language take a lock without libdlm or a session of their own. Each stream is a task
+//! that calls the [agent's state machine](crate::agent_state) as a libdlm program would: it opens the lockspace, takes
+//! the lock, and finally closes the lockspace's handle.
+//!
+//! A restart of the agent breaks all streams, but must not release their locks. The client therefore gets a *ticket*,
+//! which consists of the handle's number and secret. It presents the ticket on a new stream to reclaim its lock.
 
 use std::pin::Pin;
 use std::sync::Arc;

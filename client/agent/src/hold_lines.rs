@@ -1,13 +1,15 @@
-//! Serves the agent's `Hold` stream, through which a client holds one lock, as lines of JSON instead of gRPC. The
-//! Python package uses this form, because Python's gRPC library survives neither `fork` nor green threads. A JSON
-//! connection begins with `{`, and has one stream. Bytes are arrays of numbers.
+//! Serves the `Hold` stream, through which a client holds one lock, as lines of JSON.
 //!
-//! | from | line |
+//! Python's gRPC library works neither after `fork` nor with green threads, so the Python package uses this protocol
+//! instead of gRPC. Both protocols share a socket: a connection whose first byte is `{` uses JSON. Such a connection
+//! carries one stream. Byte strings are encoded as arrays of numbers.
+//!
+//! | sender | lines |
 //! |---|---|
 //! | the client | a [`Request`], and later a [`Release`] |
 //! | the agent | the lock's state whenever it changes, and finally `{"end": KIND, "why": TEXT}` |
 //!
-//! A client that closes the connection without a [`Release`] counts as dead.
+//! If a client closes the connection without a [`Release`], the agent treats the client as dead.
 
 use glockwork_proto::wire::{HoldReply, HoldRequest};
 use serde::Deserialize;

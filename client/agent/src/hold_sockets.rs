@@ -41,7 +41,7 @@ const REFLECTIONS_MAX: usize = 64;
 const WINDOW_BYTES: u32 = 65_535;
 
 /// Serves until it is dropped, which breaks all streams. Their clients then wait for the agent to restart, whereas a
-/// stream that outlived the agent's lock state (the `agent_state`) would report its lock as lost.
+/// stream that outlived the agent's state machine would report its lock as lost.
 pub(crate) struct HoldSockets(Option<(oneshot::Sender<()>, thread::JoinHandle<()>)>);
 
 impl Drop for HoldSockets {

@@ -1,19 +1,23 @@
-//! `dlm agent`: a daemon that keeps one session with the lock servers, through which all programs of its host take
-//! locks.
+//! `dlm agent`: a daemon that takes locks on behalf of all programs on its host.
+//!
+//! Programs that were written for Linux's DLM, such as lvmlockd, expect the kernel to maintain the host's cluster
+//! membership, and to release a program's locks when the program exits. The agent takes over that role. It keeps one
+//! session with the lock servers, and programs call the agent through libdlm, or through a `Hold` stream that holds one
+//! lock. The agent journals its state, so programs keep their locks when the agent restarts.
 //!
 //! | file | topic |
 //! |---|---|
-//! | `agent_state/` | the *agent state*, a pure state machine: lockspaces, handles and locks, with the rules of the kernel's device |
-//! | `records.rs`, `journal.rs` | the agent state's state, and the file from which a restarted agent continues |
-//! | `serve.rs` | the event loop around the agent state |
-//! | `session.rs` | the session: joining, continuing after a restart, pausing in an outage, leaving |
-//! | `sockets.rs` | calls and pipes of libdlm's programs |
-//! | `hold.rs` | the `Hold` stream for one lock, and its gRPC service |
-//! | `hold_lines.rs` | the same stream as lines of JSON |
-//! | `hold_sockets.rs` | the stream's sockets, for the machine and for containers |
-//! | `waiters.rs` | queries for the waiters of a stream's lock |
-//! | `callers.rs` | trusted callers, and the limits of each user |
-//! | `guard.rs`, `watchdog.rs` | stopping this machine from writing after a lost session |
+//! | `agent_state/` | the state machine for lockspaces, handles and locks, with the rules of the kernel's DLM |
+//! | `records.rs`, `journal.rs` | the state machine's data, and the file from which a restarted agent restores it |
+//! | `serve.rs` | the event loop around the state machine |
+//! | `session.rs` | the session: joining, resuming after a restart, pausing during an outage, and leaving |
+//! | `sockets.rs` | the calls and event pipes of programs that use libdlm |
+//! | `hold.rs` | the `Hold` stream and its gRPC service |
+//! | `hold_lines.rs` | the `Hold` stream as lines of JSON |
+//! | `hold_sockets.rs` | the sockets of the `Hold` service, for the host and for containers |
+//! | `waiters.rs` | finds out who is waiting for a stream's lock |
+//! | `callers.rs` | which callers are trusted, and the limits for each user |
+//! | `guard.rs`, `watchdog.rs` | stops this host from writing after it has lost its session |
 //! | `tree.rs` | the files that lvmlockd reads |
 
 mod agent_state;

@@ -1,5 +1,5 @@
-//! The state of the [agent state](crate::agent state), the agent's state machine for the locks of this host's programs.
-//! The agent keeps this state in memory as the protocol buffers that the journal stores. An upgraded agent reads its
+//! The data of the [agent's state machine](crate::agent_state), which manages the locks of this host's programs.
+//! The agent keeps this data in memory as the protocol buffers that the journal stores. An upgraded agent reads its
 //! predecessor's records, so never reuse a tag.
 //!
 //! Protocol buffers have only plain numbers. A method with the field's name returns the typed value.
@@ -206,8 +206,7 @@ pub(crate) struct Lock {
     /// Whether storage may depend on the lock: it is libdlm's, in a fenced lockspace, and has or wants more than NL.
     #[prost(bool, tag = "13")]
     pub(crate) is_guarded: bool,
-    /// The lock was in NL when its session was lost. The agent state requests it again before the lock's next
-    /// operation.
+    /// The lock was in NL when its session was lost. The agent requests it again before its next operation.
     #[prost(bool, tag = "14")]
     pub(crate) is_lost: bool,
     /// The resource's value block may have been lost together with an earlier session.

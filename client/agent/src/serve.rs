@@ -1,10 +1,15 @@
-//! The event loop of the agent, the daemon through which a host's programs take locks. Each *turn* (iteration) passes
-//! the new inputs to the [agent state](crate::agent state), the agent's state machine. It journals the agent state's
-//! changes, and only then acts on them.
+//! The event loop of the agent, the daemon through which a host's programs take locks.
 //!
-//! Calls come from libdlm's socket, or from a `Hold` stream: a gRPC stream that holds one lock. The agent has one
-//! session with the lock servers, which is *paused* while its lease has run out. If locks that protect shared storage
-//! are lost, the agent raises an *alarm*, which is meant to stop this machine from writing (`guard.rs`).
+//! A restarted agent must know everything that its predecessor has told a program or a lock server. The loop therefore
+//! uses its journal as a write-ahead log. Each iteration has three steps:
+//!
+//! 1. Pass the new inputs to the [agent's state machine](crate::agent_state). Calls come from libdlm's socket, or from
+//!    a `Hold` stream, which is a gRPC stream that holds one lock.
+//! 2. Append the resulting changes to the journal.
+//! 3. Send the events, replies and requests.
+//!
+//! The agent has one session with the lock servers, which is paused while its lease is expired. If the agent loses
+//! locks that protect shared storage, it raises an *alarm*, which is meant to stop this host from writing (`guard.rs`).
 
 use std::collections::HashMap;
 use std::fs::{self, DirBuilder, File};
@@ -314,7 +319,7 @@ impl Agent {
         self.handle_call(Box::new(call), caller, Origin::Hold(hold.caller));
     }
 
-    /// Passes a program's call to the agent state. Answers at once instead if the agent is overloaded, or if the
+    /// Passes a program's call to the agent state. Replies at once instead if the agent is overloaded, or if the
     /// program repeats a call whose reply is already in `unclaimed`.
     fn handle_call(&mut self, mut call: Box<Call>, mut caller: Caller, origin: Origin) {
         caller.is_privileged = callers::is_privileged(caller.user);
@@ -593,5 +598,6 @@ impl Agent {
     }
 }
 
-const UNGUARDED: &str = "NOT SAFE FOR SHARED STORAGE: if this host loses its session, nothing on it stops its writes, and its locks stay held until the cluster's fence command or dlm fence confirm reports it fenced; start the agent with --watchdog \
-     or --stop-command, unless that fence command powers this host off";
+const UNGUARDED: &str = "NOT SAFE FOR SHARED STORAGE: if this host loses its session, nothing on it stops its \
+    writes, and its locks stay held until the cluster's fence command or dlm fence confirm reports it fenced; \
+    start the agent with --watchdog or --stop-command, unless that fence command powers this host off";

@@ -152,16 +152,17 @@ pub(crate) async fn resume(
     timeout(lease, trying).await.unwrap_or(Ok(Err(silent)))
 }
 
-/// Starts a new session, however long the servers take. `attests` names a lost session to attest for. If `is_first`,
-/// the agent is just starting and has no lockspaces, so it fails on an error that waiting cannot cure.
+/// Starts a new session, however long the servers take, and sends the `attestation` for a lost session. If `is_first`,
+/// the agent is just starting and has no lockspaces, so it fails on an error that waiting cannot fix.
 pub(crate) async fn join(
     options: ConnectOptions,
-    mut attests: Option<Attest>,
+    mut attestation: Option<Attest>,
     is_first: bool,
 ) -> Result<Result<Line, String>, ConnectError> {
     let mut has_warned = false;
     loop {
-        let error = match Line::connect(options.clone(), TERMS, Beginning::Join(attests)).await {
+        let error = match Line::connect(options.clone(), TERMS, Beginning::Join(attestation)).await
+        {
             Ok(line) => return Ok(Ok(line)),
             Err(error @ (ConnectError::Name(_) | ConnectError::Tls { .. })) if is_first => {
                 return Err(error);
@@ -169,7 +170,7 @@ pub(crate) async fn join(
             Err(error) => error,
         };
         if matches!(error, ConnectError::Refused { .. }) {
-            attests = None;
+            attestation = None;
         }
         if !std::mem::replace(&mut has_warned, true) {
             warn(&format!("{error}; the agent keeps trying"));

@@ -34,8 +34,8 @@ pub(crate) struct Configfs {
     joined: watch::Sender<Joined>,
 }
 
-/// Makes `directory` have exactly these subfolders. The directories themselves stay, because they may be bind-mounted.
-fn set_subfolders(directory: &Path, names: &BTreeSet<String>) -> io::Result<()> {
+/// Makes `directory` have exactly these subdirectories. `directory` itself stays, because it may be bind-mounted.
+fn set_subdirectories(directory: &Path, names: &BTreeSet<String>) -> io::Result<()> {
     for name in names {
         fs::create_dir_all(directory.join(name))?;
     }
@@ -77,10 +77,10 @@ impl Configfs {
         for name in &names {
             let nodes = self.spaces.join(name).join("nodes");
             if !nodes.exists() {
-                set_subfolders(&nodes, &[THIS_NODE, UNKNOWN_NODE].map(String::from).into())?;
+                set_subdirectories(&nodes, &[THIS_NODE, UNKNOWN_NODE].map(String::from).into())?;
             }
         }
-        set_subfolders(&self.spaces, &names)?;
+        set_subdirectories(&self.spaces, &names)?;
         self.joined.send_replace((session, names));
         Ok(())
     }
@@ -113,7 +113,7 @@ async fn list_nodes(spaces: PathBuf, servers: Servers, mut joined: watch::Receiv
                 }
                 None => _ = nodes.insert(UNKNOWN_NODE.to_owned()),
             }
-            if let Err(error) = set_subfolders(&spaces.join(&name).join("nodes"), &nodes) {
+            if let Err(error) = set_subdirectories(&spaces.join(&name).join("nodes"), &nodes) {
                 warn(&format!(
                     "cannot list the hosts that use the lockspace {name} in {}: {error}",
                     spaces.display()

@@ -1,15 +1,19 @@
-//! Drives the kernel's watchdog device for the agent (this host's lock daemon). The watchdog resets the host if the
-//! session's lease ends while its locks protect shared storage. The fence must wait for that reset.
+//! Self-fencing with the kernel's watchdog device.
 //!
-//! Every call that touches a running watchdog may feed it, even the `close` of a process that is killed. So the agent
-//! checks the lease before each call, and asks sysfs about the device instead of opening it. After the lease has ended,
-//! up to three timeouts can pass:
+//! If the agent's lease expires while its locks protect shared storage, this host must stop writing before another host
+//! gets those locks. As in sanlock and SBD, a watchdog enforces this: the agent feeds the watchdog only while the lease
+//! is valid, and the cluster's fence waits until the watchdog must have reset the host.
 //!
-//! 1. the timeout from the last feed;
-//! 2. another, if the agent was stalled between a check and its call;
-//! 3. a third, if the agent then ends. Its successors have no lease, and leave the device alone.
+//! Every call on a running watchdog may feed it, even the implicit `close` when a process is killed. The agent
+//! therefore checks the lease before each call, and reads the device's state from sysfs instead of opening the device.
+//! Even so, up to three timeouts can pass after the lease has expired:
 //!
-//! The reset thus comes within three timeouts of the lease's end. A test checks docs/shared-lvm.md against this.
+//! 1. The timeout from the last feed runs.
+//! 2. If the agent was stalled between a check and its call, that call starts the timeout again.
+//! 3. If the agent then exits, its `close` starts the timeout a third time. Later agents have no lease, so they do not
+//!    touch the device.
+//!
+//! The reset thus happens within three timeouts of the lease's expiry. A test checks that docs/shared-lvm.md agrees.
 
 use std::ffi::c_int;
 use std::fs::{self, File, OpenOptions};
@@ -48,7 +52,7 @@ const DEV_WATCHDOG: (u32, u32) = (10, 130);
 
 pub(crate) struct Watchdog {
     path: PathBuf,
-    /// Its directory in sysfs. A file that stands in for a watchdog has none.
+    /// Its directory in sysfs. A mock watchdog, which is a regular file, has none.
     attributes: Option<PathBuf>,
     /// This file exists while an agent of this directory may have left the watchdog running.
     marker: PathBuf,
@@ -176,7 +180,8 @@ impl Watchdog {
             started.and(stopped)?;
         } else if !watchdog.may_run {
             // The agent's state may have been deleted, while volumes are still active.
-            let why = "it is running, but not for the locks that this agent knows of; end the program that uses it, or stop this host's writes to shared storage and then write V to the watchdog";
+            let why = "it is running, but not for the locks that this agent knows of; end the program that uses it, or \
+                stop this host's writes to shared storage and then write V to the watchdog";
             return Err(unusable(path, why));
         }
         if !watchdog.resets() {

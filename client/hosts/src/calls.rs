@@ -47,7 +47,7 @@ pub(crate) enum Request {
         host: Box<Host>,
         can_serve: bool,
     },
-    /// Sends the caller's member list, and asks for that of the called host.
+    /// Sends the caller's member list, and asks for the called host's member list.
     Exchange(MemberList),
     /// Asks the host to unmount the volumes that `fs-node add` has set up, unless a program uses one.
     Unmount,
@@ -95,7 +95,7 @@ impl Reply {
     }
 }
 
-/// Sends a request to a host, and merges the member list with which that answers.
+/// Sends a request to a host, and merges the member list in its reply.
 pub(crate) async fn ask(
     store: &Store,
     (id, host): (&Digest, &Host),
@@ -114,7 +114,7 @@ fn merge(store: &Store, from: &Digest, theirs: MemberList) -> Result<()> {
     })
 }
 
-/// Exchanges member lists with the `hosts`, and returns the names of those that did not answer.
+/// Exchanges member lists with the `hosts`, and returns the names of those that did not respond.
 pub(crate) async fn exchange(
     store: &Store,
     member_list: &MemberList,

@@ -1,7 +1,12 @@
-//! Lets one command at a time change the cluster, and lets it see what the commands before it have done.
+//! Serializes the commands that change the cluster, such as `dlm cluster join` and `fs-node add`.
 //!
-//! A command's *turn* is a cluster lock. In its turn, it exchanges the member list with most hosts that run a lock
-//! server, both before it decides and before it acts. Two such majorities share a host.
+//! Concurrent commands on different hosts could make conflicting decisions, such as giving two lock servers the same
+//! number. Each command therefore holds a cluster-wide exclusive lock while it works.
+//!
+//! The lock alone is not enough, because each host has its own copy of the member list, and that copy may be out of
+//! date. So while a command holds the lock, it exchanges the member list with a majority of the hosts that run a lock
+//! server: once before it decides, and again before it acts. Any two majorities have a host in common, so the command
+//! sees the changes of all earlier commands.
 
 use std::pin::pin;
 use std::process;
@@ -19,7 +24,7 @@ use crate::store::Store;
 pub(crate) const LOCKSPACE: &str = "glockwork.setup";
 const LOCK: &str = "add";
 
-/// How long a command waits for its turn without saying so.
+/// How long a command waits for the lock before it prints a message.
 const QUIET_MAX: Duration = Duration::from_secs(5);
 const RETRY: Duration = Duration::from_millis(300);
 
@@ -30,7 +35,7 @@ pub(crate) struct ClusterLock<'a> {
     guard: Guard,
 }
 
-/// Waits for the command's turn, and does the work in it.
+/// Waits for the cluster lock, and calls `work` while holding it.
 pub(crate) async fn take<T>(
     store: &Store,
     servers: &Servers,
@@ -70,14 +75,14 @@ pub(crate) async fn take<T>(
 }
 
 impl ClusterLock<'_> {
-    /// Exchanges the member list with a majority, and checks that the turn has lasted until then. Returns the names of
-    /// the hosts that did not answer.
+    /// Exchanges the member list with a majority, and checks that the lock is still held. Returns the names of the
+    /// hosts that did not respond.
     pub(crate) async fn share(&self) -> Result<Vec<String>> {
-        let silent = retry(self.store, async || {
-            let silent = exchange_with_all(self.store).await?;
+        let unreachable = retry(self.store, async || {
+            let unreachable = exchange_with_all(self.store).await?;
             let all = self.store.membership()?;
-            if silent.is_empty() || all.is_removed() {
-                return Ok(silent);
+            if unreachable.is_empty() || all.is_removed() {
+                return Ok(unreachable);
             }
             let cluster = inspect::cluster(self.servers).await?;
             let is_voter = |number| {
@@ -90,18 +95,18 @@ impl ClusterLock<'_> {
             voters.retain(|(number, _)| is_voter(*number));
             let missing = voters
                 .iter()
-                .filter(|(_, host)| silent.contains(&host.name));
+                .filter(|(_, host)| unreachable.contains(&host.name));
             ensure!(
                 2 * missing.count() < voters.len().max(1),
                 "too few hosts respond; check glockwork-host.service and port {PORT} on {}, and run this again",
-                silent.join(", ")
+                unreachable.join(", ")
             );
-            Ok(silent)
+            Ok(unreachable)
         });
-        let silent = silent.await?;
+        let unreachable = unreachable.await?;
         self.store.member()?;
         self.check()?;
-        Ok(silent)
+        Ok(unreachable)
     }
 
     pub(crate) fn check(&self) -> Result<()> {

@@ -1,6 +1,9 @@
-//! Judges a cluster of hosts for `dlm status`: compares what the member list expects with what the lock servers see and
-//! the mounts report. This file and `health/problems.rs` import each other, because the problems are part of the
-//! health status.
+//! Computes the health status that `dlm status` shows on a host of `dlm cluster`.
+//!
+//! The lock servers know which sessions exist, but not which hosts and mounts ought to exist. This module therefore
+//! compares the member list, which has the expected hosts and mounts, with the servers' status and the mounts' own
+//! reports. `health/problems.rs` turns the differences into a list of problems. The two files import each other,
+//! because the problems are part of the health status.
 
 mod problems;
 
@@ -25,7 +28,8 @@ use crate::volumes::guard_of;
 /// Leaves time for one lost packet, which TCP repeats after a second.
 const SERVICE_WAIT_MAX: Duration = Duration::from_millis(1500);
 
-pub const TWO_SERVERS: &str = "with only two lock servers, locking stops if either is down; add a third, which can be a small host";
+pub const TWO_SERVERS: &str = "with only two lock servers, locking stops if either is down; \
+    add a third, which can be a small host";
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "snake_case")]
@@ -33,12 +37,13 @@ pub enum HealthStatus {
     Healthy,
     /// Locks are granted, but there are problems.
     Degraded,
-    /// Nobody leads, or no server answers.
+    /// There is no leader, or no server responds.
     Down,
 }
 
 #[derive(Clone, Debug, Serialize)]
 pub struct Health {
+    /// The overall health status.
     pub verdict: HealthStatus,
     pub problems: Vec<Problem>,
     pub hosts: Vec<HostState>,
@@ -66,7 +71,7 @@ pub struct VolumeState {
     pub lockspace: String,
     /// The directory on which most hosts have it.
     pub directory: String,
-    /// `None` if that depends on servers that do not answer.
+    /// `None` if that depends on servers that do not respond.
     pub fence: Option<Guard>,
     pub mounts: Vec<MountState>,
 }
@@ -92,7 +97,7 @@ pub enum Activity {
     Unknown,
 }
 
-/// What the lock servers have answered.
+/// What the lock servers have reported.
 #[derive(Clone, Copy)]
 pub struct Seen<'a> {
     pub overview: &'a Overview,
@@ -147,7 +152,7 @@ fn membership_for(store: &Store, servers: &Servers) -> Option<Membership> {
     is_ours.then_some(all)
 }
 
-/// Judges the cluster. Returns `None` if this machine is none of its hosts.
+/// Computes the cluster's health. Returns `None` if this host is not a member of the cluster.
 #[must_use]
 pub fn assess(store: &Store, servers: &Servers, seen: Option<Seen<'_>>) -> Option<Health> {
     assess_with(store, servers, seen, &[])

@@ -1,8 +1,11 @@
-//! Finds the id of the lock servers' cluster, which the hosts then keep in their *member list*, the list of all hosts.
-//! Their programs accept no other cluster, and their servers found none.
+//! Determines the cluster ID, and stores it in the member list that all hosts share.
 //!
-//! The first id is the one that most of the hosts' servers report. A host's own server proves nothing: under an earlier
-//! version it may have lost its data and founded a second cluster. Only `dlm-server force-single` changes the id.
+//! If a lock server that had lost its data started a new cluster, two clusters could grant the same locks. Once the
+//! hosts know the ID, their programs reject any other cluster, and their servers never start a new cluster.
+//!
+//! The initial ID is the ID that a majority of the hosts' servers report. A host cannot simply trust its own server:
+//! under an earlier version, that server may have lost its data and started a second cluster. Afterwards, only
+//! `dlm-server force-single` changes the ID.
 
 use std::fs;
 use std::time::Duration;

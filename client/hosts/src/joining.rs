@@ -1,6 +1,12 @@
-//! `dlm cluster init`, `invite` and `join`, which create a cluster and add hosts to it. Every host is its own
-//! certificate *authority*, and the *member list* lists all hosts with their authorities. A *token* is a single-use
-//! invitation.
+//! `dlm cluster init`, `invite` and `join`, which create a cluster and add hosts to it.
+//!
+//! A new host and the cluster do not trust each other yet, so they authenticate with a single-use token, much as with
+//! `kubeadm join`. Every host is its own certificate authority, and joining adds that authority to the member list:
+//!
+//! 1. `invite` on an existing host prints a token, which identifies that host's key and contains a secret.
+//! 2. `join` on the new host creates an authority, and presents the token to the inviting host.
+//! 3. The inviting host adds the new host to the member list, and returns the list.
+//! 4. The new host starts a lock server if the cluster needs another.
 
 use std::net::{IpAddr, UdpSocket};
 use std::time::Duration;
@@ -124,8 +130,10 @@ fn describe(store: &Store, given: Option<&str>, targets: &[&str]) -> Result<Host
             .find_map(|to| source(to, "0.0.0.0").or_else(|| source(to, "::")))
     };
     let address = given.map(str::to_owned).or_else(routed);
-    let address =
-        address.context("cannot determine this host's address from its routes; use --address to give an address that the other hosts can reach")?;
+    let address = address.context(
+        "cannot determine this host's address from its routes; use --address to give \
+            an address that the other hosts can reach",
+    )?;
     // A name may stand for another address here than on the other hosts.
     ensure!(
         address.parse::<IpAddr>().is_err() || store.system.has_address(&address),
@@ -193,7 +201,7 @@ async fn start_server(store: &Store) -> Result<()> {
     };
     let all = store.member()?;
     match all.own.server {
-        // Without this server, there may be no leader to give turns.
+        // Without this server, there may be no leader to grant the cluster lock.
         Some(number) if number == 1 || store.has_server_settings()? => {
             servers::set_former_data_aside(store).await?;
             return servers::start(store, number, None);

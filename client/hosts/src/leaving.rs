@@ -1,6 +1,11 @@
-//! `dlm cluster remove`, which takes a host and its lock server out of the cluster, and `dlm cluster reset`, which
-//! undoes this host's set-up without telling the cluster. Each host runs a service that exchanges the *member list*,
-//! the list of trusted hosts, with the others.
+//! `dlm cluster remove` and `dlm cluster reset`.
+//!
+//! `remove` takes a host and its lock server out of the cluster. It removes the host from the member list, which
+//! revokes the host's certificates. Hosts that are down at the time learn of the removal when they next exchange member
+//! lists.
+//!
+//! `reset` undoes the setup of the local host without informing the cluster. It is needed, for example, on a clone of a
+//! host, or on the last host of a cluster.
 
 use anyhow::{Context, Result, bail, ensure};
 use dlm_admin::inspect::{self, ClusterSession};
@@ -32,7 +37,7 @@ pub async fn remove(store: &Store, name: &str, is_off: bool) -> Result<String> {
             !answers(store, (id, host)).await?,
             "{name} responds, so it is not powered off; omit --powered-off"
         );
-        // This comes before the turn, because the host may have died in its own.
+        // Do this before taking the cluster lock, because the host may have died while holding that lock.
         for session in await_sessions(store, &servers, id, |_| false).await? {
             inspect::confirm_unless_fenced(&servers, session).await?;
         }

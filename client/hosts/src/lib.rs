@@ -1,24 +1,24 @@
-//! Sets up the hosts of a cluster and their volumes. This is the work of `dlm cluster`, `fs-node add` and
-//! `fs-node remove`, and no stable interface. Every error is one line for the operator.
+//! Sets up the hosts of a cluster and their volumes. This crate implements `dlm cluster`, `fs-node add` and `fs-node
+//! remove`, and is not a stable interface. Every error is a one-line message for the operator.
 //!
 //! Each module imports only the modules below it in this table.
 //!
-//! | module | job |
+//! | module | purpose |
 //! |---|---|
-//! | `health.rs` | the health status of `dlm status` |
+//! | `health.rs` | computes the health status for `dlm status` |
 //! | `joining.rs`, `leaving.rs`, `moving.rs` | the commands of `dlm cluster` |
-//! | `service.rs` | the service on every host, which answers the others |
-//! | `servers.rs` | gives a host a lock server, and takes it away |
-//! | `units.rs` | checks a new machine, and undoes a set-up |
+//! | `service.rs` | the service on every host, which handles requests from other hosts |
+//! | `servers.rs` | adds and removes a host's lock server |
+//! | `units.rs` | checks that a new host is not set up yet, and undoes a setup |
 //! | `volumes/` | adds and removes mounts, and finds their disks |
-//! | `cluster_lock.rs` | lets one command at a time change the cluster |
+//! | `cluster_lock.rs` | serializes the commands that change the cluster |
 //! | `calls.rs` | the messages between hosts |
-//! | `identity.rs` | learns the id of the lock servers' cluster |
+//! | `identity.rs` | determines the cluster ID |
 //! | `store.rs`, `server_file.rs` | a host's files |
-//! | `standing.rs` | tells a host from its clone |
-//! | `linux.rs`, `system.rs` | the operating system, which tests replace |
+//! | `standing.rs` | distinguishes a host from its clones |
+//! | `linux.rs`, `system.rs` | the interface to the operating system, which tests mock |
 //! | `keys.rs` | certificates and tokens |
-//! | `member_list.rs` | the hosts and volumes that all hosts know |
+//! | `member_list.rs` | the list of hosts and volumes that all hosts share |
 
 mod calls;
 mod cluster_lock;

@@ -1,13 +1,19 @@
-//! The state behind `dlm cluster`: the cluster's hosts and volumes, and the open invitations. An invited host gets a
-//! *token* with a secret, which it presents to join.
+//! The state behind `dlm cluster`: the *member list* of all hosts and their volumes, and the unused invitations. An
+//! invited host gets a token with a secret, which it presents in order to join. This file does no I/O.
 //!
-//! Every host is a certificate authority, and signs only its own certificates. The cluster trusts the authorities in
-//! its *member list*, the list of its hosts. So no key ever moves, no host is special, and a removal revokes all
-//! certificates that the host has signed.
+//! A central certificate authority would make one host special, or require copying its key. Instead, every host is a
+//! certificate authority that signs only its own certificates, and the cluster trusts the authorities in the member
+//! list. No private key ever leaves its host, and removing a host revokes all certificates that it has signed.
 //!
-//! Hosts exchange whole member lists. Only a host itself revises its entry, the later revision counts, and a removal is
-//! final. So the member lists converge after any order of exchanges. Hosts of 0.1.1 drop the fields that they do not
-//! know, which makes their copies revision 0. This file does no I/O.
+//! The list cannot be stored in Raft, because the lock servers need it before they can connect to each other. Instead,
+//! hosts exchange their whole lists and merge them, as with a state-based CRDT. The copies converge after exchanges in
+//! any order, because of three rules:
+//!
+//! - Only a host itself changes its entry, and each change increases the entry's revision.
+//! - Of two versions of an entry, the one with the higher revision wins.
+//! - A removal is permanent.
+//!
+//! Hosts that run version 0.1.1 drop the fields that they do not know, so their copies of an entry have revision 0.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -126,7 +132,7 @@ pub(crate) fn endpoint(address: &str, port: u16) -> String {
     }
 }
 
-/// Cuts the domain and the process id off the name of a machine or a session.
+/// Strips the domain and the process id from the name of a host or a session.
 pub(crate) fn short_name(name: &str) -> String {
     let first = name.split(['.', ':']).next();
     first.unwrap_or_default().to_ascii_lowercase()
@@ -334,7 +340,7 @@ impl Membership {
     }
 
     /// Adds the host that has presented the secret. Only a host of 0.1.1 asks for a server's number here, with
-    /// `can_serve`. Others take one in their turn, because two inviters could give out the same.
+    /// `can_serve`. Later versions choose it under the cluster lock, because two inviters could assign the same number.
     pub(crate) fn admit(
         &mut self,
         secret: &Digest,
@@ -344,7 +350,7 @@ impl Membership {
     ) -> Result<(), Refusal> {
         let invitation = self.invitations.get(secret).ok_or(Refusal::Unknown)?;
         match &invitation.used_by {
-            // A repeated call: the answer to the host's first one was lost.
+            // A repeated call: the reply to the host's first call was lost.
             Some(user) if *user == id && self.member_list.hosts.contains_key(&id) => return Ok(()),
             Some(_) => return Err(Refusal::Used),
             None if now >= invitation.expires => return Err(Refusal::Expired),

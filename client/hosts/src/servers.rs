@@ -1,4 +1,7 @@
-//! Gives a host a lock server, and takes it away. Both happen in a command's *turn*, so no two hosts get one number.
+//! Starts a lock server on a host and adds it to the cluster, or removes a host's server.
+//!
+//! Each server needs a unique number. If two hosts joined at the same time, both could choose the next free number, so
+//! these changes are made under the cluster lock (`cluster_lock.rs`).
 
 use std::fs::{self, DirBuilder};
 use std::os::unix::fs::{DirBuilderExt, MetadataExt, chown};

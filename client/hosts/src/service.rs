@@ -1,7 +1,8 @@
-//! `dlm cluster serve`, which runs on every host. It admits invited hosts, renews the host's certificate, and exchanges
-//! the *member list* (the list of hosts and their certificate authorities) with the other hosts.
+//! `dlm cluster serve`, the service that runs on every host as `glockwork-host.service`. It admits invited hosts,
+//! renews the host's certificate, and exchanges the member list with the other hosts.
 //!
-//! It is a separate process, because untrusted callers can reach it. No lock or lease depends on it.
+//! A host that is joining is not trusted yet, so the service has to accept connections from untrusted callers. For that
+//! reason, it is a separate process from the lock server. No lock or lease depends on it.
 
 use std::fs;
 use std::net::{IpAddr, SocketAddr, ToSocketAddrs, UdpSocket};

@@ -1,13 +1,19 @@
-//! Decides whether this machine is the host whose keys it has.
+//! Decides whether this host is still the host to which its keys belong.
 //!
-//! | the machine's id | its hostname | its address | standing |
+//! A clone of a host's system disk has the original's keys, and could act in the original's name. But a host may also
+//! get a new hostname, address or mainboard. To tell these cases apart, we compare three properties with their recorded
+//! values:
+//!
+//! | hardware ID or machine ID | hostname | address | result |
 //! |---|---|---|---|
-//! | the same | any | the same | `Own` |
-//! | the same | any | another | `Moved` |
-//! | another | the same | the same | `Own`: it has a new mainboard, or has taken its original's place |
-//! | another | otherwise | | `Clone` |
+//! | same | any | same | `Own` |
+//! | same | any | different | `Moved` |
+//! | different | same | same | `Own`: the host has a new mainboard, or is a clone that replaces its original |
+//! | different | different | any | `Clone` |
+//! | different | any | different | `Clone` |
 //!
-//! An address can come late in a boot, so no standing deletes anything that the host cannot make again.
+//! An address may be configured late during boot, so the result can be wrong for a while. No result therefore causes
+//! the deletion of anything that the host cannot recreate.
 
 use std::net::IpAddr;
 
@@ -23,7 +29,7 @@ pub(crate) enum Standing {
 }
 
 impl Standing {
-    /// Judges the machine. It calls `has_address` for a DNS name only if something else has changed, because a name
+    /// Classifies this host. It calls `has_address` for a DNS name only if something else has changed, because a name
     /// may lead to a router, and its lookup may hang.
     pub(crate) fn of(all: &Membership, here: &Machine, has_address: impl Fn(&str) -> bool) -> Self {
         let (own, known) = (&all.own, all.own.machine.as_ref());

@@ -1,6 +1,8 @@
-//! The files that `dlm cluster` keeps on a host. Two are primary: the host's own certificate *authority*, and its
-//! *membership*, which has the *member list* (the list of all hosts) and the open invitations. The certificates and
-//! settings that programs read are derived from those two.
+//! The files that `dlm cluster` keeps on a host, under `/etc/glockwork`.
+//!
+//! Only two files hold primary state: the host's own certificate authority, and its *membership*, which contains the
+//! member list and the unused invitations. The certificates and settings files that other programs read are derived
+//! from these two files, so they can be generated again after any change.
 
 use std::fs::{self, File};
 use std::io::ErrorKind;

@@ -1,7 +1,8 @@
-//! The lockspace handle that libdlm gives a C program: a connection to the local `dlm agent`.
+//! The lockspace handle that libdlm returns to a C program. Where the original libdlm opens a device of the kernel's
+//! DLM, this handle is a connection to the local `dlm agent`.
 //!
-//! The library is built twice. With the feature `threads`, a separate thread runs the program's callbacks. Without it,
-//! a call that waits for its operation has to run them itself.
+//! The library is built twice, and the builds differ in who runs the program's callbacks. With the feature `threads`, a
+//! separate thread runs them. Without the feature, a call that waits for its operation has to run the callbacks itself.
 
 use std::ffi::c_int;
 use std::ptr;

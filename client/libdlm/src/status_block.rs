@@ -1,4 +1,8 @@
-//! A C program's lock status blocks (`struct dlm_lksb`) and callbacks: all its memory that libdlm writes or calls.
+//! Delivers the results of lock operations to a C program.
+//!
+//! With each operation, the program passes the addresses of a lock status block (`struct dlm_lksb`) and of its
+//! callbacks. The agent cannot access the program's memory, so it returns these addresses in an event. This module then
+//! fills in the status block and calls the callback.
 
 use std::ffi::{c_int, c_void};
 use std::os::fd::BorrowedFd;

@@ -1,8 +1,11 @@
-//! The file in which a node counts its *unsettled* writes: those that the storage has neither confirmed nor refused. It
-//! has one `u64`, which the node maps, and outlasts the node's process.
+//! A count of a node's unconfirmed writes, which survives the node's process.
 //!
-//! The count means nothing after a reboot, so it lies in memory and not beside the record. There, a system disk
-//! that hangs or is full would stop the writes to the volume.
+//! A write that the storage has neither completed nor rejected may still reach the disk after the process has died. The
+//! host may therefore attest for a crashed node only if the node had no such write. The node counts these writes in a
+//! file that contains one `u64`, which the node maps into its memory.
+//!
+//! The file is in `/dev/shm`, and not beside the session's record. The count is meaningless after a reboot, so it need
+//! not be durable. If it were on the system disk, a full or hung system disk would block the writes to the volume.
 
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, Read, Write};

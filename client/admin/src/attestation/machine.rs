@@ -1,11 +1,15 @@
-//! Identifies this machine and its current boot. A reboot proves that the sessions of the earlier boot have stopped
-//! writing and need no fence, but a clone of the machine must not pass for a reboot.
+//! Identifies this host and its current boot.
+//!
+//! A reboot proves that the sessions of the earlier boot have stopped writing, so they need no fence. However, a clone
+//! of the host's disk also has a different boot ID, while the original may still be running. To tell a reboot from a
+//! clone, we compare the hardware ID, which a copy of the disk does not include, as well as `/etc/machine-id`. If
+//! either ID is missing or is a vendor's placeholder, a reboot proves nothing.
 
 use std::fs;
 
 use serde::{Deserialize, Serialize};
 
-/// The files with the machine's id from the firmware or hypervisor. A copy of its disks does not include this id.
+/// The files with the host's id from the firmware or hypervisor. A copy of its disks does not include this id.
 const HARDWARE: [&str; 2] = [
     "/sys/class/dmi/id/product_uuid",
     "/sys/firmware/devicetree/base/serial-number",
@@ -44,7 +48,7 @@ impl Machine {
         self.boot.is_some() && self.boot == other.boot
     }
 
-    /// Returns whether `other` is certainly this machine in a different boot.
+    /// Returns whether `other` is certainly this host in a different boot.
     pub(super) fn is_other_boot(&self, other: &Self) -> bool {
         let boots = self.boot.as_ref().zip(other.boot.as_ref());
         let is_same = self.identity.is_some() && self.identity == other.identity;
@@ -62,7 +66,7 @@ fn read(path: &str) -> Option<String> {
     unique_id(&fs::read_to_string(path).ok()?)
 }
 
-/// Returns the hexadecimal number in a file's text, unless it is a placeholder that other machines may share.
+/// Returns the hexadecimal number in a file's text, unless it is a placeholder that other hosts may share.
 fn unique_id(text: &str) -> Option<String> {
     let text = text.trim_matches(['\0', '\n', ' ']);
     let id = text.replace('-', "").to_ascii_lowercase();

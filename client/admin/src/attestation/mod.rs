@@ -1,11 +1,17 @@
-//! Attests for sessions that have provably stopped writing, so that they need no fence. To attest is to send the
-//! cluster an *attestation*: the session's id and nonce. docs/failures.md lists the proofs, such as a reboot. A
-//! *recorded* session is one that this host has noted in a file. A node's *predecessor* is its session from before a
-//! restart.
+//! Attests that dead sessions have stopped writing, so that they need no fence.
 //!
-//! The cluster trusts an attestation from any client that knows the session's nonce, and releases the session's locks.
-//! **A false attestation corrupts data**, whereas a missing one only costs a fence. So this module sends none after an
-//! error or if there is any doubt.
+//! The cluster keeps a dead session's locks until the session is fenced, because its host might still be writing. Often
+//! the host itself can prove that the writes have stopped, for example because it has rebooted (docs/failures.md lists
+//! the proofs). The host then sends an *attestation*, which consists of the session's ID and its secret nonce:
+//!
+//! 1. A node starts a session, and stores the ID and the nonce in a file on its host (`record.rs`).
+//! 2. The host crashes and reboots.
+//! 3. The restarted node finds the record of its former session, its *predecessor*. It waits until that session's lease
+//!    has expired (`watch.rs`), and sends the attestation.
+//!
+//! The cluster trusts an attestation from any client that knows the nonce, and releases the session's locks. **A false
+//! attestation corrupts data**, whereas a missing attestation only means that the session must be fenced. This module
+//! therefore does not attest after an error, or if there is any doubt.
 
 mod counter;
 mod machine;
@@ -34,7 +40,8 @@ const PAUSE: Duration = Duration::from_millis(100);
 /// time to attest for them.
 const LEADER_PAUSE: Duration = Duration::from_millis(250);
 
-/// The name of the lock that a node holds to show that it has attested for a predecessor.
+/// The name of the lock that a node holds to show that it has attested for a predecessor. Released versions look for
+/// this exact name.
 const MARK: &str = "vouched";
 
 /// Attests for the recorded sessions that had the name in `options` and have stopped writing, and returns them. The
@@ -52,7 +59,7 @@ pub async fn for_former(options: &ConnectOptions) -> Vec<SessionId> {
 }
 
 /// Attests for all recorded sessions that have stopped writing, each as soon as its cluster has a leader. Returns a
-/// message for each session, which is an error if no leader has answered within `patience`.
+/// message for each session, which is an error if no leader has responded within `patience`.
 pub async fn for_machine(patience: Duration) -> Vec<Result<String, String>> {
     let found = spawn_blocking(record::list_former)
         .await
@@ -75,7 +82,7 @@ pub async fn for_machine(patience: Duration) -> Vec<Result<String, String>> {
         Ok(match for_recorded(&options, &former, patience).await {
             Some(_) => format!("{who} needs no fence"),
             None if former.proof == Proof::Lacking => {
-                format!("{who} needs its fence or a reboot of this host, because one of its writes may still reach the disk")
+                format!("{who} needs its fence or a reboot of this host, because its writes may still reach the disk")
             }
             None => format!("{who} was not attested; its cluster will handle it"),
         })
@@ -110,7 +117,7 @@ async fn for_recorded(
     is_over.then_some(former.attest.session)
 }
 
-/// Attests for those of the `ended` sessions that the cluster still waits for. Returns false if no leader has answered.
+/// Attests for each `ended` session that the cluster still waits for. Returns false if no leader has responded.
 pub async fn for_ended(options: &ConnectOptions, ended: &[Attest]) -> bool {
     let Some(status) = leaders_status(&options.servers).await else {
         return false;

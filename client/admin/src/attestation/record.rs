@@ -1,10 +1,13 @@
-//! Session *records*: the files in which a host remembers its lock sessions. After a crash or reboot, a record proves
-//! that its session has stopped writing. The host can then *attest* for the session: tell the cluster that it needs no
-//! fence. A record has one line of JSON, and a second line once the session is over.
+//! Session records: the files in which a host remembers its sessions with the lock servers.
 //!
-//! The session's process keeps the record locked with `flock`. The kernel drops that lock when the process's last
-//! thread has ended, so a free lock shows that no write can begin. One that has begun may still arrive, unless the
-//! node's [`Counter`] or the kind of its storage rules that out.
+//! After a crash or a reboot, a host can attest that a former session has stopped writing, so that the session needs no
+//! fence. To do so, the host needs the session's ID and nonce, and proof that the session is no longer in use. The
+//! record provides both. It contains one line of JSON, and gets a second line when the session has ended.
+//!
+//! The session's process holds an `flock` on the record. The kernel releases that lock when the last thread of the
+//! process has exited, so an unlocked record proves that the process cannot start another write. A write that it has
+//! already started may still reach the disk, unless the node's [`Counter`] is zero or the type of storage rules out
+//! late writes.
 
 use std::fs::{self, DirBuilder, File, OpenOptions};
 use std::io::{self, Read, Write};
@@ -100,7 +103,7 @@ pub(super) enum Proof {
     Lacking,
 }
 
-/// A recorded session that this machine no longer uses.
+/// A recorded session that this host no longer uses.
 #[derive(Debug)]
 pub(super) struct FormerSession {
     path: PathBuf,
@@ -310,7 +313,7 @@ fn without_process_id(name: &str) -> &str {
         .map_or(name, |(host, _)| host)
 }
 
-/// Lists the sessions that this machine no longer uses. Removes the excess of old records.
+/// Lists the sessions that this host no longer uses. Removes the excess of old records.
 pub(super) fn list_former() -> Vec<FormerSession> {
     directory().map_or_else(
         |_| Vec::new(),
@@ -349,7 +352,7 @@ fn parse(text: &str) -> Option<(Content, bool)> {
     Some((serde_json::from_str(line).ok()?, rest == ENDED_LINE))
 }
 
-/// Judges a record that nobody has locked. Returns `None` if its session may be in use.
+/// Returns what an unlocked record proves. Returns `None` if its session may be in use.
 fn proof(content: &Content, is_over: bool, meta: &fs::Metadata, here: &Machine) -> Option<Proof> {
     if is_over && content.writer != Writes::Uncounted {
         return Some(Proof::Ended);

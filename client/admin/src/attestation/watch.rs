@@ -1,7 +1,8 @@
-//! Watches a session through the leader's status: whether it renews its lease, and when that lease is over.
+//! Polls the leader's status to find out whether a session still renews its lease, and when that lease has expired.
 //!
-//! A clone with the same numbers looks like a later boot of its original, which may only be cut off and still use its
-//! locks. So a reboot proves nothing until the cluster has declared the session dead and its lease has run out.
+//! A clone that has the same hardware ID and machine ID as its original looks like a later boot of the original. But
+//! the original may only be partitioned from the servers, and may still be using its locks. An apparent reboot
+//! therefore proves nothing until the cluster has declared the session dead and the session's lease has expired.
 
 use std::time::{Duration, Instant};
 
@@ -22,11 +23,11 @@ use crate::inspect::{self, ClusterSession, ClusterStatus};
 /// The pause between two polls. It is shorter than the time between two keepalives.
 const PAUSE: Duration = Duration::from_millis(150);
 
-/// A session is silent once it has missed its keepalives for a third of its lease, or for this long.
-const SILENCE_MAX: Duration = Duration::from_secs(10);
+/// A session is unresponsive once it has missed its keepalives for a third of its lease, or for this long.
+const UNRESPONSIVE_AFTER: Duration = Duration::from_secs(10);
 /// A session counts as alive if one leader has extended its lease this many times. An election alone extends it once.
 const RENEWALS_MIN: u32 = 2;
-/// How long a watch goes on without an answer.
+/// How long a watch goes on without a response.
 const WATCH_MAX: Duration = Duration::from_secs(30);
 const CALL_MAX: Duration = Duration::from_secs(2);
 
@@ -77,7 +78,7 @@ pub(super) fn find_unfenced(status: &ClusterStatus, session: SessionId) -> Optio
 }
 
 /// Waits for the fate of a session from before a reboot, whose client counted on `lease`. Returns `None` if no leader
-/// answers for `WATCH_MAX`, or for `patience` if that is longer.
+/// responds for `WATCH_MAX`, or for `patience` if that is longer.
 pub(super) async fn await_fate(
     servers: &Servers,
     former: Attest,
@@ -134,7 +135,7 @@ async fn call_leader(
 ) -> bool {
     let leader = status.servers.iter().find(|it| it.server == status.server);
     let leader = leader.and_then(|leader| Endpoint::new(leader.endpoint.clone()?).ok());
-    // This machine may know the leader under another address than the one that it advertises.
+    // This host may know the leader under another address than the one that it advertises.
     let direct = leader
         .iter()
         .chain(servers.endpoints())
@@ -171,7 +172,7 @@ async fn call_leader(
 
 /// Returns whether a session is seen to renew its `lease`.
 pub(super) async fn is_renewing(servers: &Servers, session: SessionId, lease: Duration) -> bool {
-    let silent_below = lease - (lease / 3).min(SILENCE_MAX);
+    let unresponsive_below = lease - (lease / 3).min(UNRESPONSIVE_AFTER);
     let watching = async {
         let mut renewals = Renewals::default();
         loop {
@@ -180,7 +181,7 @@ pub(super) async fn is_renewing(servers: &Servers, session: SessionId, lease: Du
                     return false;
                 };
                 let left = live.lease_left_us.map(Duration::from_micros);
-                if left.is_some_and(|left| left < silent_below) {
+                if left.is_some_and(|left| left < unresponsive_below) {
                     return false;
                 }
                 if renewals.show_life(status.server, live) {

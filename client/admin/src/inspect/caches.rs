@@ -37,7 +37,7 @@ pub struct Cache {
     pub callbacks: u64,
 }
 
-/// A session that did not reply in time.
+/// A session that did not reply to the request in time, and is therefore listed as "silent".
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
 pub struct SilentSession {
     /// The session's id.

@@ -1,5 +1,8 @@
-//! Streams a listing of all locks from the lock servers. Resources are sharded into *slots*, each with one server as
-//! its master.
+//! Lists the locks of a cluster, as a stream from the lock servers.
+//!
+//! No server has all locks: resources are sharded into slots, and each slot has one server as its master. A listing
+//! skips slots that are recovering or moving to another master, so a lock that is missing from a listing may still
+//! exist. [`search`] repeats the listing until it covers all slots.
 
 use std::collections::VecDeque;
 use std::time::Duration;

@@ -33,7 +33,7 @@ const PIECE_CHARS_MAX: usize = 64 << 10;
 /// The limit on dump pieces or reports queued for one reader.
 const WAITING_MAX: usize = 4;
 
-/// Why a node did not carry out an order.
+/// Why a node did not carry out a node command (an "order").
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum OrderError {
     /// Another run is in progress.
@@ -95,8 +95,8 @@ pub enum NodeServiceError {
     Broken(String),
 }
 
-/// The operations that a node offers. Methods may block: each call runs on its own thread. They return an `OrderError`
-/// if the node refuses or fails.
+/// The node commands ("orders") that a node carries out. Methods may block: each call runs on its own thread. They
+/// return an `OrderError` if the node refuses or fails.
 pub trait Orders: Send + Sync + 'static {
     /// Returns the node's status.
     fn status(&self) -> NodeStatus;

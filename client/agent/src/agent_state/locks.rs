@@ -1,16 +1,14 @@
-//! Lock, convert, unlock, cancel and purge in the *agent state*: the agent's state machine, which serves this host's
-//! programs as the kernel's dlm device would. A *handle* is one program's open lockspace. A *parked* call is retried
-//! later. A *stranger* is a process that operates on another process's lock. A `Hold` stream is a gRPC client that
-//! holds one lock. An *earlier agent* is the process that had this session before a restart.
+//! The lock operations of [`AgentState`]: lock, convert, unlock, cancel and purge.
 //!
-//! The operations keep these quirks of the kernel's dlm device, because programs rely on them:
+//! Programs that use libdlm were written for the kernel's DLM device, and rely on details of its behavior. The
+//! operations therefore reproduce these details:
 //!
-//! - Any handle of the lockspace may use any lock's number. Events go to the handle that requested the lock, with the
-//!   most recent callback addresses. If the caller is a different process, they go to the caller instead, because its
-//!   addresses are valid only there.
-//! - A lock gets a value buffer with its first operation that has VALBLK. Each conversion and unlock overwrites the
-//!   buffer, and each grant that does not store the value copies the buffer back to the program.
-//! - An unlock or cancel of a waiting lock has one completion. An adoption has none.
+//! - A lock's number can be used through any handle (open lockspace) of the lock's lockspace. Events go to the handle
+//!   that requested the lock, with the most recent callback addresses. If a different process operates on the lock (the
+//!   code calls it a *stranger*), the events go to that process instead, because its addresses are valid only there.
+//! - A lock gets a value block buffer with its first operation that has VALBLK. Each conversion and unlock overwrites
+//!   the buffer, and each grant that does not store the value copies the buffer back to the program.
+//! - Unlocking or canceling a waiting lock produces one completion. Adopting an orphan produces no completion.
 
 use dlm_core::link::OperationKind;
 use dlm_core::value::Transfer;
@@ -207,7 +205,7 @@ impl AgentState {
         let (id, owner) = (lock.id(), lock.owner());
         let mode = records::mode(op.mode).unwrap_or(Mode::Nl);
         let mut flags = records::flags(op.flags);
-        // The kernel's dlm answers no try during a recovery either. A `Hold` stream has its own time limit.
+        // In the kernel's DLM, a trylock also waits during a recovery. A `Hold` stream has its own time limit.
         let is_patient = flags.contains(RequestFlags::NOQUEUE) && !self.is_hold(owner);
         flags.set(RequestFlags::PATIENT, is_patient);
         let kind = if let Some(held) = lock.held() {
@@ -411,7 +409,7 @@ impl AgentState {
         self.queue_event(handle, event);
     }
 
-    /// Handles the master's answer to a request or conversion, and delivers the completion.
+    /// Handles the master's reply to a request or conversion, and delivers the completion.
     pub(super) fn asked(&mut self, id: LockId, outcome: session::Outcome, grant: Option<Grant>) {
         let Some(done) = completion(outcome) else {
             return;
@@ -433,7 +431,7 @@ impl AgentState {
         self.put_back(lock);
     }
 
-    /// Handles the master's answer to an unlock. Also completes a waiting request or conversion that the unlock ended.
+    /// Handles the master's reply to an unlock. Also completes a waiting request or conversion that the unlock ended.
     pub(super) fn unlocked(&mut self, id: LockId, outcome: session::Outcome, grant: Option<Grant>) {
         let Some(done) = completion(outcome) else {
             return;
@@ -465,13 +463,13 @@ impl AgentState {
         self.put_back(lock);
     }
 
-    /// Handles the master's answer to a call that adopts an orphan (a persistent lock whose owner has ended).
+    /// Handles the master's reply to a call that adopts an orphan (a persistent lock whose owner has ended).
     pub(super) fn adopted(&mut self, call: &Call, outcome: session::Outcome, grant: Option<Grant>) {
         let Some(done) = completion(outcome) else {
             return self.refuse(call.id, Errno::NOTCONN);
         };
         let (id, grant) = match done.status {
-            // An earlier agent may have adopted the orphan, and died before it got the answer.
+            // An earlier agent may have adopted the orphan, and died before it got the reply.
             Status::Refused(refusal) => match self.orphan_for(call) {
                 Some(lock) if refusal == Refusal::NoSuchOrphan => (lock.id(), lock.grant.clone()),
                 _ => return self.refuse(call.id, errno(refusal)),
@@ -562,7 +560,7 @@ fn completion_event(
     let transfer = done.mode.map(|mode| Transfer::of(before, mode));
     let reads = asked.contains(RequestFlags::VALBLK) && transfer == Some(Transfer::Read);
     if op.is_repeated && before.is_some() {
-        // The answer that the earlier agent missed may have carried the value, or reported a demotion.
+        // The reply that the earlier agent missed may have carried the value, or reported a demotion.
         if status == 0 && reads && done.value.is_none() {
             flags |= StatusFlags::VALNOTVALID;
         }

@@ -1,21 +1,25 @@
-//! The *agent state*: the pure state machine between this host's programs and the agent's session. It takes the
-//! programs' calls, and behaves like the kernel's dlm device. A *handle* is one program's open lockspace, and owns its
-//! locks. Programs call through libdlm, or through a `Hold` stream: a gRPC stream that holds one lock. The agent's
-//! *loop* does the I/O, and journals each change, so that a restarted agent can continue the session of the *earlier
-//! agent*.
+//! The agent's state machine, which maps the calls of this host's programs onto the agent's single session.
+//!
+//! Programs expect the behavior of the kernel's DLM device, and they must keep their locks when the agent restarts. To
+//! make both testable, [`AgentState`] does no I/O. The event loop in `serve.rs` passes it the programs' calls and the
+//! session's reports, and journals each change, so that a restarted agent can resume the session.
+//!
+//! Programs call through libdlm, or through a `Hold` stream, which is a gRPC stream that holds one lock. Either way, a
+//! program first opens a lockspace. The resulting *handle* owns the program's locks.
 //!
 //! | file | topic |
 //! |---|---|
-//! | `spaces.rs` | lockspaces and handles: creating, opening, closing, releasing |
+//! | `spaces.rs` | creating, opening, closing and releasing lockspaces |
 //! | `locks.rs` | operations on locks, and their completions |
-//! | `restart.rs` | continuing after another agent, and after a lost session |
+//! | `restart.rs` | recovery after a restart of the agent, and after the loss of the session |
 //! | `table.rs` | the locks and their indexes |
-//! | `simulation.rs` | random programs and restarts, against a real lock table |
+//! | `simulation.rs` | a random test with programs and restarts, against a real lock table |
 //!
-//! This file and the first three import each other: each has methods of [`AgentState`] that need all of its state.
+//! This file and the first three files import each other, because each has methods of [`AgentState`] that need all of
+//! its fields.
 //!
-//! The agent state knows every lock of this host, so it refuses an invalid call at once, without asking the servers. If
-//! it cannot decide a call yet, it *parks* the call, and retries it after each report from the session.
+//! The state machine knows every lock of this host, so it rejects an invalid call immediately, without asking the
+//! servers. If it cannot decide a call yet, it *parks* the call, and retries it after each report from the session.
 
 mod locks;
 mod restart;
@@ -38,7 +42,7 @@ use crate::options::Policy;
 use crate::records::{Change, EventFor, Handle, Machine, ReplyTo, Space, SpaceKey};
 use table::Table;
 
-/// How long a call may stay parked. Creating a lockspace must end even if no server answers.
+/// How long a call may stay parked. Creating a lockspace must end even if no server responds.
 const PARKED_US_MAX: u64 = 10_000_000;
 
 /// The minimum time between two log lines about calls that have hit a limit.
@@ -94,7 +98,7 @@ pub(crate) enum Action {
     LogDenial,
 }
 
-/// Matches an answer from the session with its request.
+/// Matches a response from the session with its request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Ticket(pub(crate) u64);
 
@@ -118,7 +122,7 @@ enum Awaited {
 /// The state of a call that was not refused.
 enum Progress {
     Replied(Reply),
-    /// The reply follows when the session has answered.
+    /// The reply follows when the session has responded.
     Submitted,
     Parked,
 }
@@ -280,12 +284,12 @@ impl AgentState {
         &self.machine.spaces
     }
 
-    /// Returns whether storage may depend on a lock that this machine has lost.
+    /// Returns whether storage may depend on a lock that this host has lost.
     pub(crate) fn is_alarmed(&self) -> bool {
         self.machine.spaces.iter().any(|space| space.is_alarming)
     }
 
-    /// Returns whether storage may depend on a lock of this machine.
+    /// Returns whether storage may depend on a lock of this host.
     pub(crate) const fn guards_storage(&self) -> bool {
         self.table.has_guarded()
     }

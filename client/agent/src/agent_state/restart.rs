@@ -1,21 +1,20 @@
-//! Restores the *agent state* (the state machine that serves this host's programs) after a restart of the agent, and
-//! after the loss of the session. A *handle* is one program's open lockspace; a `Hold` stream is a gRPC client with one
-//! lock.
+//! Recovers [`AgentState`] after a restart of the agent, and after the loss of its session.
 //!
-//! The earlier agent's journal shows which operations were under way, but not whether their masters applied them. So
-//! the agent state repeats each in a form that is right in both cases:
+//! After a restart, the journal shows which operations were in progress, but not whether the lock's master has applied
+//! them. For example, the previous agent may have exited just before sending a request, or just after the master
+//! granted it. The new agent therefore repeats each operation in a form that is correct in both cases:
 //!
-//! | under way | mode reported to a new master meanwhile | repeated as |
+//! | operation in progress | mode reported to a new master meanwhile | repeated as |
 //! |---|---|---|
 //! | a request | NL | an unlock, then the request |
 //! | a conversion | the mode that the lock holds in both cases | a cancel, then the conversion |
-//! | an unlock, or the end of its owner | NL | the same operation |
+//! | an unlock, or the closing of the lock's handle | NL | the same operation |
 //!
-//! A waiting lock loses its place in the queue that way.
+//! As a result, a waiting lock loses its place in the queue.
 //!
-//! If the session is lost, a program may keep a lock in NL, because that mode blocks no other lock. Before the lock's
-//! next operation, the agent state *revives* it in the new session: it unlocks it and requests it again, as in the
-//! first row.
+//! If the session is lost, a program may keep a lock that is in NL, because that mode blocks no other lock. Before the
+//! next operation on the lock, the agent *revives* the lock in the new session: it unlocks the lock and requests it
+//! again, as in the first row of the table.
 
 use dlm_core::cluster::Attest;
 use dlm_core::recovery::surely_held;
@@ -33,7 +32,7 @@ impl Lock {
     /// Prepares to repeat a conversion whose owner (a program's handle) was closing. The master may have applied both
     /// the conversion and the owner's end. The conversion's flags have then decided whether the lock is an orphan, and
     /// ending the owner again would not cancel a wait. So the agent state repeats a conversion with `PERSISTENT` as a
-    /// try, which cannot wait. Without that flag, it unlocks the lock instead.
+    /// trylock, which cannot wait. Without that flag, it unlocks the lock instead.
     fn outlive_owner(&mut self) {
         let Some(op) = self.asking.as_mut().filter(|_| self.grant.is_some()) else {
             return;
@@ -191,7 +190,7 @@ impl AgentState {
         self.submit_unlock(lock, 0, Awaited::Undo(lock.id()));
     }
 
-    /// Requests the lock again after the unlock of `undo` was answered. Drops the lock instead if its owner has ended.
+    /// Requests the lock again after the unlock of `undo` has completed. Drops the lock instead if its owner has ended.
     pub(super) fn undone(&mut self, id: LockId) {
         self.undoing.remove(&id);
         let Some(lock) = self.table.take(id) else {
@@ -218,7 +217,7 @@ impl AgentState {
         self.put_back(lock);
     }
 
-    /// Handles the answer to the request that revives an NL lock of a lost session.
+    /// Handles the reply to the request that revives an NL lock of a lost session.
     pub(super) fn revived(&mut self, id: LockId, grant: Option<Grant>) {
         self.undoing.remove(&id);
         if grant.is_some()

@@ -1,10 +1,12 @@
-//! A randomized test of the *agent state*: the agent's state machine, which takes locks for this host's programs and
-//! journals its state. Random programs run against the agent state and a real lock table (the master), with delayed
-//! messages, agent restarts and lost sessions.
+//! A random test of the agent's state machine.
 //!
-//! After every step, the test checks that the journal matches the agent state, and that no program relies on a stronger
-//! mode than the master has granted. Then it clones the simulation, and restarts the clone's agent from the journal.
-//! Once all messages are delivered, the agent state and the master must agree.
+//! The agent can be restarted at any moment, with messages in flight in both directions, which gives too many cases for
+//! individual tests. Here, simulated programs make random calls to the state machine, and a real lock table acts as the
+//! master. The test delays messages, restarts the agent and ends sessions at random.
+//!
+//! After every step, the test checks that the journal matches the state in memory, and that no program relies on a
+//! stronger mode than the master has granted. It then clones the simulation, and restarts the clone's agent from the
+//! journal. Once all messages have been delivered, the agent and the master must agree on the locks.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::panic::catch_unwind;

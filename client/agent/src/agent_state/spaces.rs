@@ -1,12 +1,12 @@
-//! Creates, opens and releases this host's lockspaces in the *agent state*: the agent's state machine, which serves
-//! local programs as the kernel's dlm device would.
+//! The lockspace operations of [`AgentState`]: create, open, close and release, as on the kernel's DLM device.
 //!
-//! A *handle* is one program's open lockspace, and is the owner of its locks. Programs use libdlm, or a `Hold` stream:
-//! a gRPC stream that holds one lock. A *parked* call cannot be decided yet, and is retried later.
+//! Opening a lockspace gives a program a *handle*, which owns the program's locks. Programs do this through libdlm, or
+//! through a `Hold` stream, which is a gRPC stream that holds one lock. A lockspace's `creations` counts the create
+//! calls from libdlm that no release has undone yet. It is 0 if only `Hold` streams use the lockspace.
 //!
-//! Root and the agent's own user are *trusted*, unless they call from a container. A lockspace or handle of any other
-//! caller counts against limits, and its `account` names the user. A lockspace's `creations` counts libdlm's create
-//! calls that no release has undone. It is 0 if only `Hold` streams use the lockspace.
+//! All users of the host share one session, so one user must not be able to exhaust the agent's resources. Root and the
+//! agent's own user are trusted, unless they call from a container. The lockspaces and handles of any other caller
+//! count against limits, and their field `account` names the user who is charged.
 
 use dlm_core::cluster::limits::LOCKSPACES_OF_SESSION_MAX;
 use dlm_core::cluster::{ClusterOptions, CommandRefusal, Name};
@@ -33,7 +33,7 @@ const USER_SPACES_MAX: usize = 16;
 /// 2^22.
 pub(super) const OWNER_STEP: u64 = 10_000_000;
 
-/// How long the machine stays in a lockspace after its last `Hold` stream. Joining costs an entry in the cluster's log.
+/// How long the host stays in a lockspace after its last `Hold` stream. Joining costs an entry in the cluster's log.
 const IDLE_US_MAX: u64 = 10_000_000;
 
 fn name_of(call: &Call) -> Result<Name, Errno> {
@@ -175,7 +175,7 @@ impl AgentState {
         self.submit(Awaited::Open(key), request);
     }
 
-    /// Handles the cluster's answer to `start_opening`. Records a refusal for the parked calls that wait for it.
+    /// Handles the cluster's reply to `start_opening`. Records a refusal for the parked calls that wait for it.
     pub(super) fn opened(&mut self, key: SpaceKey, outcome: session::Outcome) {
         let (Some(asked), now) = (self.opening.remove(&key), self.now) else {
             return;

@@ -1,5 +1,8 @@
-//! The agent's table of the locks of this host's programs, indexed by id, by owner, and by the number that a program
-//! uses within a lockspace. It also notes which locks have changed, so that the agent can journal them.
+//! The table of all locks that this host's programs hold or wait for.
+//!
+//! The agent has to find a lock by its ID, by its owner, and by the number that programs use for it within a lockspace,
+//! so the table has an index for each. The table also tracks which locks have changed, so that the agent journals only
+//! those locks.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -1,7 +1,7 @@
 //! Turns the symptoms in a cluster's status into problems, one for each cause, each with its next step.
 //!
 //! The symptoms are collected from the most to the least useful, and the first of each cause stands for it. A host is
-//! *away* if several of its parts are missing and none answers. That is one cause.
+//! *away* if several of its parts are missing and none responds. That is one cause.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -21,7 +21,7 @@ const SOON: &str = "this should resolve within seconds; if not, see docs/trouble
 /// The part of a host that shows a symptom.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
 enum Part {
-    /// Its silent or dead sessions.
+    /// Its unresponsive or dead sessions.
     Sessions,
     Server,
     Service,
@@ -104,7 +104,10 @@ impl<'a> Finder<'a> {
             Part::Sessions => self.add(format!("{name} is down or out of reach: {what}"), next),
             _ => self.add(
                 format!("{name} is down or out of reach"),
-                format!("start {name}, or repair its network; if it is permanently off, run dlm cluster remove --powered-off {name}"),
+                format!(
+                    "start {name}, or repair its network; if it is permanently off, run \
+                     dlm cluster remove --powered-off {name}"
+                ),
             ),
         }
     }
@@ -218,7 +221,7 @@ impl<'a> Finder<'a> {
             (.., Some(why @ Hindrance::Detached)) => {
                 (format!("the mount of {directory} on {name} {why}"), restart)
             }
-            // All mounts of a volume give the same words, which the health status has once.
+            // All mounts of a volume produce the same text, so the health status lists the problem only once.
             (.., Some(why @ (Hindrance::Frozen | Hindrance::Full))) => {
                 let directory = volume.map_or(directory, |it| &it.directory);
                 let first =

@@ -1,7 +1,14 @@
-//! `fs-node add`, which has a volume mounted now and at every boot.
+//! `fs-node add`, which mounts a volume now and at every boot.
 //!
-//! In its *turn*, the command checks the disk against the cluster's records, tells most hosts that it uses the volume,
-//! changes the records, and only then writes the settings. If it fails, it puts back what it has found.
+//! Several hosts may run the command at the same time, and they must not put different volumes on the same directory.
+//! The command therefore takes these steps while it holds the cluster lock:
+//!
+//! 1. Check the disk against the lock servers' volume records.
+//! 2. Tell a majority of the hosts that this host uses the volume.
+//! 3. Update the volume records.
+//! 4. Write the mount's settings.
+//!
+//! It starts the mount after it has released the lock. If any step fails, the command restores the previous state.
 
 use std::fs;
 use std::io::ErrorKind;
@@ -59,7 +66,7 @@ struct Addition<'a> {
     storage: &'a dyn Storage,
     wanted: &'a Wanted,
     replaces: bool,
-    /// False on a machine whose `client.conf` was written by hand. That has no member list.
+    /// False on a host whose `client.conf` was written manually. Such a host has no member list.
     is_host: bool,
     /// `None` until the command changes a file.
     before: Option<Before>,
@@ -110,7 +117,7 @@ async fn add_or_replace(
         former: None,
         report: String::new(),
     };
-    // The start comes after the turn, because it may wait for a host whose removal needs a turn.
+    // Start the mount after releasing the cluster lock: the start may wait for a host whose removal needs that lock.
     let written = cluster_lock::take(store, servers, async |cluster_lock| {
         addition.set_up(cluster_lock).await
     })
@@ -396,7 +403,7 @@ impl Addition<'_> {
                 "the host {host} has the volume {belongs} on {directory}, and {device} has {has}; name the shared \
                  disk, which lsblk -f shows by that UUID, or {ways}"
             ),
-            // A machine without a member list does not know who else uses the directory.
+            // A host without a member list does not know who else uses the directory.
             (own, None) if own.is_some() || !self.is_host => {
                 bail!("{directory} is for the volume {belongs}, and {device} has {has}; {ways}")
             }

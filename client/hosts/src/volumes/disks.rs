@@ -1,9 +1,11 @@
-//! Finds a volume among this machine's disks.
+//! Finds the disk that contains a volume.
 //!
-//! A device's name can change at any boot, and a copy or a multipath map's path has the volume's UUID too. So the
-//! search goes by the UUID and by the disk's own *id*, such as its WWID. It reads only disks with that id, because
-//! another disk may hang, and a guest can write any UUID to its own.
-//! A disk without an id is taken only under the name that the operator gave.
+//! A device name can change at any boot. The volume's UUID is not sufficient either, because a copy of the volume has
+//! the same UUID, and so has each path of a multipath device. The search therefore uses both the UUID and the disk's
+//! own ID, such as its WWID.
+//!
+//! It reads only disks with the expected ID, because reading another disk may hang, and because a virtual machine can
+//! write any UUID to its own disk. A disk without an ID is accepted only under the device name that the operator gave.
 
 use std::collections::BTreeSet;
 use std::fs;

@@ -1,6 +1,10 @@
-//! A host's volumes. Each has an instance of the systemd unit `glockwork-mount@`, a settings file that people edit, and
-//! a note of its disk, which the member list shows to the other hosts. Those are hints. The lock servers keep the
-//! *record* of each volume, which decides what is mounted.
+//! Manages the volumes that a host mounts.
+//!
+//! For each volume, the host has an instance of the systemd unit `glockwork-mount@`, a settings file that operators may
+//! edit, and a file that identifies the volume's disk. Other hosts see that disk's identity in the member list.
+//!
+//! These local files can be out of date, for example if the volume was moved while the host was off, so they serve only
+//! as hints. The lock servers keep the authoritative record of each volume, which decides what may be mounted.
 
 mod adding;
 mod binding;

@@ -1,4 +1,8 @@
-//! Prepares each start of `glockwork-mount@`: reads its settings, finds its volume, and hands both to systemd.
+//! Runs before each start of the systemd unit `glockwork-mount@`.
+//!
+//! The unit cannot use the mount's settings file directly: the file may have syntax that systemd does not accept, and
+//! the device that it names may now be a different disk. This module parses the settings, finds the device that
+//! contains the volume, and passes both to systemd.
 
 use std::path::Path;
 use std::time::Duration;

@@ -1,8 +1,16 @@
-//! Decides by the cluster's records which disk may be mounted on a directory. This file does no I/O.
+//! Decides from the lock servers' volume records which disk may be mounted on a directory. This file does no I/O.
 //!
-//! A record and its disk share a number, the *generation*, which mounts keep raising: first on the disk, and then in
-//! the record. So the right disk is never behind its record, wherever a crash strikes, and even if the record goes back
-//! with `force-single`. A copy is behind after the next raise. Programs that know nothing of this leave both alone.
+//! A snapshot or backup of a volume has the same UUID as the original, and mounting it would silently lose recent
+//! changes. To detect an outdated copy, both the volume's record and its disk store a counter, the *generation*, which
+//! mounts increase regularly. A disk whose generation is lower than the record's is rejected. For example:
+//!
+//! 1. The disk and the record both have generation 7, and the operator copies the disk.
+//! 2. A mount writes generation 8 to the disk.
+//! 3. The mount writes generation 8 to the record. From now on, the copy is rejected.
+//!
+//! Because the disk is updated first, the correct disk is never behind the record. That holds after a crash between
+//! steps 2 and 3, and also if `force-single` reverts the record to an older state. Programs that do not know about
+//! generations change neither counter.
 
 use glockwork_proto::wire::VolumeRecord;
 
