@@ -59,13 +59,13 @@ struct Tables<'a>(&'a Document);
 impl fmt::Display for Tables<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let servers = match self.0.servers_started {
-            Some(1) => "one server of its own".to_owned(),
-            Some(count) => format!("{count} servers of its own"),
+            Some(1) => "one server started by the benchmark".to_owned(),
+            Some(count) => format!("{count} servers started by the benchmark"),
             None => "existing servers".to_owned(),
         };
         writeln!(
             f,
-            "{} clients, {servers}, {} processors",
+            "{} clients, {servers}, {} CPUs",
             self.0.clients, self.0.processors
         )?;
         if !self.0.scenarios.is_empty() {
@@ -99,15 +99,15 @@ impl Tables<'_> {
         let mut table = Table::new(&[
             ">SCENARIO",
             ">SERVICE",
-            "<LEAST/S",
+            "<MIN/S",
             "<MEDIAN/S",
-            "<MOST/S",
+            "<MAX/S",
             "<OF ECHO",
             "<P50 us",
             "<P99 us",
             "<CPU s/10,000",
-            "<SERVERS'",
-            "<MOST/LEAST",
+            "<SERVER CPU",
+            "<UNFAIRNESS",
         ]);
         for row in &self.0.scenarios {
             let [least, median, most] = row.per_second.map(|rate| format!("{rate:.0}"));
@@ -154,7 +154,7 @@ impl Tables<'_> {
         }
         if self.0.scenarios.iter().any(|row| row.of_echo.is_some()) {
             let echo = "the gRPC echo with as many clients, at two round trips per pair";
-            writeln!(f, "of echo: the rate divided by that of {echo}")?;
+            writeln!(f, "of echo: the rate divided by the rate of {echo}")?;
         }
         if self
             .rows_of(Scenario::Seq)
@@ -164,13 +164,13 @@ impl Tables<'_> {
         }
         let (one, all) = (Scenario::Cached, Scenario::Threads);
         if let (Some(one), Some(all)) = (self.rows_of(one).next(), self.rows_of(all).next()) {
-            // If the machine has no spare CPUs, only the second ratio shows contention between the threads.
+            // If the host has no spare CPUs, only the second ratio shows contention between the threads.
             let (threads, speedup) = (self.0.threads, all.per_second[1] / one.per_second[1]);
             let cpu_ratio = all.cpu_client / one.cpu_client;
             writeln!(
                 f,
                 "\nthreads: {threads} reach {speedup:.2} times the rate of one, \
-                 at {cpu_ratio:.2} times the processor time per pair"
+                 at {cpu_ratio:.2} times the CPU time per pair"
             )?;
         }
         Ok(())

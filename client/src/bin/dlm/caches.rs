@@ -1,5 +1,5 @@
 //! `dlm caches`: lists each node's cache of glocks (cluster locks that a node keeps after use), with its hit rate. A
-//! *silent* session is one that did not answer the query in time.
+//! *silent* session is one that did not respond the query in time.
 
 use std::fmt::Write;
 
@@ -13,11 +13,11 @@ use crate::table::{Table, or_dash};
 
 pub(crate) const HELP: &str = "\
 Columns:
-  GLOCKS     glocks that the node has cached now
-  REQUESTS   glock requests by its tasks since it started
-  HITS       requests that it granted at once, without a message
-  DEMOTIONS  messages that it sent to demote or release a glock
-  CALLBACKS  blocking callbacks that it received
+  GLOCKS     glocks (cluster locks) that the node currently has cached
+  REQUESTS   glock requests by the node's tasks since the node started
+  HITS       requests granted from the cache, without contacting a lock server
+  DEMOTIONS  messages that the node sent to demote or release a glock
+  CALLBACKS  blocking callbacks that the node received
 
 dlm lists only sessions that have requested a glock. Raw locks, such as those
 of dlm lock, are not cached.
@@ -83,7 +83,7 @@ fn text(all: &Caches) -> String {
     for one in &all.silent {
         let _ = writeln!(
             text,
-            "{} ({}) did not answer in time",
+            "{} ({}) did not respond in time",
             one.name, one.session
         );
     }
@@ -129,7 +129,7 @@ mod tests {
 SESSION  NAME   LOCKSPACE  GLOCKS  REQUESTS    HITS  DEMOTIONS  CALLBACKS
       4  node1  volume          8     30000  99.9 %         17         12
      12  node2  volume          0         0       -          0          0
-node3 (13) did not answer in time
+node3 (13) did not respond in time
 ";
         assert_eq!(text(&all), expected);
         assert_eq!(text(&Caches::default()), "No session caches glocks.\n");

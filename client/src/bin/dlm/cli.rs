@@ -31,31 +31,36 @@ use crate::status::StatusArguments;
 use crate::top::{self, TopArguments};
 use crate::watch::{self, WatchArguments};
 
+/// The help heading of the options that all commands share.
+const CONNECTION: &str = "Connection and TLS";
+
 /// Run commands under Glockwork locks, and inspect and manage the cluster.
 #[derive(Debug, Parser)]
 #[command(name = "dlm", version = glockwork_manual::VERSION, max_term_width = 100, after_long_help = manual::after_help())]
 pub(crate) struct Cli {
-    /// The lock servers, separated by commas. The list may be incomplete, and may include servers that are down.
+    /// The addresses of the lock servers, separated by commas. The list does not have to name every server, and may
+    /// include servers that are down.
     #[arg(
         long,
         alias = "endpoint",
         global = true,
         value_name = "HOST:PORT,...",
         env = "GLOCKWORK_ENDPOINTS",
-        default_value = DEFAULT_ENDPOINT
+        default_value = DEFAULT_ENDPOINT,
+        help_heading = CONNECTION
     )]
     pub(crate) endpoints: Servers,
 
     /// Use TLS, and verify the servers with this CA certificate (PEM).
-    #[arg(long, global = true, value_name = "FILE", env = "GLOCKWORK_TLS_CA")]
+    #[arg(long, global = true, value_name = "FILE", env = "GLOCKWORK_TLS_CA", help_heading = CONNECTION)]
     tls_ca: Option<PathBuf>,
 
     /// The client certificate (PEM). Requires --tls-ca and --tls-key.
-    #[arg(long, global = true, value_name = "FILE", env = "GLOCKWORK_TLS_CERT")]
+    #[arg(long, global = true, value_name = "FILE", env = "GLOCKWORK_TLS_CERT", help_heading = CONNECTION)]
     tls_cert: Option<PathBuf>,
 
     /// The private key of the client certificate (PEM).
-    #[arg(long, global = true, value_name = "FILE", env = "GLOCKWORK_TLS_KEY")]
+    #[arg(long, global = true, value_name = "FILE", env = "GLOCKWORK_TLS_KEY", help_heading = CONNECTION)]
     tls_key: Option<PathBuf>,
 
     #[command(subcommand)]
@@ -92,20 +97,21 @@ pub(crate) const GROUPS: [Group; 4] = [
 pub(crate) enum Command {
     /// Run a command while holding a lock.
     ///
-    /// dlm waits for the lock, runs the command, and exits with its status. If the lock is about to be lost, dlm
-    /// stops the command's process group: it sends SIGTERM, then SIGKILL within two seconds, and always before the
-    /// cluster may grant the lock to others.
+    /// Like flock(1), but across hosts: dlm waits for the lock, runs the command, and exits with the command's status.
+    /// If the lock is about to be lost, dlm sends SIGTERM to the command's process group, and SIGKILL at most two
+    /// seconds later. Both signals are sent before the cluster can grant the lock to another client.
     #[command(after_long_help = lock::HELP)]
     Lock(LockArguments),
-    /// Run the agent, which keeps one session for all programs on this machine.
+    /// Run the agent, which keeps one session for all programs on this host.
     ///
-    /// Programs take locks through libdlm, as lvmlockd does, or through the gRPC stream Hold. Their locks survive a
-    /// restart of the agent if it is back within the lease.
+    /// A session is a client's membership in the cluster. Programs take locks in the agent's session through libdlm, as
+    /// lvmlockd does, or through the streaming gRPC call Hold. Their locks survive a restart of the agent if the agent
+    /// is back before the session's lease expires.
     #[command(after_long_help = agent::HELP)]
     Agent(AgentArguments),
     /// Show the wait-for graph: which tasks hold locks, which wait, and which are deadlocked.
     ///
-    /// dlm shows a deadlock only if a second check finds the same edges.
+    /// The graph is not an atomic snapshot, so dlm reports a deadlock only if a second query finds the same cycle.
     #[command(after_long_help = graph::HELP)]
     Graph(GraphArguments),
     /// Show the busiest resources, longest waits and node caches in a full-screen view.
@@ -119,7 +125,8 @@ pub(crate) enum Command {
     History(HistoryArguments),
     /// Show the state of the cluster: servers, sessions, slots, locks and waits.
     ///
-    /// On a host of dlm cluster, it begins with a verdict, the problems, the hosts and the volumes.
+    /// On a host that was set up with dlm cluster, the output begins with the health status (HEALTHY, DEGRADED or
+    /// DOWN), followed by any problems, the hosts and the volumes.
     #[command(after_long_help = "Example:\n  dlm status --endpoints dlm1:7170,dlm2:7170")]
     Status(StatusArguments),
     /// List the sessions with their remaining lease time and lock counts.
@@ -131,16 +138,16 @@ pub(crate) enum Command {
     /// List the lockspaces with their settings, sessions and lock counts.
     #[command(after_long_help = "Example:\n  dlm lockspaces --json")]
     Lockspaces(JsonFlag),
-    /// List the glock cache of each node, with its hit rate.
+    /// Show the size and hit rate of each node's cache of glocks (cached cluster locks).
     #[command(after_long_help = caches::HELP)]
     Caches(JsonFlag),
     /// Dump the lock state in the debugfs formats of fs/dlm and gfs2, or as JSON.
     #[command(after_long_help = dump::HELP)]
     Dump(DumpArguments),
-    /// Release a session's orphan locks, which its tasks left behind when they ended.
+    /// Release a session's orphan locks, which are still held although their tasks have exited.
     #[command(after_long_help = "Example:\n  dlm purge --lockspace jobs --session node1")]
     Purge(PurgeArguments),
-    /// Declare a session dead. The servers ignore it, and release its locks once it is fenced.
+    /// Declare a session dead. The servers ignore the session, and release its locks once it is fenced.
     #[command(after_long_help = "Example:\n  dlm evict node7")]
     Evict(EvictArguments),
     /// Fence dead nodes, or confirm that they are down.
@@ -166,7 +173,7 @@ pub(crate) enum Command {
     /// Run a workload on all filesystem nodes at once, then print, plot and save the results.
     #[command(after_long_help = WORKLOAD_HELP)]
     Workload(Box<WorkloadArguments>),
-    /// Measure lock performance, and compare it with the bare transport.
+    /// Measure lock performance, and compare it with plain gRPC and TCP round trips.
     #[command(after_long_help = glockwork_bench::HELP)]
     Bench(BenchArguments),
     /// Print the completion script for a shell.
@@ -185,10 +192,10 @@ Examples:
   dlm workload report runs/*                             # compare saved runs
 
 Exit status:
-  0     the verdict is clean: no data errors, no conflicting locks, no unexplained session loss
-  1     the verdict is not clean, or there is no result
+  0     the run was clean: no data errors, no conflicting locks, no unexplained session loss
+  1     the run was not clean, or it produced no result
   2     usage error
-  130   interrupted; dlm undoes the faults and tells the nodes to end the run";
+  130   interrupted; dlm undoes the injected faults and tells the nodes to end the run";
 
 impl Cli {
     /// Returns the endpoints with their TLS settings. Exits with a usage error if the TLS options conflict: clap cannot
@@ -201,7 +208,7 @@ impl Cli {
         let identity = match (&self.tls_cert, &self.tls_key) {
             (Some(certificate), Some(key)) => Some((certificate.as_path(), key.as_path())),
             (None, None) => None,
-            _ => usage("--tls-cert and --tls-key go together"),
+            _ => usage("--tls-cert and --tls-key must be given together"),
         };
         match &self.tls_ca {
             Some(ca) => Ok(servers.with_tls(Tls::read(ca, identity)?)),

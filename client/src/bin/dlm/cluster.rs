@@ -19,12 +19,13 @@ use crate::{duration, output, warning};
 const TOKEN_BYTES_MAX: u64 = 4096;
 
 pub(crate) const HELP: &str = "\
-These commands need root, ignore --endpoints and the TLS options, and can be repeated.
+These commands must be run as root, and are safe to repeat. They ignore --endpoints and the TLS
+options.
 
 Examples:
   dlm cluster init         # on the first host
   dlm cluster invite two   # on any host of the cluster
-  dlm cluster join TOKEN   # on two";
+  dlm cluster join TOKEN   # on the host named two";
 
 #[derive(Debug, Args)]
 pub(crate) struct ClusterArguments {
@@ -34,32 +35,35 @@ pub(crate) struct ClusterArguments {
 
 #[derive(Debug, Subcommand)]
 enum ClusterCommand {
-    /// Make this machine the first host of a new cluster, with TLS and a lock server.
+    /// Create a new cluster with TLS, with this host as its first host and lock server.
     ///
-    /// On a host that has a cluster, this completes the set-up, and starts a lock server if the cluster lacks one.
+    /// If this host already belongs to a cluster, the command completes an unfinished setup, and starts a lock server
+    /// if the cluster lacks one.
     #[command(after_long_help = "Example:\n  dlm cluster init --address 10.0.0.1")]
     Init {
-        /// The IP address or DNS name at which the other hosts reach this one [default: that of its default route].
+        /// The IP address or DNS name at which the other hosts reach this host [default: the source address of its
+        /// default route].
         #[arg(long, value_parser = hosts::address)]
         address: Option<String>,
     },
-    /// Print a token with which one host can join once.
+    /// Print a single-use token that allows one host to join the cluster.
     #[command(after_long_help = "Example:\n  dlm cluster invite two | ssh two dlm cluster join -")]
     Invite {
-        /// The host's name, as the command hostname prints it there.
+        /// The name of the new host, as printed by the command hostname on that host.
         #[arg(value_parser = hosts::host_name)]
         host: String,
         /// How long the token is valid.
         #[arg(long, value_name = "TIME", default_value = "60m", value_parser = duration::parse)]
         expires: Duration,
     },
-    /// Make this machine a host of the token's cluster. The first five hosts that have dlm-server run it.
+    /// Add this host to the cluster that issued the token. The first five hosts that have dlm-server installed each run
+    /// a lock server.
     #[command(after_long_help = "Example:\n  dlm cluster join - <token")]
     Join {
-        /// The line that dlm cluster invite has printed, or - to read it from standard input.
+        /// The token that dlm cluster invite printed, or - to read the token from standard input.
         token: String,
-        /// The IP address or DNS name at which the other hosts reach this one [default: that of its route to the
-        /// inviting host].
+        /// The IP address or DNS name at which the other hosts reach this host [default: the source address of its
+        /// route to the inviting host].
         #[arg(long, value_parser = hosts::address)]
         address: Option<String>,
     },
@@ -70,9 +74,9 @@ enum ClusterCommand {
         #[arg(long)]
         json: bool,
     },
-    /// Tell the cluster the new addresses of hosts. They keep their volumes and their servers' data.
+    /// Record new addresses for hosts. The hosts keep their volumes and their lock servers' data.
     ///
-    /// Run this once, on any host, after the machines have their new addresses. It restarts their lock servers.
+    /// Run this once, on any host, after the hosts have their new addresses. The command restarts their lock servers.
     #[command(
         after_long_help = "Example:\n  dlm cluster address one=10.1.0.1 two=10.1.0.2 three=10.1.0.3"
     )]
@@ -81,29 +85,31 @@ enum ClusterCommand {
         #[arg(value_name = "HOST=ADDRESS", required = true, value_parser = host_and_address)]
         hosts: Vec<(String, String)>,
     },
-    /// Remove a host, dead or alive, with its lock server, and revoke its certificates.
+    /// Remove a host and its lock server from the cluster, and revoke its certificates. The host may be up or down.
     ///
-    /// A live host unmounts the volumes of fs-node add, and refuses if a program uses one. It deletes its keys and its
-    /// server's data. A dead host does that when it comes back. A host without a lock server gets one in its place.
+    /// If the host is up, it unmounts the volumes that were added with fs-node add, and deletes its keys and its lock
+    /// server's data. It refuses if a program is using one of the volumes. If the host is down, it cleans up when it
+    /// comes back. If another host has no lock server yet, that host starts one to replace the removed server.
     #[command(after_long_help = "Example:\n  dlm cluster remove --powered-off three")]
     Remove {
         /// The host's name.
         #[arg(value_parser = hosts::host_name)]
         host: String,
-        /// Also confirm the fence of its dead sessions. If the host can still write, this can corrupt data.
+        /// Also confirm that the host is powered off, so that its dead sessions count as fenced. If the host can still
+        /// write, this can corrupt data.
         #[arg(long)]
         powered_off: bool,
     },
-    /// Delete this host's keys, mounts and lock server's data, without telling its cluster.
+    /// Delete this host's keys, mounts and lock server data, without notifying the cluster.
     ///
-    /// Use this for the last host, or for one whose cluster is gone. Otherwise use dlm cluster remove.
+    /// Use this for the last host, or for a host whose cluster no longer exists. Otherwise use dlm cluster remove.
     #[command(after_long_help = "Example:\n  dlm cluster reset --yes")]
     Reset {
         /// Confirm the deletion.
         #[arg(long)]
         yes: bool,
     },
-    /// Admit invited hosts and renew this host's certificate. The unit glockwork-host runs this.
+    /// Admit invited hosts and renew this host's certificate. The systemd unit glockwork-host runs this.
     #[command(after_long_help = "Example:\n  systemctl status glockwork-host")]
     Serve,
 }
@@ -165,7 +171,7 @@ fn read_token() -> Result<String> {
 
 async fn list(store: &Store, is_json: bool) -> Result<String> {
     let hosts = health::hosts(store)?;
-    // Print the list even if the servers do not answer: it is most useful then.
+    // Print the list even if the servers do not respond: it is most useful then.
     let cluster = async { anyhow::Ok(inspect::cluster(&store.servers()?).await?) }.await;
     let failure = cluster.as_ref().err().map(ToString::to_string);
     health::own_problem(store)

@@ -31,11 +31,11 @@ pub(crate) enum CommandError {
     #[error(transparent)]
     Agent(#[from] AgentDoorError),
     #[error(
-        "others can reach {listen}, and without TLS any of them can fence nodes; set up TLS with --tls-ca, \
+        "other hosts can reach {listen}, and without TLS any of them can fence nodes; set up TLS with --tls-ca, \
          --tls-cert and --tls-key, or allow it with --insecure"
     )]
     PlainAgent { listen: SocketAddr },
-    /// `dlm agent`, the daemon that holds this machine's locks, has failed.
+    /// `dlm agent`, the daemon that holds this host's locks, has failed.
     #[error(transparent)]
     Machine(#[from] dlm_agent::AgentError),
     #[error("{}", dlm_core::visible(&format!("{:#}", .0)))]
@@ -46,7 +46,7 @@ pub(crate) enum CommandError {
     Fence(#[from] AskError),
     #[error(transparent)]
     Health(#[from] HealthError),
-    #[error("{error}; to check only this machine's server, run dlm health {local}")]
+    #[error("{error}; to check only this host's server, run dlm health {local}")]
     OtherUnhealthy { error: HealthError, local: String },
     #[error("cannot write to standard output: {0}")]
     Output(io::Error),
@@ -76,7 +76,7 @@ pub(crate) enum CommandError {
     FaultMissed { servers: String },
     #[error("there is no node \"{wanted}\"; known nodes: {known}")]
     NoNode { wanted: String, known: String },
-    #[error("{node} runs, but has not carried out the order in time: {why}")]
+    #[error("{node} is running, but did not complete the command in time: {why}")]
     NodeWaits { node: String, why: String },
     #[error(transparent)]
     Node(#[from] NodeCallError),
@@ -103,17 +103,19 @@ pub(crate) enum CommandError {
     NotAvailable { name: String },
     #[error(
         "the lock \"{name}\" could not be acquired within {limit:?}: no lock server at {servers} served the request; \
-         try again later, or check with dlm status whether most of the servers are up"
+         try again later, or check with dlm status whether a majority of the servers is up"
     )]
     NotAnswered {
         name: String,
         servers: String,
         limit: Duration,
     },
-    #[error("the lock's name is empty; give a name, or set the variable that was to hold it")]
+    #[error(
+        "the lock's name is empty; give a name, or check that the shell variable with the name is set"
+    )]
     EmptyName,
     #[error(
-        "the lock was lost, and the command was stopped: the session with the lock server at {servers} is over: {why}"
+        "the lock was lost, and the command was stopped: the session with the lock server at {servers} has ended: {why}"
     )]
     Lost { servers: String, why: String },
     #[error(

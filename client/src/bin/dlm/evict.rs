@@ -15,7 +15,8 @@ pub(crate) struct EvictArguments {
     /// The session's number or name, as `dlm sessions` shows it.
     #[arg(value_name = "NODE", value_parser = clap::builder::NonEmptyStringValueParser::new())]
     node: String,
-    /// Take NODE for a host, and evict all its sessions: its mounts, its agent, and those named `HOST:PID`.
+    /// Treat NODE as a hostname, and evict all sessions of that host: its mounts, its agent, and the sessions named
+    /// `HOST:PID`.
     #[arg(long)]
     all: bool,
 }

@@ -35,10 +35,11 @@ Members:
   client     every session
   session:2  the session named 2
 
-The server that you ask passes the fault on to all others. Each server enforces
-its own side of a link, and forgets its faults when it exits. A new fault
-replaces one of the same kind on the same link. If a link has several kinds,
-the first of these applies: drop, partition, stall, delay.
+A link is the network path between two members. The server that dlm connects to
+forwards the fault to all other servers. Each server applies the fault on its
+own side of the link, and forgets its faults when it exits. A new fault replaces
+an existing fault of the same kind on the same link. If a link has faults of
+several kinds, the order of precedence is: drop, partition, stall, delay.
 
 With --one-way, traffic in the other direction passes, and so do TCP's
 acknowledgements of the data that is held back. New connections fail if a link
@@ -52,10 +53,10 @@ Examples:
 
 #[derive(Debug, Subcommand)]
 enum Action {
-    /// Cut a link: hold back its traffic until it is healed, and let nobody connect.
+    /// Simulate a network partition: hold back a link's traffic until the link is healed, and block new connections.
     #[command(after_long_help = "Example:\n  dlm fault partition 2,3 --for 10s")]
     Partition(LinkArguments),
-    /// Discard the traffic on a link. Healing the link closes connections that lost bytes.
+    /// Discard the traffic on a link. When the link is healed, connections that lost data are closed.
     #[command(after_long_help = "Example:\n  dlm fault drop node1,2 --one-way --for 5s")]
     Drop(LinkArguments),
     /// Delay the traffic on a link, without reordering it.
@@ -64,7 +65,7 @@ enum Action {
     /// Hold back traffic but accept connections, as if the process at the other end were stopped.
     #[command(after_long_help = "Example:\n  dlm fault stall 1,2 --for 3s")]
     Stall(LinkArguments),
-    /// List the active faults of the server that answers.
+    /// List the active faults of the server that dlm connects to.
     #[command(after_long_help = "Example:\n  dlm fault list --json")]
     List(JsonFlag),
     /// Remove all faults, or those between two members.
@@ -176,7 +177,7 @@ pub(crate) async fn run(servers: &Servers, arguments: &FaultArguments) -> Result
         let missed = fault_injection::inject(servers, injection).await?;
         if let Some(name) = unknown {
             warning::say(format_args!(
-                "no session is named {name}, so this has no effect until one joins; dlm sessions lists the names, and a server goes by its number"
+                "no session is named {name}, so this has no effect until one joins; dlm sessions lists the names, and a server is identified by its number"
             ));
         }
         let arrow = if options.one_way { "->" } else { "<->" };
@@ -240,10 +241,10 @@ fn report_result(json: bool, message: String, missed: Vec<Missed>) -> Result<(),
 
 fn describe(fault: Fault) -> String {
     match fault {
-        Fault::Cut => "cut".into(),
-        Fault::Drop => "everything is lost".into(),
+        Fault::Cut => "partitioned".into(),
+        Fault::Drop => "all traffic is dropped".into(),
         Fault::Stall => "stalled".into(),
-        Fault::Delay { us } => format!("{:?} late", Duration::from_micros(us)),
+        Fault::Delay { us } => format!("delayed by {:?}", Duration::from_micros(us)),
     }
 }
 
@@ -253,7 +254,7 @@ fn text(faults: &[ActiveFault]) -> String {
     }
     let mut lines = format!(
         "{:12} {:12} {:6} {:>9} {:>12}\n",
-        "FROM", "TO", "FAULT", "LATER", "LEFT"
+        "FROM", "TO", "FAULT", "DELAY", "LEFT"
     );
     let time = |us: Option<u64>| us.map(|us| format!("{:?}", Duration::from_micros(us)));
     for each in faults {
@@ -302,7 +303,7 @@ mod tests {
             },
         ];
         let expected = "\
-FROM         TO           FAULT      LATER         LEFT
+FROM         TO           FAULT      DELAY         LEFT
 1            2            delay       50ms         1.5s
 node1        1            cut            - until healed
 ";

@@ -1,7 +1,11 @@
-//! Finds the files of shared volumes that a user names by their paths in place of a resource.
+//! Resolves a file's path to its inode number, so that a user can give a path where a command expects a resource.
 //!
-//! The mounts report the paths of the files that are in use. Any other path is looked up on this machine. That can
-//! hang for the very reason that the user is looking for, so another process does it.
+//! The lock servers know a file's glock only by its inode number, such as `inode 0x102ab`, but users know paths. Each
+//! mount reports the paths of the files that it is using, so we look there first. We also look the path up in this
+//! host's mounts, which finds files that are not in use, and files that have replaced a reported file.
+//!
+//! The local lookup can hang: the user is often investigating a stuck lock, and the lookup may need that same lock. So
+//! the lookup runs in a child process, which we abandon after a timeout.
 
 use std::collections::BTreeSet;
 use std::ffi::OsString;
@@ -58,7 +62,7 @@ impl Selection {
             pattern: pattern.map(str::to_owned),
             ..Self::default()
         };
-        // A text with two readings is a glock's short form.
+        // Text that parses as two different resource names is a glock's short form, such as `2/102ab`, and not a path.
         let Some(text) = pattern.filter(|it| !it.is_empty() && names(it.as_bytes()).len() < 2)
         else {
             return Ok(found);
@@ -72,7 +76,7 @@ impl Selection {
                 find_mounts(servers, volume),
                 inspect::paths(servers, volume)
             );
-            // The caller may lack the right to look at a volume, or its mounts cannot be listed during a recovery.
+            // The caller may lack the permission to look at a volume, or its mounts cannot be listed during a recovery.
             let mounts = mounts.unwrap_or_default();
             let tops = BTreeSet::from_iter(mounts.iter().map(|it| Path::new(&it.directory)));
             let below = Vec::from_iter(tops.iter().filter_map(|top| path.strip_prefix(top).ok()));
@@ -126,8 +130,8 @@ impl Selection {
         }
     }
 
-    /// Warns if a path has led to no file, so that an empty listing proves nothing. That is no error, because the path
-    /// may be the name of a lock that is free.
+    /// Warns if no file was found for a path, because an empty listing then does not prove that the file has no locks.
+    /// This is not an error, because the path may be the name of a lock that is free.
     pub(crate) fn warn_if_unknown(&self) {
         self.doubt().iter().for_each(warning::say);
     }
@@ -138,12 +142,12 @@ impl Selection {
             .as_ref()
             .filter(|_| self.is_path && self.files.is_empty())?;
         Some(format!(
-            "no node is using a file {path:?}, and this machine does not find it; if you mean a file, give its number from ls -i"
+            "no node is using a file {path:?}, and it was not found on this host; if you mean a file, give its inode number from ls -i"
         ))
     }
 }
 
-/// Lists the device number and the directory of each mount of a volume on this machine.
+/// Lists the device number and the directory of each mount of a volume on this host.
 fn mounts_here() -> Vec<(String, PathBuf)> {
     let table = fs::read("/proc/self/mountinfo").unwrap_or_default();
     let mount = |line: &str| {

@@ -40,7 +40,7 @@ pub(crate) struct GraphArguments {
     lockspace: Option<String>,
 
     /// Show only resources whose names match: * matches any text, ? one character. A glock matches as "inode 0x102ab"
-    /// or "2/102ab". A file matches by its path, or by its number from `ls -i`.
+    /// or "2/102ab". A file matches by its path, or by its inode number from `ls -i`.
     #[arg(long, value_name = "PATTERN", value_parser = NonEmptyStringValueParser::new())]
     resource: Option<String>,
 
@@ -65,10 +65,11 @@ pub(crate) const HELP: &str = "\
 The graph shows each match in context: a resource with all its locks, and a
 deadlock with all its waits.
 
-A server with very many locks omits those that block nobody, unless --lockspace
-or --resource selects few enough. If too many locks wait, it refuses the
-request; narrow it with those options or --cycles-only. A narrowed graph then
-misses deadlocks that also involve resources outside --resource.
+A server with a very large number of locks omits the locks that block no other
+request, unless --lockspace or --resource selects few enough locks. If too many
+locks are waiting, the server rejects the query. In that case, narrow the query
+with --lockspace, --resource or --cycles-only. A query that was narrowed in this
+way misses deadlocks that also involve resources outside --resource.
 
 Example: keep an image of the long waits up to date
   dlm graph --waits-longer-than 1s --format svg --output stuck.svg --watch";
@@ -104,7 +105,7 @@ impl PartialGraph {
         let Some(locks) = text.strip_suffix("no deadlock\n") else {
             return text;
         };
-        let unknown = "nothing is known of this path\n";
+        let unknown = "no file is known at this path\n";
         let locks = if self.doubt.is_some() { unknown } else { locks };
         match self.other_cycles {
             0 if self.doubt.is_some() => unknown.into(),

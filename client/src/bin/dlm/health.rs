@@ -63,7 +63,7 @@ pub(crate) async fn run(
     })
 }
 
-/// Returns the address at which to ask this machine's server, unless that is one of those that have failed.
+/// Returns the address at which to ask this host's server, unless that is one of those that have failed.
 async fn local_unless_failed(results: &[(&str, bool)], patience: Duration) -> Option<String> {
     let mut local = DEFAULT_ENDPOINT;
     for &(endpoint, serves) in results {
@@ -75,7 +75,7 @@ async fn local_unless_failed(results: &[(&str, bool)], patience: Duration) -> Op
     Some(local.into())
 }
 
-/// Returns whether this machine has the address. It sends nothing.
+/// Returns whether this host has the address. It sends nothing.
 fn is_ours(mut address: SocketAddr) -> bool {
     address.set_port(0);
     UdpSocket::bind(address).is_ok()

@@ -1,4 +1,8 @@
-//! The opening of `dlm status` on a host of `dlm cluster`: the health status, the problems, the hosts and the volumes.
+//! Formats the health summary that `dlm status` prints first on a host that was set up with `dlm cluster`.
+//!
+//! An operator first wants to know whether anything is wrong, and what to do about it. So the summary starts with the
+//! health status (HEALTHY, DEGRADED or DOWN), and lists each problem with a suggested next step. Tables of the hosts,
+//! volumes and mounts follow. [`glockwork_hosts::health`] makes the assessment.
 
 use dlm_admin::inspect::ClusterStatus;
 use dlm_core::visible;
@@ -25,9 +29,9 @@ pub(crate) fn text(health: &Health, cluster: Option<&ClusterStatus>) -> String {
             count(health.problems.len(), "problem")
         ),
         HealthStatus::Down if cluster.is_none() => {
-            "DOWN: no lock server answers this host\n".into()
+            "DOWN: no lock server responds to this host\n".into()
         }
-        HealthStatus::Down => "DOWN: nobody leads, so no lock is granted\n".into(),
+        HealthStatus::Down => "DOWN: there is no leader, so no lock is granted\n".into(),
     };
     for problem in &health.problems {
         text += &format!(
@@ -57,7 +61,8 @@ pub(crate) fn text(health: &Health, cluster: Option<&ClusterStatus>) -> String {
     text + &volumes.section() + &mounts.section()
 }
 
-/// Gives a failed connection the advice that fits a host, where nobody should start a server by hand.
+/// Replaces the advice in a connection error. The usual advice is to start `dlm-server` manually, which is wrong on a
+/// host that was set up with `dlm cluster`.
 pub(crate) fn explain(error: CommandError, servers: &Servers) -> CommandError {
     let what = match &error {
         CommandError::Unreachable { tried } if !tried.advice("none").is_empty() => {

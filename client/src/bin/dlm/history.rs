@@ -19,12 +19,12 @@ use crate::output;
 
 #[derive(Debug, Args)]
 pub(crate) struct HistoryArguments {
-    /// The lockspace, which may be closed.
+    /// The lockspace. It does not have to be open any more.
     #[arg(value_name = "LOCKSPACE", value_parser = clap::builder::NonEmptyStringValueParser::new())]
     lockspace: String,
 
-    /// The resource as listings show it: a glock as "inode 0x102ab" or as 2/102ab, a byte as \xNN. Or a file's path, or
-    /// its number from `ls -i`.
+    /// The resource's name, as other commands print it. Write a glock as "inode 0x102ab" or 2/102ab, and an unprintable
+    /// byte as \xNN. For a file, you can also give its path, or its inode number from `ls -i`.
     #[arg(value_name = "RESOURCE")]
     resource: OsString,
 

@@ -22,7 +22,7 @@ pub(crate) struct LocksArguments {
     lockspace: Option<String>,
 
     /// Show only resources whose displayed names match: * matches any text, ? one character. A glock matches as
-    /// "inode 0x102ab" or "2/102ab". A file matches by its path, or by its number from `ls -i`.
+    /// "inode 0x102ab" or "2/102ab". A file matches by its path, or by its inode number from `ls -i`.
     #[arg(long, value_name = "PATTERN")]
     name: Option<String>,
 
@@ -42,7 +42,7 @@ Columns:
   TIME      how long the lock has been in that state
   TOKEN     the fencing token of the last grant
   TASK      the task's number in its session, or 0 for no particular task.
-            On a machine with dlm agent, it ends in the program's process id
+            On a host with dlm agent, the number ends in the program's process id
   SESSION   the session's name and number
   RESOURCE  the lockspace and name, with unprintable or non-UTF-8 bytes as \\xNN.
             Notes follow: whether the lock is an orphan, whether the resource
@@ -205,8 +205,8 @@ impl LocksArguments {
         ) {
             (false, false) => "There are no locks.\n",
             (false, true) => "There are no such locks.\n",
-            (true, false) => "No lock waits.\n",
-            (true, true) => "No such lock waits.\n",
+            (true, false) => "No locks are waiting.\n",
+            (true, true) => "No matching locks are waiting.\n",
         }
     }
 }

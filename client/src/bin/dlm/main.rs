@@ -82,7 +82,7 @@ fn main() -> ExitCode {
 
 fn run(cli: &Cli, is_keeper: bool) -> Result<ExitCode, CommandError> {
     let mut builder = match cli.command {
-        // While a write to a pager blocks, a second thread answers the server's probes.
+        // While a write to a pager blocks, a second thread replies to the server's probes.
         Command::Locks(_) | Command::Dump(_) => tokio::runtime::Builder::new_multi_thread(),
         // While the command waits for systemd, a second thread keeps its session.
         Command::Cluster(_) => tokio::runtime::Builder::new_multi_thread(),
@@ -106,7 +106,7 @@ fn run(cli: &Cli, is_keeper: bool) -> Result<ExitCode, CommandError> {
             return lock::run(|| cli.servers(), arguments, is_keeper).await;
         }
         glockwork_net::files::raise_limit();
-        // Load no TLS files for commands that do not need them: not every user can read the key that the machine's
+        // Load no TLS files for commands that do not need them: not every user can read the key that the host's
         // settings name, and `dlm cluster` may have yet to write it.
         let servers = match &cli.command {
             Command::Cluster(_) | Command::Completions(_) | Command::Manual(_) => {
@@ -151,7 +151,7 @@ fn run(cli: &Cli, is_keeper: bool) -> Result<ExitCode, CommandError> {
         }
         Ok(ExitCode::SUCCESS)
     });
-    // Dropping the runtime would wait for a name server that does not answer.
+    // Dropping the runtime would wait for a name server that does not respond.
     runtime.shutdown_background();
     ended
 }

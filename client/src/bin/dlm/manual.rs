@@ -22,7 +22,10 @@ pub(crate) const SECTIONS: [Section; 4] = [
     (
         "Exit status",
         &[
-            ("0", "success, or the reader of the output closed the pipe"),
+            (
+                "0",
+                "success, including when standard output is a pipe that its reader closed early",
+            ),
             (
                 "1",
                 "failure, such as no lock server, an unknown lockspace, an unwritable file or a lost lock; one line on standard error says what failed and what to do",
@@ -51,7 +54,7 @@ pub(crate) const SECTIONS: [Section; 4] = [
             ),
             (
                 "GLOCKWORK_LINK",
-                "if set to grpc, sessions use gRPC for their streams instead of the plain link",
+                "if set to grpc, sessions use gRPC for their streams instead of the plain link, which is a lighter protocol without HTTP/2",
             ),
             (
                 "GLOCKWORK_LOCKSPACE, GLOCKWORK_LOCK, GLOCKWORK_MODE, GLOCKWORK_TOKEN, GLOCKWORK_VALUE, GLOCKWORK_VALUE_VALID",
@@ -64,7 +67,7 @@ pub(crate) const SECTIONS: [Section; 4] = [
         &[
             (
                 "/etc/glockwork/client.conf",
-                "this machine's defaults for the lock servers and the certificates",
+                "this host's defaults for the lock servers and the certificates",
             ),
             (
                 "DIRECTORY/gfs2/glockwork:LOCKSPACE/glocks",

@@ -11,15 +11,15 @@ use crate::{output, warning};
 
 #[derive(Debug, Args)]
 pub(crate) struct PurgeArguments {
-    /// The lockspace that has the orphans.
+    /// The lockspace that contains the orphan locks.
     #[arg(long, value_name = "NAME", value_parser = clap::builder::NonEmptyStringValueParser::new())]
     lockspace: String,
 
-    /// The number or name of the orphans' session, as `dlm status` shows it.
+    /// The number or name of the session that owns the orphan locks, as `dlm status` shows it.
     #[arg(long, value_name = "NUMBER|NAME", value_parser = clap::builder::NonEmptyStringValueParser::new())]
     session: String,
 
-    /// Release only the orphans that this task of the session left.
+    /// Release only the orphan locks that were left by the task with this number.
     #[arg(long, value_name = "TASK")]
     owner: Option<u64>,
 

@@ -21,13 +21,14 @@ pub(crate) struct ServerArguments {
 enum ServerCommand {
     /// Add a server that was started with `dlm-server --join`.
     ///
-    /// The server receives the log, then becomes a voter, then takes its share of the slots. `dlm status` shows the
-    /// progress.
+    /// The server receives the Raft log, becomes a voting member, and then takes over its share of the slots (the
+    /// shards into which resources are hashed). `dlm status` shows the progress.
     #[command(after_long_help = "Example:\n  dlm server add 4 dlm4.example:7170")]
     Add(AddArguments),
     /// Remove a server. Its slots move to the other servers first, so no lock is lost.
     ///
-    /// Remove a permanently lost server in the same way. The other servers recover its slots from the clients.
+    /// Remove a permanently lost server in the same way. The other servers rebuild the locks of its slots from what the
+    /// clients hold.
     #[command(after_long_help = "Example:\n  dlm server remove 3")]
     Remove(RemoveArguments),
     /// List the servers.
@@ -75,7 +76,7 @@ pub(crate) async fn run(
         }) => {
             inspect::add_server(servers, *server, peer_endpoint).await?;
             let said = format!(
-                "Server {server} is added; it gets the log, a vote and its share of the slots. dlm status shows the \
+                "Server {server} is added; it will receive the Raft log, become a voter and take over its share of the slots. dlm status shows the \
                  progress.\n"
             );
             output::write(None, &said)
@@ -83,7 +84,7 @@ pub(crate) async fn run(
         ServerCommand::Remove(RemoveArguments { server }) => {
             inspect::remove_server(servers, *server).await?;
             let said = format!(
-                "Server {server} is leaving; its slots go to the others. Stop it when dlm server list does \
+                "Server {server} is leaving; its slots move to the other servers. Stop it when dlm server list does \
                  not show it any more.\n"
             );
             output::write(None, &said)
@@ -101,8 +102,8 @@ fn list(cluster: &ClusterStatus) -> String {
         "<SERVER",
         ">ROLE",
         ">STATE",
-        ">PEERS FIND IT AT",
-        ">CLIENTS AT",
+        ">PEER ADDRESS",
+        ">CLIENT ADDRESS",
     ]);
     for each in &cluster.servers {
         table.row([
@@ -163,11 +164,11 @@ mod tests {
             ..ClusterStatus::default()
         };
         let expected = "\
-SERVER  ROLE   STATE     PEERS FIND IT AT  CLIENTS AT
-     1  voter  leads     10.0.0.1:7171     10.0.0.1:7170
-     2  voter  no lease  10.0.0.2:7171     10.0.0.2:7170
-     3  voter  silent    10.0.0.3:7171     10.0.0.3:7170
-     4  voter  down      10.0.0.4:7171     -
+SERVER  ROLE   STATE     PEER ADDRESS   CLIENT ADDRESS
+     1  voter  leads     10.0.0.1:7171  10.0.0.1:7170
+     2  voter  no lease  10.0.0.2:7171  10.0.0.2:7170
+     3  voter  silent    10.0.0.3:7171  10.0.0.3:7170
+     4  voter  down      10.0.0.4:7171  -
 ";
         assert_eq!(list(&cluster), expected);
     }

@@ -1,5 +1,5 @@
 //! `dlm status`: prints an overview of the cluster: its servers, sessions, locks and troubled mounts. Resources are
-//! hashed into *slots*, each served by one server. An *agent* is the daemon that holds the locks of a machine's
+//! hashed into *slots*, each served by one server. An *agent* is the daemon that holds the locks of a host's
 //! programs.
 
 use std::collections::BTreeMap;
@@ -32,7 +32,8 @@ use crate::{files, health_summary, warning};
 pub(crate) struct StatusArguments {
     #[command(flatten)]
     format: JsonFlag,
-    /// Exit with 1 while nobody leads, as if no server answered.
+    /// Exit with status 1 if the cluster has no leader. Without this option, the command fails only if it cannot get
+    /// the status from a server.
     #[arg(long)]
     check: bool,
 }
@@ -82,25 +83,22 @@ pub(crate) async fn run(
     servers: &Servers,
     arguments: &StatusArguments,
 ) -> Result<(), CommandError> {
-    // Check this machine's mounts first: while a mount is paused because its lease was not renewed, the servers usually
-    // do not answer.
+    // Check this host's mounts first: while a mount is paused because its lease was not renewed, the servers usually
+    // do not respond.
     let (here, is_json) = (here::troubles(servers), arguments.format.json);
     let lines = Vec::from_iter(
         here.iter()
             .map(|one| format!("{}: {}", one.directory, one.state)),
     );
-    let unanswered = assess(servers, None, &lines, &[]);
+    let health_without_servers = assess(servers, None, &lines, &[]);
     let print = |text| output::write(None, &wrap_for_terminal(text));
-    if !is_json && !lines.is_empty() && unanswered.is_none() {
-        print(format!(
-            "this machine's mounts:\n  {}\n\n",
-            lines.join("\n  ")
-        ))?;
+    if !is_json && !lines.is_empty() && health_without_servers.is_none() {
+        print(format!("this host's mounts:\n  {}\n\n", lines.join("\n  ")))?;
     }
-    let mut answers = match Replies::fetch(servers).await {
-        Ok(answers) => answers,
+    let mut replies = match Replies::fetch(servers).await {
+        Ok(replies) => replies,
         Err(error) => {
-            match unanswered {
+            match health_without_servers {
                 _ if is_json => lines.iter().for_each(warning::say),
                 Some(health) => print(health_summary::text(&health, None))?,
                 None => {}
@@ -108,31 +106,31 @@ pub(crate) async fn run(
             return Err(error);
         }
     };
-    let seen = answers.overview.as_ref().map(|overview| Seen {
+    let seen = replies.overview.as_ref().map(|overview| Seen {
         overview,
-        mounts: answers.mounts.as_deref(),
+        mounts: replies.mounts.as_deref(),
     });
     let mut health =
-        seen.and_then(|seen| assess(servers, Some(seen), &lines, &answers.silent_services));
-    if let Some(health) = health.as_mut().filter(|_| answers.waits.has_deadlock()) {
+        seen.and_then(|seen| assess(servers, Some(seen), &lines, &replies.silent_services));
+    if let Some(health) = health.as_mut().filter(|_| replies.waits.has_deadlock()) {
         health.add(
             "programs wait for each other in a deadlock",
-            "end one of those that are listed below",
+            "end one of the programs that are listed below",
         );
     }
-    let mut troubled = answers.mounts.take().unwrap_or_default();
+    let mut troubled = replies.mounts.take().unwrap_or_default();
     troubled.retain(|one| one.failure.is_some() || one.stall.is_some() || one.hindrance.is_some());
-    let overview = answers.overview.as_ref();
+    let overview = replies.overview.as_ref();
     let document = Document {
-        status: &answers.status,
+        status: &replies.status,
         cluster: overview.map(|all| &all.status),
         protection: overview.map_or(&[], |all| &all.protection),
         disagreements: overview.map_or(&[], |all| &all.disagreements),
         warnings: overview.map_or(&[], |all| &all.warnings),
-        programs: &answers.programs,
+        programs: &replies.programs,
         mounts_in_trouble: &troubled,
         mounts_here: &here,
-        waits: &answers.waits,
+        waits: &replies.waits,
         health: health.as_ref(),
     };
     match (is_json, &health) {
@@ -140,17 +138,17 @@ pub(crate) async fn run(
         (false, Some(health)) => print(document.text_on_host(health))?,
         (false, None) => print(document.text(&servers.to_string()))?,
     }
-    warning::incomplete(&answers.status.coverage);
+    warning::incomplete(&replies.status.coverage);
     match document.cluster {
         Some(cluster) if arguments.check && cluster.leader.is_none() => Err(anyhow!(
-            "nobody leads; start most of the lock servers, or repair their network"
+            "there is no leader; start a majority of the lock servers, or repair their network"
         )
         .into()),
         _ => Ok(()),
     }
 }
 
-/// Judges the cluster if this machine is one of its hosts. `here` has the troubles of this machine's mounts.
+/// Assesses the cluster's health if this is one of its hosts. `here` lists the problems of this host's mounts.
 fn assess(
     servers: &Servers,
     seen: Option<Seen<'_>>,
@@ -159,12 +157,12 @@ fn assess(
 ) -> Option<Health> {
     let mut health = health::assess_with(&this_host(), servers, seen, silent_services)?;
     for line in here {
-        health.add_line(line, "the mount goes on once that is over");
+        health.add_line(line, "the mount resumes when this problem is resolved");
     }
     Some(health)
 }
 
-/// What the servers have answered.
+/// The servers' replies.
 struct Replies {
     status: ServerStatus,
     /// An older, standalone server has none.
@@ -228,7 +226,7 @@ async fn list_mounts(
     let mut mounts = Vec::new();
     let finding = async {
         for volume in files::volumes(status) {
-            // The caller may lack the right to look at a volume.
+            // The caller may lack the permission to look at a volume.
             mounts.extend(find_mounts(servers, volume).await.unwrap_or_default());
             warnings.extend(find_faults(servers, volume).await.unwrap_or_default());
         }
@@ -335,7 +333,7 @@ fn write_cluster(text: &mut String, cluster: &ClusterStatus) -> std::fmt::Result
     let (count, applied) = (cluster.servers.len(), cluster.applied);
     let leads = match cluster.leader {
         Some(leader) => format!("server {leader} leads"),
-        None => "nobody leads".into(),
+        None => "no leader".into(),
     };
     let servers = if count == 1 { "server" } else { "servers" };
     writeln!(
@@ -345,8 +343,8 @@ fn write_cluster(text: &mut String, cluster: &ClusterStatus) -> std::fmt::Result
     let slots = &cluster.slots;
     let mut said = format!("{} of {SLOTS} served", slots.serving);
     for (count, what) in [
-        (slots.recovering, "recover"),
-        (slots.moving, "move"),
+        (slots.recovering, "recovering"),
+        (slots.moving, "moving"),
         (slots.masterless, "have no master"),
     ] {
         if count > 0 {
@@ -414,7 +412,7 @@ fn session_table(status: &ServerStatus, warnings: &[String]) -> Table {
         "<MESSAGES",
     ]);
     for each in &status.sessions {
-        // Only the leader's warnings say that a session is silent.
+        // Only the leader's warnings say that a session is unresponsive.
         let silent = format!("{} ({}) is silent", each.name, each.session);
         let says_so = |line: &String| {
             line.split_once(": ")
@@ -515,12 +513,12 @@ fn comma_lines(names: &[impl AsRef<str>], room: usize) -> Vec<String> {
 }
 
 fn program_table(status: &ServerStatus, programs: &[Program]) -> String {
-    let mut table = Table::new(&[">MACHINE", "<TASK", ">PROGRAM"]);
+    let mut table = Table::new(&[">HOST", "<TASK", ">PROGRAM"]);
     for program in programs {
         let mut sessions = status.sessions.iter();
-        let machine = sessions.find(|one| one.session == program.session);
-        let machine = machine.map(|one| one.name.clone()).unwrap_or_default();
-        table.row([machine, program.owner.to_string(), program.name.clone()]);
+        let session = sessions.find(|one| one.session == program.session);
+        let host = session.map(|one| one.name.clone()).unwrap_or_default();
+        table.row([host, program.owner.to_string(), program.name.clone()]);
     }
     table.section()
 }
@@ -646,7 +644,7 @@ SESSION  NAME   STATE  LOCKS  WAITING  MESSAGES
         };
         let expected = "\
 cluster     2 servers, server 1 leads; term 7, entry 1234
-slots       254 of 256 served, 2 recover
+slots       254 of 256 served, 2 recovering
 lockspaces  jobs, volume
 locks       5 on 3 resources, 1 waiting
 sessions    1 live, 0 dead

@@ -25,7 +25,7 @@ pub(crate) struct WatchArguments {
     lockspace: Option<String>,
 
     /// Show only resources whose names match: * matches any text, ? one character. A glock matches as "inode 0x102ab"
-    /// or "2/102ab". A file matches by its path, or by its number from `ls -i`.
+    /// or "2/102ab". A file matches by its path, or by its inode number from `ls -i`.
     #[arg(long, value_name = "PATTERN", value_parser = NonEmptyStringValueParser::new())]
     resource: Option<String>,
 
@@ -46,8 +46,8 @@ pub(crate) const HELP: &str = "\
 Kinds:
   waits, granted, converted, demoted, callback, released, cancelled, denied
              events of a lock
-  recovered  a server took over a slot, with the locks that clients claimed
-  moved      a server took over a slot, with the previous master's table
+  recovered  a server took over a slot, and rebuilt its locks from the clients
+  moved      a server took over a slot, and got its locks from the previous master
 
 dlm reports when a deadlock appears and when it ends, whatever the filters. It
 also reports missed events, if they came faster than they were read or if no

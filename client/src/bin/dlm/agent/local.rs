@@ -1,5 +1,5 @@
 //! `dlm agent status` and `dlm agent leave`. They call the running *agent*, the daemon that holds the locks of this
-//! machine's programs, over its local socket.
+//! host's programs, over its local socket.
 
 use std::path::Path;
 
@@ -14,7 +14,7 @@ use crate::table::Table;
 
 #[derive(Debug, Subcommand)]
 pub(super) enum Action {
-    /// Show this machine's session and lockspaces. Fails if the agent has no session, or has lost locks.
+    /// Show this host's session and lockspaces. Fails if the agent has no session, or has lost its locks.
     #[command(after_long_help = "Example:\n  dlm agent status --json")]
     Status {
         /// Print one JSON document.
@@ -28,7 +28,8 @@ pub(super) enum Action {
         #[arg(value_name = "NAME")]
         lockspace: String,
 
-        /// Also release its locks and orphans. First make sure that nothing on this machine depends on them.
+        /// Also release the lockspace's locks, including orphan locks. First make sure that nothing on this host
+        /// depends on them.
         #[arg(long)]
         force: bool,
     },
@@ -37,13 +38,13 @@ pub(super) enum Action {
 fn call_agent(directory: &Path, call: Call) -> Result<Reply, CommandError> {
     let answer = dlm_socket::call_once(directory, call).map_err(|errno| match errno {
         Errno::BUSY => {
-            "the lockspace has locks; stop their programs, or give --force for those of libdlm"
+            "the lockspace has locks; stop the programs that hold them, or use --force to release locks taken through libdlm"
                 .into()
         }
         Errno::PERM => "this user may not release the lockspace; ask root".into(),
-        Errno::TIMEDOUT => "no lock server has answered the agent; see dlm status".into(),
+        Errno::TIMEDOUT => "no lock server has responded to the agent; see dlm status".into(),
         errno => format!(
-            "no agent answers in {} ({errno}); start dlm agent, or name its --directory",
+            "no agent responds in {} ({errno}); start dlm agent, or give its directory with --directory",
             directory.display()
         ),
     });
@@ -73,7 +74,9 @@ pub(super) fn run(directory: &Path, action: &Action) -> Result<(), CommandError>
             let render = if *json { document } else { text };
             output::write(None, &render(session, &lockspaces))?;
             match (session, lockspaces.iter().any(|it| it.is_lost)) {
-                (_, true) => "locks are lost; stop what used them, then run dlm agent leave",
+                (_, true) => {
+                    "locks are lost; stop the programs that used them, then run dlm agent leave"
+                }
                 (None, _) => "the agent has no session yet; see its log, and dlm status",
                 _ => return Ok(()),
             }
@@ -87,7 +90,7 @@ pub(super) fn run(directory: &Path, action: &Action) -> Result<(), CommandError>
             return call_agent(directory, call).map(drop);
         }
         Action::Leave { .. } => {
-            "this machine has no such lockspace; dlm agent status lists those that it has"
+            "this host has no such lockspace; dlm agent status lists its lockspaces"
         }
     };
     Err(CommandError::LocalAgent(problem.into()))

@@ -1,5 +1,5 @@
 //! `dlm agent`: parses the options of the *agent* and starts it. The agent is a daemon that keeps one lock session for
-//! all programs on this machine.
+//! all programs on this host.
 
 mod local;
 
@@ -22,35 +22,36 @@ pub(crate) struct AgentArguments {
     #[command(subcommand)]
     action: Option<local::Action>,
 
-    /// The session's name, by which the fence command knows this machine. The default is the host's name.
+    /// The session's name, which the fence command uses to identify this host. The default is the hostname.
     #[arg(long, value_name = "NAME", value_parser = session_name)]
     name: Option<String>,
 
-    /// The directory for the agent's sockets and state. Programs find it through the same environment variable.
+    /// The directory for the agent's sockets and state. Programs read the same environment variable to find the agent.
     #[arg(long, global = true, value_name = "DIR", env = DIRECTORY_VARIABLE, default_value = DIRECTORY_DEFAULT)]
     directory: PathBuf,
 
-    /// Let a user (a name, a number, or * for all) create and use lockspaces whose names match the pattern, or one of
-    /// several that commas separate. May be repeated. Root and the agent's own user may use all lockspaces.
+    /// Allow USER (a name, a uid, or * for all users) to create and use the lockspaces whose names match PATTERN.
+    /// Separate several patterns with commas. May be repeated. Root and the agent's own user may use all lockspaces.
     #[arg(long, value_name = "USER=PATTERN", value_parser = allowance)]
     allow: Vec<(Option<u32>, String)>,
 
-    /// Arm this watchdog while libdlm programs hold locks, and feed it only while the session is alive. The agent
-    /// sets its timeout, and refuses a device that cannot reset this machine.
+    /// Arm this watchdog device while libdlm programs hold locks. The agent sends keepalives only while its session is
+    /// alive, so that the watchdog can reset a host that has lost its locks. The agent sets the watchdog's timeout, and
+    /// refuses a device that cannot reset the host.
     #[arg(long, value_name = "DEVICE")]
     watchdog: Option<PathBuf>,
 
-    /// Run this shell command until it succeeds if libdlm programs lose their locks. GLOCKWORK_LOCKSPACES lists the
-    /// lockspaces. For LVM, use glockwork-stop-volumes.
+    /// If libdlm programs lose their locks, run this shell command, and repeat it until it succeeds. The variable
+    /// GLOCKWORK_LOCKSPACES lists the affected lockspaces. For LVM, use glockwork-stop-volumes.
     #[arg(long, value_name = "COMMAND", value_parser = NonEmptyStringValueParser::new())]
     stop_command: Option<String>,
 
-    /// Declare that no storage depends on the libdlm lockspaces whose names match, so they need no fencing beyond the
-    /// expiry of the lease. May be repeated.
+    /// Declare that no storage depends on the libdlm lockspaces whose names match PATTERN. If this host fails, their
+    /// locks are released when its lease expires, without fencing. May be repeated.
     #[arg(long, value_name = "PATTERN", value_parser = NonEmptyStringValueParser::new())]
     unfenced: Vec<String>,
 
-    /// The name that LVM records in shared volume groups. It must be the same on all machines, and must never change.
+    /// The name that LVM records in shared volume groups. It must be the same on all hosts, and must never change.
     #[arg(long, value_name = "NAME", default_value = "glockwork", value_parser = cluster_name)]
     cluster_name: String,
 }
@@ -60,7 +61,7 @@ Examples:
   dlm agent --allow 'backup=jobs*'
   dlm agent --endpoints dlm1:7170,dlm2:7170,dlm3:7170 --watchdog /dev/watchdog
 
-SIGTERM and Ctrl-C end the session only if no program has a lock.";
+On SIGTERM or Ctrl-C, the agent closes its session only if no program holds a lock.";
 
 fn session_name(text: &str) -> Result<String, String> {
     Name::new(text)

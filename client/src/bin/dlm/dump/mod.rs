@@ -24,7 +24,7 @@ pub(crate) struct DumpArguments {
     #[arg(long)]
     json: bool,
 
-    /// The fs/dlm file to write, with `--format dlm`.
+    /// Which of fs/dlm's debugfs files to write, with `--format dlm`.
     #[arg(long, value_enum, default_value_t = WhichFile::Locks)]
     file: WhichFile,
 
@@ -34,7 +34,7 @@ pub(crate) struct DumpArguments {
     lockspace: Option<String>,
 
     /// Dump the view of this node (a session's number or name): its own glocks, and the resources on which it has a
-    /// lock, as if it were their master.
+    /// lock. The resources are shown as if the node were their master.
     #[arg(long, value_name = "NUMBER|NAME", value_parser = clap::builder::NonEmptyStringValueParser::new())]
     node: Option<String>,
 
@@ -49,8 +49,9 @@ pub(crate) struct DumpArguments {
 }
 
 pub(crate) const HELP: &str = "\
-The dump has task numbers, which sessions assign, in place of process ids.
-glocktop looks up process ids, so also give it an empty /proc.
+Where the kernel prints a process id, the dump has a task number that the
+session assigned. glocktop would look these numbers up in /proc and find
+unrelated processes, so run it with an empty /proc.
 
 Example: run glocktop on node1's view
   dlm dump --tree /tmp/debug --node node1

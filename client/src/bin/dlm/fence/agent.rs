@@ -15,19 +15,20 @@ use tokio::signal::unix::{SignalKind, signal};
 use crate::error::CommandError;
 
 pub(crate) const HELP: &str = "\
-A node's containers have the label io.glockwork.node=NAME, with the name of its
-session. With --cluster they must also have io.glockwork.cluster=CLUSTER. The
-container fencer kills them, even if they are paused, and replies when their
-processes are gone. It skips containers that are not running, and those that
-started after the session joined, because they run another session.
+A node's containers must have the label io.glockwork.node=NAME, where NAME is
+the name of the node's session. With --cluster they must also have the label
+io.glockwork.cluster=CLUSTER. The container fencer kills these containers, even
+if they are paused, and replies when their processes are gone. It skips
+containers that are not running. It also skips containers that started after the
+dead session joined, because they run a newer session.
 
 With TLS (--tls-ca, --tls-cert, --tls-key), only lock servers may request a
 fence. The container fencer asks the servers at --endpoints whether the caller
-is one of them, and refuses if none answers. It uses renewed certificates for
-new connections without a restart; SIGHUP also reloads them.
+is one of them, and refuses the request if no server responds. It uses renewed
+certificates for new connections without a restart; SIGHUP also reloads them.
 
 Without TLS, anyone who can reach the container fencer can stop nodes. To listen
-beyond loopback, give --insecure and use a dedicated network.
+on a non-loopback address, give --insecure and use a dedicated network.
 
 Example:
   dlm fence agent --action off --others refuse";
@@ -54,24 +55,24 @@ pub(super) struct AgentArguments {
     #[arg(long, value_name = "CLUSTER", value_parser = clap::builder::NonEmptyStringValueParser::new())]
     cluster: Option<String>,
 
-    /// Allow listening beyond loopback without TLS.
+    /// Allow listening on a non-loopback address without TLS.
     #[arg(long)]
     insecure: bool,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 enum AgentAction {
-    /// Kill it and start it again.
+    /// Kill the container and start it again.
     Reboot,
-    /// Kill it and leave it stopped.
+    /// Kill the container and leave it stopped.
     Off,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 enum AgentOthers {
-    /// Wait until its lease expires, and trust that it has stopped.
+    /// Wait until the session's lease expires, and then assume that it has stopped writing.
     Lease,
-    /// Do not fence it: an operator must run `dlm fence confirm`.
+    /// Do not fence the session. An operator must run `dlm fence confirm`.
     Refuse,
 }
 

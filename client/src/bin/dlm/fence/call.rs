@@ -18,9 +18,9 @@ and name, and set these variables:
                            does not remember what it has fenced
   GLOCKWORK_AGE_MS         the session's minimum age; if unset, the container
                            fencer stops any container with that name
-  GLOCKWORK_LEASE_LEFT_MS  the most time left on its lease; if unset, a
+  GLOCKWORK_LEASE_LEFT_MS  an upper bound on the remaining lease; if unset, a
                            container fencer that relies on the lease waits for
-                           a full one
+                           a full lease period
 
 Examples:
   dlm fence call fence:7179 7 node1
@@ -30,7 +30,8 @@ Exit status: 0 if the session can no longer write, 1 if it still might.";
 
 #[derive(Debug, Args)]
 pub(super) struct CallArguments {
-    /// The container fencer, or several separated by commas. dlm uses the first that it can reach.
+    /// The address of the container fencer, or several addresses separated by commas. dlm uses the first address that
+    /// it can reach.
     #[arg(value_name = "HOST:PORT")]
     agent: Servers,
 
@@ -50,7 +51,7 @@ pub(super) struct CallArguments {
     #[arg(long, hide = true, value_name = "NUMBER", env = "GLOCKWORK_CLUSTER_ID", value_parser = cluster)]
     cluster: Option<u128>,
 
-    /// The session's minimum age.
+    /// A lower bound on the session's age, in milliseconds. Containers that started after the session are not stopped.
     #[arg(
         long,
         hide = true,
@@ -60,7 +61,7 @@ pub(super) struct CallArguments {
     )]
     age_ms: u64,
 
-    /// The most time left on the session's lease.
+    /// An upper bound on the remaining time of the session's lease, in milliseconds.
     #[arg(long, hide = true, value_name = "MS", env = "GLOCKWORK_LEASE_LEFT_MS")]
     lease_left_ms: Option<u64>,
 }

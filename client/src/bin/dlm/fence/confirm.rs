@@ -24,7 +24,8 @@ const WATCH_MAX: Duration = Duration::from_secs(30);
 
 #[derive(Debug, Args)]
 pub(super) struct ConfirmArguments {
-    /// A host's name, for all its dead and unresponsive sessions; or one session's number, as `dlm sessions` shows it.
+    /// A hostname, to confirm all dead and unresponsive sessions of that host, or the number of one session, as shown
+    /// by `dlm sessions`.
     #[arg(value_name = "NODE", value_parser = clap::builder::NonEmptyStringValueParser::new())]
     node: String,
 }
@@ -47,7 +48,7 @@ pub(super) async fn run(
         let is_by_name = arguments.node.parse() != Ok(one.session);
         if is_by_name && attestation::has_attested(servers, SessionId(one.session)).await {
             let said = format!(
-                "{} is running again, and has vouched for its former session; nothing is left to confirm.\n",
+                "{} is running again, and has attested that its former session stopped writing; nothing is left to confirm.\n",
                 one.name
             );
             return output::write(None, &said);
@@ -100,7 +101,7 @@ async fn follow(
         if began.elapsed() >= WATCH_MAX {
             let who = label(first);
             return Err(anyhow!(
-                "{who} still has its lease; run this again once dlm sessions shows none"
+                "{who} still has its lease; run this again when dlm sessions shows that the lease has expired"
             )
             .into());
         }
@@ -111,7 +112,10 @@ async fn follow(
                 continue;
             };
             if !is_lost(now) && now.lease_left_us > before.lease_left_us {
-                *said += &format!("{} has a new lease, and is left alone.\n", label(now));
+                *said += &format!(
+                    "{} has renewed its lease, so it is not fenced.\n",
+                    label(now)
+                );
             } else {
                 open.push(now.clone());
             }

@@ -18,16 +18,16 @@ pub(crate) struct FenceArguments {
 
 #[derive(Debug, Subcommand)]
 enum FenceCommand {
-    /// Confirm that a dead node is down: powered off, or cut off from everything it could write to.
+    /// Confirm that a dead node is down: powered off, or disconnected from all storage that it could write to.
     ///
-    /// The cluster treats the node as fenced without its fence command, and grants its locks to others. If the node
-    /// is still running, two nodes may write to the same place at once and lose data.
+    /// The cluster treats the node as fenced without running the fence command, and grants its locks to other nodes. If
+    /// the node is still running, two nodes may write to the same place at once and lose data.
     #[command(
         after_long_help = "Example:\n  dlm fence confirm node7    # only after you have powered node7 off"
     )]
     Confirm(confirm::ConfirmArguments),
-    /// Run the container fencer, which stops the containers of dead nodes on request. No other program needs the
-    /// container engine's socket.
+    /// Run the container fencer, which stops the containers of dead nodes when a lock server asks it to. It is the only
+    /// program that needs access to the container engine's socket.
     #[command(after_long_help = agent::HELP)]
     Agent(agent::AgentArguments),
     /// Ask a container fencer to fence a session, and wait until the session can no longer write.

@@ -20,7 +20,7 @@ use crate::own_sessions;
 use crate::watchdog::processes::is_stopped;
 use crate::watchdog::watch::HEARTBEAT_INTERVAL;
 
-/// How long `--try` waits for the servers' answer: enough to get past two servers that are silent.
+/// How long `--try` waits for the servers' reply. It is long enough to skip two unresponsive servers.
 const TRY_MAX: Duration = Duration::from_secs(2);
 
 /// How long closing the session may take after the time limit has passed.

@@ -19,59 +19,65 @@ Examples:
 Environment of the command:
   GLOCKWORK_LOCKSPACE, GLOCKWORK_LOCK, GLOCKWORK_MODE
                     the lock's lockspace, name and mode
-  GLOCKWORK_TOKEN   the fencing token, larger than that of every earlier conflicting grant
-  GLOCKWORK_VALUE   the lock's value block in hexadecimal, if one was stored
+  GLOCKWORK_TOKEN   the fencing token: a number that is larger than the token of every earlier
+                    conflicting grant. Storage can use it to reject a former holder's writes
+  GLOCKWORK_VALUE   the lock value block (LVB) in hexadecimal, if one was stored
   GLOCKWORK_VALUE_VALID
-                    set with the value: 1, or 0 if the last holder that could write it was lost
+                    set if GLOCKWORK_VALUE is set: 1 if the value is valid, or 0 if the last
+                    holder that could write the value was lost
 
-If the servers stop answering:
-  With the default lease of 5 s, an outage of two seconds goes unnoticed. The session ends 4.5 s
-  after its last renewal, half a second before its lease expires in the cluster. dlm sends SIGTERM
-  when a quarter of that time is left, and SIGKILL at the end. If the command exits before that,
-  dlm exits with its status and warns that the unlock was not confirmed.
+If the servers stop responding:
+  dlm holds the lock under a lease, which it keeps renewing. With the default lease of 5 s, an
+  outage of two seconds has no effect. In a longer outage, dlm gives up its session 4.5 s after the
+  last renewal, which is half a second before the lease expires in the cluster. It sends SIGTERM
+  when a quarter of those 4.5 s is left, and SIGKILL at the end. If the command exits before that,
+  dlm exits with the command's status and warns that the unlock was not confirmed.
 
 Processes that the command starts:
-  If the lock is lost or a signal ends the job, dlm ends them all first, and names any that it
-  cannot end. A command that finishes may leave a daemon outside its process group.
+  If the lock is lost or a signal ends the job, dlm first terminates all of the command's
+  descendants, and lists any that it cannot terminate. A command that finishes normally may leave a
+  daemon running outside its process group.
 
 On a terminal:
   Ctrl-Z, fg, bg, kill %1 and hang-ups work as they do without dlm. A stopped command keeps its
-  lock. A job that is stopped while waiting leaves the queue, and asks again when it is continued.
+  lock. A job that is stopped while it waits for the lock leaves the queue, and requests the lock
+  again when it is continued.
 
 Exit status:
-  the command's     if it ran to its end; 128 plus the signal number if a signal killed it
-  1                 no server, the command could not be started, or the lock was lost
+  the command's     if the command finished; 128 plus the signal number if a signal killed it
+  1                 no server is reachable, the command could not be started, or the lock was lost
   2                 usage error
-  75                the lock was not granted in time, with --try or --timeout: others hold it, or
-                    the servers do not answer or have no majority";
+  75                with --try or --timeout, the lock was not granted in time: another client holds
+                    it, or the servers do not respond or have no quorum";
 
 #[derive(Debug, Args)]
 pub(crate) struct LockArguments {
-    /// The lock's name: any 1 to 64 bytes.
+    /// The name of the lock: 1 to 64 arbitrary bytes.
     #[arg(value_name = "NAME")]
     pub(crate) name: OsString,
 
-    /// The lock mode: NL, CR, CW, PR, PW or EX.
-    #[arg(long, short, default_value = "EX", value_parser = mode)]
+    /// The lock mode, as in Linux's DLM: NL, CR, CW, PR, PW or EX. PR is a shared lock, and EX is an exclusive lock.
+    #[arg(long, short, default_value = "EX", value_parser = mode, help_heading = "Lock")]
     pub(crate) mode: Mode,
 
-    /// The lockspace. dlm creates it if it does not exist.
+    /// The lockspace, which is a namespace for locks. dlm creates the lockspace if it does not exist.
     #[arg(
         long,
         value_name = "NAME",
         default_value = DEFAULT_LOCKSPACE,
-        value_parser = clap::builder::NonEmptyStringValueParser::new()
+        value_parser = clap::builder::NonEmptyStringValueParser::new(),
+        help_heading = "Lock"
     )]
     pub(crate) lockspace: String,
 
-    /// Do not wait: exit with 75 if the lock cannot be granted at once, or if the servers do not answer within two
-    /// seconds.
-    #[arg(long, conflicts_with = "timeout")]
+    /// Do not wait. Exit with status 75 if the lock cannot be granted immediately, or if the servers do not respond
+    /// within two seconds.
+    #[arg(long, conflicts_with = "timeout", help_heading = "Waiting")]
     pub(crate) r#try: bool,
 
-    /// Wait at most this long (500ms, 5s, 2m, 1h), including the time to connect, then exit with 75. 0s is the same
-    /// as --try.
-    #[arg(long, value_name = "TIME", value_parser = duration::parse)]
+    /// Wait at most this long (500ms, 5s, 2m, 1h), including the time to connect, then exit with status 75. 0s is the
+    /// same as --try.
+    #[arg(long, value_name = "TIME", value_parser = duration::parse, help_heading = "Waiting")]
     pub(crate) timeout: Option<Duration>,
 
     /// The command to run, with its arguments.

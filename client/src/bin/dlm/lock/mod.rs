@@ -89,7 +89,7 @@ async fn hold(
                 unlocked = timeout(lease.whole, guard.unlock()) => match unlocked {
                     Ok(Ok(())) => return Ok(ending),
                     Ok(Err(error)) => reason(&error),
-                    Err(_) => "no answer came".into(),
+                    Err(_) => "no reply was received".into(),
                 },
                 _ = caller.next_fatal_signal() => return Ok(ending),
             };
@@ -101,7 +101,7 @@ async fn hold(
         }
         CommandOutcome::Outlived(why) => {
             warning::say(format_args!(
-                "{why}, and not all of the command could be ended"
+                "{why}, and some of the command's processes could not be terminated"
             ));
             Ok(Ending::Exited(1))
         }

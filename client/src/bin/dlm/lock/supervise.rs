@@ -54,7 +54,7 @@ pub(super) struct Supervised<'a> {
     group: Option<Pid>,
     /// The last lease that the session had.
     lease: Lease,
-    /// The heartbeats that the watchdog has not answered yet.
+    /// The heartbeats that the watchdog has not acknowledged yet.
     unanswered: u32,
     /// The command has exited by itself; its children may still be running.
     finished: bool,

@@ -1,4 +1,4 @@
-//! `dlm node`: lists the filesystem nodes of a volume, and sends them *orders* (gRPC requests) to show glocks or
+//! `dlm node`: lists the filesystem nodes of a volume, and sends them *node commands* (gRPC requests) to show glocks or
 //! quotas, set a quota, withdraw, or inject a storage fault.
 
 mod quotas;
@@ -21,7 +21,7 @@ use crate::{duration, output};
 
 #[derive(Debug, Args)]
 pub(crate) struct NodeArguments {
-    /// The lockspace of the nodes' volume [default: that of the only volume].
+    /// The lockspace of the nodes' volume [default: the volume's lockspace, if there is only one volume].
     #[arg(long, global = true, value_name = "NAME")]
     lockspace: Option<String>,
     #[command(subcommand)]
@@ -43,7 +43,7 @@ enum NodeCommand {
         /// The node's name.
         node: String,
     },
-    /// List the quota limits and usage of users and groups, as one node knows them.
+    /// List the quota limits and usage of users and groups, as seen by one node.
     #[command(after_long_help = "Example:\n  dlm node quotas node1")]
     Quotas {
         /// The node's name.
@@ -68,7 +68,7 @@ enum NodeCommand {
         #[arg(long, value_name = "BYTES", value_parser = bytes)]
         warn: Option<u64>,
     },
-    /// Make a node stop its volume and exit without closing its session, so the cluster fences it.
+    /// Make a node stop using its volume and exit without closing its session, so that the cluster fences the node.
     #[command(after_long_help = "Example:\n  dlm node withdraw node3 --why 'disk errors'")]
     Withdraw {
         /// The node's name.
@@ -88,7 +88,7 @@ enum NodeCommand {
         /// The delay that slow adds to each read and write.
         #[arg(long, value_name = "TIME", default_value = "100ms", value_parser = delay)]
         delay: Duration,
-        /// How long the fault lasts [default: until it is cleared with works].
+        /// How long the fault lasts [default: until you clear it with the value works].
         #[arg(long = "for", value_name = "TIME", value_parser = duration::parse)]
         lasts: Option<Duration>,
     },
@@ -121,7 +121,7 @@ struct Listing {
 struct Listed {
     #[serde(flatten)]
     found: FoundNode,
-    /// `None` if the node did not answer.
+    /// `None` if the node did not respond.
     status: Option<Status>,
 }
 
@@ -162,7 +162,7 @@ impl Status {
 
     fn trouble(&self) -> Option<String> {
         match self.lease_left_us {
-            None => Some("its session is over, and waits for its fence".into()),
+            None => Some("its session has ended, and is waiting to be fenced".into()),
             Some(0) => Some("paused until a leader renews its lease".into()),
             Some(_) => self.disk_hang(),
         }
@@ -254,7 +254,7 @@ pub(crate) async fn run(servers: &Servers, arguments: &NodeArguments) -> Result<
         }
         NodeCommand::Withdraw { node, why } => {
             node_handle(servers, &found, node)?.withdraw(why).await?;
-            format!("{node} withdraws: it ends now, and the cluster fences its session.\n")
+            format!("{node} withdraws: it exits now, and the cluster fences its session.\n")
         }
         NodeCommand::Store {
             node,
@@ -303,7 +303,7 @@ fn node_handle(
     Ok(NodeHandle::new(&node.name, &node.address, servers.tls())?)
 }
 
-/// Adds the cause to the error of an order that has timed out, if the node still reports its status.
+/// Adds the cause to the error of a node command that has timed out, if the node still reports its status.
 async fn with_timeout_cause<T>(
     node: &NodeHandle,
     result: Result<T, NodeCallError>,
@@ -351,19 +351,19 @@ fn table(nodes: &[Listed]) -> String {
     }
     let mut table = Table::new(&[
         ">NODE",
-        ">TAKES ORDERS AT",
+        ">ADDRESS",
         "<SESSION",
         "<LEASE LEFT",
         ">WORKLOAD",
         ">POLICY",
-        "<GLOCKS GOT",
-        "<FROM THE CACHE",
+        "<GLOCK REQUESTS",
+        "<CACHE HITS",
         "<PAGE FAULTS",
         ">STORAGE",
     ]);
     for Listed { found, status } in nodes {
-        let silent = || "-".to_owned();
-        let of = |what: &dyn Fn(&Status) -> String| status.as_ref().map_or_else(silent, what);
+        let unknown = || "-".to_owned();
+        let of = |what: &dyn Fn(&Status) -> String| status.as_ref().map_or_else(unknown, what);
         table.row([
             found.name.clone(),
             found.address.clone(),

@@ -176,7 +176,7 @@ fn draw_hot(model: &Model, now_us: u64, area: Rect, to: &mut Buffer) {
 fn draw_waiters(model: &Model, now_us: u64, area: Rect, to: &mut Buffer) {
     let waiters = model.waiters();
     let title = format!("Longest waiters ({})", waiters.len());
-    let heads = Row::new(["WAITED", "WHO", "WANTS", "RESOURCE", "IN THE WAY"]);
+    let heads = Row::new(["WAITED", "WHO", "WANTS", "RESOURCE", "BLOCKED BY"]);
     let rows = waiters.iter().map(|one| {
         let more = match one.more {
             0 => String::new(),
@@ -222,7 +222,7 @@ fn draw_nodes(nodes: &[NodeRow], area: Rect, to: &mut Buffer) {
     let rows = nodes.iter().map(|node| {
         let rate = |rate: Option<f64>| rate.map_or_else(dash, number);
         if node.silent {
-            return Row::new([format!("{} did not answer", node.name)]).style(WARNING);
+            return Row::new([format!("{} did not respond", node.name)]).style(WARNING);
         }
         Row::new([
             name_cell(&node.name),

@@ -71,7 +71,7 @@ A second list shows the waiters, longest wait first.
 Keys:
   g w c d n   sort by grants, waits, callbacks, demotions, or name
   /           filter by name or path: a substring, or a pattern with * and ?;
-              or by a file's number from ls -i
+              or by a file's inode number from ls -i
   Tab         switch to the other list
   Up, Down    select; k and j do the same
   Enter       show one resource: its queues, and a breakdown of its time

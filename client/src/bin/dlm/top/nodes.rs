@@ -18,7 +18,7 @@ pub(super) struct NodeRow {
     pub(super) requests: Option<f64>,
     pub(super) demotions: Option<f64>,
     pub(super) callbacks: Option<f64>,
-    /// Whether the node failed to answer the last poll.
+    /// Whether the node failed to respond to the last poll.
     pub(super) silent: bool,
 }
 

@@ -167,7 +167,7 @@ impl fmt::Display for Survivors {
         }
         write!(
             f,
-            "processes of the command could not be ended, and may run beside the lock's next holder: {}; if they \
+            "processes of the command could not be ended, and may still be running when the lock is granted to its next holder: {}; if they \
              still run, end them as their user or as root",
             names.join(", ")
         )

@@ -61,7 +61,7 @@ pub(crate) enum Report {
     Silence,
     /// The session could not be renewed for too long, and the command is being ended.
     NotRenewed,
-    /// The answer to a heartbeat.
+    /// The reply to a heartbeat.
     Alive,
     /// The command exited before the watchdog began to terminate it.
     Finished,

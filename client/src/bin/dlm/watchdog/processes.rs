@@ -9,7 +9,7 @@ use std::{fs, iter};
 use rustix::io::Errno;
 use rustix::process::{Pid, PidfdFlags, Signal, kill_process, pidfd_open, pidfd_send_signal};
 
-/// Bounds a walk through a tree of processes that may change meanwhile.
+/// Bounds a scan of a tree of processes that may change meanwhile.
 const GENERATIONS_MAX: usize = 64;
 
 /// A process, as it was when it was read.
