@@ -1,5 +1,5 @@
 //! The configuration of a *run*, in which `dlm workload` has all filesystem nodes do I/O, and the expectations by which
-//! the run is judged. A *scenario* is a file that schedules faults for a run.
+//! the run is evaluated. A *scenario* is a file that schedules faults for a run.
 
 use glockwork_proto::node::{Group, PART_PAGES_MAX, Policy, Workload};
 use serde::{Deserialize, Serialize};
@@ -156,7 +156,7 @@ pub enum Expect {
     Deadlock,
 }
 
-/// The time limits that the verdict applies. `None` means no limit.
+/// The time limits that a clean run must meet. `None` means no limit.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Bounds {
     /// How long a node without an injected fault may go without an operation.

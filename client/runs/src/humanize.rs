@@ -76,7 +76,7 @@ pub(crate) fn workload(config: &Config) -> String {
         .file_bytes
         .map(|bytes| format!(" of {} KiB", bytes / 1024));
     format!(
-        "{} of {}, {} files{}, I/O of {} KiB, {} % reads, seed {}",
+        "{} with {} each, {} files{}, I/O of {} KiB, {} % reads, seed {}",
         counted(config.nodes.len() as u64, "node"),
         counted(config.tasks as u64, "task"),
         config.files,

@@ -1,9 +1,10 @@
-//! Workload runs on a cluster's nodes, as plain data: scenarios, result documents, verdicts, reports and plots.
+//! Workload runs on a cluster's nodes, as plain data: scenarios, result documents, their evaluation, reports and plots.
 //!
 //! This crate does no networking. A coordinator, such as `dlm workload`, reads a [`Scenario`] (settings and a fault
 //! schedule), builds a [`Config`] from it, and performs the scenario's actions on schedule. Meanwhile it records a
 //! [`NodeSeen`] for each node, with a [`Life`] for each period in which the node worked, and [`Event`]s. [`Run::of`]
-//! turns those into a document with recovery times and the [`Verdict`], which determines the exit code.
+//! turns these observations into a document with recovery times and the [`Verdict`]. The verdict is the run's result
+//! (clean or not clean), and determines the exit code.
 //!
 //! ```
 //! use glockwork_proto::node::Progress;

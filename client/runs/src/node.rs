@@ -126,7 +126,7 @@ impl LifeRun {
         let lost = match &life.end {
             LifeEnd::Reported(_) => None,
             LifeEnd::Lost { why, .. } => Some(why.clone()),
-            LifeEnd::Open => Some("it stopped answering".into()),
+            LifeEnd::Open => Some("it stopped responding".into()),
         };
         Self {
             from_us: life.from_us,

@@ -1,5 +1,5 @@
-//! The *document* of a run of `dlm workload`: the JSON result that is saved, with statistics, events and the verdict.
-//! In a run, all filesystem nodes do I/O while faults may be injected.
+//! The *document* of a run of `dlm workload`: the JSON result that is saved, with statistics, events and the
+//! evaluation. In a run, all filesystem nodes do I/O while faults may be injected.
 
 use glockwork_proto::node::{Errors, Policy, Tally};
 use serde::{Deserialize, Serialize};
@@ -41,7 +41,7 @@ pub struct Run {
     pub nodes: Vec<NodeRun>,
 }
 
-/// The judgement of a run. The rules are in `verdict/`.
+/// The result of a run: whether it was clean, and which checks failed. The checks are in `evaluation/`.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Verdict {
     /// Whether there are no findings.
@@ -90,7 +90,7 @@ pub enum FindingKind {
 }
 
 impl Run {
-    /// Builds and judges the document of a run.
+    /// Builds and evaluates the document of a run.
     #[must_use]
     pub fn of(seen: Observations) -> Self {
         let Observations {
@@ -120,7 +120,7 @@ impl Run {
             nodes,
         };
         run.verdict = Verdict::of(&run);
-        // The verdict needs all events, but the document has a limit.
+        // The evaluation needs all events, but the document has a limit.
         run.events.truncate(EVENTS_MAX);
         run
     }

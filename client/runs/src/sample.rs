@@ -109,7 +109,7 @@ pub(crate) fn cut() -> Run {
     seen.config.scenario = Some("node-cut".into());
     let mut first = life(Policy::Ordered, 1, 0, 54);
     report_ops(&mut first, 54, vec![0; 42]);
-    first.lost(9_700_000, "its session was over");
+    first.lost(9_700_000, "its session had ended");
     seen.nodes[1].lives = vec![first, life(Policy::Ordered, 1, 148, 300)];
     for node in [0, 2] {
         let mut life = life(Policy::Ordered, node as u64, 0, 300);

@@ -85,7 +85,7 @@ impl Actor {
         let all = actions.clone().filter(is_fault).count();
         let left = actions.skip(self.ended).filter(is_fault).count();
         let skipped = (left > 0).then(|| {
-            format!("The run ended before {left} of the scenario's {all} faults were injected; give it more seconds.")
+            format!("The run ended before {left} of the scenario's {all} faults were injected; increase --seconds.")
         });
         self.failures.iter().cloned().chain(skipped).collect()
     }
@@ -118,7 +118,7 @@ impl Actor {
         }
     }
 
-    /// Cuts or slows one link. Its event has no members, because the verdict would excuse their failures.
+    /// Cuts or slows one link. Its event has no members, because the evaluation would excuse their failures.
     async fn disturb_link(
         &mut self,
         number: usize,
@@ -355,17 +355,17 @@ fn describe_link(verb: Verb, link @ [target, peer]: &[Member; 2]) -> String {
 fn describe(verb: Verb) -> String {
     match verb {
         Verb::Cut(direction) => match direction.name() {
-            None => "cut off".into(),
-            Some(way) => format!("cut off, {way} it only"),
+            None => "disconnected".into(),
+            Some(way) => format!("disconnected, only traffic {way} it"),
         },
-        Verb::Slow { delay_us, .. } => format!("its links take {} longer", ms(delay_us)),
+        Verb::Slow { delay_us, .. } => format!("its traffic is delayed by {}", ms(delay_us)),
         Verb::Heal => "its links are restored".into(),
         Verb::Kill => "its process is killed".into(),
         Verb::Restart | Verb::RestartRolling => "it is started again".into(),
         Verb::Pause => "its process is paused".into(),
         Verb::Resume => "its process resumes".into(),
         Verb::StallStore => "its storage hangs".into(),
-        Verb::SlowStore { delay_us } => format!("its storage takes {} longer", ms(delay_us)),
+        Verb::SlowStore { delay_us } => format!("its storage is delayed by {}", ms(delay_us)),
         Verb::FailStore => "its storage fails".into(),
         Verb::ReleaseStore => "its storage works again".into(),
     }

@@ -20,93 +20,111 @@ pub struct WorkloadArguments {
     #[command(subcommand)]
     pub(crate) action: Option<Action>,
 
-    /// The direct I/O policy for this run: block, nofault, try-cycle, ordered. Give one for all nodes, one for each, or
-    /// NODE=POLICY for some [default: each node's own]
+    /// How the nodes take locks for direct I/O in this run: block, nofault, try-cycle or ordered. Give one policy for
+    /// all nodes, one policy per node, or NODE=POLICY for individual nodes [default: the policy that each node was
+    /// started with]
     #[arg(
         long,
         value_name = "POLICY,...",
         value_delimiter = ',',
-        conflicts_with = "compare"
+        conflicts_with = "compare",
+        help_heading = "Policies"
     )]
     policy: Vec<Choice>,
 
-    /// Leave a deadlock standing until Ctrl-C, so that you can look at it
-    #[arg(long, conflicts_with_all = ["compare", "scenario"])]
+    /// Do not break a deadlock until Ctrl-C, so that you can inspect it with dlm graph
+    #[arg(long, conflicts_with_all = ["compare", "scenario"], help_heading = "Policies")]
     pub(crate) keep_deadlock: bool,
 
-    /// Run all policies, or the named ones, one after another, and compare the results
+    /// Run the workload once under each policy, or under each of the named policies, and compare the results
     #[arg(long, value_name = "POLICY,...", value_delimiter = ',', num_args = 0..=4, require_equals = true)]
+    #[arg(help_heading = "Policies")]
     compare: Option<Vec<Policy>>,
 
-    /// The operations: cross (direct I/O with buffers mapped from the neighbour's file), same-file, counters (loads and
-    /// stores in shared pages), mixed (buffered, direct, loads and stores), append (logs), spool (mailboxes), tree
-    /// (directories), unlinked (open files without a name), everything [default: cross]
-    #[arg(long, value_name = "GROUP")]
+    /// The kind of operations to run: cross (direct I/O with buffers mapped from a file that another node uses),
+    /// same-file, counters (loads and stores in shared pages), mixed (buffered I/O, direct I/O, loads and stores),
+    /// append (log files), spool (mailboxes), tree (directories), unlinked (files that are unlinked while open),
+    /// everything [default: cross]
+    #[arg(long, value_name = "GROUP", help_heading = "Workload")]
     group: Option<Group>,
 
-    /// Duration of the run [default: 10]
-    #[arg(long, value_name = "S", value_parser = seconds(1..=RUN_SECONDS_MAX))]
+    /// The duration of the run, in seconds [default: 10]
+    #[arg(long, value_name = "S", value_parser = seconds(1..=RUN_SECONDS_MAX), help_heading = "Workload")]
     seconds: Option<u64>,
 
-    /// Tasks on each node [default: 2]
-    #[arg(long, value_name = "N")]
+    /// The number of tasks (threads) on each node [default: 2]
+    #[arg(long, value_name = "N", help_heading = "Workload")]
     tasks: Option<usize>,
 
-    /// Files that the tasks work on [default: twice the number of nodes, at least 6]
-    #[arg(long, value_name = "N")]
+    /// The number of files that the tasks work on [default: twice the number of nodes, at least 6]
+    #[arg(long, value_name = "N", help_heading = "Workload")]
     files: Option<usize>,
 
-    /// Bytes to use in each file, such as 1m; each task has its own part [default: two I/Os for each task]
-    #[arg(long, value_name = "BYTES", value_parser = bytes)]
+    /// How much of each file to use, such as 1m. Each task works on its own part of the file [default: the size of two
+    /// I/Os for each task]
+    #[arg(long, value_name = "BYTES", value_parser = bytes, help_heading = "Workload")]
     file_size: Option<u64>,
 
-    /// Bytes in one I/O: whole pages, such as 32k [default: 32k]
-    #[arg(long, value_name = "BYTES", value_parser = bytes)]
+    /// The size of one I/O, which must be a multiple of 4k [default: 32k]
+    #[arg(long, value_name = "BYTES", value_parser = bytes, help_heading = "Workload")]
     io_size: Option<u64>,
 
-    /// Percentage of operations that read [default: 50]
-    #[arg(long, value_name = "PERCENT")]
+    /// The percentage of operations that are reads [default: 50]
+    #[arg(long, value_name = "PERCENT", help_heading = "Workload")]
     reads: Option<u8>,
 
-    /// Seed of all random choices [default: 1]
-    #[arg(long, value_name = "N")]
+    /// The seed for all random choices [default: 1]
+    #[arg(long, value_name = "N", help_heading = "Workload")]
     seed: Option<u64>,
 
     /// The names of the nodes that take part [default: all]
-    #[arg(long, value_name = "NAME,...", value_delimiter = ',')]
+    #[arg(
+        long,
+        value_name = "NAME,...",
+        value_delimiter = ',',
+        help_heading = "Nodes"
+    )]
     pub(crate) nodes: Vec<String>,
 
-    /// The lockspace of the nodes' volume [default: that of the only volume]
-    #[arg(long, value_name = "NAME")]
+    /// The lockspace of the nodes' volume [default: the volume's lockspace, if there is only one volume]
+    #[arg(long, value_name = "NAME", help_heading = "Nodes")]
     pub(crate) lockspace: Option<String>,
 
-    /// A TOML file of faults to inject, such as those in deploy/scenarios. Flags override its workload settings
-    #[arg(long, value_name = "FILE")]
+    /// A TOML file that schedules faults to inject; see deploy/scenarios for examples. Command-line options override
+    /// the workload settings in the file
+    #[arg(long, value_name = "FILE", help_heading = "Fault injection")]
     pub(crate) scenario: Option<PathBuf>,
 
-    /// The program that injects real faults, such as deploy/cluster. The workload runs it as COMMAND ACTION MEMBER,
-    /// with the action partition, heal, kill, restart, pause or resume. Without it, the servers cut links themselves
-    /// and no process is touched
-    #[arg(long, value_name = "COMMAND")]
+    /// The program that injects real faults, such as deploy/cluster. It is run as COMMAND ACTION MEMBER, where ACTION
+    /// is partition, heal, kill, restart, pause or resume, and MEMBER is a node or a lock server. Without this option,
+    /// the lock servers simulate network partitions, and processes cannot be killed, paused or restarted
+    #[arg(long, value_name = "COMMAND", help_heading = "Fault injection")]
     pub(crate) control: Option<String>,
 
-    /// Run this shell command in each node's mount instead of the built-in operations, through the action exec of
-    /// --control. It should exit with 0 after $GLOCKWORK_SECONDS. The workload restarts it on a node that was fenced.
-    /// With --policy or --compare, it runs under fs-node exec, and has the volume at /glockwork
+    /// Run this shell command in each node's mount instead of the built-in operations. The command is started through
+    /// the action exec of the --control program, and should exit with status 0 after $GLOCKWORK_SECONDS seconds. If a
+    /// node is fenced, the command is restarted when the node is back. With --policy or --compare, the command runs
+    /// under fs-node exec, and finds the volume at /glockwork
     #[arg(long, value_name = "COMMAND", requires = "control", value_parser = NonEmptyStringValueParser::new())]
     #[arg(conflicts_with_all = ["group", "tasks", "files", "file_size", "io_size", "reads", "seed"])]
+    #[arg(help_heading = "Workload")]
     pub(crate) exec: Option<String>,
 
-    /// Where to save the run's document, report, plots and settings
-    #[arg(long, value_name = "DIR", default_value = "runs")]
+    /// The directory in which to save the run's report, plots, settings and JSON document
+    #[arg(
+        long,
+        value_name = "DIR",
+        default_value = "runs",
+        help_heading = "Output"
+    )]
     pub(crate) out: PathBuf,
 
     /// Do not save the run
-    #[arg(long, conflicts_with = "out")]
+    #[arg(long, conflicts_with = "out", help_heading = "Output")]
     pub(crate) no_save: bool,
 
     /// Print one JSON document instead of the report
-    #[arg(long)]
+    #[arg(long, help_heading = "Output")]
     pub(crate) json: bool,
 }
 

@@ -33,7 +33,7 @@ async fn lockspace(servers: &Servers, named: Option<&String>) -> Result<String, 
     }
 }
 
-/// Runs the workload on the cluster's nodes, then prints and saves the report. The exit code is 0 if the verdict is
+/// Runs the workload on the cluster's nodes, then prints and saves the report. The exit code is 0 if the run is
 /// clean.
 ///
 /// # Errors
@@ -135,7 +135,7 @@ async fn run_program(
         pictures.push(ended.picture);
         if ended.interrupted {
             print_exec(&runs, arguments.compares(), arguments.json)?;
-            plan.display.print("interrupted; nothing was kept");
+            plan.display.print("interrupted; nothing was saved");
             return Ok(ExitCode::from(EXIT_INTERRUPTED));
         }
     }
@@ -143,7 +143,7 @@ async fn run_program(
     for (run, picture) in runs.iter().zip(pictures).filter(|_| !arguments.no_save) {
         let path = directory::save_exec(&arguments.out, run, plan.scenario.as_ref())?;
         save_picture(&path, picture)?;
-        plan.display.print(&format!("kept in {}", path.display()));
+        plan.display.print(&format!("saved in {}", path.display()));
     }
     Ok(code)
 }
@@ -170,7 +170,7 @@ async fn run_policies(
         pictures.push(ended.picture);
         if ended.interrupted {
             print(&runs, arguments.compares(), arguments.json)?;
-            plan.display.print("interrupted; nothing was kept");
+            plan.display.print("interrupted; nothing was saved");
             return Ok(ExitCode::from(EXIT_INTERRUPTED));
         }
     }
@@ -192,7 +192,7 @@ async fn run_policies(
             };
             save_picture(&path.join(part), picture)?;
         }
-        plan.display.print(&format!("kept in {}", path.display()));
+        plan.display.print(&format!("saved in {}", path.display()));
     }
     Ok(verdict(&runs))
 }
@@ -244,7 +244,7 @@ fn print(runs: &[Run], compares: bool, json: bool) -> Result<(), WorkloadError> 
     write(&text)
 }
 
-/// Prints a report or a JSON document, and returns the verdict's exit code.
+/// Prints a report or a JSON document, and returns the run's exit code.
 fn print_exec(runs: &[ExecRun], compares: bool, json: bool) -> Result<ExitCode, WorkloadError> {
     write(&match (compares, json) {
         (true, true) => serde_json::to_string(runs).map_err(std::io::Error::from)? + "\n",

@@ -281,7 +281,7 @@ impl Plan {
     }
 }
 
-/// Waits for all the tasks, and fails as soon as one has panicked: a run that was not watched has no verdict.
+/// Waits for all the tasks, and fails as soon as one has panicked: a run that was not watched has no result.
 async fn wait_for_tasks(tasks: &mut JoinSet<()>) -> Result<(), WorkloadError> {
     while let Some(ended) = tasks.join_next().await {
         ended.map_err(|error| WorkloadError::Action {
@@ -299,7 +299,7 @@ async fn wait_until_idle(shared: &Shared) {
     let mut ending = JoinSet::new();
     for (handle, _) in shared.state().handles.clone() {
         ending.spawn(async move {
-            // A node that does not answer has died, and so have its tasks.
+            // A node that does not respond has died, and so have its tasks.
             while let Ok(status) = handle.status().await
                 && (status.phase, status.run) == (Phase::Running, run)
             {
@@ -324,7 +324,7 @@ async fn verify(shared: &Arc<Shared>) -> bool {
         let handles = handles.clone();
         let run = shared.run;
         reading.spawn(async move {
-            // Use the next node that answers, and the writer itself as a last resort.
+            // Use the next node that responds, and the writer itself as a last resort.
             let mut failed = None;
             for step in 1..=handles.len() {
                 let (reader, _) = &handles[(writer + step) % handles.len()];

@@ -17,7 +17,7 @@ const POLL_EVERY: Duration = Duration::from_millis(300);
 /// long without a completed operation.
 const SUSPICIOUS: Duration = Duration::from_secs(2);
 
-/// Waits for a deadlock, then orders all nodes to interrupt their tasks.
+/// Waits for a deadlock, then tells all nodes to interrupt their tasks.
 pub(crate) async fn watch(shared: Arc<Shared>, keeps: bool) {
     find(&shared, keeps).await;
     stop(&shared).await;
@@ -44,7 +44,7 @@ pub(crate) async fn find(shared: &Shared, keeps: bool) {
         shared.state().deadlock = Some(Deadlock { at_us, edges });
         shared.state().picture = Some(svg::render(&graph));
         let fate = if keeps {
-            "stands until Ctrl-C; dlm graph shows it"
+            "is kept until Ctrl-C; dlm graph shows it"
         } else {
             "is broken up"
         };
@@ -57,7 +57,7 @@ pub(crate) async fn find(shared: &Shared, keeps: bool) {
     }
 }
 
-/// Orders all nodes to stop, and their tasks to give up waiting for locks. An unreachable node is skipped: it has
+/// Tells all nodes to stop, and their tasks to give up waiting for locks. An unreachable node is skipped: it has
 /// died, or will stop by itself when the run's time is up.
 pub(crate) async fn stop(shared: &Shared) {
     let handles = shared.state().handles.clone();

@@ -30,7 +30,7 @@ pub enum WorkloadError {
         /// The existing nodes.
         there: String,
     },
-    /// A node refused or did not answer before the run started.
+    /// A node refused or did not respond before the run started.
     #[error(transparent)]
     Node(#[from] NodeCallError),
     /// The user's program did not start, or the run could not be watched.

@@ -1,7 +1,7 @@
 //! `dlm workload --exec`: runs the user's own program on all filesystem nodes while faults are injected, and starts it
 //! again on a node that comes back.
 //!
-//! The control command (`--control`, a script that manages the cluster's containers or machines) starts the program.
+//! The control command (`--control`, a script that manages the cluster's containers or hosts) starts the program.
 //! The node itself executes nothing. If the user names a policy, `fs-node exec` makes the program a second node there,
 //! under the same name, so that the node's faults and its fence reach it too.
 
@@ -28,7 +28,7 @@ use crate::shared::{ANSWER_MAX, Shared};
 /// How long programs may go on after the run's end. Covers a lease, a fence and a process start.
 const GRACE: Duration = Duration::from_secs(30);
 /// How long a node must keep its session after its program has failed, before the failure is blamed on the program. A
-/// dying node answers EIO shortly before it exits.
+/// dying node returns EIO shortly before it exits.
 const SETTLE: Duration = Duration::from_secs(3);
 /// How long the start waits for all programs to join. One of them may never use the volume.
 const JOIN_MAX: Duration = Duration::from_secs(120);
@@ -156,7 +156,7 @@ fn check(plan: &Plan, has_policy: bool) -> Result<(), &'static str> {
         && scenario.is_some_and(|it| it.actions.iter().any(|it| is_of_store(it.verb.event())))
     {
         Err(
-            "a node's storage faults do not reach a program under a policy; choose another scenario",
+            "storage faults cannot be injected into a program that runs under a policy; choose another scenario",
         )
     } else {
         Ok(())
@@ -236,7 +236,7 @@ impl Runner {
                         return None;
                     }
                     attempt.session_lost = true;
-                    self.record(EventKind::LostSession, "its session is over");
+                    self.record(EventKind::LostSession, "its session has ended");
                     self.restart(attempts.len() + 2).await
                 };
                 next = tokio::select! {

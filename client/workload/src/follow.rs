@@ -82,14 +82,14 @@ impl Follower {
                     self.with_life(|life| life.ended(*result));
                     return None;
                 }
-                Ok(Ok(None)) => return Some("it stopped in the middle".into()),
+                Ok(Ok(None)) => return Some("it stopped before the end of the run".into()),
                 Ok(Err(error)) => return Some(error.to_string()),
-                Err(_) => return Some("it has stopped sending".into()),
+                Err(_) => return Some("it stopped reporting its progress".into()),
             }
         }
     }
 
-    /// Waits until the same process answers again or a new one resumes the workload. Returns false on timeout.
+    /// Waits until the same process responds again or a new one resumes the workload. Returns false on timeout.
     async fn wait_for_return(&self, why: &str) -> bool {
         let silent_since_us = self.shared.now_us();
         let until = self
@@ -106,7 +106,7 @@ impl Follower {
                 Some(node) if node.session == session && handle.status().await.is_ok() => {
                     if reported_gone {
                         self.shared
-                            .node_event(self.index, EventKind::Back, "it answers again");
+                            .node_event(self.index, EventKind::Back, "it responds again");
                     }
                     return true;
                 }
@@ -152,7 +152,7 @@ impl Follower {
                 at_us,
                 kind,
                 name,
-                "it stopped answering, and its session is over",
+                "it stopped responding; its session has ended",
             );
             self.shared.record(event);
         }

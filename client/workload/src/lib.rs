@@ -2,15 +2,15 @@
 //! result.
 //!
 //! This process, the coordinator, does not join the cluster. It finds the nodes by the locks that they hold
-//! ([`dlm_admin::nodes::find`]), tells them what to run, and records their reports. [`glockwork_runs`] turns those into
-//! a document.
+//! ([`dlm_admin::nodes::find`]), tells them what to run, and records their reports. [`glockwork_runs`] turns the
+//! reports into the run's JSON document, text report and plots.
 //!
 //! | file | topic |
 //! |---|---|
 //! | `arguments.rs`, `command.rs` | the command, shared by `dlm` and `fs-node` |
-//! | `coordinator.rs` | one run, from finding the nodes to the verdict |
+//! | `coordinator.rs` | one run, from finding the nodes to evaluating the result |
 //! | `exec.rs` | a run of the user's own program |
-//! | `program.rs` | one start of it on a node |
+//! | `program.rs` | one attempt to run the user's program on a node |
 //! | `policies.rs` | each node's direct I/O policy |
 //! | `shared.rs` | the state that a run's tasks share |
 //! | `follow.rs` | following one node, across restarts |

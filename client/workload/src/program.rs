@@ -14,7 +14,7 @@ use crate::injector::{CONTROL_MAX, Control};
 /// The shell script around the program. A container engine passes on no signals, so the script kills its process
 /// group when its input closes, and after the program. It reports the start and the exit status itself, because the
 /// control command's status does not tell a failed program from a failed engine.
-/// Under a policy, the program first gets time to leave the cluster, or its machine would be fenced. At its
+/// Under a policy, the program first gets time to leave the cluster, or its host would be fenced. At its
 /// first attempt, it waits in its first use of the volume for a line of input, if its `fs-node` is new enough.
 const SUPERVISOR: &str = r#"exec 3<&0 </dev/null
 (trap '' TERM; while read -r _ <&3; do kill -s CONT 0; done
@@ -91,14 +91,14 @@ impl Program {
             .stdin(Stdio::piped())
             .stdout(Stdio::piped())
             .stderr(Stdio::piped());
-        // If the node is on this machine, the script must not kill the coordinator's group.
+        // If the node is on this host, the script must not kill the coordinator's group.
         let spawned = command.process_group(0).spawn();
         let mut child =
             spawned.map_err(|error| format!("the control command cannot be run: {error}"))?;
         let messages = child.stderr.take().expect("stderr is piped");
         let mut messages = BufReader::new(messages.take(MESSAGES_BYTES_MAX)).lines();
         let mut last =
-            "the control command did not start it; see docs/workloads.md for its verb exec"
+            "the control command did not start it; see docs/workloads.md for its action exec"
                 .to_owned();
         while let Ok(Ok(Some(line))) = timeout(CONTROL_MAX, messages.next_line()).await {
             if line == "glockwork-started" {

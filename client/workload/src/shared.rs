@@ -135,7 +135,7 @@ impl Shared {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Lists the live nodes. Returns `None` if the servers do not answer.
+    /// Lists the live nodes. Returns `None` if the servers do not respond.
     pub(crate) async fn live_nodes(&self) -> Option<Vec<FoundNode>> {
         let finding = find(&self.servers, &self.lockspace);
         timeout(ANSWER_MAX, finding).await.ok()?.ok()

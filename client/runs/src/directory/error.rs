@@ -44,8 +44,6 @@ pub enum DirectoryError {
     )]
     Newer { path: PathBuf, format: u64 },
     /// The document is malformed.
-    #[error(
-        "{path} is not the document of a run: {why}; it is damaged, or was written by something else"
-    )]
+    #[error("{path} is not a saved run: {why}; it is damaged, or was written by something else")]
     Damaged { path: PathBuf, why: String },
 }

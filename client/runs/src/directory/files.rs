@@ -74,14 +74,14 @@ fn config(run: &Run, scenario: Option<&Scenario>) -> String {
     let (config, policies) = (&run.config, run.policies());
     let actions = scenario.map_or(&[][..], |scenario| &scenario.actions);
     let mut text = format!(
-        "# A scenario that is this run again, on a cluster of {} servers\n# with the nodes {}. Version {}.\n",
+        "# This scenario repeats the run, which used a cluster of {} servers\n# with the nodes {}. Version {}.\n",
         config.servers,
         config.nodes.join(", "),
         config.version,
     );
     if let Some(name) = &config.scenario {
         text += &format!(
-            "# It is the scenario {name}, with all that it left open; {SCENARIO} is that as it was written.\n"
+            "# It is the scenario {name} with all defaults filled in; {SCENARIO} is the original file.\n"
         );
     }
     let mut again = Scenario::of_run(config, actions);

@@ -97,7 +97,7 @@ fn load_errors_name_the_file_and_the_cause() {
     assert!(said(dir.path()).contains("has neither run.json nor compare.json: give a directory"));
     let document = dir.path().join("run.json");
     for (text, wanted) in [
-        ("", "is not the document of a run: EOF"),
+        ("", "is not a saved run: EOF"),
         ("{}", "missing field `format`"),
         ("{\"format\":1}", "missing field `verdict`"),
         (

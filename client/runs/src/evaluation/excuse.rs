@@ -1,6 +1,17 @@
-//! Decides, for the verdict on a workload run, whether a node's errors or lost session are *excused*: explained by a
-//! fault that was injected into the node, or by faults that left the lock servers without a majority. A `Trouble` is
-//! the period of one fault on one node or server. A fault's *aftermath* is a grace period after it was undone.
+//! Decides whether an injected fault explains a node's errors or its lost session. Such an error is *excused*: it does
+//! not make the workload run fail.
+//!
+//! There are two valid explanations. Either a fault was injected into the node itself, or faults on the lock servers
+//! left them without a quorum, so that no lease could be renewed. A [`Trouble`] is the period during which one fault
+//! was active on one node or server.
+//!
+//! A session can end shortly after the fault that caused it was undone. For example:
+//!
+//! 1. A node is disconnected, and cannot renew its lease.
+//! 2. The node is reconnected just before the lease expires.
+//! 3. The lease expires before the node's next renewal reaches the leader.
+//!
+//! So a fault also explains a lost session for a grace period after it was undone (`aftermath_us`).
 
 use std::cmp::Reverse;
 

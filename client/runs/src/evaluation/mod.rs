@@ -1,14 +1,20 @@
-//! Judges a run of `dlm workload`, in which all nodes do I/O while faults may be injected. The run is *clean* if it
-//! breaks none of these rules. The *bounds* are time limits from its configuration.
+//! Decides whether a run of `dlm workload` passed, which the report calls *clean*.
+//!
+//! In a run, all nodes do I/O while faults may be injected. Some errors are then expected: for example, a node that is
+//! disconnected from the lock servers loses its session and gets `EIO`. The evaluation must accept such errors, and
+//! still report every error that no injected fault explains. [`excuse`] tells the two apart.
+//!
+//! A run is clean if it violates none of the following rules. Each violation becomes a [`Finding`]. The time limits
+//! come from the run's configuration.
 //!
 //! | rule | violation |
 //! |---|---|
 //! | data | a page had wrong contents during or after the run, or the data was not verified |
-//! | exclusion | a node that held a lock found another holder, or a later fencing token |
-//! | I/O | an error on a node without an injected fault. A node that is cut off gets EIO by design, which is excused |
+//! | exclusion | a node that held an exclusive lock found another holder, or a later fencing token |
+//! | I/O | a node without an injected fault had an I/O error |
 //! | locks | a session ended although its node had no fault and a majority of servers was up |
-//! | stalls | a node without a fault completed no operation for longer than the bound |
-//! | recovery | a node took longer than the bound to resume after its fault was undone |
+//! | stalls | a node without a fault completed no operation for longer than the stall limit |
+//! | recovery | a node took longer than the recovery limit to resume after its fault was undone |
 //! | return | a node is missing at the end although all its faults were undone |
 //! | deadlock | a deadlock under a locking policy other than `block`, or an expected deadlock did not occur |
 
@@ -27,21 +33,21 @@ use crate::run::{Finding, FindingKind, Run, Verdict};
 use excuse::Excuses;
 
 impl Verdict {
-    /// Judges a run by the bounds in its configuration. Ignores `run.verdict`.
+    /// Evaluates a run against the time limits in its configuration. Ignores `run.verdict`.
     #[must_use]
     pub fn of(run: &Run) -> Self {
-        let verify = Checker {
+        let checker = Checker {
             run,
             excuses: Excuses::of(run),
         };
         let mut verdict = Self::default();
-        verify.check_data(&mut verdict);
-        verify.check_sessions(&mut verdict);
+        checker.check_data(&mut verdict);
+        checker.check_sessions(&mut verdict);
         for node in &run.nodes {
-            verify.check_node(node, &mut verdict);
+            checker.check_node(node, &mut verdict);
         }
-        verify.check_recoveries(&mut verdict);
-        verify.check_deadlock(&mut verdict);
+        checker.check_recoveries(&mut verdict);
+        checker.check_deadlock(&mut verdict);
         verdict.clean = verdict.faults.is_empty();
         verdict
     }
@@ -73,7 +79,7 @@ impl Checker<'_> {
             Some(found) if found.count > 0 => {
                 let pages = counted(found.count, "page");
                 let text = format!(
-                    "When others read what nodes had written, {pages} had wrong contents{}",
+                    "In the verification after the run, {pages} had wrong contents{}",
                     first_error_suffix(found)
                 );
                 verdict.add(FindingKind::DataErrors, None, text);
@@ -95,9 +101,9 @@ impl Checker<'_> {
         }
         let violations = &node.witness.violations;
         if violations.count > 0 {
-            let turns = counted(violations.count, "turn");
+            let grants = counted(violations.count, "grant");
             let text = format!(
-                "{name}: {turns} under a lock were not exclusive{}",
+                "{name}: mutual exclusion was violated in {grants} of a lock{}",
                 first_error_suffix(violations)
             );
             verdict.add(FindingKind::Exclusion, Some(name), text);
@@ -107,8 +113,8 @@ impl Checker<'_> {
         } else if io.count > 0 {
             let operations = counted(io.count, "operation");
             let text = format!(
-                "{name}: {operations} failed, were short or took more than the policy allows, though nothing was done \
-                 to it{}",
+                "{name}: {operations} failed, were short or exceeded the policy's limits, although the node had no \
+                 injected fault{}",
                 first_error_suffix(io)
             );
             verdict.add(FindingKind::IoErrors, Some(name), text);
@@ -121,7 +127,7 @@ impl Checker<'_> {
         let Some(most) = self.run.config.bounds.stall_us_max else {
             return;
         };
-        // A deadlock is judged separately and does not count as a stall.
+        // A deadlock is checked separately and does not count as a stall.
         if node.stall_us <= most
             || self.excuses.is_affected(&node.name)
             || self.run.deadlock.is_some()
@@ -129,7 +135,8 @@ impl Checker<'_> {
             return;
         }
         let text = format!(
-            "{}: no operation ended for {} from {} on, though it had no injected fault; the bound is {}.",
+            "{}: no operation completed for {}, starting at {}, although the node had no injected fault; \
+             the limit is {}.",
             node.name,
             span(node.stall_us),
             at(node.stall_at_us),
@@ -144,7 +151,7 @@ impl Checker<'_> {
         }
         let why = node.lives.last().and_then(|life| life.lost.as_deref());
         let text = match why {
-            None => format!("{} never began.", node.name),
+            None => format!("{} never started the workload.", node.name),
             Some(why) => format!(
                 "{} was lost at {} and did not come back: {why}.",
                 node.name,
@@ -192,7 +199,7 @@ impl Checker<'_> {
                 _ => continue,
             };
             let text = format!(
-                "{}: {what} after the {} of {} had been undone; the bound is {}.",
+                "{}: {what} after the {} at {} was undone; the limit is {}.",
                 one.node,
                 event.kind,
                 at(event.at_us),
@@ -216,7 +223,7 @@ impl Checker<'_> {
             }
             None if config.expect == Expect::Deadlock => {
                 let text =
-                    "A deadlock was expected, and there was none; give it more seconds.".into();
+                    "A deadlock was expected, and there was none; increase --seconds.".into();
                 verdict.add(FindingKind::NoDeadlock, None, text);
             }
             _ => {}
@@ -227,7 +234,7 @@ impl Checker<'_> {
 /// Ends a sentence with the first error, if there is one.
 fn first_error_suffix(errors: &Errors) -> String {
     match errors.first.first() {
-        Some(first) => format!("; the first: {first}"),
+        Some(first) => format!("; first error: {first}"),
         None => ".".into(),
     }
 }

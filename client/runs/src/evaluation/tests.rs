@@ -1,5 +1,8 @@
-//! Tests of the verdict on made-up workload runs. A *finding* is a broken rule; an error is *excused*, and no finding,
-//! if an injected fault explains it. A *life* is one uninterrupted period of a node's work.
+//! Tests the evaluation of workload runs, using synthetic observations instead of a cluster.
+//!
+//! Most tests start from a clean run, add errors or injected faults, and check the findings (the rules that the run
+//! violated). An error that an injected fault explains is *excused*, and must not become a finding. A [`Life`] is one
+//! uninterrupted period in which a node ran the workload, so a node that restarts has several.
 
 use glockwork_proto::node::{Tally, WorkloadResult};
 
@@ -141,7 +144,7 @@ fn each_rule_detects_its_violation() {
     let said = verdict(|seen| of_node1(seen, |result| result.tally.data_errors = errors(7)));
     assert_eq!(
         said.faults[0].text,
-        "node1: 7 pages had wrong contents; the first: error 0"
+        "node1: 7 pages had wrong contents; first error: error 0"
     );
     assert_eq!(said.faults[0].node.as_deref(), Some("node1"));
 }
@@ -317,7 +320,8 @@ fn a_stall_or_recovery_beyond_its_time_limit_is_a_finding() {
     assert_eq!(kinds(&verdict_of), [FindingKind::Stalled]);
     assert_eq!(
         verdict_of.faults[0].text,
-        "node1: no operation ended for 3.00 s from 1.0 s on, though it had no injected fault; the bound is 1.00 s."
+        "node1: no operation completed for 3.00 s, starting at 1.0 s, although the node had no injected fault; \
+         the limit is 1.00 s."
     );
     let late = |bound_us| {
         verdict(move |seen| {
@@ -331,7 +335,7 @@ fn a_stall_or_recovery_beyond_its_time_limit_is_a_finding() {
 }
 
 #[test]
-fn deadlock_is_verified_by_the_policy_and_the_expectation() {
+fn whether_a_deadlock_is_a_finding_depends_on_the_policy_and_the_expectation() {
     let ended = |policy: Policy, expect: Expect, found: bool| {
         verdict(move |seen| {
             seen.config.policy = policy;

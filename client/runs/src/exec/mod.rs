@@ -1,5 +1,5 @@
-//! The saved result and the verdict of `dlm workload --exec`, which runs the user's own program on every node while it
-//! injects faults. The program may fail only if an injected fault explains the failure.
+//! The saved result and the evaluation of `dlm workload --exec`, which runs the user's own program on every node while
+//! it injects faults. The program may fail only if an injected fault explains the failure.
 
 #[cfg(test)]
 mod tests;
@@ -89,7 +89,7 @@ impl Attempt {
 }
 
 impl ExecRun {
-    /// Builds and judges the document. `attempts` must be sorted by node, then by time.
+    /// Builds and evaluates the document. `attempts` must be sorted by node, then by time.
     #[must_use]
     pub fn of(
         command: &str,
@@ -104,7 +104,7 @@ impl ExecRun {
         match deadlock_us {
             Some(us) if config.policy != Policy::Block => {
                 findings.push(format!(
-                    "The nodes deadlocked at {}; their policies must not.",
+                    "The nodes deadlocked at {}; their policies must not deadlock.",
                     at(us)
                 ));
             }
@@ -120,7 +120,7 @@ impl ExecRun {
             let next = attempts
                 .get(index + 1)
                 .filter(|next| next.node == attempt.node);
-            findings.extend(verify(attempt, next, config, &excuses));
+            findings.extend(check_attempt(attempt, next, config, &excuses));
         }
         if let Some(first) = events.iter().find(|event| event.kind.hurts())
             && findings.is_empty()
@@ -156,7 +156,7 @@ pub(crate) fn deadlock_us(events: &[Event]) -> Option<u64> {
 }
 
 /// Returns the finding about an attempt, if there is one. `next` is its successor on the same node.
-fn verify(
+fn check_attempt(
     attempt: &Attempt,
     next: Option<&Attempt>,
     config: &Config,
@@ -170,7 +170,7 @@ fn verify(
     }
     if !excuses.explains_session_loss(node, attempt.to_us) {
         return Some(format!(
-            "{node}: the program failed at {when} and the session ended; no fault explains that."
+            "{node}: the program failed at {when} and the session ended; no injected fault explains that."
         ));
     }
     let Some(next) = next else {
@@ -183,7 +183,7 @@ fn verify(
     let took_us = next.from_us.saturating_sub(undone_us);
     (took_us > most).then(|| {
         format!(
-            "{node}: the program took {} to start again; the bound is {}.",
+            "{node}: the program took {} to start again; the limit is {}.",
             span(took_us),
             span(most)
         )

@@ -1,4 +1,4 @@
-//! Tests of the verdict of `dlm workload --exec`, which runs the user's program on every node under injected faults.
+//! Tests of the evaluation of `dlm workload --exec`, which runs the user's program on every node under injected faults.
 //! The runs are made up. An *attempt* is one start of the program on one node.
 
 use super::*;
@@ -8,8 +8,8 @@ use crate::{EventKind, Settings, directory, report};
 /// The start and end in seconds, the exit status, and whether the session was lost.
 type Row = (u64, u64, Option<u8>, bool);
 
-/// Judges the attempts of node `a`. Node `target` is cut off from 5 s to 15 s.
-fn verified(target: &str, rows: &[Row]) -> ExecRun {
+/// Evaluates the attempts of node `a`. Node `target` is cut off from 5 s to 15 s.
+fn evaluated(target: &str, rows: &[Row]) -> ExecRun {
     let mut config = Config::new(&Settings::default(), vec!["a".into()], 3, "", 0).unwrap();
     config.bounds.recovery_us_max = Some(5 * SECOND);
     let events = [(5, EventKind::Cut), (15, EventKind::Heal)]
@@ -31,18 +31,22 @@ fn verified(target: &str, rows: &[Row]) -> ExecRun {
 #[test]
 fn a_program_may_fail_only_if_a_fault_ended_its_nodes_session() {
     let (lost, again) = ((0, 9, None, true), (17, 30, Some(0), false));
-    assert!(verified("a", &[lost, again]).clean);
-    assert!(verified("b", &[(0, 30, Some(0), false)]).clean);
+    assert!(evaluated("a", &[lost, again]).clean);
+    assert!(evaluated("b", &[(0, 30, Some(0), false)]).clean);
     for (target, rows, finding) in [
-        ("b", &[lost, again][..], "no fault explains"),
-        ("a", &[(0, 4, Some(1), true), again], "no fault explains"),
+        ("b", &[lost, again][..], "no injected fault explains"),
+        (
+            "a",
+            &[(0, 4, Some(1), true), again],
+            "no injected fault explains",
+        ),
         ("a", &[(0, 9, Some(3), false)], "exited with 3"),
         ("a", &[lost, (17, 18, Some(1), false)], "exited with 1"),
         ("a", &[lost], "did not start there again"),
-        ("a", &[lost, (21, 30, Some(0), false)], "the bound is"),
+        ("a", &[lost, (21, 30, Some(0), false)], "the limit is"),
         ("a", &[(0, 1, Some(0), false)], "before the cut"),
     ] {
-        let run = verified(target, rows);
+        let run = evaluated(target, rows);
         assert!(
             !run.clean && run.findings[0].contains(finding),
             "{finding}: {:?}",
@@ -53,7 +57,7 @@ fn a_program_may_fail_only_if_a_fault_ended_its_nodes_session() {
 
 #[test]
 fn a_saved_run_has_the_output_that_the_report_leaves_out() {
-    let run = verified("b", &[(0, 30, Some(0), false)]);
+    let run = evaluated("b", &[(0, 30, Some(0), false)]);
     let parent = tempfile::tempdir().unwrap();
     let path = directory::save_exec(parent.path(), &run, None).unwrap();
     let short = report::exec(&run);
@@ -72,7 +76,7 @@ fn a_saved_run_has_the_output_that_the_report_leaves_out() {
 
 #[test]
 fn nodes_have_a_share_only_if_all_have_reported_their_counts() {
-    let mut run = verified("c", &[(0, 30, Some(0), false); 2]);
+    let mut run = evaluated("c", &[(0, 30, Some(0), false); 2]);
     run.attempts[1].node = "b".into();
     for (at, share) in [(0, "-"), (1, "0.50")] {
         let ios = 10 << at;

@@ -63,15 +63,17 @@ pub(super) fn of_nodes(run: &Run) -> Drawing {
             unit: "% of all operations",
             cells: run.nodes.iter().map(|node| percent(node.share)).collect(),
         },
-        count("retries", "begun again", &|node| node.summary.retries),
-        count("lock cycles", "dropped, taken in order", &|node| {
+        count("retries", "operations restarted", &|node| {
+            node.summary.retries
+        }),
+        count("lock cycles", "locks retaken in order", &|node| {
             node.summary.lock_cycles
         }),
-        count("fallbacks", "reached a bound", &|node| {
+        count("fallbacks", "retry limit reached", &|node| {
             node.summary.fallbacks
         }),
     ];
-    let title = "What each node did, and what it cost";
+    let title = "Share and locking costs of each node";
     draw(title, &describe_run(run), &rows, &columns)
 }
 
@@ -94,20 +96,22 @@ pub(super) fn of_runs(runs: &[Run]) -> Drawing {
             unit: "per second",
             cells: runs.iter().map(rate).collect(),
         },
-        count("retries", "begun again", &|run| run.total.retries),
-        count("lock cycles", "dropped, taken in order", &|run| {
+        count("retries", "operations restarted", &|run| run.total.retries),
+        count("lock cycles", "locks retaken in order", &|run| {
             run.total.lock_cycles
         }),
-        count("fallbacks", "reached a bound", &|run| run.total.fallbacks),
+        count("fallbacks", "retry limit reached", &|run| {
+            run.total.fallbacks
+        }),
         Column {
             title: "share",
-            unit: "% of all, a dot a node",
+            unit: "%, one dot per node",
             cells: runs.iter().map(shares).collect(),
         },
     ];
     let subtitle = describe_runs(runs);
     draw(
-        "What each policy did, and what it cost",
+        "Throughput and locking costs of each policy",
         &subtitle,
         &rows,
         &columns,

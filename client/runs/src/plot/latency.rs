@@ -115,8 +115,7 @@ fn draw(curves: &[Curve<'_>], title: &str, subtitle: &str) -> Drawing {
     }
     let marks = time.marks(9).into_iter().map(|us| (us, power(us)));
     let marks: Vec<(f64, String)> = marks.collect();
-    let axis =
-        "latency; the height is the part of all operations that took no longer, a dot the slowest";
+    let axis = "latency (cumulative distribution); a dot marks the slowest operation";
     x_axis(&mut canvas, &time, (left, right), bottom, &marks, axis);
     canvas.finish()
 }
@@ -127,7 +126,7 @@ fn legend(canvas: &mut Canvas, curve: &Curve<'_>, (x, y): Point) {
     canvas.text((x + 34., y), Text::new(name, INK));
     let summary = curve.summary;
     let about = if summary.latency_us.is_empty() {
-        "no operation ended".to_owned()
+        "no operation completed".to_owned()
     } else {
         format!("p50 {}, p99 {}", span(summary.p50_us), span(summary.p99_us))
     };

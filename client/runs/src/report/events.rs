@@ -53,8 +53,8 @@ fn recoveries(run: &Run) -> String {
         ["", "after"],
         ["", "node"],
         ["longest", "pause, ms"],
-        ["from event to", "its end, ms"],
-        ["from undoing", "to op, ms"],
+        ["fault to end", "of pause, ms"],
+        ["undo to", "next op, ms"],
     ];
     let mut table = Table::new(&HEADS);
     let mut rows = 0;
@@ -99,7 +99,7 @@ fn recoveries(run: &Run) -> String {
         ""
     };
     format!(
-        "\n{}  * it was aimed at this node{omitted}\n",
+        "\n{}  * this node was the target of the fault{omitted}\n",
         table.render(false)
     )
 }

@@ -38,19 +38,19 @@ const RESULT_HEADS: [[&str; 2]; 12] = [
     ["I/O", "errors"],
 ];
 
-/// The column heads of the costs table. In a *lock cycle* a task drops its locks and retakes them in order. *Turns* are
-/// the grants to the *witness* tasks, which take one lock in turn to check mutual exclusion.
+/// The column heads of the costs table. In a *lock cycle* a task drops its locks and retakes them in order. The
+/// *exclusion checks* are the grants to the *witness* tasks, which compete for one lock to check mutual exclusion.
 const COST_HEADS: [[&str; 2]; 10] = [
     ["", ""],
     ["", "retries"],
-    ["try", "failed"],
+    ["failed", "trylocks"],
     ["lock", "cycles"],
-    ["most", "in op"],
+    ["cycles", "max/op"],
     ["", "bounced"],
     ["fall-", "backs"],
     ["inter-", "rupted"],
     ["msgs", "per op"],
-    ["", "turns"],
+    ["exclusion", "checks"],
 ];
 
 /// Formats the report of one run.
@@ -181,10 +181,10 @@ impl Tables {
         let share = format!("{least:.0}-{most:.0}");
         let stalls = run.nodes.iter().map(|node| node.stall_us);
         let stall_us = stalls.max().unwrap_or_default();
-        let turns = run.nodes.iter().map(|node| node.witness.grants).sum();
+        let checks = run.nodes.iter().map(|node| node.witness.grants).sum();
         let results = result_cells(name, &run.total, share, stall_us, run.data_errors());
         self.results.row(results);
-        self.costs.row(cost_cells(name, &run.total, turns));
+        self.costs.row(cost_cells(name, &run.total, checks));
     }
 
     fn render(&self, with_sum: bool) -> String {
@@ -215,7 +215,7 @@ fn result_cells(
     ]
 }
 
-fn cost_cells(name: &str, summary: &Summary, turns: u64) -> Vec<String> {
+fn cost_cells(name: &str, summary: &Summary, checks: u64) -> Vec<String> {
     vec![
         name.into(),
         short(summary.retries),
@@ -226,7 +226,7 @@ fn cost_cells(name: &str, summary: &Summary, turns: u64) -> Vec<String> {
         short(summary.fallbacks),
         short(summary.interrupted),
         format!("{:.1}", summary.lock_messages_per_op),
-        short(turns),
+        short(checks),
     ]
 }
 
@@ -311,7 +311,7 @@ pub fn exec_comparison(runs: &[ExecRun]) -> String {
         ["slowest to", "fastest"],
         ["", "retries"],
         ["lock", "cycles"],
-        ["most", "in one"],
+        ["cycles", "max/op"],
         ["fall-", "backs"],
         ["", "bounced"],
         ["", "buffered"],
@@ -343,7 +343,7 @@ pub fn exec_comparison(runs: &[ExecRun]) -> String {
         text += "The counts leave out the attempts that a fault ended.\n";
     }
     if runs.iter().any(|run| routed(run, 3) > Some(0)) {
-        text += "Buffered I/Os ran no policy; preallocate the files with fallocate.\n";
+        text += "Buffered I/Os bypassed the policy; preallocate the files with fallocate.\n";
     }
     text
 }

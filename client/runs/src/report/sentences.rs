@@ -1,5 +1,5 @@
 //! The summary at the end of a workload run's text report: how the direct I/O locking policy performed, which errors
-//! are *excused* because an injected fault explains them, and the verdict.
+//! are *excused* because an injected fault explains them, and whether the run was clean.
 
 use glockwork_proto::node::Policy;
 
@@ -9,20 +9,20 @@ use crate::humanize::{counted, span};
 use crate::node::NodeRun;
 use crate::run::Run;
 
-/// Summarizes one run: the policy's results, lost statistics, excused errors, and the verdict.
+/// Summarizes one run: the policy's results, lost statistics, excused errors, and whether the run was clean.
 pub(super) fn of(run: &Run) -> Vec<String> {
     let mut sentences = vec![format!("{}: {}", run.policy_name(), policy(run))];
     if run.total.ops_untold > 0 {
         sentences.push(format!(
-            "{} of {} are only counted: the node was lost before it reported their details. They are not in the \
-             latencies and costs.",
+            "{} of {} are missing from the latencies and costs, because the node was lost before it reported \
+             their details.",
             counted(run.total.ops_untold, "operation"),
             names(run, |node| node.summary.ops_untold > 0),
         ));
     }
     sentences.extend(excused(run));
     sentences.extend(run.verdict.faults.iter().map(|fault| fault.text.clone()));
-    sentences.extend(verdict(run).lines().map(Into::into));
+    sentences.extend(conclusion(run).lines().map(Into::into));
     sentences
 }
 
@@ -46,16 +46,16 @@ fn policy(run: &Run) -> String {
     }
     let fallbacks = counted(total.fallbacks, "fallback");
     match run.config.policy {
-        Policy::Block => format!("{operations}, and no deadlock this time; give it more seconds."),
+        Policy::Block => format!("{operations}, and no deadlock this time; increase --seconds."),
         Policy::Ordered => format!(
-            "{operations} ended; {} failed, which cost {}, at most {} in one operation, and {fallbacks}.",
+            "{operations} completed; {} failed, causing {} (at most {} in one operation) and {fallbacks}.",
             counted(total.trylock_failed, "trylock"),
             counted(total.lock_cycles, "lock cycle"),
             total.lock_cycles_max,
         ),
         Policy::Nofault | Policy::TryCycle => format!(
-            "{operations} ended, with {fallbacks}, {} and at worst {} for one.",
-            counted(total.retries, "new start"),
+            "{operations} completed, with {fallbacks} and {}; the slowest operation took {}.",
+            counted(total.retries, "restart"),
             span(total.max_us),
         ),
     }
@@ -72,7 +72,7 @@ fn excused(run: &Run) -> Vec<String> {
     }
     if verdict.io_errors_excused > 0 {
         sentences.push(format!(
-            "{} on nodes that an injected fault affected, which excuses them.",
+            "{} occurred on nodes that an injected fault affected, which is expected.",
             counted(verdict.io_errors_excused, "I/O error")
         ));
         // An excused error may be a livelock that an injected delay has caused, which the user wants to see.
@@ -84,13 +84,13 @@ fn excused(run: &Run) -> Vec<String> {
         };
         for node in run.nodes.iter().filter(is_excused) {
             let first = node.summary.io_errors.first.first();
-            sentences.extend(first.map(|error| format!("The first on {}: {error}", node.name)));
+            sentences.extend(first.map(|error| format!("First error on {}: {error}", node.name)));
         }
     }
     sentences
 }
 
-fn verdict(run: &Run) -> String {
+fn conclusion(run: &Run) -> String {
     if run.verdict.clean {
         let end = match run.deadlock {
             Some(_) => "The run ended in a deadlock, which this policy does not prevent.",
@@ -102,30 +102,25 @@ fn verdict(run: &Run) -> String {
     format!("The run was not clean, for {faults}; see above.")
 }
 
-/// Says how far the data of a clean run were checked, and ends with a space or a line break.
+/// Describes how the data of a clean run was verified. The text ends with a space or a line break.
 fn data(run: &Run) -> String {
-    let by_writer = run.nodes.len() < 2
+    let was_lost = |node: &NodeRun| node.lives.iter().any(|life| life.lost.is_some());
+    let is_read_by_writer = run.nodes.len() < 2
         || run
             .events
             .iter()
-            .any(|it| it.text == Event::READ_OWN_WRITES);
-    let afterwards = if by_writer {
-        "was read back"
-    } else {
-        "others read"
-    };
-    if run
-        .nodes
-        .iter()
-        .flat_map(|it| &it.lives)
-        .all(|it| it.lost.is_none())
-    {
-        return format!(
-            "Every word that was read was right, and so is what {afterwards} afterwards. "
-        );
+            .any(|event| event.text == Event::READ_OWN_WRITES);
+    let mut text = String::new();
+    if is_read_by_writer {
+        text +=
+            "After the run, data was read back by the node that wrote it, not by another node.\n";
     }
-    let lost = names(run, |node| node.lives.iter().any(|it| it.lost.is_some()));
-    format!(
-        "No node reported a wrong word, nor was there one in what {afterwards} afterwards; the checks of {lost} before the loss are unknown.\n"
-    )
+    if run.nodes.iter().any(was_lost) {
+        let lost = names(run, was_lost);
+        text += "No data errors were reported during or after the run.\n";
+        text += &format!("The results of the checks on {lost} before the failure are unknown.\n");
+    } else {
+        text += "Data verified: no errors during or after the run. ";
+    }
+    text
 }

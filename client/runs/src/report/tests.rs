@@ -17,12 +17,12 @@ fn assert_fits_width(text: &str) {
 fn a_report_has_tables_events_and_a_summary() {
     let text = run(&sample::cut());
     for wanted in [
-        "cross under ordered, scenario node-cut\n3 nodes of 2 tasks, 6 files, I/O of 32 KiB, 50 % reads, seed 1\n",
+        "cross under ordered, scenario node-cut\n3 nodes with 2 tasks each, 6 files, I/O of 32 KiB, 50 % reads, seed 1\n",
         "began 2026-12-01 05:30:00 UTC, ran 30.0 of 30 s, 3 servers, version 0.1.0",
         "5.0 s  cut            node2     cut off from all servers",
         "node2 *",
         "1 session ended, which an injected fault explains.",
-        "No node reported a wrong word",
+        "No data errors were reported during or after the run.\nThe results of the checks on node2 before",
         "The run was clean.",
     ] {
         assert!(text.contains(wanted), "{wanted}\nis not in\n{text}");
@@ -108,7 +108,7 @@ fn report_lists_the_findings() {
     for wanted in [
         "The written data were not verified afterwards.\n",
         "node2 was lost at 4.0 s and did not come back: its process ended with 101.\n",
-        "of node2 are only counted",
+        "of node2 are missing from the latencies",
         "The run was not clean, for 2 reasons; see above.\n",
     ] {
         assert!(text.contains(wanted), "{wanted}\nis not in\n{text}");
@@ -118,12 +118,14 @@ fn report_lists_the_findings() {
 #[test]
 fn a_node_that_has_read_its_own_writes_does_not_count_as_another() {
     let mut clean = sample::policies().pop().unwrap();
-    assert!(run(&clean).contains("what others read afterwards"));
+    let caveat = "read back by the node that wrote it";
+    assert!(run(&clean).contains("Data verified: no errors during or after the run."));
+    assert!(!run(&clean).contains(caveat));
     clean.events.push(Event::of_node(
         SECOND,
         EventKind::Note,
         "node1",
         Event::READ_OWN_WRITES,
     ));
-    assert!(run(&clean).contains("what was read back afterwards"));
+    assert!(run(&clean).contains(caveat));
 }

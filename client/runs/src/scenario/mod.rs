@@ -144,8 +144,8 @@ impl Scenario {
         let late = |action: &&Action| action.at_us >= seconds.saturating_mul(1_000_000);
         let mistakes = self.actions.iter().filter(late).map(|action| {
             let text = format!(
-                "{} {} at {} is not before the end of a run of {seconds} s; give it an earlier time or a shorter `for`, \
-                 or the run more seconds",
+                "{} {} at {} is not before the end of a run of {seconds} s; give it an earlier time or a shorter \
+                 `for`, or make the run longer",
                 action.verb,
                 action.target,
                 units::format_time(action.at_us)
