@@ -65,7 +65,7 @@ impl Drop for Pinned {
 /// Splits off the last CPU, because the kernel's own work tends to run on the first.
 fn split_off_last(all: &CpuSet) -> (CpuSet, CpuSet) {
     let last = (0..CpuSet::MAX_CPU).rev().find(|&one| all.is_set(one));
-    let last = last.expect("the set has a processor");
+    let last = last.expect("the set has a CPU");
     let (mut one, mut rest) = (CpuSet::new(), *all);
     one.set(last);
     rest.unset(last);

@@ -14,17 +14,22 @@ Examples:
   dlm bench --start 3 --peers                  # also measure other installed lock services
   dlm bench --start 1 seq --seconds 10 --json
 
-A pair is a lock and its unlock. In seq and waited the client waits for both, which takes two round trips. The other \
-scenarios drop the guard, as programs do: the unlock travels with the next request, so a pair takes one round trip.
+Rates count pairs of a lock and its unlock. In the scenarios seq and waited, the client waits for both replies, so a \
+pair takes two round trips. In the other scenarios, the client does not wait for the unlock, like a typical program. \
+The unlock is sent together with the next request, so a pair takes one round trip.
 
-The echoes show the minimum cost. The same number of clients send the bytes of a lock request to a server that only \
-replies, over gRPC and over plain TCP. An echo's pair is two round trips. The column \"of echo\" is the ratio to the \
-gRPC echo's rate.
+As a baseline, the benchmark also measures echo servers, over gRPC and over plain TCP. The same number of clients send \
+the bytes of a lock request to a server that does nothing but reply. Two round trips count as one pair. The column \
+OF ECHO is a scenario's rate divided by the gRPC echo server's rate. The column UNFAIRNESS is the busiest client's \
+count divided by the least busy client's count.
 
-Other services skip the scenarios that they do not support. None converts or caches locks, only PostgreSQL and \
-ZooKeeper have shared locks, and Redis has no wait queue and so no handoff. Their guarantees differ too. Redis and \
-PostgreSQL keep a lock in one server's memory and lose it with that server. etcd and ZooKeeper keep it on the disks \
-of a majority. Glockwork keeps it in one server's memory and at its holder, from which another server recovers it.";
+With --peers, the other lock services skip the scenarios that they do not support. None of them converts or caches \
+locks, and only PostgreSQL and ZooKeeper have shared locks. Redis has no wait queue, so it skips handoff.
+
+The services also give different guarantees. Redis and PostgreSQL keep a lock in one server's memory, and lose the \
+lock if that server fails. etcd and ZooKeeper store a lock on the disks of a majority of their servers. Glockwork \
+keeps a lock in one server's memory and in the client that holds it. If the server fails, another server recovers the \
+lock from the client.";
 
 const CLIENTS_MAX: u64 = 1000;
 
@@ -33,20 +38,20 @@ pub struct BenchArguments {
     /// The scenarios to measure [default: all that can run]
     #[arg(value_enum, value_name = "SCENARIO")]
     pub(crate) scenarios: Vec<Scenario>,
-    /// Start this many servers on this machine, and stop them afterwards [default: use those at --endpoints]
+    /// Start this many servers on this host, and stop them afterwards [default: use the servers at --endpoints]
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u64).range(1..=9))]
     pub start: Option<u64>,
     /// The number of clients, each with its own connections
     #[arg(long, value_name = "N", default_value_t = 64, value_parser = clap::value_parser!(u64).range(1..=CLIENTS_MAX))]
     pub(crate) clients: u64,
-    /// How long each turn of a scenario takes
+    /// How long each scenario runs in each round, in seconds
     #[arg(long, value_name = "S", default_value_t = 2, value_parser = seconds(1..=3600_u64))]
     pub(crate) seconds: u64,
-    /// Turns per scenario
+    /// The number of rounds, which is how often each scenario is measured
     #[arg(long, value_name = "N", default_value_t = 5, value_parser = clap::value_parser!(u64).range(1..=1000))]
     pub(crate) rounds: u64,
-    /// Also start and measure other lock services on this machine: all that are installed, or those named. Each runs
-    /// the scenarios that it supports
+    /// Also start and measure other lock services on this host: all that are installed, or only the named services.
+    /// Each service runs the scenarios that it supports
     #[arg(long, value_enum, value_name = "SERVICE,...", value_delimiter = ',', num_args = 0..=1, require_equals = true)]
     pub(crate) peers: Option<Vec<peers::Kind>>,
     /// Print one JSON document

@@ -1,4 +1,4 @@
-//! Starts and kills the lock servers that `dlm bench --start` measures on this machine.
+//! Starts and kills the lock servers that `dlm bench --start` measures on this host.
 
 use std::io;
 use std::net::SocketAddr;

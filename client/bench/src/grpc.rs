@@ -25,7 +25,7 @@ use crate::clients::LockClient;
 /// The capacity of the send queue, in frames.
 const WAITING_MAX: usize = 4;
 
-/// Answers every frame.
+/// Replies to every frame.
 pub(crate) async fn serve(listener: TcpListener) -> io::Result<()> {
     let serving = Server::builder()
         .tcp_nodelay(true)

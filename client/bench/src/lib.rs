@@ -1,7 +1,7 @@
 //! The lock benchmark behind `dlm bench`. It compares Glockwork with echo servers over the same transport, and with
 //! other lock services.
 //!
-//! A machine's speed varies with its load and temperature. So [`measure`] runs all services and echo servers
+//! A host's speed varies with its load and temperature. So [`measure`] runs all services and echo servers
 //! alternately, and only figures of the same run are comparable.
 
 mod affinity;

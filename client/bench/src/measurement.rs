@@ -63,7 +63,7 @@ pub async fn measure<E: From<BenchError>>(
         for round in 1..=arguments.rounds {
             for &scenario in &scenarios {
                 let (name, rounds) = (scenario.name(), arguments.rounds);
-                eprintln!("{name}, turn {round} of {rounds}");
+                eprintln!("{name}, round {round} of {rounds}");
                 bench.turn(scenario).await?;
             }
         }
@@ -160,7 +160,10 @@ impl Bench {
                 match turn {
                     Ok(turn) => self.report.add(scenario, &peer.service, turn),
                     Err(error) => {
-                        eprintln!("{} is left out from here on: {error}", peer.service);
+                        eprintln!(
+                            "{} is skipped for the rest of the benchmark: {error}",
+                            peer.service
+                        );
                         continue;
                     }
                 }

@@ -96,7 +96,7 @@ pub struct Failover {
 /// The benchmark's result, as `--json` prints it.
 #[derive(Debug, Serialize)]
 pub struct Document {
-    /// CPUs of this machine.
+    /// CPUs of this host.
     pub processors: usize,
     pub clients: usize,
     /// `None` if the benchmark used existing servers.

@@ -10,7 +10,7 @@ pub(crate) const IN_FLIGHT: u32 = 500;
 /// A pattern of lock requests to measure.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, ValueEnum)]
 pub enum Scenario {
-    /// One client locks and unlocks, and waits for both; with --start, all on one CPU
+    /// One client locks and unlocks, and waits for both replies; with --start, client and servers share one CPU
     Seq,
     /// Each client locks its own resource and, as programs do, does not wait for the unlock
     Conc,
@@ -18,7 +18,7 @@ pub enum Scenario {
     Waited,
     /// One client moves from lock to lock, and so from server to server, without waiting for the unlock
     Spread,
-    /// One client with 500 requests in flight; with --start, on a CPU of its own
+    /// One client with 500 requests in flight; with --start, the client has its own CPU
     Pipelined,
     /// One thread takes a cached lock repeatedly, which needs no message
     Cached,

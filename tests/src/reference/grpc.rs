@@ -39,14 +39,14 @@ const SERVICES: [ServiceInfo; 17] = [
     public(
         "Waits",
         LOCK_SERVER,
-        "people and programs that ask who waits for whom",
+        "users and programs that query the wait-for graph",
     ),
     public("Volumes", LOCK_SERVER, "`fs-node add` and its mounts"),
     public("Replays", LOCK_SERVER, "nodes that replay a journal"),
     public(
         "Rights",
         LOCK_SERVER,
-        "nodes and container fencers, to check their callers' rights",
+        "nodes and container fencers, to check their callers' permissions",
     ),
     public("Fault", LOCK_SERVER, "tests through `dlm fault`"),
     public(

@@ -104,8 +104,8 @@ fn collect(
     Ok(())
 }
 
-/// Returns a command's `--help`. Runs it without a terminal or environment, so that the text is the same on every
-/// machine: the help would show the values of variables.
+/// Returns a command's `--help`. Runs it without a terminal or environment, so that the text is the same on every host:
+/// the help would show the values of variables.
 fn ask(path: &Path, command: &str, arguments: &[&str]) -> Result<String, ReferenceError> {
     let error = |why: String| ReferenceError::Help {
         command: command.to_owned(),
@@ -164,8 +164,8 @@ pub(super) fn index() -> Page {
          call them without a `.proto` file |\n\n\
          The [README](../../README.md#documentation) lists the other pages.\n\n\
          ## Regenerating these pages\n\n\
-         They come from `--help` and from the comments in [proto/proto](../../proto/proto): change those, and \
-         then run\n\n",
+         These pages are generated from `--help` and from the comments in [proto/proto](../../proto/proto). \
+         To change a page, edit its source and then run\n\n",
     );
     let _ = write!(
         text,

@@ -102,7 +102,9 @@ pub(crate) fn installed(kinds: &[Kind]) -> Vec<Installed> {
     for &kind in kinds {
         let Some(program) = kind.program() else {
             let (name, package) = (kind.name(), kind.package());
-            eprintln!("{name} is not installed, so it is left out; it is Debian's {package}");
+            eprintln!(
+                "{name} is not installed, so it is left out; on Debian, install the package {package}"
+            );
             continue;
         };
         all.extend(kind.sizes().iter().map(|&servers| Installed {

@@ -57,7 +57,7 @@ async fn connect(address: SocketAddr) -> io::Result<BufReader<TcpStream>> {
 }
 
 fn failed(error: i32) -> io::Error {
-    io::Error::other(format!("it answers with error {error}"))
+    io::Error::other(format!("it replied with error {error}"))
 }
 
 /// Returns the path of a lock's queue.
