@@ -316,7 +316,7 @@ fn an_interrupt_releases_what_is_held() {
 }
 
 #[test]
-#[should_panic(expected = "does not answer")]
+#[should_panic(expected = "is not a valid response")]
 fn an_unexpected_event_panics() {
     let mut script = Script::begun(Policy::Ordered, Direction::Read);
     script.step(Event::Granted);
