@@ -1,52 +1,71 @@
-//! Keeps the kernel's cached names (dentries) correct, under a FUSE mount whose directories other nodes change.
+//! Keeps the kernel's dentries correct, under a FUSE mount whose directories other nodes change.
 //!
-//! This is a pure state machine (the *machine*), and its *driver* is the FUSE daemon. No other node waits for it: stale
-//! names are removed before their next use. When the node gives up a directory's *glock* (its cluster lock), the driver
-//! only drops the directory's attributes. The kernel needs them for a permission check before it uses any name there,
-//! so it sends a request, the *search*. The driver delays its answer until a *check* has looked the cached names up
-//! again, and a *sweep* has made the kernel drop the stale ones.
+//! [`KernelNames`] is a pure state machine, and its *driver* is the FUSE daemon. It solves two problems: stale
+//! dentries, and renames that race with another node.
 //!
-//! A name also expires after its *lifetime*, the FUSE entry timeout. An answer takes effect only when the thread that
-//! asked wakes up and updates the dentry. The thread then *applies* the answer, which can be at any later time.
+//! # Stale dentries
 //!
-//! ```text
-//! other node    program          machine                    driver
-//! removes "a"                    Revoked               ◄──  drops the directory's attributes
-//!               asks for them ►  Wait(Search), Check   ──►  looks all cached names up
-//!                                Sweep("a")            ◄──  Checked: "a" is stale
-//!               looks "a" up  ◄  Release               ◄──  Swept: the kernel has dropped "a"
-//! ```
+//! If another node removes or renames a file, this node's kernel may still have a dentry for the old name. To
+//! invalidate a dentry, the daemon needs the kernel's lock on the directory, which a local system call may be holding.
+//! Other nodes should not have to wait for that lock, so stale dentries are removed lazily, just before their next use:
 //!
-//! Renames are a second problem. A `rename` holds the kernel's lock on the directory while it looks up its two names.
-//! If another node moves the file in between, the kernel finds one inode under both names, and reports success without
-//! sending a request. The driver cannot tell which lookups belong to a rename, so the machine records each lookup as a
-//! *find*. Once the node gives up the glock, the file may move, and its find is *in doubt*.
-//!
-//! A lookup that finds such an inode under another name waits for a sweep. The sweep needs the same kernel lock as a
-//! rename, so its end proves that earlier renames are over, and ends the doubt. If the sweep is stuck on that lock, the
-//! lookup may itself belong to the rename that holds the lock, and must not wait. It gets an *alias inode*: the inode's
-//! attributes under another number. The kernel takes that for another file, and so sends the rename request.
+//! 1. When the node gives up a directory's glock (its cached cluster lock), the driver invalidates only the directory's
+//!    cached attributes.
+//! 2. Before the kernel uses any dentry in the directory, it checks the search permission. It needs the attributes for
+//!    that check, so it sends GETATTR. This request is called a *search*.
+//! 3. The driver delays its reply, and looks up all cached names on the volume again. This is the *check*.
+//! 4. The driver makes the kernel drop the dentries that turned out to be stale. This is the *sweep*.
+//! 5. The driver replies to the search.
 //!
 //! ```text
-//! other node       rename("a", "b")        machine
-//!                  locks the directory
-//!                  looks "a" up       ──►  Found: "a" is inode 7
-//! moves "a" to "b"                         Revoked: that find is now in doubt
-//!                  looks "b" up       ──►  Wait(Move), because "b" is inode 7 too; Sweep
-//!                  gets an alias inode    ◄──  Release, after Stuck
+//! other node     program             state machine              driver
+//! removes "a"                        Revoked               ◄──  invalidates the directory's attributes
+//!                sends GETATTR  ──►  Wait(Search), Check   ──►  looks up all cached names
+//!                                    Sweep("a")            ◄──  Checked: "a" is stale
+//!                looks up "a"   ◄──  Release               ◄──  Swept: the kernel has dropped "a"
 //! ```
+//!
+//! A dentry also expires after its *lifetime*, which is the FUSE entry timeout. However, a reply does not take effect
+//! when the daemon sends it. The requesting thread must first wake up and update the dentry, or *apply* the reply. A
+//! thread that is starved of CPU time can apply its reply arbitrarily late.
 //!
 //! | rule | reason |
 //! |---|---|
-//! | A sweep drops the stale names, and no others. | Dropping a valid name would detach what is mounted on it. Merely expiring a stale name is not enough, because an answer that is applied late would revive it. |
-//! | A search also goes on once the stale names have expired. | The searching thread may itself hold the lock that the sweep needs, so the sweep may never end. |
-//! | The machine counts a lifetime from the thread's next request. If a request has no thread id, its name is not cached. | The kernel starts the lifetime when the thread applies the answer. A starved thread does so late, and its next request proves that it has. |
-//! | If a stale name is neither swept nor expired after two lifetimes, the search fails. | Otherwise it would hang, or use the name. |
-//! | After this node has removed or renamed a cached name, a search waits until the kernel has applied that answer. | Otherwise another node could see the change while programs here still see the old name. |
-//! | A renamed name stays cached. But a lookup that finds an inode under a name from which this node has renamed it is not cached. | The kernel moves the dentry with its lifetime. If it applies an answer for the old name late, it gives that lifetime to the moved dentry. |
-//! | A lookup that may belong to a rename, or is cached, returns no inode that is in doubt under another name. | A rename would return 0 without having moved anything. |
+//! | A sweep drops the stale dentries, and no others. | Dropping a valid dentry would detach any filesystem that is mounted on it. Merely expiring a stale dentry is not enough, because a reply that is applied late would revive the dentry. |
+//! | A search also proceeds once the stale dentries have expired. | The searching thread may itself hold the lock that the sweep needs, so the sweep may never finish. |
+//! | A lifetime is counted from the thread's next request. If a lookup has no thread id, its result is not cached. | The kernel starts the lifetime when the thread applies the reply. The thread's next request proves that it has done so. |
+//! | If a stale dentry has been neither dropped nor expired after two lifetimes, the search fails. | Otherwise the search would either hang or let the kernel use the stale dentry. |
+//! | After this node has removed or renamed a cached name, a search waits until the kernel has applied the reply to that change. | Otherwise another node could see the change while local programs still see the old name. |
+//! | A renamed dentry stays cached. However, a lookup is not cached if it finds an inode under a name from which this node has renamed the inode. | The kernel moves the dentry together with its lifetime. If a reply for the old name is applied late, the kernel gives that reply's lifetime to the moved dentry. |
 //!
-//! `tests/model/src/mount/names.rs` runs this machine against a model of the kernel.
+//! # Renames that race with another node
+//!
+//! `rename("a", "b")` looks up its two names one after the other, while it holds the kernel's lock on the directory.
+//! Suppose that another node moves "a" to "b" between the two lookups. The kernel then finds the same inode under both
+//! names, takes them for hard links, and returns success without sending a rename request.
+//!
+//! FUSE does not tell the driver which lookups belong to a rename. So the state machine records the result of every
+//! lookup, as a *find*. Once the node gives up the directory's glock, another node may move the file, and the find is
+//! *in doubt*. The rule is that a lookup which is cached, or which may belong to a rename, never returns an inode that
+//! is in doubt under another name.
+//!
+//! Such a lookup waits for a sweep instead. A sweep needs the same kernel lock as a rename, so a finished sweep proves
+//! that all earlier renames are over, which resolves the doubt. If the sweep is blocked on that lock, the lookup may
+//! belong to the very rename that holds the lock, and must not keep waiting. The lookup then gets an *alias inode*,
+//! which has the real inode's attributes but a different number. The kernel sees two different files, and sends the
+//! rename request.
+//!
+//! ```text
+//! other node         rename("a", "b")            state machine
+//!                    locks the directory
+//!                    looks up "a"           ──►  Found: "a" is inode 7
+//! moves "a" to "b"                               Revoked: the find of inode 7 is now in doubt
+//!                    looks up "b"           ──►  Wait(Move), because "b" is inode 7 too; Sweep
+//!                                                Stuck: the sweep is blocked on the directory's lock
+//!                    gets an alias inode    ◄──  Release
+//! ```
+//!
+//! `tests/model/src/mount/names.rs` runs this state machine against a model of the kernel.
 
 #[cfg(test)]
 mod tests;
@@ -89,6 +108,7 @@ pub enum Need {
     Move,
 }
 
+/// The result with which a delayed request is released.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Verdict {
     /// A search may go on. A lookup has to ask [`KernelNames::doubt`] again.
@@ -661,8 +681,8 @@ impl KernelNames {
         let is_safe = directory.stale.is_empty() && directory.changed.is_empty();
         directory.waiters.retain_mut(|waiter| {
             waiter.has_check |= !directory.needs_check;
-            // Doubts do not endanger a search. It waits for their sweep only so that the next lookup needs no alias
-            // inode.
+            // A search is safe even if inodes are in doubt. It waits for their sweep only so that the next lookup needs
+            // no alias inode.
             let is_swept = is_stuck || !has_doubts || waiter.has_sweep && !is_sweeping;
             let verdict = match waiter.need {
                 Need::Move => is_swept.then_some(Verdict::Go),

@@ -1,34 +1,43 @@
-//! Tracks each directory's *place* in the kernel, its parent and name, under a FUSE mount that other nodes change.
+//! Makes the kernel move a directory's dentry after another node has moved the directory, under a FUSE mount.
 //!
-//! The kernel keeps one dentry for a directory. If another node has moved the directory, a lookup finds it under a new
-//! parent, and the kernel has to move the dentry. It only trylocks for that. If the trylock fails, as it always does
-//! inside a rename, the lookup gives `ESTALE`, and the system call starts over, but only once.
+//! The kernel allows only one dentry for each directory. If another node has run `mv old/d new/d`, a lookup finds `d`
+//! under a new parent, and the kernel has to move the existing dentry there. The kernel takes the locks for that move
+//! with a trylock. If the trylock fails, the lookup returns `ESTALE`, and the kernel restarts the system call, but only
+//! once. Inside a `rename` the trylock always fails, so the program would see `ESTALE`.
 //!
-//! So the FUSE daemon, the *driver* of this pure state machine, *fetches* the directory: it looks up the new name on a
-//! thread of its own until the kernel has moved the dentry. The program's lookup first waits to see whether the driver
-//! can get the new parent's lock (the *probe*). If not, the program probably holds that lock for a rename, and gets a
-//! *alias inode*: the directory's attributes under another inode number, for which the kernel has nothing to move.
+//! [`KernelPlaces`] is a pure state machine that tracks the *place* (parent and name) of each directory's dentry. Its
+//! *driver*, the FUSE daemon, does three things when a lookup finds a directory under a new parent:
+//!
+//! 1. The driver starts a *fetch*: one of its own threads looks up the new name on the mount, until the kernel has
+//!    moved the dentry.
+//! 2. The driver tests whether it can get the kernel's lock on the new parent, which is called a *probe*. If it can,
+//!    the program's lookup gets the real inode. Otherwise the program probably holds that lock for a rename, and the
+//!    lookup gets an *alias inode*. An alias inode has the directory's attributes but a different inode number, so the
+//!    kernel has no dentry to move.
+//! 3. If the system call restarts, the kernel first sends GETATTR to check the search permission on the parent. The
+//!    driver delays this request, the *search*, until the fetch has finished.
 //!
 //! ```text
-//! program                           machine                   fetching thread
-//! looks "new/d" up             ──►  Found, Later: Start  ──►  looks "new/d" up until the kernel has moved it
-//! gets "d", or else an alias inode ◄──  MayRestart
-//! after ESTALE, searches "new" ──►  holds that request   ◄──  Ended
+//! program                              state machine             fetching thread
+//! looks up "new/d"                ──►  Found, Later: Start  ──►  looks up "new/d" until the dentry has moved
+//! gets "d" or an alias inode      ◄──  MayRestart
+//! after ESTALE, searches "new"    ──►  delays the search    ◄──  Ended
 //! ```
 //!
-//! After a rename, the kernel moves the dentry that it had looked up. If that may be an alias inode, or a directory
-//! that another node has replaced since, the machine cannot tell what the kernel has moved. Such a rename is *blind*.
+//! After a rename on this node, the kernel moves whichever dentry it had looked up. That dentry may belong to an alias
+//! inode, or to a directory that another node has replaced since. In those cases the state machine cannot tell what the
+//! kernel has moved, and the rename is called *blind*.
 //!
 //! | rule | reason |
 //! |---|---|
-//! | A lookup under a new parent gets an alias inode if that parent stays locked. | With the real inode, a rename would get `ESTALE`, and fail if it has already started over. |
-//! | Before a thread looks a name up again, it *searches* the parent (asks for its attributes). That request waits for the thread's fetch. | Otherwise the second attempt would fail on the same locks as the first. |
-//! | That wait is short, unless the thread cannot hold the parent's lock: its call may have started over, or a probe gets the lock. | A rename also searches with the parent locked, and the fetch needs that lock. |
-//! | A directory's place counts as unknown until its fetch has found it, and after a blind rename. | If the machine wrongly took the dentry to be in place, the next lookup would start no fetch. |
-//! | A fetch does not make the place known if it began during an earlier fetch of that directory. | The kernel may still apply an answer for the earlier name, and move the dentry back unnoticed. |
-//! | A fetch repeats its lookup after a blind rename. | That rename may have moved the dentry away again. |
+//! | A lookup under a new parent gets an alias inode if that parent stays locked. | With the real inode, a rename would get `ESTALE`, and would fail if it has already restarted. |
+//! | A thread's search of the parent waits for that thread's fetch. | Otherwise the restarted system call would fail on the same locks as the first attempt. |
+//! | A search waits only briefly, unless its thread cannot be holding the parent's lock: the system call may have restarted, or a probe gets the lock. | A rename also searches the parent while it has the parent locked, and the fetch needs that lock. |
+//! | A directory's place counts as unknown until its fetch has found the directory, and after a blind rename. | If the state machine wrongly assumed that the dentry is in place, the next lookup would start no fetch. |
+//! | A fetch does not make the place known if it began during an earlier fetch of the same directory. | The kernel may still apply a reply for the earlier name, and move the dentry back unnoticed. |
+//! | A fetch repeats its lookup after a blind rename. | The blind rename may have moved the dentry away again. |
 //!
-//! `tests/model/src/mount/places.rs` runs this machine against a model of the kernel.
+//! `tests/model/src/mount/places.rs` runs this state machine against a model of the kernel.
 
 use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
@@ -49,11 +58,12 @@ pub enum Probe {
     Taken,
 }
 
-/// The inode with which a lookup for a directory is answered.
+/// The inode that the reply to a directory's lookup contains.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Answer {
     /// The directory's real inode.
     Itself,
+    /// An alias inode, which has the directory's attributes but a different inode number.
     StandIn,
     /// No answer yet: the lookup waits for a [`Probe`].
     Later,
@@ -84,8 +94,9 @@ pub enum Input<C> {
         forth: Option<u64>,
         back: Option<u64>,
     },
-    /// This thread's lookup of this directory may have failed. Either the driver has refused its alias inode, or it got
-    /// the real inode after a `Free` probe. If the call starts over, it holds no lock at its next search.
+    /// This thread's lookup of this directory may have failed. Either the driver has refused a request for the alias
+    /// inode, or the thread got the real inode after a `Free` probe. If the system call restarts, it holds no lock at
+    /// its next search.
     MayRestart(u64, u32),
     /// This thread has sent a request about this directory itself, so its lookup has succeeded. Its next call still
     /// waits for the fetch, or it might get an alias inode, for which the kernel would drop the directory's dentry.

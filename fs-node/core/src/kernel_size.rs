@@ -1,48 +1,75 @@
-//! Keeps the kernel's size (`i_size`) and permissions of one inode correct, under a FUSE mount that other nodes share.
+//! Keeps the kernel's cached size (`i_size`) and permissions of one inode correct, under a FUSE mount that other nodes
+//! share.
 //!
-//! This is a pure state machine, and its *driver* is the FUSE daemon. The *glock* is the inode's cluster lock, and the
-//! *loan* ([`crate::kernel_cache`]) keeps it on this node while the kernel may cache pages.
+//! # The problem
 //!
-//! Page faults, `sendfile` and `RWF_APPEND` use the kernel's size without a request. The answer to a program's request
-//! cannot correct that size safely, for two reasons. The kernel discards the answer if anything has touched the inode
-//! since the request. And if the kernel accepts a new size, the program's thread *cuts* the cache at some later time:
-//! it drops the pages past the end, and zeroes the rest of the last page. That can destroy a write just copied there.
+//! Page faults, `sendfile` and `RWF_APPEND` use the kernel's cached size without sending a request. So after another
+//! node has resized a file, the FUSE daemon has to correct the cached size. The obvious way is to put the new size into
+//! the reply to a program's request, but that is unsafe for two reasons.
 //!
-//! So requests wait while the driver sets the size itself, because the driver can see when its own cut is over. It uses
-//! a notification or a *call*, which is a system call on its own mount that makes the kernel send a request. The answer
-//! to that request carries the size. The *inode lock* is the kernel's `i_rwsem`, which every cached write holds.
+//! First, the kernel discards the attributes in a reply if anything has touched the inode since the request was sent.
+//! Second, if the kernel does accept a new size, the program's thread truncates the page cache at some later time: it
+//! drops the pages past EOF, and zeroes the rest of the last page. The daemon cannot see when that happens, so the
+//! truncation can destroy a write:
 //!
-//! | means | used if | because |
+//! 1. Another node truncates the file to 100 bytes.
+//! 2. Thread 1 calls `stat`, and gets the new size. It is preempted before it has truncated the page cache.
+//! 3. Thread 2 writes bytes 100 to 200. The kernel copies them into the last page.
+//! 4. Thread 1 continues, and zeroes that page from byte 100.
+//! 5. The kernel sends thread 2's write from the page, so the daemon receives zeros.
+//!
+//! The code calls such a truncation of the page cache a `cut`.
+//!
+//! # The approach
+//!
+//! The daemon delays the programs' requests and sets the size itself, because it can see when its own truncation has
+//! finished. [`KernelSize`] is the pure state machine that decides how, and the daemon is its *driver*. The driver uses
+//! either a FUSE notification or a *call*. A call is a system call on the daemon's own mount. It makes the kernel send
+//! a request, and the reply to that request carries the size.
+//!
+//! | method | used if | reason |
 //! |---|---|---|
-//! | a *raise*: `FUSE_NOTIFY_STORE` | the size is too small | It cuts nothing. |
-//! | [`Call::Locked`] | the size is too large | It holds the inode lock, so no write is in the pages that it cuts. A raise comes first, because the kernel would zero the old last page if the call's answer increased the size. |
-//! | [`Call::Unlocked`] | the inode lock stays taken, or only the permissions differ | The lock's holder may be one of the waiting requests, so the locked call would wait forever. |
+//! | a *raise*, with `FUSE_NOTIFY_STORE` | The cached size is too small. | The notification does not truncate the page cache. |
+//! | [`Call::Locked`] | The cached size is too large. | This call holds the inode lock (`i_rwsem`), as every buffered write does, so no write is in progress in the truncated pages. A raise comes first, because the kernel would zero the old last page if the call's reply increased the size. |
+//! | [`Call::Unlocked`] | The inode lock stays taken, or only the permissions differ. | One of the delayed requests may hold the inode lock, in which case the locked call would wait forever. |
 //!
-//! No rule depends on which thread sent a request. Here `lseek` takes the inode lock after another node's truncation:
+//! Meanwhile a loan ([`crate::kernel_cache`]) keeps the inode's glock, its cluster lock, on this node. No rule depends
+//! on which thread sent a request. In this example, `lseek` takes the inode lock after another node has truncated the
+//! file:
 //!
 //! ```text
-//! program                  machine                          driver's threads
-//! locks the file
-//! asks for its size   ──►  Wait(Answer)
-//!                          Start(Locked)               ──►  waits for the lock
-//!                          Start(Unlocked), later      ──►  asks, lowers the size, cuts
-//! gets the size       ◄──  Release                     ◄──  Ended(Unlocked)
-//! unlocks                                              ◄──  Asked(Locked), which changes nothing more
+//! program                   state machine                 driver's threads
+//! takes the inode lock
+//! asks for the size    ──►  Wait(Answer)
+//!                           Start(Locked)            ──►  blocks on the inode lock
+//!                           Start(Unlocked), later   ──►  lowers the size, and truncates the page cache
+//! gets the size        ◄──  Release                  ◄──  Ended(Unlocked)
+//! releases the lock                                  ◄──  Asked(Locked), which has nothing left to change
 //! ```
 //!
-//! The inode lock's holder can also be a writer that waits for a page, which a waiting read has locked. The unlocked
-//! call then lowers the size, but its cut blocks on that page too, so the call does not return. The driver therefore
-//! reads the kernel's size without a request (a *probe*), and the read goes on once that size is right. If the cut may
-//! then have zeroed the writer's bytes, the write gets [`Verdict::Retry`].
+//! # When both calls block
 //!
-//! Two other cases look like such a blocked holder to the state machine, which accepts a wrong size for a while:
+//! The unlocked call can block too:
 //!
-//! - No answer has a lasting effect while a program extends the file. If that program waits for a read's page, the read
-//!   goes on after [`Timing::extension`], and can see the zeros that the extension is about to add.
-//! - The lock's holder may be starved before it has applied the answer to its own change. It then restores its outdated
-//!   size, until the locked call corrects that. If a cut waits for a read's page meanwhile, that read goes on too.
+//! 1. A read has locked a page, and the driver delays the read until the size is correct.
+//! 2. A writer holds the inode lock and waits for that page, so the locked call blocks.
+//! 3. The unlocked call lowers the size, but its truncation also waits for the page, so the call does not return.
 //!
-//! `tests/model/src/mount/sizes.rs` runs this machine against a model of the kernel.
+//! The driver therefore reads the kernel's cached size without causing a request, which is called a *probe*. The read
+//! proceeds as soon as that size is correct. If the truncation may then have zeroed the writer's data, the write gets
+//! [`Verdict::Retry`].
+//!
+//! The state machine cannot distinguish two other cases from such a blocked writer. In both, it accepts a wrong size
+//! for a while:
+//!
+//! - While a program is extending the file, no reply has a lasting effect on the size. If that program waits for the
+//!   page of a delayed read, the read proceeds after [`Timing::extension`], and can see the zeros that the extension is
+//!   about to add.
+//! - The thread that holds the inode lock may be starved of CPU time before it has applied the reply to its own change.
+//!   When the thread runs again, it restores its outdated size, until the locked call corrects the size. If a
+//!   truncation waits for the page of a delayed read meanwhile, that read proceeds too.
+//!
+//! `tests/model/src/mount/sizes.rs` runs this state machine against a model of the kernel.
 
 mod event;
 pub(crate) mod rest;
@@ -226,7 +253,7 @@ impl KernelSize {
         (self.least, self.most)
     }
 
-    /// Returns the lowest and highest size past which a cut may have zeroed a write's bytes.
+    /// Returns the lowest and highest size past which a truncation of the page cache may have zeroed a write's bytes.
     #[must_use]
     pub fn cuts(&self) -> Option<(u64, u64)> {
         self.work.cut.as_ref().map(|cut| (cut.least, cut.most))

@@ -1,14 +1,22 @@
 //! The pure state machines and the on-disk format of a cluster-filesystem node.
 //!
-//! A *glock* is a cluster lock that a node keeps after use, in the state UN (unlocked), SH (shared), DF (shared, for
-//! direct I/O) or EX (exclusive). A state machine's *driver* is the code that does its I/O, and feeds it the results.
+//! This crate uses no clock, I/O or thread, so tests and model checkers can run the same code as a real node. Each
+//! state machine has a *driver*, which does the I/O and feeds the results back. A *glock* is a cluster lock that a node
+//! keeps cached after use, in the state UN (unlocked), SH (shared), DF (shared, for direct I/O) or EX (exclusive).
 //!
-//! [`direct_io`] is the protocol for a task that holds one file's cluster lock and needs a page of another file. It
-//! relies on the lock order in [`order`]. [`page`] tracks the state of an inode's pages. [`gfs2`] has the volume's
-//! format and the filesystem's operations. [`ranges`] builds byte-range locks from the lock manager's modes.
-//! [`kernel_cache`] keeps a mount's pages coherent, [`kernel_size`] its sizes, [`kernel_names`] its names and
-//! [`kernel_places`] its directories' parents. [`tenure`] keeps a volume to one cluster, and [`reservations`] keeps
-//! dead nodes off it. The crate uses no clock, I/O or thread.
+//! | module | purpose |
+//! |---|---|
+//! | [`direct_io`] | Avoids deadlock when a task holds one file's glock and needs a page of another file. |
+//! | [`order`] | Defines the lock order on which that protocol relies. |
+//! | [`page`] | Tracks the state of an inode's pages. |
+//! | [`gfs2`] | Implements the volume's format and the filesystem operations. |
+//! | [`ranges`] | Builds byte-range locks from the lock manager's modes. |
+//! | [`kernel_cache`] | Keeps the kernel's page cache coherent under a FUSE mount. |
+//! | [`kernel_size`] | Corrects the kernel's cached file sizes. |
+//! | [`kernel_names`] | Invalidates the kernel's stale dentries. |
+//! | [`kernel_places`] | Moves the dentries of directories that another node has moved. |
+//! | [`tenure`] | Ensures that only one cluster owns a volume at a time (multi-mount protection). |
+//! | [`reservations`] | Fences dead nodes with the disk's persistent reservations. |
 #![no_std]
 
 extern crate alloc;

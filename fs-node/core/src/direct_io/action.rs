@@ -138,7 +138,7 @@ pub enum Action {
     Revalidate,
     /// The lock for the page is held: fault it in and pin it, and go on to the next.
     Pin,
-    /// Locks were dropped: walk again from the first byte that was not submitted.
+    /// Locks were released, so scan the buffer again from the first byte that was not submitted.
     Rewalk,
     /// Submit the pinned pages, then unpin them. Answer: [`Event::Submitted`].
     Submit,

@@ -1,20 +1,20 @@
-//! The buffered write to which Linux's gfs2 falls back if a direct write makes no progress
-//! (`gfs2_file_buffered_write` in `fs/gfs2/file.c`). Glockwork runs it only to compare itself with the kernel.
+//! The buffered write to which Linux's gfs2 falls back if a direct write makes no progress (`gfs2_file_buffered_write`
+//! in `fs/gfs2/file.c`). Glockwork runs it only for comparison with the kernel.
 //!
-//! The write needs its own file's glock in EX, and must not take a page fault while it holds that glock. So it works
-//! in *rounds*:
+//! The write needs its own file's glock in EX. It must not take a page fault while it holds that glock, because the
+//! fault may need another glock and deadlock. So the write repeats these steps:
 //!
 //! 1. With no glock held, fault in the next part of the buffer, the *window*.
 //! 2. Take the file's glock in EX.
-//! 3. Copy the pages of the window that are still present, up to the first that is missing.
-//! 4. Release the glock, and start the next round if bytes are left.
+//! 3. Copy the pages of the window that are still present, up to the first missing page.
+//! 4. Release the glock, and start the next round if any bytes are left.
 //!
-//! After a round that copied nothing, the next window is a single page. **There is no limit on the rounds**, so two
-//! nodes can livelock. Suppose that node A writes file 1 from a mapping of file 2, and node B does the reverse. In
-//! step 2, A takes file 1 in EX, which invalidates the pages that B has just faulted in. B does the same to A's pages.
-//! Both copy nothing, and both start again.
+//! After a round that copied nothing, the next window is a single page. **The number of rounds is unlimited**, so two
+//! nodes can livelock. Suppose that node A writes file 1 from a mapping of file 2, and node B writes file 2 from a
+//! mapping of file 1. In step 2, A takes file 1 in EX, which invalidates the pages that B has just faulted in. B
+//! invalidates A's pages in the same way. Neither node copies anything, and both start again.
 //!
-//! [`BufferedWrite`] is the state machine of that loop. The node and the model checker carry out its steps.
+//! [`BufferedWrite`] is the state machine for this loop. Both the node and the model checker execute its steps.
 
 use crate::limits::{NOFAULT_WINDOW_BYTES, PAGE_BYTES};
 

@@ -1,12 +1,13 @@
 //! The state machine for the glocks (gfs2's cached cluster locks) that a task holds during one direct I/O.
 //!
-//! The I/O locks its file, the *target*. It then *walks* its buffer: it pins page after page, and *submits* the pinned
-//! pages for the transfer. A page that is mapped from another file needs that file's glock too, which could deadlock. A
-//! policy (`block`, `nofault`, `try-cycle` or `ordered`) decides how to get that glock; to *cycle* is to drop locks and
-//! retake them in lock order.
+//! The I/O first locks its file, the *target*. It then scans its buffer: it pins one page after another, and submits
+//! the pinned pages to the device. A page that is mapped from another file needs that file's glock too, and waiting for
+//! a second glock could deadlock. A policy (`block`, `nofault`, `try-cycle` or `ordered`) decides how to get the second
+//! glock. A policy may use a *lock cycle*, in which the task releases its locks and takes them again in lock order.
 //!
-//! This file, the four policies and `invariants.rs` import each other because they are one state machine: `step` hands
-//! each page to a policy, which calls the methods defined here. Each policy has a file so that it can be read alone.
+//! This file, the four policies and `invariants.rs` import each other because they form one state machine: `step`
+//! passes each page to a policy, which calls the methods defined here. Each policy has its own file, so that it can be
+//! read alone.
 
 use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
@@ -64,7 +65,7 @@ pub(super) enum AfterGrant {
     Begin,
     /// The current page may be pinned.
     Pin,
-    /// The walk starts again.
+    /// The scan of the buffer starts again.
     Rewalk,
     /// `try-cycle`: this lock was only waited for; release it and take the target back.
     ReleaseAndRetake(Key),

@@ -1,7 +1,12 @@
-//! The default direct-I/O policy, `ordered`. An I/O holds the cluster lock of its file, the target, and also needs the
-//! lock of each file from which a page of its buffer is mapped. To avoid deadlock, it waits only for a lock whose key
-//! is above all that it holds. It only tries a lower lock, and if that fails it *cycles*: it drops the higher locks and
-//! retakes them in order. [`crate::direct_io`] has the rules as a table.
+//! The default direct-I/O policy, `ordered`.
+//!
+//! A direct I/O holds the glock of its file, the *target*. It also needs the glock of each file from which a page of
+//! its buffer is mapped. Two I/Os that wait for these locks in opposite orders would deadlock. So under this policy, an
+//! I/O waits only for a lock whose key is greater than the keys of all locks that it holds. For any other lock it uses
+//! a trylock. If the trylock fails, the I/O does a *lock cycle*.
+//!
+//! For example, an I/O holds lock 5, and its trylock on lock 3 fails. The I/O releases lock 5, waits for lock 3, and
+//! then waits for lock 5. [`crate::direct_io`] has the complete rules.
 
 use alloc::vec::Vec;
 

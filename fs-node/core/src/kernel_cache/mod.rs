@@ -1,49 +1,86 @@
 //! Keeps the kernel's page cache of one file coherent with other nodes, under a FUSE mount.
 //!
-//! This is a pure state machine (the *machine*). Its *driver* is the FUSE daemon, which gets the kernel's requests.
-//! The kernel sends no request if a program reads a cached page, or *stores* into one through a mapping. So while pages
-//! may be cached, the node keeps the file's *glock*, a cluster lock that is UN (unlocked), SH (shared) or EX
-//! (exclusive). Keeping the glock for the kernel's cache is called a *loan*. A *bypass* is direct I/O that needs none.
+//! The kernel does not tell the FUSE daemon when a program reads a cached page, or stores into a page through a memory
+//! mapping. If another node could change the file meanwhile, programs would read stale data, and dirty pages would
+//! overwrite that node's changes. So the node keeps the file's glock (its cached cluster lock) for as long as the
+//! kernel may cache pages. This is called a *loan*, and it works like a delegation in NFS. A loan has the state of its
+//! glock: SH (shared), EX (exclusive), or UN (unlocked) if there is no loan.
 //!
-//! If another node wants the file, a *recall* invalidates the cached pages and then ends the loan. Programs may refill
-//! pages meanwhile. So a recall invalidates in rounds, called *passes*, and it *parks* new requests: it delays them.
-//!
-//! A cached page can also lack the bytes of one of this node's own writes. A write to which that may have happened is
-//! *suspect*, and is followed by a *repair*, which invalidates the write's pages. The kernel may write such a page back
-//! before the repair has ended. A [`Patch`] then replaces the stale bytes in that write-back.
+//! [`KernelCache`] is a pure state machine. Its *driver*, the daemon, passes it the kernel's requests and executes its
+//! outputs. It applies three basic rules:
 //!
 //! | rule | reason |
 //! |---|---|
-//! | While a handle can write, the loan is EX or none. | A program can store into any cached page without a request, which SH does not allow. |
-//! | An open for writing waits for EX. | Otherwise a later request would wait for EX with a page locked, while the recall of SH waits for that page. |
-//! | Overlapping requests are served in order. | An older write-back could undo a write. |
-//! | A recall repeats its pass until no page was filled or written back during one. | A page that is filled after the pass has gone by stays cached. |
-//! | A recall parks new requests, and passes skip the pages of parked reads. | A busy reader could refill pages during every pass. |
-//! | A parked request that may block an invalidation is served once write-backs have stopped for a while. | The invalidation waits for the request's locked page, so the two would deadlock. If the request were served sooner, a program could dirty pages as fast as a pass writes them back. |
-//! | A write through the cache is suspect if the kernel has read its pages since an invalidation. | The kernel copies a write into a page before it sends it. If that page is dropped and refilled in between, it has the old bytes, and its write-back undoes the write. |
-//! | A direct write is suspect if the kernel has read its pages, unless another direct write has ended beyond those pages since that read. | The kernel drops the pages only once before a direct write, which it may send in parts. A page that is read in between has the old bytes, and a store into it would write them back. |
-//! | A write-back that ends before the end of both its page and the file gets a repair too. | Since Linux 6.17 the kernel zeroes the page beyond the size that it knows, including another node's append. |
-//! | While the driver holds the loan with a [`Request::keep`], a recall neither begins nor parks a request. | The driver does so to lower the file size that the kernel has cached. The kernel then zeroes the rest of the last page, but first waits for any read of it. If that read were parked, another node could append there before the zeroing. |
-//! | A bypass begins once none of its pages is cached, and recalls the loan if necessary. Overlapping requests wait for its end. | A cached page would keep the old bytes, and its write-back would undo a direct write. |
-//! | After a bypass, a write is suspect if its pages were read since the last write. | When asynchronous I/O ends, the kernel may drop pages into which it has copied another write. |
+//! | While the file is open for writing, the loan is either EX or absent. | A program can store into any cached page without a request, which SH does not allow. |
+//! | An open for writing waits until the node has the glock in EX. | Otherwise a later request would wait for EX with a page locked, while the recall of the SH loan waits for that page. |
+//! | Overlapping requests are served in order. | Otherwise an older write-back could undo a newer write. |
 //!
-//! In this example of a recall, one program stores into page 0 and another faults on page 1. [`Timing`] has the delays.
+//! # Recalling a loan
+//!
+//! When another node wants the file, this node *recalls* the loan: it makes the kernel write back and drop the file's
+//! pages, and then gives up the glock. That is difficult because programs keep running. If the daemon serves their
+//! reads, they refill the cache behind the invalidation. If the daemon delays their reads, the invalidation can
+//! deadlock, because the kernel keeps a page locked until its read has a reply.
+//!
+//! A recall therefore invalidates the cache in repeated *passes*, and *parks* (delays) new requests only for a limited
+//! time. In this example, one program has stored into page 0, and another program faults on page 1. [`Timing`] defines
+//! the delays `stall` and `settle`.
+//!
 //! ```text
-//! glock           machine                         kernel
-//! Recalled   ──►  waits out the hold time
-//!                 Invalidate(Pass, all)      ──►  unmaps and locks page 0
-//!                 serves it at once          ◄──  write-back of page 0
-//!                 parks it                   ◄──  read of page 1, which the pass runs into
-//!                 serves it after `stall`    ──►  drops both pages
-//!                 waits for `settle`         ◄──  Invalidated
-//!                 parks it                   ◄──  read of page 1 again
-//!                 Invalidate(Pass, page 0)   ──►  finds nothing
-//! Lend(UN)   ◄──  nothing was filled         ◄──  Invalidated
+//! glock           state machine                         kernel
+//! Recalled   ──►  waits for the end of the hold time
+//!                 Invalidate(Pass, all pages)      ──►  unmaps and locks page 0
+//!                 serves the write-back at once    ◄──  write-back of page 0
+//!                 parks the read                   ◄──  read of page 1; the pass blocks on that locked page
+//!                 serves the read after `stall`    ──►  drops both pages
+//!                 waits for `settle`               ◄──  Invalidated
+//!                 parks the read                   ◄──  read of page 1 again
+//!                 Invalidate(Pass, page 0)         ──►  finds nothing to drop
+//! Lend(UN)   ◄──  no page was filled in this pass  ◄──  Invalidated
 //! Granted    ──►  serves the parked read
 //! ```
 //!
-//! `pause.rs` has the rules for a *pause*, in which the node has no lease. It and this file import each other, because
-//! a pause holds requests back and adds invalidations, the *sweeps*. `tests/model/src/mount/` model-checks the rules.
+//! | rule | reason |
+//! |---|---|
+//! | A recall repeats its pass until no page was filled or written back during a pass. | A page that is filled after the pass has visited it stays cached. |
+//! | A recall parks new requests, and its passes skip the pages of parked reads. | Otherwise a busy reader could refill pages during every pass. |
+//! | A parked request that may be blocking an invalidation is served once write-backs have stopped for a while. | The invalidation waits for the request's locked page, so the two would deadlock. If the request were served sooner, a program could dirty pages as fast as a pass writes them back. |
+//! | While the driver holds the loan with a [`Request::keep`], no recall begins and no request is parked. | The driver holds the loan while it lowers the kernel's cached file size. The kernel then zeroes the rest of the last page, but first waits for any read of that page. If the read were parked, another node could append to the page before the zeroing, and the kernel would zero the appended bytes. |
+//!
+//! # Repairing pages after a write
+//!
+//! A cached page can also miss one of this node's own writes:
+//!
+//! 1. A program calls `write`. The kernel copies the data into a cached page, but has not yet sent the request.
+//! 2. An invalidation drops the page.
+//! 3. Another program reads the page, so the kernel fills it with the old data from the volume.
+//! 4. The daemon receives the write, and applies it to the volume. The cached page is now stale, and a write-back of
+//!    the page would undo the write.
+//!
+//! A write to which this may have happened is *suspect*. It is followed by a *repair*, which invalidates the write's
+//! pages. If the kernel writes such a page back before the repair has finished, a [`Patch`] replaces the stale bytes in
+//! that write-back.
+//!
+//! | rule | reason |
+//! |---|---|
+//! | A buffered write is suspect if the kernel has read its pages since an invalidation. | The race above may have occurred. |
+//! | A direct write is suspect if the kernel has read its pages, unless another direct write has ended beyond those pages since that read. | The kernel drops the pages only once before a direct write, but may send the write in several parts. A page that is read in between has the old data, and a store into the page would cause the old data to be written back. |
+//! | A write-back also gets a repair if it ends before both the end of its page and EOF. | Since Linux 6.17, a write-back zeroes the page past the kernel's cached size, even if another node has appended data there. |
+//!
+//! # Direct I/O without a loan
+//!
+//! A *bypass* is a direct I/O that runs while none of its pages is cached, and therefore needs no loan.
+//!
+//! | rule | reason |
+//! |---|---|
+//! | A bypass begins once none of its pages is cached, and recalls the loan if necessary. Overlapping requests wait until the bypass has finished. | A cached page would keep the old data, and its write-back would undo a direct write. |
+//! | After a bypass, a write is suspect if its pages were read since the previous write. | When an asynchronous I/O completes, the kernel may drop pages into which it has already copied another write. |
+//!
+//! # Related code
+//!
+//! `recall.rs` runs the passes and parks requests. `pause.rs` empties the cache while the node has no lease. That file
+//! and this one import each other, because a pause delays requests and starts invalidations of its own.
+//! `tests/model/src/mount/` model-checks the rules.
 
 mod event;
 mod pages;

@@ -1,16 +1,24 @@
-//! Empties the kernel's page cache of one file during a *pause*: the node's lease has run out, and the lock servers may
-//! have given the file to another node. Programs must then stop reading the cached pages.
+//! Empties the kernel's page cache of one file while the mount is paused.
 //!
-//! The usual way to empty the cache (`mod.rs`) would never finish, because it needs answers to FUSE requests, and a
-//! paused node can serve none. So the node does not release the file's cluster lock. New requests wait in a *backlog*,
-//! and the FUSE daemon runs *sweeps*: invalidations that avoid the pages which those requests have locked.
+//! A mount *pauses* when the node's lease has expired. The lock servers may then have given the file to another node,
+//! so programs must stop reading the cached pages. An ordinary recall (`mod.rs`) would never finish, because it needs
+//! replies to FUSE requests, and a paused node cannot serve requests.
+//!
+//! Instead, the node keeps the file's glock and queues new requests in a *backlog*. The FUSE daemon then runs *sweeps*,
+//! which are invalidations that skip the pages that the queued requests have locked. For example:
+//!
+//! 1. Pages 0 and 2 are cached, and page 2 is dirty. A program reads page 1. The kernel locks page 1 and sends a read,
+//!    which waits in the backlog.
+//! 2. A sweep drops page 0, skips page 1, and makes the kernel write page 2 back.
+//! 3. The daemon keeps the data of page 2 in memory and replies with success, so the kernel drops the page.
+//! 4. When the lease has been renewed, the daemon serves the read and writes page 2 to the volume.
 //!
 //! | rule | reason |
 //! |---|---|
-//! | New requests wait in the backlog, and leave it in order after the pause. | A read that was served now could cache a page that another node has changed. |
-//! | The daemon acknowledges a write-back at once, and keeps its bytes to write them after the pause. | The kernel drops a dirty page only after its write-back, so a sweep would block at the first one. |
-//! | The node keeps the cluster lock until the backlog is empty. | Otherwise the acknowledged bytes would be written after another node's, or not at all. |
-//! | A sweep skips the pages that unanswered requests have locked. Another sweep drops them after the answer. | A sweep would block at such a page until the pause ends, and leave all later pages cached. |
+//! | New requests wait in the backlog, and leave it in order after the pause. | A read that was served during the pause could cache a page that another node has changed. |
+//! | The daemon acknowledges a write-back at once, and writes its data after the pause. | The kernel drops a dirty page only after its write-back, so a sweep would block at the first dirty page. |
+//! | The node keeps the glock until the backlog is empty. | Otherwise the acknowledged data would be written after another node's data, or not at all. |
+//! | A sweep skips the pages that pending requests have locked. Another sweep drops those pages after the reply. | A sweep would block at a locked page until the pause ends, and leave all later pages cached. |
 //! | If a new request has locked a page that the running sweep covers, a new sweep takes over. | The running sweep may be blocked on that page. |
 //! | The daemon fails a truncation that blocks a sweep. | The kernel sends no write-back during a truncation, so the sweep would block at the first dirty page. |
 //!

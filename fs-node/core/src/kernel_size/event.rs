@@ -11,7 +11,7 @@ use glock_core::Tick;
 pub struct Attributes {
     /// 0 for all but regular files.
     pub size: u64,
-    /// The mode, the user and the group.
+    /// The permissions: the mode, the user and the group.
     pub rights: [u32; 3],
 }
 
@@ -50,6 +50,7 @@ pub enum Outcome {
     Failed,
 }
 
+/// The state machine's decision on whether a request may proceed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Verdict {
     Go,

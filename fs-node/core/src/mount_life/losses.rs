@@ -1,7 +1,10 @@
-//! Lists the files whose acknowledged changes are not durable yet, so that `fsync` can report them if they are lost.
+//! Tracks the files whose acknowledged changes are not yet durable, so that `fsync` can report an error if those
+//! changes are lost.
 //!
-//! A program may write through one descriptor and sync through another, long after the kernel has forgotten the inode,
-//! and even after the daemon has died. So the list is apart from the table of inodes, and the daemon keeps a *copy*.
+//! The `fsync` can come long after the loss. For example, a program writes a file and closes it, the mount fails and
+//! rejoins, and the program then opens the file again and calls `fsync`. By then the kernel may have evicted the inode,
+//! and the daemon may even have been restarted. The list is therefore separate from the table of inodes, and the daemon
+//! keeps a *copy* of the list in a local file.
 
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::string::String;

@@ -1,21 +1,31 @@
-//! The state machine for the life of a FUSE mount under one session. It decides which requests may run, whether a
-//! change may be acknowledged before it is durable, what `fsync` has to report, and how the mount may rejoin. This
-//! module is internal, and can change in any release.
+//! The state machine for the life cycle of a FUSE mount under one session. This module is internal, and can change in
+//! any release.
 //!
-//! | phase | begins if | new requests | the mount |
+//! A node's locks are valid only while the lock servers keep renewing its lease. If the servers become unreachable, the
+//! mount must stop using the volume before the lease expires. It should not lose changes that it has acknowledged, and
+//! programs should block instead of failing, as on a hard NFS mount. This state machine therefore decides which
+//! requests may run, whether a change may be acknowledged before it is durable, which losses `fsync` has to report, and
+//! how a failed mount may rejoin the cluster.
+//!
+//! | phase | begins when | new requests | what the mount does |
 //! |---|---|---|---|
-//! | running | the lease is renewed | run | lists the changes that are not durable (`losses.rs`) |
-//! | saving | half a lease passes without that | run | saves all, and acknowledges only what is durable |
-//! | paused | the lease or the session ends | wait | empties the kernel's caches, since other nodes may change the files |
-//! | resuming | it has a lease and a heartbeat again | wait | carries out what it has answered [`Early`], so that no `fsync` or unlock overtakes that |
-//! | failing | the node fails in a pause | wait | tells the files' machines |
-//! | failed | those know, or there was no pause | fail | waits until programs release their lost locks (`locks.rs`) |
+//! | `Running` | the lease is renewed | run | It lists the changes that are not yet durable (`losses.rs`). |
+//! | `Saving` | half a lease has passed without a renewal | run | It flushes all changes, and acknowledges a new change only when that change is durable. |
+//! | `Paused` | the lease or the session ends | wait | It empties the kernel's caches, because other nodes may change the files. |
+//! | `Resuming` | the node has a lease and a disk heartbeat again | wait | It executes the requests to which it has replied [`Early`], so that no `fsync` or unlock overtakes them. |
+//! | `Failing` | the node fails during a pause | wait | It reports the failure to each file's state machine. |
+//! | `Failed` | all files know of the failure, or the node fails outside a pause | fail | It waits until programs have released the file locks that they have lost (`locks.rs`). |
 //!
-//! A failed mount *rejoins* with a new machine. That serves the same open files, unless there is a [`Loss`].
+//! For example, a short outage of the lock servers takes a mount from `Running` through `Saving`, `Paused` and
+//! `Resuming` back to `Running`. If the cluster has declared the node dead meanwhile, the mount goes from `Paused` to
+//! `Failing` and `Failed` instead. A failed mount *rejoins* with a new instance of this state machine, and programs
+//! keep their open files unless there is a [`Loss`].
 //!
-//! A request for pages does not wait here, but in its file's machine, which has to know the pages that it has locked.
-//! Requests that began before a pause go on until they need the device or a server: their results were right while the
-//! lease ran. `tests/model/src/mount/life.rs` checks both machines together.
+//! Two kinds of request do not wait here. A request for pages waits in its file's state machine, which has to know the
+//! pages that the request has locked. A request that began before the pause continues until it needs the device or a
+//! lock server, because its result was correct while the lease was valid.
+//!
+//! `tests/model/src/mount/life.rs` checks this state machine together with a file's state machine.
 
 mod event;
 mod locks;
@@ -150,7 +160,8 @@ impl MountLife {
                 out.push(Output::Proceed);
             }
             Input::CarriedOut(early) => self.early[early as usize] -= 1,
-            // The lease is read after the change, so either this saves it, or the next `BackgroundJob::Save` does.
+            // The lease is read after the change, so either this step or the next `BackgroundJob::Save` flushes the
+            // change.
             Input::Changed(_) if now.lease != Lease::Renewed => out.push(Output::SaveChange),
             Input::Closing => self.is_closing = true,
             Input::Failed => self.fail(),

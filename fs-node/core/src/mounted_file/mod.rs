@@ -1,33 +1,38 @@
-//! The state machine for one file of a FUSE mount. It keeps the kernel's cached pages and size of that file coherent
-//! with other nodes. This module is internal, and can change in any release.
+//! The state machine for one file of a FUSE mount. This module is internal, and can change in any release.
 //!
-//! It owns two inner machines, [`crate::kernel_cache`] for the pages and [`crate::kernel_size`] for the size, and has
-//! all the rules that couple them. The FUSE *daemon* feeds it requests and completions, and carries out its outputs.
-//! The models in `tests/model/src/mount/` do the same.
+//! The kernel caches both the pages and the size of a file, and uses them without asking the FUSE daemon. Each must be
+//! kept coherent with other nodes: [`crate::kernel_cache`] does so for the pages, and [`crate::kernel_size`] for the
+//! size. The two problems are not independent. For example, a write may have to wait for the correct size, and lowering
+//! the size zeroes part of a cached page. This module owns both inner state machines, and has all the rules that couple
+//! them.
+//!
+//! The daemon feeds this state machine with requests and completions, and executes its outputs. The models in
+//! `tests/model/src/mount/` drive it in the same way. The files of this module use these terms:
 //!
 //! | term | meaning |
 //! |---|---|
-//! | job | A request, from its arrival until its end. |
+//! | job | A FUSE request, from its arrival until its reply. |
 //! | glock | The node's cluster lock on the file: UN (unlocked), SH (shared) or EX (exclusive). |
-//! | loan | The node keeps the glock while the kernel may cache pages. |
-//! | recall | Drops those pages in one or more *passes*, and ends the loan. |
-//! | repair | Drops the cached pages that may be wrong after a write. |
-//! | inode lock | The kernel's lock on the file, which each write and truncation holds. |
-//! | own call | The daemon's system call on its own mount. The answer to its request lowers the kernel's size. |
-//! | cut | The kernel then drops the later pages, and zeroes the rest of the last one. |
-//! | pause | The time in which the node has no lease on its locks. The kernel must cache no page, and new jobs wait. |
+//! | loan | The node keeps the glock for as long as the kernel may cache the file's pages. |
+//! | recall | Invalidating the cached pages, in one or more *passes*, in order to end the loan. |
+//! | repair | Invalidating the cached pages that may be wrong after a write. |
+//! | inode lock | The kernel's `i_rwsem`, which each write and truncation holds. |
+//! | own call | A system call that the daemon makes on its own mount. The reply to the resulting request lowers the kernel's cached size. |
+//! | `cut` | The truncation of the page cache that follows. The kernel drops the pages past EOF, and zeroes the rest of the last page. |
+//! | pause | The time in which the node has no valid lease. The kernel must cache no pages, and new jobs wait. |
 //!
-//! This is a write after another node has extended the file:
+//! This example follows a write to a file that another node has extended:
 //!
 //! ```text
-//! input        the write                                 output        rules in
-//! Arrived      waits for a loan                          Acquire       pages.rs
-//! Granted      gets a thread, which reads the size       Lend, Serve
-//! Ready        waits for the kernel to have that size    Raise         transfers.rs
-//! Raised       gets a thread again                       Serve         sizes.rs
-//! Ready        goes to the volume                        Apply         plan.rs
-//! Written      waits for a repair, if it needs one       Invalidate    transfers.rs, appends.rs, last_page.rs
-//! Invalidated  ends                                      Answer
+//! input        what happens to the write                                  output        rules in
+//! Arrived      It waits for a loan.                                       Acquire       pages.rs
+//! Granted      It gets a thread, which reads the size from the volume.    Lend, Serve
+//! Ready        It waits until the kernel has that size.                   Raise         transfers.rs
+//! Raised       It gets a thread again.                                    Serve         sizes.rs
+//! Ready        It is written to the volume.                               Apply         plan.rs
+//! Written      It waits for a repair, if it needs one.                    Invalidate    transfers.rs, appends.rs,
+//!                                                                                       last_page.rs
+//! Invalidated  It gets its reply.                                         Answer
 //! ```
 
 mod appends;

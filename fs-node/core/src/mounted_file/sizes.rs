@@ -1,5 +1,8 @@
-//! Lets a mounted file's jobs wait until the kernel has the right size, and follows what the rules for that size
-//! ([`crate::kernel_size`]) decide: when a job goes on, and when an own call is answered. `mod.rs` defines the terms.
+//! Connects a mounted file's requests to the state machine that corrects the kernel's cached size.
+//!
+//! A request must not run while the kernel has a stale size, so it waits here. [`crate::kernel_size`] decides when the
+//! request may proceed, and when the daemon replies to a system call that it has made on its own mount to correct the
+//! size. This file acts on those decisions. `mod.rs` defines the terms.
 
 use alloc::vec::Vec;
 

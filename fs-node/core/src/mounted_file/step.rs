@@ -1,7 +1,9 @@
-//! One step of the state machine for a mounted file, and how it passes work to the machines for pages and for the size.
+//! Runs one step of a mounted file's state machine, and passes events between its inner state machines for the pages
+//! and for the size.
 //!
-//! An output of one inner machine often causes an input to the other. Those outputs queue here, so that each rule runs
-//! to its end before the next one begins. `mod.rs` defines the terms.
+//! An output of one inner state machine often causes an input to the other. If that input were handled at once, a rule
+//! could be entered while another rule is half done. The outputs are therefore queued here, and each rule runs to
+//! completion before the next rule begins. `mod.rs` defines the terms.
 
 use alloc::collections::VecDeque;
 use alloc::vec::Vec;

@@ -1,32 +1,36 @@
-//! Decides when a mounted file's reads, writes and resizes may touch the volume, and which cached pages must go before
-//! a write is answered.
+//! Decides when a mounted file's reads, writes and resizes may access the volume, and which cached pages must be
+//! invalidated before a write gets its reply.
 //!
-//! The kernel works with the size that it has cached, which another node can have made wrong. The daemon *raises* a
-//! size that is too small, and has one that is too large *cut*: the kernel then drops the later pages, and zeroes the
-//! rest of the last one, even if a write has just copied bytes there. A *job* is a request. Its *loan* keeps the file
-//! on this node. A *patch* names bytes whose cached pages must be dropped, and the values that a write-back of them
-//! must store.
+//! The kernel prepares each request with its cached file size, which is stale if another node has resized the file. The
+//! daemon *raises* a cached size that is too small. If the cached size is too large, the daemon lowers it, and the
+//! kernel truncates the page cache (a `cut`): it drops the pages past EOF and zeroes the rest of the last page, even if
+//! a write has just copied data there. Both a stale size and its correction can thus leave cached pages that differ
+//! from the volume.
 //!
-//! A write passes through four functions here:
+//! A write passes through four steps, while a loan keeps the file on this node:
 //!
-//! 1. `ready` asks the machine for sizes whether it may go on, must wait for a correction, or must fail.
-//! 2. `begin_write` gives the daemon a plan, which that carries out on the volume.
-//! 3. `written` collects patches for the cached pages that now differ from the volume, and `repair` has them dropped.
-//! 4. `answer_write` replies once they are gone.
+//! 1. `ready` asks the state machine for the size whether the write may proceed, must wait for a correction, or must
+//!    fail.
+//! 2. `begin_write` gives the daemon a plan, which the daemon executes on the volume.
+//! 3. `written` collects a *patch* for each range in which the cached pages now differ from the volume, and `repair`
+//!    invalidates those pages. A patch also has the correct bytes, in case the kernel writes such a page back first.
+//! 4. `answer_write` replies once the pages have been dropped.
 //!
-//! Before it sends a write, the kernel has copied the bytes into its pages (the route `Cached`), has dropped those
-//! pages (`Direct`), or has left them as they were (`Uncached`). Five things can make the pages wrong:
+//! Before the kernel sends a write, it has either copied the data into the page cache (the route `Cached`), dropped the
+//! affected pages (`Direct`), or left the page cache unchanged (`Uncached`). The cached pages can become wrong in five
+//! ways:
 //!
-//! | example | so | in |
+//! | example | remedy | function |
 //! |---|---|---|
-//! | a write copies bytes to 100..200, and a cut to 150 zeroes half of them before it is sent | it fails if it has a zero there | `need_of` |
-//! | a write at 900 zeroes the gap from the kernel's size of 100, where another node has appended | the pages at both ends of the gap are dropped | `zeroed_by` |
-//! | a write fills whole pages while the size is too large, so later reads send no request that would correct it | those pages are dropped | `filled_by` |
-//! | a write fails or is short, and Linux 7.3 keeps its bytes in the pages | those pages are dropped | `written` |
-//! | a write past the cache extends the file, and the cached last page lacks its bytes | the size is not raised until that page is dropped | `begin_write` |
+//! | A write copies data to bytes 100..200. Before the write is sent, a truncation of the page cache at 150 zeroes half of the data. | The write fails if it contains a zero in the truncated range. | `need_of` |
+//! | The cached size is 100, but another node has appended. A write at offset 900 zeroes the gap in the page cache, which hides the appended data. | The pages at both ends of the gap are invalidated. | `zeroed_by` |
+//! | A write fills whole pages while the cached size is too large. Later reads of those pages send no request that would correct the size. | The filled pages are invalidated. | `filled_by` |
+//! | A write fails or is short, but Linux 7.3 keeps its data in the page cache. | The write's pages are invalidated. | `written` |
+//! | A write that bypasses the page cache extends the file, so the cached last page lacks the new data. | The size is not raised until that page has been dropped. | `begin_write` |
 //!
-//! The last functions here feed `last_page.rs`. A newer kernel's write-back zeroes the file's last page beyond the
-//! size, so the bytes that an extending write has copied there are *exposed* until the size has grown.
+//! The last functions in this file report events to `last_page.rs`. When a newer kernel writes back a file's last page,
+//! it zeroes the part past the cached size. The data that an extending write has copied there is therefore *exposed* to
+//! zeroing until the size has grown.
 
 use alloc::vec::Vec;
 use core::ops::Range;

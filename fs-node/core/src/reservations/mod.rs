@@ -1,23 +1,27 @@
-//! Fencing by the persistent reservations of a SCSI or NVMe disk.
+//! Fences nodes with the persistent reservations of a SCSI or NVMe disk, as `fence_scsi` does.
 //!
-//! A machine reaches the disk through one or more *paths*, and can register a number, its *key*, on each. While the
-//! disk is reserved, it refuses writes from paths without a key. So one node fences another by removing its key. The
-//! functions here send such requests to a [`Disk`], and judge the result by reading the disk's keys afterwards.
+//! A node that the cluster has declared dead may still be running, and must not write once its journal is replayed.
+//! Persistent reservations let the disk itself enforce that. A host reaches the disk through one or more *paths*, and
+//! can register a number, its *key*, on each path. While the disk is reserved, it rejects writes from paths that have
+//! no key. One node therefore fences another by removing that node's key.
 //!
-//! | actor | action |
+//! The functions here send such requests to a [`Disk`], and verify each result by reading the disk's keys afterwards.
+//!
+//! | who | action |
 //! |---|---|
-//! | the first node of a [volume ownership](crate::volume ownership) (one cluster's use of the volume), or a command for an unmounted volume | [`take`]s the disk from all others |
-//! | a later node | [`register`]s, in place of its machine's former keys |
-//! | a survivor | [`remove`]s the dead node's key before it replays that node's journal |
-//! | a node that writes | [`check`]s now and then, because a disk without its reservation refuses nothing |
-//! | a node whose write is refused | registers on its paths that lack the key ([`mend`]), or learns that it is fenced |
-//! | a survivor that may have a new path | mends first, because only a path with a key can remove another |
+//! | The first node of a cluster that [takes ownership of the volume](crate::tenure), or a command that works on an unmounted volume | Reserves the disk and removes all other keys, with [`take`]. |
+//! | Each later node | Replaces its host's former keys with its own key, with [`register`]. |
+//! | A node that recovers a dead node | Removes the dead node's key with [`remove`], before it replays that node's journal. |
+//! | A node that writes | Calls [`check`] periodically, because a disk that has lost its reservation rejects no writes. |
+//! | A node whose write is rejected | Calls [`mend`], which either registers the key on the paths that lack it, or finds that the node is fenced. |
+//! | A recovering node that may have a new path | Calls [`mend`] first, because only a path with a key can remove another key. |
 //!
-//! A registration belongs to an *nexus* of initiator and target (SPC-4, "Registering"), which for iSCSI includes the session's ISID. So a path
-//! that has logged in again has no key, although the disk still lists the old registration.
+//! A path can lose its key without being fenced. A registration belongs to a *nexus* of initiator and target (SPC-4,
+//! "Registering"), which for iSCSI includes the session's ISID. So a path that has logged in again has no key, although
+//! the disk still lists the old registration.
 //!
-//! **A node that leaves keeps its key.** The reservation would end with the last key, and a machine that was fenced
-//! while it was paused could then write again.
+//! **A node that leaves keeps its key.** The reservation would end with the last key, and a host that was fenced while
+//! it was suspended could then write again.
 
 mod setting;
 #[cfg(test)]
@@ -39,8 +43,8 @@ impl Key {
     /// Stands for "no key" in a [`Call`]. As the `victim` of `PreemptAndAbort`, it would remove all other keys.
     pub const NONE: Self = Self(0);
 
-    /// Returns a session's key. The volume ownership's id is random, so other clusters' sessions of that number have
-    /// other keys.
+    /// Returns a session's key. `tenure` is the random id of the cluster's ownership of the volume, so sessions with
+    /// the same number in other clusters get different keys.
     #[must_use]
     pub const fn of(tenure: u64, session: u64) -> Self {
         Self((tenure ^ session) | 1 << 63)
@@ -86,7 +90,7 @@ pub enum Call {
     Clear { own: Key },
 }
 
-/// A disk, as one machine reaches it.
+/// A disk, as one host reaches it.
 pub trait Disk {
     type Error;
 
@@ -155,7 +159,7 @@ pub fn state<D: Disk>(disk: &D) -> Outcome<State, D> {
     read.map_err(Failure::Disk)
 }
 
-/// Returns the keys of this machine's paths.
+/// Returns the keys of this host's paths.
 pub fn keys_here<D: Disk>(disk: &D) -> Outcome<Vec<Key>, D> {
     let mut keys = state(disk)?.others(Key::NONE);
     keys.retain(|&key| (0..disk.paths()).any(|path| matches!(has(disk, path, key), Ok(true))));
@@ -194,7 +198,7 @@ pub fn take<D: Disk>(disk: &D, own: Key) -> Outcome<(), D> {
     reserve_alone(disk, own)
 }
 
-/// Reserves the disk and removes all other keys. `own` must be registered already. Fails if another machine has removed
+/// Reserves the disk and removes all other keys. `own` must be registered already. Fails if another host has removed
 /// it meanwhile.
 pub fn reserve_alone<D: Disk>(disk: &D, own: Key) -> Outcome<(), D> {
     if state(disk)?.reservation == Reservation::None {
@@ -224,7 +228,7 @@ pub fn remove<D: Disk>(disk: &D, own: Key, victims: &[Key]) -> Outcome<(), D> {
     }
 }
 
-/// Checks that the disk accepts writes with the key `own`, and refuses those of machines without a key.
+/// Checks that the disk accepts writes with the key `own`, and refuses those of hosts without a key.
 ///
 /// A node must not reserve the disk again after a failure: it cannot know whether it was fenced before the keys were
 /// lost.
@@ -232,9 +236,9 @@ pub fn check<D: Disk>(disk: &D, own: Key) -> Outcome<(), D> {
     state(disk)?.protects(own)
 }
 
-/// Registers `own` on the paths that have no key, unless a fence has removed it.
+/// Repairs this node's registration: registers `own` on the paths that have no key, unless a fence has removed `own`.
 ///
-/// The disk lets a fenced machine register again. So **no write may be in flight during this call, or follow its
+/// The disk lets a fenced host register again. So **no write may be in flight during this call, or follow its
 /// failure**.
 pub fn mend<D: Disk>(disk: &D, own: Key) -> Outcome<(), D> {
     Mending::default().run(disk, own)

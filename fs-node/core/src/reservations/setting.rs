@@ -1,12 +1,15 @@
-//! The on-disk setting that turns fencing by SCSI or NVMe persistent reservations on for a gfs2 volume.
+//! The on-disk setting that enables fencing by SCSI or NVMe persistent reservations for a gfs2 volume.
 //!
-//! The setting is a sector before the superblock. But `fsck.gfs2` and `gfs2_edit restoremeta` zero that area and
-//! rewrite the superblock, which would turn fencing off unnoticed. So the setting has a *copy* in the unused bytes of
-//! the system inode `inum`, which those tools keep, and which no node changes or journals.
+//! The setting is stored in a sector before the superblock. However, `fsck.gfs2` and `gfs2_edit restoremeta` zero that
+//! area when they rewrite the superblock, which would disable fencing unnoticed. So a *copy* of the setting is stored
+//! in the unused bytes of the system inode `inum`. Those tools preserve that inode, and no node changes or journals it.
 //!
-//! The copy alone is ambiguous: earlier versions of Glockwork know only the setting's sector, so their `--off` zeroes
-//! that sector and leaves the copy. The *seal*, another sector before the superblock, tells the two cases apart. The
-//! tools erase the seal too, and `--off` does not. So the copy counts only if the seal is missing.
+//! A copy without the setting is ambiguous. Earlier versions of Glockwork know only the setting's sector, so their
+//! `--off` also zeroes that sector and leaves the copy. The *seal*, a second sector before the superblock,
+//! distinguishes the two cases:
+//!
+//! - If the seal is missing too, a gfs2 tool has erased the area. The copy applies, and fencing stays enabled.
+//! - If the seal is present, an administrator has used `--off`. The copy is ignored.
 
 use crate::tenure::{OWNER_OFFSET, SECTOR_BYTES};
 

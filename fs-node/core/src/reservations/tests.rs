@@ -1,7 +1,7 @@
 //! Tests fencing by persistent reservations against a model disk that behaves like Linux's SCSI and NVMe targets.
 //!
-//! Only a path with a registered key may write, and a fence removes a node's key. To *mend* is to register a node's key
-//! on its paths that lack it. A *volume ownership* is one cluster's use of the volume, and has a random id.
+//! Only a path with a registered key may write, and a fence removes a node's key. `mend` registers a node's key on the
+//! paths that lack it. Keys are derived from the random id of a cluster's ownership of the volume.
 
 use alloc::boxed::Box;
 use alloc::collections::{BTreeMap, BTreeSet};

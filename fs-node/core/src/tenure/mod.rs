@@ -1,24 +1,33 @@
-//! A cluster's *volume ownership* of a volume: its exclusive use, which it proves through the disk.
+//! Volume ownership: ensures that only one cluster uses a volume at a time, like ext4's multi-mount protection.
 //!
-//! Locks cannot keep two clusters off one volume, or two volumes out of one lockspace. Two sectors do: the [`Owner`]
-//! names the volume ownership, and every node of it keeps changing the [`Beat`], a heartbeat. A node that wants to
-//! begin a new volume ownership is a *bidder*. If an owner is recorded, the bidder first watches the heartbeat stay
-//! unchanged for one lease.
+//! Cluster locks cannot prevent two clusters from mounting the same volume, because each cluster has its own lock
+//! servers. Nor can they detect that two different volumes use the same lockspace. Both mistakes are detected through
+//! two sectors on the disk. The [`Owner`] sector names the cluster that owns the volume, and every node of that cluster
+//! keeps rewriting the [`Beat`] sector, the *disk heartbeat*.
 //!
-//! | a node | does |
+//! In the names of this module, a `tenure` is one period of ownership, which has a random id. A node that wants to
+//! begin a new period is a *bidder*. The nodes follow these rules:
+//!
+//! | node | rule |
 //! |---|---|
-//! | of the volume ownership | writes a heartbeat, then reads the owner. If that is still its volume ownership, it may write for one lease, counted from before the heartbeat |
-//! | whose heartbeats take most of a lease | marks the volume ownership as slow, in a third sector. Its later heartbeats then count for [`SLOW_FACTOR`] leases. A bidder reads the mark after the heartbeat, and watches for that long too |
-//! | that is the first in its lockspace | makes a [`Bid`] for a new volume ownership |
-//! | that is not the first | joins only after it has seen a heartbeat of the lockspace's volume ownership appear on its own device |
+//! | The first node in its lockspace | It makes a [`Bid`] for ownership. If an owner is recorded, the bidder first watches the heartbeat, which must stay unchanged for one lease. |
+//! | Any later node | It joins only after it has seen a heartbeat with the ownership id of its lockspace appear on its own device. |
+//! | Every node of the owning cluster | It writes a heartbeat, and then reads the owner. If the ownership id is unchanged, the node may write for one lease, counted from before the heartbeat. |
+//! | A node whose heartbeats take most of a lease | It marks the ownership as slow, in a third sector. Its later heartbeats are then valid for [`SLOW_FACTOR`] leases. A bidder reads the mark after the heartbeat, and watches for that long too. |
 //!
-//! A bidder writes the owner and then reads the heartbeat; a node of the volume ownership writes the heartbeat and then
-//! reads the owner. So however long either is delayed, one of them sees the other's write. The same holds for two
-//! bidders.
+//! A bidder writes the owner and then reads the heartbeat, whereas a node of the owning cluster writes the heartbeat
+//! and then reads the owner. As in Dekker's algorithm, at least one of them sees the other's write, however long either
+//! is delayed. The same holds for two bidders. For example:
 //!
-//! That stops the old volume ownership from beginning new writes. But a write that hangs on its way to the device can
-//! arrive at any time. So before it follows [`Output::WriteOwner`], the bidder also asks the old volume ownership's
-//! lock servers whether one of their nodes may still write.
+//! 1. Node A of the owning cluster stalls for longer than its lease.
+//! 2. Node B of another cluster sees no heartbeat for one lease. It writes the owner, finds the heartbeat still
+//!    unchanged, and wins.
+//! 3. A resumes, and writes a heartbeat. It then reads B's record in the owner sector, and so does not write to the
+//!    filesystem again.
+//!
+//! This protocol stops the former owner from starting new writes. However, a write that is stuck on its way to the
+//! device can arrive at any time. So before a bidder executes [`Output::WriteOwner`], it also asks the former owner's
+//! lock servers whether any of their nodes may still write.
 
 mod sectors;
 #[cfg(test)]
@@ -26,37 +35,38 @@ mod tests;
 
 pub use sectors::{BEAT_OFFSET, Beat, OWNER_OFFSET, Owner, SECTOR_BYTES, SLOW_OFFSET};
 
-/// How many times longer the lease of a slow volume ownership is. With the usual lease, each disk request may then take
-/// 12 s, and a crashed volume can still be mounted within a minute.
+/// The factor by which the lease grows if the ownership is marked as slow. With the usual lease, each disk request may
+/// then take 12 s, and a crashed volume can still be mounted within a minute.
 pub const SLOW_FACTOR: u64 = 8;
 
 /// What the bidder has to do next.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Output {
-    /// Answer with [`Input::Beat`].
+    /// Read the disk heartbeat, and respond with [`Input::Beat`].
     ReadBeat,
-    /// Pause briefly, and answer with [`Input::Beat`].
+    /// Sleep briefly, read the disk heartbeat again, and respond with [`Input::Beat`].
     WatchBeat,
-    /// Answer with [`Input::Owner`].
+    /// Read the owner sector, and respond with [`Input::Owner`].
     ReadOwner,
-    /// Write the bidder's own [`Owner`], and answer with [`Input::Written`]. Any former owner's lease has run out.
+    /// Write the bidder's own [`Owner`], and respond with [`Input::Written`]. Any former owner's lease has expired.
     WriteOwner,
-    /// The bidder is a node of its volume ownership, and may write after its first heartbeat has confirmed that.
+    /// The bidder's cluster now owns the volume. The bidder may write once its first heartbeat has confirmed that.
     Won,
-    /// A node of another volume ownership is alive.
+    /// The heartbeat has changed, so another cluster is using the volume.
     InUse,
 }
 
 /// The result of an [`Output`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Input {
+    /// The disk heartbeat that was read.
     Beat(Beat),
     /// The lease of the recorded owner in microseconds, or `None` if the volume is free.
     Owner(Option<u64>),
     Written,
 }
 
-/// An attempt to begin a period of ownership. Its first step is [`Output::ReadBeat`].
+/// An attempt to take ownership of a volume. Its first step is [`Output::ReadBeat`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Bid {
     beat: Beat,

@@ -1,9 +1,10 @@
-//! The on-disk records of a *volume ownership*: one cluster's exclusive use of a volume. The [`Owner`] names the
-//! cluster, and its nodes keep rewriting the [`Beat`], a heartbeat. A *bidder* is a node that wants to begin a new
-//! volume ownership.
+//! The on-disk records of *volume ownership*, which is one cluster's exclusive use of a volume.
+//!
+//! The [`Owner`] names the cluster, and that cluster's nodes keep rewriting the [`Beat`], the disk heartbeat. A
+//! *bidder* is a node that wants to take ownership of the volume.
 //!
 //! The sectors lie before the superblock, where gfs2 keeps nothing and `mkfs` writes zeros. Each has 4 KiB to itself,
-//! so that a write of one never rewrites another. Numbers are big-endian, as in gfs2.
+//! so that writing one sector never rewrites another. Numbers are big-endian, as in gfs2.
 
 use alloc::string::String;
 
@@ -15,9 +16,9 @@ use crate::gfs2::disk::SUPERBLOCK_OFFSET;
 pub const SECTOR_BYTES: usize = 4096;
 /// The byte offset of the [`Owner`].
 pub const OWNER_OFFSET: u64 = SUPERBLOCK_OFFSET - 2 * SECTOR_BYTES as u64;
-/// The byte offset of the [`Beat`].
+/// The byte offset of the disk heartbeat, a [`Beat`].
 pub const BEAT_OFFSET: u64 = SUPERBLOCK_OFFSET - SECTOR_BYTES as u64;
-/// The byte offset of a [`Beat`] that marks its volume ownership as slow, which lengthens the lease on a slow disk.
+/// The byte offset of a second [`Beat`], which marks the ownership as slow and so lengthens the lease on a slow disk.
 pub const SLOW_OFFSET: u64 = SUPERBLOCK_OFFSET - 4 * SECTOR_BYTES as u64;
 
 const CRC: Crc<u32> = Crc::<u32>::new(&CRC_32_ISCSI);
@@ -31,7 +32,7 @@ const LEASE_US_MAX: u64 = 86_400_000_000;
 /// The cluster that has the volume mounted, or had it when its nodes crashed. The last node to leave erases this.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Owner {
-    /// The volume ownership's id, a random number.
+    /// The random id of this period of ownership.
     pub tenure: u64,
     /// How long a heartbeat lets a node write, in microseconds.
     pub lease_us: u64,
@@ -40,7 +41,7 @@ pub struct Owner {
     /// The lock servers' addresses, as the first node was given them.
     pub servers: String,
     pub lockspace: String,
-    /// The superblock's `CLUSTER:FILESYSTEM` when the volume ownership began.
+    /// The superblock's `CLUSTER:FILESYSTEM` when the cluster took ownership.
     pub lock_table: String,
     /// The first node's name.
     pub node: String,
@@ -69,7 +70,7 @@ impl Owner {
         })
     }
 
-    /// Writes the record into a sector of zeros. Cuts texts that are too long.
+    /// Writes the record into a sector of zeros. Truncates texts that are too long.
     pub fn encode(&self, sector: &mut [u8]) {
         sector[..16].copy_from_slice(MAGIC);
         sector[16..24].copy_from_slice(&self.tenure.to_be_bytes());
@@ -96,9 +97,10 @@ impl core::fmt::Display for Owner {
     }
 }
 
-/// A node's sign of life. No two are alike.
+/// A disk heartbeat, which shows that a node is still using the volume. No two heartbeats are equal.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Beat {
+    /// The id of the period of ownership, as in [`Owner::tenure`].
     pub tenure: u64,
     pub session: u64,
     /// The number of the session's heartbeats.

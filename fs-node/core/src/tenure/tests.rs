@@ -1,8 +1,8 @@
-//! Checks that two clusters never hold a *volume ownership* (the exclusive use of a volume) at once.
+//! Checks that two clusters never own a volume at the same time.
 //!
-//! The *owner* sector names the volume ownership, and its nodes keep rewriting the *heartbeat* sector as a heartbeat. A
-//! node *bids* to begin a new volume ownership. The test explores every order of two nodes' reads and writes of these
-//! sectors, with pauses of any length between them.
+//! The owner sector names the owning cluster, whose nodes keep rewriting the heartbeat sector. Another node *bids* to
+//! take ownership. The test explores every order of two nodes' reads and writes of these sectors, with pauses of any
+//! length between them.
 
 use alloc::vec;
 
@@ -31,7 +31,7 @@ enum Node {
 #[derive(Clone, Copy)]
 struct World {
     now_us: u64,
-    /// The node whose volume ownership the owner sector names.
+    /// The node that the owner sector names.
     owner: Option<usize>,
     heartbeat: Beat,
     nodes: [Node; 2],

@@ -1,7 +1,8 @@
-//! The daemon, which joins the states of the mount's directories, and starts their jobs.
+//! The FUSE daemon, which holds the state of the mount's submodules (`fuse/`, `names/` and so on) and starts their
+//! jobs.
 //!
-//! This file and those directories import each other, because a request passes through several of them, on several
-//! threads, and carries the daemon along. Each directory's state is private to it.
+//! This file and those submodules import each other, because a request passes through several of them, on several
+//! threads, and carries a reference to the daemon. Each submodule's state is private to it.
 
 use std::io;
 use std::path::{Path, PathBuf};

@@ -197,7 +197,7 @@ impl InodeState {
         }
     }
 
-    /// Returns the directory in which a lookup has returned this alias inode, unless the kernel has forgotten it.
+    /// Returns the directory whose lookup returned this alias inode, unless the kernel has forgotten the alias.
     pub(super) fn parent_of(&self, alias_inode: u64) -> Option<u64> {
         self.busy.as_ref()?.alias_inodes.get(&alias_inode).copied()
     }

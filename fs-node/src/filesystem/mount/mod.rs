@@ -1,25 +1,34 @@
 //! Serves a node's volume as a FUSE mount, and keeps the kernel's caches coherent with the other nodes.
 //!
+//! The kernel caches pages, sizes and dentries, and uses them without asking the FUSE daemon. When another node changes
+//! a file, the daemon must invalidate those caches, although the invalidation can block on kernel locks that the
+//! daemon's own pending requests hold. The rules for doing that without deadlock are pure state machines in `fs_core`.
+//! The daemon *steps* a state machine with an input, and executes its outputs.
+//!
+//! The files of this module use these terms:
+//!
 //! | term | meaning |
 //! |---|---|
-//! | glock | A node's cluster lock on an inode: UN (unlocked), SH (shared), DF (shared, for direct I/O) or EX (exclusive). A *holder* is one task's use of it. The node caches it until another node *revokes* it. |
-//! | machine | A pure state machine of `fs_core`. The daemon *steps* it with an input, and carries out its outputs. |
-//! | loan, recall | While the kernel may cache a file's pages, the glock is *lent* to it. A recall drops those pages and ends the loan. |
-//! | pin | A reference that keeps all nodes from freeing an inode. The kernel's pinned *pages* are unrelated. |
-//! | pause | The time in which the node's *lease*, its time-limited right to its locks, is not renewed. Requests wait. |
+//! | glock | A node's cluster lock on an inode: UN (unlocked), SH (shared), DF (shared, for direct I/O) or EX (exclusive). The node keeps a glock cached until another node *revokes* it. |
+//! | holder | One task's use of a glock. |
+//! | loan | While the kernel may cache a file's pages, the node keeps the file's glock. The glock is then *lent* to the kernel. |
+//! | recall | Invalidating a file's cached pages, in order to end the loan. |
+//! | pin | A reference that prevents all nodes from freeing an inode. It is unrelated to the kernel's pinned pages. |
+//! | pause | The time in which the node's lease has not been renewed, so that its locks may be invalid. Requests wait during a pause. |
 //!
-//! | directory | job |
+//! | directory | purpose |
 //! |---|---|
-//! | `fuse/` | speaks the kernel's protocol |
-//! | `names/` | serves directories, and keeps the kernel's cached names coherent |
-//! | `contents/` | serves files, and does the same for their pages and sizes |
-//! | `locks/` | serves the programs' file locks |
-//! | `life/` | pauses, fails and rejoins with the lease |
-//! | `callers/` | knows the thread behind a request |
-//! | `kernels/` | has the workarounds for particular kernels |
-//! | `reports/` | explains the mount to its operator |
+//! | `fuse/` | Implements the FUSE protocol. |
+//! | `names/` | Serves directories, and keeps the kernel's dentries coherent. |
+//! | `contents/` | Serves files, and keeps their cached pages and sizes coherent. |
+//! | `locks/` | Serves `fcntl` and `flock` locks. |
+//! | `life/` | Pauses, fails and rejoins the mount, depending on the lease. |
+//! | `callers/` | Identifies and inspects the thread that sent a request. |
+//! | `kernels/` | Works around the bugs of particular kernels. |
+//! | `reports/` | Provides counters and diagnostics for the operator. |
 //!
-//! `daemon.rs` joins their states, `inodes.rs` has what they know of each inode, and `call.rs` is one request.
+//! `daemon.rs` holds the state of all these parts, `inodes.rs` holds their state for each inode, and `call.rs`
+//! represents one request.
 
 mod call;
 mod callers;

@@ -41,8 +41,8 @@ pub struct MountOptions {
     pub hold: Duration,
     /// Whether the mount tracks unsaved changes and file locks, so that a new node can serve it if its session expires.
     pub may_rejoin: bool,
-    /// With `may_rejoin`, the directory in which the mount lists its unsaved files, so that the next mount can report
-    /// their loss if this process dies. It should be in memory, and empty after a boot.
+    /// With `may_rejoin`, the directory in which the mount lists the files with unflushed changes, so that the next
+    /// mount can report their loss if this process dies. The directory should be in memory, and empty after a boot.
     pub unsaved_directory: Option<PathBuf>,
 }
 

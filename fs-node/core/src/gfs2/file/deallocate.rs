@@ -1,7 +1,8 @@
 //! Frees a range of a gfs2 inode's data blocks, and the indirect blocks that become empty as a result.
 //!
-//! The kernel keeps an indirect block that it empties from both sides; this code frees that one too. Each
-//! implementation accepts the trees that the other leaves.
+//! This code differs from the kernel's gfs2 in one case. If an indirect block is emptied from both sides, the kernel
+//! keeps the empty block, whereas this code frees it. The difference is harmless, because each implementation accepts
+//! the trees that the other leaves.
 
 use alloc::vec::Vec;
 use core::ops::Range;

@@ -1,5 +1,8 @@
-//! The walk down a gfs2 inode's tree of pointers, which mapping, seeking, truncating, punching and freeing share. It
-//! checks each pointer, and reads ahead, so that a walk waits for the device once for many indirect blocks.
+//! Traverses a gfs2 inode's tree of block pointers. Block mapping, seeking, truncation, hole punching and deallocation
+//! all use this code.
+//!
+//! The disk's contents are not trusted, so the traversal validates each pointer. It also reads ahead, so that it waits
+//! for the device once for many indirect blocks instead of once for each block.
 
 use alloc::vec::Vec;
 use core::ops::Range;

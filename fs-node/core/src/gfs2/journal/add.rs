@@ -1,11 +1,14 @@
-//! Adds a journal to an existing gfs2 volume, as `gfs2_jadd` does, so that one more node can mount it. The hidden
-//! master directory has two subdirectories: `jindex` lists the journals, and `per_node` each node's other system files.
+//! Adds a journal to an existing gfs2 volume, as `gfs2_jadd` does, so that one more node can mount the volume.
 //!
-//! The journal is built as a file without a name, which is freed after a crash. One transaction then publishes it.
+//! A crash must not leave a half-built journal in use. So the journal is built as an unlinked file, which is freed
+//! after a crash, and a single transaction then publishes it. To publish a journal means to add entries to two
+//! subdirectories of gfs2's hidden master directory: `jindex`, which lists the journals, and `per_node`, which lists
+//! each node's other system files.
 //!
-//! A node that replays that transaction must first find the journals, through directories that the transaction changes
-//! and that may be half written. So the transaction leaves `jindex` and `per_node` alone, and writes larger copies of
-//! them before it commits. Their two entries share the master directory's first sector, and so change atomically.
+//! The transaction cannot simply modify those two directories. A node that replays the transaction after a crash must
+//! first read them to find the journals, and they might be half written. Instead, the transaction writes enlarged
+//! copies of both directories before it commits, and then points the master directory at the copies. Both entries lie
+//! in the master directory's first sector, so they change atomically.
 
 use alloc::collections::BTreeSet;
 use alloc::format;

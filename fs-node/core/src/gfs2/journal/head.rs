@@ -1,7 +1,9 @@
-//! The head of a gfs2 journal. Each flush (commit) ends with a log header. The head is the
-//! newest one, and tells whether the journal needs a replay and where that starts (the tail).
+//! The head of a gfs2 journal, which tells a node whether the journal needs a replay.
 //!
-//! A journal is *clean* if there is nothing to replay. It is *settled* if, in addition, its node left behind no
+//! Each log flush (commit) ends with a log header, and the *head* is the newest of these headers. It also records the
+//! *tail*, which is the position at which a replay starts.
+//!
+//! A journal is *clean* if there is nothing to replay. A clean journal is also *settled* if its node left behind no
 //! unlinked files that another node must find and free.
 
 use super::Journal;

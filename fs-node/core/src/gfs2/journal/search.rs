@@ -1,9 +1,13 @@
-//! Finds a journal's newest header by bisection, without reading the whole journal.
+//! Finds a journal's newest log header by binary search, because reading the whole journal would be slow.
 //!
-//! A writer overwrites every position in turn, and writes a header only once all earlier blocks are durable. So from any
-//! header on, the sequence numbers rise up to the newest, and all others are lower. An interrupted flush cannot disturb
-//! that order: it only destroys some of the oldest headers, in any pattern, and a torn header fails its checksum. File
-//! data cannot pass for a header or a descriptor, because the journal escapes gfs2's magic number.
+//! The journal is a circular log. Its writer overwrites the positions in order, and writes a header only when all
+//! earlier blocks are durable. So, starting from any header, the sequence numbers rise until the newest header, and all
+//! remaining headers have lower numbers than the starting header. For example, a journal that has wrapped around may
+//! hold the headers 7, 8, 9, 4, 5, 6.
+//!
+//! A crash during a flush cannot disturb this order. The interrupted flush destroys only some of the oldest headers,
+//! although in any pattern, and a torn header fails its checksum. File data cannot be mistaken for a header or a
+//! descriptor, because the journal escapes gfs2's magic number in data blocks.
 
 use super::Journal;
 use crate::gfs2::disk::{BlockHeader, BlockKind, Descriptor, DescriptorKind, LogHeader};

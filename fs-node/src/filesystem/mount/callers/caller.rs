@@ -1,8 +1,12 @@
-//! Identifies the thread that sent a FUSE request, and reads hints about it and the daemon's threads from `/proc`.
+//! Identifies the thread that sent a FUSE request, and reads the state of that thread and of the daemon's own threads
+//! from `/proc`.
 //!
-//! A request has no id for a thread outside the daemon's PID namespace. So a hint may save time or avoid an error, but
-//! neither a correct answer nor the end of a wait depends on one. For other programs, this file reads only `status`
-//! and `comm`, because reading those takes no kernel lock that such a program can hold.
+//! This information is not always available. For example, a request carries no thread id if the thread is outside the
+//! daemon's PID namespace. The daemon therefore uses the information only as a hint, to save time or to avoid an error.
+//! Neither the correctness of a reply nor the end of a wait may depend on a hint.
+//!
+//! Reading some files in `/proc` takes kernel locks, which a program may hold while it waits for the daemon. For other
+//! programs, this module therefore reads only `status` and `comm`, which need no such lock.
 
 use std::collections::BTreeSet;
 use std::fs;

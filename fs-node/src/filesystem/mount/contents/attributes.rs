@@ -1,8 +1,11 @@
-//! Serves the requests about an inode's attributes and extended attributes, and the ioctls.
+//! Serves the FUSE requests for an inode's attributes and extended attributes, and the ioctls.
 //!
-//! Another node's change can leave stale data in the kernel, so GETATTR may wait for two things. The kernel sends it
-//! to check a directory's permissions before it uses a name there (a *search*), so it waits until the stale names are
-//! dropped (`names/directories.rs`). It also waits until the kernel's cached size and permissions are corrected (`sizes.rs`).
+//! After another node has changed an inode, the kernel's caches may be stale, and the kernel would use them as soon as
+//! GETATTR returns. The reply to GETATTR may therefore be delayed for two reasons:
+//!
+//! - The kernel sends GETATTR to check a directory's permissions before it uses a dentry in that directory. Such a
+//!   request is called a *search*, and waits until the stale dentries have been dropped (`names/directories.rs`).
+//! - GETATTR also waits until the kernel's cached size and permissions have been corrected (`sizes.rs`).
 
 use dlm_locks::glocks::Holder;
 use fs_core::gfs2::Error;

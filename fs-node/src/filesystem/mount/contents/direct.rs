@@ -1,12 +1,15 @@
-//! Serves the FUSE reads and writes that bypass the kernel's page cache. By default, only reads on a handle with
-//! `O_APPEND` come here: only a handle that bypasses the cache sends each append whole, and its reads must follow suit.
-//! With [`crate::mount::MountOptions::async_direct_io`], so does all direct I/O except appends.
+//! Serves the FUSE reads and writes that bypass the kernel's page cache.
 //!
-//! Any number of them may run at once. If all that a request needs is cached, the thread that has read it *submits* it
-//! to the device and reads on (`submitted.rs`). Any other request gets a thread, and so does one whose transfer fails.
+//! By default, the only such requests are reads on a handle with `O_APPEND`. The kernel sends each append in one piece
+//! only if the handle bypasses the page cache, and the handle's reads then bypass the page cache too. With
+//! [`crate::mount::MountOptions::async_direct_io`], this file also serves all direct I/O except appends.
 //!
-//! A cached page would keep the old bytes, so a write first waits in its file's state machine (`machine.rs`) until the
-//! kernel caches none of its pages.
+//! Any number of these requests may run at once. If everything that a request needs is cached, the thread that received
+//! the request submits it to the device asynchronously, and goes on to receive the next request (`submitted.rs`). Any
+//! other request gets a thread of its own, and so does a request whose asynchronous transfer fails.
+//!
+//! After a direct write, a cached page would still have the old data. So a write first waits in its file's state
+//! machine (`machine.rs`) until the kernel caches none of the write's pages.
 
 use std::ops::Range;
 use std::sync::Arc;

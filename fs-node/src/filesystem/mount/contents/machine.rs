@@ -1,7 +1,9 @@
-//! Steps each file's state machine, [`fs_core::internal::mounted_file`], and hands its outputs to the code that carries them out.
+//! Drives each file's state machine, [`fs_core::internal::mounted_file`], and passes its outputs to the code that
+//! executes them.
 //!
-//! The machine decides all about the file's pages and size in the kernel, and its module defines the terms. It knows a
-//! request only by an id, so the daemon keeps the request's bytes and reply meanwhile, as a [`Job`].
+//! The state machine makes all decisions about the file's cached pages and size, and its documentation defines the
+//! terms. It identifies a request only by an id. While a request waits in the state machine, the daemon keeps the
+//! request's data and its reply handle in a [`Job`].
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::mpsc::channel;

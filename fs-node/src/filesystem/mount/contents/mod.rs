@@ -1,12 +1,12 @@
-//! The bytes, sizes and attributes of a mount's files.
+//! Serves the data, sizes and attributes of a mount's files.
 //!
-//! | files | job |
+//! | files | purpose |
 //! |---|---|
-//! | `files.rs`, `attributes.rs`, `resizes.rs`, `transfer.rs` | serve the requests |
-//! | `machine.rs`, `jobs.rs` | run each file's state machine |
-//! | `pages.rs`, `sizes.rs`, `write_backs.rs` | act on the kernel's caches |
-//! | `direct.rs`, `submitted.rs`, `buffers.rs` | serve I/O past those caches |
-//! | `allowance.rs` | limits the memory of the I/O under way |
+//! | `files.rs`, `attributes.rs`, `resizes.rs`, `transfer.rs` | Serve the FUSE requests. |
+//! | `machine.rs`, `jobs.rs` | Run each file's state machine. |
+//! | `pages.rs`, `sizes.rs`, `write_backs.rs` | Invalidate and correct the kernel's caches. |
+//! | `direct.rs`, `submitted.rs`, `buffers.rs` | Serve I/O that bypasses the page cache. |
+//! | `allowance.rs` | Limits the memory that I/O in flight may use. |
 
 mod allowance;
 pub(super) mod attributes;

@@ -1,8 +1,10 @@
-//! Does the work on the kernel's cached pages that a file's state machine (`machine.rs`) asks for, and tells that
-//! machine when the file's glock (cluster lock) has to go.
+//! Invalidates the kernel's cached pages on behalf of a file's state machine (`machine.rs`), and tells the state
+//! machine when the node has to give up the file's glock (cluster lock).
 //!
-//! While the kernel may cache pages, the node keeps the glock: that is the *loan*. If another node wants the glock, a
-//! *recall* invalidates the pages and ends the loan. A *repair* invalidates the pages that may lack a write's bytes.
+//! The kernel uses cached pages without asking the daemon, so the node keeps the glock for as long as pages may be
+//! cached. This is called a *loan*. Pages are invalidated for two purposes. A *recall* invalidates all pages and ends
+//! the loan, because another node wants the glock. A *repair* invalidates the pages that may lack the data of one of
+//! this node's own writes.
 
 use std::mem::take;
 use std::ops::Range;

@@ -1,9 +1,15 @@
-//! Corrects the size and permissions that the kernel has cached for an inode, after another node has changed them. The
-//! file's state machine (`machine.rs`) decides what to do, and requests wait there without occupying a thread.
+//! Corrects the size and permissions that the kernel has cached for an inode, after another node has changed them.
 //!
-//! A FUSE notification can only *raise* the size. For other corrections the daemon makes an *own call*: a system call
-//! on its own mount, which comes back as a FUSE request that the daemon answers with the right attributes. A *locked*
-//! call takes the kernel's inode lock, and an *unlocked* one does not. A *probe* only reads the kernel's size.
+//! A FUSE notification can *raise* the cached size, but no notification lowers the size or sets the permissions. For
+//! those corrections, the daemon makes an *own call*:
+//!
+//! 1. One of the daemon's threads makes a system call on the file, through the daemon's own mount.
+//! 2. The kernel sends a FUSE request for that system call, and the daemon replies with the correct attributes.
+//! 3. The system call returns, which proves that the kernel has processed the reply.
+//!
+//! A *locked* call takes the kernel's inode lock (`i_rwsem`), and an *unlocked* call does not. A *probe* only reads the
+//! cached size. The file's state machine (`machine.rs`) chooses among these methods, and programs' requests wait there
+//! meanwhile without occupying a thread.
 
 use std::os::fd::BorrowedFd;
 use std::sync::Arc;

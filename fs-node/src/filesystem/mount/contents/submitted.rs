@@ -1,14 +1,18 @@
-//! Keeps the direct reads and writes (`direct.rs`) that are on the device, and for which no thread waits.
+//! Runs direct reads and writes (`direct.rs`) with Linux AIO, so that no thread has to wait for each transfer.
 //!
-//! The *reader*, the thread that reads the kernel's requests, prepares their transfers. While more requests are waiting
-//! it collects them in a *batch*, because each submission to the device costs several threads a wake-up. One other
-//! thread, the *reaper*, answers all that have ended. Either can get stuck in the kernel, so each is watched:
+//! Two threads do the work. The *reader* is the thread that reads requests from `/dev/fuse`, and it also prepares their
+//! transfers. Each submission to the device wakes several threads, so the reader collects transfers in a *batch* for as
+//! long as more requests are waiting. The *reaper* collects the completed transfers, and replies to their requests.
 //!
-//! | thread | gets stuck if | then |
-//! |---|---|---|
-//! | reader | the device's queue is full, or an allocation waits | the reaper lets a spare thread read |
-//! | reader | the kernel withdraws the request that was waiting, as after a signal, so it sleeps with an unsent batch | the reaper gives each request of the batch a thread |
-//! | reaper | a read's buffer is a page of a file, and the kernel has that locked | the mount's watch starts another |
+//! Either thread can block in the kernel, which would stall all other requests. So each thread is monitored:
+//!
+//! - The reader can block in a submission, if the device's queue is full or an allocation has to wait. The reaper then
+//!   lets a spare thread take over as the reader.
+//! - The reader can fall asleep with an unsubmitted batch. This happens if it has seen that another request is waiting,
+//!   but the kernel withdraws that request, for example after a signal. The reaper then gives each request of the batch
+//!   a thread of its own.
+//! - The reaper can block in a reply, if the read's buffer is a page of a file and the kernel has locked that page. The
+//!   thread that monitors the mount then starts another reaper.
 
 use std::collections::VecDeque;
 use std::io;

@@ -1,5 +1,7 @@
-//! Serves the FUSE mount's reads, writes, write-backs and resizes, once their file's state machine (`machine.rs`) has
-//! given them a thread. The file's cluster lock stays on this node meanwhile.
+//! Executes reads, writes, write-backs and resizes on the volume.
+//!
+//! A request gets here only after its file's state machine (`machine.rs`) has allowed it to run, and has given it a
+//! thread. The file's glock (cluster lock) stays on this node until the request has finished.
 
 use std::ops::Range;
 use std::sync::Arc;

@@ -38,7 +38,7 @@ pub(super) struct Arrival {
     name: Cell<Option<Box<[u8]>>>,
     effect: Effect,
     refusal: Option<Errno>,
-    /// What the request counts as if its inode is an alias inode.
+    /// How the request is classified if it is refused because it names an alias inode.
     pub(super) refused: Refused,
     /// Its drop may put the thread to sleep until it is needed again. It is last, so that `daemon` is dropped first.
     _handler: Handler,

@@ -1,4 +1,5 @@
-//! Sends FUSE notifications, which change the kernel's caches. They fail only after the connection has ended.
+//! Sends FUSE notifications, with which the daemon invalidates or updates the kernel's caches without a request from
+//! the kernel. A notification fails only after the FUSE connection has ended.
 
 use std::ffi::OsStr;
 use std::ops::Range;

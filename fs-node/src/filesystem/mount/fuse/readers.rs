@@ -1,20 +1,23 @@
-//! Lets the thread that has read a FUSE request from `/dev/fuse` also serve it, which saves waking another thread.
+//! Lets the thread that has read a FUSE request from `/dev/fuse` also serve that request, as in the leader/followers
+//! pattern. This avoids waking a second thread for each request.
 //!
-//! Only one thread, the *reader*, reads at a time, so that requests keep their order. Serving may block, so the reader
-//! first adds the device to an epoll set. If the next request arrives meanwhile, that wakes a *spare* thread, which
+//! Requests must keep their order, so only one thread, the *reader*, reads at a time. But serving a request may block,
+//! and the next request must not have to wait for that. So before the reader serves a request, it adds `/dev/fuse` to
+//! an epoll set on which a *spare* thread sleeps. If another request arrives meanwhile, the spare thread wakes up and
 //! becomes the reader.
 //!
 //! ```text
-//! first thread                      spare thread
-//! reads and queues a request        sleeps in epoll, which watches nothing
-//! adds the device to epoll
-//! serves the request, and waits     wakes for the next request, and removes the device from epoll
-//! answers, and is the spare now     reads and queues that request
+//! first thread                        spare thread
+//! reads and queues a request          sleeps in epoll, whose set is empty
+//! adds /dev/fuse to the epoll set
+//! serves the request, and blocks      wakes for the next request, and removes /dev/fuse from the set
+//! replies, and becomes a spare        reads and queues the next request
 //! ```
 //!
-//! fuser owns the threads, and each reads as soon as its handler returns. So a spare thread has to sleep inside its
-//! last handler. Before their first handler, all threads read at once, so a mount's first [`THREADS`] requests have no
-//! order. That does no harm, because it is too early for a race on an open file.
+//! The threads belong to the crate `fuser`, in which each thread reads again as soon as its handler returns. A spare
+//! thread therefore has to sleep inside its last handler. All threads read at once until they have run their first
+//! handler, so the first [`THREADS`] requests of a mount are unordered. That is harmless, because they come too early
+//! for a race on an open file.
 
 use std::cell::RefCell;
 use std::io;

@@ -1,8 +1,10 @@
-//! Puts a new mount in the place of a failed one, without ever showing the directory beneath: a program would take
-//! that for an empty volume, or write into it.
+//! Replaces a failed mount with a new mount at the same mount point.
 //!
-//! Since Linux 6.5, the new mount goes under the old one, which is then detached. On older kernels it goes on top, and
-//! the first failed mount stays below as the *cover* of the directory.
+//! Unmounting first would briefly expose the directory beneath the mount. A program could mistake that directory for an
+//! empty volume, or write into it. So the new mount is attached before the failed mount is removed.
+//!
+//! Since Linux 6.5, the new mount is attached beneath the failed mount, which is then detached. On older kernels, the
+//! new mount goes on top. The first failed mount then stays below it as a *cover*, which keeps the directory hidden.
 
 use std::fs::File;
 use std::io;

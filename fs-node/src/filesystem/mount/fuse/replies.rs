@@ -1,4 +1,5 @@
-//! Turns the results of requests into FUSE replies, and converts times and device numbers.
+//! Converts the results of requests into FUSE replies. It also converts timestamps and device numbers between the
+//! formats of FUSE and the volume.
 
 use std::any::Any;
 use std::ffi::OsStr;
@@ -45,15 +46,17 @@ refusals! {
     ReplyOpen, ReplyStatfs, ReplyWrite, ReplyXattr
 }
 
-/// A fuser reply that sends a `T`. A row of `answers!` lists the reply's type, `T`, `answer` and perhaps `take_back`.
+/// A fuser reply that sends a `T`. Each row of `replies!` has the reply's type, `T`, the body of `answer`, and
+/// optionally the body of `take_back`.
 pub(super) trait Answer<T>: Refuse {
     fn answer(self, result: Result<T, Errno>, block_shift: u32);
 
-    /// Releases the handle or lookup count of a result whose request was already answered with an error (`waiters.rs`).
+    /// Releases the handle or lookup count of a result whose request has already got an early error reply
+    /// (`waiters.rs`).
     fn take_back(_: T, _: &Arc<Daemon>, _inode: u64) {}
 }
 
-macro_rules! answers {
+macro_rules! replies {
     ($(
         $type:ty, $value:ty, |$reply:pat_param, $ok:pat_param, $shift:pat_param| $body:expr
         $(, |$given:pat_param, $daemon:pat_param, $inode:pat_param| $undo:expr)?;
@@ -72,7 +75,7 @@ macro_rules! answers {
     )*};
 }
 
-answers! {
+replies! {
     ReplyEmpty, (), |reply, (), _| reply.ok();
     ReplyData, &[u8], |reply, data, _| reply.data(data);
     ReplyData, Vec<u8>, |reply, data, _| reply.data(&data);

@@ -1,17 +1,21 @@
-//! Implements fuser's handlers. Each wraps its request with `receive`, or with `modify` if it modifies the volume,
-//! and passes it on (`dispatch.rs`). It is *admitted* unless the node has no lease on its locks; then it waits.
+//! Implements the request handlers of the crate `fuser`.
 //!
-//! | passed on with | the work runs |
+//! Each handler wraps its request with `receive`, or with `modify` if the request modifies the volume. The request is
+//! *admitted* at once if the node has a valid lease, and waits otherwise. The handler passes the request on with one of
+//! these methods (`dispatch.rs`):
+//!
+//! | method | how the work runs |
 //! |---|---|
-//! | `serve` | on a thread that may wait, and its result is the answer |
-//! | `begin` | likewise, but gets the function that answers, which `accept` has made |
-//! | `queue`, `submit` | on this thread, and must not wait |
+//! | `serve` | It runs on a thread that may block, and its result is sent as the reply. |
+//! | `begin` | It runs on a thread that may block, and sends the reply itself, with a function that `accept` has made. |
+//! | `queue`, `submit` | It runs on the current thread, and must not block. |
 //!
-//! An *own call* is the daemon's system call on its own mount. An *alias inode* is a single-use number for an inode
-//! that another node has moved (`names/moved.rs`).
+//! Some handlers have special cases for an *own call*, which is a system call by the daemon on its own mount, or for an
+//! *alias inode*, which is a single-use inode number for an inode that another node has moved (`names/moved.rs`).
 //!
-//! `statx` and `copy_file_range` get `ENOSYS`, so the kernel uses GETATTR, which has all that gfs2 stores, and its page
-//! cache. Without other nodes, OPENDIR gets `ENOSYS` too, so the kernel opens directories itself and caches listings.
+//! `statx` and `copy_file_range` get `ENOSYS`. The kernel then falls back to GETATTR, which returns everything that
+//! gfs2 stores, and to copying through its page cache. If the mount shares its volume with no other node, OPENDIR gets
+//! `ENOSYS` too, so that the kernel opens directories itself and caches their listings.
 
 use std::ffi::OsStr;
 use std::io;

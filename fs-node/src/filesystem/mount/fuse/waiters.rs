@@ -1,8 +1,15 @@
-//! Holds the replies to all unanswered FUSE requests, so that the daemon can answer them *early*. During a *pause*,
-//! while the node has no lease, requests cannot finish. But the kernel must then drop its cached pages, and it drops no
-//! dirty page before its write-back is answered. Nor can a killed program exit while the daemon has its request. So the
-//! daemon reports success for a write-back before applying it, and fails requests that block an exit or an
-//! invalidation. A request that has begun still runs to its end, once the node has its lease again.
+//! Holds the reply handles of all pending FUSE requests, so that the daemon can reply to a request before the request
+//! has finished.
+//!
+//! Requests cannot finish during a pause, while the node has no lease. That would cause two problems:
+//!
+//! - The kernel must drop its cached pages during a pause, but it does not drop a dirty page until the page's
+//!   write-back has a reply.
+//! - A killed program cannot exit while the daemon holds one of its requests.
+//!
+//! So the daemon replies *early*. It reports success for a write-back before it has written the data, and it fails the
+//! requests that block an exit or an invalidation. A request that has already begun still runs to completion when the
+//! node has its lease again.
 
 use std::any::Any;
 use std::collections::HashMap;

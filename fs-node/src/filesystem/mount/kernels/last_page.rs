@@ -1,7 +1,16 @@
-//! Takes a write's bytes from the writer's memory, if the kernel may have zeroed them before it sent them.
+//! Recovers a write's data from the writer's memory, if the kernel may have zeroed the data before it sent the write.
 //!
-//! Since Linux 6.17, the write-back of a file's last page zeroes the bytes that a concurrent write has copied behind
-//! the end. The file's state machine knows which bytes are *exposed* to that ([`fs_core::internal::mounted_file::LastPage`]).
+//! Since Linux 6.17, the write-back of a file's last page zeroes the part of the page that lies past EOF. That can
+//! erase a concurrent write:
+//!
+//! 1. A program extends the file with `write`. The kernel copies the data into the last page, but does not raise the
+//!    file size until the daemon has replied.
+//! 2. The page is also dirty from a store through a mapping. The kernel writes it back, and zeroes it past the old EOF.
+//! 3. The kernel sends the write from that page, so the daemon receives zeros.
+//!
+//! The file's state machine knows which bytes of a write are *exposed* to this race
+//! ([`fs_core::internal::mounted_file::LastPage`]). If any of those bytes is zero, the daemon finds the writer's system
+//! call in `/proc`, and reads the original bytes from the call's buffer.
 
 use std::ops::Range;
 use std::sync::Once;

@@ -1,15 +1,16 @@
-//! Works around the faults and gaps of particular kernels. A row can go once we support none of its versions.
+//! Works around the bugs and missing features of particular kernels. A workaround can be removed once we support none
+//! of the affected versions.
 //!
-//! | Linux | the kernel | where |
+//! | Linux | problem | workaround |
 //! |---|---|---|
-//! | before 6.5 | cannot put a mount beneath another | the *cover* in `../fuse/replacement.rs` |
-//! | before 6.6 | writes no dirty page back for a read past its cache | the users of [`Abilities::maps_any_handle`] |
-//! | before 6.16 | drops a page before its write-back has ended | `late_write_backs.rs` |
-//! | before 6.18 | evicts no inode on request | the users of [`Abilities::prunes`] |
-//! | 6.12 and later, not 6.1 | repeats a short read of io_uring at the same offset | `short_reads.rs` |
-//! | since 6.17 | zeroes a write behind the end of a page that it writes back | `last_page.rs` |
-//! | all so far | hides `RWF_APPEND` | `append_flag.rs` |
-//! | all so far | truncates to its cached size after a failed direct write | `rollbacks.rs` |
+//! | before 6.5 | The kernel cannot put a mount beneath another mount. | the *cover* in `../fuse/replacement.rs` |
+//! | before 6.6 | The kernel does not write dirty pages back before a read that bypasses the page cache. | the users of [`Abilities::maps_any_handle`] |
+//! | before 6.16 | The kernel drops a page before its write-back has finished. | `late_write_backs.rs` |
+//! | before 6.18 | The daemon cannot ask the kernel to evict an inode. | the users of [`Abilities::prunes`] |
+//! | 6.12 and later, not 6.1 | io_uring retries a short read at the original offset. | `short_reads.rs` |
+//! | since 6.17 | The write-back of a file's last page zeroes a concurrent write past EOF. | `last_page.rs` |
+//! | all so far | FUSE requests do not show `RWF_APPEND`. | `append_flag.rs` |
+//! | all so far | After a failed direct write, the kernel truncates the file to its cached size. | `rollbacks.rs` |
 
 mod append_flag;
 pub(super) mod last_page;

@@ -1,5 +1,5 @@
-//! Keeps the copy of a mount's list of unsaved and lost changes, in a file that lasts until the machine boots. Each line
-//! there adds or removes one [`Target`].
+//! Keeps a copy of the mount's list of unflushed and lost changes, so that the list survives the daemon's death. The
+//! copy is a local file that lasts until the host reboots. Each line of the file adds or removes one [`Target`].
 
 use std::collections::HashSet;
 use std::fs::{self, DirBuilder, File};

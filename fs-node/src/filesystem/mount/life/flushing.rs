@@ -1,7 +1,12 @@
-//! Saves a change before it is acknowledged, if the mount's machine asks for that, and serves `fsync`.
+//! Flushes a change before it is acknowledged, if the mount's state machine requires that, and serves `fsync`.
 //!
-//! A node that is cut off so loses nothing, unless a program stores into a mapping, or the daemon or its disk stands
-//! still. For those cases, a mount that may rejoin lists its unsaved changes.
+//! A node must not write after its lease has expired, so it could lose the changes that it has acknowledged but not yet
+//! flushed. When a renewal of the lease is overdue, the mount therefore flushes all changes, and from then on flushes
+//! each change before it replies.
+//!
+//! A node that loses contact with the lock servers thus loses no data, unless a program stores into a mapping, or the
+//! daemon or its disk stalls. For those cases, a mount that may rejoin keeps a list of its unflushed changes, so that a
+//! later `fsync` can report their loss.
 
 use std::io;
 use std::path::Path;
@@ -23,7 +28,7 @@ impl Inode {
 }
 
 impl Daemon {
-    /// Takes over the list that the last daemon of this volume and mount point has left in `directory`.
+    /// Takes over the list of losses that the previous daemon of this volume and mount point has left in `directory`.
     pub(crate) fn inherit_losses(&self, directory: &Path) -> io::Result<()> {
         let uuid = u128::from_be_bytes(self.filesystem.volume.superblock().uuid);
         let at = self.mount_point.to_string_lossy();
@@ -49,7 +54,7 @@ impl Daemon {
         Ok(())
     }
 
-    /// Empties the list of unsaved changes if the node has saved them by itself. This does not wait for the device.
+    /// Empties the list of unflushed changes if the node has already flushed them. This does not wait for the device.
     pub(crate) fn note_if_saved(&self) {
         let (last, volume) = (
             self.life.ask(MountLife::last_change),
@@ -73,7 +78,7 @@ impl Daemon {
         self.life.step(Input::Changed(inode.target())).is_empty()
     }
 
-    /// Works like [`Self::acknowledge`] for a write, which need not save other files.
+    /// Works like [`Self::acknowledge`] for a write, which need not flush other files.
     pub(crate) fn acknowledge_write(
         &self,
         owner: Owner,
@@ -92,7 +97,7 @@ impl Daemon {
         }
     }
 
-    /// Gives the machine a change, and saves all if listing it is not enough.
+    /// Reports a change to the state machine, and flushes all changes if listing the change is not enough.
     pub(crate) fn list_or_save(&self, change: Input) -> Result<(), Errno> {
         match self.life.step(change).is_empty() {
             true => Ok(()),
@@ -136,7 +141,8 @@ impl Call {
         }
     }
 
-    /// Forgets what `name` in this directory, or else this inode, has lost: a program has emptied or replaced it.
+    /// Forgets the loss of `name` in this directory, or else of this inode, because a program has emptied or replaced
+    /// the file.
     pub(crate) fn discard_loss(&self, name: Option<&[u8]>) {
         if self.daemon.life.ask(|it| it.losses().has_lost()) {
             let inode = name.is_none().then(|| self.inode.target());
@@ -165,7 +171,7 @@ impl Call {
         self.end_sync(handle, last, Some(Covers::Paths))
     }
 
-    /// Notes that a sync has saved this inode and all else that it `covers`. Fails if it has an earlier loss to report.
+    /// Notes that a sync has flushed this inode and all else that it `covers`. Fails if an earlier loss is unreported.
     fn end_sync(&self, handle: u64, last: u64, covers: Option<Covers>) -> Result<(), Errno> {
         if !self.daemon.options.may_rejoin {
             return Ok(());

@@ -1,7 +1,9 @@
-//! Steps the state machine for the mount's life, [`fs_core::internal::mount_life`], which has the rules and the terms.
+//! Drives the state machine for the mount's life cycle, [`fs_core::internal::mount_life`], whose documentation explains
+//! the rules and the terms.
 //!
-//! `pause.rs` carries out its outputs for a pause, and `flushing.rs` those for changes and `fsync`. `rejoin.rs` moves the
-//! mount to a new node, and `copy.rs` keeps the list of losses for the next daemon.
+//! `pause.rs` executes the outputs that concern a pause, and `flushing.rs` executes the outputs that concern changes
+//! and `fsync`. `rejoin.rs` moves the mount to a new node. `copy.rs` stores the list of unflushed and lost changes for
+//! the next daemon.
 
 mod copy;
 mod flushing;

@@ -1,4 +1,7 @@
-//! Carries out a mount's pause and its failure: holds requests back, and takes the kernel's caches away.
+//! Pauses a mount whose lease has expired, and handles the mount's failure.
+//!
+//! Without a lease, other nodes may change any file, so programs must not use cached data. This file therefore holds
+//! back new requests and invalidates the kernel's caches, as the mount's state machine directs.
 
 use std::collections::VecDeque;
 use std::sync::Arc;

@@ -1,11 +1,13 @@
-//! After a mount's session has expired, moves the mount to a new `Node` with a new session.
+//! Moves a mount whose session has expired to a new `Node` with a new session.
 //!
-//! If nothing was lost, the kernel keeps its inodes and open files. Only the handles of a file that has been freed
-//! meanwhile become *stale*: their calls get `EIO`. The new node *pins* the others, so that no node frees them.
+//! If nothing was lost, programs can continue, and the kernel keeps its inodes and open files. The new node *pins*
+//! these inodes, so that no node frees them. If a file has already been freed in the meantime, its handles become
+//! *stale*, and calls on them fail with `EIO`.
 //!
-//! Otherwise programs must see a crash, and failing single handles cannot give them that. All handles of a file share
-//! its cached pages, a working directory has no handle, and a program's other files depend on the one that it has lost.
-//! So the mount is replaced by a new one (`fuse/replacement.rs`), and all that refers to the old one fails for good.
+//! If something was lost, programs must see the equivalent of a crash. Failing individual handles would not be enough,
+//! for three reasons: all handles of a file share its cached pages, a working directory has no handle, and a program's
+//! other files may depend on the file that lost data. So a new mount replaces the whole mount (`fuse/replacement.rs`),
+//! and every reference to the old mount fails permanently.
 
 use std::io;
 use std::sync::Arc;

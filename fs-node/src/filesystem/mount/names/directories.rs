@@ -1,7 +1,11 @@
-//! Keeps the kernel from using cached names (dentries) that another node has changed, by running the state machine
-//! [`fs_core::kernel_names::KernelNames`]. Before the kernel uses a name, it needs the directory's attributes for a
-//! permission check. That GETATTR is a *search*. If another node has locked the directory, the daemon delays its answer
-//! until a *check* has found the cached names that are stale, and a *sweep* has made the kernel drop them.
+//! Prevents the kernel from using dentries that another node has made stale. This file drives the state machine
+//! [`fs_core::kernel_names::KernelNames`], whose module explains the rules.
+//!
+//! 1. Another node locks a directory. The daemon invalidates the directory's cached attributes.
+//! 2. Before the kernel uses a dentry in that directory, it needs the attributes for a permission check, and sends
+//!    GETATTR. This request is called a *search*.
+//! 3. The daemon delays its reply until a *check* has found the stale dentries, and a *sweep* has made the kernel drop
+//!    them.
 
 use std::collections::HashMap;
 use std::sync::mpsc::{RecvTimeoutError, channel};

@@ -1,5 +1,6 @@
-//! The names in a mount's directories. `entries.rs` serves the requests, `directories.rs` and `moved.rs` keep the
-//! kernel's cached names coherent with other nodes, and `scans.rs` fetches inodes ahead of a listing's reader.
+//! Serves a mount's directories. `entries.rs` handles the FUSE requests, `directories.rs` and `moved.rs` keep the
+//! kernel's dentries coherent with other nodes, and `scans.rs` prefetches inodes for a program that works through a
+//! directory listing.
 
 pub(super) mod directories;
 pub(super) mod entries;

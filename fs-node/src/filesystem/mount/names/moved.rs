@@ -1,25 +1,35 @@
-//! Answers the FUSE lookups of files and directories that another node has moved. Such a move causes two problems:
+//! Serves the FUSE lookups of files and directories that another node has moved.
 //!
-//! - A `rename` looks up its two names in turn. If another node moves the inode in between, the kernel finds it under
-//!   both, and reports success without asking the daemon. An inode to which that may happen is *in doubt*
-//!   ([`fs_core::kernel_names`]). The daemon ends the doubt with a *sweep*, a notification that invalidates names. The
-//!   kernel locks the directory to handle it, so a sweep ends only after any rename that is running there.
-//! - If a lookup finds a directory under a new parent, the kernel has to move its dentry, which fails inside a rename
-//!   ([`fs_core::kernel_places`]). So the daemon *fetches* the directory: it looks the new name up on its own mount,
-//!   until the kernel has moved the dentry.
+//! Such a move causes two problems:
 //!
-//! A program's lookup waits until a sweep or a *probe* gets the directory's lock. If that lock stays taken, the daemon
-//! assumes that the program's own system call holds it to change a name. Such a call needs only the inode's type and
-//! permissions, because its request carries the name. So the lookup gets an *alias inode*: the inode's attributes under
-//! an inode number that is used once. The kernel takes the alias inode for another inode, and drops it at the next
-//! lookup.
+//! - `rename` looks up its two names one after the other. If another node moves the inode in between, the kernel finds
+//!   the same inode under both names, and reports success without asking the daemon. An inode to which this may happen
+//!   is *in doubt* ([`fs_core::kernel_names`]). The daemon resolves the doubt with a *sweep*, which is a notification
+//!   that invalidates dentries. The kernel locks the directory to handle the notification, so a finished sweep proves
+//!   that any earlier rename in the directory is over.
+//! - If a lookup finds a directory under a new parent, the kernel has to move the directory's dentry, which fails
+//!   inside a rename ([`fs_core::kernel_places`]). So the daemon *fetches* the directory: it looks up the new name on
+//!   its own mount until the kernel has moved the dentry.
 //!
-//! If the assumption is wrong, the first use of the alias inode gets `ESTALE`, and the kernel repeats the call once.
-//! The daemon delays that error until the second lookup needs no alias inode. Only `link` is served through an alias
-//! inode.
+//! In both cases, the program's lookup waits until the daemon has obtained the kernel's lock on the parent directory,
+//! either with a sweep or with a *probe* that only tests the lock. If the lock stays taken, the daemon assumes that the
+//! program's own system call holds the lock in order to change a name. Such a call needs only the inode's type and
+//! permissions, because its request identifies the file by name. So the lookup gets an *alias inode*, which has the
+//! real inode's attributes under an inode number that is used only once. The kernel treats the alias as a different
+//! inode, and drops it at the next lookup.
 //!
-//! In busy directories, a new doubt can arise before the second lookup. So a lookup that provably belongs to no rename
-//! gets a doubted file itself. The kernel may not cache that name, so a rename has to make its own lookup.
+//! The assumption can be wrong. For example:
+//!
+//! 1. A program opens a file that another node has moved, while a second program holds the directory's lock.
+//! 2. The lookup gets an alias inode, and the kernel sends OPEN for the alias.
+//! 3. The daemon waits until a new lookup would need no alias, and then fails the OPEN with `ESTALE`.
+//! 4. The kernel restarts the system call, which it does only once, and the second lookup gets the real inode.
+//!
+//! `link` is the only operation that the daemon serves through an alias inode.
+//!
+//! In a busy directory, a new doubt can arise before the second lookup. So a lookup that provably does not belong to a
+//! rename gets the real inode of a file even if the file is in doubt. The kernel is not allowed to cache that dentry,
+//! so a rename has to make its own lookup.
 
 use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
 use std::os::fd::BorrowedFd;
@@ -50,8 +60,8 @@ const RETRY_MAX: Duration = Duration::from_secs(5);
 /// Replaces `RETRY_MAX` while the caller may hold the parent's lock, which the fetch needs.
 const LOCKED_MAX: Duration = Duration::from_millis(20);
 
-/// The bit that marks an alias inode's number. The low `NUMBER_BITS` are the real inode's number; the rest are a
-/// counter.
+/// The bit that marks an alias inode's number. The low `NUMBER_BITS` hold the real inode's number, and the remaining
+/// bits hold a counter.
 const ALIAS_INODE: u64 = 1 << 63;
 const NUMBER_BITS: u32 = 48;
 
@@ -60,7 +70,7 @@ pub(crate) fn behind_alias_inode(number: u64) -> Option<u64> {
     (number & ALIAS_INODE != 0).then_some(number % (1 << NUMBER_BITS))
 }
 
-/// Whether a lookup answers with the inode that it has found, answers with an alias inode, or has to wait.
+/// Whether a lookup returns the inode that it has found, returns an alias inode, or has to wait.
 pub(super) enum Lookup {
     Inode,
     StandIn,
@@ -95,8 +105,9 @@ pub(super) struct Waited {
 }
 
 impl Daemon {
-    /// Calls `reply`, which fails a request about an unknown inode. For an alias inode, first waits until a lookup
-    /// needs none. For a directory only OPENDIR waits, because a rename sends other requests with its locks held.
+    /// Calls `reply`, which fails a request for an unknown inode. For an alias inode, first waits until a new lookup
+    /// would get the real inode. For a directory's alias, only OPENDIR waits, because a rename sends other requests
+    /// with its locks held.
     pub(crate) fn refuse(
         self: &Arc<Self>,
         (caller, number): (Caller, u64),
@@ -124,8 +135,8 @@ impl Daemon {
         }
     }
 
-    /// Waits until an inode is fetched and no longer in doubt under its last name, so that a lookup needs no alias
-    /// inode.
+    /// Waits until an inode has been fetched and is no longer in doubt under its last name, so that a new lookup gets
+    /// the real inode.
     fn await_certainty(self: &Arc<Self>, inode: &Inode) {
         let (link, since) = (inode.state().link.clone(), Instant::now());
         let Some((parent, name)) = link else { return };
@@ -248,9 +259,9 @@ impl Call {
         daemon.entry(Some(dinode))
     }
 
-    /// Returns the attributes for an alias inode of this inode. For a directory, a rename needs them, but they would
-    /// also let `chdir` enter the alias inode. So a directory gets `ESTALE` unless its parent is locked, as in a
-    /// rename.
+    /// Returns the attributes of an alias of this inode. A rename needs the attributes of a directory's alias, but they
+    /// would also let `chdir` enter the alias. So a directory gets `ESTALE` unless its parent is locked, as it is
+    /// during a rename.
     pub(crate) fn attributes_of_alias_inode(
         &self,
         alias_inode: u64,

@@ -1,8 +1,9 @@
-//! Prefetches the glocks (cluster locks) and blocks of a directory's inodes for a *scan*: a thread that uses the names
-//! of a listing one by one, as `ls -l` and `rm -r` do.
+//! Prefetches the glocks (cluster locks) and blocks of a directory's inodes during a *scan*, in which a thread uses the
+//! names of a listing one by one, as `ls -l` and `rm -r` do.
 //!
-//! Prefetching takes glocks from other nodes, so it is limited by *credit*: each name that the thread uses allows a few
-//! more ahead. The glocks are taken in EX only while the thread removes every file that it finds.
+//! Without prefetching, the thread would wait for a lock server and for the disk once for each file. But prefetching
+//! takes glocks away from other nodes, so it is limited by *credit*: each name that the thread uses allows a few more
+//! inodes to be prefetched. The glocks are taken in EX only while the thread removes every file that it finds.
 
 use std::collections::HashMap;
 use std::sync::Mutex;
