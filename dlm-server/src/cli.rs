@@ -14,18 +14,18 @@ Examples:
 
 const FORCE_SINGLE_EXAMPLES: &str = "\
 Examples:
-  dlm-server force-single --data /var/lib/glockwork   # list the preconditions
+  dlm-server force-single --data /var/lib/glockwork   # only list the preconditions
   dlm-server force-single --data /var/lib/glockwork --yes";
 
 const TRY_FENCE_EXAMPLES: &str = "\
 Examples:
-  dlm-server try-fence --config /etc/glockwork/dlm-server.toml         # all machines
+  dlm-server try-fence --config /etc/glockwork/dlm-server.toml         # all hosts
   dlm-server try-fence --config /etc/glockwork/dlm-server.toml node2";
 
 /// Run Glockwork's lock server: a distributed lock manager with the VMS lock modes and a gRPC API.
 ///
 /// Without arguments, the server accepts only local clients, at the address that `dlm` and `fs-node` use by default. It
-/// stops on SIGINT or SIGTERM. See docs/servers.md to run several servers as a cluster.
+/// stops on SIGINT or SIGTERM. See docs/servers.md for how to run several servers as a cluster.
 #[derive(Debug, Parser)]
 #[command(version = glockwork_manual::VERSION, max_term_width = 100, args_conflicts_with_subcommands = true)]
 #[command(after_long_help = SERVER_EXAMPLES)]
@@ -48,19 +48,19 @@ pub(crate) struct Cli {
 /// The subcommands, which run instead of the server.
 #[derive(Debug, Subcommand)]
 pub(crate) enum Command {
-    /// Turn a stopped server into a one-server cluster, if most servers are permanently lost.
+    /// Turn a stopped server into a one-server cluster, if a majority of servers is permanently lost.
     ///
     /// This is a last resort and cannot be undone. It loses committed log entries that this server had not received, so
     /// choose the server with the longest log. Make sure that no other server of the cluster is running or will ever
-    /// restart with its old storage, then wait for the longest lease that a session may have. See docs/troubleshooting.md for
-    /// all steps.
+    /// restart with its old storage, then wait for the longest lease that a session may have. See
+    /// docs/troubleshooting.md for the full procedure.
     #[command(after_long_help = FORCE_SINGLE_EXAMPLES)]
     ForceSingle(ForceSingle),
-    /// Try the machines' fence agents without harming any machine.
+    /// Test the configured fence agents without powering off any host.
     ///
-    /// Each agent of a `[[fence]]` table is asked whether its machine is on. The command exits with 0 if all agents know
-    /// their action and options and say so, and no two tables name one machine. Run it on every server, because any of
-    /// them may have to fence.
+    /// For each `[[fence]]` table, the command asks the fence agent for the host's power status. It exits with 0 if
+    /// every agent supports its action and options and reports that its host is on, and no two tables refer to the same
+    /// host. Run it on every server, because any server may become the leader and have to fence.
     #[command(after_long_help = TRY_FENCE_EXAMPLES)]
     TryFence(TryFence),
     /// Print the completion script for a shell
@@ -73,11 +73,11 @@ pub(crate) enum Command {
 
 #[derive(Debug, Args)]
 pub(crate) struct TryFence {
-    /// The server's settings file [default: the one in `DLM_SERVER_CONFIG`]
+    /// The server's settings file [default: the value of `DLM_SERVER_CONFIG`]
     #[arg(long, value_name = "FILE")]
     pub(crate) config: Option<PathBuf>,
 
-    /// The machine to try [default: all]
+    /// The host to test, as named by the `machine` key of its `[[fence]]` table [default: all hosts]
     pub(crate) machine: Option<String>,
 }
 

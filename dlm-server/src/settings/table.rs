@@ -13,8 +13,9 @@ macro_rules! settings {
         pub struct Flags {
             /// Read settings from this TOML file; docs/dlm-server.toml explains each setting.
             ///
-            /// Flags override the environment, which overrides the file, which overrides the defaults. The names match:
-            /// --tls-cert is DLM_SERVER_TLS_CERT in the environment and tls-cert in the file.
+            /// Flags override the environment, which overrides the file, which overrides the defaults. A setting has
+            /// the same name everywhere. For example, --tls-cert is DLM_SERVER_TLS_CERT in the environment and tls-cert
+            /// in the file.
             #[arg(long, value_name = "FILE")]
             pub config: Option<PathBuf>,
             $($(#[$($clap)*])* #[arg(long = $name)] pub $field: $many<String>,)*
@@ -80,8 +81,8 @@ settings! {
     #[arg(value_name = "HOST:PORT", help_heading = "Cluster")]
     advertise: Option<String> => Advertise = 2, "advertise", Text;
 
-    /// Name a server of the cluster. Repeat the flag for each server, and use the same list on all. Without it, the
-    /// server runs alone.
+    /// Give the number and address of a server of the cluster. Repeat the flag for each server, and use the same list
+    /// on all servers. Without this flag, the server runs standalone.
     #[arg(value_name = "N=HOST:PORT", help_heading = "Cluster")]
     peer: Vec<String> => Peer = 3, "peer", List;
 
@@ -96,11 +97,12 @@ settings! {
     #[arg(value_name = "DIR", help_heading = "Cluster")]
     data: Option<String> => Data = 5, "data", Text;
 
-    /// How long a session lives without a keepalive [default: 5000].
+    /// Set the session lease: how long a client's session stays valid without a keepalive [default: 5000].
     #[arg(value_name = "MS", help_heading = "Cluster")]
     session_lease_ms: Option<String> => SessionLeaseMs = 8, "session-lease-ms", Duration;
 
-    /// How long a server keeps serving without renewing its lease [default: 350].
+    /// Set the server lease: how long a server keeps granting locks without a renewal from the leader. If a server
+    /// fails, the other servers take over its locks after this time [default: 350].
     #[arg(value_name = "MS", help_heading = "Cluster")]
     server_lease_ms: Option<String> => ServerLeaseMs = 9, "server-lease-ms", Duration;
 
@@ -125,12 +127,12 @@ settings! {
     #[arg(value_name = "FILE", help_heading = "Security")]
     tls_ca: Option<String> => TlsCa = 14, "tls-ca", Text;
 
-    /// Allow plain text on an address other than loopback. Anyone who can connect has full access.
+    /// Allow connections without TLS on an address other than loopback. Anyone who can connect has full access.
     #[arg(value_name = "BOOL", num_args = 0..=1, require_equals = true,
         default_missing_value = "true", help_heading = "Security")]
     insecure: Option<String> => Insecure = 15, "insecure", Switch;
 
-    /// Allow `dlm fault` to make this server fail; for tests.
+    /// Allow `dlm fault` to inject faults into this server. Use this only for tests.
     #[arg(value_name = "BOOL", num_args = 0..=1, require_equals = true,
         default_missing_value = "true", help_heading = "Monitoring and testing")]
     allow_faults: Option<String> => AllowFaults = 16, "allow-faults", Switch;
@@ -140,12 +142,12 @@ settings! {
     #[arg(value_name = "ADDR", help_heading = "Monitoring and testing")]
     http_listen: Option<String> => HttpListen = 10, "http-listen", Text;
 
-    /// Export spans to this OTLP/gRPC collector, such as http://127.0.0.1:4317. The server exports only operations that
-    /// their client traces [default: none].
+    /// Export OpenTelemetry spans to this OTLP/gRPC collector, such as http://127.0.0.1:4317. The server exports an
+    /// operation only if its client is tracing it [default: none].
     #[arg(value_name = "URL", help_heading = "Monitoring and testing")]
     otlp_endpoint: Option<String> => OtlpEndpoint = 19, "otlp-endpoint", Text;
 
-    /// Serve only the metrics on this address; the older form of --http-listen.
+    /// Serve only the Prometheus metrics on this address. This is the older form of --http-listen.
     #[arg(value_name = "ADDR", help_heading = "Monitoring and testing")]
     metrics_listen: Option<String> => MetricsListen = 11, "metrics-listen", Text;
 }
