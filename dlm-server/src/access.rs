@@ -57,7 +57,7 @@ pub(crate) enum Policy {
 pub enum AccessError {
     #[error(
         "{CERTIFICATE} {name:?} gives no access to lockspace {lockspace:?}; it needs a rule [[access]] with \
-         lockspaces = [{lockspace:?}] in the servers' files"
+         lockspaces = [{lockspace:?}] in the servers' settings files"
     )]
     Lockspace {
         /// The name in the certificate.
@@ -67,7 +67,7 @@ pub enum AccessError {
     /// The action needs operator rights.
     #[error(
         "{CERTIFICATE} {name:?} may not {what}; it needs a rule [[access]] with admin = true in the servers' \
-         files"
+         settings files"
     )]
     Operator {
         /// The name in the certificate.
@@ -77,8 +77,8 @@ pub enum AccessError {
     },
     /// Only servers may make this call.
     #[error(
-        "{CERTIFICATE} {name:?} is not that of a server of the cluster; its name must be among `servers` in the \
-         servers' files"
+        "{CERTIFICATE} {name:?} does not belong to a server of the cluster; its name must be among `servers` in the \
+         servers' settings files"
     )]
     Server {
         /// The name in the certificate.

@@ -164,11 +164,13 @@ pub enum LookError {
     )]
     Watches,
     /// No server has the resource's slot (its shard of the lock table), or the queried server does not.
-    #[error("slot {slot} of the resource is not served there now; ask again in a moment")]
+    #[error(
+        "slot {slot} of the resource is not being served by that server now; try again in a moment"
+    )]
     NoMaster { slot: u32 },
     /// The resource's master does not answer.
     #[error(
-        "server {server} masters the resource and does not answer: {why}; ask again in a moment"
+        "server {server} is the resource's master and does not respond: {why}; try again in a moment"
     )]
     NotReached { server: u64, why: String },
     /// The answer is too large.
@@ -182,7 +184,7 @@ pub enum LookError {
     /// The request is malformed.
     #[error(transparent)]
     Wire(#[from] WireError),
-    #[error("the lock server is stopping; ask again when it is back")]
+    #[error("the lock server is stopping; try again when it is back")]
     Stopping,
     #[error("the server has not found its cluster yet; try another one, or try again later")]
     Starting,

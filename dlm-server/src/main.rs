@@ -115,7 +115,7 @@ fn serve(loaded: &Loaded) -> ExitCode {
         warn!("{note}");
     }
     match layout(settings) {
-        Ok(lines) => lines.iter().for_each(|line| info!("the machine {line}")),
+        Ok(lines) => lines.iter().for_each(|line| info!("the host {line}")),
         Err(warning) => warn!("{warning}"),
     }
     if env::var_os("RUST_BACKTRACE").is_none() {
@@ -179,7 +179,7 @@ fn stalled(time: Duration) {
         process::exit(1);
     });
     let line = format!(
-        "dlm-server: the server's loop has stalled for {} s, so the server ends; start it again\n",
+        "dlm-server: the server's loop has stalled for {} s, so the server is exiting; start it again\n",
         time.as_secs()
     );
     let _ = io::stderr().write_all(line.as_bytes());
@@ -241,7 +241,7 @@ async fn try_fence(settings: &Settings, name: Option<&str>) -> ExitCode {
             let name = dlm_core::visible(machine.name());
             match fencer.try_out(machine).await {
                 Ok(()) => {
-                    let printed = print(&format!("{name}: its agent says that it is on\n"));
+                    let printed = print(&format!("{name}: its fence agent says that it is on\n"));
                     code.get_or_insert(printed);
                 }
                 Err(why) => {
@@ -260,7 +260,7 @@ async fn try_fence(settings: &Settings, name: Option<&str>) -> ExitCode {
     }
     code.unwrap_or_else(|| {
         let of = name.map(|name| format!(" for {name:?}")).unwrap_or_default();
-        eprintln!("dlm-server: there is no [[fence]] table{of}; add one to the file of --config (docs/fencing.md)");
+        eprintln!("dlm-server: there is no [[fence]] table{of}; add one to the --config file (see docs/fencing.md)");
         ExitCode::from(USAGE)
     })
 }

@@ -165,7 +165,7 @@ impl Metrics {
         registry.register_with_unit("process_start_time", help, Unit::Seconds, started);
         let mut names = Names(registry.sub_registry_with_prefix(PREFIX));
         let version = Info::new([("version", env!("CARGO_PKG_VERSION"))]);
-        names.0.register("build", "The program", version);
+        names.0.register("build", "Version of the program", version);
         names.0.register_collector(Box::new(CertificateExpiry(tls)));
         let troubles = Family::default();
         names
@@ -181,7 +181,7 @@ impl Metrics {
             http: HttpMetrics::new(&mut names),
             steps: names.seconds(
                 "step",
-                "Duration of one turn of the loop that serves locks and leases",
+                "Duration of one iteration of the event loop that serves locks and leases",
                 &STEP_SECONDS,
             ),
             registry: Arc::default(),
@@ -214,7 +214,7 @@ struct CertificateExpiry(Option<Tls>);
 impl Collector for CertificateExpiry {
     fn encode(&self, mut to: DescriptorEncoder<'_>) -> fmt::Result {
         let (name, unit) = ("certificate_expiry_timestamp", Some(&Unit::Seconds));
-        let help = "When the certificate or its authority's expires, in seconds since 1970";
+        let help = "Expiry time of the certificate or of its CA certificate, in seconds since 1970";
         let to = to.encode_descriptor(name, help, unit, MetricType::Gauge)?;
         let at = self.0.as_ref().and_then(Tls::expires_at);
         at.map_or(Ok(()), |at| ConstGauge::new(at).encode(to))
@@ -227,7 +227,7 @@ struct Troubles(Family<TroubleLabels, Gauge>);
 
 impl Collector for Troubles {
     fn encode(&self, mut to: DescriptorEncoder<'_>) -> fmt::Result {
-        let help = "1 for each server or session whose link to this server is in trouble";
+        let help = "1 for each server or session that has a problem with its link to this server";
         self.0
             .encode(to.encode_descriptor("link_trouble", help, None, MetricType::Gauge)?)
     }
@@ -243,12 +243,18 @@ fn since_epoch() -> Duration {
 impl LogMetrics {
     fn new(names: &mut Names<'_>) -> Self {
         Self {
-            applied: names.counter("raft_entries_applied", "Entries applied to the state"),
-            proposed: names.counter("raft_entries_proposed", "Entries proposed by this server"),
+            applied: names.counter(
+                "raft_entries_applied",
+                "Raft log entries applied to the cluster state",
+            ),
+            proposed: names.counter(
+                "raft_entries_proposed",
+                "Raft log entries proposed by this server",
+            ),
             disk_writes: names.counter("disk_writes", "Writes to the disk"),
             disk_syncs: names.counter("disk_syncs", "Synchronous disk writes"),
             leader: names.gauge("leader", "1 if this server is the leader"),
-            term: names.gauge("term", "Raft's term"),
+            term: names.gauge("term", "Current Raft term"),
             false_failovers: names.counter(
                 "false_failovers",
                 "Leases of this server that expired although it was running",
@@ -277,7 +283,10 @@ impl LockMetrics {
             ),
             denials: Denials::new(names),
             callbacks: names.counter("blocking_callbacks", "Blocking callbacks sent"),
-            waiting: names.gauge("waiting", "Requests and conversions that wait now"),
+            waiting: names.gauge(
+                "waiting",
+                "Requests and conversions that are currently waiting",
+            ),
         }
     }
 }
@@ -339,7 +348,7 @@ impl SlotMetrics {
 
 impl FrameMetrics {
     fn new(names: &mut Names<'_>) -> Self {
-        let frames = ("frames", "Frames of clients' streams");
+        let frames = ("frames", "Frames received and sent on client streams");
         let [received, sent] = names.each(frames, "direction", ["in", "out"]);
         Self { received, sent }
     }

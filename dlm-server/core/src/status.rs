@@ -47,7 +47,7 @@ pub enum Refusal {
     OrphanMode,
     /// The session has not opened this lockspace (-EINVAL).
     NoSuchLockspace,
-    /// The lock has an operation in progress; wait for its answer or cancel it (-EBUSY).
+    /// The lock has an operation in progress; wait for its reply or cancel it (-EBUSY).
     Busy,
     /// The lock was already cancelled, and no conversion was requested since (-EINVAL).
     AlreadyCancelled,
@@ -72,12 +72,14 @@ impl Refusal {
             Self::LockIdInUse => "the lock id is in use in this session; choose another",
             Self::NoSuchLock => "this session has no lock of that id",
             Self::NoSuchOrphan => "this session has no orphan of that name",
-            Self::OrphanMode => "the orphan of that name is held in another mode; ask for that one",
+            Self::OrphanMode => {
+                "the orphan of that name is held in another mode; request that mode"
+            }
             Self::NoSuchLockspace => "open the lockspace in this session first",
-            Self::Busy => "the lock has an operation in progress; wait for its answer or cancel it",
+            Self::Busy => "the lock has an operation in progress; wait for its reply or cancel it",
             Self::AlreadyCancelled => "the lock was already cancelled, and has no waiting request",
             Self::LocksPerSession => "the session has reached its limit of locks; unlock some",
-            Self::QueueLength => "too many locks queue on this resource; try again later",
+            Self::QueueLength => "too many locks are queued on this resource; try again later",
             Self::Resources => "the server has reached its limit of resources; try again later",
             Self::NoSuchSession => "the session is not known to the server; join again",
         }

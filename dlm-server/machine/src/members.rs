@@ -75,7 +75,7 @@ pub enum ChangeRefusal {
     Member,
     #[error("the server is not a member; add it as a learner first")]
     NotMember,
-    #[error("the server has a vote already")]
+    #[error("the server is already a voter")]
     Voter,
     /// The change would exceed [`MEMBERS_MAX`] or [`VOTERS_MAX`].
     #[error(
@@ -83,7 +83,7 @@ pub enum ChangeRefusal {
     )]
     Full,
     /// Without a voter the cluster could commit nothing.
-    #[error("the server is the last voter; give another one a vote first")]
+    #[error("the server is the last voter; make another server a voter first")]
     LastVoter,
 }
 

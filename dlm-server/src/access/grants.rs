@@ -15,7 +15,7 @@ impl Caller {
         Err(self.denial("have a session", "lockspaces = [...]"))
     }
 
-    /// Checks that the caller may give orders to the nodes of a volume, or of at least one if the name is empty.
+    /// Checks that the caller may send commands to the nodes of a volume, or of at least one if the name is empty.
     pub(crate) fn check_orders(&self, volume: &str) -> Result<(), Status> {
         let named = |orders: &[Pattern]| match volume {
             "" => !orders.is_empty(),
@@ -25,21 +25,21 @@ impl Caller {
             return Ok(());
         }
         Err(match volume {
-            "" => self.denial("give orders to nodes", "orders = [...]"),
+            "" => self.denial("send node commands", "orders = [...]"),
             _ => self.denial(
-                &format!("give orders to the nodes of {volume:?}"),
+                &format!("send commands to the nodes of {volume:?}"),
                 &format!("orders = [{volume:?}]"),
             ),
         })
     }
 
-    /// Checks that the caller may order a fence. A lone server needs no setting `servers`, so the names in the server's
+    /// Checks that the caller may request a fence. A lone server needs no setting `servers`, so the names in its
     /// `own` certificate count, too.
     pub(crate) fn check_fence(&self, own: &[String]) -> Result<(), Status> {
         if self.has(|known| !own.is_empty() && known.names == own) {
             return Ok(());
         }
-        let denial = |error| format!("only lock servers may order a fence, and {error}");
+        let denial = |error| format!("only lock servers may request a fence, and {error}");
         self.server()
             .map_err(|error| Status::permission_denied(denial(error)))
     }
@@ -58,7 +58,8 @@ impl Caller {
     pub(crate) fn denial(&self, what: &str, lacks: &str) -> Status {
         let name = self.name().unwrap_or_default();
         denial::status(format!(
-            "{CERTIFICATE} {name:?} may not {what}; it needs a rule [[access]] with {lacks} in the servers' files"
+            "{CERTIFICATE} {name:?} may not {what}; it needs a rule [[access]] with {lacks} in the servers' settings \
+             files"
         ))
     }
 
@@ -67,7 +68,7 @@ impl Caller {
         if self.sees_all() || self.has(|known| visible(known).any(|list| !list.is_empty())) {
             return Ok(());
         }
-        Err(self.denial("look at the cluster", "look = [...]"))
+        Err(self.denial("inspect the cluster", "look = [...]"))
     }
 
     /// Checks a request for one lockspace. An empty name asks for all that the caller [`sees`](Self::sees).
@@ -76,7 +77,7 @@ impl Caller {
             "" => self.check_look(),
             _ if self.sees(lockspace) => Ok(()),
             _ => Err(self.denial(
-                &format!("look at lockspace {lockspace:?}"),
+                &format!("inspect lockspace {lockspace:?}"),
                 &format!("look = [{lockspace:?}]"),
             )),
         }

@@ -179,11 +179,12 @@ impl Fencer {
         let mut found = all.filter(|(_, machine)| machine.runs(session));
         match (found.next(), found.next()) {
             (Some((_, one)), Some((_, other))) => Err(format!(
-                "the [[fence]] tables of {} and {} both fit {session:?}; correct their `sessions`",
+                "the [[fence]] tables of {} and {} both match {session:?}; correct their `sessions`",
                 one.name, other.name
             )),
             (None, _) if self.command.is_none() => Err(format!(
-                "no [[fence]] table fits {session:?}; add one, add that name to a table's `sessions`, or use a machine's name as --name"
+                "no [[fence]] table matches {session:?}; add one, add that name to a table's `sessions`, or use a \
+                 host's name as --name"
             )),
             (found, _) => Ok(found.map(|(at, _)| at)),
         }
@@ -220,8 +221,8 @@ impl Fencer {
         let lines: Vec<String> = lines.collect();
         if lines.is_empty() && self.machines().any(|one| one.server.is_none()) {
             return Err(
-                "no [[fence]] table is known to be a lock server's machine, so a server could switch itself off; \
-                 give each table `server = ID`, or `server = 0` if its machine runs none",
+                "no [[fence]] table is known to describe a lock server's host, so a server could power itself off; \
+                 give each table `server = ID`, or `server = 0` if its host runs no lock server",
             );
         }
         Ok(lines)
@@ -305,12 +306,12 @@ impl Fencer {
             Decision::Go => Ok(None),
             Decision::GoAlone => Ok(Some((majority, voters))),
             Decision::Wait(why) => {
-                tracing::warn!(session = session.0, "the fence waits: {why}");
+                tracing::warn!(session = session.0, "the fence is postponed: {why}");
                 Err(why)
             }
             Decision::HandOver(to) => {
                 let why = format!(
-                    "the machine runs the leader, which hands over to server {}",
+                    "the host runs the leader, which is first transferring the leadership to server {}",
                     to.0
                 );
                 tracing::info!(session = session.0, "{why}");
@@ -340,11 +341,12 @@ impl Fencer {
         match self.power_of(machine).await? {
             Power::On => Ok(()),
             Power::Off => Err(
-                "its agent says that it is off; if it is running, its options name another machine"
+                "its fence agent says that it is off; if the host is running, the table's options refer to a \
+                 different host"
                     .into(),
             ),
             Power::Unknown => {
-                Err("its agent has no action `status`, so only a real fence can try it".into())
+                Err("its fence agent has no action `status`, so only a real fence can test the agent".into())
             }
         }
     }
@@ -367,8 +369,8 @@ impl Fencer {
         }
         if let Some(twin) = self.twin_of(machine, &metadata) {
             return Err(format!(
-                "its options name the same machine as those of {}, so a fence would hit the wrong one; correct them, \
-                 or give one machine's further names as `sessions`",
+                "its options refer to the same host as those of {}, so the wrong host would be fenced; correct the \
+                 options, or list a host's additional names in `sessions`",
                 twin.name
             ));
         }
@@ -549,7 +551,7 @@ mod tests {
     async fn no_agent_runs_unless_the_session_may_write_and_matches_exactly_one_table() {
         let (fencer, dir) = fencer("", None);
         assert_eq!(fence(&fencer, "one", 0, false).await, None);
-        for (name, why) in [("one:77", "no [[fence]] table"), ("both", "both fit")] {
+        for (name, why) in [("one:77", "no [[fence]] table"), ("both", "both match")] {
             assert!(fence(&fencer, name, 0, true).await.unwrap().contains(why));
         }
         assert_eq!(input(&dir), "");

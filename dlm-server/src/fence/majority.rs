@@ -1,17 +1,23 @@
-//! Decides whether the lock servers' Raft leader may fence (switch off) a machine, which may itself run a lock server.
-//! **No server switches off its own machine, and no fence takes down the majority that must record it in the log.**
+//! Decides whether the lock servers' Raft leader may fence (power off) a host now.
 //!
-//! A fence is *exclusive* if no other fence that may take down a server runs at the same time.
+//! The host may itself run a lock server. Powering it off could then kill the leader in the middle of the fence, or
+//! destroy the quorum that must record the fence in the log. So **no server powers off its own host, and no fence takes
+//! down the majority of the voters** (the servers that vote in Raft).
 //!
-//! | the machine runs | then |
+//! In this table, *exclusively* means that no other fence that might take down a server runs at the same time.
+//!
+//! | what the host runs | decision |
 //! |---|---|
-//! | no voter | it is fenced concurrently with other machines |
-//! | a voter, without which the running voters are no majority | the fence waits |
-//! | the leader | another voter takes the lead, and fences the machine |
-//! | another voter | it is fenced exclusively |
-//! | perhaps a voter, since some voter's machine is unknown | it is fenced exclusively |
+//! | no voter | The host is fenced concurrently with other hosts. |
+//! | a voter without which the running voters are not a majority | The fence waits. |
+//! | the leader | Another voter becomes the leader, and fences the host. |
+//! | another voter | The host is fenced exclusively. |
+//! | possibly a voter, because some voter's host is unknown | The host is fenced exclusively. |
 //!
-//! In the last case, if the majority is at risk, the fence first waits for servers that an earlier fence took down.
+//! In the last case, if the majority is at risk, the fence first waits for the servers that an earlier fence took down
+//! to come back.
+//!
+//! The code calls a host a `machine`, after the key of that name in a `[[fence]]` table.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
@@ -77,8 +83,8 @@ impl Majority {
                 rest.len() <= needed && voters.iter().any(|one| one.runs && one.machine.is_none());
             return match self.awaited(now, machine, voters).filter(|_| is_at_risk) {
                 Some(ServerId(down)) => Decision::Wait(format!(
-                    "server {down} is down since the last fence, and this machine may run another; start server \
-                     {down}, or set `server` in the [[fence]] tables"
+                    "server {down} has been down since the last fence, and this host may run another server; start \
+                     server {down}, or set `server` in the [[fence]] tables"
                 )),
                 None => Decision::GoAlone,
             };
@@ -86,11 +92,11 @@ impl Majority {
         if rest.len() < needed {
             let remedy = match voters.iter().find(|one| !one.runs && !is_there(one)) {
                 Some(down) => format!("start server {}", down.server.0),
-                None => "switch it off by hand, or add servers".into(),
+                None => "power off the host manually, or add servers".into(),
             };
             let there = there.server.0;
             return Decision::Wait(format!(
-                "the machine runs server {there}, without which no majority would remain; {remedy}"
+                "the host runs server {there}, without which no majority would remain; {remedy}"
             ));
         }
         if rest.contains(&us) {
@@ -99,7 +105,7 @@ impl Majority {
         let last = self.handed_over.get(&session);
         if last.is_some_and(|&at| now < at + HAND_OVER_AGAIN) {
             return Decision::Wait(
-                "the machine runs the leader, which hands over again within 3 minutes".into(),
+                "the host runs the leader, which will transfer the leadership again within 3 minutes".into(),
             );
         }
         // Choose the next voter by id, so that a third server gets the lead if two have to be fenced.
@@ -197,8 +203,8 @@ mod tests {
             assert_eq!(decide(machine, text), decision, "{machine} of {text}");
         }
         for (machine, text, words) in [
-            (1, "r", "by hand"),
-            (2, "rr", "by hand"),
+            (1, "r", "manually"),
+            (2, "rr", "manually"),
             (1, "rrd", "start server 3"),
             (2, "rrd", "start server 3"),
         ] {

@@ -95,7 +95,7 @@ impl Metadata {
                 .filter(|old| old.1 != meaning)
             {
                 return Err(format!(
-                    "takes `{other}` and `{name}` for one option; remove one"
+                    "treats `{other}` and `{name}` as the same option; remove one"
                 ));
             }
             if NO_FENCE.contains(&&*id) {
@@ -251,7 +251,7 @@ mod tests {
     fn only_a_harmful_mistake_stops_a_fence() {
         for (given, why, stops) in [
             ("missing-as-off=0", "cannot turn", true),
-            ("plug=1,port=2", "one option", true),
+            ("plug=1,port=2", "the same option", true),
             ("ACTION=monitor", "would not fence", true),
             ("ssl=0", "cannot turn", false),
             ("nodename=two", "has no option", false),

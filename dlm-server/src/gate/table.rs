@@ -13,7 +13,7 @@ pub const FAULTS_MAX: usize = 1024;
 
 /// The injection would exceed [`FAULTS_MAX`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Error)]
-#[error("there are {FAULTS_MAX} faults already; heal some first")]
+#[error("there are {FAULTS_MAX} injected faults already; end some with dlm fault heal")]
 pub struct FaultsFull;
 
 #[derive(Clone, Debug, PartialEq, Eq)]

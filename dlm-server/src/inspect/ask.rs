@@ -59,8 +59,8 @@ where
     Ok(answers)
 }
 
-/// Asks the live sessions that are `wanted` which tasks use their locks. Returns the reports and the unresponsive
-/// sessions.
+/// Asks the live sessions that are `wanted` which tasks use their locks. Returns the reports, and the sessions
+/// that did not reply.
 pub(super) async fn holders<L: Look>(
     look: &L,
     wanted: impl Fn(&SessionId) -> bool + Send + 'static,
@@ -198,7 +198,7 @@ pub(super) async fn with_timeout<T>(
 }
 
 pub(super) fn timeout_reason(waited: Duration) -> String {
-    format!("it did not answer within {} s", waited.as_secs())
+    format!("it did not respond within {} s", waited.as_secs())
 }
 
 fn status_reason(status: &Status) -> String {

@@ -93,7 +93,7 @@ impl Scope {
             return Ok(());
         }
         Err(Status::resource_exhausted(
-            "too many locks wait for one graph; ask for less with dlm graph --lockspace, --resource or \
+            "too many locks are waiting to fit into one graph; ask for less with dlm graph --lockspace, --resource or \
              --cycles-only, or list them with dlm locks --waiting",
         ))
     }

@@ -183,7 +183,7 @@ async fn end_wait_of<L: Look>(
             session,
             lock,
             server = server.0,
-            "ended a wait to break a deadlock"
+            "failed a waiting request to break a deadlock"
         );
     }
     Ok(ended)
@@ -211,7 +211,10 @@ async fn end_remote_wait<L: Look>(
         Ok(reply) => Ok(reply.into_inner().ended),
         // The deadlock remains, and the next search finds it again.
         Err(why) => {
-            debug!(server = server.0, why, "cannot end the victim's wait");
+            debug!(
+                server = server.0,
+                why, "cannot fail the deadlock victim's request"
+            );
             Ok(false)
         }
     }

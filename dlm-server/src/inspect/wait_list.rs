@@ -44,7 +44,7 @@ pub(super) async fn answer<L: Look>(
         let files = (!request.path.is_empty()).then(|| list.files_at(&request.path));
         if files.as_ref().is_some_and(BTreeSet::is_empty) {
             return Err(Status::not_found(
-                "no node reports a file with this path; give its number from ls -i as the resource",
+                "no node reports a file with this path; give its inode number from ls -i as the resource",
             ));
         }
         Ok(list.reply(request.cycles_only, |edge| {

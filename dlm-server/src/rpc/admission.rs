@@ -188,7 +188,7 @@ impl ServiceContext {
                 Reservation::Reserved => return Ok(()),
                 Reservation::InDoubt => sleep(DOUBT_PAUSE).await,
                 Reservation::Full => {
-                    let what = format!("have more sessions than {max}, dead ones included");
+                    let what = format!("have more sessions than {max}, including dead sessions");
                     return Err(caller.denial(&what, "a higher sessions-max"));
                 }
             }

@@ -95,7 +95,7 @@ impl ServiceContext {
                 );
             }
             if found.is_empty() && !logged.is_empty() {
-                info!("the settings of the servers that answer agree");
+                info!("the settings of all reachable servers now agree");
             }
             logged = found;
             if reply.reports.len() >= running.len() {

@@ -1,12 +1,15 @@
-//! Lets an administrator's certificate pass on the attestation of another certificate's session, as a node does with
-//! another host's clean-shutdown record.
+//! Lets a client with an administrator's certificate attest for a session that belongs to another certificate. To
+//! *attest* is to prove that a session has stopped writing, so that it needs no fence. For example, a node does this
+//! when it finds another host's clean-shutdown record on the volume.
 //!
-//! The cluster stores only a digest of a session's nonce and its *owner*, the name in its certificate. The server tries
-//! the names that the owner may have, so the nonce is still the proof. An administrator gains no right by that, because
-//! it may evict the session and confirm its fence anyway.
+//! The proof is the session's secret nonce. However, the cluster stores only a digest of the nonce together with the
+//! session's *owner*, which is the name in the session's certificate. The server therefore computes the digest for each
+//! name that the owner may have. This gives an administrator no new permission, because an administrator may evict the
+//! session and confirm its fence anyway.
 //!
-//! Clean-shutdown record matter most after all servers have restarted, and forgotten the owners. Most sessions are
-//! named after theirs. A note in the data directory has the other owners.
+//! Clean-shutdown records matter most after all servers have restarted, when the servers have forgotten the owners.
+//! Most sessions are named after their owner, so the owner can be derived from the session's name. The remaining owners
+//! are stored in a file in the data directory.
 
 use std::collections::BTreeSet;
 use std::path::Path;
@@ -28,7 +31,7 @@ impl ServiceContext {
         caller: &Caller,
         attest: Attest,
     ) -> Result<Option<u128>, Status> {
-        if caller.operator("vouch for others").is_err() {
+        if caller.operator("attest for other certificates").is_err() {
             return Ok(None);
         }
         let handle = self.handle()?;
@@ -40,7 +43,7 @@ impl ServiceContext {
         Ok(session.map(|one| one.nonce))
     }
 
-    /// Reads the note. A failure only costs a fence, so the server goes on.
+    /// Reads the file of owners. A failure costs at most an unnecessary fence, so the server continues.
     pub(crate) fn load_owners(&self, dir: &Path) {
         match note::read(dir, OWNERS) {
             Ok(text) => self.owners().noted = BTreeSet::from_iter(text.lines().map(String::from)),
@@ -48,7 +51,7 @@ impl ServiceContext {
         }
     }
 
-    /// Rewrites the note if a node has an owner that it lacks.
+    /// Rewrites the file of owners if the owner of some node is missing from it.
     pub(super) async fn save_owners(self: &Arc<Self>, dir: &Path) {
         let (Ok(handle), context) = (self.handle(), Arc::clone(self)) else {
             return;

@@ -108,14 +108,14 @@ impl ClusterService {
         let asked = introduce(ours, &self.context.channels, endpoint).await;
         let theirs = asked.map_err(|why| {
             Status::failed_precondition(format!(
-                "no server answers at {endpoint} ({why}); start it first, with --id {} --join and a --peer of \
+                "no server responds at {endpoint} ({why}); start it first, with --id {} --join and a --peer of \
                  this cluster",
                 server.0
             ))
         })?;
         if theirs.server != server {
             return Err(Status::failed_precondition(format!(
-                "server {} answers at {endpoint}, not server {}; correct the number or the address",
+                "server {} is listening at {endpoint}, not server {}; correct the number or the address",
                 theirs.server.0, server.0
             )));
         }

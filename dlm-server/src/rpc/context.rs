@@ -237,7 +237,7 @@ impl ServiceContext {
         let running = match &mut *self.stage() {
             Stage::Starting | Stage::Failed => {
                 return Err(Status::unavailable(
-                    "the server is starting; ask again in a moment",
+                    "the server is starting; try again in a moment",
                 ));
             }
             Stage::Founding(founder) => {

@@ -65,7 +65,7 @@ impl FaultService {
     fn check_caller<T>(&self, request: &Request<T>) -> Result<(), Status> {
         let caller = self.0.caller(request)?;
         let server = caller.server();
-        server.or_else(|_| caller.operator("make faults"))?;
+        server.or_else(|_| caller.operator("inject faults"))?;
         Ok(())
     }
 
@@ -95,7 +95,7 @@ impl FaultService {
             let channels = self.0.channels.clone();
             asking.spawn(async move {
                 let passed = timeout(FORWARD_WAIT_MAX, request.send(&channels, &endpoint)).await;
-                let late = Err(format!("no answer in {} s", FORWARD_WAIT_MAX.as_secs()));
+                let late = Err(format!("no reply within {} s", FORWARD_WAIT_MAX.as_secs()));
                 let why = passed.unwrap_or(late).err()?;
                 Some(Missed { server, why })
             });

@@ -75,7 +75,7 @@ impl ServiceContext {
                         warn!("{FENCE_FAILS}: {why}")
                     }
                     None if all.remove(name).is_some() => {
-                        info!("the agent for {name} answers again")
+                        info!("the agent for {name} is responding again")
                     }
                     _ => {}
                 });

@@ -1,11 +1,14 @@
-//! What a server without a fence does in a cluster whose other servers have one.
+//! Handles a server that has no fence configured, in a cluster whose other servers have one.
 //!
-//! A volume may rely on their fence without having opened its lockspace as `fenced`. So this server never takes the end
-//! of a lease for such a volume's fence. If it leads while a fence is due, it offers the lead to a server that has one.
+//! A volume may rely on the other servers' fence without having opened its lockspace as `fenced`. If this server
+//! treated the expiry of a lease as sufficient for such a volume, it could release the locks of a node that is still
+//! writing. So it never does. If it is the leader when a fence is due, it offers the leadership to a server that has a
+//! fence.
 //!
-//! A server counts as *fencing* until it answers that it has no fence. That holds while it is down, and after its
-//! removal, until another member has a fence. So servers store the list, and pass it on to new ones. From its start
-//! until a majority has answered, a server assumes that some other has a fence.
+//! For this, each server keeps a list of the *fencing* servers. A server counts as fencing until it replies that it has
+//! no fence. It still counts while it is down. It even counts after its removal from the cluster, until another member
+//! has a fence. The servers therefore store the list on disk, and pass it on to new servers. After a server starts, it
+//! assumes that some other server has a fence until a majority has replied.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
@@ -157,7 +160,9 @@ impl ServiceContext {
             let can_fence = self.fencing_servers.borrow().contains(&server)
                 && seen.members.get(&server) == Some(&true);
             if can_fence && !took.contains(&process) && self.hand_over(process.server).await {
-                info!("this server has no fence, and has handed the lead to server {server}");
+                info!(
+                    "this server has no fence configured, and has transferred the leadership to server {server}"
+                );
                 return took.push(process);
             }
         }
@@ -193,7 +198,8 @@ impl ServiceContext {
         }
         if !list.is_empty() {
             warn!(
-                "this server has no fence, and volumes rely on that of the servers {list}; copy it into its settings"
+                "this server has no fence configured, but volumes rely on the fence of the servers {list}; copy \
+                 their fence settings to this server"
             );
         }
         if let Ok(Err(error)) =

@@ -38,7 +38,8 @@ async fn is_answered(channel: Channel, bytes: usize) -> Option<bool> {
 
 fn warning(server: ServerId) -> String {
     format!(
-        "large packets to server {} get lost, and small ones pass; give both hosts and their switch ports the same MTU",
+        "large packets to server {} get lost, but small packets arrive; give both hosts and their switch ports the \
+         same MTU",
         server.0
     )
 }
@@ -69,7 +70,10 @@ impl ServiceContext {
                 self.narrow_links.send_modify(|all| match is_narrow {
                     true if all.insert(*server) => warn!("{}", warning(*server)),
                     false if all.remove(server) => {
-                        info!(server = server.0, "large packets no longer get lost alone")
+                        info!(
+                            server = server.0,
+                            "the link no longer drops only large packets"
+                        )
                     }
                     _ => {}
                 });

@@ -40,7 +40,7 @@ impl wire::rights_server::Rights for RightsService {
             }
             Right::Unspecified => {
                 return Err(Status::invalid_argument(
-                    "name a right that this server knows",
+                    "unknown permission; name a permission that this server knows",
                 ));
             }
         };

@@ -120,5 +120,5 @@ pub(crate) async fn introduce(
             .map_err(|error| error.to_string())
     };
     let answered = timeout(CONNECT_WAIT_MAX, ask).await;
-    answered.unwrap_or_else(|_| Err("it does not answer".into()))
+    answered.unwrap_or_else(|_| Err("it does not respond".into()))
 }

@@ -165,11 +165,13 @@ async fn connect(
         let welcome = convert::peer_welcome(&welcome).map_err(|error| error.to_string())?;
         if welcome.server != server {
             let is = welcome.server.0;
-            return Err(format!("server {is} answers there; correct the address"));
+            return Err(format!(
+                "that address belongs to server {is}; correct the address"
+            ));
         }
         Ok(replies)
     };
-    let late = || "it does not answer".to_owned();
+    let late = || "it does not respond".to_owned();
     timeout(channel::CONNECT_WAIT_MAX, open)
         .await
         .unwrap_or_else(|_| Err(late()))

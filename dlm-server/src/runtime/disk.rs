@@ -177,18 +177,18 @@ impl Disk {
         (self.done, self.silent_seconds) = (number, 0);
     }
 
-    /// Counts a second in which the server ran, and fails if the disk has not answered for `SILENT_SECONDS_MAX`.
+    /// Counts a second in which the server ran, and fails if the disk has not responded for `SILENT_SECONDS_MAX`.
     pub(super) fn count_second(&mut self) -> Result<(), StorageError> {
         self.silent_seconds += u32::from(self.done < self.given);
         let (name, seconds) = (&self.name, self.silent_seconds);
         if seconds >= SILENT_SECONDS_MAX {
             return Err(failure(
                 name,
-                &format!("the disk has not answered for {seconds} s"),
+                &format!("the disk has not responded for {seconds} s"),
             ));
         }
         if seconds >= SILENT_SECONDS_LOGGED && seconds.is_power_of_two() {
-            warn!("the disk of {name} has not answered for {seconds} s; check the disk");
+            warn!("the disk of {name} has not responded for {seconds} s; check the disk");
         }
         Ok(())
     }

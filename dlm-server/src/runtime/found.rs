@@ -1,8 +1,11 @@
-//! Determines a server's cluster: reads it from the disk, forces a new one after a lost majority, or founds (creates)
-//! or joins one by exchanging *introductions*, in which servers tell each other their identities.
+//! Determines which cluster a starting server belongs to.
 //!
-//! If the server's file of authorities names a cluster, as on the hosts of `dlm cluster`, the server founds none and
-//! serves no other, whatever its settings say.
+//! Normally the server reads its cluster's identity from disk. A server without storage founds (creates) a cluster or
+//! joins one, by exchanging *introductions*, in which servers tell each other their identities. This module also forces
+//! a new cluster after the majority of the servers has been lost.
+//!
+//! A host that was set up with `dlm cluster` must never create a second cluster by accident, so its CA file names its
+//! cluster. A server with such a file founds no cluster and serves no other cluster, whatever its settings say.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -42,7 +45,9 @@ pub(super) async fn open_storage(
 ) -> Result<OpenedStorage, ServeError> {
     let Some(dir) = &config.data else {
         if trusted(config) != TrustedCluster::Any {
-            error!("this host has a cluster, and a server without --data would be a second one");
+            error!(
+                "this host already belongs to a cluster, and a server without --data would create a second cluster"
+            );
             return Err(FoundingError::NobodyToJoin.into());
         }
         return Ok(in_memory::create_storage(config, bound)?);
@@ -100,7 +105,7 @@ fn check_cluster(dir: &Path, stored: ClusterId, config: &Config) -> Result<(), S
     Err(StorageError::Mixed {
         dir: dir.to_owned(),
         what: format!(
-            "they are of cluster {:032x}, and this host is in {ours:032x}",
+            "they belong to cluster {:032x}, and this host is in cluster {ours:032x}",
             stored.0
         ),
     })
@@ -115,7 +120,8 @@ async fn found_or_join(
     let has_cluster = trusted(config) != TrustedCluster::Any;
     if has_cluster && config.peers.keys().all(|one| *one == config.server) {
         error!(
-            "only dlm cluster init founds this host's cluster; see \"All servers are lost\" in docs/troubleshooting.md"
+            "only dlm cluster init may create this host's cluster; see \"All servers are lost\" in \
+             docs/troubleshooting.md"
         );
         let dir = dir.to_owned();
         return Err(StorageError::NotCreated { dir }.into());
@@ -130,7 +136,7 @@ async fn found_or_join(
     let (mut logged, mut failures) = (None, BTreeMap::new());
     loop {
         if ask_all(config, context, &mut failures).await? {
-            debug!("all peers answered");
+            debug!("all peers replied");
         }
         let decision = context.decide(|decision| create(dir, decision))?;
         match decision {

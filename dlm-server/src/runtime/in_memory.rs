@@ -60,7 +60,7 @@ pub(super) fn create_storage(
     if former.wait_us > 0 {
         let wait = Duration::from_micros(former.wait_us);
         info!(
-            "clients of the former server at {bound} may still hold locks: this one grants none for {wait:.1?}; \
+            "clients of the former server at {bound} may still hold locks: this server grants no locks for {wait:.1?}; \
              with --data a restart keeps locks and does not wait"
         );
     }

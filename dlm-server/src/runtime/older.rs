@@ -55,8 +55,8 @@ pub(super) async fn timing(
     theirs.check().ok()?;
     if (session_ms, server_ms) != (ms(own.session_lease_us), ms(own.server_lease_us)) {
         warn!(
-            "older servers run with session-lease-ms = {session_ms} and server-lease-ms = {server_ms}, so this one \
-             does too; its own settings apply if you restart it after all servers are upgraded"
+            "older servers run with session-lease-ms = {session_ms} and server-lease-ms = {server_ms}, so this \
+             server uses these values too; its own settings apply if you restart it after all servers are upgraded"
         );
     }
     Some(theirs)

@@ -468,7 +468,7 @@ impl ServerTask {
             vital.spawn("compares the servers' settings", aside::run(compare));
         }
         vital.spawn(
-            "tries large packets",
+            "probes links with large packets",
             aside::run(Arc::clone(&self.context).check_packets()),
         );
         if let Some(fencer) = self.context.fencer.clone() {

@@ -1,5 +1,5 @@
-//! The lock server's open streams to client sessions: the queue of unsent messages (*outbox*) of each, and the
-//! inspection queries that ask a session for its lock holders or glocks (cached locks).
+//! The lock server's open streams to client sessions. Each stream has a queue of unsent messages, its *outbox*. This
+//! module also tracks the inspection queries that ask a session for its lock holders or its glocks (cached locks).
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
@@ -148,8 +148,8 @@ impl Sessions {
             for (message, flush) in messages {
                 if queue.messages.len() >= OUTPUTS_QUEUED_MAX {
                     queue.fail(Status::resource_exhausted(format!(
-                        "{OUTPUTS_QUEUED_MAX} messages wait to be read; read the stream while sending, and open \
-                         another one"
+                        "{OUTPUTS_QUEUED_MAX} messages are waiting to be read; open a new stream, and keep reading \
+                         it while sending"
                     )));
                     return (false, true);
                 }

@@ -50,8 +50,8 @@ impl StatusWarnings {
         } else if *self.warn_at.get_or_insert_with(|| now.plus(FIRST_US)) <= now {
             self.warn_at = Some(now.plus(AGAIN_US));
             warn!(
-                "this server has no contact with a leader and serves nothing; check that most servers run, that \
-                 `peer` has their addresses, and that they reach this one at {endpoint}"
+                "this server has no contact with a leader and serves nothing; check that a majority of the servers \
+                 is running, that `peer` has their addresses, and that they reach this one at {endpoint}"
             );
         }
     }

@@ -31,7 +31,8 @@ pub(super) fn of_settings(settings: &Settings, given: &Layer) -> Vec<String> {
     if listens_elsewhere(settings, given) {
         let (listen, advertise) = (settings.listen, &settings.advertise);
         let text = format!(
-            "others look for this server at {advertise}, and it listens on {listen}; correct one, unless a proxy connects them"
+            "others look for this server at {advertise}, but it listens on {listen}; correct one of the addresses, \
+             unless a proxy connects them"
         );
         doubts.push((Key::Listen, text));
     }
@@ -70,7 +71,7 @@ pub(super) fn of_rules(rules: &[(Rule, Source)]) -> Vec<String> {
             let name = pattern.text();
             if name.contains(',') || name.trim() != name {
                 doubts.push(format!(
-                    "{source}: {name:?} is one name, with its commas and spaces; give each name quotes of its own"
+                    "{source}: {name:?} is one name, with its commas and spaces; quote each name separately"
                 ));
             }
         }

@@ -53,7 +53,7 @@ const RULE: [&str; 7] = [
 ];
 
 /// The error if `fence` is not an array of tables.
-const NO_MACHINE: &str = "a machine's fence must be a table that begins with a line [[fence]]";
+const NO_MACHINE: &str = "a host's fence must be a table that begins with a line [[fence]]";
 
 /// Reads the file. Invalid entries become mistakes, and the valid ones still count.
 pub(crate) fn read(path: &Path) -> FileContents {
@@ -352,7 +352,7 @@ fn sessions_max(value: &DeValue<'_>) -> Result<usize, String> {
 fn unknown(what: &str, name: &str, meant: Option<&str>, page: &str) -> String {
     match meant {
         Some(meant) => format!("there is no {what} `{name}`; did you mean `{meant}`?"),
-        None => format!("there is no {what} `{name}`; {page} lists all"),
+        None => format!("there is no {what} `{name}`; {page} lists them all"),
     }
 }
 

@@ -49,8 +49,8 @@ impl Resolver {
             let is_server = |name: &String| servers.iter().any(|one| one.matches(name));
             if !names.iter().any(is_server) {
                 found.push(format!(
-                    "no name in the certificate ({}) is among `servers` in the file, by which servers know \
-                     each other; add one",
+                    "no name in the certificate ({}) is among `servers` in the file, which servers use to recognize \
+                     each other; add one of the names",
                     names.join(", ")
                 ));
             }

@@ -259,7 +259,7 @@ impl Resolver {
         }
         if listen.ip().to_canonical().is_unspecified() {
             let text = format!(
-                "{listen} stands for all addresses of this machine, but others need a specific one; give it with \
+                "{listen} stands for all addresses of this host, but others need a specific one; give it with \
                  --advertise HOST:PORT"
             );
             self.report(Key::Listen, text);
@@ -307,7 +307,7 @@ impl Resolver {
                         || "shorten it, or lengthen the other lease".into(),
                         |longer_ms| format!("{longer_ms} is the minimum"),
                     );
-                    let text = format!("{lease_ms} ms does not fit, since {rule}; {remedy}");
+                    let text = format!("{lease_ms} ms is not allowed, because {rule}; {remedy}");
                     self.report(key, text);
                 }
             }

@@ -1,7 +1,9 @@
-//! *Retires* a storage whose log has turned out not to fit its cluster's, so that no server starts with it again.
+//! Marks a server's storage as *retired*, so that no server starts with it again. This is done when the stored log
+//! turns out to contradict the cluster's log, for example because a disk was restored from a backup.
 //!
-//! Only the present leader knows what this server has acknowledged. Without a note on the disk, the server would
-//! forget the finding at its next start, and could help to elect a leader that lacks committed entries.
+//! Only the current leader knows which entries this server has acknowledged, so only that leader's messages can reveal
+//! the problem. Without a mark on the disk, the server would forget the problem at its next start, and could help to
+//! elect a leader that lacks committed entries.
 
 use std::path::Path;
 
@@ -13,10 +15,12 @@ use crate::machine::internal::Rollback;
 pub(crate) fn retire(dir: Option<&Path>, rollback: Rollback) -> StorageError {
     let cause = match rollback {
         Rollback::Ours => {
-            "it lacks entries that this server has acknowledged, so it was restored from a snapshot or backup"
+            "it lacks entries that this server has acknowledged, so it must have been restored from a snapshot or \
+             backup"
         }
         Rollback::Others => {
-            "the leader lacks entries that are committed here, so other servers were restored from a snapshot or backup"
+            "the leader lacks entries that are committed here, so other servers must have been restored from a \
+             snapshot or backup"
         }
     };
     if let Some(Err(error)) = dir.map(|dir| note::write(dir, RETIRED, cause)) {

@@ -39,11 +39,11 @@ pub(super) enum PageError {
     Refused(#[from] Status),
     #[error(transparent)]
     Look(#[from] LookError),
-    #[error("cannot decode an answer: {0}; are the servers of different versions?")]
+    #[error("cannot decode a reply: {0}; are the servers of different versions?")]
     Wire(#[from] WireError),
     #[error("{0} is not valid UTF-8")]
     NotText(&'static str),
-    #[error("the server's loop did not answer within {} s", HEALTH_WAIT_MAX.as_secs())]
+    #[error("the server's loop did not respond within {} s", HEALTH_WAIT_MAX.as_secs())]
     Stuck,
     #[error("this server has no lease from a leader, and grants nothing; see dlm status")]
     NoLease,

@@ -27,17 +27,18 @@ document.addEventListener("click", async (event) => {
     const answer = await fetch(`${link.href}&part`);
     show("history", await answer.text());
   } catch {
-    document.getElementById("history").textContent = "the server does not answer";
+    document.getElementById("history").textContent = "the server is not responding";
   }
   document.getElementById("history").focus();
 });
 
-// The server sends "alive" every second. A frozen server, or a cut network, closes no connection.
+// The server sends "alive" every second. A frozen server or a network partition does not close the
+// connection, so the page needs a timeout.
 const SILENCE_MAX_MS = 3500;
 let silence;
 
 function lost() {
-  live.textContent = "the server does not answer; this page is out of date";
+  live.textContent = "the server is not responding; this page is out of date";
   live.className = "lost";
 }
 

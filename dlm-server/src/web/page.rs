@@ -49,12 +49,12 @@ fn status(fetched: Result<(ClusterStatus, Vec<String>), PageError>, found: &Moun
     };
     let slots = &status.slots;
     let leader = match status.leader {
-        Some(leader) => format!("server {leader} leads"),
-        None => "no server leads".into(),
+        Some(leader) => format!("server {leader} is the leader"),
+        None => "there is no leader".into(),
     };
     let others: String = [
-        (slots.recovering, "recover"),
-        (slots.moving, "move"),
+        (slots.recovering, "are recovering"),
+        (slots.moving, "are moving"),
         (slots.masterless, "have no master"),
     ]
     .into_iter()
@@ -99,7 +99,7 @@ fn servers(status: &ClusterStatus) -> String {
                 one.server.into(),
                 endpoint.into(),
                 one.role.into(),
-                "no answer".into(),
+                "no reply".into(),
                 nothing(),
                 nothing(),
                 nothing(),
@@ -309,7 +309,7 @@ mod tests {
 
     #[test]
     fn a_failed_part_shows_its_error() {
-        assert!(graph(Err(PageError::Stuck)).contains("did not answer"));
+        assert!(graph(Err(PageError::Stuck)).contains("did not respond"));
         assert!(status(Err(PageError::NotText("<b>")), &None).contains("&lt;b&gt;"));
     }
 
@@ -318,6 +318,6 @@ mod tests {
         let warnings = vec!["<b> (1) is silent".into()];
         let html = status(Ok((ClusterStatus::default(), warnings)), &Some(Vec::new()));
         assert!(html.contains("(1) is silent") && !html.contains("<b>"));
-        assert!(html.contains("trouble") && html.contains("no server leads"));
+        assert!(html.contains("trouble") && html.contains("there is no leader"));
     }
 }

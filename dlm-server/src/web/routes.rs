@@ -142,7 +142,7 @@ async fn resource_history<L: Look>(site: SiteState<L>, uri: Uri) -> Reply {
     if !is_exact && text.starts_with(b"/") {
         html += &paragraph(
             "trouble",
-            "this page knows no paths; name a file by its number from ls -i",
+            "this page cannot resolve paths; give the file's inode number, as shown by ls -i",
         );
     }
     if !query.has("part") {
@@ -187,7 +187,7 @@ async fn events<L: Look>(
     };
     let Some(queue) = queue else {
         let text = format!(
-            "{LISTENERS_MAX} pages are open already; close one of them, or look without /events"
+            "{LISTENERS_MAX} pages are open already; close one of them, or use the pages without /events"
         );
         return line(StatusCode::SERVICE_UNAVAILABLE, &text);
     };

@@ -136,7 +136,7 @@ async fn invalid_membership_changes_are_refused() {
     // The server at the address has another id.
     let own = server.addr().to_string();
     let reply = client.add_server(add(2, &own)).await;
-    fails_with(reply, Code::FailedPrecondition, "server 1 answers at");
+    fails_with(reply, Code::FailedPrecondition, "server 1 is listening at");
     for (number, why) in [
         (1, CommandRefusal::LastServer),
         (7, CommandRefusal::NoSuchServer),

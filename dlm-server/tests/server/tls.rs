@@ -174,7 +174,7 @@ async fn a_certificate_gives_only_the_rights_in_its_rules() {
     denied(locks.purge(purge("b", false)).await, &["\"b\""]);
     denied(
         locks.purge(purge("abc", true)).await,
-        &["not that of a server"],
+        &["does not belong to a server"],
     );
     assert!(locks.purge(purge("abc", false)).await.is_ok());
     // It may read the status.

@@ -246,7 +246,7 @@ impl fmt::Display for CommandRefusal {
             Self::Servers => "the cluster has reached its limit of servers; remove one",
             Self::NoSuchSession => "no such session (any more); join again",
             Self::SessionDead => "the session is dead; join again with another nonce",
-            Self::SessionLives => "the session is alive; power its machine off, and repeat this once it is dead",
+            Self::SessionLives => "the session is alive; power off its host, and try again once the session is dead",
             Self::Fenced => "the session is fenced already",
             Self::Sessions => "the cluster has reached its limit of sessions; end one or try later",
             Self::NotYours => "that session joined with another nonce, or with another identity; use your own session",
@@ -273,16 +273,17 @@ impl fmt::Display for CommandRefusal {
                     if options.replayed { "journals replayed" } else { "no journals" },
                 );
             }
-            Self::Epoch { now } => return write!(f, "the slot is in epoch {} by now", now.0),
+            Self::Epoch { now } => return write!(f, "the slot has already moved to epoch {}", now.0),
             Self::NotServing => "the slot is recovering or moving; try again later",
             Self::SlotThere => "the slot is already on that server",
             Self::Moves => "too many slots are moving; try again later",
             Self::Exhausted => "the cluster has run out of ids of this kind; set up another cluster",
             Self::OtherStorage => {
-                "the cluster knows that server with different storage; remove it first, or use another number"
+                "the cluster has different storage on record for that server; remove the server first, or use \
+                 another number"
             }
             Self::LastServer => "no other voting server would remain; add another one first",
-            Self::Leaving => "the server is being removed; add it when it is gone",
+            Self::Leaving => "the server is being removed; add it again once the removal has finished",
         })
     }
 }

@@ -81,11 +81,11 @@ impl fmt::Display for Death {
             Self::LeaseRanOut => "it did not renew its lease in time",
             Self::Evicted => "an operator evicted it",
             Self::NotReasserted => "it did not report its locks in a recovering slot in time",
-            Self::NotAnswering => "it did not answer blocking callbacks in time",
+            Self::NotAnswering => "it did not respond to blocking callbacks in time",
             Self::Contradicted => "it claimed locks that it cannot have",
             Self::ReplayFailed => "it did not replay a journal that was assigned to it",
             Self::Attested => "its client declared it ended",
-            Self::Forced => "it was live when new epochs were forced, as by force-single",
+            Self::Forced => "it was live when all slots were forced into new epochs, for example by force-single",
         })
     }
 }

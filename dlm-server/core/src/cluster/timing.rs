@@ -1,38 +1,52 @@
-//! All timeouts and lease lengths of the lock service, and why they fit together. A slot is a shard of the lock table.
-//! If its master server fails, a new master rebuilds it from claims, the clients' reports of their locks.
+//! Defines all timeouts and lease lengths of the lock service, and explains how they depend on each other.
 //!
-//! **Leases.** The leader acknowledges a renewal only after a majority round that began after the renewal arrived. The
-//! holder counts from when it *sent* the renewal, and subtracts a margin and the clock drift. The leader counts the
-//! full lease from when it *received* a server's renewal, or *acknowledged* a session's. So the holder stops at least
-//! the margin before the leader continues without it, however long the messages took. Leaders never compare clocks.
-//! Both count the holder's own lease, which is in the log, so the servers' settings may differ.
+//! # Leases
 //!
-//! **A server fails, but no client does.** The goal is to serve all its slots again within a second. For a follower,
-//! counted from its death:
+//! The holder of a lease (a server or a session) must stop using its locks before the leader gives them to anyone else,
+//! however long messages are delayed. Three rules ensure this:
 //!
-//! - its last renewal reached the leader at most a round later: 10 ms;
-//! - then its lease runs out at the leader: 350 ms, seen at the next tick: 10 ms;
-//! - one log round reassigns the slots: 10 ms;
-//! - clients get the new map and send their claims, and the masters rebuild their tables: 100 ms.
+//! 1. The leader acknowledges a renewal only after a majority of the servers has confirmed its leadership, in a round
+//!    that began after the renewal arrived.
+//! 2. The holder counts its lease from when it *sent* the renewal, and subtracts a margin and the possible clock drift.
+//! 3. The leader counts the full lease from when it *received* a server's renewal, or *acknowledged* a session's
+//!    renewal.
 //!
-//! That is 480 ms. If the leader dies, an election comes first:
+//! The holder therefore stops at least one margin before the leader continues without it. Leaders never compare clocks.
+//! Both sides use the holder's own lease length, which is in the Raft log, so the servers' settings may differ.
 //!
-//! - the followers wait for the longest election timeout: 500 ms, seen at the next tick: 10 ms;
-//! - two rounds (pre-vote and vote) elect a new leader: 20 ms;
-//! - the new leader restarts all leases. The dead leader gets the rest of its lease, as the voters report it, but at
-//!   least a heartbeat: 50 ms. If a voter's version is too old to report that, the dead leader gets the whole 350 ms.
-//!   Then a tick: 10 ms;
-//! - one log round, and the claims: 110 ms.
+//! # Failover time
 //!
-//! That is 700 ms in the worst case, or 1000 ms with an old voter, which the rules below allow for. The first of two
-//! followers times out after 333 ms on average. After a split vote, each candidate retries after a random 50 to
-//! 150 ms. The 250 ms spread of the timeouts makes that rare, and the sum leaves it out.
+//! When a server fails, new masters rebuild its slots (shards of the lock table) from claims, which are the clients'
+//! reports of their locks. If no client fails at the same time, the goal is to serve all slots again within a second.
 //!
-//! The benchmark program `failover` measures both cases and other faults; see docs/performance.md. It also measures how
-//! often a healthy server loses its lease to overload: not once in 20 s on two cores shared with eight busy processes.
+//! If a follower dies, the steps take 480 ms in total:
 //!
-//! A session easily survives a failover. It sent its last acknowledged keepalive at most one interval and one call
-//! timeout before the server died, and the next is answered once there is a leader, even after one split vote.
+//! - Its last renewal reaches the leader at most one round after its death: 10 ms.
+//! - Its lease expires at the leader (350 ms), which notices at the next tick (10 ms).
+//! - One round of log replication reassigns the slots: 10 ms.
+//! - The clients receive the new slot map and send their claims, and the masters rebuild their tables: 100 ms.
+//!
+//! If the leader dies, an election comes first:
+//!
+//! - The followers wait for at most the longest election timeout (500 ms), and notice at the next tick (10 ms).
+//! - Two rounds (pre-vote and vote) elect a new leader: 20 ms.
+//! - The new leader restarts all leases. The dead leader gets only the rest of its lease, as reported by the voters,
+//!   but at least one heartbeat interval: 50 ms. If a voter's version is too old to report this, the dead leader gets
+//!   the whole 350 ms. The expiry is noticed at the next tick: 10 ms.
+//! - One round of log replication and the claims follow, as above: 110 ms.
+//!
+//! The total is 700 ms in the worst case, or 1000 ms with an old voter, and the checks in this file allow for the
+//! larger figure. On average, the first of two followers times out after 333 ms. After a split vote, each candidate
+//! retries after a random delay of 50 to 150 ms. Split votes are rare, because the timeouts are spread over 250 ms, so
+//! the totals do not include one.
+//!
+//! The benchmark program `failover` measures both cases and other failures; see docs/performance.md. It also measures
+//! how often a healthy server loses its lease because of overload. That did not happen once in 20 s on two cores that
+//! were shared with eight busy processes.
+//!
+//! A session's lease easily outlasts a failover. The session sent its last acknowledged keepalive at most one keepalive
+//! interval plus one call timeout before the server died. Its next keepalive is acknowledged as soon as there is a
+//! leader, which is early enough even after one split vote.
 
 use crate::ids::Tick;
 
@@ -194,7 +208,9 @@ impl Timing {
 
     const fn broken_by_servers(&self) -> Option<&'static str> {
         if self.tick_us == 0 || self.heartbeat_us < self.tick_us {
-            return Some("a heartbeat must be at least one tick, and a tick more than 0");
+            return Some(
+                "the heartbeat interval must be at least one tick, and a tick must be longer than 0",
+            );
         }
         // A heartbeat that is lost, or late by a tick or two, must not depose the leader.
         if self.election_us_min < 3 * self.heartbeat_us {

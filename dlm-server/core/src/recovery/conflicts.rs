@@ -77,7 +77,7 @@ impl fmt::Display for EvictReason {
                 other,
             } => write!(
                 f,
-                "lockspace {}, {name}: it claims lock {} in {} under token {}, which excludes lock {} \
+                "lockspace {}, {name}: it claims lock {} in {} under token {}, which conflicts with lock {} \
                  of session {} in {} under token {}",
                 lockspace.0, lock.0.0, lock.1, lock.2.0, other.0.0, by.0, other.1, other.2.0
             ),

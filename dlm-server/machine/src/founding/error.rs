@@ -18,8 +18,8 @@ pub enum FoundingError {
     Zero,
     /// There would be too many voters.
     #[error(
-        "{servers} servers cannot found a cluster; found it with {VOTERS_MAX} at most, an odd number, \
-         and add others with `dlm server add`"
+        "{servers} servers cannot found a cluster; start with an odd number of at most {VOTERS_MAX}, and add the \
+         others with `dlm server add`"
     )]
     TooMany { servers: usize },
     /// A joining server has no peers.
@@ -121,8 +121,8 @@ impl fmt::Display for Waiting {
             ),
             Self::Rest { cluster, missing } => write!(
                 f,
-                "waiting to hear from server {}; this server is a member of cluster {:032x}, and --join starts it \
-                 without waiting",
+                "waiting to hear from server {}; this server is a member of cluster {:032x}, and you can use --join \
+                 to start it without waiting",
                 List(missing),
                 cluster.0
             ),

@@ -131,7 +131,7 @@ pub enum Ordered {
 /// Why an order was not carried out.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Error)]
 pub enum OrderRefusal {
-    #[error("the server has no lease now and may not serve; try again in a second")]
+    #[error("the server currently has no lease and may not serve locks; try again in a second")]
     NoLease,
     /// This server does not serve the slot in that epoch.
     #[error("the server does not serve that slot in that epoch; look up the slot's master")]

@@ -17,18 +17,18 @@ impl fmt::Display for Notice {
             ),
             Self::Lost { incarnation } => write!(
                 f,
-                "the cluster gave this server up (incarnation {}): other servers recover its slots, and it rejoins; \
-                 check its load, network and disk",
+                "the cluster gave this server up (incarnation {}): its lease expired, so other servers are \
+                 recovering its slots, and it will rejoin; check its load, network and disk",
                 incarnation.0
             ),
-            Self::Leads { term } => write!(f, "this server leads the cluster in term {term}"),
+            Self::Leads { term } => write!(f, "this server is the leader in term {term}"),
             Self::LeaseRanOut => f.write_str(
                 "this server's lease ran out: it serves no locks until the leader renews it; check the servers' \
                  load, network and disks",
             ),
             Self::Restored { index } => write!(
                 f,
-                "this server was behind and took the cluster's state up to entry {} from the leader",
+                "this server was behind, and restored the leader's snapshot of the log up to entry {}",
                 index.0
             ),
             Self::Died { session, why } => write!(
@@ -52,14 +52,14 @@ impl fmt::Display for Notice {
                 epoch.0
             ),
             Self::Removed { said_by: None } => f.write_str(
-                "this server was removed from its cluster: it serves nothing, and may be stopped for good",
+                "this server was removed from its cluster: it serves no locks, and can be stopped permanently",
             ),
             Self::Removed {
                 said_by: Some(by),
             } => write!(
                 f,
-                "server {} says that this one was removed from its cluster: see `dlm server list`; if so, it may be \
-                 stopped for good",
+                "server {} reports that this server was removed from its cluster; if `dlm server list` confirms \
+                 that, this server can be stopped permanently",
                 by.0
             ),
             Self::MessageRefused { from, why } => {

@@ -9,7 +9,7 @@ const TROUBLES_MAX: usize = 32;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Trouble {
-    /// `unreachable`, `late`, `aside`, `silent`, `missing` or `relayed`.
+    /// `unreachable`, `late`, `aside`, `silent` (an unresponsive session), `missing` or `relayed`.
     pub kind: &'static str,
     /// The other end of the link: `server N`, or a session's name and number.
     pub peer: String,
@@ -28,9 +28,9 @@ impl ServerMachine {
                 kind: "aside",
                 peer: format!("server {}", leader.0),
                 text: match self.damped_us().div_ceil(1_000_000) {
-                    0 => "it takes no slots while its lease is renewed too late".into(),
+                    0 => "it takes no slots because its lease renewals arrive too late".into(),
                     seconds => format!(
-                        "it takes no slots for {seconds} s more, because it keeps losing its lease"
+                        "it takes no slots for another {seconds} s, because it keeps losing its lease"
                     ),
                 },
             });
@@ -41,15 +41,16 @@ impl ServerMachine {
         let silent = silent.filter_map(|(session, left_us, grace_us)| {
             let [left, grace] = [left_us, grace_us].map(|us| us.div_ceil(1_000_000));
             let fate = match grace {
-                0 => format!("dies as soon as its locks are needed, or in {left} s"),
-                _ => format!("keeps its locks for at least {grace} s more, after a general outage"),
+                0 => format!("will be declared dead in {left} s, or as soon as its locks are needed"),
+                _ => format!("keeps its locks for at least another {grace} s, because of a cluster-wide outage"),
             };
-            let advice = format!("if its machine is off, run dlm fence confirm {}", session.0);
-            let text = format!("is silent, and {fate}; {advice}");
+            let advice = format!("if its host is off, run dlm fence confirm {}", session.0);
+            // `dlm status` recognizes an unresponsive session by the words "is silent".
+            let text = format!("is silent (unresponsive), and {fate}; {advice}");
             self.session_trouble("silent", session, &text)
         });
         let missing = self.missing_sessions().filter_map(|session| {
-            let text = "cannot reach this server, where others wait for it, and will be evicted";
+            let text = "cannot reach this server, where other sessions need its locks, and will be evicted";
             self.session_trouble("missing", session, text)
         });
         let relayed = self.streams.relayed().filter_map(|(session, relay)| {
@@ -79,7 +80,7 @@ impl ServerMachine {
                     format!("if all links are that slow, raise server-lease-ms to {lease_ms}");
                 (
                     "late",
-                    format!("{peer} is late, and answers only after {ms} ms; {advice}"),
+                    format!("{peer} is late, and takes {ms} ms to reply; {advice}"),
                 )
             }
             None if self.is_unreachable(server) => {

@@ -87,7 +87,7 @@ pub enum Role {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Error)]
 pub enum Dropped {
     /// Only the leader accepts proposals.
-    #[error("this server does not lead")]
+    #[error("this server is not the leader")]
     NotLeader {
         /// The leader, if known.
         leader: Option<ServerId>,
@@ -102,12 +102,12 @@ pub enum Dropped {
     #[error("the leader is handing over to another server; propose it there")]
     HandingOver,
     /// An earlier membership change may still be pending.
-    #[error("another change of the members is under way; propose it again later")]
+    #[error("another membership change is in progress; propose it again later")]
     ChangeUnderWay,
     /// The membership change is invalid.
     #[error(transparent)]
     Change(#[from] ChangeRefusal),
-    #[error("the leader cannot remove itself; hand over to another server first")]
+    #[error("the leader cannot remove itself; transfer the leadership to another server first")]
     Leader,
     /// Another leader's entry replaced it. It was not applied and never will be.
     #[error("another leader took over before it was committed")]

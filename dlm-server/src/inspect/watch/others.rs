@@ -150,7 +150,9 @@ impl<L: Look> Follower<L> {
 
 fn status_reason(status: &Status) -> String {
     match status.code() {
-        tonic::Code::Unimplemented => "it is older, and cannot be watched".to_owned(),
+        tonic::Code::Unimplemented => {
+            "it runs an older version, which cannot be watched".to_owned()
+        }
         tonic::Code::Unknown => "the connection to it broke".to_owned(),
         _ => status.message().to_owned(),
     }
