@@ -1,8 +1,9 @@
-//! The lock server: gRPC in front of [`dlm_core`].
+//! The lock server, which offers the lock tables of [`dlm_core`] over gRPC.
 //!
-//! `rpc` parses a frame from a client's stream and hands it to the loop ([`runtime`]), the only owner of the server's
-//! state [`machine`]. The loop steps it and carries out its outputs: replies and events go to the clients' outboxes,
-//! messages to the other servers' outboxes, and log entries to the disk.
+//! The module `rpc` parses a frame from a client's stream and passes it to the event loop ([`runtime`]), which is the
+//! only owner of the server's state [`machine`]. The loop feeds the frame to the state machine and carries out the
+//! outputs. Replies and events are queued for the clients, messages are queued for the other servers, and log entries
+//! are written to disk.
 //!
 //! To run a server inside another program, use only [`embedded`].
 

@@ -98,7 +98,7 @@ impl Call {
     }
 }
 
-/// How a call ended.
+/// The reply to a call.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum CallAnswer {
     /// The session has begun.

@@ -59,8 +59,8 @@ impl RequestFlags {
         .union(Self::IVVALBLK)
         .union(Self::FORCEUNLOCK);
 
-    /// With `NOQUEUE`: the server holds the try back while only absent sessions are in its way. fs/dlm has no such flag,
-    /// and no lock table sees it.
+    /// With `NOQUEUE`: the server delays the trylock while only absent sessions block it. fs/dlm has no such flag,
+    /// and the server removes it before the operation reaches a lock table.
     #[doc(hidden)]
     pub const PATIENT: Self = Self::from_bits_retain(0x100_0000);
 

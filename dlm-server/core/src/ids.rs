@@ -110,7 +110,8 @@ pub struct OpId(pub u64);
 pub struct Owner(pub u64);
 
 impl Owner {
-    /// The task for work that can be put off. Its requests end no unresponsive session, so it must not wait for long.
+    /// The owner for work that can be deferred. Its requests never cause an unresponsive session to be declared dead,
+    /// so it must not wait long for a lock.
     #[doc(hidden)]
     pub const HOUSEKEEPING: Self = Self((1 << 53) - 1);
 }

@@ -1,16 +1,16 @@
 //! The lock manager as a pure state machine.
 //!
-//! This crate has no clock, I/O, threads or randomness. [`LockTable::operate`] takes the time and one
-//! operation and appends events, which `dlm-server` sends as they are. Two tables that took the same
-//! inputs are equal, so a run can be replayed.
+//! This crate has no clock, I/O, threads or randomness. [`LockTable::operate`] takes the current time and one
+//! operation, and appends the resulting events, which `dlm-server` sends to the clients unchanged. Two tables that have
+//! received the same inputs are equal, so a run can be replayed.
 //!
-//! How to read it:
+//! Read the modules in this order:
 //!
 //! 1. [`mode`]: the six lock modes and their compatibility matrix.
 //! 2. `resource/`: one resource, with its three queues, the grant rule, conversion deadlocks, blocking callbacks and
-//!    the value block. The observable behaviour is exactly that of Linux' fs/dlm: tests replay recorded runs of fs/dlm
+//!    the value block. The observable behaviour is exactly that of Linux's fs/dlm: tests replay recorded runs of fs/dlm
 //!    against this crate.
-//! 3. [`table`]: all resources and sessions; it takes an [`operation`] and gives [`outputs`].
+//! 3. [`table`]: all resources and sessions; it takes an [`operation`] and returns [`outputs`].
 //! 4. [`recovery`]: the table of one slot (a shard of the resources) at its master (the server that serves it), rebuilt
 //!    after a failure or transferred in a planned move.
 //! 5. [`limits`] and [`invariants`]: the table's bounds and consistency checks.

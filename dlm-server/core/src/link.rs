@@ -87,7 +87,7 @@ pub enum ToServer {
         /// Whether this is the last batch.
         done: bool,
     },
-    /// The decoder's mock for an operation with an invalid field; no client sends it. It consumes its
+    /// The decoder's placeholder for an operation with an invalid field; no client sends it. It consumes its
     /// number, and is answered by a [`Done`] with the refusal.
     Unreadable {
         /// The sequence number at this server process.

@@ -1,6 +1,6 @@
-//! The six lock modes and their compatibility matrix.
+//! The six lock modes of the VMS and Linux lock managers, and their compatibility matrix.
 //!
-//! The matrix is the specification: code decides only through it whether two modes conflict.
+//! The matrix is the specification. All code that needs to know whether two modes conflict must consult it.
 
 use core::fmt;
 

@@ -95,7 +95,8 @@ impl Proposal {
     }
 }
 
-/// A slot's reply cache (the *ledger*), in transit to the next master. It keeps a resent operation from running twice.
+/// A slot's reply cache, on its way to the slot's next master. "Ledger" means reply cache, which keeps a resent
+/// operation from being applied twice.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct HandedLedger {
     /// Only sessions that have entries.

@@ -1,11 +1,16 @@
-//! The lock table: resources, sessions and their locks.
+//! The lock table, which holds resources, sessions and their locks.
 //!
-//! The table validates an operation and checks the limits; `resource/` then applies it. In `table/`, `owners.rs`
-//! lists each session's locks, `sweep.rs` removes many at once, `background.rs` cuts long jobs (*background jobs*) into
-//! pieces, `index.rs` finds locks and resources, and `remnants.rs` remembers freed resources.
+//! The table validates each operation and checks the limits. The code in `resource/` then applies the operation to its
+//! resource. The rest of the table is in `table/`:
 //!
-//! This file, `owners.rs`, `sweep.rs`, `background.rs` and the invariants import each other: the first four are one
-//! `impl LockTable` with its fields' types, and the table checks its invariants after every change.
+//! - `owners.rs` lists each session's locks.
+//! - `sweep.rs` removes many locks at once.
+//! - `background.rs` splits long jobs into pieces.
+//! - `index.rs` looks up locks and resources.
+//! - `remnants.rs` remembers freed resources.
+//!
+//! This file, `owners.rs`, `sweep.rs`, `background.rs` and the invariants import each other. The first four together
+//! form one `impl LockTable` with the types of its fields, and the table checks its invariants after every change.
 
 pub(crate) mod background;
 mod index;

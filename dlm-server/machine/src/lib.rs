@@ -1,10 +1,10 @@
-//! The lock server's state machines. They take the time and their inputs as arguments, and return actions.
+//! The lock server's state machines. They do no I/O: they take the time and their inputs as arguments, and return the
+//! actions to perform. This lets the simulator run the same code as a real server, in virtual time.
 //!
-//! Read [`machine`] first: it serves sessions from the lock tables of [`dlm_core`], and keeps the cluster's state in a
-//! [`replica`] of the Raft log. Before that, [`founding`] forms a new cluster.
+//! Read [`machine`] first. It serves sessions from the lock tables of [`dlm_core`], and keeps the cluster's state in a
+//! [`replica`] of the Raft log. [`founding`] runs earlier, to form a new cluster.
 //!
-//! `dlm-server` puts sockets, a disk and a clock around them, and re-exports these modules. The simulator runs them in
-//! virtual time.
+//! The crate `dlm-server` adds sockets, a disk and a clock, and re-exports these modules.
 
 pub mod founding;
 pub mod history;

@@ -112,7 +112,7 @@ pub const EVENTS_PER_REPLY_MAX: usize = 512;
 /// The most replies queued for one watcher.
 pub const REPLIES_QUEUED_MAX: usize = 4;
 
-/// How often a server sends a heartbeat to a watcher, and how long a server may be silent before it counts as
+/// How often a server sends a heartbeat to a watcher, and how long a server may send nothing before it counts as
 /// unreachable.
 pub const WATCH_PULSE: Duration = Duration::from_secs(1);
 /// See [`WATCH_PULSE`].

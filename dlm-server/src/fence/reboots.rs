@@ -1,7 +1,11 @@
-//! Remembers the sessions whose machines say that they have rebooted. Such a machine attests only once the session's
-//! lease is over, which is also when its fence would begin and switch the machine off again. So that fence waits.
+//! Remembers the sessions whose hosts report that they have rebooted, so that those hosts are not fenced needlessly.
 //!
-//! A report never replaces a fence, and a lost one only costs a fence. So the reports are not replicated.
+//! A rebooted host can attest that its former session has stopped writing, which makes a fence unnecessary. But it does
+//! so only once the session's lease has expired. That is also the moment when the fence would begin, and power the host
+//! off again. The host therefore reports its reboot in advance, and the fence waits briefly for the attestation.
+//!
+//! A report only delays a fence and never replaces it, so a lost report costs at most an unnecessary fence. For that
+//! reason the reports are not replicated.
 
 use std::collections::BTreeMap;
 use std::sync::{Mutex, MutexGuard, PoisonError};

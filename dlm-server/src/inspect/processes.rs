@@ -1,9 +1,11 @@
-//! Adds the waits of programs for a mount's `flock` and `fcntl` locks to a wait-for graph. Each open file may be an
-//! owner of its own, so the vertices are processes. A process also waits through its command, as `flock FILE COMMAND`
-//! and `dlm lock` do.
+//! Adds edges to a wait-for graph for programs that wait for `flock` and `fcntl` locks on a mount.
 //!
-//! These edges rest on what the mounts read in `/proc`, and Linux breaks no such cycle. So they are only for display,
-//! and no request is ever failed because of them.
+//! Each open file can be a separate lock owner, so a graph of owners would miss a cycle through a process that has two
+//! files open. The vertices here are therefore processes. A process that runs a command while it holds a lock, as
+//! `flock FILE COMMAND` and `dlm lock` do, also waits for whatever that command waits for.
+//!
+//! These edges are based on what the mounts read in `/proc`, and Linux itself does not break such cycles. The edges are
+//! therefore only displayed, and never cause a request to fail.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::iter::successors;

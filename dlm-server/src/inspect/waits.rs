@@ -1,6 +1,8 @@
-//! Gives an edge to each wait that the deadlock search leaves out because no task is in its way, such as a wait for a
-//! glock that another node has only cached. Views list waits by their edges. These edges come after the search, so
-//! they are in no cycle.
+//! Adds edges to a wait-for graph for the waits that the deadlock search omits.
+//!
+//! The search omits a wait if no task blocks it, such as a wait for a glock that another node has cached but is not
+//! using. Users still need to see these waits, and the views list waits by their edges. The edges are added after the
+//! search, so they are never part of a cycle.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -1,8 +1,11 @@
-//! Relays gRPC requests for a client that cannot reach another lock server, or does not trust it yet.
+//! Relays gRPC requests for a client that cannot reach another lock server directly, or does not trust it yet.
 //!
-//! The request's path names its target ([`relay`]), which must be a running server of this cluster. The body passes
-//! unread. The first relay adds the client's certificate, so **the target checks the client's own rights**, exactly as
-//! for a direct request. It takes such a certificate only from a server.
+//! The request's path names the target ([`relay`]), which must be a running server of this cluster. The body is
+//! forwarded without being parsed.
+//!
+//! A relayed request must not gain the permissions of the relaying server. The first relay therefore attaches the
+//! client's certificate, and **the target checks the client's own permissions**, exactly as for a direct request. The
+//! target accepts an attached certificate only from another server.
 
 use std::convert::Infallible;
 use std::future::poll_fn;

@@ -1,4 +1,4 @@
-//! Carries the leader's inquiries about unresponsive sessions to the other lock servers, and their answers back.
+//! Carries the leader's inquiries about unresponsive sessions to the other lock servers, and their replies back.
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -1,6 +1,10 @@
-//! The inputs of the event loop that owns the lock server's state machine, and the `Handle` that sends them. A *call*
-//! is a client's request such as `Join`, a *frame* a batch of its lock operations, a *look* a read-only query of the
-//! state machine, and an *order* an administrative command such as a purge.
+//! The inputs of the event loop that owns the lock server's state machine, and the `Handle` through which other tasks
+//! send them. The code uses these terms for the inputs:
+//!
+//! - A *call* is a client's RPC, such as `Join`.
+//! - A *frame* is a batch of a client's lock operations.
+//! - A *look* is a read-only query of the state machine.
+//! - An *order* is an administrative command, such as a purge.
 
 use std::collections::VecDeque;
 use std::fmt;

@@ -65,7 +65,7 @@ pub struct Replay {
     pub by: Option<SessionId>,
 }
 
-/// A replay, as sent to the assigned session.
+/// The command to replay a journal, as sent to the session that was assigned the replay.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ReplayOrder {
     /// The journal's owner.

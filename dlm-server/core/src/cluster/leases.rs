@@ -1,14 +1,16 @@
-//! Records the length of each session's and server's lease in the lock servers' replicated state. A session or server
-//! keeps the length that it began with, so the leader reads it from the log and not from its own settings, which may
-//! have changed since.
+//! Records the length of each session's and each server's lease in the lock servers' replicated state.
 //!
-//! - A session's lease is in the entry of its `Join`.
-//! - A server process's lease is in its announcement, the `ServerStarted` entry.
+//! A session or server keeps the lease length that it started with, because it cannot know that a setting has changed
+//! since. If the leader used its own, possibly shorter, setting, it could declare a session dead while that session
+//! still relies on its lease. The leader therefore reads each length from the Raft log:
 //!
-//! Older versions recorded neither, and required the same settings on all servers. The lease of a session that they
-//! admitted must therefore be assumed. If an older server has confirmed that it has the same settings as a new one, the
-//! session gets that lease. Otherwise the operator may have shortened the setting during the upgrade, so the session
-//! gets at least [`ASSUMED_LEASE_US_MIN`].
+//! - A session's lease is in its `Join` entry.
+//! - A server process's lease is in its `ServerStarted` entry, which announces the process to the cluster.
+//!
+//! Older versions recorded neither length, and required the same settings on all servers. For a session that an older
+//! server admitted, the length must therefore be assumed. If an older server has confirmed that its settings equal
+//! those of a newer server, the session gets the lease from those settings. Otherwise the operator may have shortened
+//! the setting during the upgrade, so the session gets at least [`ASSUMED_LEASE_US_MIN`].
 
 use alloc::collections::BTreeSet;
 

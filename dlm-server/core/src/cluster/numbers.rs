@@ -1,13 +1,16 @@
-//! Allocates lockspace ids, as part of the lock servers' replicated state. An id consists of a base, which a reopened
-//! name keeps, and a generation, which grows each time so that no id is issued twice.
+//! Allocates lockspace ids, as part of the lock servers' replicated state.
 //!
-//! A lockspace ends when its last session leaves. If a script calls `dlm lock` repeatedly, that happens after every
-//! lock, and fencing tokens must still grow from one lock to the next. Tokens only grow within a slot (a shard of the
-//! lock table), and the base determines a resource's slot. That is why a reopened name gets its old base. Only a
-//! limited number of ended names is remembered; the oldest is forgotten first.
+//! A lockspace ends when its last session leaves. If a script calls `dlm lock` repeatedly, the lockspace ends after
+//! every lock, but fencing tokens must still increase from one lock to the next. Tokens are only guaranteed to increase
+//! within a slot (a shard of the lock table), so a resource must stay in its slot when its lockspace is reopened. On
+//! the other hand, an id must never be issued twice, because a master may still have state for the old lockspace.
 //!
-//! The base of a forgotten name may go to another name. The base's next generation is never forgotten, so that cannot
-//! repeat an id that a master may still know.
+//! An id therefore has two parts. The *base* determines the slots of the lockspace's resources, and a name that is
+//! reopened gets its old base again. The *generation* increases each time the base is used.
+//!
+//! Only a limited number of ended names is remembered, and the oldest name is forgotten first. The base of a forgotten
+//! name may be given to another name. That cannot repeat an id, because the next generation of a base is never
+//! forgotten.
 
 use alloc::collections::BTreeMap;
 

@@ -1,18 +1,21 @@
-//! Assigns the slots (shards of the lock table) to their master servers, as part of the replicated state. In a planned
-//! move the old master sends the slot's table. In a recovery the new master rebuilds it from claims, the clients'
-//! reports of their locks.
+//! Assigns the slots (shards of the lock table) to their master servers, as part of the replicated state.
 //!
-//! Slots move only by these three rules:
+//! A slot can change its master in two ways. In a *planned move*, the old master sends the slot's lock table to the new
+//! master. In a *recovery*, the new master rebuilds the table from claims, which are the clients' reports of their
+//! locks.
 //!
-//! 1. If a master is lost, each of its slots goes at once to the server with the fewest slots (the lowest id wins a
-//!    tie). No other slot moves. A slot whose table was in transit from the lost server is recovered too, at its
-//!    planned destination.
-//! 2. A server that has two more slots than another, or is leaving, gives slots away by planned moves, a few at a time
-//!    ([`ClusterState::moves_due`]). The leader starts each move.
-//! 3. Only a served slot moves with its table. If a recovering slot did, a client that has not sent its claims yet
-//!    would see a planned move and never send them.
+//! Three rules govern the assignment:
 //!
-//! A slot's *epoch* is a counter that grows with each move, and if the slot loses its master while no server runs.
+//! 1. If a server is lost, each of its slots is immediately assigned to the server with the fewest slots (the lowest id
+//!    wins a tie). No other slot moves. If the lost server was still sending a slot's table, that slot is recovered
+//!    too, at its planned destination.
+//! 2. A server that has two more slots than another server, or that is leaving the cluster, gives slots away by planned
+//!    moves, a few at a time ([`ClusterState::moves_due`]). The leader starts each move.
+//! 3. A planned move is only possible for a slot that is being served. If a recovering slot were moved, a client that
+//!    has not sent its claims yet would see a planned move, and would never send them.
+//!
+//! Each slot has a counter, its *epoch*. The epoch increases with each change of master, and also when the slot loses
+//! its master while no other server is running.
 
 use alloc::vec::Vec;
 

@@ -1,15 +1,16 @@
-//! The master of one slot: the state machine that owns the lock table of one shard of the resources. Each assignment of
-//! the slot to a server is a new *epoch*, with a new master that must first get the table.
+//! The master of one slot: the state machine that owns the lock table for one shard of the resources.
 //!
-//! In a planned move, the previous master sends a copy of its table (the *image*) in pieces. If that master was lost,
-//! the new one rebuilds the table from *claims*: each client session's records of its own locks.
+//! Lock tables exist only in memory. Each assignment of the slot to a server starts a new *epoch* with a new master,
+//! which must obtain the table before it can grant anything. In a planned move, the previous master sends a copy of its
+//! table (the *image*) in pieces. If the previous master was lost, the new master rebuilds the table from *claims*,
+//! which are each session's records of its own locks.
 //!
-//! A dead session keeps its locks until the cluster *purges* (removes) it. If it died before it sent its claims, its
-//! locks are *unknown*, and any grant might conflict with them. So the master *closes* the lockspaces that the session
-//! had open: grants there wait until the purge.
+//! A dead session keeps its locks until the cluster *purges* (removes) the session. If the session died before it sent
+//! its claims, its locks are *unknown*, and any grant might conflict with them. The master therefore *closes* the
+//! lockspaces that the session had open: requests in those lockspaces wait until the session is purged.
 //!
-//! This file and `master/members.rs` import each other: they are one `impl SlotMaster`, and that file has the
-//! part that keeps the records of sessions.
+//! This file and `master/members.rs` import each other, because together they form one `impl SlotMaster`.
+//! `master/members.rs` contains the part that keeps track of sessions.
 
 mod members;
 

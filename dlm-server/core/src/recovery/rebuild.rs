@@ -1,13 +1,17 @@
-//! Rebuilds a lost lock table from claims, which are the clients' records of their locks. The work is done in *pieces*
-//! of bounded size, so that the server stays responsive.
+//! Rebuilds a lost lock table from claims, which are the clients' records of their locks. A table can be large, so the
+//! work is split into pieces of bounded size, and the server stays responsive in between.
 //!
-//! Each resource gets its holders first. Then come the waiters whose clients had received a queue position, in that
-//! order; a lock with `HEADQUE` keeps its place at the front. The other waiters are submitted again as new arrivals,
-//! ordered by session and operation.
+//! Each resource is rebuilt in this order:
+//!
+//! 1. The granted locks are restored.
+//! 2. The waiting locks whose clients had received a queue position are queued in the order of those positions. A lock
+//!    with `HEADQUE` keeps its place at the front.
+//! 3. The remaining waiting locks are submitted again as new requests, ordered by session and operation.
 //!
 //! The lost master may have granted a conversion whose reply never reached the client. That client still claims its old
-//! queue position, perhaps behind a conversion that cannot be granted. So, as in fs/dlm after a recovery, compatible
-//! conversions are granted regardless of order. A deadlocked conversion fails with `Deadlock`.
+//! queue position, which may be behind a conversion that cannot be granted. Compatible conversions are therefore
+//! granted regardless of their order, as Linux's fs/dlm does after a recovery. A deadlocked conversion fails with
+//! `Deadlock`.
 
 use alloc::collections::BTreeSet;
 use alloc::vec::Vec;

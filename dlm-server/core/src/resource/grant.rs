@@ -1,18 +1,22 @@
-//! Decides whether an arriving lock request or conversion is granted, queued or refused, and carries out grants.
+//! Decides whether a new lock request or conversion is granted, queued or refused, and carries out grants.
 //!
-//! As in fs/dlm (`_can_be_granted`, `can_be_granted`):
+//! The rules are those of Linux's fs/dlm (`_can_be_granted`, `can_be_granted`). An operation is *compatible* if its
+//! mode is compatible with the modes of all other locks on the resource. A lock that is waiting to convert counts with
+//! its old mode.
 //!
-//! | operation | if it is compatible, it is granted at once |
+//! | compatible operation | when it is granted immediately |
 //! |---|---|
-//! | a new request | if no lock converts or waits; always with `NOORDER` |
+//! | a new request | if no lock is converting or waiting; always with `NOORDER` |
 //! | a new request with `EXPEDITE` (NL only) | always |
 //! | a conversion | always |
-//! | a conversion with `QUECVT` | if no lock converts |
+//! | a conversion with `QUECVT` | if no lock is converting |
 //!
-//! *Compatible* means with the modes of all other locks on the resource; a converting lock keeps its old mode.
-//! If the requested mode conflicts, `ALTPR` or `ALTCW` lets the lock fall back to that mode. A resource is *closed*
-//! while a dead session may have unknown locks on it, and then grants only `EXPEDITE` and down-conversions. Everything
-//! else queues, or fails if it has `NOQUEUE`. For conversion deadlocks see `convert.rs`.
+//! If the requested mode conflicts, `ALTPR` or `ALTCW` lets the lock fall back to PR or CW. A resource is *closed*
+//! while a dead session may have unknown locks on it. A closed resource grants only `EXPEDITE` requests and
+//! down-conversions, which cannot conflict with any lock.
+//!
+//! An operation that is not granted is queued, or fails if it has `NOQUEUE`. For conversion deadlocks, see
+//! `convert.rs`.
 
 use super::queue::ModeSet;
 use super::{LockFlags, LockKey, Resource, Step};
@@ -131,7 +135,8 @@ impl Resource {
             .flatten()
     }
 
-    /// Judges a request (`own` is `None`) or a conversion from `own` that arrives.
+    /// Decides whether a new request (`own` is `None`) or a new conversion from `own` can be granted immediately, and
+    /// if not, whether it queues or fails. Changes nothing. This is the counterpart of fs/dlm's `can_be_granted`.
     pub(super) fn can_grant(
         &self,
         wanted: Mode,
@@ -165,7 +170,7 @@ impl Resource {
         }
     }
 
-    /// Grants an offer to an unqueued lock and answers its operation. `given` is the value block to store.
+    /// Grants an offer to an unqueued lock and replies to its operation. `given` is the value block to store.
     pub(super) fn grant(
         &mut self,
         step: &mut Step<'_>,

@@ -1,13 +1,17 @@
-//! Grants queued locks after a release.
+//! Grants queued locks after a lock has been released.
 //!
-//! As in fs/dlm (`grant_pending_convert`, `grant_pending_wait`): conversions first, then new requests once no lock
-//! converts, each in FIFO order. A blocked head of a queue blocks all locks behind it, except those with `NOORDER`.
+//! The order is that of Linux's fs/dlm (`grant_pending_convert`, `grant_pending_wait`). Conversions are granted first,
+//! and new requests only when no lock is converting. Each queue is served in FIFO order. If the lock at the head of a
+//! queue cannot be granted, it blocks all locks behind it, except those with `NOORDER`.
 //!
-//! So a release checks only the head, and the first new `NOORDER` request for each choice of modes. Its cost does not
-//! depend on the queue length. But if a queued conversion has jumped the queue (`HEADQUE`), may wait in a deadlock
-//! (`NODLCKWT`) or may be granted out of turn (`NOORDER`), the release walks the whole queue and rechecks each
-//! conversion for deadlock. Otherwise no recheck is needed: each conversion was checked on arrival, later ones were
-//! checked against it, and none was inserted ahead of it.
+//! Queues can be long, so a release should not scan them. Normally it checks only the head of each queue, and the first
+//! new `NOORDER` request for each choice of modes, so its cost does not depend on the queue length. It does not need to
+//! look for conversion deadlocks either: each conversion was checked when it arrived, later conversions were checked
+//! against it, and no conversion was inserted ahead of it.
+//!
+//! That reasoning fails if a queued conversion has jumped the queue (`HEADQUE`), may wait in a deadlock (`NODLCKWT`) or
+//! may be granted out of order (`NOORDER`). In those cases a release scans the whole conversion queue, and checks each
+//! conversion for deadlock again.
 
 use alloc::collections::BTreeMap;
 
@@ -291,6 +295,7 @@ impl Scan {
         }
     }
 
+    /// Decides whether a queued conversion can be granted now, and if not, whether it keeps waiting or is deadlocked.
     fn can_grant(&self, resource: &Resource, key: LockKey, lock: &Lock) -> QueuedOutcome {
         let (Some(held), Some(wanted)) = modes(lock) else {
             return QueuedOutcome::Wait;

@@ -211,7 +211,7 @@ impl Queued {
 }
 
 impl Queues {
-    /// The mock for a resource that has no queues allocated.
+    /// The placeholder for a resource that has no queues allocated.
     pub(crate) const NONE: &'static Self = &Self {
         converting: Queued::new(),
         waiting: Queued::new(),

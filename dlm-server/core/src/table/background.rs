@@ -1,11 +1,14 @@
-//! Background jobs: the lock table's jobs that touch many locks. They run in bounded pieces, so that they do not stall
-//! the server. A *sweep* removes many locks of one session. *Closing* a lockspace stops all grants in it until it is
-//! opened again. Recovery needs that if a dead session could not report its locks, since any grant might conflict with
-//! them.
+//! Runs the lock table's long jobs in the background, in pieces of bounded size.
 //!
-//! An input that may touch any number of locks only queues a background job. Background jobs run in order, one piece
-//! per [`LockTable::resume`]. Between pieces the table accepts operations that no background job can affect
-//! ([`LockTable::admits`]), so each gets the same answer as if the background jobs had run at once.
+//! Some inputs touch any number of locks, and would stall the server if they ran in one step:
+//!
+//! - A *sweep* removes many locks of one session.
+//! - *Closing* a lockspace stops all grants in it until it is opened again. Recovery does this if a dead session could
+//!   not report its locks, because any grant might conflict with them.
+//!
+//! Such an input only queues a job. The jobs run in order, one piece per call of [`LockTable::resume`]. Between pieces,
+//! the table accepts only operations that no queued job can affect ([`LockTable::admits`]). Each operation therefore
+//! gets the same reply as if the jobs had finished immediately.
 
 use alloc::collections::BTreeMap;
 
@@ -62,7 +65,7 @@ impl LockTable {
         !self.background.is_empty() || !self.callbacks.is_empty()
     }
 
-    /// Does one piece of the pending callbacks, or else of the first background job.
+    /// Runs one piece of the pending callbacks or, if there are none, of the first background job.
     pub(crate) fn resume(&mut self, now: Tick, out: &mut Outputs) {
         if let Some(mut due) = self.callbacks.pop_front() {
             if self.lend(now, due.place, out, None, |resource, step| {
@@ -88,7 +91,7 @@ impl LockTable {
         }
     }
 
-    /// Does all background jobs.
+    /// Runs all background jobs to completion.
     #[inline]
     pub fn finish(&mut self, now: Tick, out: &mut Outputs) {
         while self.is_busy() {

@@ -1,16 +1,18 @@
-//! The queues of lock work that a server has put off, and the budget of one step of its state machine. A *slot* is a
-//! shard of the resources, and a *master* is the lock table of one slot on this server, with its own run queue.
+//! Queues the lock work that a server has deferred, and limits how much work one step of its state machine may do. A
+//! *slot* is a shard of the resources. A *master* is the lock table of one slot on this server, and has its own run
+//! queue.
 //!
 //! A server may grant locks only while it has a lease from the Raft leader. It renews that lease between steps, so a
-//! long step, such as releasing a million locks, would let the lease expire. Each step therefore has a budget. **Work
-//! waits in its master's run queue, first in, first out, while the lease does not hold or the budget is used up.**
+//! long step, such as releasing a million locks, would let the lease expire. Each step therefore has a budget. **While
+//! the server has no valid lease, or the step's budget is used up, work waits in its master's run queue in FIFO
+//! order.**
 //!
-//! A master does a large job, such as releasing all locks of a session, in pieces over several steps, and is *busy*
-//! meanwhile. Clients must not see such a job half done. So new work also waits if the rest of the job could change its
-//! result. Masters with waiting work get their turn first.
+//! A master splits a large job, such as releasing all locks of a session, into pieces that run over several steps. The
+//! master is *busy* until the job is finished. Clients must not see a half-finished job, so new work also waits if the
+//! rest of the job could change its result. Masters that have waiting work are scheduled first.
 //!
-//! Session events, such as a death, concern every master. They are stored once, and each master counts how many it has
-//! handled.
+//! Session events, such as the death of a session, concern every master. Each event is stored only once, and each
+//! master counts how many events it has handled.
 
 use std::collections::VecDeque;
 

@@ -1,24 +1,25 @@
-//! The duties of the lock servers' Raft leader beside replication: it times the leases of all servers and sessions, and
-//! starts the fences of dead sessions, the replays of their journals, and the moves of slots (shards of the resources)
-//! between servers.
+//! The duties of the lock servers' Raft leader other than replication. The leader tracks the leases of all servers and
+//! sessions. It also starts the fencing of dead sessions, the replay of their journals, and the moves of slots (shards
+//! of the resources) between servers.
 //!
-//! A leader may have been deposed without knowing it, and must then renew no lease. So it acknowledges a renewal, even
-//! its own, only after a *quorum round* (Raft's read-index check that it still leads) that began after the renewal
-//! arrived. One round covers all renewals since the previous one began. Every message wakes the other servers, so a
-//! round normally waits for Raft's next heartbeat. It starts at the next tick if a server renews for the first time, or
-//! asks again before a round has begun.
+//! A leader may have been deposed without knowing it, and a deposed leader must not renew any lease. The leader
+//! therefore acknowledges a renewal, even its own, only after a *quorum round* that began after the renewal arrived. A
+//! quorum round is Raft's read-index check, in which a majority confirms that this server is still the leader. One
+//! round covers all renewals that arrived since the previous round began. Every message wakes the other servers, so a
+//! round normally waits for Raft's next heartbeat. It starts earlier, at the next tick, if a server renews its lease
+//! for the first time, or repeats its request before a round has begun.
 //!
-//! Deadlines are not replicated. A new leader gives every holder a full lease from the election, and again with each
-//! renewal. The exception is the previous leader, which has probably failed: it gets only the rest of its old lease,
-//! unless it asks for a renewal in time.
+//! Lease deadlines are not replicated. A new leader gives every holder a full lease, counted from the election, and
+//! another full lease with each renewal. The exception is the previous leader, which has probably failed. It gets only
+//! the rest of its old lease, unless it asks for a renewal in time.
 //!
-//! A leader that was stopped or starved could not read renewals meanwhile, and **must not declare a server (least of
-//! all itself) or a session lost for that reason**. So deadlines refer to *counted time*, in which a long gap between
-//! two ticks counts only as a few ticks. That makes leases longer, which is harmless. Every tick still counts some
-//! time, so all leases end however slow the leader is.
+//! A leader whose process was stopped or starved of CPU could not read renewals during that time. It **must not declare
+//! a session or a server lost for that reason, least of all itself**. Deadlines are therefore measured in *counted
+//! time*, in which a long gap between two ticks counts as only a few ticks. This can only make leases longer, which is
+//! harmless. Every tick still counts for some time, so all leases eventually expire however slow the leader is.
 //!
-//! Each decision becomes a log command, and is repeated if it has no effect. Commands name the state that they
-//! were based on, so a duplicate changes nothing.
+//! Each decision is proposed as a command in the Raft log, and is proposed again if it has no effect. A command names
+//! the state that it was based on, so a duplicate changes nothing.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -1,6 +1,8 @@
-//! Applies the effects of a Raft log entry to this lock server's masters and to its sessions' streams. A *slot* is a
-//! shard of the resources, and a *master* holds one slot's lock table. A slot's *epoch* rises with each move, and the
-//! *slot map* tells clients which server has each slot.
+//! Applies the effects of a Raft log entry to this lock server's masters and to its sessions' streams.
+//!
+//! For example, if an entry assigns a slot (a shard of the resources) to this server, the server creates a *master*,
+//! which holds the slot's lock table. It also sends its sessions the change to the *slot map*, which tells clients
+//! which server has each slot. Each such move increases the slot's *epoch*.
 
 use dlm_core::cluster::{Effect, Master, Origin, Replay};
 use dlm_core::link::{FromServer, MasterPlace, PlaceOrigin, SlotMap, SlotPlace, StreamRefusal};

@@ -1,5 +1,6 @@
-//! What a lock server does while it is the Raft leader: it carries out the duties that its coordinator decides on
-//! (answering lease renewals, running fences), and appends other servers' proposals to the log.
+//! What a lock server does while it is the Raft leader. It carries out the decisions of its coordinator
+//! (`coordinator.rs`), such as acknowledging lease renewals and running fences. It also appends other servers'
+//! proposals to the log.
 
 use dlm_core::cluster::{Command, Name};
 use dlm_core::{ServerId, SessionId, Tick};
@@ -74,7 +75,7 @@ impl ServerMachine {
         coordinator
     }
 
-    /// Sets how long a session that nobody needs may be silent. Call it before the first step.
+    /// Sets how long a session that nobody needs may stay unresponsive. Call it before the first step.
     #[doc(hidden)]
     pub const fn limit_silence(&mut self, us_max: u64) {
         self.silence_us_max = us_max;
@@ -138,7 +139,7 @@ impl ServerMachine {
         }
     }
 
-    /// Lets a session die if it is silent and its lease is over, and returns whether it was.
+    /// Declares a session dead if it is unresponsive and its lease has expired. Returns whether it did so.
     #[doc(hidden)]
     pub fn end_silence(&mut self, now: Tick, session: SessionId) -> bool {
         self.coordinator.as_mut().is_some_and(|coordinator| {

@@ -1,8 +1,10 @@
-//! A lock server's own lease from the Raft leader, without which it grants nothing.
+//! A lock server's own lease from the Raft leader. Without a valid lease, the server grants nothing.
 //!
-//! **A server serves only while its lease holds, by its own clock, counted from when it sent the renewal that the
-//! leader acknowledged.** The leader acknowledges after a quorum round and counts from then, so it reassigns this
-//! server's resources only after this server has stopped. [`Timing`] has the arithmetic.
+//! If a server is partitioned from the others, the leader reassigns its resources. The server must have stopped
+//! granting locks by then, or two servers could grant the same lock. So **a server serves only while its lease is valid
+//! by its own clock, counted from when it sent the last renewal that the leader acknowledged.** The leader acknowledges
+//! a renewal only after a majority has confirmed its leadership, and starts its own count later than the server does.
+//! The lease therefore always expires at the server first. [`Timing`] has the arithmetic.
 
 use dlm_core::Tick;
 use dlm_core::cluster::Timing;

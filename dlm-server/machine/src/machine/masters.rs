@@ -1,16 +1,20 @@
-//! Routes lock operations to this server's masters, and the masters' outputs to the sessions. A *slot* is a shard of
-//! the resources, and a *master* holds its lock table for one *epoch*, which rises whenever the slot is reassigned. A
-//! new master gets the table from the previous one (an *image*), or rebuilds it from the locks that sessions *claim*.
+//! Routes lock operations to this server's masters, and the masters' outputs to the sessions.
+//!
+//! A *slot* is a shard of the resources. A *master* holds a slot's lock table for one *epoch*, and the epoch increases
+//! whenever the slot is reassigned. A new master either receives a copy of the table (an *image*) from the previous
+//! master, or rebuilds the table from the locks that the sessions report (their *claims*).
 //!
 //! The server may grant locks only while it has a lease from the Raft leader. Without the lease, work waits
-//! (`backlog.rs`). `NOQUEUE` operations must not wait, so they fail at once, which is safe because it changes no lock.
-//! The outputs of a step that ran under the lease may still be sent after the lease has expired.
+//! (`backlog.rs`). Trylocks (`NOQUEUE` operations) must not wait, so they fail immediately, which is safe because a
+//! failure changes no lock. If a step ran while the lease was valid, its outputs may still be sent after the lease has
+//! expired.
 //!
-//! This file and `trylocks.rs` import each other, because a trylock that is held back is work for a master.
+//! **A table from an earlier epoch of its slot is dropped**, so a master is identified by both slot and epoch (a
+//! `Key`). Work for an epoch that has no master on this server gets the reply `NotMaster`. The exception is work for a
+//! later epoch than this server knows. In that case the client is ahead of the server, and the work waits until the
+//! server has applied more of the log.
 //!
-//! **A slot's table of an earlier epoch is dropped**, so masters are identified by slot and epoch (a `Key`). Work for
-//! an epoch that has no master here is answered with `NotMaster`. If the work names a later epoch than this server
-//! knows, the client is ahead, and the work waits until this server has applied more of the log.
+//! This file and `trylocks.rs` import each other, because a delayed trylock is eventually routed to a master.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -487,7 +491,7 @@ impl ServerMachine {
             return;
         }
         for key in recovering {
-            // A session whose claims are queued here is not late, and the leader decides about a silent one.
+            // A session whose claims are queued here is not late, and the leader decides about an unresponsive one.
             let is_excused = |it: &Mastered| self.needs.excuses(&it.master);
             if self.is_idle(key) && !self.masters.all.get(&key).is_some_and(is_excused) {
                 self.step_master(key, SlotInput::Clock, out);

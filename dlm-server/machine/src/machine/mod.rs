@@ -29,7 +29,7 @@
 //! | `moves.rs`, `reply_cache.rs` | moving a slot without applying an operation twice |
 //! | `calls.rs` | clients' calls, and relayed keepalives |
 //! | `lease.rs` | the server's own lease |
-//! | `reach.rs` | probing the other servers, and giving way if late |
+//! | `reach.rs` | probing the other servers, and stepping aside if this server is late |
 //! | `unresponsive.rs`, `needs.rs` | letting an unresponsive session live until it is needed |
 //! | `proposals.rs` | this server's proposals to the leader |
 //! | `coordinator.rs`, `leading.rs`, `ages.rs`, `fence_rule.rs` | the leader's duties: leases, fences, moves |
@@ -426,7 +426,7 @@ impl ServerMachine {
         self.streams.spread_map(out);
         self.want_images_again(out);
         self.check_absent();
-        self.review_tries(out);
+        self.review_trylocks(out);
         self.evict_late_claimers(out);
         self.catch_up(out);
     }

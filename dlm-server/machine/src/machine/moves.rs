@@ -1,13 +1,16 @@
-//! Moves the lock table of a slot (a shard of the resources) to another server. A *master* is the state machine that
-//! serves one slot on one server, and a `Key` identifies it by its slot and *epoch*. Each move raises the epoch, and so
-//! creates a new master. The serialized table is called an *image*.
+//! Moves the lock table of a slot (a shard of the resources) to another server.
 //!
-//! The old master stops, and sends its table piece by piece as the new one asks: asking for a piece acknowledges
-//! those before it. The new master asks again until it gets a reply, since the old one may not have applied the
-//! move yet, or a message may be lost. If the move takes too long, the leader orders a recovery from the clients.
+//! A *master* is the state machine that serves one slot on one server. A `Key` identifies a master by its slot and
+//! *epoch*. Each move increases the epoch, and so creates a new master. A move has these steps:
 //!
-//! After the move, clients resend their unanswered operations, which the old master may have applied already. So the
-//! first piece also carries the slot's [`ReplyCache`] (the *ledger*), from which the new master answers those.
+//! 1. The old master stops serving, and serializes its table into an *image*.
+//! 2. The new master requests the image piece by piece. A request for one piece acknowledges all earlier pieces. The
+//!    new master repeats each request until it gets a reply, because the old master may not have applied the move yet,
+//!    or a message may have been lost.
+//! 3. The clients resend the operations for which they have no reply. The old master may have applied those operations
+//!    already, so the first piece also carries the slot's [`ReplyCache`], from which the new master replies to them.
+//!
+//! If the move takes too long, the leader starts a recovery instead, which rebuilds the table from the clients' locks.
 //!
 //! A slot that gets a new epoch but stays on its server is moved in the same way, from this server to itself.
 //!

@@ -1,11 +1,18 @@
-//! Finds out, at a master, which absent sessions are *needed*: another session waits or tries for one of their locks,
-//! or for a slot that awaits their claims. Requests of unresponsive sessions and of [`Owner::HOUSEKEEPING`] do not
-//! count.
+//! Determines whether other sessions need the locks of an absent session.
 //!
-//! The leader asks this about unresponsive sessions (`unresponsive.rs`). The master asks it itself about a session that
-//! renews its lease but keeps no stream here, not even through a relay, and evicts that as a last resort.
+//! Declaring a session dead is expensive, because its host is fenced, so the cluster avoids it while the session blocks
+//! nobody. An absent session is *needed* if another session waits for one of its locks or has just failed a trylock on
+//! one. It is also needed if another session's request waits for a recovering slot that still lacks the absent
+//! session's claims (its report of its locks). Requests from unresponsive sessions and from [`Owner::HOUSEKEEPING`] do
+//! not count.
 //!
-//! In doubt a session counts as needed, because a wrong "no" is a hang.
+//! The check is used in two cases:
+//!
+//! - The leader asks each master about unresponsive sessions (`unresponsive.rs`).
+//! - A master checks sessions that renew their leases but have no stream to this server, not even through a relay. If
+//!   such a session is needed, the master evicts it as a last resort.
+//!
+//! When in doubt, a session counts as needed, because otherwise the waiting session would hang.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -25,7 +32,7 @@ use super::waiting::WaitReason;
 /// How many locks one search may visit: about a millisecond of work.
 const VISITED_MAX: usize = 8192;
 
-/// How long an inquiry or a trylock counts. That covers an election.
+/// How long an inquiry or a failed trylock is remembered. This is long enough to cover an election.
 const RECENT_US: u64 = 2_000_000;
 
 /// How often a session must be found needed and without a stream. The checks span the deadline for claims.
@@ -42,7 +49,7 @@ pub(super) struct Needs {
     expired: BTreeMap<SessionId, Tick>,
     /// When each session was last without its lease, or in its grace. Kept for as long as a session may take to claim.
     excused: BTreeMap<SessionId, Tick>,
-    /// When a trylock last met each unresponsive session.
+    /// When each unresponsive session last blocked a trylock.
     tried: BTreeMap<SessionId, Tick>,
     check_at: Tick,
     /// In how many checks in a row each session was needed, and had no stream.
@@ -55,7 +62,7 @@ impl Needs {
         !self.silent.is_empty()
     }
 
-    /// Returns whether a master awaits the claims of a session that is silent or has just come back.
+    /// Returns whether a master awaits the claims of a session that is unresponsive or has just come back.
     pub(super) fn excuses(&self, master: &SlotMaster) -> bool {
         !self.excused.is_empty() && master.awaited().any(|it| self.excused.contains_key(&it))
     }
@@ -196,7 +203,7 @@ impl ServerMachine {
         Some(())
     }
 
-    /// Notes the unresponsive sessions that make a trylock fail. The table keeps no trace of it.
+    /// Notes the unresponsive sessions that make a trylock fail. The lock table does not record failed trylocks.
     #[cold]
     pub(super) fn note_try(&mut self, key: Key, operation: &Operation) -> Option<()> {
         let (kind, master) = (operation.as_try()?, &self.masters.all.get(&key)?.master);

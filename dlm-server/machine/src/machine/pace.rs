@@ -1,9 +1,12 @@
-//! Computes when the lock server's state machine needs its next tick, so that an idle server can sleep.
+//! Computes when the lock server's state machine needs its next tick, so that an idle server can sleep. The idea is the
+//! same as in a tickless kernel.
 //!
-//! While any work is under way, ticks are due at a fixed interval (`Timing::tick_us`). An idle server needs a tick only
-//! at its next deadline: the renewal of its own lease, a timer of Raft or, if it leads, the end of a lease that it has
-//! granted. No sleep lasts longer than a few heartbeats, so if this file overlooks some kind of pending work, that work
-//! is only delayed. A tick that comes early does no harm.
+//! While any work is in progress, ticks are due at a fixed interval (`Timing::tick_us`). An idle server needs a tick
+//! only at its next deadline. That is the renewal of its own lease, a Raft timer or, on the leader, the expiry of a
+//! lease that it has granted.
+//!
+//! No sleep lasts longer than a few heartbeat intervals. If this file overlooks some kind of pending work, the work is
+//! therefore only delayed. A tick that comes early does no harm.
 
 use dlm_core::Tick;
 

@@ -1,21 +1,27 @@
-//! Measures this lock server's links to the others, and keeps a bad link from holding up the cluster.
+//! Measures this lock server's links to the other servers, and keeps a bad link from holding up the cluster.
 //!
-//! A *probe* is a relayed keepalive for session 0, which never exists. Servers of all versions answer it: a follower at
-//! once, and the leader after a quorum round, so that it takes as long as a renewal. No safety rests on any of this.
+//! A link that is slow, or that fails between only two servers, does not trigger a normal failover, but it can make a
+//! server lose its lease again and again. Each server therefore probes the others, and reacts as in the table below.
+//! These rules only improve availability; safety does not depend on them.
 //!
-//! | if | then |
+//! A *probe* is a relayed keepalive for session 0, which never exists. Servers of all versions reply to it. A follower
+//! replies immediately. The leader replies after a majority has confirmed its leadership, so the probe takes as long as
+//! a lease renewal.
+//!
+//! | situation | reaction |
 //! |---|---|
-//! | the leader answers late, and this follower reaches a majority quickly | it asks for the lead, which a leader grants only if it has no such majority itself |
-//! | this follower's renewals come too late to keep its lease | it stops renewing, and so loses its slots |
-//! | this server was lost | it announces itself only once the leader answers in time |
-//! | it was lost again soon after | it first waits, twice as long each time, because each return moves its slots twice |
-//! | a slot's table cannot come from its previous master | the slot is recovered from the sessions |
-//! | a request is to be relayed to a server that answers late or never | it goes through the leader, which reaches every server that has a lease |
+//! | The leader replies late, but this follower reaches a majority quickly. | The follower asks for the leadership. The leader agrees only if it cannot reach a majority quickly itself. |
+//! | This follower's renewals arrive too late to keep its lease. | The follower stops renewing, and so loses its slots. |
+//! | The cluster has declared this server lost. | The server rejoins only once the leader replies in time. |
+//! | The server is lost again soon after rejoining. | The server waits before it rejoins, twice as long each time, because each return moves its slots twice. |
+//! | A slot's table cannot be fetched from its previous master. | The table is rebuilt from the sessions' claims. |
+//! | A request must be relayed to a server that replies late or never. | The request goes through the leader, which can reach every server that has a lease. |
 //!
-//! If all links are slow, no server asks for the lead, so it does not go round.
+//! If all links are slow, no server asks for the leadership, so the leadership does not keep rotating.
 //!
-//! Some probes follow a request for the slot map, whose answer fills several packets. A connection keeps its order, so
-//! one that passes only small packets then fails like one that is cut.
+//! A link with an MTU mismatch passes small packets and drops large ones. To detect this, some probes are sent after a
+//! request for the slot map, whose reply fills several packets. A connection delivers data in order, so those probes
+//! then fail as they would on a broken link.
 
 use std::collections::{BTreeMap, VecDeque};
 

@@ -1,8 +1,8 @@
-//! Admits the streams that sessions open to a lock server, and routes each message to the lock table of its slot (a
+//! Accepts the streams that sessions open to a lock server, and routes each message to the lock table of its slot (a
 //! shard of the resources).
 //!
-//! **A session gets no stream unless it is live in the log that this server has applied.** An unknown session may have
-//! joined a moment ago: the client tries again.
+//! **A stream is accepted only if its session is live according to the log that this server has applied.** A session
+//! that the server does not know may have joined a moment ago, so its client retries.
 
 use dlm_core::link::{
     Done, Event, FromServer, Hello, OperationKind, StreamRefusal, ToServer, Welcome,
@@ -117,7 +117,7 @@ impl ServerMachine {
                 let is_patient = take_patience(&mut kind);
                 let action = Action::Single(kind);
                 if self.masters.trylocks.any() {
-                    self.pass_tries_before(session, &action, out);
+                    self.pass_trylocks_before(session, &action, out);
                 }
                 let operation = Operation {
                     session,
@@ -130,7 +130,7 @@ impl ServerMachine {
                 }
             }
             ToServer::Everywhere { op, kind, .. } => {
-                self.pass_tries_before(session, &Action::Bulk(kind), out);
+                self.pass_trylocks_before(session, &Action::Bulk(kind), out);
                 self.start_bulk(session, op, kind, out);
             }
             ToServer::Claims {

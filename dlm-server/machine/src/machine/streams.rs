@@ -1,13 +1,17 @@
-//! A lock server's bookkeeping for the streams over which sessions send operations and receive events. A session
-//! numbers its successive streams with a rising *generation*. The *slot map* tells it which server has each slot (a
-//! shard of the resources).
+//! A lock server's bookkeeping for the streams over which sessions send operations and receive events.
 //!
-//! - **A message from an older stream is ignored.** A newer generation ends the older stream, whose buffered messages
-//!   are recognized by their stream id and dropped.
+//! A stream can break at any time, and the session then opens a new one. No operation or event may be lost, repeated or
+//! reordered as a result. A session therefore numbers its successive streams with an increasing *generation*, and the
+//! server follows these rules:
+//!
+//! - **A message from an older stream is ignored.** A stream with a newer generation ends the older stream. Messages of
+//!   the older stream that are still buffered are recognized by their stream id, and dropped.
 //! - **Numbered messages are accepted once and in order**, across all of the session's streams to this process.
-//! - Events are kept until they are acknowledged, and resent on the next stream. Only the oldest [`EVENTS_KEPT_MAX`]
-//!   are sent, because one operation can cause a million, which would overflow the outbox.
-//! - Changes of the slot map go to a limited number of streams per step, and **to each stream before its next event**.
+//! - Events are kept until they are acknowledged, and are resent on the next stream. Only the oldest
+//!   [`EVENTS_KEPT_MAX`] are sent, because one operation can cause a million events, which would overflow the stream's
+//!   send queue.
+//! - The *slot map* tells a session which server has each slot (a shard of the resources). A change to the map is sent
+//!   to a limited number of streams per step, but **always reaches a stream before that stream's next event**.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 

@@ -1,16 +1,20 @@
-//! Holds a *patient* try back while it would fail only because of sessions that may be gone. A program that starts a
-//! guest tries its lock once, and takes a failure for a running guest.
+//! Delays a trylock that would fail only because of sessions that may be dead.
 //!
-//! | in the trylock's way is | it |
+//! Some programs make a single trylock and trust the result. For example, a program that starts a virtual machine tries
+//! to lock its disk image, and concludes from a failure that the guest is running elsewhere. If the lock's holder has
+//! just crashed, that conclusion is wrong. A trylock with the flag `PATIENT` therefore waits until the holder has
+//! either responded or lost its locks:
+//!
+//! | what blocks the trylock | result |
 //! |---|---|
-//! | nothing | goes on, and is granted |
-//! | a session that this server has just heard from | goes on, and fails |
-//! | a dead session that waits for an operator | goes on, and fails |
-//! | any other session, which is asked for a sign of life | waits |
-//! | a slot that is not served | waits |
+//! | nothing | It is granted. |
+//! | a session that this server has just heard from | It fails. |
+//! | a dead session whose fence an operator must confirm | It fails. |
+//! | any other session | It waits, and the server asks that session for a sign of life. |
+//! | a slot that is not being served | It waits. |
 //!
-//! To the lock table, a held try is a message that is late. So no safety rests on this, as long as no later operation on
-//! the same lock overtakes it.
+//! To the lock table, a delayed trylock looks like a message that arrived late. The delay therefore cannot affect
+//! safety, as long as no later operation on the same lock overtakes the trylock.
 
 use std::collections::BTreeSet;
 
@@ -25,21 +29,22 @@ use super::masters::Work;
 use super::message::Output;
 use super::per_slot::Key;
 
-/// How long a trylock waits: a mount's lease, the grace after an outage, and nearly a minute for the fence and the
-/// replay.
+/// The longest time that a trylock waits. It covers a mount's lease, the grace period after an outage, and nearly a
+/// minute for the fence and the journal replay.
 const TRY_WAIT_US_MAX: u64 = 120_000_000;
 
-/// How many tries a server holds, and how many locks it looks at for each. Beyond that, a trylock does not wait.
+/// How many trylocks a server delays at once, and how many locks it examines for each. Beyond these limits, a trylock
+/// does not wait.
 const HELD_TRIES_MAX: usize = 1024;
 const VISITED_MAX: usize = 256;
 
-/// A session that was heard so shortly before a trylock need not be asked.
+/// If a session sent a message at most this long before a trylock, it is not asked for a sign of life.
 const HEARD_LASTS_US: u64 = 50_000;
 
 #[derive(Debug, Default)]
 pub(super) struct Trylocks {
     held: Vec<Held>,
-    /// The sessions that owe a sign of life.
+    /// The sessions that were asked for a sign of life and have not replied yet.
     asked: BTreeSet<SessionId>,
 }
 
@@ -75,7 +80,7 @@ impl Held {
     }
 }
 
-/// Takes [`RequestFlags::PATIENT`] from an operation, and returns whether that is a trylock which had it.
+/// Removes [`RequestFlags::PATIENT`] from an operation. Returns whether the operation is a trylock that had the flag.
 #[inline]
 pub(super) fn take_patience(kind: &mut OperationKind) -> bool {
     let (OperationKind::Request { flags, .. } | OperationKind::Convert { flags, .. }) = kind else {
@@ -86,7 +91,7 @@ pub(super) fn take_patience(kind: &mut OperationKind) -> bool {
     is_patient && !flags.contains(RequestFlags::ORPHAN)
 }
 
-/// Returns the resource, mode and flags of a trylock, unless nothing can be in its way.
+/// Returns the resource, mode and flags of a trylock, or `None` if nothing can block it.
 fn wanted(
     master: &SlotMaster,
     operation: &Operation,
@@ -158,24 +163,24 @@ impl ServerMachine {
         );
     }
 
-    /// Passes on the tries that have nothing left to wait for.
-    pub(super) fn review_tries(&mut self, out: &mut Vec<Output>) {
+    /// Forwards the trylocks that have nothing left to wait for.
+    pub(super) fn review_trylocks(&mut self, out: &mut Vec<Output>) {
         for held in std::mem::take(&mut self.masters.trylocks.held) {
             self.hold_or_pass(held, out);
         }
     }
 
-    /// Notes a session's message, before that has any effect.
+    /// Notes that a session has sent a message. Call this before the message is processed.
     #[cold]
     pub(super) fn note_sign_of_life(&mut self, session: SessionId, out: &mut Vec<Output>) {
         if self.masters.trylocks.asked.remove(&session) {
-            self.review_tries(out);
+            self.review_trylocks(out);
         }
     }
 
-    /// Passes on a session's tries that its `later` action must not overtake.
+    /// Forwards a session's trylocks that its `later` action must not overtake.
     #[cold]
-    pub(super) fn pass_tries_before(
+    pub(super) fn pass_trylocks_before(
         &mut self,
         session: SessionId,
         later: &Action,
@@ -214,7 +219,8 @@ impl ServerMachine {
         self.masters.trylocks.held.push(held);
     }
 
-    /// Returns the sessions that a trylock waits for, which are none if it waits for its slot. `None` lets it go on.
+    /// Returns the sessions that a trylock waits for. The set is empty if the trylock waits for its slot. Returns
+    /// `None` if the trylock need not wait.
     fn awaited_by(
         &self,
         Held {

@@ -1,8 +1,10 @@
-//! Holds the lock operations and other work that a server cannot process yet, by reason. Released work goes to the run
-//! queue of its *master*, which holds the lock table of one slot (a shard of the resources). A slot's *epoch* rises
-//! whenever the slot is reassigned.
+//! Holds the lock operations and other work that a server cannot process yet, grouped by the reason for the wait.
 //!
-//! Blocked and queued work counts against its session's [`EVENTS_KEPT_MAX`](super::EVENTS_KEPT_MAX).
+//! For example, a request may arrive for a slot (a shard of the resources) that is still recovering, or for an *epoch*
+//! (an assignment of the slot to a server) that this server has not seen in the log yet. When the reason no longer
+//! applies, the work moves to the run queue of its *master*, which holds the slot's lock table.
+//!
+//! Both blocked and queued work count against the session's limit, [`EVENTS_KEPT_MAX`](super::EVENTS_KEPT_MAX).
 
 use std::collections::{BTreeMap, VecDeque};
 

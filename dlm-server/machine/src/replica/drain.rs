@@ -1,23 +1,30 @@
-//! Turns the `raft` crate's `Ready` batches ("readies") into the replica's actions, in an order that is safe to
-//! execute.
+//! Turns the `raft` crate's `Ready` batches into the replica's actions, in an order that is safe to execute.
 //!
-//! Only this module implements the contract of `raft`'s readies. Entries, state and snapshot are written to disk in the
-//! order of the readies. A leader's messages may be sent before that write, all others only after it. An entry is
-//! applied only once it is committed *and* on this server's disk.
+//! This is the only module that implements the contract of `Ready`. Entries, state and snapshots are written to disk in
+//! the order of the batches. A leader's messages may be sent before that write, and all other messages only after it.
+//! An entry is applied only once it is committed *and* on this server's disk.
 //!
-//! A leader renews leases only after a *quorum round*, in which a majority answers its heartbeat. If those answers
-//! waited for writes, slow disks would let leases expire. So **a heartbeat response whose term is already on disk is
-//! sent at once**. That is safe, because the leader concludes from it only that this server had not helped to elect
-//! another leader when the round began. Pending writes of entries cannot make that false, only votes can. A vote for a
+//! # Heartbeat responses do not wait for the disk
+//!
+//! A leader renews leases only after a *quorum round*, in which a majority responds to its heartbeat. If those
+//! responses waited for pending writes, slow disks would let leases expire. So **a heartbeat response whose term is
+//! already on disk is sent immediately**.
+//!
+//! This is safe because the leader concludes only one thing from the response: this server had not helped to elect
+//! another leader when the round began. Pending writes of entries cannot make that false; only votes can. A vote for a
 //! later term is never sent before it is on disk. A vote for an earlier term could be cast only if a crash made this
 //! server forget the current term, which is why the term must be on disk.
 //!
-//! The commit index is written without a sync, so a restarted server may have forgotten that a membership change was
-//! committed, and use the older members. That is safe if it is only one change behind, because majorities of two
-//! memberships that differ by one change have a server in common. And it cannot be further behind its log. A leader
-//! proposes a change only after it has applied the previous one, so the message with the new entry also carries a
-//! commit index that covers the previous change. The server writes that index no later than the entry, and a crash
-//! never keeps a later write while losing an earlier one.
+//! # The commit index is not synced
+//!
+//! The commit index is written without a sync. A restarted server may therefore have forgotten that a membership change
+//! was committed, and use the previous membership. That is safe if the server is only one change behind, because the
+//! majorities of two memberships that differ by one change always have a server in common.
+//!
+//! The server cannot be more than one change behind its own log. A leader proposes a change only after it has applied
+//! the previous change, so the message with the new entry also carries a commit index that covers the previous change.
+//! The server writes that index no later than the entry, and a crash never keeps a later write while losing an earlier
+//! one.
 
 use dlm_core::{LogIndex, ServerId, Tick};
 use raft::StateRole;

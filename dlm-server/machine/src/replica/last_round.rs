@@ -1,16 +1,19 @@
-//! Lets a newly elected Raft leader work out when the leases that earlier leaders granted end. A leader renews leases
-//! only after a *quorum round*, in which a majority answers its heartbeat. This file tracks the latest time at which
-//! such a round can have begun.
+//! Lets a newly elected Raft leader work out when the leases that earlier leaders granted will expire.
 //!
-//! A majority took part in each such round, and a majority voted for the new leader, so at least one server did both.
-//! After its vote, that server answers no earlier leader. So each vote reports its *age*: how long ago its sender last
-//! took part in a round. The new leader takes the latest of those times. A leader acknowledges a renewal only after a
-//! round that began after the renewal arrived, so **no earlier leader has acknowledged a renewal that was sent after
-//! that time**. The new leader can therefore count a dead leader's lease from then, and not from the end of the
-//! election.
+//! Without this information, a new leader would have to count a dead leader's lease from the end of the election, which
+//! would slow down failover. A leader renews leases only after a *quorum round*, in which a majority responds to its
+//! heartbeat. This file tracks the latest time at which such a round can have begun:
 //!
-//! The age begins the `context` field of the vote message, which Raft itself leaves empty. A vote without it counts as
-//! age zero, which is the safe assumption.
+//! 1. A majority took part in each round, and a majority voted for the new leader, so at least one server did both.
+//!    After its vote, that server responds to no earlier leader.
+//! 2. Each vote reports its *age*, which is how long ago the voter last took part in a round. The new leader takes the
+//!    latest of those times.
+//! 3. A leader acknowledges a renewal only after a round that began after the renewal arrived. So **no earlier leader
+//!    has acknowledged a renewal that was sent after that time**, and the new leader can count the dead leader's lease
+//!    from then.
+//!
+//! The age is stored at the start of the vote message's `context` field, which Raft itself leaves empty. A vote without
+//! an age counts as age zero, which is the safe assumption.
 
 use dlm_core::Tick;
 use raft::eraftpb::{Message, MessageType};

@@ -1,7 +1,9 @@
-//! Notices a *rollback*: a server's storage has gone back to an older copy, as with a snapshot of its system disk.
+//! Detects a *rollback*, in which a server's storage has been replaced by an older copy. This happens, for example,
+//! when a virtual machine is restored from a snapshot of its system disk.
 //!
-//! Such a copy is intact, so only a leader's message can reveal it. `raft` assumes that it never happens, and would
-//! panic or apply other entries than the leader's. Each check here is a rule of Raft, so none fails for a mere crash.
+//! Raft assumes that a server never loses what it has acknowledged. After a rollback, the `raft` crate would panic, or
+//! apply entries that differ from the leader's. The older copy is intact in itself, so only a message from a leader can
+//! reveal the rollback. Each check here tests an invariant of Raft, so an ordinary crash never triggers one.
 
 use raft::Raft;
 use raft::eraftpb::{Message, MessageType};

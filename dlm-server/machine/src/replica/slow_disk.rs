@@ -1,12 +1,12 @@
-//! Detects that a lock server's disk lags behind the Raft log, so that the server hands its work over to the others.
+//! Detects that a lock server's disk lags behind the Raft log, so that the server can hand its work over to the others.
 //!
-//! A server applies an entry only after its own disk has it. If that disk hangs, a leader answers no call and a
-//! follower learns of no new session, although both keep renewing their leases.
+//! A server applies an entry only after the entry is on its own disk. If that disk hangs, a leader replies to no call,
+//! and a follower learns of no new session. Both keep renewing their leases, however, so no failover happens.
 //!
-//! The measure is how long the disk lacks an entry that the cluster has *committed*, not how long a write takes. An
-//! entry is committed once a majority has it on disk, so the commit proves that the others can work without this
-//! server. If all disks are slow, commits are just as slow, and no server hands over. That is intended: an election
-//! would have to wait for the same disks, and every lease would expire meanwhile.
+//! The server measures for how long its disk has lacked an entry that the cluster has *committed*, rather than how long
+//! a write takes. An entry is committed once a majority has it on disk, so the commit proves that the other servers can
+//! work without this server. If all disks are slow, commits are just as slow, and no server hands over its work. That
+//! is intended: an election would have to wait for the same disks, and every lease would expire in the meantime.
 
 use raft::StateRole;
 

@@ -1,11 +1,17 @@
-//! Lets a newly elected Raft leader tell its own absence from an outage of the whole cluster.
+//! Lets a newly elected Raft leader distinguish its own isolation from an outage of the whole cluster.
 //!
-//! A server that has known no leader for long cannot tell whether the others have had one. If it wins an election just
-//! after its return, only its voters know. So a voter that has followed a leader until shortly before is a *witness*:
-//! its vote says for how much longer it would not take the lack of a leader for an outage.
+//! After a cluster-wide outage, the leader gives all sessions a grace period. But a server that has had no leader for a
+//! long time cannot tell whether the other servers had one. For example:
 //!
-//! That time follows the vote's age (`last_round.rs`) in the `context` field. A vote without it witnesses nothing,
-//! which is the safe assumption.
+//! 1. Server 1 is partitioned for a minute, while servers 2 and 3 continue normally.
+//! 2. Server 1 reconnects, and wins an election right away.
+//! 3. From its own point of view, the cluster had no leader for a minute. Only its voters know better.
+//!
+//! A voter that was following a leader until recently therefore acts as a *witness*. Its vote reports how much longer
+//! the voter could be without a leader before it would consider that an outage.
+//!
+//! This time is stored in the vote's `context` field, after the vote's age (`last_round.rs`). A vote without it does
+//! not count as a witness, which is the safe assumption.
 
 use dlm_core::Tick;
 use raft::eraftpb::{Message, MessageType};

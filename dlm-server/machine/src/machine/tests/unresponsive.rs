@@ -1,5 +1,6 @@
-//! Tests when a session dies that can pause and has fallen silent. They run lock servers in a simulated cluster
-//! (`World`), in which client 0 holds the lock "a" and falls silent, and client 1 goes on.
+//! Tests when the leader declares an unresponsive session dead. The tests run lock servers in a simulated cluster
+//! (`World`). Client 0 has a session that can pause, holds the lock "a", and becomes unresponsive. Client 1 keeps
+//! running.
 
 use std::cell::Cell;
 
@@ -68,7 +69,7 @@ fn after_an_outage(seed: u64) -> World {
 }
 
 #[test]
-fn a_silent_session_that_nobody_needs_comes_back_even_after_a_failover() {
+fn an_unresponsive_session_that_nobody_needs_comes_back_even_after_a_failover() {
     seeds(|seed| {
         let mut world = holding(seed, LIMIT_US);
         leave(&mut world, 0);
@@ -82,7 +83,7 @@ fn a_silent_session_that_nobody_needs_comes_back_even_after_a_failover() {
 }
 
 #[test]
-fn a_silent_session_dies_at_the_limit_and_with_its_lease_if_that_is_0() {
+fn an_unresponsive_session_dies_at_the_limit_and_with_its_lease_if_that_is_0() {
     for limit_us in [0, LIMIT_US] {
         let mut world = holding(1, limit_us);
         leave(&mut world, 0);
@@ -140,7 +141,7 @@ fn a_failed_try_is_a_need_but_housekeeping_and_shared_locks_are_not() {
 }
 
 #[test]
-fn a_request_in_a_slot_that_awaits_its_claims_ends_a_silent_session() {
+fn a_request_in_a_slot_that_awaits_its_claims_ends_an_unresponsive_session() {
     seeds(|seed| {
         let mut world = holding(seed, LIMIT_US);
         leave(&mut world, 0);
@@ -239,7 +240,7 @@ fn a_confirmation_or_a_renewal_ends_the_grace() {
 }
 
 #[test]
-fn sessions_that_fell_silent_together_need_not_come_back_together() {
+fn sessions_that_became_unresponsive_together_need_not_come_back_together() {
     seeds(|seed| {
         let mut world = holding(seed, LIMIT_US);
         let op = world.clients[1].lock(1, "a", Mode::Ex);
