@@ -15,7 +15,7 @@ Examples:
 pub(super) const MKFS: &str = "\
 Examples:
   fs-node mkfs -j 4 volume.img 1g            # a 1 GiB image for four nodes
-  fs-node mkfs -p lock_nolock local.img 1g   # an image for one machine";
+  fs-node mkfs -p lock_nolock local.img 1g   # an image for a single host";
 
 pub(super) const INSPECT: &str = "\
 Examples:
@@ -35,31 +35,31 @@ Examples:
 pub(super) const RESERVATIONS: &str = "\
 Examples:
   fs-node reservations --on /dev/mapper/shared
-  fs-node reservations /dev/mapper/shared   # which machines may write";
+  fs-node reservations /dev/mapper/shared   # show which hosts can write";
 
 pub(super) const GROW: &str = "\
 Examples:
-  fs-node grow /mnt                   # after the device has grown; all nodes go on working
+  fs-node grow /mnt                   # after enlarging the device; all nodes keep running
   fs-node grow --size 2g volume.img   # an unmounted volume";
 
 pub(super) const ADD_JOURNALS: &str = "\
 Examples:
-  fs-node add-journals /mnt              # for one more node; all others go on working
+  fs-node add-journals /mnt              # allow one more node; all nodes keep running
   fs-node add-journals -j 2 volume.img   # an unmounted volume";
 
 pub(super) const MOUNT: &str = "\
 Examples:
   fs-node mount volume.img /mnt               # use the local lock server
-  fs-node mount --alone volume.img /mnt       # one machine, no lock server
+  fs-node mount --alone volume.img /mnt       # single host, no lock server
   fs-node mount --read-only volume.img /mnt   # rescue files
   fs-node mount --endpoints dlm1:7170,dlm2:7170 -o noatime,quota=on /dev/sdb /mnt";
 
 pub(super) const ADD: &str = "\
-It needs root, and a host of a cluster: see dlm cluster --help.
+Run this command as root, on a host that belongs to a cluster (see dlm cluster --help).
 
 Examples:
   fs-node add --create /dev/mapper/shared /srv/data   # on the first host
-  fs-node add /dev/mapper/shared /srv/data            # on each other one";
+  fs-node add /dev/mapper/shared /srv/data            # on every other host";
 
 pub(super) const UMOUNT: &str = "\
 Examples:
@@ -67,21 +67,22 @@ Examples:
   fs-node umount --lazy /mnt   # even if files are open";
 
 pub(super) const REQUESTS: &str = "\
-It needs root, or the user who mounted the volume.
+Run this command as root, or as the user who mounted the volume.
 
 Examples:
   fs-node requests /mnt            # why does my program hang?
   fs-node requests --follow /mnt   # which of its calls are slow?";
 
 pub(super) const VOUCH: &str = "\
-It uses the servers and certificates that each session had, and vouches only for those that have provably stopped.
+The systemd unit glockwork-vouch runs this command at boot. For each former session, the command connects with that \
+session's lock servers and certificates. It attests only for sessions that have provably stopped.
 
 Examples:
   fs-node vouch --wait 600";
 
 pub(super) const FREEZE: &str = "\
 Exit status:
-  With a command, its status if the volume was frozen for all of its run, and otherwise 1.
+  If you give a command, that command's exit status, or 1 if the volume did not stay frozen until the command exited.
 
 Examples:
   fs-node freeze volume.img -- cp --reflink volume.img copy.img
@@ -108,8 +109,8 @@ Examples:
   fs-node workload report runs/*   # compare all saved runs";
 
 pub(super) const EXEC: &str = "\
-It serves threads, open, stat, mkdir, unlink, ftruncate, fallocate, mmap, msync, fsync, and the read and write \
-families. Every other use of a file on the volume fails. The exit status is the program's.
+The program can use threads, and can call open, stat, mkdir, unlink, ftruncate, fallocate, mmap, msync, fsync, and \
+the read and write families. All other calls on the volume's files fail. The command exits with the program's status.
 
 Examples:
   fs-node exec volume.img -- fallocate -l 16m /glockwork/x

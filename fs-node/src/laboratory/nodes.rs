@@ -7,8 +7,8 @@ use fs_node::{Node, NodeConfig, NodeError};
 
 #[derive(Clone, Copy, Debug, Args)]
 pub(crate) struct RuleArgs {
-    /// Hold glocks by this rule: turns for Glockwork's time slices, or gfs2 to behave like the kernel, which can
-    /// livelock under the policy nofault
+    /// Choose how long a node keeps a glock that another node wants: "turns" gives the nodes alternating time slices,
+    /// and "gfs2" behaves like the kernel, which can livelock under the nofault policy
     #[arg(
         long,
         env = "GLOCKWORK_HOLD_RULE",
@@ -24,7 +24,7 @@ pub(crate) fn start(config: NodeConfig, rule: HoldRule) -> Result<Node, NodeErro
     Ok(node)
 }
 
-/// Names the way in which such a node learns of page faults on this machine.
+/// Names the way in which such a node learns of page faults on this host.
 pub(crate) fn page_faults() -> &'static str {
     match fs_node::userfaultfd_available() {
         Ok(()) => "userfaultfd",

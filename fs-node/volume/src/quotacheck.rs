@@ -25,7 +25,7 @@ use crate::{Access, Device, ReportError, VolumeError};
 pub struct Quotacheck {
     /// The volume: an image or a block device
     pub image: PathBuf,
-    /// List the wrong quota records without correcting them
+    /// List the incorrect quota records without correcting them
     #[arg(long)]
     pub dry_run: bool,
     /// Print the result as JSON

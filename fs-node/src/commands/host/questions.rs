@@ -1,5 +1,5 @@
 //! Answers the resource agent's questions about a mount (`deploy/ocf/mount`). A mount can live on in another mount
-//! namespace after its unmount, so the answers start from the daemon and not from this process's mount table.
+//! namespace after its unmount, so the queries start from the daemon and not from this process's mount table.
 
 use std::fs;
 use std::io::{Write, stdout};
@@ -13,7 +13,7 @@ use super::directory;
 
 #[derive(Clone, Copy, Debug, clap::ValueEnum)]
 pub(crate) enum Question {
-    /// Succeed if the daemon answers a request
+    /// Succeed if the daemon replies to a request
     Health,
     /// Print the daemon's process id
     Daemon,

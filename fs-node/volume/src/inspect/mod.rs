@@ -31,8 +31,8 @@ use crate::{Access, Device, VolumeError};
 
 /// Show a summary of an unmounted volume, or one of its parts
 ///
-/// The command writes nothing. It shows the volume as if dirty journals had been replayed, except that superblock and
-/// journals show what is on disk.
+/// The command writes nothing. It shows the volume as if dirty journals had been replayed, except that the subcommands
+/// superblock and journals show what is on disk.
 #[derive(Clone, Debug, clap::Args)]
 pub struct Inspect {
     /// The volume: an image or a block device
