@@ -1,5 +1,5 @@
 //! The `read` and `write` scenarios of `fs-node bench`. They compare cached I/O through a node's user-space page cache
-//! with the same I/O through the kernel's page cache. A *turn* is one timed measurement of both.
+//! with the same I/O through the kernel's page cache. A trial is one timed measurement of both.
 
 use std::fs::File;
 use std::os::unix::fs::FileExt;
@@ -31,16 +31,16 @@ pub(super) fn cases(fixture: &Fixture, writes: bool) -> Result<Vec<Case>, BenchE
     let case = |bytes: usize| {
         let (task, file) = (fixture.first().task(name), Rc::clone(&kernel_file));
         let mut node_buffer = vec![1; bytes];
-        let turn = Box::new(move |duration| {
-            turn(duration, writes, (&task, inode), &file, &mut node_buffer)
+        let trial = Box::new(move |duration| {
+            trial(duration, writes, (&task, inode), &file, &mut node_buffer)
         });
         let what = format!("{} KiB", bytes >> 10);
-        Case { what, turn }.warmed_up()
+        Case { what, trial }.warmed_up()
     };
     SIZES.into_iter().map(case).collect()
 }
 
-fn turn(
+fn trial(
     duration: Duration,
     writes: bool,
     (task, inode): (&Task, u64),

@@ -1,4 +1,4 @@
-//! Runs one turn of `fs-node bench` in which nodes contend for each other's glocks, and so may starve or livelock.
+//! Runs one trial of `fs-node bench` in which nodes contend for each other's glocks, and so may starve or livelock.
 
 use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant};
@@ -53,7 +53,7 @@ where
         .unwrap_or_default();
     let outcome = observed.outcome();
     if outcome == RunOutcome::Livelock {
-        // Each node's last operation completed only because the turn was over, so it must not count as progress.
+        // Each node's last operation completed only because the trial was over, so it must not count as progress.
         tallies.iter_mut().for_each(forget_last_operation);
     }
     let page_faults: u32 = counts.iter().map(|it| it.page_faults).sum();

@@ -13,7 +13,7 @@ use super::{BenchError, contention};
 use crate::laboratory::demo::deadlock;
 
 const BYTES: usize = 32 << 10;
-/// How long a turn may be overdue before the benchmark looks for a deadlock.
+/// How long a trial may be overdue before the benchmark looks for a deadlock.
 const OVERDUE: Duration = Duration::from_millis(200);
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -34,17 +34,17 @@ pub(super) fn cases(fixture: &Fixture) -> Result<Vec<Case>, BenchError> {
         let files = [file(1)?, file(2)?];
         for policy in Policy::ALL {
             let nodes = fixture.nodes()[..=usize::from(buffer == Buffer::Crosswise)].to_vec();
-            let turn = Box::new(move |duration| turn(duration, policy, buffer, &nodes, files));
+            let trial = Box::new(move |duration| trial(duration, policy, buffer, &nodes, files));
             cases.push(Case {
                 what: format!("{name} {policy}"),
-                turn,
+                trial,
             });
         }
     }
     Ok(cases)
 }
 
-fn turn(
+fn trial(
     duration: Duration,
     policy: Policy,
     buffer: Buffer,
@@ -81,21 +81,21 @@ fn turn(
             .sum::<u64>()
     };
     let before = messages();
-    let (turn, deadlocked) = thread::scope(|threads| {
+    let (trial, deadlocked) = thread::scope(|threads| {
         let (running, ended) = channel();
         let watcher = threads.spawn(move || break_deadlock(nodes, duration, &ended));
-        let turn = contention::run(nodes, duration, writer);
+        let trial = contention::run(nodes, duration, writer);
         drop(running);
-        (turn, watcher.join())
+        (trial, watcher.join())
     });
     Ok(Trial {
         lock_messages: Some(messages() - before),
         deadlocked: deadlocked.map_err(|_| BenchError::Panicked)?,
-        ..turn?
+        ..trial?
     })
 }
 
-/// Interrupts the nodes if the lock graph shows why their turn does not end. Returns whether it did.
+/// Interrupts the nodes if the lock graph shows why their trial does not end. Returns whether it did.
 fn break_deadlock(nodes: &[Node], duration: Duration, ended: &Receiver<()>) -> bool {
     let endpoint = nodes[0].client().servers().to_string();
     let mut wait = duration + OVERDUE;

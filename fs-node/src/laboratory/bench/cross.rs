@@ -1,6 +1,6 @@
 //! The `cross` scenario of `fs-node bench`. Each of two nodes writes its own file with direct I/O, from a mapping of
 //! the other's file. So every write needs both files' glocks (cluster locks), and the nodes take them in opposite
-//! orders. There is one case for each policy that avoids this deadlock, which excludes `block`. A *turn* is one timed
+//! orders. There is one case for each policy that avoids this deadlock, which excludes `block`. A trial is one timed
 //! measurement. Its baseline (`floor`) is one node that writes alone.
 
 use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};
@@ -26,14 +26,14 @@ pub(super) fn cases(fixture: &Fixture) -> Result<Vec<Case>, BenchError> {
     ];
     let case = |policy: Policy| {
         let nodes = fixture.nodes()[..2].to_vec();
-        let turn = Box::new(move |duration| turn(duration, policy, &nodes, files));
+        let trial = Box::new(move |duration| trial(duration, policy, &nodes, files));
         let what = policy.to_string();
-        Case { what, turn }
+        Case { what, trial }
     };
     Ok(POLICIES.map(case).into())
 }
 
-fn turn(
+fn trial(
     duration: Duration,
     policy: Policy,
     nodes: &[Node],

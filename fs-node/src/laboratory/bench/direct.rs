@@ -1,5 +1,5 @@
 //! The `direct` scenario of `fs-node bench`. It compares a node's direct I/O with direct I/O on a plain file next to
-//! the volume's image, to show the node's overhead. A *turn* is one timed measurement of both.
+//! the volume's image, to show the node's overhead. A trial is one timed measurement of both.
 
 use std::rc::Rc;
 use std::time::Duration;
@@ -34,16 +34,16 @@ pub(super) fn cases(fixture: &Fixture) -> Result<Vec<Case>, BenchError> {
         };
         let (task, plain_file) = (fixture.first().task("direct"), Rc::clone(&plain_file));
         let buffer = AlignedBuf::new(bytes);
-        let turn =
-            Box::new(move |duration| turn(duration, writes, (&task, inode), &plain_file, &buffer));
-        Case { what, turn }
+        let trial =
+            Box::new(move |duration| trial(duration, writes, (&task, inode), &plain_file, &buffer));
+        Case { what, trial }
     };
     let all = [false, true].into_iter();
     let all = all.flat_map(|writes| SIZES.map(|bytes| (writes, bytes)));
     Ok(all.map(case).collect())
 }
 
-fn turn(
+fn trial(
     duration: Duration,
     writes: bool,
     (task, inode): (&Task, u64),

@@ -1,7 +1,9 @@
-//! `fs-node bench`: compares the cost of a filesystem node's operations with a baseline without a node, the *floor*.
+//! `fs-node bench`: compares the cost of a filesystem node's operations with a baseline that uses no node. The code and
+//! the JSON output call the baseline the *floor*.
 //!
-//! A machine's speed varies with its load and temperature. So all cases, including the floors, are measured alternately
-//! in short time slices, called *turns*, and only results from the same run are compared.
+//! A host's speed varies with its load and temperature, so measurements that are taken far apart cannot be compared.
+//! The benchmark therefore runs in rounds. Each round measures every case, and its baseline, in one short trial
+//! (`--turn-ms`). Only results from the same run are compared.
 
 mod cached;
 mod contention;
@@ -43,13 +45,14 @@ Examples:
   fs-node bench cross --hold-rule gfs2 --delay-ms 5   # the kernel's livelock on a slow link
 
 The benchmark starts its own lock server and nodes on a volume in a temporary directory, and removes them afterwards. \
-\"times the floor\" is a scenario's time divided by that of the same work without a node, measured in the same turns.";
+The column TIMES BASELINE is a scenario's time divided by the time for the same operations without a node. Both \
+times are measured in the same rounds.";
 
 /// Room on the volume for the files of all scenarios.
 const FILES_BYTES: u64 = 64 << 20;
 
-/// The default durations of a turn. On a slow link, a node keeps its glocks for several hundred milliseconds, and a
-/// turn needs several hand-overs.
+/// The default durations of a trial. On a slow link, a node keeps its glocks for several hundred milliseconds, and a
+/// trial needs several hand-overs.
 const TURN_MS: u64 = 250;
 const TURN_MS_WITH_DELAY: u64 = 4000;
 
@@ -59,10 +62,10 @@ pub(crate) struct BenchArgs {
     /// What to measure [default: everything]
     #[arg(value_enum, value_name = "SCENARIO")]
     scenarios: Vec<Scenario>,
-    /// Run this many rounds; each scenario has one turn per round
+    /// Run this many rounds. Each round measures every scenario once
     #[arg(long, value_name = "N", default_value_t = 5, value_parser = clap::value_parser!(u64).range(1..=1000))]
     rounds: u64,
-    /// Duration of each turn, in milliseconds [default: 250, or 4000 with a delay]
+    /// Duration of each measurement, in milliseconds [default: 250, or 4000 with --delay-ms]
     #[arg(long, value_name = "MS", value_parser = milliseconds(1..=3_600_000))]
     turn_ms: Option<u64>,
     /// Delay each message between a node and the lock server by this many milliseconds, in each direction
@@ -78,20 +81,21 @@ pub(crate) struct BenchArgs {
 /// What is measured.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub(super) enum Scenario {
-    /// Page faults from loads and stores on cached pages, compared with faults that are answered immediately; all on
-    /// one CPU, and only with userfaultfd
+    /// Page faults from loads and stores on cached pages, compared with faults that are resolved immediately. Runs on
+    /// one CPU, and requires userfaultfd
     Fault,
-    /// Reads through the node's page cache, compared with the kernel's
+    /// Reads through the node's page cache, compared with the kernel's page cache
     Read,
-    /// Writes into the node's page cache, compared with the kernel's
+    /// Writes into the node's page cache, compared with the kernel's page cache
     Write,
     /// Direct I/O, compared with direct I/O on a file next to the volume
     Direct,
     /// Direct writes by two nodes from mappings of each other's file, compared with one node alone
     Cross,
-    /// One to eight nodes at once
+    /// Throughput of one to eight nodes that do not contend for locks
     Scaling,
-    /// Time and lock messages of a direct write under each policy: from plain memory, from a mapping, and crosswise
+    /// Time and number of lock messages for a direct write under each policy. The buffer is plain memory, a mapping, or
+    /// a mapping of a file that another node is writing
     Cost,
 }
 
@@ -218,8 +222,8 @@ impl Job {
         for round in 1..=self.rounds {
             for (at, (scenario, case)) in cases.iter_mut().enumerate() {
                 let (name, what) = (scenario.name(), &case.what);
-                display.show_progress(&format!("{name} {what}, turn {round} of {}", self.rounds));
-                report.add(at, (case.turn)(self.duration)?);
+                display.show_progress(&format!("{name} {what}, round {round} of {}", self.rounds));
+                report.add(at, (case.trial)(self.duration)?);
             }
         }
         self.set_delay(LinkDelay::NONE)?;

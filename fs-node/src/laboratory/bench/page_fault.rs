@@ -1,5 +1,5 @@
 //! The `fault` scenario of `fs-node bench`. It times page faults that a node serves from its cache, and compares them
-//! with *bare* faults, whose handler answers at once without a node. A *turn* is one timed measurement of both.
+//! with *bare* faults, whose handler replies at once without a node. A trial is one timed measurement of both.
 //!
 //! All threads run on one CPU, because waking a thread on another takes longer than a fault.
 
@@ -35,9 +35,9 @@ pub(super) fn cases(fixture: &Fixture) -> Result<Vec<Case>, BenchError> {
     let bare = Rc::new(bare);
     let case = |(touch, what): (Touch, &str)| {
         let (node, bare) = (fixture.first().clone(), Rc::clone(&bare));
-        let turn = Box::new(move |duration| touch.turn(duration, &node, inode, &bare));
+        let trial = Box::new(move |duration| touch.trial(duration, &node, inode, &bare));
         let what = what.to_owned();
-        Case { what, turn }.warmed_up()
+        Case { what, trial }.warmed_up()
     };
     let all = [
         (Touch::Load, "load"),
@@ -48,7 +48,7 @@ pub(super) fn cases(fixture: &Fixture) -> Result<Vec<Case>, BenchError> {
 }
 
 impl Touch {
-    fn turn(
+    fn trial(
         self,
         duration: Duration,
         node: &Node,
@@ -99,7 +99,7 @@ struct OneCpu {
 
 impl OneCpu {
     fn pin() -> Result<Self, BenchError> {
-        let refused = BenchError::system("pinning to one processor");
+        let refused = BenchError::system("pinning to one CPU");
         let all = sched_getaffinity(None).map_err(|errno| refused(errno.into()))?;
         // Use the last CPU, because the system's own work tends to run on the first.
         let last = (0..CpuSet::MAX_CPU).rev().find(|&one| all.is_set(one));

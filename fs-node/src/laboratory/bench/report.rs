@@ -1,5 +1,5 @@
 //! The results of `fs-node bench`, as tables and as JSON. A *case* is one variant of a scenario, such as reads of 4
-//! KiB. It is measured several times, and each measurement is a *turn*. Its *floor* is the baseline that it is compared
+//! KiB. It is measured several times, and each measurement is a trial. Its *floor* is the baseline that it is compared
 //! with.
 
 use std::fmt;
@@ -13,7 +13,7 @@ use crate::laboratory::columns::align;
 use crate::laboratory::link_delay::LinkDelay;
 use crate::laboratory::outcome::RunOutcome;
 
-/// All turns of all cases.
+/// All trials of all cases.
 #[derive(Debug, Serialize)]
 pub(super) struct Report {
     /// The number of CPUs on the host.
@@ -25,12 +25,12 @@ pub(super) struct Report {
     delay: LinkDelay,
 }
 
-/// A case, and its turns.
+/// A case, and its trials.
 #[derive(Debug)]
 struct Row {
     scenario: String,
     what: String,
-    turns: Vec<Trial>,
+    trials: Vec<Trial>,
 }
 
 /// The statistics of a row.
@@ -40,55 +40,55 @@ struct Summary<'a> {
     what: &'a str,
     /// Nodes that worked at once.
     nodes: usize,
-    /// Operations per second of all nodes together: minimum, median and maximum over the turns.
+    /// Operations per second of all nodes together: minimum, median and maximum over the trials.
     per_second: [f64; 3],
     /// The median rate divided by the number of nodes.
     per_second_and_node: f64,
-    /// The median latency over all operations of all turns, in microseconds.
+    /// The median latency over all operations of all trials, in microseconds.
     p50_us: f64,
     p99_us: f64,
     longest_us: f64,
     /// The median latency of the floor: the same work without a node, or by a single node.
     #[serde(skip_serializing_if = "Option::is_none")]
     floor_us: Option<f64>,
-    /// The floor's operations per second: the median over the turns.
+    /// The floor's operations per second: the median over the trials.
     #[serde(skip_serializing_if = "Option::is_none")]
     floor_per_second: Option<f64>,
-    /// The time per operation as a multiple of the floor's: minimum, median and maximum over the turns.
+    /// The time per operation as a multiple of the floor's: minimum, median and maximum over the trials.
     #[serde(skip_serializing_if = "Option::is_none")]
     times_floor: Option<[f64; 3]>,
-    /// The slowest node's operation count as a fraction of the fastest's, in the worst turn.
+    /// The slowest node's operation count as a fraction of the fastest's, in the worst trial.
     #[serde(skip_serializing_if = "Option::is_none")]
     smallest_share: Option<f64>,
-    /// The median of that fraction over the turns.
+    /// The median of that fraction over the trials.
     #[serde(skip_serializing_if = "Option::is_none")]
     median_share: Option<f64>,
-    /// That fraction in the best turn.
+    /// That fraction in the best trial.
     #[serde(skip_serializing_if = "Option::is_none")]
     largest_share: Option<f64>,
     /// The most lock cycles in one operation.
     #[serde(skip_serializing_if = "Option::is_none")]
     lock_cycles_max: Option<u32>,
-    /// The operations of all turns that fell back.
+    /// The operations of all trials that fell back.
     #[serde(skip_serializing_if = "Option::is_none")]
     fallbacks: Option<u64>,
-    /// The percentage of operations that fell back from direct I/O to avoid a deadlock: the median over the turns.
+    /// The percentage of operations that fell back from direct I/O to avoid a deadlock: the median over the trials.
     #[serde(skip_serializing_if = "Option::is_none")]
     fallbacks_percent: Option<f64>,
-    /// Lock requests and callbacks for each operation: the median over the turns.
+    /// Lock requests and callbacks for each operation: the median over the trials.
     #[serde(skip_serializing_if = "Option::is_none")]
     lock_messages_per_op: Option<f64>,
-    /// How many turns ended in a deadlock. If any did, the times mean nothing.
+    /// How many trials ended in a deadlock. If any did, the times mean nothing.
     deadlocks: usize,
-    /// How many turns were a livelock.
+    /// How many trials were a livelock.
     livelocks: usize,
-    /// The median outcome of the turns, if two nodes contended for each other's glocks.
+    /// The median outcome of the trials, if two nodes contended for each other's glocks.
     #[serde(skip_serializing_if = "Option::is_none")]
     outcome: Option<RunOutcome>,
-    /// The retries of all turns.
+    /// The retries of all trials.
     #[serde(skip_serializing_if = "Option::is_none")]
     retries: Option<u64>,
-    /// How long a page fault that read from the volume held its glock: the median over the turns' means.
+    /// How long a page fault that read from the volume held its glock: the median over the trials' means.
     #[serde(skip_serializing_if = "Option::is_none")]
     page_fault_us: Option<f64>,
 }
@@ -103,7 +103,7 @@ impl Report {
         let row = |(scenario, what)| Row {
             scenario,
             what,
-            turns: Vec::new(),
+            trials: Vec::new(),
         };
         Self {
             processors: std::thread::available_parallelism().map_or(1, NonZero::get),
@@ -113,9 +113,9 @@ impl Report {
         }
     }
 
-    /// Adds a turn to a row.
-    pub(super) fn add(&mut self, row: usize, turn: Trial) {
-        self.rows[row].turns.push(turn);
+    /// Adds a trial to a row.
+    pub(super) fn add(&mut self, row: usize, trial: Trial) {
+        self.rows[row].trials.push(trial);
     }
 }
 
@@ -127,17 +127,17 @@ impl Serialize for Row {
 
 impl Row {
     fn summary(&self) -> Summary<'_> {
-        let turns = || self.turns.iter();
-        let nodes = turns().map(|turn| turn.nodes.len()).max().unwrap_or(1);
-        let per_second = min_median_max(turns().map(Trial::rate)).unwrap_or_default();
-        let tallies = turns().flat_map(|turn| &turn.nodes);
+        let trials = || self.trials.iter();
+        let nodes = trials().map(|trial| trial.nodes.len()).max().unwrap_or(1);
+        let per_second = min_median_max(trials().map(Trial::rate)).unwrap_or_default();
+        let tallies = trials().flat_map(|trial| &trial.nodes);
         let longest = tallies.clone().map(|one| one.longest).max();
         let mut latencies: Vec<u32> = tallies.flat_map(|one| &one.latencies).copied().collect();
         latencies.sort_unstable();
         let us = |part: f64| quantile(&latencies, part).map_or(0.0, |ns| f64::from(ns) / 1000.0);
-        let floors = turns().filter_map(|turn| turn.floor.as_ref());
-        let contentions = || turns().filter_map(|turn| turn.contention);
-        let mut outcomes: Vec<RunOutcome> = turns().filter_map(Trial::outcome).collect();
+        let floors = trials().filter_map(|trial| trial.floor.as_ref());
+        let contentions = || trials().filter_map(|trial| trial.contention);
+        let mut outcomes: Vec<RunOutcome> = trials().filter_map(Trial::outcome).collect();
         outcomes.sort_unstable();
         let page_fault_times = contentions().filter_map(|it| it.page_fault_time);
         Summary {
@@ -151,17 +151,17 @@ impl Row {
             longest_us: longest.unwrap_or_default().as_nanos() as f64 / 1000.0,
             floor_us: median_of(floors.clone().map(Tally::median_us)),
             floor_per_second: median_of(floors.map(Tally::rate)),
-            times_floor: min_median_max(turns().filter_map(Trial::times_floor)),
-            smallest_share: turns().filter_map(Trial::share).reduce(f64::min),
-            median_share: median_of(turns().filter_map(Trial::share)),
-            largest_share: turns().filter_map(Trial::share).reduce(f64::max),
-            lock_cycles_max: turns().filter_map(|it| it.lock_cycles_max).max(),
-            fallbacks: turns().map(|it| it.fallbacks).sum(),
-            fallbacks_percent: median_of(turns().filter_map(Trial::fallbacks_percent)),
+            times_floor: min_median_max(trials().filter_map(Trial::times_floor)),
+            smallest_share: trials().filter_map(Trial::share).reduce(f64::min),
+            median_share: median_of(trials().filter_map(Trial::share)),
+            largest_share: trials().filter_map(Trial::share).reduce(f64::max),
+            lock_cycles_max: trials().filter_map(|it| it.lock_cycles_max).max(),
+            fallbacks: trials().map(|it| it.fallbacks).sum(),
+            fallbacks_percent: median_of(trials().filter_map(Trial::fallbacks_percent)),
             lock_messages_per_op: median_of(
-                turns().filter_map(|it| it.per_operation(it.lock_messages)),
+                trials().filter_map(|it| it.per_operation(it.lock_messages)),
             ),
-            deadlocks: turns().filter(|turn| turn.deadlocked).count(),
+            deadlocks: trials().filter(|trial| trial.deadlocked).count(),
             livelocks: outcomes
                 .iter()
                 .filter(|&&it| it == RunOutcome::Livelock)
@@ -203,7 +203,7 @@ impl fmt::Display for Report {
         let delay = self.delay.describe();
         writeln!(
             f,
-            "{} processors\nhold rule {}, {delay}",
+            "{} CPUs\nhold rule {}, {delay}",
             self.processors, self.hold_rule
         )?;
         if !one.is_empty() {
@@ -233,13 +233,13 @@ fn single_node_table(rows: &[&Summary<'_>]) -> String {
     let heads = [
         "SCENARIO",
         "WHAT",
-        "LEAST/S",
+        "MIN/S",
         "MEDIAN/S",
-        "MOST/S",
+        "MAX/S",
         "P50 us",
         "P99 us",
-        "FLOOR us",
-        "TIMES THE FLOOR",
+        "BASELINE us",
+        "TIMES BASELINE",
     ];
     let line = |row: &&Summary<'_>| {
         let [least, median, most] = row.per_second.map(rounded);
@@ -264,13 +264,13 @@ fn multi_node_table(rows: &[&Summary<'_>]) -> String {
         "SCENARIO",
         "WHAT",
         "NODES",
-        "LEAST/S",
+        "MIN/S",
         "MEDIAN/S",
-        "MOST/S",
-        "EACH/S",
+        "MAX/S",
+        "PER NODE/S",
         "SMALLEST SHARE",
         "LONGEST ms",
-        "TIMES ONE ALONE",
+        "TIMES ONE NODE",
     ];
     let line = |row: &&Summary<'_>| {
         let [least, median, most] = row.per_second.map(rounded);
@@ -298,9 +298,9 @@ fn outcome_table(rows: &[&Summary<'_>]) -> String {
         "OUTCOME",
         "MEDIAN SHARE",
         "RETRIES",
-        "MOST CYCLES",
+        "MAX CYCLES",
         "FALLBACKS",
-        "LIVELOCKED TURNS",
+        "LIVELOCKED ROUNDS",
     ];
     let line = |row: &&Summary<'_>| {
         [

@@ -1,6 +1,5 @@
-//! Counts and times the operations of `fs-node bench`. A *turn* is one timed measurement of a benchmark case. It has a
-//! *tally* of timings for each filesystem node, and may have one for the *floor*, the baseline that the nodes are
-//! compared with.
+//! Counts and times the operations of `fs-node bench`. A [`Trial`] is one timed measurement of a benchmark case. It has
+//! a [`Tally`] of timings for each filesystem node, and may have another for the baseline (`floor`).
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread::{scope, sleep};
@@ -9,18 +8,18 @@ use std::time::{Duration, Instant};
 use super::BenchError;
 use crate::laboratory::outcome::RunOutcome;
 
-/// A benchmark case, measured in turns.
+/// A benchmark case, measured in trials.
 pub(super) struct Case {
     /// The case's label within its scenario.
     pub(super) what: String,
     /// Runs the case for the given time.
-    pub(super) turn: Box<dyn FnMut(Duration) -> Result<Trial, BenchError>>,
+    pub(super) trial: Box<dyn FnMut(Duration) -> Result<Trial, BenchError>>,
 }
 
 impl Case {
-    /// Runs a warm-up turn, which caches the pages and takes the lock.
+    /// Runs a warm-up trial, which caches the pages and takes the lock.
     pub(super) fn warmed_up(mut self) -> Result<Self, BenchError> {
-        (self.turn)(Duration::ZERO)?;
+        (self.trial)(Duration::ZERO)?;
         Ok(self)
     }
 }
@@ -74,7 +73,7 @@ impl Tally {
     }
 }
 
-/// One turn of a case.
+/// One trial of a case.
 #[derive(Debug, Default)]
 pub(super) struct Trial {
     /// The timings of each node.
@@ -92,7 +91,7 @@ pub(super) struct Trial {
     pub(super) contention: Option<Contention>,
 }
 
-/// How a turn went in which two nodes contended for each other's glocks.
+/// How a trial went in which two nodes contended for each other's glocks.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Contention {
     pub(super) outcome: RunOutcome,
