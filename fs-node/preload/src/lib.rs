@@ -1,8 +1,10 @@
 //! The library that `fs-node exec` preloads. It makes a program a filesystem node, so that the program's own direct I/O
-//! runs under a policy. It is for reproducers, and serves few calls.
+//! runs under a policy. It is meant for programs that reproduce a locking problem, and supports only a few libc calls.
 //!
-//! **The kernel fails every other use of a file.** The volume's directory does not exist, a descriptor is an `O_PATH`
-//! one of a socket, and a forked child inherits no mapping. So a call that has no hook here cannot reach wrong data.
+//! An `LD_PRELOAD` library cannot intercept every way of using a file, and a call that bypasses the library must not
+//! access the wrong data. The library therefore makes sure that **the kernel fails every call that has no hook**. The
+//! directory at which the volume appears does not exist on the host, the descriptor of an open file is an `O_PATH`
+//! descriptor of a socket, and a forked child inherits none of the volume's mappings.
 //!
 //! Each module imports only those below it.
 //!

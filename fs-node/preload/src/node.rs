@@ -63,8 +63,9 @@ fn start() -> Result<(Node, UnixStream), Box<dyn Error>> {
     let needed = |name: &str| text(name).ok_or("start the program with fs-node exec");
     let _spared = [(); DESCRIPTORS_SPARED].map(|()| fs::File::open("/dev/null"));
     let supervisor = UnixStream::connect_addr(&SocketAddr::from_abstract_name(needed("SOCKET")?)?);
-    let supervisor =
-        supervisor.map_err(|_| "the command has ended; let it wait for its children")?;
+    let supervisor = supervisor.map_err(
+        |_| "fs-node exec has already exited; make the program wait for its child processes",
+    )?;
     let log = tracing_subscriber::fmt().with_env_filter(EnvFilter::new(needed("LOG")?));
     log.with_writer(io::stderr)
         .with_ansi(false)

@@ -56,7 +56,12 @@ fn make_buffered(fd: c_int, spared: Option<&(u64, u64)>) {
         if fs::metadata(format!("/proc/thread-self/fd/{fd}")).is_ok_and(pins) {
             // SAFETY: the call takes only numbers.
             unsafe { libc::fcntl(fd, libc::F_SETFL, flags & !libc::O_DIRECT) };
-            SAID.call_once(|| say("files outside the volume lose O_DIRECT, because a direct read into a mapping of the volume could be lost"));
+            SAID.call_once(|| {
+                say(
+                    "O_DIRECT is disabled for files outside the volume, because data that a direct \
+                                   read stores in a mapping of the volume could be lost",
+                )
+            });
         }
     });
 }
@@ -65,6 +70,11 @@ fn make_buffered(fd: c_int, spared: Option<&(u64, u64)>) {
 pub(crate) fn warn_of_lasting_pins() {
     static SAID: Once = Once::new();
     if HAS_MAPPED.load(Ordering::SeqCst) {
-        SAID.call_once(|| say("the program has registered memory with io_uring or a device; in a mapping of the volume, that loses data"));
+        SAID.call_once(|| {
+            say(
+                "the program has registered memory with io_uring or a device; if that memory is a \
+                               mapping of the volume, data will be lost",
+            )
+        });
     }
 }

@@ -191,7 +191,7 @@ fn check_machine() -> Result<()> {
 fn find_cluster() -> Result<(ClusterArgs, Servers)> {
     let settings = machine::own_settings()?;
     let endpoints = settings.get("GLOCKWORK_ENDPOINTS").context(
-        "this machine belongs to no cluster; first run dlm cluster init or dlm cluster join",
+        "this host belongs to no cluster; first run dlm cluster init or dlm cluster join",
     )?;
     let path = |name| settings.get(name).map(PathBuf::from);
     let mut servers = Servers::parse(endpoints)?;
@@ -228,7 +228,8 @@ fn quotable(path: &Path) -> Result<&str> {
         .to_str()
         .filter(|text| !text.contains(|each: char| each == '\'' || each.is_control()));
     text.with_context(|| {
-        format!("{path:?}: a unit cannot name this path; choose one in UTF-8 without quotes")
+        format!("{path:?}: this path cannot be used in a systemd unit; choose a path that is valid UTF-8 and has \
+                 no quotes")
     })
 }
 

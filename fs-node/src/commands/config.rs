@@ -34,14 +34,13 @@ pub(crate) enum ConfigError {
     )]
     Volume { mib: u64 },
     #[error(
-        "--listen: other machines can reach {listen}, and without TLS anyone can send commands; set up TLS with \
-         --tls-ca, \
-         --tls-cert and --tls-key, or allow it with --insecure"
+        "--listen: other hosts can reach {listen}, and without TLS anyone can send commands; set up TLS with \
+         --tls-ca, --tls-cert and --tls-key, or allow it with --insecure"
     )]
     Exposed { listen: SocketAddr },
     /// A wildcard address cannot be advertised.
     #[error(
-        "--listen: other machines cannot connect to {listen}; give the node's address with --advertise HOST:PORT"
+        "--listen: other hosts cannot connect to {listen}; give the node's address with --advertise HOST:PORT"
     )]
     Nowhere { listen: SocketAddr },
     #[error(

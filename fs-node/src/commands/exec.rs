@@ -55,7 +55,8 @@ pub(crate) async fn exec(args: &ExecArgs, log: &str) -> anyhow::Result<ExitCode>
     let exists = || args.directory.symlink_metadata().is_ok();
     ensure!(
         !exists(),
-        "{directory} exists, so some calls would reach its files; give a --directory that does not"
+        "{directory} exists, so some calls would access its files instead of the volume; give a --directory that \
+         does not exist"
     );
     Device::open(&args.volume, Access::Read)?;
     // Page protection cannot stand in, because the program's system calls would not fault.
@@ -74,7 +75,7 @@ pub(crate) async fn exec(args: &ExecArgs, log: &str) -> anyhow::Result<ExitCode>
     };
     let code = tokio::select! {
         biased;
-        () = accept => bail!("cannot follow the program's nodes; raise the limit of open files"),
+        () = accept => bail!("cannot accept connections from the program's nodes; raise the limit on open files"),
         code = wait(&mut child, interrupted) => code?,
     };
     drop((listener, leave));
@@ -86,7 +87,7 @@ pub(crate) async fn exec(args: &ExecArgs, log: &str) -> anyhow::Result<ExitCode>
     )?;
     ensure!(
         !exists(),
-        "the program has made {directory} on this machine, and not on the volume; remove it"
+        "the program has created {directory} on this host instead of on the volume; remove it"
     );
     Ok(code.into())
 }
@@ -172,7 +173,8 @@ fn report(args: &ExecArgs, endings: &[Ending], code: u8) -> anyhow::Result<()> {
         let [bounced, buffered]: [u64; 2] = [5, 6].map(|at| column(at).sum());
         if buffered > 0 {
             Stderr::line(format_args!(
-                "fs-node: a direct write into a hole or past the end is buffered, and runs no policy; preallocate the file with fallocate"
+                "fs-node: a direct write into a hole or past EOF is buffered, so the policy does not apply to it; \
+                 preallocate the file with fallocate"
             ));
         }
         for (retries, ms) in column(7).zip(column(8)) {
@@ -201,7 +203,8 @@ fn report(args: &ExecArgs, endings: &[Ending], code: u8) -> anyhow::Result<()> {
         ));
     }
     if endings.iter().any(|it| matches!(it, Ending::Crashed)) {
-        let text = "a node has ended without leaving the cluster, so changes that it had not synced are lost";
+        let text =
+            "a node exited without leaving the cluster, so changes that it had not synced are lost";
         ensure!(code != 0, text);
         Stderr::line(format_args!("fs-node: {text}"));
     }
@@ -213,7 +216,7 @@ fn start(args: &ExecArgs, socket: &str, log: &str) -> anyhow::Result<Child> {
     let shown = program.display();
     ensure!(
         is_static(program) != Some(true),
-        "{shown} is linked statically, and loads no library; link it dynamically"
+        "{shown} is linked statically, so it cannot load the preload library; link it dynamically"
     );
     let mut command = Command::new(program);
     command

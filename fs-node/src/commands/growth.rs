@@ -23,8 +23,10 @@ pub(crate) fn grow(args: &GrowArgs) -> anyhow::Result<ExitCode> {
             [grown.bytes_before, grown.bytes].map(|bytes| (bytes + (1 << 19)) >> 20);
         let said = match (grown.bytes > grown.bytes_before, args.size) {
             (true, _) => format!("has grown from {before} to {now} MiB"),
-            (false, Some(_)) => format!("has {now} MiB already"),
-            (false, None) => format!("fills its device of {now} MiB already; enlarge that first"),
+            (false, Some(_)) => format!("is {now} MiB already"),
+            (false, None) => {
+                format!("fills its device of {now} MiB already; enlarge the device first")
+            }
         };
         Ok(writeln!(stdout(), "the volume {said}")?)
     })

@@ -15,7 +15,7 @@
 //! | `cli.rs` | the command line |
 //! | `examples.rs` | the examples in `--help` |
 //! | `service/` | the running node behind `run` and `mount` |
-//! | `host/` | this machine's mounts and their daemons |
+//! | `host/` | this host's mounts and their daemons |
 //! | `spans.rs` | exports tracing spans |
 
 pub(crate) mod add;

@@ -160,7 +160,7 @@ fn await_end(at: &Path, daemon: Option<Daemon>, was_dead: bool) -> anyhow::Resul
             WAIT_MAX.as_secs()
         ),
         None if was_dead => died(),
-        None => "its daemon is not visible from here; wait for its end before you check the volume"
+        None => "its daemon is not visible from here; wait for the daemon to exit before you check the volume"
             .into(),
     };
     ensure!(

@@ -109,7 +109,7 @@ fn flag_for_gfs2(option: &str) -> Option<Result<Option<String>, String>> {
         ("lockproto", "lock_dlm") => flag("--in-cluster"),
         ("lockproto", "lock_nolock") => flag("--alone"),
         ("lockproto", _) => Err(format!(
-            "{option} is not supported; use lockproto=lock_dlm, or lock_nolock for one machine"
+            "{option} is not supported; use lockproto=lock_dlm, or lock_nolock for a single host"
         )),
         // As in the superblock, the name of the cluster does not matter.
         ("locktable", table) => match table.split_once(':').map_or(table, |(_, name)| name) {
@@ -125,7 +125,7 @@ fn flag_for_gfs2(option: &str) -> Option<Result<Option<String>, String>> {
         ("commit", seconds) => match seconds.parse::<u32>() {
             Ok(5..) => Ok(None),
             _ => Err(format!(
-                "{option} cannot be kept: a mount saves its changes every 5 s; leave it out, or use sync"
+                "{option} is not supported: a mount commits its changes every 5 s; leave it out, or use sync"
             )),
         },
         // These only tune the kernel's gfs2. No file depends on them.

@@ -1,5 +1,5 @@
-//! `fs-node requests`, which asks a mount's daemon for its unanswered requests, or follows the answered ones. It sends
-//! the mount itself no request.
+//! `fs-node requests`, which asks a mount's daemon for its pending requests, or prints requests as they complete. It
+//! sends no request to the mount itself, so it works even if the mount hangs.
 
 use std::io::{self, BufRead, BufReader, ErrorKind, Write};
 use std::path::{self, Path, PathBuf};
@@ -20,7 +20,8 @@ const DAEMON_WAIT_MAX: Duration = Duration::from_secs(10);
 
 pub(crate) fn requests(args: &RequestsArgs) -> anyhow::Result<ExitCode> {
     let (daemon, shown) = (find(&args.directory)?, args.directory.display());
-    let mut stream = &daemon.connect().map_err(|error| anyhow!("{shown}: cannot reach its daemon: {error}; it must have finished mounting, be of this version, and be in this network namespace"))?;
+    let mut stream = &daemon.connect().map_err(|error| anyhow!("{shown}: cannot reach its daemon: {error}; the daemon must have finished mounting, have the same version as \
+         this command, and run in this network namespace"))?;
     stream.set_read_timeout(Some(DAEMON_WAIT_MAX))?;
     // If the daemon has turned the command away, the read says so.
     let _ = stream.write_all(&[if args.follow { FOLLOW } else { LIST }]);
@@ -28,7 +29,7 @@ pub(crate) fn requests(args: &RequestsArgs) -> anyhow::Result<ExitCode> {
     let first = match lines.next() {
         Some(Ok(line)) => line,
         Some(Err(error)) if error.kind() == ErrorKind::WouldBlock => bail!(
-            "{shown}: its daemon has not answered for {} s; check with ps whether it is stopped",
+            "{shown}: its daemon has not responded for {} s; check with ps whether it is stopped",
             DAEMON_WAIT_MAX.as_secs()
         ),
         _ => bail!(
@@ -37,7 +38,9 @@ pub(crate) fn requests(args: &RequestsArgs) -> anyhow::Result<ExitCode> {
     };
     if args.follow {
         stream.set_read_timeout(None)?;
-        Stderr::line(format_args!("fs-node: following {shown}; Ctrl-C ends it"));
+        Stderr::line(format_args!(
+            "fs-node: following {shown}; press Ctrl-C to stop"
+        ));
     }
     for line in [Ok(first)].into_iter().chain(lines) {
         let text = match line? {
@@ -69,7 +72,7 @@ fn find(given: &Path) -> anyhow::Result<Daemon> {
     let resolved = directory::resolve(given)?;
     // An unmount may be what hangs.
     let detached = || Daemon::all().find(|it| it.has(Field::Directory, &resolved));
-    resolved.ancestors().find_map(of_mount).or_else(detached).ok_or_else(|| anyhow!("{}: no daemon of a mount is visible there; run this as root, on a mount that findmnt -t fuse.glockwork lists", given.display()))
+    resolved.ancestors().find_map(of_mount).or_else(detached).ok_or_else(|| anyhow!("{}: no mount daemon is visible there; run this as root, on a mount that findmnt -t fuse.glockwork lists", given.display()))
 }
 
 fn listing(listing: &Listing) -> String {
@@ -83,7 +86,7 @@ fn listing(listing: &Listing) -> String {
         let none = request
             .waits
             .is_empty()
-            .then(|| "runs, or waits for another request".into());
+            .then(|| "is running, or waits for another request".into());
         lines.extend(
             waits
                 .chain(none)
@@ -92,12 +95,12 @@ fn listing(listing: &Listing) -> String {
     }
     if listing.left_out > 0 {
         lines.push(format!(
-            "{} younger requests are left out.",
+            "{} newer requests are not shown.",
             listing.left_out
         ));
     }
     if lines.is_empty() {
-        lines.push("No request is unanswered.".into());
+        lines.push("No requests are pending.".into());
     }
     for call in &listing.kernel_calls {
         lines.push(format!(
@@ -115,12 +118,12 @@ fn wait(wait: &Wait) -> String {
         Wait::Pause => "the end of the mount's pause".into(),
         Wait::Freeze => "the end of a freeze".into(),
         Wait::Lock { lock, blockers, .. } if blockers.is_empty() => {
-            format!("{lock}; no server has named a holder")
+            format!("{lock}; no lock server has reported a holder")
         }
         Wait::Lock { lock, blockers, .. } => format!("{lock}, {}", blockers.join(", ")),
         Wait::Kernel { to } => format!("the kernel to {to}"),
         Wait::Disk { age_us } => format!(
-            "no lock; the disk has had a request for {}",
+            "no lock; a disk request has been pending for {}",
             seconds(*age_us)
         ),
     }

@@ -1,6 +1,8 @@
-//! `fs-node vouch`: tells the cluster that this machine's former sessions have stopped writing, so that they need no
-//! fence ([`attestation`]). A mount does that too, but starts only once its disk has appeared, and by then a fence may
-//! have begun.
+//! `fs-node vouch`: attests that this host's former sessions have stopped writing, so that they need no fence
+//! ([`attestation`]).
+//!
+//! A mount attests too, but it starts only after its disk has appeared, and by then a fence may have begun. A systemd
+//! unit therefore runs this command at boot.
 
 use std::io::{Write, stdout};
 use std::process::ExitCode;
@@ -14,7 +16,7 @@ use crate::commands::cli::VouchArgs;
 pub(crate) async fn vouch(args: &VouchArgs) -> anyhow::Result<ExitCode> {
     let results = attestation::for_machine(Duration::from_secs(args.wait.into())).await;
     if results.is_empty() {
-        writeln!(stdout(), "this machine has no former session to vouch for")?;
+        writeln!(stdout(), "this host has no former session to attest for")?;
     }
     let mut code = ExitCode::SUCCESS;
     for result in results {

@@ -7,10 +7,10 @@
 //! | module | job |
 //! |---|---|
 //! | `bench/` | measures a node's overhead |
-//! | `demo/` | runs a cluster on this machine, and shows the deadlock and the livelock |
+//! | `demo/` | runs a cluster on this host, and shows the deadlock and the livelock |
 //! | `workload/` | the operations that a node's tasks run, and the checks of their data |
 //! | `link_delay.rs` | slows the link to the lock server |
-//! | `outcome.rs` | tells progress from starvation and livelock |
+//! | `outcome.rs` | classifies a run as progress, starvation or livelock |
 //! | `columns.rs` | aligns the columns of a table |
 
 pub(crate) mod bench;

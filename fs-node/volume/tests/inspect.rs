@@ -140,7 +140,7 @@ ADDRESS    BLOCKS      FREE      USED   DINODES  UNLINKED  FULLNESS
 
 const JOURNALS: &str = "
 JOURNAL  STATE  INODE  BLOCKS  SEQUENCE  HEAD  TAIL
-      0  dirty     18    2048      2099  1198  1140  a replay writes 2 blocks of 2 flushes
+      0  dirty     18    2048      2099  1198  1140  a replay writes 2 blocks from 2 flushes
 ";
 
 const INODE: &str = r#"
@@ -155,7 +155,7 @@ accessed      2026-11-22 13:16:31.405085850 UTC
 modified      2026-11-22 13:16:31.405085850 UTC
 changed       2026-11-22 13:16:31.405085850 UTC
 flags         none
-tree          height 0: data lie in the inode's own block
+tree          height 0: the data is stored in the inode's block
 goals         metadata 5456, data 5456
 generation    449
 attributes    in block 5456

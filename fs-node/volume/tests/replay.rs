@@ -113,7 +113,7 @@ fn the_report_says_what_was_done_with_each_journal() {
     let path = directory.path().join("image");
     recorded::write(&recorded::image("d_jdata_512_1802_j2"), &path);
     let dirty = "\
-journal0    dirty     115 blocks, of flushes 16469 to 16478; 90 of 240 copies were revoked
+journal0    dirty     115 blocks, from flushes 16469 to 16478; 90 of 240 copies were revoked
 journal1    clean     its last flush is 16383
 ";
     assert_eq!(run(&path, true, false), dirty);

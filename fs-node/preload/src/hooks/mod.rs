@@ -1,4 +1,5 @@
-//! The functions that replace libc's. Each either answers its call, or passes it on to the function of its own name.
+//! The functions that replace libc's. Each hook either handles its call, or passes it on to the libc function of the
+//! same name.
 //!
 //! Their pointers are valid as far as libc's own manual demands. On x86-64 and arm64, an optional argument arrives like
 //! a declared one, and a pointer like an integer.

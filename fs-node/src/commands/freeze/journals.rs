@@ -1,8 +1,14 @@
-//! Reads from the journals whether a volume is frozen, and whether it has stayed frozen throughout.
+//! Checks in the journals that a volume is frozen, and that it has stayed frozen.
 //!
-//! A journal's *mark* is its newest header. A node that freezes writes a clean header, and any later commit adds a new
-//! one. So the volume is frozen if all marks are clean. `fs-node freeze` reads the marks again before it thaws the
-//! volume: if they are unchanged, no node has committed anything in between.
+//! Holding the freeze's locks does not prove that the volume is frozen. A dead node, or a node of an earlier version,
+//! holds none of these locks, and a node thaws by itself when the time limit expires. `fs-node freeze` therefore also
+//! looks at the disk.
+//!
+//! A node that freezes writes a clean header to its journal, and any later commit adds a new header. The command
+//! records the newest header of each journal (a [`Mark`]) twice:
+//!
+//! 1. After the nodes have frozen. The volume is frozen if all these headers are clean.
+//! 2. Just before it thaws the volume. If the headers are unchanged, no node has committed anything in between.
 
 use std::path::{Path, PathBuf};
 

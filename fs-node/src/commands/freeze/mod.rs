@@ -1,7 +1,19 @@
-//! `fs-node freeze` and `fs-node thaw`: stop and resume all nodes' writes to a volume, so that it can be copied.
+//! `fs-node freeze` and `fs-node thaw`: stop and resume all nodes' writes to a volume, like `fsfreeze` for a whole
+//! cluster.
 //!
-//! The freeze has several *steps*, each with a lock that the nodes hold in PR. The command requests each lock in EX,
-//! and a node gives it up once it has done that step. `filesystem/node/freeze.rs` has the nodes' side.
+//! A copy of the device is consistent only if no node writes while the copy is taken. The nodes cannot each stop at
+//! once, because a node that is still flushing may need a glock that a frozen node can no longer release. A freeze
+//! therefore consists of several steps ([`Step`]), and all nodes finish one step before any node begins the next.
+//!
+//! The steps are coordinated through the lock manager. Every node holds one lock in PR for each step. For each step in
+//! order:
+//!
+//! 1. This command requests the step's lock in EX.
+//! 2. Each node receives a blocking callback, does the work of the step, and unlocks.
+//! 3. The command is granted the lock, and so knows that all nodes have finished the step.
+//!
+//! The nodes thaw when the command releases the locks, or when the time limit expires. `filesystem/node/freeze.rs`
+//! implements the nodes' side, and [`journals`] checks that the volume really was frozen.
 
 mod journals;
 
@@ -39,7 +51,7 @@ const HELD: [u8; 1] = [1];
 const SERVER_WAIT_MAX: Duration = Duration::from_secs(5);
 
 /// The advice that ends the message of a broken freeze.
-const COPY_WARNING: &str = "do not trust a copy that was taken meanwhile";
+const COPY_WARNING: &str = "do not trust a copy that was taken during this freeze";
 
 /// A session with the lock servers of a volume.
 struct Session {
@@ -197,7 +209,7 @@ pub(crate) async fn thaw(args: &FrozenArgs) -> anyhow::Result<ExitCode> {
             value.is_some_and(|value| value.valid().is_some_and(|it| it.starts_with(&HELD)));
         ensure!(
             has_held,
-            "it is thawed, but the freeze has not held until now; {COPY_WARNING}"
+            "it is thawed, but the freeze had ended early; {COPY_WARNING}"
         );
         Ok(ExitCode::SUCCESS)
     };
@@ -267,7 +279,7 @@ impl Session {
     ) -> anyhow::Result<Guard> {
         let mut freezer = match self.try_freezer(Mode::Ex).await {
             Err(LockError::TryFailed) => {
-                bail!("it is frozen already; wait for the end of that, or run fs-node thaw")
+                bail!("it is frozen already; wait for that freeze to end, or run fs-node thaw")
             }
             tried => tried?,
         };
@@ -321,7 +333,7 @@ impl Session {
             .find(|one| one.session == mark.session && one.lockspaces.contains(&self.lockspace))
         {
             Some(node) if node.is_live() => anyhow!(
-                "{} does not freeze; if it runs an earlier version, upgrade or unmount it, and otherwise see its log",
+                "{} did not freeze; if it runs an earlier version, upgrade or unmount it, and otherwise see its log",
                 node.name
             ),
             Some(node) => anyhow!(
@@ -329,8 +341,8 @@ impl Session {
                 node.name
             ),
             None => anyhow!(
-                "a journal is in use, but by no node of the lockspace {} at {}; give the --endpoints and --lockspace of \
-                 its mounts, or run fs-node replay if all of them have crashed",
+                "a journal is in use, but not by any node in the lockspace {} at {}; give the --endpoints and \
+                 --lockspace that the volume's mounts use, or run fs-node replay if all its nodes have crashed",
                 self.lockspace,
                 self.servers
             ),

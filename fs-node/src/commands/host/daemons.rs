@@ -36,7 +36,7 @@ const RECORD_BYTES_MAX: usize = 32 << 10;
 pub(crate) const WAIT_MAX: Duration = Duration::from_secs(60);
 /// How long to wait before telling the user about the wait.
 const QUIET_MAX: Duration = Duration::from_secs(2);
-/// How long a daemon that was just killed may look alive, because it has not got a CPU yet.
+/// How long a daemon that was just killed may look alive, because it has not been scheduled yet.
 const DYING_MAX: Duration = Duration::from_secs(2);
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
 

@@ -13,7 +13,7 @@ pub(crate) fn guard(is_background: bool) -> Vec<String> {
     let is_exposed = number(OOM_FILE).is_some_and(|adjust| adjust >= 0);
     if is_exposed && fs::write(OOM_FILE, OOM_SCORE_ADJUST.to_string()).is_err() {
         warnings.push(
-            "if memory runs short, the kernel may kill this mount's daemon like any program; give it \
+            "if memory runs short, the kernel may kill this mount's daemon like any other process; give the daemon \
              CAP_SYS_RESOURCE, or start it with a negative oom_score_adj"
                 .into(),
         );
@@ -22,8 +22,8 @@ pub(crate) fn guard(is_background: bool) -> Vec<String> {
     for name in ["max_request_timeout", "default_request_timeout"] {
         if let Some(seconds @ 1..) = number(&format!("/proc/sys/fs/fuse/{name}")) {
             warnings.push(format!(
-                "the kernel aborts this mount if a call waits for {seconds} s, as for a lock or a fence; set the \
-                 sysctl fs.fuse.{name} to 0, and mount again"
+                "the kernel aborts this mount if a request waits for {seconds} s, which can happen during a wait for \
+                 a lock or a fence; set the sysctl fs.fuse.{name} to 0, and mount again"
             ));
         }
     }

@@ -1,13 +1,13 @@
-//! Manages this machine's mounts and their FUSE daemon processes. `service/mounted.rs` runs a mount inside its daemon.
+//! Manages this host's mounts and their FUSE daemon processes. `service/mounted.rs` runs a mount inside its daemon.
 //!
 //! | file | job |
 //! |---|---|
 //! | `background.rs` | detaches from the caller once the mount is usable |
 //! | `directory.rs` | finds the mount on a directory, and unmounts it |
-//! | `daemons.rs` | finds this machine's daemons, waits for them, and clears the mounts of dead ones |
+//! | `daemons.rs` | finds this host's daemons, waits for them, and clears the mounts of dead ones |
 //! | `questions.rs` | tells the resource agent about a mount's daemon and users |
 //! | `sentinel.rs` | keeps the mount of a killed daemon from hanging |
-//! | `hazards.rs` | guards the daemon against this machine's settings, or warns of them |
+//! | `hazards.rs` | guards the daemon against this host's settings, or warns of them |
 //! | `kernel.rs` | system calls |
 
 pub(crate) mod background;

@@ -103,14 +103,13 @@ impl UserQuery {
         if let Err(InspectError::Connect(error)) = reached {
             ensure!(
                 !is_strict || self.journals.is_empty(),
-                "{}: a node of a cluster has it mounted or has crashed, and no lock server answers at {}; give the \
+                "{}: a cluster node has it mounted or has crashed, and no lock server responds at {}; give the \
                  cluster's --endpoints, or --no-cluster-check if you know that all its nodes are down",
                 self.path.display(),
                 self.servers
             );
-            let what = format!(
-                "continuing without knowing whether another machine has it mounted: {error}"
-            );
+            let what =
+                format!("continuing without knowing whether another host has it mounted: {error}");
             warn(path_error(&self.path, what));
             return Ok(None);
         }
@@ -125,12 +124,12 @@ impl UserQuery {
                 sleep(LEASE_POLL).await;
             }
             let why = match watched.lease() {
-                Ok(_) => path_error(&path, "the lock servers do not renew its session"),
+                Ok(_) => path_error(&path, "the lock servers are not renewing this command's lease"),
                 Err(lost) => path_error(&path, lost),
             };
             let _ = writeln!(
                 io::stderr(),
-                "fs-node: {why}; stopped because nodes may mount it now, run this again"
+                "fs-node: {why}; stopped because nodes may now mount the volume; run this command again"
             );
             process::exit(1);
         });
@@ -162,7 +161,7 @@ impl UserQuery {
         let who = users.map_err(|error| self.query_error(&error))?;
         let advice = match is_copy(&self.path, &self.servers, &self.lockspace) {
             Ok(true) => {
-                "their beats go to another device, so this is a copy: add --no-cluster-check"
+                "their disk heartbeats go to another device, so this is a copy: add --no-cluster-check"
             }
             _ => "stop them first (a node that crashed counts until it is fenced)",
         };
@@ -185,13 +184,13 @@ impl UserQuery {
         let advice = "if you know that it is not mounted, add --no-cluster-check";
         path_error(
             &self.path,
-            format!("the lock servers cannot say who has it mounted ({error}); {advice}"),
+            format!("cannot ask the lock servers who has it mounted ({error}); {advice}"),
         )
     }
 
     async fn users(&self, own: Option<SessionId>) -> anyhow::Result<Option<String>> {
         let cluster = inspect::cluster(&self.servers).await?;
-        ensure!(cluster.leader == Some(cluster.server), "no leader answers");
+        ensure!(cluster.leader == Some(cluster.server), "no leader responds");
         let mut names = Vec::new();
         for session in &cluster.sessions {
             if Some(SessionId(session.session)) != own && self.is_user(session).await? {
@@ -235,8 +234,8 @@ impl UserQuery {
     }
 }
 
-/// Refuses a volume on which the nodes of any cluster write heartbeats ([`fs_core::tenure`]), or may write again. If
-/// a journal shows a node, this check runs even with --no-cluster-check, because the operator may be mistaken.
+/// Refuses a volume on which the nodes of any cluster write disk heartbeats ([`fs_core::tenure`]), or may write again.
+/// If a journal shows a node, this check runs even with --no-cluster-check, because the operator may be mistaken.
 pub(super) fn refuse_if_owned(path: &Path, args: &ClusterArgs) -> anyhow::Result<()> {
     let Some(device) = find_volume(path) else {
         return Ok(());
@@ -306,7 +305,9 @@ impl Reservation {
             let mut signals = signal(kind)?;
             self.runtime.spawn(async move {
                 signals.recv().await;
-                warn("finishing first; send the signal again to stop at once");
+                warn(
+                    "finishing the current operation first; send the signal again to stop at once",
+                );
                 if signals.recv().await.is_some() {
                     process::exit(crate::commands::EXIT_INTERRUPTED.into());
                 }

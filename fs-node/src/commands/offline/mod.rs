@@ -100,7 +100,8 @@ pub(crate) fn keep_for_alone(
     refuse_if_used_here(path)?;
     let reserved = reserve_in_cluster(path, cluster, true)?;
     reservations::take_if_on(path).map_err(|error| path_error(path, error))?;
-    let risk = "--alone takes no locks; if another machine mounts the volume at the same time, the two destroy it";
+    let risk = "--alone takes no locks; if another host mounts the volume at the same time, the volume will be \
+                corrupted";
     warn(path_error(path, risk));
     Ok(reserved)
 }
@@ -111,7 +112,7 @@ pub(crate) fn keep_for_growth(
     cluster: &ClusterArgs,
 ) -> anyhow::Result<Option<Reservation>> {
     let reserved = refuse_if_used_here(path).and_then(|()| reserve_in_cluster(path, cluster, true));
-    let advice = "to keep it mounted, run this with the directory of one of its mounts";
+    let advice = "to change a mounted volume, give one of its mount points instead of the device";
     let reserved = reserved.map_err(|error| anyhow::anyhow!("{error}; {advice}"))?;
     reservations::take_if_on(path).map_err(|error| path_error(path, error))?;
     reserved

@@ -23,8 +23,8 @@ pub(super) fn show(path: &Path, out: &mut impl Write) -> io::Result<()> {
     // The volume stores the setting in several places, because `fsck.gfs2` erases the only one that earlier versions of
     // fs-node read. Restore any missing one now, since the user may run either program next.
     if let Err(error) = repair_in_passing(path) {
-        let why = "fsck.gfs2 or an earlier version may miss the setting until the next mount, because it cannot be \
-                   stored again";
+        let why = "fsck.gfs2 or an earlier version may miss the setting until the next mount, because a missing \
+                   copy of the setting cannot be restored";
         warn(path_error(path, format!("{why}: {error}")));
     }
     let found = paths(path).and_then(|paths| {
@@ -38,8 +38,8 @@ pub(super) fn show(path: &Path, out: &mut impl Write) -> io::Result<()> {
         found => found?,
     };
     let reservation = match state.reservation {
-        Reservation::None => "none: every machine may write",
-        Reservation::AllRegistrants => "only machines with a key may write",
+        Reservation::None => "none: every host may write",
+        Reservation::AllRegistrants => "only hosts with a key may write",
         Reservation::Other => "another program's",
     };
     writeln!(out, "reservation  {reservation}")?;
@@ -52,7 +52,7 @@ pub(super) fn show(path: &Path, out: &mut impl Write) -> io::Result<()> {
         };
         writeln!(
             out,
-            "key          {key}  {count} path{plural} of {whose} machine"
+            "key          {key}  {count} path{plural} of {whose} host"
         )?;
     }
     Ok(())
@@ -126,7 +126,7 @@ pub(super) fn keep_setting(
 }
 
 fn check_keys_persist(paths: &Paths) -> io::Result<()> {
-    let why = "it does not keep its keys through a power cut (PTPL)";
+    let why = "it does not keep its keys through a power loss (PTPL)";
     let lasts = paths.keeps_keys()?.then_some(());
     lasts.ok_or_else(|| io::Error::new(io::ErrorKind::Unsupported, why))
 }
@@ -177,7 +177,8 @@ fn unless_unsupported(result: io::Result<()>) -> io::Result<()> {
 fn add_advice(error: io::Error) -> io::Error {
     match error.kind() {
         io::ErrorKind::Unsupported => io::Error::other(format!(
-            "it cannot be reserved, because {error}; use a whole SCSI or NVMe disk that can, or a fence command"
+            "it cannot be reserved, because {error}; use a whole SCSI or NVMe disk that supports persistent \
+             reservations, or a fence command"
         )),
         _ => error,
     }

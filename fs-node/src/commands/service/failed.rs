@@ -1,7 +1,14 @@
-//! Handles a mount of `fs-node mount` after its *node* (its cluster session, locks and journal) has failed.
+//! Handles a mount of `fs-node mount` after its node has failed. The node is the part of the daemon that has the
+//! cluster session, the locks and the journal.
 //!
-//! The mount stays in place, so that programs get errors and do not write into the directory beneath. If the session
-//! has only expired, and was not evicted, the mount may join the cluster again with a new node.
+//! If the daemon simply unmounted the volume, programs would go on writing into the directory beneath the mount point
+//! without noticing. The failed mount therefore stays in place and returns `EIO`, like a withdrawn gfs2 mount.
+//!
+//! With `--rejoin`, the mount can recover if its session has only expired, and was not evicted:
+//!
+//! 1. The daemon reports the failure, and waits until programs have released the locks that they have lost.
+//! 2. It stops the failed node and starts a new node, which joins the cluster with a new session.
+//! 3. It hands the mount over to the new node. If changes were lost, a new mount replaces the old mount.
 
 use std::cell::Cell;
 use std::convert::Infallible;
@@ -80,12 +87,12 @@ pub(super) async fn stay(
 }
 
 impl Failed<'_> {
-    /// Shows the mount's state to the operator. `until` completes the sentence "it answers EIO until ...".
+    /// Shows the mount's state to the operator. `until` completes the sentence "it returns EIO until ...".
     fn report_until(&self, until: &str) {
         let mount = self.config.mount.as_ref();
         let at = mount.map(|mount| mount.directory.display().to_string());
         let (lockspace, why, at) = (self.node.lockspace(), self.why, at.unwrap_or_default());
-        let line = format!("fsid={lockspace}: withdrawn: {why}; {at} answers EIO until {until}");
+        let line = format!("fsid={lockspace}: withdrawn: {why}; {at} returns EIO until {until}");
         report_state(mount, Some(&line));
     }
 
@@ -99,7 +106,7 @@ impl Failed<'_> {
     async fn await_rejoin(&self) {
         let mut reported = None;
         if self.mounted.mount.may_rejoin() {
-            self.report_until(reported.insert("it has joined again".to_owned()));
+            self.report_until(reported.insert("it has rejoined the cluster".to_owned()));
             // A node that is cut off may see an eviction as a plain expiry. If the servers cannot tell which it was, do
             // not rejoin.
             if was_evicted(self.node.client()).await != Some(false) {
@@ -110,8 +117,8 @@ impl Failed<'_> {
             let mount = self.mounted.mount.clone();
             let awaited = spawn_blocking(move || mount.awaited()).await.ok().flatten();
             let until = match &awaited {
-                Some(what) => format!("it has joined again, and waits for {what}"),
-                None => "it has joined again".to_owned(),
+                Some(what) => format!("it has rejoined the cluster; the rejoin waits for {what}"),
+                None => "it has rejoined the cluster".to_owned(),
             };
             if reported.as_ref() != Some(&until) {
                 self.report_until(reported.insert(until));
@@ -138,7 +145,7 @@ impl Failed<'_> {
                 Err(error) => {
                     reported = error.to_string();
                     self.report_until(&format!(
-                        "it has joined again, which has failed so far: {reported}"
+                        "it has rejoined the cluster; the last attempt failed: {reported}"
                     ));
                 }
             }

@@ -122,7 +122,7 @@ fn health(node: &Node, mount: Option<&Mount>) -> Result<String, String> {
         (None, None) => Ok("well".into()),
         // Report success, or a liveness probe could restart the node during a multipath failover, and lose its changes.
         (None, Some(hang)) => Ok(format!("slow: {hang}")),
-        (Some(_), Some(hang)) => Err(format!("stalled: {hang}; check its paths")),
+        (Some(_), Some(hang)) => Err(format!("stalled: {hang}; check the paths to the disk")),
         (Some(stall), None) => Err(stall),
     }
 }

@@ -240,7 +240,7 @@ async fn start(
 fn check_uuid(path: &Path, wanted: Uuid) -> anyhow::Result<()> {
     match Device::find(path, Access::Read).map(|device| Uuid(device.superblock().uuid)) {
         Ok(found) if found != wanted => anyhow::bail!(
-            "{} has the volume {found} instead of {wanted}; lsblk -f shows the right device",
+            "{} contains the volume {found} instead of {wanted}; lsblk -f shows the right device",
             path.display()
         ),
         _ => Ok(()),
@@ -318,7 +318,8 @@ async fn announce(
             Err(_) => {
                 if std::mem::take(&mut is_first) {
                     Stderr::line(format_args!(
-                        "waiting for the end of another session called {name}: a predecessor's lease, and its fence"
+                        "waiting for the end of another session called {name}; if that node has died, its lease must \
+                         expire and it must be fenced first"
                     ));
                 }
                 announced.await?

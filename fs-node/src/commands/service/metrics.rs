@@ -33,7 +33,7 @@ pub(super) fn scraper(
     registry.register_collector(Box::new(StartTime(started)));
     let ours = registry.sub_registry_with_prefix(PREFIX);
     let version = Info::new([("version", env!("CARGO_PKG_VERSION"))]);
-    ours.register("build", "The program", version);
+    ours.register("build", "Version of the program", version);
     ours.register_collector(Box::new(NodeMetrics { node, mount, tls }));
     let registry = Arc::new(registry);
     move || {
@@ -70,7 +70,8 @@ impl Collector for NodeMetrics {
         encode_node(&mut to, &self.node.borrow())?;
         let at = self.tls.as_ref().and_then(Tls::expires_at);
         let at = at.map(|at| at as f64);
-        let help = "When the certificate or its authority's expires, in seconds since 1970";
+        let help = "Expiry time of the node's certificate or its CA's certificate, whichever is earlier, in \
+                    seconds since 1970";
         seconds(&mut to, "certificate_expiry_timestamp", help, at)?;
         encode_mount(&mut to, self.mount.as_ref())
     }
@@ -86,13 +87,13 @@ fn encode_node(to: &mut DescriptorEncoder<'_>, node: &Node) -> fmt::Result {
     let busy = node.busy_with().map_or(Duration::ZERO, |(_, age)| age);
     let help = "Remaining lease by the node's own clock; 0 if the session is over";
     seconds(to, "lease_left", help, Some(left.as_secs_f64()))?;
-    let help = "Age of the oldest work that one of the node's own threads has not finished";
+    let help = "Age of the oldest unfinished job of the node's internal threads";
     seconds(to, "busy", help, Some(busy.as_secs_f64()))?;
-    let help = "Time that the disk takes for a request";
+    let help = "Latency of disk requests";
     histograms(to, "disk_request", help, &node.disk_latencies())?;
     let (path, age) = node.disk_wait();
     let labels = [("disk", path.display().to_string())];
-    let help = "Age of the oldest request that the disk has not served";
+    let help = "Age of the oldest pending disk request";
     let mut to =
         to.encode_descriptor("disk_wait", help, Some(&Unit::Seconds), MetricType::Gauge)?;
     ConstGauge::new(age.as_secs_f64()).encode(to.encode_family(&labels)?)
@@ -103,7 +104,7 @@ fn encode_mount(to: &mut DescriptorEncoder<'_>, mount: Option<&Mount>) -> fmt::R
     let counters = mount.map(Mount::counters);
     let requests = counters.iter().flat_map(|all| &all.requests).copied();
     by_kind(to, "mount_requests", "Requests from the kernel", requests)?;
-    let help = "Time from the arrival of a request to its answer";
+    let help = "Time from the arrival of a request to its reply";
     histograms(
         to,
         "mount_request",
@@ -117,8 +118,14 @@ fn encode_mount(to: &mut DescriptorEncoder<'_>, mount: Option<&Mount>) -> fmt::R
     let counts = waits.clone().map(|&(kind, count, _)| (kind, count));
     by_kind(to, "mount_waits", "Waits in the mount", counts)?;
     let times = waits.map(|&(kind, _, time)| (kind, time.as_secs_f64()));
-    by_kind(to, "mount_wait_seconds", "Time spent in those waits", times)?;
-    let help = "Direct reads and writes that needed no thread";
+    by_kind(
+        to,
+        "mount_wait_seconds",
+        "Time spent waiting in the mount",
+        times,
+    )?;
+    let help =
+        "Direct reads and writes that were submitted asynchronously, without a worker thread";
     let submitted = to.encode_descriptor("mount_submitted", help, None, MetricType::Counter)?;
     (counters.as_ref()).map_or(Ok(()), |all| {
         ConstCounter::new(all.submitted).encode(submitted)
@@ -126,8 +133,12 @@ fn encode_mount(to: &mut DescriptorEncoder<'_>, mount: Option<&Mount>) -> fmt::R
     let inodes = counters.map(|all| all.inodes.cast_signed());
     let failed = mount.map(|mount| i64::from(mount.failure().is_some()));
     for (name, help, value) in [
-        ("mount_inodes", "Inodes that the kernel knows", inodes),
-        ("mount_failed", "1 if the mount answers EIO", failed),
+        ("mount_inodes", "Inodes that the kernel has cached", inodes),
+        (
+            "mount_failed",
+            "1 if the mount has failed and returns EIO",
+            failed,
+        ),
     ] {
         let to = to.encode_descriptor(name, help, None, MetricType::Gauge)?;
         value.map_or(Ok(()), |value| ConstGauge::new(value).encode(to))?;
@@ -217,10 +228,10 @@ fn counts_of_node(node: NodeCounters) -> [Count; 10] {
 
 fn counts_of_glocks(glocks: GlockCounters, round_trips: u64) -> [Count; 6] {
     [
-        ("glock_requests", "Glocks that tasks got", glocks.granted),
+        ("glock_requests", "Glocks granted to tasks", glocks.granted),
         (
             "glock_hits",
-            "Requests for glocks that were granted without a message",
+            "Requests for glocks that were granted without a message to a lock server",
             glocks.cached,
         ),
         (

@@ -1,13 +1,13 @@
-//! The node as a service: it joins a cluster, announces its address, and takes *orders*, which are
-//! gRPC requests such as those of `dlm workload`.
+//! Runs a node as a long-lived process, for `fs-node run` and `fs-node mount`. The node joins a cluster, announces its
+//! address, and accepts node commands, which are gRPC requests such as those of `dlm workload`.
 //!
 //! | file | job |
 //! |---|---|
 //! | `serve.rs` | startup and shutdown |
 //! | `member.rs` | joins and leaves the cluster |
 //! | `mounted.rs` | the node's mount, if it has one |
-//! | `failed.rs` | a mount whose node has ended, and which may join again |
-//! | `orders.rs` | handles orders |
+//! | `failed.rs` | a mount whose node has failed, and which may rejoin the cluster |
+//! | `node_commands.rs` | handles node commands |
 //! | `requests.rs` | the local socket that explains slow calls |
 //! | `runs.rs` | the current workload |
 //! | `space.rs` | how full the volume is, for the node's status |

@@ -1,4 +1,8 @@
-//! Handles a node's *orders*: the gRPC requests for its status, workloads, quotas and injected faults.
+//! Handles node commands, the gRPC requests with which `dlm node` and `dlm workload` control a running node.
+//!
+//! A command can query the node's status or glocks, run a workload, read or set quotas, inject a storage fault, or make
+//! the node withdraw. `dlm-admin` provides the gRPC server, which calls the trait [`Orders`]. [`CommandHandler`]
+//! implements that trait for a filesystem node.
 
 use std::process;
 use std::sync::Arc;
@@ -19,7 +23,7 @@ use super::runs::Runs;
 use super::space::LastSpace;
 use super::watch::{announce_disk_hangs, disk_hang, disk_hangs};
 
-/// The time allowed for replying to an order to withdraw, before the process exits.
+/// The time allowed for replying to a withdraw command, before the process exits.
 const REPLY_TIME: Duration = Duration::from_millis(200);
 
 pub(super) struct CommandHandler {
@@ -63,14 +67,14 @@ impl CommandHandler {
     }
 
     /// Fails if quotas are off on this node, because the other nodes' counts then miss its changes. Also fails if the
-    /// order would hang, so that no threads pile up behind it.
+    /// command would hang, so that no threads pile up behind it.
     fn check_quotas(&self) -> Result<(), OrderError> {
         if self.node.quota_mode() == QuotaMode::Off {
             return Err(OrderError::NoQuotas);
         }
         let why = match self.is_paused() {
             true => Some("it is paused; check dlm status".into()),
-            false => disk_hang(&self.node).map(|hang| hang + "; check its paths"),
+            false => disk_hang(&self.node).map(|hang| hang + "; check the paths to the disk"),
         };
         why.map_or(Ok(()), |why| Err(OrderError::Failed(why)))
     }
@@ -120,7 +124,7 @@ impl Orders for CommandHandler {
 
     fn prepare(&self, workload: Workload) -> Result<Errors, OrderError> {
         if self.is_dedicated {
-            let why = "it only serves a mount; choose others with --nodes, or start it with fs-node run --mount";
+            let why = "it only serves a mount; choose other nodes with --nodes, or start it with fs-node run --mount";
             return Err(OrderError::Unfit(why.into()));
         }
         self.runs.prepare(workload)

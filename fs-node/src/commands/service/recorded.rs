@@ -97,7 +97,7 @@ impl Recorded {
             if now.1 != seen.1 || (now != seen || !is_raised) && since.elapsed() >= RAISE_EVERY {
                 let raised = self.raise().await;
                 if let (Err(error), true) = (&raised, is_raised) {
-                    tracing::warn!(%error, "cannot raise the volume's generation; the mount tries again");
+                    tracing::warn!(%error, "cannot increment the volume's generation number; the mount will retry");
                 }
                 (seen, since, is_raised) = (now, Instant::now(), matches!(raised, Ok(true)));
             }

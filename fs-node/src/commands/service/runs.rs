@@ -264,7 +264,7 @@ impl Runs {
         let parse = |parts| ExpectedContents::of_parts(&plan.layout, parts);
         let ledgers: Option<Vec<ExpectedContents>> = ledgers.into_iter().map(parse).collect();
         let ledgers = ledgers.ok_or_else(|| {
-            OrderError::Unfit("these ledgers belong to another workload's files".into())
+            OrderError::Unfit("the expected contents belong to another workload's files".into())
         })?;
         let found = verify(&self.node, &plan, &ledgers);
         self.refresh();

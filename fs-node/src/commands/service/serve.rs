@@ -104,7 +104,7 @@ async fn until_end(config: &mut ServiceConfig) -> anyhow::Result<ExitCode> {
     if let Some(address) = address.as_ref().filter(|_| !is_quiet) {
         let NodeConfig { name, servers, .. } = &config.node;
         Stderr::line(format_args!(
-            "{name} has joined the cluster at {servers} and takes orders at {address}; Ctrl-C ends it"
+            "{name} has joined the cluster at {servers} and accepts commands at {address}; press Ctrl-C to stop"
         ));
     }
     let current_node = Sender::new(member.node.clone());
@@ -117,7 +117,10 @@ async fn until_end(config: &mut ServiceConfig) -> anyhow::Result<ExitCode> {
         tokio::spawn(http.serve(current_node.subscribe(), mount, config.tls.clone()));
     }
     if !config.mount.as_ref().is_some_and(|it| it.is_dedicated) {
-        Stderr::line(format_args!("page faults come through {}", page_faults()));
+        Stderr::line(format_args!(
+            "page faults are handled with {}",
+            page_faults()
+        ));
     }
     if let (Some(mounted), Some(mount)) = (&mounted, &mut config.mount)
         && let Err(error) = mount.report_ready(&mounted.mount)
@@ -250,7 +253,7 @@ impl Service<'_> {
         }
         if mounted.mount.has_left_whole() {
             Stderr::line(format_args!(
-                "fs-node: {why}; all changes are saved, and the next node replays its journal"
+                "fs-node: {why}; all changes are flushed, and the next node replays its journal"
             ));
             return Ok(());
         }
@@ -264,7 +267,7 @@ async fn listen_again(listen: SocketAddr) -> NodeService {
     loop {
         match NodeService::bind(listen).await {
             Ok(listener) => return listener,
-            Err(error) => tracing::warn!(%error, "the node cannot take orders yet"),
+            Err(error) => tracing::warn!(%error, "the node cannot accept commands yet"),
         }
         sleep(RETRY).await;
     }

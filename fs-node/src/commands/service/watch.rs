@@ -53,7 +53,7 @@ pub(super) fn disk_hangs(node: &Node) -> bool {
 pub(super) fn disk_hang(node: &Node) -> Option<String> {
     let (path, age) = node.disk_wait();
     let (path, seconds) = (path.display(), age.as_secs());
-    (age >= DISK_HANGS_AFTER).then(|| format!("the disk {path} has not answered for {seconds} s"))
+    (age >= DISK_HANGS_AFTER).then(|| format!("the disk {path} has not responded for {seconds} s"))
 }
 
 fn injected_fault(node: &Node) -> Option<String> {
@@ -116,7 +116,8 @@ pub(super) async fn until_lost(
             (Some(_), None) => {
                 let servers = node.client().servers();
                 let line = format!(
-                    "fsid={fsid}: paused: no leader of the lock servers at {servers} renews its lease; programs wait until one answers"
+                    "fsid={fsid}: paused: no leader of the lock servers at {servers} renews its lease; programs wait \
+                     until a leader responds"
                 );
                 report_state(config, Some(&line));
             }

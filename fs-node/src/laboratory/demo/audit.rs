@@ -1,6 +1,6 @@
 //! The final check of `fs-node demo` for lost or corrupted writes. Each task of the workload writes only its own
-//! *region* of each file, and keeps a *expected contents* of what it wrote. After all nodes have stopped, this reads
-//! every region directly from the volume and compares it with the expected contents.
+//! *region* of each file, and records what it has written there. After all nodes have stopped, this module reads every
+//! region directly from the volume and compares it with these expected contents.
 
 use std::path::Path;
 

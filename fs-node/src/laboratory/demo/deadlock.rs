@@ -60,7 +60,7 @@ async fn fetch_graph(endpoint: &str) -> Result<GraphSnapshot, String> {
     let servers = Servers::parse(endpoint).map_err(|error| error.to_string())?;
     match timeout(ANSWER_WAIT, inspect::graph(&servers)).await {
         Ok(answer) => answer.map_err(|error| error.to_string()),
-        Err(_) => Err(format!("no answer within {} s", ANSWER_WAIT.as_secs())),
+        Err(_) => Err(format!("no reply within {} s", ANSWER_WAIT.as_secs())),
     }
 }
 

@@ -12,7 +12,7 @@ use crate::laboratory::workload::Group;
 
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum DemoError {
-    #[error("cannot record the story of an I/O: {0}")]
+    #[error("cannot record the timeline of an I/O: {0}")]
     Story(anyhow::Error),
     #[error(transparent)]
     Prepare(#[from] PrepareError),
@@ -24,7 +24,7 @@ pub(crate) enum DemoError {
     Start(io::Error),
     #[error("{name} died: {how}")]
     Died { name: String, how: String },
-    #[error("{0} does not answer; if the machine is overloaded, try fewer --nodes or --tasks")]
+    #[error("{0} does not respond; if the host is overloaded, try fewer --nodes or --tasks")]
     Silent(String),
     #[error("{0} did not stop by itself and was killed")]
     Hangs(String),
@@ -33,8 +33,8 @@ pub(crate) enum DemoError {
     #[error("the lock graph cannot be read: {0}")]
     Graph(String),
     #[error(
-        "{policy} {group}: no operation ended for {seconds} s; the lock graph is above; run it again \
-         with the same --seed to try to reproduce this"
+        "{policy} {group}: no operation completed for {seconds} s; the lock graph is above; run it again with the \
+         same --seed to try to reproduce this"
     )]
     Stuck {
         policy: Policy,

@@ -5,7 +5,7 @@
 //! does three things:
 //!
 //! 1. In each of its numbered [`parts`], two nodes write crosswise under one policy.
-//! 2. It follows one I/O under `ordered` step by step ([`story`]).
+//! 2. It traces one I/O under `ordered` step by step ([`story`]).
 //! 3. It stress-tests each policy with two workloads, called *groups*. In `cross` the buffers map other files, and in
 //!    `same-file` they map the file itself or are private.
 //!
@@ -118,7 +118,7 @@ impl Demo<'_> {
         };
         self.display.print_line(parts::INTRODUCTION);
         self.display.print_line(&format!(
-            "Page faults come through {}.",
+            "Page faults are handled with {}.",
             document.page_faults
         ));
         for (index, plan) in parts::plans(config).into_iter().enumerate() {
@@ -224,7 +224,7 @@ impl Demo<'_> {
 
     async fn tell_story(&mut self) -> Result<story::Story, DemoError> {
         let (svg, display) = (&self.config.svg, &mut self.display);
-        display.show_progress("ordered: following one I/O");
+        display.show_progress("ordered: tracing one I/O");
         let story = story::record(self.cluster.endpoint())
             .await
             .map_err(DemoError::Story)?;

@@ -276,7 +276,7 @@ impl RunningPhase<'_> {
         if !self.extended {
             self.extended = true;
             self.display.print_line(&format!(
-                "{policy}: no deadlock within {} s; going on for up to {} s",
+                "{policy}: no deadlock within {} s; continuing for up to {} s",
                 length.as_secs(),
                 patience.as_secs()
             ));

@@ -166,7 +166,8 @@ pub(super) fn sentence(record: &Record) -> String {
     let longest = record.max_us as f64 / 1e6;
     let [least, most] = record.node_share_min_max.map(|share| share * 100.0);
     format!(
-        "{policy}: {operations}, {} (at most {} in one), {}; each node did {least:.0} to {most:.0} %; the longest took {longest:.1} s.",
+        "{policy}: {operations}, {} (at most {} in one), {}; each node did {least:.0} to {most:.0} % of the \
+         operations; the slowest operation took {longest:.1} s.",
         counted(record.lock_cycles_total, "lock cycle"),
         record.lock_cycles_max,
         counted(record.fallbacks, "fallback"),
@@ -267,7 +268,8 @@ mod tests {
                 node_share_min_max: [0.25, 0.5],
                 ..record(policy)
             });
-            let rest = "5 lock cycles (at most 2 in one), 1 fallback; each node did 25 to 50 %; the longest took 0.3 s.";
+            let rest = "5 lock cycles (at most 2 in one), 1 fallback; each node did 25 to 50 % of the operations; the \
+                 slowest operation took 0.3 s.";
             assert_eq!(said, format!("{policy}: 10 operations, {rest}"));
         }
     }

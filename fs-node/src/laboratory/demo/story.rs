@@ -203,10 +203,14 @@ pub(super) fn told(steps: &[Step]) -> impl Iterator<Item = (&Step, String)> {
                 format!("took the glock of its file {inode:#x} in {state}")
             }
             "took" => format!("waited in order for {inode:#x}, and took it in {state}"),
-            "met a page" => format!("met a page of {inode:#x} in its buffer, which needs {state}"),
-            "tried out of order" => format!("only tried {inode:#x}, because it is out of order"),
-            "refused" => "was refused; a wait here could deadlock".into(),
-            "dropped for a cycle" => format!("dropped {inode:#x}"),
+            "met a page" => {
+                format!("found a page of {inode:#x} in its buffer, which needs {state}")
+            }
+            "tried out of order" => {
+                format!("used a trylock on {inode:#x}, because it is out of order")
+            }
+            "refused" => "the trylock failed; waiting here could deadlock".into(),
+            "dropped for a cycle" => format!("released {inode:#x}"),
             "retried" => "retried the buffer under both glocks".into(),
             other => other.into(),
         };

@@ -27,11 +27,11 @@ const HEADINGS: [[&str; 2]; 15] = [
 
 pub(crate) const LEGEND: &str = "\
 p50, p99, max  how long an operation took, in microseconds
-retries        how often an operation began again from where it was
+retries        how often an operation was retried from the position that it had reached
 try failed     trylocks that failed, on locks that were out of order
 lock cycles    how often a task dropped its locks and took them again in order; most in op: in one operation
 bounced        operations that copied through private memory, with no lock held
-fallbacks      operations that reached their policy's limit of retries, and gave up direct I/O
+fallbacks      operations that reached their policy's retry limit, and gave up direct I/O
 msgs per op    lock requests and callbacks, for each operation
 node %         the smallest and the largest share of the operations that one node did
 ";

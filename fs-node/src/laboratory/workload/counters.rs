@@ -3,8 +3,8 @@
 //!
 //! The counters are in the first `io_pages` pages of every file. Each task has one word in each page, so a page that
 //! moves between nodes must arrive intact every time. Each word is a *stamp*, which encodes its writer, position and
-//! sequence number, so a lost or misplaced store is detected at once. A task's `ledger` records what it wrote, and its
-//! `witness` what it last saw of other tasks' words.
+//! sequence number, so a lost or misplaced store is detected at once. A task's `expected` records what it wrote, and
+//! its `witness` what it last saw of other tasks' words.
 
 use rand::Rng;
 
@@ -49,7 +49,7 @@ impl Worker {
         let index = self.plan.layout.counter(self.me);
         let word = self.mapping(file).try_load_u64(word_at(page, index))?;
         let errors = &mut self.tally.data_errors;
-        self.ledger
+        self.expected
             .check_word(file, page, page, (index, word), errors);
         Ok(())
     }
@@ -63,10 +63,10 @@ impl Worker {
             sequence,
         };
         let span = Span { page, pages: 1 };
-        self.ledger.begin(file, span, sequence);
+        self.expected.begin(file, span, sequence);
         let at = word_at(page, index);
         self.mapping(file).try_store_u64(at, stamp.pack())?;
-        self.ledger.commit(file, span);
+        self.expected.commit(file, span);
         Ok(())
     }
 

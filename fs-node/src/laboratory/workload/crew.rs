@@ -1,6 +1,5 @@
 //! Starts and stops a *crew*, which is all threads (*tasks*) that run a filesystem stress workload on one node, and
-//! adds up their results. Each task writes only its own *regions* of the files, and keeps a *expected contents* of what
-//! it wrote.
+//! adds up their results. Each task writes only its own *regions* of the files, and records their expected contents.
 
 use std::collections::BTreeMap;
 use std::sync::mpsc::{Receiver, RecvTimeoutError, Sender, channel};
@@ -98,7 +97,9 @@ impl Crew {
             reports,
             turns: turns.transpose()?,
         };
-        let earlier = ledgers.into_iter().map(|ledger| (ledger.writer(), ledger));
+        let earlier = ledgers
+            .into_iter()
+            .map(|expected| (expected.writer(), expected));
         let mut earlier = BTreeMap::from_iter(earlier);
         for task in 0..tasks {
             let me = Writer {
@@ -161,9 +162,9 @@ impl Crew {
             }
             match self.reports.recv_timeout(wait) {
                 Ok(Report::Finished(finished)) => {
-                    let (tally, ledger) = *finished;
+                    let (tally, expected) = *finished;
                     result.tally.merge(&tally);
-                    result.ledgers.push(ledger);
+                    result.ledgers.push(expected);
                 }
                 Err(RecvTimeoutError::Timeout) => tick(self.progress.operations()),
                 Ok(Report::Prepared(_)) | Err(RecvTimeoutError::Disconnected) => {
@@ -186,15 +187,15 @@ impl Crew {
         &self,
         me: Writer,
         files: &Arc<Files>,
-        ledger: Option<ExpectedContents>,
+        expected: Option<ExpectedContents>,
         sender: Sender<Report>,
     ) -> Result<(), CrewError> {
         let (plan, node, files) = (self.plan, self.node.clone(), Arc::clone(files));
         let (progress, gate) = (Arc::clone(&self.progress), Arc::clone(&self.gate));
         let body = move || {
-            let has_ledger = ledger.is_some();
-            let mut worker = Worker::new(plan, me, node, files, progress, ledger);
-            let prepared = match worker.prepare(has_ledger) {
+            let has_expected = expected.is_some();
+            let mut worker = Worker::new(plan, me, node, files, progress, expected);
+            let prepared = match worker.prepare(has_expected) {
                 Ok(()) => Ok(std::mem::take(&mut worker.tally.data_errors)),
                 Err(abort) => {
                     worker.record_abort(abort);
@@ -208,8 +209,8 @@ impl Crew {
             }
             worker.run();
             worker.end_names();
-            let (tally, ledger) = worker.finish();
-            let _ = sender.send(Report::Finished(Box::new((tally, ledger))));
+            let (tally, expected) = worker.finish();
+            let _ = sender.send(Report::Finished(Box::new((tally, expected))));
         };
         thread::Builder::new().name(me.to_string()).spawn(body)?;
         Ok(())

@@ -3,8 +3,8 @@
 //!
 //! Every operation needs the target's glock (cluster lock) and those of all mapped files at once, and the application
 //! picks these files. No buffer is a mapping of the target, and no mapping is private. A task writes only its own
-//! *region* of each file, marks the data with sequence numbers, and records these in its `ledger` for later checks.
-//! Its `ring` picks the files, so that the nodes wait for each other in a circle.
+//! *region* of each file, marks the data with sequence numbers, and records these in its `ExpectedContents` for later
+//! checks. Its `ring` picks the files, so that the nodes wait for each other in a circle.
 
 use fs_node::{Mapping, UserBuf};
 use rand::Rng;
@@ -60,9 +60,9 @@ impl Worker {
         for piece in pieces.iter().filter(|one| one.kind == BufferKind::Plain) {
             self.fill_plain(piece.span, sequence);
         }
-        self.ledger.begin(target, span, sequence);
+        self.expected.begin(target, span, sequence);
         self.list_operation(Call::DirectWrite, (target, span), &pieces, None)?;
-        self.ledger.commit(target, span);
+        self.expected.commit(target, span);
         self.check_sometimes(target, span)
     }
 
@@ -74,14 +74,14 @@ impl Worker {
         self.plain.fill(0);
         for piece in &pieces {
             if let BufferKind::Mapped(file) = piece.kind {
-                self.ledger.begin(file, piece.span, sequence);
+                self.expected.begin(file, piece.span, sequence);
             }
         }
         self.list_operation(Call::DirectRead, (target, span), &pieces, None)?;
         for piece in &pieces {
             match piece.kind {
                 BufferKind::Mapped(file) => {
-                    self.ledger.commit(file, piece.span);
+                    self.expected.commit(file, piece.span);
                     self.check_mapped(file, piece.span)?;
                 }
                 BufferKind::Plain => self.check_plain(target, piece.span),

@@ -40,8 +40,8 @@ impl Worker {
     pub(super) fn write_crosswise(&mut self) -> Result<(), Abort> {
         let (target, source) = self.crosswise_files();
         let [from, to] = [(); 2].map(|()| part(self.rng.random_range(0..LAYOUT.part_ios)));
-        let sequence = self.ledger.sequence_of(source, from.page);
-        self.ledger.allow(target, to, sequence);
+        let sequence = self.expected.sequence_of(source, from.page);
+        self.expected.allow(target, to, sequence);
         self.timed_io(
             Call::DirectWrite,
             target,
@@ -49,8 +49,8 @@ impl Worker {
             &[self.mapped_buf(source, from)],
             1,
         )?;
-        self.ledger.begin(target, to, sequence);
-        self.ledger.commit(target, to);
+        self.expected.begin(target, to, sequence);
+        self.expected.commit(target, to);
         if self.rng.random_ratio(1, WRITES_PER_CHECK) {
             self.check_on_disk(target, to)?;
         }

@@ -129,7 +129,7 @@ impl ExclusionCheck {
 impl Mark {
     fn violation_message(self, found: Self) -> String {
         format!(
-            "node{} with token {} found what node{} wrote with token {}",
+            "node{} with token {} found data that node{} wrote with token {}",
             self.node, self.token, found.node, found.token
         )
     }

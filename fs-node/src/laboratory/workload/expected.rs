@@ -1,9 +1,10 @@
-//! A *expected contents* lets a stress workload detect lost or corrupted writes. Each task (*writer*) owns a *region*
-//! of every file, and fills it with *stamps*: words that encode the writer, the position and a sequence number. Its
-//! expected contents has the sequence numbers that it expects in each page.
+//! Records the expected contents of the files, so that a stress workload can detect lost or corrupted writes.
 //!
-//! An I/O that was interrupted, or failed, may have moved some of its pages or none. From then on a page
-//! may carry any number from the last that was certain to the last that was attempted.
+//! Each task (*writer*) owns a *region* of every file, and fills it with *stamps*: words that encode the writer, the
+//! position and a sequence number. [`ExpectedContents`] records which sequence numbers the writer expects in each page.
+//!
+//! An I/O that was interrupted, or failed, may have transferred only some of its pages. Each page therefore has a range
+//! of valid sequence numbers. For example, if write 3 completed and write 5 failed, any number from 3 to 5 is valid.
 
 use dlm_admin::nodes::{self, Errors, Legal};
 use serde::{Deserialize, Serialize};
@@ -161,20 +162,20 @@ mod tests {
     const LAYOUT: Layout = Layout::of_two_parts(2, 2, 2, 2);
     const ME: Writer = Writer { node: 1, task: 0 };
 
-    fn errors(ledger: &ExpectedContents, page: usize, words: &PageWords) -> u64 {
+    fn errors(expected: &ExpectedContents, page: usize, words: &PageWords) -> u64 {
         let mut log = Errors::default();
-        ledger.check(&LAYOUT, 1, page, words, &mut log);
+        expected.check(&LAYOUT, 1, page, words, &mut log);
         log.count
     }
 
     #[test]
     fn a_committed_page_has_one_legal_content() {
-        let mut ledger = ExpectedContents::new(&LAYOUT, ME);
-        assert_eq!(errors(&ledger, 3, &[0; 512]), 0);
-        ledger.begin(1, Span { page: 3, pages: 1 }, 7);
-        ledger.commit(1, Span { page: 3, pages: 1 });
+        let mut expected = ExpectedContents::new(&LAYOUT, ME);
+        assert_eq!(errors(&expected, 3, &[0; 512]), 0);
+        expected.begin(1, Span { page: 3, pages: 1 }, 7);
+        expected.commit(1, Span { page: 3, pages: 1 });
         let right = Stamp::fill(ME, 1, 7);
-        assert_eq!(errors(&ledger, 3, &right), 0);
+        assert_eq!(errors(&expected, 3, &right), 0);
         for wrong in [
             Stamp::fill(ME, 1, 6),
             Stamp::fill(ME, 1, 8),
@@ -182,24 +183,24 @@ mod tests {
             Stamp::fill(Writer { node: 0, task: 0 }, 1, 7),
             [0; 512],
         ] {
-            assert_eq!(errors(&ledger, 3, &wrong), 1);
+            assert_eq!(errors(&expected, 3, &wrong), 1);
         }
         let mut torn = right;
         torn[511] = 0;
-        assert_eq!(errors(&ledger, 3, &torn), 1);
+        assert_eq!(errors(&expected, 3, &torn), 1);
     }
 
     #[test]
     fn interrupted_page_may_mix_old_and_attempted_stamps() {
-        let mut ledger = ExpectedContents::new(&LAYOUT, ME);
+        let mut expected = ExpectedContents::new(&LAYOUT, ME);
         let span = Span { page: 0, pages: 2 };
-        ledger.begin(1, span, 3);
-        ledger.commit(1, span);
-        ledger.begin(1, span, 5);
+        expected.begin(1, span, 3);
+        expected.commit(1, span);
+        expected.begin(1, span, 5);
         let mut torn = Stamp::fill(ME, 0, 3);
         torn[256..].copy_from_slice(&Stamp::fill(ME, 0, 5)[256..]);
-        assert_eq!(errors(&ledger, 0, &torn), 0);
-        assert_eq!(errors(&ledger, 0, &Stamp::fill(ME, 0, 2)), 1);
-        assert_eq!(errors(&ledger, 0, &Stamp::fill(ME, 0, 6)), 1);
+        assert_eq!(errors(&expected, 0, &torn), 0);
+        assert_eq!(errors(&expected, 0, &Stamp::fill(ME, 0, 2)), 1);
+        assert_eq!(errors(&expected, 0, &Stamp::fill(ME, 0, 6)), 1);
     }
 }

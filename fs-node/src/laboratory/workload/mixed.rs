@@ -2,7 +2,7 @@
 //! direct I/O, loads and stores, and verifies the data. The buffers are plain memory or mappings of other files.
 //!
 //! A `Span` is a range of pages in the part of a file that only this task writes. Each write fills its pages with a new
-//! sequence number. The task's `ledger` records that number, so that later reads can be checked.
+//! sequence number. The task's `expected` records that number, so that later reads can be checked.
 
 use rand::Rng;
 
@@ -52,9 +52,9 @@ impl Worker {
         let sequence = self.next_sequence();
         self.fill_plain(span, sequence);
         let buf = self.plain_buf(span);
-        self.ledger.begin(file, span, sequence);
+        self.expected.begin(file, span, sequence);
         self.timed_io(call, file, span, &[buf], 0)?;
-        self.ledger.commit(file, span);
+        self.expected.commit(file, span);
         Ok(())
     }
 }

@@ -5,7 +5,7 @@
 //! returns, and bcachefs refuses the corresponding write.
 //!
 //! A task writes only its own *region* of each file, which consists of *parts* the size of one I/O. It marks the data
-//! with sequence numbers, and records these in its `ledger` for later checks.
+//! with sequence numbers, and records these in its `ExpectedContents` for later checks.
 
 use fs_node::{Mapping, Protection, Share};
 use rand::Rng;
@@ -106,9 +106,9 @@ impl Worker {
                 BufferKind::Plain => self.fill_plain(piece.span, sequence),
             }
         }
-        self.ledger.begin(target, span, sequence);
+        self.expected.begin(target, span, sequence);
         self.list_operation(Call::DirectWrite, (target, span), &pieces, Some(&private))?;
-        self.ledger.commit(target, span);
+        self.expected.commit(target, span);
         self.check_on_disk(target, span)
     }
 

@@ -1,6 +1,6 @@
 //! Runs the I/O calls of a *worker*, which is one thread of a stress workload. Times them, and counts the results in
-//! the worker's *tally*. The data consists of *stamps*, words that carry a sequence number, and the worker's *expected
-//! contents* records which numbers each page may hold.
+//! the worker's *tally*. The data consists of *stamps*, words that carry a sequence number, and the worker's
+//! `ExpectedContents` records which numbers each page may hold.
 
 use std::time::{Duration, Instant};
 
@@ -60,7 +60,8 @@ impl Worker {
 Route::Bounced => tally.bounced += 1,
 Route::Fallback => tally.fallbacks += 1,
 // The workload has allocated its files, so its figures must have none of these.
-Route::Buffered => tally.io_errors.note(|| format!("{call:?} of file {file} was buffered, and ran no policy; it needs preallocated files without jdata")),
+Route::Buffered => tally.io_errors.note(|| format!("{call:?} of file {file} was buffered, so the policy did not apply; the workload needs preallocated files \
+     without jdata")),
 _ => {} }
         if self.plan.bounded && outcome.lock_cycles as usize > mappings {
             let writer = self.me;
@@ -83,9 +84,9 @@ _ => {} }
         buf: UserBuf,
         sequence: u64,
     ) -> Result<(), Abort> {
-        self.ledger.begin(file, span, sequence);
+        self.expected.begin(file, span, sequence);
         self.timed_io(call, file, span, &[buf], 1)?;
-        self.ledger.commit(file, span);
+        self.expected.commit(file, span);
         Ok(())
     }
 
@@ -98,9 +99,9 @@ _ => {} }
     ) -> Result<(), Abort> {
         let sequence = self.next_sequence();
         self.write_plain(file, span, sequence)?;
-        self.ledger.begin(sink, to, sequence);
+        self.expected.begin(sink, to, sequence);
         self.timed_io(call, file, span, &[self.mapped_buf(sink, to)], 1)?;
-        self.ledger.commit(sink, to);
+        self.expected.commit(sink, to);
         self.check_mapped(sink, to)
     }
 

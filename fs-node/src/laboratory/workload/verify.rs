@@ -1,5 +1,5 @@
 //! Verifies the data that the tasks of a test workload wrote on other nodes, by reading it under this node's locks.
-//! Each task keeps a *expected contents* of what it wrote to its *region*, the part of each file that only it writes.
+//! Each task records the expected contents of its *region*, the part of each file that only it writes.
 
 use dlm_admin::nodes::{Errors, Group};
 use fs_node::{AlignedBuf, Node, UserBuf};
@@ -27,8 +27,8 @@ pub(crate) fn verify(
         errors.merge(&regions(node, plan, ledgers)?);
     }
     let task = node.task("verify");
-    for ledger in ledgers {
-        names::verify(&task, plan, ledger, &mut errors)?;
+    for expected in ledgers {
+        names::verify(&task, plan, expected, &mut errors)?;
     }
     Ok(errors)
 }
@@ -39,9 +39,9 @@ fn regions(node: &Node, plan: &Plan, ledgers: &[ExpectedContents]) -> Result<Err
     let task = node.task("verify");
     let mut errors = Errors::default();
     let mut buf = AlignedBuf::new(layout.region_pages() * PAGE_BYTES);
-    for ledger in ledgers {
+    for expected in ledgers {
         for file in 0..layout.files {
-            let offset = layout.offset(ledger.writer(), 0) as u64;
+            let offset = layout.offset(expected.writer(), 0) as u64;
             let wanted = buf.len();
             buf.fill(0);
             let failed = |why| CrewError::Verify { file, why };
@@ -51,7 +51,7 @@ fn regions(node: &Node, plan: &Plan, ledgers: &[ExpectedContents]) -> Result<Err
                 return Err(failed(format!("{bytes} of {wanted} bytes")));
             }
             for page in 0..layout.region_pages() {
-                ledger.check(layout, file, page, &page_of(&buf, page), &mut errors);
+                expected.check(layout, file, page, &page_of(&buf, page), &mut errors);
             }
         }
     }
@@ -64,15 +64,15 @@ fn counters(node: &Node, plan: &Plan, ledgers: &[ExpectedContents]) -> Result<Er
     // Attributes the page faults below to this task.
     let _task = node.task("verify");
     let mut errors = Errors::default();
-    for ledger in ledgers {
-        let index = layout.counter(ledger.writer());
+    for expected in ledgers {
+        let index = layout.counter(expected.writer());
         for (file, page) in layout.counter_pages() {
             let word = files.mapping(file).try_load_u64(word_at(page, index));
             let word = word.map_err(|error| CrewError::Verify {
                 file,
                 why: error.to_string(),
             })?;
-            ledger.check_word(file, page, page, (index, word), &mut errors);
+            expected.check_word(file, page, page, (index, word), &mut errors);
         }
     }
     Ok(errors)

@@ -1,6 +1,6 @@
 //! One task of a test workload: its state, and how it writes and checks its *region*, the part of each file that only
-//! it writes. Each word there is a *stamp* that encodes its writer, position and sequence number. The task's *expected
-//! contents* holds the expected contents, and its *tally* counts operations and errors.
+//! it writes. Each word there is a *stamp* that encodes its writer, position and sequence number. The task records the
+//! region's expected contents, and counts operations and errors in its *tally*.
 //!
 //! This file, `transfer.rs` and `names/mod.rs` import each other because all three implement `Worker`.
 
@@ -38,7 +38,7 @@ pub(super) struct Worker {
     /// Chooses the files for each I/O, so that the nodes wait for each other's locks in a circle.
     pub(super) ring: Ring,
     pub(super) rng: SmallRng,
-    pub(super) ledger: ExpectedContents,
+    pub(super) expected: ExpectedContents,
     /// The sequence numbers that this task has read in other tasks' regions, which must never decrease.
     pub(super) witness: Witness,
     pub(super) tally: Tally,
@@ -53,14 +53,14 @@ pub(super) struct Worker {
 }
 
 impl Worker {
-    /// Creates a task. `ledger` describes its regions after an earlier run.
+    /// Creates a task. `expected` describes its regions after an earlier run.
     pub(super) fn new(
         plan: Plan,
         me: Writer,
         node: Node,
         files: Arc<Files>,
         progress: Arc<Progress>,
-        ledger: Option<ExpectedContents>,
+        expected: Option<ExpectedContents>,
     ) -> Self {
         let layout = plan.layout;
         let bytes = layout.region_pages() * PAGE_BYTES;
@@ -73,7 +73,7 @@ impl Worker {
             progress,
             ring: Ring::new(&layout, me.node.into()),
             rng: SmallRng::seed_from_u64(seed_of(plan.seed, me, plan.group)),
-            ledger: ledger.unwrap_or_else(|| ExpectedContents::new(&layout, me)),
+            expected: expected.unwrap_or_else(|| ExpectedContents::new(&layout, me)),
             witness: Witness::default(),
             tally: Tally::default(),
             names: Names::default(),
@@ -83,10 +83,10 @@ impl Worker {
         }
     }
 
-    /// Prepares the task's regions for a run. If the expected contents comes from an earlier run (`has_ledger`), first
-    /// checks the regions against it. Then rewrites them, so that any task may read them. Sequence numbers continue
-    /// from the largest found.
-    pub(super) fn prepare(&mut self, has_ledger: bool) -> Result<(), Abort> {
+    /// Prepares the task's regions for a run. If the expected contents come from an earlier run (`has_expected`), first
+    /// checks the regions against them. Then rewrites the regions, so that any task may read them. Sequence numbers
+    /// continue from the largest found.
+    pub(super) fn prepare(&mut self, has_expected: bool) -> Result<(), Abort> {
         if self.plan.group == Group::Counters {
             return self.prepare_counters();
         }
@@ -103,7 +103,7 @@ impl Worker {
             self.untimed_io(Call::DirectRead, file, whole, &[buf])?;
             for page in whole.range() {
                 let words = page_of(&self.check_buffer, page);
-                if has_ledger {
+                if has_expected {
                     self.check(file, page, &words);
                 }
                 let number = self.plan.layout.stamp_page(page);
@@ -158,7 +158,7 @@ impl Worker {
 
     /// Returns the results, and drops the task's handles on the node and its mappings.
     pub(super) fn finish(self) -> (Tally, ExpectedContents) {
-        (self.tally, self.ledger)
+        (self.tally, self.expected)
     }
 
     /// Returns a new sequence number.
@@ -196,10 +196,10 @@ impl Worker {
 
     /// Writes stamps by stores into a file's mapping.
     pub(super) fn store(&mut self, file: usize, span: Span, sequence: u64) -> Result<(), Abort> {
-        self.ledger.begin(file, span, sequence);
+        self.expected.begin(file, span, sequence);
         let start = self.plan.layout.offset(self.me, 0);
         self.store_pages(self.mapping(file), start, span, sequence)?;
-        self.ledger.commit(file, span);
+        self.expected.commit(file, span);
         Ok(())
     }
 
@@ -240,9 +240,9 @@ impl Worker {
     ) -> Result<(), Abort> {
         self.fill_plain(span, sequence);
         let buf = self.plain_buf(span);
-        self.ledger.begin(file, span, sequence);
+        self.expected.begin(file, span, sequence);
         self.untimed_io(Call::DirectWrite, file, span, &[buf])?;
-        self.ledger.commit(file, span);
+        self.expected.commit(file, span);
         Ok(())
     }
 
@@ -278,7 +278,7 @@ impl Worker {
     /// Checks one page against the expected contents.
     pub(super) fn check(&mut self, file: usize, page: usize, words: &PageWords) {
         let layout = self.plan.layout;
-        self.ledger
+        self.expected
             .check(&layout, file, page, words, &mut self.tally.data_errors);
     }
 }

@@ -86,7 +86,10 @@ impl Printer<'_> {
             return write!(self.out, "[");
         }
         if inode.is_stuffed() {
-            return writeln!(self.out, "inode {number}: {bytes}, in its own block");
+            return writeln!(
+                self.out,
+                "inode {number}: {bytes}, stored in the inode's block"
+            );
         }
         writeln!(self.out, "inode {number}: {bytes}")?;
         let heads = ["FILE BLOCK", "BLOCKS", "VOLUME BLOCK"];

@@ -173,7 +173,11 @@ fn write_fields(
     let numbers = format!("{number} ({number:#x}), formal number {formal}");
     field(out, "inode", numbers)?;
     if let Some(state) = document.state.filter(|&state| state != "dinode") {
-        field(out, "state", format_args!("{state}, says the bitmap"))?;
+        field(
+            out,
+            "state",
+            format_args!("{state}, according to the bitmap"),
+        )?;
     }
     field(out, "type", describe_type(inode, document))?;
     field(out, "mode", &document.mode)?;
@@ -218,9 +222,9 @@ fn describe_type(inode: &Dinode, document: &Document) -> String {
     }
     let entries = count(inode.entries.into());
     match inode.flags.contains(DinodeFlags::EXHASH) {
-        false => format!("dir, {entries} entries in its own block"),
+        false => format!("dir, {entries} entries in the inode's block"),
         true => format!(
-            "dir, {entries} entries behind a hash table of {} pointers",
+            "dir, {entries} entries in a hash table of {} pointers",
             count(1 << inode.depth)
         ),
     }
@@ -231,7 +235,7 @@ fn tree(view: &View<'_>, inode: &Dinode) -> String {
     let geometry = view.superblock.geometry;
     let bytes = geometry.data_bytes(inode.is_directory()) as u64;
     match inode.height {
-        0 => "height 0: data lie in the inode's own block".into(),
+        0 => "height 0: the data is stored in the inode's block".into(),
         height => {
             let reach = geometry.reach(height.into()).saturating_mul(bytes);
             format!("height {height}, enough for {}", size(reach))

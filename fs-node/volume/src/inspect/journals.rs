@@ -145,7 +145,7 @@ impl Log {
         match &self.replay {
             None => format!("written {written}"),
             Some(replay) => format!(
-                "a replay writes {} blocks of {} flushes",
+                "a replay writes {} blocks from {} flushes",
                 replay.blocks, replay.flushes
             ),
         }

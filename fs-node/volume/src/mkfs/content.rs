@@ -38,7 +38,7 @@ const SIGNATURES: [Signature; 20] = [
     mark(3, b"NTFS    ", "an NTFS filesystem"),
     mark(3, b"EXFAT   ", "an exFAT filesystem"),
     mark(0, b"LUKS\xba\xbe", "an encrypted volume (LUKS)"),
-    mark(0x218, b"LVM2 001", "a physical volume of LVM"),
+    mark(0x218, b"LVM2 001", "an LVM physical volume"),
     mark(0x1000, &[0xfc, 0x4e, 0x2b, 0xa9], "a member of a RAID (md)"),
     mark(4086, b"SWAPSPACE2", "swap space"),
     mark(0x200, b"EFI PART", "a partition table (GPT)"),

@@ -77,7 +77,10 @@ impl Report {
         let Some(new) = &self.new else {
             let device = self.device.display();
             // Scripts recognize by these words that `--if-missing` has made no volume.
-            return writeln!(out, "{device}: there is a gfs2 volume, and it stays");
+            return writeln!(
+                out,
+                "{device}: there is a gfs2 volume already; it was left unchanged"
+            );
         };
         field(out, "volume", self.device.display())?;
         field(out, "format", format_args!("gfs2, {}", self.format))?;

@@ -87,7 +87,7 @@ impl fmt::Display for JournalReport {
         let first = sequence.saturating_sub(u64::from(*flushes) - 1);
         write!(
             f,
-            "{} blocks, of flushes {first} to {sequence}; {} of {} copies were revoked",
+            "{} blocks, from flushes {first} to {sequence}; {} of {} copies were revoked",
             self.blocks, self.revoked, self.found
         )
     }

@@ -153,7 +153,9 @@ impl Keeper {
         let claim = options.open(&self.path)?;
         match self.is_device(&claim) {
             true => Ok(claim),
-            false => Err(io::Error::other("it became another device; try again")),
+            false => Err(io::Error::other(
+                "the path now refers to a different device; try again",
+            )),
         }
     }
 

@@ -1,4 +1,4 @@
-//! Detects which processes on this machine use a volume, so that, for example, mkfs refuses one that is mounted.
+//! Detects which processes on this host use a volume, so that, for example, mkfs refuses one that is mounted.
 //!
 //! A lock on the volume's file is not enough: a loop device, a second device file and a container's own `/dev` all lead
 //! to the same blocks through other inodes. So each process also sets *marks*: locks on bytes of its own memory file,

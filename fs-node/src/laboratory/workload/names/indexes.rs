@@ -1,4 +1,4 @@
-//! The layout of the counters in a task's *expected contents*, its record of what it has written during a stress
+//! The layout of the counters in a task's `ExpectedContents`, its record of what it has written during a stress
 //! workload. A verifier later compares the expected contents with the volume.
 //!
 //! The counters serve four workloads: tasks append records to shared *logs*, each a series of segment files; send

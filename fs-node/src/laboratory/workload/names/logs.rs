@@ -1,12 +1,12 @@
 //! The `append` workload, a stress test of atomic appends: the tasks of all nodes append records to the same logs, and
-//! check that none is lost, torn or duplicated. Each task notes its last record in its *expected contents*, for a final
+//! check that none is lost, torn or duplicated. Each task notes its last record in its `ExpectedContents`, for a final
 //! check.
 //!
 //! A log is a directory of numbered files, its *segments*, and all tasks append to the last. A task that finds that
 //! segment full creates the next and removes the oldest. If a slow task's segment has been retired meanwhile, the task
 //! appends its record again, because readers ignore that segment.
 //!
-//! A record is a self-checking `Piece`. The expected contents has two values for each counter: `certain` from the last
+//! A record is a self-checking `Piece`. `ExpectedContents` has two values for each counter: `certain` from the last
 //! completed write, and `attempted` from the last one that was begun.
 
 use std::collections::BTreeMap;
@@ -80,7 +80,8 @@ impl Log {
             let seen = self.seen.entry(writer).or_default();
             if last < *seen {
                 errors.note(|| {
-                    format!("log {number}: {writer}'s record {seen} was there, and now {last} is its last")
+                    format!("log {number}: {writer}'s record {seen} was seen earlier, but its last record is now \
+                             {last}")
                 });
             }
             *seen = last;
@@ -98,12 +99,12 @@ impl Log {
             words: worker.rng.random_range(4..=RECORD_WORDS_MAX),
         };
         let indexes = ExpectedIndexes::new(&worker.plan.layout);
-        worker.ledger.begin_number(indexes.record(number), record);
+        worker.expected.begin_number(indexes.record(number), record);
         let mut data = piece.to_bytes();
         let segment = self.append_to_last_segment(&worker.io, &mut data)?;
         self.chain.confirm();
-        worker.ledger.commit_number(indexes.record(number));
-        worker.ledger.set_number(indexes.segment(number), segment);
+        worker.expected.commit_number(indexes.record(number));
+        worker.expected.set_number(indexes.segment(number), segment);
         Ok(())
     }
 
@@ -191,7 +192,8 @@ fn check(
     while at < data.len() {
         let piece = Piece::read(&data[at..]).filter(|piece| piece.destination as usize == log);
         let Some(piece) = piece else {
-            errors.note(|| format!("log {log}, segment {segment}: no whole record at byte {at}"));
+            errors
+                .note(|| format!("log {log}, segment {segment}: no complete record at byte {at}"));
             return;
         };
         let before = last.insert(piece.writer, piece.number);
@@ -204,25 +206,25 @@ fn check(
 pub(super) fn verify(
     task: &Task,
     indexes: ExpectedIndexes,
-    ledger: &ExpectedContents,
+    expected: &ExpectedContents,
     errors: &mut Errors,
 ) -> Result<(), IoError> {
     let parent = directory(task, "logs")?;
-    let writer = ledger.writer();
+    let writer = expected.writer();
     for log in 0..indexes.logs {
         let directory = files::directory_in(task, parent, &log.to_string())?;
         let kept = segments(task, directory)?.first().copied().unwrap_or(0);
         let found = last_records(task, directory, log, errors)?;
         let found = found.get(&writer).copied();
-        let Legal { certain, attempted } = ledger.number(indexes.record(log));
+        let Legal { certain, attempted } = expected.number(indexes.record(log));
         // The record may have been in a removed segment.
-        let gone = found.is_none() && ledger.number(indexes.segment(log)).certain < kept;
+        let gone = found.is_none() && expected.number(indexes.segment(log)).certain < kept;
         let missing = certain > 0 && !gone && found.is_none_or(|last| last < certain);
         // Records from the writer's earlier runs have smaller numbers.
         if missing || found.is_some_and(|last| last > attempted.max(certain) && attempted > 0) {
             errors.note(|| {
                 format!(
-                    "log {log}: {writer}'s last record is {certain} to {attempted}, and {found:?} is there"
+                    "log {log}: {writer}'s last record should be {certain} to {attempted}, but is {found:?}"
                 )
             });
         }

@@ -8,9 +8,9 @@
 //! | [`unlinked`] | open, unlinked files |
 //! | [`piece`] | the common data format, which lets a reader check integrity and origin |
 //!
-//! Tasks number their writes and record the numbers in a record of expected contents, which other nodes verify. After a
-//! node is lost, its tasks restart with numbers above all earlier ones. Writes may be lost only if no other node has
-//! seen them.
+//! Tasks number their writes and record the numbers as their expected contents, which other nodes verify. After a node
+//! is lost, its tasks restart with numbers above all earlier ones. Writes may be lost only if no other node has seen
+//! them.
 
 pub(super) mod indexes;
 mod logs;
@@ -107,21 +107,21 @@ impl Worker {
     }
 }
 
-/// Checks the namespace against a record of expected contents. Mismatches go to `errors`; only a failed read returns an
+/// Checks the namespace against a task's expected contents. Mismatches go to `errors`; only a failed read returns an
 /// error.
 pub(super) fn verify(
     task: &Task,
     plan: &Plan,
-    ledger: &ExpectedContents,
+    expected: &ExpectedContents,
     errors: &mut Errors,
 ) -> Result<(), IoError> {
     let indexes = ExpectedIndexes::new(&plan.layout);
     for part in parts(plan.group) {
         match part {
-            Group::Append => logs::verify(task, indexes, ledger, errors),
-            Group::Spool => spool::verify(task, indexes, ledger, errors),
-            Group::Tree => tree::verify(task, indexes, plan.seed, ledger, errors),
-            _ => unlinked::verify(task, indexes, ledger, errors),
+            Group::Append => logs::verify(task, indexes, expected, errors),
+            Group::Spool => spool::verify(task, indexes, expected, errors),
+            Group::Tree => tree::verify(task, indexes, plan.seed, expected, errors),
+            _ => unlinked::verify(task, indexes, expected, errors),
         }?;
     }
     Ok(())

@@ -1,9 +1,9 @@
 //! The `spool` workload, a stress test of renames across nodes, with mailboxes as in `maildir`. The sending task writes
 //! a message in its directory `tmp` and renames it into the mailbox's `new`. The task that owns the mailbox renames it
 //! into `cur`. Each sender's last message stays there until the next arrives, so that other nodes can verify it against
-//! the sender's *expected contents*, its record of what it sent.
+//! the sender's `ExpectedContents`, its record of what it sent.
 //!
-//! A message is a self-checking `Piece`. The expected contents has two values for each counter: `certain` from the last
+//! A message is a self-checking `Piece`. `ExpectedContents` has two values for each counter: `certain` from the last
 //! completed write, and `attempted` from the last one that was begun.
 
 use std::collections::BTreeMap;
@@ -121,7 +121,7 @@ impl Spool {
             words: worker.rng.random_range(4..=MESSAGE_WORDS_MAX),
         };
         let at = ExpectedIndexes::new(&worker.plan.layout).message(to);
-        worker.ledger.begin_number(at, number);
+        worker.expected.begin_number(at, number);
         let task = &worker.io;
         let inode = match task.create_file(self.tmp, MESSAGE) {
             // A failed send left its file behind.
@@ -141,7 +141,7 @@ impl Spool {
         let (from, to_name) = ((self.tmp, MESSAGE), (mailbox.new, name));
         task.rename(from, to_name, RenameMode::NoReplace)?;
         self.sent[to].confirm();
-        worker.ledger.commit_number(at);
+        worker.expected.commit_number(at);
         Ok(())
     }
 
@@ -207,7 +207,9 @@ fn read_message(
             && (piece.destination as usize, piece.writer, piece.number) == (number, sender, message)
     });
     if piece.is_none() {
-        errors.note(|| format!("mailbox {number}: {sender}'s message {message} is not whole"));
+        errors.note(|| {
+            format!("mailbox {number}: {sender}'s message {message} is incomplete or corrupt")
+        });
     }
     Ok(piece)
 }
@@ -216,12 +218,12 @@ fn read_message(
 pub(super) fn verify(
     task: &Task,
     indexes: ExpectedIndexes,
-    ledger: &ExpectedContents,
+    expected: &ExpectedContents,
     errors: &mut Errors,
 ) -> Result<(), IoError> {
-    let sender = ledger.writer();
+    let sender = expected.writer();
     for number in 0..indexes.mailboxes {
-        let Legal { certain, attempted } = ledger.number(indexes.message(number));
+        let Legal { certain, attempted } = expected.number(indexes.message(number));
         if attempted == 0 {
             continue;
         }
@@ -244,7 +246,7 @@ pub(super) fn verify(
         if found < certain || found > attempted {
             errors.note(|| {
                 format!(
-                    "mailbox {number}: {sender}'s last message is {certain} to {attempted}, and {last:?} is there"
+                    "mailbox {number}: {sender}'s last message should be {certain} to {attempted}, but is {last:?}"
                 )
             });
         }

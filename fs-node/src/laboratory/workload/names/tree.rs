@@ -1,6 +1,6 @@
 //! The `tree` workload, a stress test of directory operations. Each task has a directory tree in which it creates,
 //! moves and removes directories and files, while all tasks list all trees. A seeded [`Model`] chooses the steps, and
-//! the task's *expected contents* counts them, so any node can verify the tree afterwards.
+//! the task's `ExpectedContents` counts them, so any node can verify the tree afterwards.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -99,7 +99,7 @@ impl OwnTree {
     fn step(&mut self, worker: &mut Worker) -> Result<(), IoError> {
         let (number, step) = self.model.step();
         let at = ExpectedIndexes::new(&worker.plan.layout).tree();
-        worker.ledger.begin_number(at, self.model.steps());
+        worker.expected.begin_number(at, self.model.steps());
         let task = &worker.io;
         match step {
             Step::Make(entry) => {
@@ -127,7 +127,7 @@ impl OwnTree {
                 }
             }
         }
-        worker.ledger.commit_number(at);
+        worker.expected.commit_number(at);
         Ok(())
     }
 
@@ -141,7 +141,7 @@ impl OwnTree {
         if found.len() != wanted.len() || !found.iter().all(|name| wanted.contains(name)) {
             let writer = worker.me;
             worker.tally.data_errors.note(|| {
-                format!("{writer}'s tree: directory {number} has {found:?} and not {wanted:?}")
+                format!("{writer}'s tree: directory {number} has {found:?} instead of {wanted:?}")
             });
         }
         Ok(())
@@ -189,14 +189,14 @@ pub(super) fn verify(
     task: &Task,
     indexes: ExpectedIndexes,
     seed: u64,
-    ledger: &ExpectedContents,
+    expected: &ExpectedContents,
     errors: &mut Errors,
 ) -> Result<(), IoError> {
-    let writer = ledger.writer();
+    let writer = expected.writer();
     let root = task.look_up(directory(task, "trees")?, volume::name_of(writer))?;
     let mut found = BTreeSet::new();
     paths(task, (root, ""), 0, &mut found)?;
-    let Legal { certain, attempted } = ledger.number(indexes.tree());
+    let Legal { certain, attempted } = expected.number(indexes.tree());
     let model = Model::after(seed, writer, certain);
     let wanted = model.paths();
     // A failed step may or may not have taken effect.

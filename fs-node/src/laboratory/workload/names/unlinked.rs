@@ -87,7 +87,7 @@ impl Unlinked {
             words: worker.rng.random_range(4..=WORDS_MAX),
         };
         let at = ExpectedIndexes::new(&worker.plan.layout).unlinked();
-        worker.ledger.begin_number(at, 1);
+        worker.expected.begin_number(at, 1);
         let name = numbered(worker.me, number);
         let task = &worker.io;
         task.create_file(self.directory, &name)?;
@@ -104,7 +104,7 @@ impl Unlinked {
         if let Some(name) = self.named.take() {
             worker.io.unlink(self.directory, name)?;
             let at = ExpectedIndexes::new(&worker.plan.layout).unlinked();
-            worker.ledger.set_number(at, 0);
+            worker.expected.set_number(at, 0);
         }
         Ok(())
     }
@@ -131,7 +131,9 @@ impl Unlinked {
             None if data.is_empty() => {}
             None => {
                 let errors = &mut worker.tally.data_errors;
-                errors.note(|| format!("the file {name}, which is to be unlinked, is not whole"));
+                errors.note(|| {
+                    format!("the file {name}, which is to be unlinked, is incomplete or corrupt")
+                });
             }
         }
         Ok(())
@@ -152,26 +154,27 @@ fn check(task: &Task, held: &OpenFile, errors: &mut Errors) -> Result<(), IoErro
     if Piece::read(&data) != Some(piece) || data.len() != piece.words * 8 {
         errors.note(|| {
             let (writer, number) = (piece.writer, piece.number);
-            format!("{writer}'s open file {number} without a name has changed")
+            format!("{writer}'s open, unlinked file {number} has changed")
         });
     }
     Ok(())
 }
 
-/// Checks that a task left only as many names as its `ledger`, the record of its own operations, allows.
+/// Checks that a task left only as many names as `expected`, the record of its own operations, allows.
 pub(super) fn verify(
     task: &Task,
     indexes: ExpectedIndexes,
-    ledger: &ExpectedContents,
+    expected: &ExpectedContents,
     errors: &mut Errors,
 ) -> Result<(), IoError> {
-    let writer = ledger.writer();
+    let writer = expected.writer();
     let own = task.look_up(directory(task, "unlinked")?, name_of(writer))?;
     let names = list(task, own)?;
-    let Legal { certain, attempted } = ledger.number(indexes.unlinked());
+    let Legal { certain, attempted } = expected.number(indexes.unlinked());
     if !(certain..=attempted).contains(&(names.len() as u64)) {
         errors.note(|| {
-            format!("{writer} has left {certain} to {attempted} names of unlinked files, and {names:?} are there")
+            format!("{writer} should have left {certain} to {attempted} files that were not unlinked yet, but has left \
+                 {names:?}")
         });
     }
     Ok(())

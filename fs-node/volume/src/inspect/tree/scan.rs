@@ -1,7 +1,8 @@
 //! A depth-first scan of a gfs2 volume's directories, for `fs-node inspect tree`.
 //!
-//! The scan terminates even on a damaged volume: it enters a directory only from the parent that its `..` names, and
-//! only once from there.
+//! On a damaged volume, a directory entry can point to one of the directory's own ancestors, and a naive scan would
+//! then never end. This scan enters a directory only from the parent that its `..` entry names, and only once from that
+//! parent, so it always terminates.
 
 use std::collections::{BTreeMap, BTreeSet};
 
