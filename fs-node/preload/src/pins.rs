@@ -59,8 +59,8 @@ fn make_buffered(fd: c_int, spared: Option<&(u64, u64)>) {
             SAID.call_once(|| {
                 say(
                     "O_DIRECT is disabled for files outside the volume, because data that a direct \
-                                   read stores in a mapping of the volume could be lost",
-                )
+                     read stores in a mapping of the volume could be lost",
+                );
             });
         }
     });
@@ -73,8 +73,8 @@ pub(crate) fn warn_of_lasting_pins() {
         SAID.call_once(|| {
             say(
                 "the program has registered memory with io_uring or a device; if that memory is a \
-                               mapping of the volume, data will be lost",
-            )
+                 mapping of the volume, data will be lost",
+            );
         });
     }
 }
