@@ -66,18 +66,17 @@ fn documents_link_to_what_exists() {
     assert!(broken.is_empty(), "{broken:#?}");
 }
 
+/// Released programs print the names of some pages that have since been merged. Each of those files is now a pointer of
+/// one line.
 #[test]
-fn the_readme_and_the_book_link_to_every_page() {
-    let (readme, book) = (read("README.md"), read("SUMMARY.md"));
+fn the_book_has_every_page_except_the_pointers() {
+    assert!(read("README.md").contains("](SUMMARY.md)"));
+    let book = read("SUMMARY.md");
     for page in files("docs", ".md") {
-        assert!(
-            book.contains(&format!("]({page})")),
-            "SUMMARY.md lacks {page}"
-        );
-        assert!(
-            page.starts_with("docs/reference/") || readme.contains(&format!("]({page}")),
-            "README.md does not link to {page}"
-        );
+        let text = read(&page);
+        let is_pointer = text.starts_with("This page has moved") && text.lines().count() == 1;
+        let is_listed = book.contains(&format!("]({page})"));
+        assert_eq!(is_listed, !is_pointer, "{page} in SUMMARY.md");
     }
 }
 
