@@ -348,7 +348,7 @@ lose_keys() {
     umount -l /mnt/a
     wait "$node" || :
     check_volume "$1" 'old '
-    shows "$1" 'only machines with a key' 1
+    shows "$1" 'only hosts with a key' 1
 }
 
 clear_scsi() {

@@ -248,7 +248,7 @@ a_disk_with_reservations_needs_no_choice() {
     ln -s mpatha /dev/mapper/shared
     dlm cluster init --address 127.0.0.1
     fs-node add --create /dev/mapper/shared /srv/data
-    fs-node reservations /dev/mapper/shared | grep 'paths of this machine'
+    fs-node reservations /dev/mapper/shared | grep 'paths of this host'
     dlm status | grep "the disk's reservations"
     # Another initiator has no key.
     fails dd if=/dev/zero of=/dev/sda bs=4k count=1 oflag=direct status=none
@@ -275,7 +275,7 @@ the_kernel_and_a_node_take_turns() {
     echo from the kernel >/srv/data/kernel
     follow kernel-gfs2.md rgrplvb
     grep -x 'from the kernel' /srv/data/kernel
-    fs-node reservations /dev/mapper/shared | grep 'paths of this machine'
+    fs-node reservations /dev/mapper/shared | grep 'paths of this host'
 }
 
 # Prints all that a program sees of the files below $1, but for access times and inode numbers.

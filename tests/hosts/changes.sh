@@ -84,10 +84,10 @@ addresses() {
     await one "${line//10.1.0./$subnet.1}"
     share one two three
 
-    step "a script sees that nobody leads"
+    step "a script sees that there is no leader"
     for host in two three; do on $host 'systemctl stop dlm-server'; done
-    await one 'dlm status | grep "^DOWN: nobody leads"'
-    refused one 'nobody leads' 'dlm status --check >/dev/null'
+    await one 'dlm status | grep "^DOWN: there is no leader"'
+    refused one 'there is no leader' 'dlm status --check >/dev/null'
     for host in two three; do on $host 'systemctl start dlm-server'; done
     share one two three
 

@@ -49,7 +49,7 @@ most_disks_hang() {
     local host
     for host in "$1" three; do afflict "$host" dlm-server disk fdatasync:delay_enter=1000s; done
     on "$1" 'if timeout --signal KILL 8 dlm lock free -- true; then false; fi'
-    for host in "$1" three; do logs "$host" dlm-server 'has not answered for 4 s'; done
+    for host in "$1" three; do logs "$host" dlm-server 'has not responded for 4 s'; done
     on "$1" "flock /srv/data/$1 true; flock -n -E 9 /srv/data/image false || [ \$? = 9 ]"
     for host in "$1" three; do cure "$host"; done
 }
@@ -59,7 +59,7 @@ disk_hangs() {
     held "$1" "$2"
     sleep 270
     held "$1"
-    logs "$1" dlm-server '/var/lib/glockwork.*has not answered for 300 s'
+    logs "$1" dlm-server '/var/lib/glockwork.*has not responded for 300 s'
     # strace keeps a thread that it delays from ending.
     cure "$1"
     exits_with_1 "$1" dlm-server
@@ -101,7 +101,7 @@ elections_time_out() {
     before=$(on "$1" "$term")
     for host in "$1" three; do afflict "$host" dlm-server disk fdatasync:delay_enter=2s; done
     on "$2" 'systemctl stop dlm-server'
-    await "$1" "(dlm status || :) | grep 'nobody leads' && ((\$($term) > $before + 3))"
+    await "$1" "(dlm status || :) | grep 'no leader; term' && ((\$($term) > $before + 3))"
     await three '! systemctl is-active lock'
     for host in "$1" three; do cure "$host"; done
     on "$2" 'systemctl start dlm-server'

@@ -123,7 +123,7 @@ server_misses_a_repair() {
 no_leader() {
     on "$1" 'systemctl stop dlm-server'
     on three 'systemctl stop dlm-server'
-    await "$1" '(dlm status || :) | grep "nobody leads"'
+    await "$1" '(dlm status || :) | grep "no leader; term"'
     await three '! systemctl is-active lock'
     on "$1" 'systemctl start dlm-server'
     on three 'systemctl start dlm-server'
@@ -396,17 +396,17 @@ verdict() {
     on two 'fs-node freeze --timeout 200 /dev/mapper/shared'
     mend 'is frozen' one 'fs-node thaw /dev/mapper/shared'
     on two 'systemctl stop glockwork-host'
-    mend 'does not answer on two' two 'systemctl start glockwork-host.service'
+    mend 'does not respond on two' two 'systemctl start glockwork-host.service'
     on two 'systemd-run --quiet --unit idler -p Type=exec -p WorkingDirectory=/srv/data sleep 200; umount -l /srv/data'
     refused two 'is not mounted' 'fs-node add /dev/mapper/shared /srv/data'
-    mend 'has left its directory' two "systemctl restart $mount_unit"
+    mend 'is detached from its mount point' two "systemctl restart $mount_unit"
     on two 'systemctl stop idler'
 
     step "a dead host is one problem"
     share two one three
     power_cut two
     has_one_problem 'two is down'
-    has_one_problem 'is silent'
+    has_one_problem 'is unresponsive'
     want_file one
     has_one_problem 'wait for its fence'
     on one 'dlm fence confirm two'

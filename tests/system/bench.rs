@@ -181,7 +181,7 @@ async fn all_end(arguments: &[&str], processes: usize) {
         .spawn()
         .expect("dlm runs");
     let mut said = BufReader::new(running.stderr.take().expect("stderr is piped")).lines();
-    read_until(&mut said, "turn 1").await;
+    read_until(&mut said, "round 1").await;
     let code = end_with_children(&mut running, processes, Signal::TERM).await;
     assert_eq!(code, Some(128 + 15));
 }

@@ -183,7 +183,7 @@ fn the_story_agrees_with_the_lock_servers_history() {
         1
     );
     let picture = fs::read_to_string(dir.path().join("glockwork-story.svg")).expect("a picture");
-    assert!(picture.contains("was refused"));
+    assert!(picture.contains("the trylock failed"));
 }
 
 fn check_block(block: &Value) {

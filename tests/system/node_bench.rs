@@ -103,7 +103,7 @@ async fn single_scenario_prints_a_table() {
     let ran = output(&temporary, &["fault", "fault", "--rounds=1", "--turn-ms=1"]).await;
     let said = String::from_utf8_lossy(&ran.stdout);
     assert!(ran.status.success(), "{said}");
-    assert!(said.contains("TIMES THE FLOOR"), "{said}");
+    assert!(said.contains("TIMES BASELINE"), "{said}");
     let rows = said.lines().filter(|line| line.starts_with("fault"));
     assert_eq!(rows.count(), 3, "{said}");
     assert!(!said.contains("scaling"), "{said}");

@@ -165,7 +165,7 @@ fn heal_restarts_only_a_container_that_awaits_its_restart_and_is_off_the_network
 fn heal_restores_all_links_of_a_node_while_a_server_is_down() {
     let (healed, done) = with_engine(ENGINE_WITH_FAULTS, "heal node2");
     assert!(healed.status.success(), "{healed:?}");
-    assert!(String::from_utf8_lossy(&healed.stdout).contains("dlm3 is away"));
+    assert!(String::from_utf8_lossy(&healed.stdout).contains("dlm3 is unreachable"));
     let mut done = Vec::from_iter(done.lines());
     done.sort_unstable();
     assert_eq!(

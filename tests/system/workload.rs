@@ -167,7 +167,7 @@ async fn a_kept_deadlock_outlasts_its_run_until_an_interrupt_and_is_saved_with_i
         let log = servers.dir().join("kept.log");
         let mut run = Process::start("workload", command.current_dir(servers.dir()), &log).unwrap();
         until("a deadlock", async || {
-            run.log().contains("stands until Ctrl-C")
+            run.log().contains("is kept until Ctrl-C")
         })
         .await;
         sleep(Duration::from_secs(4)).await;
@@ -250,7 +250,7 @@ async fn workload_survives_a_killed_node_and_a_partitioned_server() {
         assert_eq!(run["verdict"]["clean"], true);
         assert_eq!(run["verdict"]["sessions_excused"], 1, "{}", run["verdict"]);
         let said = stderr(&output);
-        assert!(said.contains("its session is over"), "{said}");
+        assert!(said.contains("its session has ended"), "{said}");
         assert!(
             said.contains("a new session resumes the workload"),
             "{said}"

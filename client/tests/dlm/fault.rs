@@ -17,7 +17,7 @@ async fn a_partitioned_session_waits_until_its_link_is_healed() {
     let cut = ["fault", "partition", "1,node1"];
     assert_eq!(
         succeeds(&endpoint, &cut).await,
-        "1 <-> node1: cut, until healed.\n"
+        "1 <-> node1: partitioned, until healed.\n"
     );
     let mut lock = Box::pin(lockspace.lock("nightly", Mode::Ex));
     // This cannot fail on a slow machine: too short a timeout could only miss a grant that gets through.
@@ -50,7 +50,7 @@ async fn faults_are_injected_listed_and_healed() {
     ];
     assert_eq!(
         succeeds(&endpoint, &late).await,
-        "client -> 1: 50ms late, for 3600s.\n"
+        "client -> 1: delayed by 50ms, for 3600s.\n"
     );
     let stalled = ["fault", "stall", "1,node1", "--json"];
     let said = document(&endpoint, &stalled).await;

@@ -103,7 +103,7 @@ async fn container_that_started_after_the_session_joined_is_not_killed() {
     let said = fencer.fences("7", "node1", &EXPIRED).await;
     assert_eq!(
         said,
-        "node1 is fenced: one-node1 was started after it had joined.\n"
+        "node1 is fenced: one-node1 was started after the session had joined.\n"
     );
     assert_eq!(engine.kills_and_starts("node1"), (0, 0));
     // If the session's age is unknown, the fencer assumes that the session runs in the container.
@@ -121,7 +121,7 @@ async fn fencer_does_not_restart_a_container_that_was_down_or_if_the_action_is_o
         let engine = FakeEngine::start([down]);
         let fencer = Fencer::start(&engine, &[]).await;
         let said = fencer.fences("7", "node1", &EXPIRED).await;
-        assert_eq!(said, "node1 is fenced: one-node1 does not run.\n");
+        assert_eq!(said, "node1 is fenced: one-node1 is not running.\n");
         assert_eq!(engine.kills_and_starts("node1"), (0, 0));
     }
     let engine = FakeEngine::start([Container::up("node1", HOUR)]);
@@ -145,7 +145,7 @@ async fn without_a_container_the_fencer_waits_for_lease_expiry_or_refuses() {
     let said = fencer.fences("7", "node1", &left).await;
     assert_eq!(
         said,
-        "node1 is fenced: it has no container, and its lease is over.\n"
+        "node1 is fenced: it has no container, and its lease has expired.\n"
     );
     assert!(before.elapsed() >= Duration::from_millis(300));
     let strict = Fencer::start(&engine, &["--cluster", "one", "--others", "refuse"]).await;

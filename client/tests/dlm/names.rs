@@ -129,7 +129,7 @@ async fn a_hosts_name_evicts_and_confirms_all_its_sessions_and_no_others() {
     let said = succeeds(&endpoint, &["fence", "confirm", "two"]).await;
     assert_eq!(said.matches("is fenced").count(), 3, "{said}");
     assert!(
-        said.contains("is left alone") && !said.contains("two2"),
+        said.contains("has renewed its lease") && !said.contains("two2"),
         "{said}"
     );
     drop(rebooted.lock("job", Mode::Ex).await.unwrap());

@@ -511,7 +511,8 @@ pub(crate) struct AddArgs {
     /// Create a volume, unless the disk already contains one. Other data is never overwritten
     #[arg(long)]
     pub(crate) create: bool,
-    /// Mount DEVICE at DIR on all hosts, replacing the previous disk
+    /// Mount DEVICE at DIR on all hosts, replacing the previous disk, even if DEVICE is an old copy or holds another
+    /// volume. Files that exist only on the previous disk are then no longer available
     #[arg(long)]
     pub(crate) replace: bool,
     /// With --create: create journals for this many hosts. You can add more later with fs-node add-journals

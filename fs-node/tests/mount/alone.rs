@@ -122,7 +122,7 @@ fn a_crashed_lone_mount_blocks_only_other_hosts_until_a_replay() {
     umount(&stage.path("one"));
     let elsewhere = |script: &str| in_namespaces(&stage, &format!("{REBOOT}; {RENAME}; {script}"));
     for script in [VISIT, &VISIT.replace("--alone", "")] {
-        fails(&mut elsewhere(script), 1, "another machine has it mounted");
+        fails(&mut elsewhere(script), 1, "another host has it mounted");
     }
     let replayed = format!("\"$0\" replay volume >&2; {VISIT}");
     assert_eq!(run(&mut elsewhere(&replayed)), "safe\n");

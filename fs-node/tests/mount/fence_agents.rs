@@ -106,7 +106,7 @@ fn a_running_server_reports_an_agent_that_fails_and_a_session_without_a_table() 
     stage.crash_server(0, || fs::write(&config, table).unwrap());
     for cause in [
         "/no/such/key",
-        "no [[fence]] table fits \"two.example.org\"",
+        "no [[fence]] table matches \"two.example.org\"",
     ] {
         until(cause, || {
             outcome(&mut stage.dlm(&["status"])).1.contains(cause)
@@ -177,7 +177,7 @@ fn try_fence_reports_settings_that_would_break_a_fence() {
     fails(
         IS_ON,
         &[("fence_ipmilan", IPMI), ("fence_idrac", same)],
-        "same machine as those of m2",
+        "same host as those of m2",
     );
     let absent = IPMI.replace("TOOL", "TOOL.absent");
     fails("", &[("fence_ipmilan", &absent)], "pmitool not found");

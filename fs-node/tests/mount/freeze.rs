@@ -348,7 +348,7 @@ fn a_freeze_fails_beside_a_node_of_an_older_version() {
     fails(
         freeze.args(["--", "touch", "ran"]),
         1,
-        "elder does not freeze",
+        "elder did not freeze;",
     );
     assert!(!stage.path("ran").exists());
 }
@@ -372,7 +372,7 @@ fn a_freeze_fails_with_an_alone_mount_or_a_stopped_node() {
     fails(
         &mut on_volume(&stage, &["freeze", "--lockspace", "wrong"]),
         1,
-        "by no node of the lockspace wrong",
+        "not by any node in the lockspace wrong",
     );
     one.signal(Signal::STOP);
     fails(

@@ -325,7 +325,7 @@ fn files_are_found_by_path_and_number_and_shown_with_their_bytes() {
     );
     // The path may be the name of a free lock.
     for (view, says) in [
-        (&["graph", "--resource"][..], "nothing is known"),
+        (&["graph", "--resource"][..], "no file is known"),
         (&["locks", "--json", "--name"], r#"{"locks": []}"#),
     ] {
         let output = stage.dlm(view).arg(path("none")).output().unwrap();

@@ -142,7 +142,7 @@ fn an_unmounted_volume_grows_and_bad_requests_change_nothing() {
     fails(&mut stage.fs_node(&["grow", "reader"]), 1, "read-only");
     let Some(device) = stage.device() else { return };
     let mut beside = stage.fs_node(&["grow"]);
-    fails(beside.arg(&device.path), 1, "one of its mounts");
+    fails(beside.arg(&device.path), 1, "one of its mount points");
     stage.finish([reader]);
 }
 

@@ -31,7 +31,7 @@ fn command_of(stage: &Stage, user: u32, line: &str) -> Command {
 
 #[track_caller]
 fn is_refused(stage: &Stage, user: u32, line: &str) {
-    let refusal = format!("user {user} may not give this node orders");
+    let refusal = format!("user {user} may not send commands to this node");
     fails(&mut command_of(stage, user, line), 1, &refusal);
 }
 

@@ -367,7 +367,7 @@ fn an_unmount_in_a_pause_ends_and_reports_unsaved_changes() {
         // Without `-c`, umount(8) looks at the mount first.
         run(stage.command("umount").arg(&one.dir));
         let mut unmount = stage.fs_node(&["umount"]);
-        let said = fails(unmount.arg(&other.dir), 1, "could not save");
+        let said = fails(unmount.arg(&other.dir), 1, "could not flush");
         assert!(said.contains("mapped pages"), "{said}");
         assert!(!is_mounted(&one.dir) && !is_mounted(&other.dir));
         assert!(one.wait().success());

@@ -279,7 +279,7 @@ fn a_mount_that_cannot_be_replaced_stays_failed_and_says_why() {
     let [one, other] = stage.pair(&["--rejoin"]);
     let sh = |script| drop(stage.sh(&stage.path(""), script));
     let mut holder = lose_lock(&stage, &one, || sh("mount -c -t tmpfs cover one"));
-    let why = "mount it again: an open file has lost its lock, and cannot mount anew: the mount was moved";
+    let why = "mount it again: an open file has lost its lock, and the mount cannot be replaced: the mount was moved";
     await_log(&one, why, 1);
     assert_eq!(holder.ask("os.fsync(file)"), "EIO");
     sh("umount -c one");

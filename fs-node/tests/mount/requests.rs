@@ -19,7 +19,7 @@ fn a_mount_names_the_lock_or_the_kernel_that_a_request_waits_for() {
     let Some(stage) = Stage::small() else { return };
     let [one, other] = stage.pair(&[]);
     let start = |script: &str| stage.command("sh").args(["-c", script]).spawn().unwrap();
-    stage.await_request(&one, &["No request is unanswered."]);
+    stage.await_request(&one, &["No requests are pending."]);
 
     let held = File::create(one.path("lock")).unwrap();
     lock(&held, LockExclusive).unwrap();
@@ -104,7 +104,7 @@ fn the_log_has_the_requests_on_demand_and_no_other_user_gets_them() {
     fails(
         &mut stage.fs_node(&["requests", "."]),
         1,
-        "no daemon of a mount is visible there",
+        "no mount daemon is visible there",
     );
 
     let record = format!(
@@ -144,7 +144,7 @@ fn a_mount_names_a_freeze_and_leaves_out_what_is_too_much() {
         for _ in 0..1030 {
             scope.spawn(|| rustix::fs::flock(&wanted, LockExclusive));
         }
-        stage.await_request(&one, &["6 younger requests are left out."]);
+        stage.await_request(&one, &["6 newer requests are not shown."]);
     });
     drop(wanted);
     stage.finish([one]);

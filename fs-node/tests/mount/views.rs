@@ -58,7 +58,7 @@ fn every_view_answers_and_names_a_disk_that_hangs() {
     );
     assert!(metric(http, &waited) >= 4.0);
 
-    stage.await_request(&one, &["the disk has had a request"]);
+    stage.await_request(&one, &["a disk request has been pending"]);
     drop(stop);
     assert!(writer.wait().unwrap().success());
     until("the hang is over", || {
@@ -133,7 +133,7 @@ fn the_status_shows_a_failed_mount_here_and_to_the_cluster() {
     run(&mut stage.dlm(&["node", "withdraw", "one", "--why", "a drill"]));
     until("both parts of the status say why", || {
         let status = said(&stage, "status");
-        status.starts_with("this machine's mounts:")
+        status.starts_with("this host's mounts:")
             && status.contains("failed: told to withdraw: a drill")
     });
 }
@@ -211,14 +211,16 @@ fn the_status_names_a_frozen_a_full_a_waiting_and_a_detached_mount() {
         .spawn()
         .unwrap();
     until("a request waits", || {
-        shows("has not answered a request for")
+        shows("has not replied to a request for")
     });
     one.signal(rustix::process::Signal::CONT);
     assert!(reader.wait().unwrap().success());
 
     let open = fs::File::open(one.path("file")).unwrap();
     stage.detach(&one.dir);
-    until("it is detached", || shows("has left its directory"));
+    until("it is detached", || {
+        shows("is detached from its mount point")
+    });
     drop(open);
     assert!(one.wait().success());
     stage.finish([other]);

@@ -212,7 +212,7 @@ async fn no_failure_lets_both_hosts_activate_a_volume() {
     stage.until_dead("two").await;
     one.assert_locked_out(&stage).await;
     two.agent
-        .until_it_says("NOTHING STOPS THIS MACHINE'S WRITING", 1)
+        .until_it_says("NOTHING STOPS THIS HOST FROM WRITING", 1)
         .await;
     stage.heal().await;
     stage.fence("two").await;

@@ -32,12 +32,12 @@ async fn a_watchdog_that_cannot_reset_the_machine_is_refused() {
         ("folder", stage.path("lib").display().to_string()),
     ] {
         let said = refusal(&stage, name, &format!("--watchdog {flags}")).await;
-        assert!(said.contains("cannot reset this machine"), "{said}");
+        assert!(said.contains("cannot reset this host"), "{said}");
     }
     let flags = ["--watchdog", file.to_str().unwrap()];
     let trial = stage.agent("one", &flags).await;
     try_lock(&trial.open(Kind::Create, "disk").unwrap(), "volume").unwrap();
-    trial.until_it_says("CANNOT RESET THIS MACHINE", 1).await;
+    trial.until_it_says("CANNOT RESET THIS HOST", 1).await;
     trial.until_it_says("NOT SAFE", 1).await;
 }
 

@@ -15,7 +15,7 @@ async fn node(site: &Site, server: &str, options: &str) -> (Process, String) {
     let mut node = site.start(&format!(
         "fs-node run --volume volume --endpoints {server} {options}"
     ));
-    let at = word_after(&mut node, "takes orders at ").await;
+    let at = word_after(&mut node, "accepts commands at ").await;
     (node, at)
 }
 
@@ -171,7 +171,7 @@ async fn client_conf_is_enough_to_reach_the_servers_and_a_node_on_loopback() {
         let mut node = site.start(&with_file(
             "fs-node run --volume volume --listen 127.0.0.9:0",
         ));
-        word_after(&mut node, "takes orders at ").await;
+        word_after(&mut node, "accepts commands at ").await;
         run("dlm node glocks node").await.unwrap();
     }
     site.write("client.conf", "endpoints: a");

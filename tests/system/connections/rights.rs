@@ -95,7 +95,7 @@ async fn nodes_need_the_right_to_their_name_and_callers_the_right_to_control_the
     let mut nodes = Vec::new();
     for (who, name) in [("node1", "node1"), ("rack", "blade1"), ("rack", "blade2")] {
         let mut node = site.start(&run(who, name));
-        word_after(&mut node, "takes orders at ").await;
+        word_after(&mut node, "accepts commands at ").await;
         nodes.push(node);
     }
     let withdraw = |who| format!("dlm {} node withdraw blade2", flags(&at, who));
@@ -157,7 +157,7 @@ async fn the_fence_agent_obeys_a_standalone_server_and_refuses_calls_if_it_canno
     };
     // The call is allowed, and fails only at the missing Docker socket.
     let (no_server, _agent) = call(&at, "none.sock").await;
-    call(&no_server, "no lock server answered the access check").await;
+    call(&no_server, "no lock server replied to the access check").await;
     let [nobody] = free("127.0.71.1");
     let (_, mut agent) = call(&nobody, "GLOCKWORK_ENDPOINTS").await;
     word_after(&mut agent, "GLOCKWORK_ENDPOINTS").await;

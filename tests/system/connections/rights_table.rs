@@ -101,7 +101,7 @@ async fn programs(site: &Site) -> Vec<(String, Process)> {
             "fs-node run --volume volume --endpoints {at} {}",
             cert_flags("locker")
         ));
-        all.push((word_after(&mut node, "takes orders at ").await, node));
+        all.push((word_after(&mut node, "accepts commands at ").await, node));
     }
     all
 }

@@ -127,7 +127,7 @@ async fn no_user_or_host_shuts_others_out_of_a_port() {
     let mut node = site.start(&format!(
         "{LIMITED} fs-node run --endpoints {locks} --volume volume --name node {http}"
     ));
-    let orders = word_after(&mut node, "takes orders at ").await;
+    let orders = word_after(&mut node, "accepts commands at ").await;
     let metrics = word_after(&mut node, "metrics are at http://").await;
 
     for opening in [b"", GRPC, AS_SERVER] {

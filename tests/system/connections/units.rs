@@ -133,7 +133,7 @@ async fn run_programs(site: &Site) {
     let mut node = site.start(&format!(
         "{of_node} fs-node run {theirs} {at} --volume volume --name node --http-listen 127.0.0.1:0"
     ));
-    word_after(&mut node, "takes orders at ").await;
+    word_after(&mut node, "accepts commands at ").await;
     site.succeeds(&format!("{dlm} workload --seconds 1")).await;
     site.succeeds(&format!("{dlm} graph")).await;
 

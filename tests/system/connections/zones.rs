@@ -72,6 +72,6 @@ async fn a_cluster_runs_on_link_local_addresses() {
     let mut node = site.start(&format!(
         "{left} fs-node run {client} --volume volume --endpoints [fe80::1%left]:7170 --listen [fe80::1%left]:0"
     ));
-    word_after(&mut node, "takes orders").await;
+    word_after(&mut node, "accepts commands").await;
     site.succeeds(&format!("{dlm} node glocks node")).await;
 }

@@ -136,7 +136,7 @@ async fn a_node_that_leaves_connects_under_no_number_that_its_program_closes() {
 async fn check_commands(servers: &Servers, stuck: &str) {
     for (path, says) in [
         (stuck, "DEADLOCK of 2"),
-        ("/glockwork/z", "nothing is known"),
+        ("/glockwork/z", "no file is known"),
         ("/glockwork/log", "filters hide: 1"),
     ] {
         let mut dlm = servers.dlm_command(&servers.endpoints());
@@ -260,7 +260,7 @@ async fn a_direct_read_of_a_local_file_into_a_mapping_is_not_lost() {
         let other = start(servers, &[], &["python3", "-c", PINNED, "look"]);
         let said = run(servers, &["python3", "-c", PINNED, "copy"], 0).await;
         finish(other, 0).await;
-        assert_eq!(said.matches("lose O_DIRECT").count(), 1, "{said}");
+        assert_eq!(said.matches("O_DIRECT is disabled").count(), 1, "{said}");
     })
     .await;
 }

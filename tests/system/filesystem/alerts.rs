@@ -16,7 +16,7 @@ const DEPLOY: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../deploy");
 
 /// Gives a node something to write, then injects a fault into its volume.
 fn fail(cluster: &Cluster, node: &Process, fault: StoreFault) {
-    let rest = node.says("takes orders at ");
+    let rest = node.says("accepts commands at ");
     let (address, _) = rest.split_once(';').expect("an address");
     let limits = QuotaLimits {
         bytes_max: Some(1 << 30),

@@ -272,7 +272,7 @@ async fn a_graph_of_too_many_waits_is_refused_and_each_suggested_filter_works() 
             403
         );
         let page = crowd.get(1, "/").await;
-        assert!(page.contains("Deadlock of 2 tasks") && page.contains("too many locks wait"));
+        assert!(page.contains("Deadlock of 2 tasks") && page.contains("too many waiting locks"));
         let ended = deadlock(&crowd, "broken", true).await.join_all().await;
         assert!(ended.contains(&Some(LockError::Deadlock)), "{ended:?}");
     };
