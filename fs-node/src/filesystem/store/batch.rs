@@ -68,7 +68,9 @@ pub(crate) fn transfer_all(
         }
     };
     let permit = |&(at, buffer): &Part| {
-        store.may_bypass(at, buffer.len, writes).then_some(())?;
+        if !store.may_bypass(at, buffer.len, writes) {
+            return None;
+        }
         device?.try_permit(at, buffer, writes)
     };
     loop {

@@ -1,16 +1,25 @@
-//! Lets a write begin only under the session's lease, and has the kernel enforce that.
+//! Prevents a node from starting a write after its session's lease has expired, with the help of a kernel timer.
 //!
-//! A process can be stopped between reading the clock and its system call. So while a write is under way, a POSIX timer
-//! is set for the lease's end. It sends SIGKILL, which also ends a stopped process. A process that is not writing has
-//! no such gap, because its next write must read the clock again. Its timer is off, and it outlives its lease.
+//! Checking the lease before each write is not enough, because the process can be stopped between the check and the
+//! system call:
 //!
-//! A node that may *pause* (wait for a renewal after its lease has expired) has to outlive a write that hangs, since
-//! one outage often cuts off both the servers and the storage. So if the process still runs when no write may begin any
-//! more, it *bars* the device: it replaces its descriptor with one that fails all writes, and turns the timer off. That
-//! stops the same writes as SIGKILL: all that have not entered the kernel.
+//! 1. Node A reads the clock, sees that its lease is valid, and is then stopped, for example by SIGSTOP.
+//! 2. The lease expires, and the cluster grants A's locks to node B.
+//! 3. A continues, and its write overwrites B's data.
 //!
-//! The kernel drops a timer's SIGKILL if the process is PID 1 of a container. There each writing thread also gets a
-//! timer of its own, whose signal the thread must handle before it runs any other code. The handler exits.
+//! To prevent this, a POSIX timer is armed for the end of the lease while any write is in progress. Like a watchdog,
+//! the timer sends SIGKILL, which also ends a stopped process. A process that is not writing is safe, because it must
+//! read the clock again before its next write. Its timer is disarmed, so it survives the end of its lease.
+//!
+//! A node that can pause (wait for a renewal after its lease has expired) must also survive a write that hangs, since
+//! one outage often cuts off both the lock servers and the storage. So if the process is still running when too little
+//! of the lease is left for new writes, it *bars* the device: it replaces the device's file descriptor with a
+//! descriptor that fails all writes, and disarms the timer. Barring stops the same writes as SIGKILL would, namely all
+//! writes that have not entered the kernel yet.
+//!
+//! The kernel drops a timer's SIGKILL if the process is PID 1 of a container. In that case each writing thread also
+//! gets a timer of its own. The thread must handle that timer's signal before it runs any other code, and the handler
+//! exits.
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use std::time::Duration;
@@ -22,9 +31,9 @@ use rustix::time::{ClockId, clock_gettime};
 use super::DeviceFile;
 use crate::filesystem::stop_points::stop_point;
 
-/// No write begins in the last `1 / PARTS` of a lease. Writes in progress can then finish, so that a node that is cut
+/// No write begins in the last `1 / MARGIN_DIVISOR` of a lease. Writes in progress can then finish, so that a node that is cut
 /// off is not killed.
-const PARTS: u32 = 8;
+const MARGIN_DIVISOR: u32 = 8;
 
 /// How many times per lease the timer's thread moves the timer while a write hangs.
 const UPDATES_PER_LEASE: u32 = 16;
@@ -40,27 +49,32 @@ const PAUSED_POLL: Duration = Duration::from_millis(50);
 pub struct LeaseTimer {
     client: Client,
     device: Option<Arc<DeviceFile>>,
+    /// Whether this process is PID 1, for which the kernel drops a timer's SIGKILL.
     is_init: bool,
     state: Mutex<State>,
 }
 
 struct State {
+    /// The number of writes in progress.
     writes: usize,
     is_barred: bool,
     /// How many times the device was barred.
-    bars: u64,
+    times_barred: u64,
     /// The `CLOCK_BOOTTIME` value for which all timers are set, or zero if they are off.
-    set_for: Duration,
-    of_process: Timer,
-    of_threads: Vec<Timer>,
+    deadline: Duration,
+    process_timer: Timer,
+    /// One timer for each write in progress, if this process is PID 1.
+    thread_timers: Vec<Timer>,
 }
 
 /// Allows the thread that obtained it to write, until it is dropped.
 #[doc(hidden)]
 pub struct Permit {
     timer: Arc<LeaseTimer>,
-    of_thread: Option<usize>,
-    bars: u64,
+    /// The id of the writing thread's own timer, if this process is PID 1.
+    thread_timer: Option<usize>,
+    /// How many times the device had been barred when the write began.
+    times_barred: u64,
 }
 
 impl LeaseTimer {
@@ -72,12 +86,12 @@ impl LeaseTimer {
         Self::start_for(client, None)
     }
 
-    /// Works like [`Self::start`], and spares the process if it can bar the `device` in time.
+    /// Works like [`Self::start`], but the process is not killed if the `device` can be barred in time.
     pub(super) fn start_for(
         client: &Client,
         device: Option<Arc<DeviceFile>>,
     ) -> io::Result<Arc<Self>> {
-        let whole = client.lease().map_err(io::Error::other)?.whole;
+        let lease_length = client.lease().map_err(io::Error::other)?.whole;
         let is_init = process::id() == 1;
         if is_init {
             // SAFETY: the handler only calls `_exit`, which is safe in a handler.
@@ -86,10 +100,10 @@ impl LeaseTimer {
         let state = Mutex::new(State {
             writes: 0,
             is_barred: false,
-            bars: 0,
-            set_for: Duration::ZERO,
-            of_process: Timer::new(libc::SIGEV_SIGNAL, libc::SIGKILL)?,
-            of_threads: Vec::new(),
+            times_barred: 0,
+            deadline: Duration::ZERO,
+            process_timer: Timer::new(libc::SIGEV_SIGNAL, libc::SIGKILL)?,
+            thread_timers: Vec::new(),
         });
         let this = Arc::new(Self {
             client: client.clone(),
@@ -99,34 +113,46 @@ impl LeaseTimer {
         });
         let weak = Arc::downgrade(&this);
         let thread = thread::Builder::new().name("lease-timer".into());
-        thread.spawn(move || Self::follow(&weak, whole))?;
+        thread.spawn(move || Self::track_lease(&weak, lease_length))?;
         Ok(this)
     }
 
-    fn follow(this: &Weak<Self>, whole: Duration) {
-        let mut pause = whole / UPDATES_PER_LEASE;
+    /// The body of the timer's thread. While a write is in progress, it moves the timers to the end of each renewed
+    /// lease. If the lease is about to end instead, it bars the device.
+    fn track_lease(this: &Weak<Self>, lease_length: Duration) {
+        let interval_max = lease_length / UPDATES_PER_LEASE;
+        let mut interval = interval_max;
         loop {
-            thread::sleep(pause);
+            thread::sleep(interval);
             let Some(this) = this.upgrade() else { return };
-            let (mut state, lease) = (this.state(), this.client.lease().ok());
-            let usable = lease.map(time_for_writes).filter(|left| !left.is_zero());
-            pause = usable.unwrap_or(whole).min(whole / UPDATES_PER_LEASE);
+            let mut state = this.state();
+            let lease = this.client.lease().ok();
+            let time_left = lease.map_or(Duration::ZERO, time_for_writes);
+            let is_ending = time_left.is_zero();
+            interval = if is_ending {
+                interval_max
+            } else {
+                time_left.min(interval_max)
+            };
             if state.writes == 0 || state.is_barred {
                 continue;
             }
-            // Since Linux 6.13, turning a timer off cancels the signal that a stopped thread has yet to handle.
+            // A timer that has fired must stay armed. Since Linux 6.13, disarming it would cancel the signal that a
+            // stopped thread has yet to handle.
             let has_fired = Duration::try_from(clock_gettime(ClockId::Boottime))
-                .is_ok_and(|now| now >= state.set_for);
-            if usable.is_none() && !has_fired && this.set_barred(true) {
-                (state.is_barred, state.bars) = (true, state.bars + 1);
-                state.set(Duration::ZERO);
+                .is_ok_and(|now| now >= state.deadline);
+            if is_ending && !has_fired && this.set_barred(true) {
+                state.is_barred = true;
+                state.times_barred += 1;
+                state.disarm();
                 stop_point("after-barring");
             } else if let Some(lease) = lease {
-                state.set(lease.ends);
+                state.arm(lease.ends);
             }
         }
     }
 
+    /// Bars the device or lifts the bar, and returns whether that has succeeded.
     fn set_barred(&self, is_barred: bool) -> bool {
         let device = self.device.as_ref();
         device.is_some_and(|device| device.set_barred(is_barred))
@@ -136,31 +162,36 @@ impl LeaseTimer {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Waits until the lease is `enough`. Fails if the session ends or `check` does.
+    /// Waits until `is_sufficient` accepts the lease. Fails if the session ends or if `check` fails.
     fn await_lease(
         &self,
-        enough: fn(Lease) -> bool,
+        is_sufficient: fn(Lease) -> bool,
         check: impl Fn() -> io::Result<()>,
     ) -> io::Result<()> {
         loop {
             let lease = self.client.lease().map_err(io::Error::other)?;
-            if enough(lease) {
+            if is_sufficient(lease) {
                 return Ok(());
             }
             check()?;
-            thread::sleep(if runs(lease) { POLL } else { PAUSED_POLL });
+            let interval = if is_unexpired(lease) {
+                POLL
+            } else {
+                PAUSED_POLL
+            };
+            thread::sleep(interval);
         }
     }
 
     /// Waits until the lease is valid, which proves that the node has held its locks until now. Fails like
     /// [`Self::permit_unless`].
     pub(super) fn confirm(&self, check: impl Fn() -> io::Result<()>) -> io::Result<()> {
-        self.await_lease(runs, check)
+        self.await_lease(is_unexpired, check)
     }
 
-    /// Works like [`Self::confirm`] if that needs no wait.
+    /// Works like [`Self::confirm`], but never waits.
     pub(super) fn is_valid(&self) -> bool {
-        self.client.lease().is_ok_and(runs)
+        self.client.lease().is_ok_and(is_unexpired)
     }
 
     /// Returns whether so little is left of the lease that no write may begin.
@@ -190,36 +221,38 @@ impl LeaseTimer {
         }
     }
 
-    /// Works like [`Self::permit`] if that needs no wait.
+    /// Works like [`Self::permit`], but returns `None` instead of waiting.
     pub(super) fn try_permit(self: &Arc<Self>) -> io::Result<Option<Permit>> {
         let mut state = self.state();
         let lease = self.client.lease().map_err(io::Error::other)?;
         if !has_time_for_a_write(lease) {
             return Ok(None);
         }
-        let mut of_thread = None;
+        let mut thread_timer = None;
         if self.is_init {
             let timer = Timer::new(libc::SIGEV_THREAD_ID, libc::SIGRTMAX())?;
-            timer.set(state.set_for);
-            of_thread = Some(timer.0);
-            state.of_threads.push(timer);
+            timer.set(state.deadline);
+            thread_timer = Some(timer.0);
+            state.thread_timers.push(timer);
         }
-        state.set(lease.ends);
+        state.arm(lease.ends);
         state.writes += 1;
         // The process may have been stopped before the timer was set. With the timer set, the bar can be lifted.
         let is_in_time = self.is_valid();
-        state.is_barred = state.is_barred && !(is_in_time && self.set_barred(false));
-        let (timer, bars) = (Arc::clone(self), state.bars);
-        drop(state);
+        if state.is_barred && is_in_time && self.set_barred(false) {
+            state.is_barred = false;
+        }
         let permit = Permit {
-            timer,
-            of_thread,
-            bars,
+            timer: Arc::clone(self),
+            thread_timer,
+            times_barred: state.times_barred,
         };
+        // Dropping a permit locks the state.
+        drop(state);
         Ok(is_in_time.then_some(permit))
     }
 
-    /// Ends the session without a goodbye, so that it keeps its locks until it is fenced.
+    /// Abandons the session without closing it, so that the session keeps its locks until it is fenced.
     pub(super) fn abandon(&self, why: &str) {
         self.client.abandon(why);
     }
@@ -232,14 +265,14 @@ impl LeaseTimer {
     }
 }
 
-/// Returns whether the lease is still valid.
-fn runs(lease: Lease) -> bool {
+fn is_unexpired(lease: Lease) -> bool {
     !lease.left().is_zero()
 }
 
 /// Returns how long writes may still begin.
 pub(crate) fn time_for_writes(lease: Lease) -> Duration {
-    lease.left().saturating_sub(lease.whole / PARTS)
+    let margin = lease.whole / MARGIN_DIVISOR;
+    lease.left().saturating_sub(margin)
 }
 
 pub(crate) fn has_time_for_a_write(lease: Lease) -> bool {
@@ -249,7 +282,7 @@ pub(crate) fn has_time_for_a_write(lease: Lease) -> bool {
 impl Permit {
     /// Returns whether the device was barred during the write, which the caller must then repeat.
     pub(super) fn was_revoked(&self) -> bool {
-        let was_revoked = self.timer.state().bars != self.bars;
+        let was_revoked = self.timer.state().times_barred != self.times_barred;
         if was_revoked {
             stop_point("write-revoked");
         }
@@ -261,19 +294,30 @@ impl Drop for Permit {
     fn drop(&mut self) {
         let mut state = self.timer.state();
         state.writes -= 1;
-        state.of_threads.retain(|one| Some(one.0) != self.of_thread);
+        state
+            .thread_timers
+            .retain(|timer| Some(timer.0) != self.thread_timer);
         if state.writes == 0 {
-            state.set(Duration::ZERO);
+            state.disarm();
         }
     }
 }
 
 impl State {
-    fn set(&mut self, at: Duration) {
-        if mem::replace(&mut self.set_for, at) != at {
-            self.of_process.set(at);
-            self.of_threads.iter().for_each(|timer| timer.set(at));
+    /// Sets all timers to fire at the boot time `deadline`.
+    fn arm(&mut self, deadline: Duration) {
+        if self.deadline == deadline {
+            return;
         }
+        self.deadline = deadline;
+        self.process_timer.set(deadline);
+        for timer in &self.thread_timers {
+            timer.set(deadline);
+        }
+    }
+
+    fn disarm(&mut self) {
+        self.arm(Duration::ZERO);
     }
 }
 

@@ -1,9 +1,12 @@
-//! Direct I/O of a FUSE mount at any depth. Reads and overwrites hold the file's glock (cluster lock) in DF, the state
-//! that any number of tasks and nodes can share. A write that needs new blocks holds EX, but only while it allocates.
-//! If the node has the glock cached in EX, none of them holds it during its transfer (`volume/behind.rs`).
+//! Direct I/O for the FUSE mount, with any number of requests in flight.
 //!
-//! The functions that begin with `try` prepare a transfer for which no thread waits. They give up if the glock or the
-//! file's block map is not cached.
+//! If each request held the file's glock in EX during its transfer, a file's requests would run one at a time. So reads
+//! and overwrites hold the glock in DF, a state that any number of tasks and nodes can share. A write that needs new
+//! blocks holds EX, but only while it allocates them. If the node already has the glock cached in EX, no request holds
+//! the glock during its transfer (see `volume/behind.rs`).
+//!
+//! The functions whose names begin with `try` prepare an asynchronous transfer, for which no thread waits. They return
+//! `None` if the glock or the file's block map is not cached.
 
 use std::ops::Range;
 
@@ -94,7 +97,7 @@ impl Filesystem {
         self.volume.try_read(holder, at, buffer.raw())
     }
 
-    /// Prepares what [`Self::overwrite`] does.
+    /// Prepares the asynchronous form of [`Self::overwrite`].
     pub(crate) fn try_overwrite(
         &self,
         cached: &CachedInode,
@@ -103,9 +106,9 @@ impl Filesystem {
     ) -> Option<Transfer> {
         let (holder, dinode) = self.try_hold(Owner(0), cached, State::Df, HolderFlags::empty())?;
         let at = self.place_of(&dinode, range_of(offset, data))?;
-        is_ordinary(&CachedOnly(&self.volume), &dinode)
-            .ok()?
-            .then_some(())?;
+        if !is_ordinary(&CachedOnly(&self.volume), &dinode).ok()? {
+            return None;
+        }
         if sets_time(&holder, &dinode)? {
             cached.touch(now());
         }
@@ -124,24 +127,29 @@ impl Filesystem {
         data: &Buffer,
     ) -> Option<Queued> {
         let range = range_of(offset, data);
-        (range.start | range.end)
-            .is_multiple_of(1 << self.block_shift())
-            .then_some(())?;
+        let covers_whole_blocks = (range.start | range.end).is_multiple_of(1 << self.block_shift());
+        if !covers_whole_blocks {
+            return None;
+        }
         let (_holder, dinode) = self.try_hold(owner, cached, State::Ex, HolderFlags::empty())?;
-        is_ordinary(&CachedOnly(&self.volume), &dinode)
-            .ok()?
-            .then_some(())?;
+        if !is_ordinary(&CachedOnly(&self.volume), &dinode).ok()? {
+            return None;
+        }
         let found = segments(&CachedOnly(&self.volume), &dinode, range.clone()).ok()?;
-        found.iter().find(|segment| segment.at.is_none())?;
+        let has_hole = found.iter().any(|segment| segment.at.is_none());
+        if !has_hole {
+            return None;
+        }
         let written = self.write_at(owner, cached, &dinode, offset, data, false);
-        (written.ok()? == data.len()).then_some(())?;
-        let transfer = || {
-            let dinode = inode(&CachedOnly(&self.volume), cached.number()).ok()?;
-            (self.volume).try_write_queued(self.place_of(&dinode, range)?, data.len())
-        };
-        Some(Queued {
-            transfer: transfer(),
-        })
+        if written.ok()? != data.len() {
+            return None;
+        }
+        // The allocation has changed the inode, so read it again.
+        let transfer = inode(&CachedOnly(&self.volume), cached.number())
+            .ok()
+            .and_then(|dinode| self.place_of(&dinode, range))
+            .and_then(|at| self.volume.try_write_queued(at, data.len()));
+        Some(Queued { transfer })
     }
 
     /// Takes the glock of a regular file whose data lie in blocks of their own, and not in the node's page cache.
@@ -156,12 +164,17 @@ impl Filesystem {
         let holder = self.hold_with(owner, number, state, flags).ok()?;
         let dinode = inode(&CachedOnly(&self.volume), number).ok()?;
         let is_regular = dinode.file_type() == Some(FileType::Regular);
-        (is_regular && is_plain(&dinode) && cached.resident() == 0).then_some((holder, dinode))
+        if !is_regular || !is_plain(&dinode) || cached.resident() != 0 {
+            return None;
+        }
+        Some((holder, dinode))
     }
 
     /// Returns where these bytes of a file lie on the device, if one transfer can reach them all.
     fn place_of(&self, dinode: &Dinode, range: Range<u64>) -> Option<u64> {
-        (range.end <= dinode.size && self.is_aligned(&range)).then_some(())?;
+        if range.end > dinode.size || !self.is_aligned(&range) {
+            return None;
+        }
         match &self.volume.cached_segments(dinode, range).ok()?[..] {
             [only] => only.at,
             _ => None,
@@ -177,7 +190,8 @@ fn range_of(offset: u64, data: &[u8]) -> Range<u64> {
     offset..offset + data.len() as u64
 }
 
-/// Returns whether a write to this file is allowed, needs no sync, and takes no privilege from it.
+/// Returns whether a write to this file is allowed, needs no sync, and need not clear its setuid bit, setgid bit or
+/// capabilities.
 fn is_ordinary(blocks: &dyn Blocks, dinode: &Dinode) -> Result<bool, Error> {
     let flags = DinodeFlags::IMMUTABLE | DinodeFlags::APPEND_ONLY | DinodeFlags::SYNC;
     let is_special =
@@ -193,5 +207,6 @@ fn sets_time(holder: &Holder, dinode: &Dinode) -> Option<bool> {
         |time: Time| i128::from(time.seconds) * i128::from(SECOND) + i128::from(time.nanoseconds);
     let time = now();
     let sets_time = holder.cached_state() == State::Ex && dinode.modified <= time;
-    (sets_time || nanos(dinode.modified).abs_diff(nanos(time)) < SECOND.into()).then_some(sets_time)
+    let is_recent = nanos(dinode.modified).abs_diff(nanos(time)) < SECOND.into();
+    (sets_time || is_recent).then_some(sets_time)
 }

@@ -74,7 +74,9 @@ impl Volume {
     pub(crate) fn try_read(&self, holder: Holder, at: u64, buffer: RawBuf) -> Option<Transfer> {
         self.alive().ok()?;
         let claim = self.store.try_claim(holder.name(), &[(at, buffer)])?;
-        claim.may_bypass((at, buffer), false).then_some(())?;
+        if !claim.may_bypass((at, buffer), false) {
+            return None;
+        }
         self.try_transfer(
             at,
             buffer,
@@ -93,7 +95,9 @@ impl Volume {
     ) -> Option<Transfer> {
         let _inside = self.barriers.changes.try_enter()?;
         let claim = self.store.try_claim(holder.name(), &[(at, buffer)])?;
-        claim.may_bypass((at, buffer), true).then_some(())?;
+        if !claim.may_bypass((at, buffer), true) {
+            return None;
+        }
         self.try_transfer(
             at,
             buffer,

@@ -59,7 +59,9 @@ impl GuardedDevice {
         let mut permit = None;
         if self.is_shared {
             permit = Some(self.lease.get()?.try_permit().ok()??);
-            self.has_recent_heartbeat().then_some(())?;
+            if !self.has_recent_heartbeat() {
+                return None;
+            }
         }
         self.check_open().ok()?;
         let _key = match self.registration() {

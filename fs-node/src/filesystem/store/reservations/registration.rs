@@ -297,7 +297,9 @@ impl Registration {
     pub(crate) fn try_write(&self) -> Option<KeyGuard> {
         if let Some((origin, watch)) = self.watch.get() {
             let now_us = origin.elapsed().as_micros() as u64;
-            (!watch.try_lock().ok()?.is_due(now_us)).then_some(())?;
+            if watch.try_lock().ok()?.is_due(now_us) {
+                return None;
+            }
         }
         let repairs = self.writing.try_read().ok()?;
         (repairs.unfinished.is_none() && self.lost().is_none()).then(|| self.submitted.clone())
