@@ -82,8 +82,8 @@ impl Backing {
         LOGGED.call_once(|| {
             tracing::warn!(
                 limit,
-                "open files are running out: further cached files share one, which is slower; raise the limit \
-                 (ulimit -n, LimitNOFILE)"
+                "open files are running out: additional cached files will share one descriptor, which is slower; \
+                 raise the limit (ulimit -n, LimitNOFILE)"
             );
         });
         let shared = SHARED.get()?;

@@ -68,7 +68,7 @@ impl Attestation {
         for session in &former {
             tracing::info!(
                 session = session.0,
-                "a former session of this machine needs no fence"
+                "attested that a former session of this host has stopped writing, so it needs no fence"
             );
         }
         let record = match keep_record(client, &config.name, volume.device().unconfirmed.as_ref()) {
@@ -107,7 +107,8 @@ fn keep_record(
             Err(error) => {
                 record.remove();
                 return Err(format!(
-                    "cannot map the session's record ({error}), so a crash costs a fence; keep it on a local disk"
+                    "cannot map the session's record ({error}), so the node will need a fence if it crashes; keep the \
+                     record on a local disk"
                 ));
             }
         }
@@ -115,7 +116,10 @@ fn keep_record(
     };
     let (record, counter) = Record::keep_counted(client, name)?;
     if let Err(error) = counter.and_then(|file| unconfirmed.keep_in(&file)) {
-        tracing::warn!(%error, "cannot count the node's writes, so a kill costs a fence; let it write to /dev/shm");
+        tracing::warn!(
+            %error,
+            "cannot track unconfirmed writes, so the node will need a fence if it is killed; let it write to /dev/shm"
+        );
     }
     Ok(record)
 }
@@ -135,7 +139,7 @@ pub(super) fn end(
     if own.volume.device().has_unconfirmed_writes() {
         if client.lease().is_err() {
             tracing::warn!(
-                "a failed write may still arrive, so the session needs its fence or a reboot of this machine"
+                "a failed write may still reach the disk, so the session needs its fence or a reboot of this host"
             );
         }
         // A session that still lives has repeated its failed writes with success, and has released its locks.

@@ -31,7 +31,7 @@ pub(super) enum Obstacle {
     )]
     Old(String),
     #[error(
-        "{0} does not see the device's new size; rescan or refresh the device on its machine first"
+        "{0} does not see the device's new size; rescan or refresh the device on its host first"
     )]
     Small(String),
     #[error("the lock servers cannot say which nodes have the volume mounted ({0}); try again")]
@@ -46,7 +46,7 @@ pub(super) async fn publish(nodes: Lockspace, volume: Arc<Volume>) -> Result<(),
             // A lock gets only one callback per grant, so take it again.
             match lock(&nodes, &volume).await {
                 Ok(new) => guard = new,
-                Err(error) => tracing::debug!(%error, "the node cannot show its device's size"),
+                Err(error) => tracing::debug!(%error, "cannot publish the device's size"),
             }
         }
     });
@@ -79,7 +79,7 @@ pub(super) async fn check_all(volume: &Lockspace, blocks: u64) -> Result<(), Obs
 async fn find_obstacle(volume: &Lockspace, blocks: u64) -> anyhow::Result<Option<Obstacle>> {
     let (client, nodes) = (volume.client(), nodes_lockspace(volume.name()));
     let cluster = inspect::cluster(client.servers()).await?;
-    anyhow::ensure!(cluster.leader == Some(cluster.server), "no leader answers");
+    anyhow::ensure!(cluster.leader == Some(cluster.server), "no leader responds");
     let size = |resource: &Resource| -> Option<u64> {
         let name = std::str::from_utf8(resource.object.name.as_bytes()).ok()?;
         name.strip_prefix(PREFIX)?.parse().ok()

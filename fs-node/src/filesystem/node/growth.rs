@@ -61,8 +61,8 @@ impl Node {
         // Nothing can keep a node of an old version from joining between the last check and the commit.
         if is_changed && let Err(Obstacle::Old(node)) = self.check_nodes(0) {
             return Err(GrowthError::Refused(format!(
-                "the change is made, but {node} has joined meanwhile with an earlier version, and may have missed it; \
-                 unmount it there"
+                "the volume was changed, but {node} joined meanwhile with an earlier version, and may have missed the \
+                 change; unmount the volume there"
             )));
         }
         Ok(Grown {

@@ -61,7 +61,7 @@ impl Membership {
         device
             .start_lease(client)
             .map_err(|source| NodeError::System {
-                what: "starting the lease's timer",
+                what: "starting the lease timer",
                 source,
             })?;
         let newcomer = Newcomer {
@@ -159,7 +159,7 @@ impl Newcomer<'_> {
         };
         if !value.starts_with(&self.value(heartbeat_thread)) {
             return Err(self.refused(
-                "its other nodes do not follow its setting for reservations; unmount it everywhere, and upgrade \
+                "its other nodes do not follow its persistent reservation setting; unmount it everywhere, and upgrade \
                  all nodes"
                     .into(),
             ));
@@ -209,8 +209,9 @@ impl Newcomer<'_> {
             return Ok(());
         }
         Err(self.refused(format!(
-            "{} has another volume mounted in the lockspace {}, or its device hangs; only if this is a copy or a \
-             volume of the same name, give it a lockspace of its own with --lockspace NAME, or use --read-only",
+            "{} has another volume mounted in the lockspace {}, or its device hangs; if this volume is a copy or has \
+             the same name as that volume (and only then), give it its own lockspace with --lockspace NAME, or use \
+             --read-only",
             node.name, self.lockspace
         )))
     }
@@ -299,8 +300,8 @@ impl Newcomer<'_> {
             return Ok(());
         }
         Err(self.refused(format!(
-            "{other} has it mounted with --fenced, or had when it crashed; give that cluster's --endpoints, or run \
-             fs-node replay if you know that all its machines are off"
+            "{other} has it mounted with --fenced, or crashed while it had it mounted; give that cluster's \
+             --endpoints, or run fs-node replay if you know that all its hosts are powered off"
         )))
     }
 
@@ -389,7 +390,7 @@ impl Member {
         let (ownership, volume) = (Arc::clone(&self.ownership), Arc::clone(&self.volume));
         let done = spawn_blocking(move || work(&ownership, volume.device())).await;
         if let Ok(Err(error)) = &done {
-            tracing::debug!(%error, "the node cannot write its tenure");
+            tracing::debug!(%error, "cannot write a disk heartbeat or release volume ownership");
         }
         matches!(done, Ok(Ok(())))
     }

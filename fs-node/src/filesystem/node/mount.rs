@@ -240,7 +240,7 @@ fn claim(
                 if !std::mem::replace(&mut has_warned, true) {
                     tracing::warn!(
                         "all {journals} journals of the volume are in use; waiting up to {} s for one to become free, \
-                         or for fs-node add-journals on a machine that has it mounted",
+                         or for fs-node add-journals on a host that has it mounted",
                         JOURNAL_WAIT_MAX.as_secs()
                     );
                 }
@@ -265,7 +265,10 @@ fn mark_settled(volume: &Volume, journals: &[Clean]) {
     for Clean { journal, head, .. } in journals {
         let (address, block) = head.settled(journal, now()).block(journal);
         if let Err(error) = Uncached::new(volume).write(address, block) {
-            tracing::warn!(%error, "the next mount will search for removed files again");
+            tracing::warn!(
+                %error,
+                "cannot update a journal header, so the next mount will search for unlinked files again"
+            );
         }
     }
 }

@@ -139,7 +139,7 @@ async fn wait(
             let fenced = Handle::current().block_on(fence(&volume_of_dead, order.dead));
             fenced.map_err(|error| error.to_string())?;
             tracing::info!(
-                "session {} is fenced, and this node looks for its journal",
+                "session {} is fenced; searching for its journal",
                 order.dead.0
             );
             match replay_of(&volume_of_dead, &locks, order.dead)
@@ -282,8 +282,8 @@ fn check_missing(heads: &[Head], lockspace: &Lockspace, dead: SessionId) -> Resu
         return Ok(());
     }
     Err(format!(
-        "the dead node had journal {number}, but on this device that journal is not its own; check that all nodes \
-         see the same volume"
+        "the dead node had journal {number}, but on this device that journal does not belong to it; check that all \
+         nodes see the same volume"
     ))
 }
 
@@ -298,9 +298,12 @@ async fn journal_of(lockspace: &Lockspace, dead: SessionId) -> Option<usize> {
         glock(one).is_some_and(|name| name == MOUNT || name.kind == GlockType::Journal)
     };
     let held = inspect::search(lockspace.client().servers(), lockspace.name(), is_wanted).await;
-    let held = held.inspect_err(
-        |error| tracing::warn!(%error, "a dead node left no journal, and the servers cannot say whether it had one"),
-    );
+    let held = held.inspect_err(|error| {
+        tracing::warn!(
+            %error,
+            "found no journal of a dead node, and the lock servers cannot say whether it had one"
+        )
+    });
     match held.ok()?.iter().filter_map(glock).collect::<Vec<_>>()[..] {
         [journal] if journal != MOUNT => journal.number.try_into().ok(),
         _ => None,

@@ -36,7 +36,7 @@ fn with_superblock(device: Arc<dyn Store>) -> Result<Arc<dyn Store>, NodeError> 
     }
     let what = "searching for the root directory, because the volume has no superblock";
     let found = lost_superblock::replace(&device).and_then(|found| {
-        let why = "there is none; check that this is the right device or partition";
+        let why = "no root directory was found; check that this is the right device or partition";
         found.ok_or_else(|| io::Error::new(io::ErrorKind::NotFound, why))
     });
     let found = found.map_err(|source| NodeError::System { what, source })?;

@@ -152,7 +152,7 @@ impl Node {
         if sharing == Sharing::Cluster
             && let Err(error) = reservations::repair(&config.volume, volume.device())
         {
-            tracing::warn!(%error, "cannot store the setting for reservations again");
+            tracing::warn!(%error, "cannot restore the persistent reservation setting on the volume");
         }
         if sharing == Sharing::Cluster && volume.registration().is_none() {
             // The next wait reports a cancel.
@@ -252,7 +252,7 @@ async fn warn_if_unfenced(config: &NodeConfig) {
         .unwrap_or(false)
     {
         tracing::warn!(
-            "{} has no fence, so a paused machine or a write that the storage delays can damage it; run fs-node \
+            "{} has no fencing, so a suspended host or a write that the storage delays can damage it; run fs-node \
              reservations --on, set fence-command on the lock servers, or give all nodes --fenced (docs/fencing.md)",
             config.volume.display()
         );

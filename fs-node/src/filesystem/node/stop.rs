@@ -71,7 +71,7 @@ impl Node {
         let unsaved = self.unsaved().filter(|_| !is_saved.load(Ordering::SeqCst));
         unsaved.map_or(Ok(()), |what| {
             Err(NodeError::System {
-                what: "the node has stopped without its lease, and could not save",
+                what: "the node has stopped without its lease, and could not flush",
                 source: io::Error::other(what),
             })
         })
@@ -138,7 +138,7 @@ impl Inner {
         }
         let own = internal::attestation(&self.client);
         if let Err(error) = shutdown_record::write(volume.device(), self.mounted.journal(), own) {
-            tracing::debug!(%error, "the node has left no last words");
+            tracing::debug!(%error, "cannot write the clean-shutdown record");
         }
     }
 
@@ -165,7 +165,7 @@ impl Inner {
                 break;
             }
         }
-        let why = "it had to stop while its lock servers were away";
+        let why = "it had to stop while its lock servers were unreachable";
         self.filesystem.volume.withdraw(why);
         self.client.abandon(why);
         true

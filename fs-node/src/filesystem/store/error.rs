@@ -46,7 +46,8 @@ pub enum VolumeError {
     },
     /// Every journal belongs to a node already.
     #[error(
-        "all {journals} journals of the volume are in use; run fs-node add-journals on a machine that has it mounted, or unmount it there"
+        "all {journals} journals of the volume are in use; run fs-node add-journals on a host that has it mounted, or \
+         unmount it there"
     )]
     Journals { journals: usize },
 }

@@ -42,8 +42,8 @@ pub(crate) fn disk_with_reservations(
     let failed = |source| refused(path, source);
     let disk = reservations::disk_of(path, device).map_err(failed)?;
     if disk.is_some() && usage.is_shared().map_err(failed)? {
-        let why = "it uses reservations, which allow one node on a machine, and another has it mounted here; use a \
-                   bind mount of that, or unmount it first";
+        let why = "it uses reservations, which allow only one node per host, and another node has it mounted here; \
+                   use a bind mount of that mount, or unmount it first";
         return Err(failed(io::Error::new(io::ErrorKind::ResourceBusy, why)));
     }
     Ok(disk)
@@ -65,7 +65,10 @@ pub(crate) async fn check_no_offline_writer(
     let sessions = match inspect::cluster(client.servers()).await {
         Ok(cluster) => cluster.sessions,
         Err(error) => {
-            tracing::warn!(%error, "mounting without knowing whether another machine writes the volume offline");
+            tracing::warn!(
+                %error,
+                "mounting without knowing whether a command on another host is modifying the unmounted volume"
+            );
             return Ok(());
         }
     };

@@ -214,7 +214,7 @@ impl GuardedDevice {
         }
         write().map_err(|error| match error.raw_os_error() {
             Some(libc::EBADE) => io::Error::other(
-                "the device is reserved for other machines; fs-node reservations shows and clears their keys",
+                "the device is reserved for other hosts; fs-node reservations shows and clears their keys",
             ),
             _ => error,
         })

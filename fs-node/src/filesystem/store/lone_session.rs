@@ -44,7 +44,7 @@ pub(crate) fn check_ended(session: u64) -> Result<(), VolumeError> {
     if !is_lone_session(session) || is_ours(BOOT) || is_ours(HOST) {
         return Ok(());
     }
-    let why = "another machine has it mounted with --alone; unmount it there, or run fs-node replay if you know that \
+    let why = "another host has it mounted with --alone; unmount it there, or run fs-node replay if you know that \
                this mount has crashed";
     Err(VolumeError::Write(io::Error::new(
         io::ErrorKind::ResourceBusy,

@@ -34,8 +34,7 @@ impl Overlay {
         let end = self.places.len() as u64 * self.block_bytes;
         let place = self.places.get(&number).copied().unwrap_or(end);
         if place >= BYTES_MAX {
-            let why =
-                "they hold more than 1 GiB; copy the volume, and run fs-node replay on the copy";
+            let why = "the journals hold more than 1 GiB; copy the volume, and run fs-node replay on the copy";
             return Err(io::Error::new(io::ErrorKind::OutOfMemory, why));
         }
         let (addr, len) = (block.as_ptr() as usize, block.len());

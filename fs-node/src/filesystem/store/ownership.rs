@@ -131,8 +131,10 @@ impl VolumeOwnership {
             let slow_heartbeats = if is_slow { before + 1 } else { 0 };
             if slow_heartbeats == SLOW_HEARTBEATS {
                 write(device, SLOW_OFFSET, |sector| heartbeat.encode(sector))?;
+                let timeout = Duration::from_micros(self.lease_us * SLOW_FACTOR);
                 tracing::warn!(
-                    "the device is so slow that the node's beats are late; it goes on with longer ones"
+                    "disk heartbeats are late; raising their timeout to {} s",
+                    timeout.as_secs_f64()
                 );
             }
             self.slow_heartbeats

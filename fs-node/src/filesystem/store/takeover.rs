@@ -127,21 +127,21 @@ impl Silence {
         let Some(live) = nodes.iter().find(|one| one.is_live()) else {
             let dead = &nodes.first().filter(|_| !self.is_vouched_for)?.name;
             return Some(format!(
-                "{dead} had it mounted in {place}, and may write until it is fenced; dlm status shows what the fence \
-                 waits for"
+                "{dead} had it mounted in {place}, and may write until it is fenced; dlm status shows why the fence \
+                 is pending"
             ));
         };
         let name = &live.name;
         match challenge.is_met().await {
             Ok(true) => None,
             Ok(false) => Some(format!(
-                "{name} has it mounted in {place} and is alive, but its device does not answer; its writes may still \
-                 arrive, so repair its path to the disk, or power its machine off"
+                "{name} has it mounted in {place} and is alive, but its device does not respond; its writes may still \
+                 arrive, so repair its path to the disk, or power its host off"
             )),
             // Without the right to request a heartbeat, trust the operator. Any other failure may be temporary.
             Err(_) if self.is_vouched_for && challenge.is_denied().await => None,
             Err(error) => Some(format!(
-                "{name} is alive in {place}, and cannot be asked whether this device is its own: {error}"
+                "{name} is alive in {place}, but cannot be asked whether it uses this device: {error}"
             )),
         }
     }

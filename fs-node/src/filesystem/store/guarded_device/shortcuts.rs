@@ -63,7 +63,7 @@ impl GuardedDevice {
             works = works || self.passes_trial(shortcut)?;
         }
         if !works {
-            tracing::info!(command = ?shortcut, "the device does not carry this command out, so the node does without it");
+            tracing::info!(command = ?shortcut, "this command does not work on the device; not using it");
         }
         Ok(*verdict.insert(works))
     }

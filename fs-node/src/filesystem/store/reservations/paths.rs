@@ -143,7 +143,7 @@ impl OpenPath {
         })?;
         // In a container, the name may be another disk's.
         if sysfs_of(file.metadata()?.rdev()).canonicalize().ok() != Some(sysfs.canonicalize()?) {
-            return Err(failed("that is another device".into()));
+            return Err(failed("the name refers to a different device".into()));
         }
         let namespace = text(sysfs, "nsid").and_then(|number| number.parse().ok());
         Ok(Self { file, namespace })
@@ -153,8 +153,10 @@ impl OpenPath {
         if error.kind() != io::ErrorKind::PermissionDenied {
             return error;
         }
-        let right = self.namespace.map_or("CAP_SYS_RAWIO", |_| "CAP_SYS_ADMIN");
-        let why = format!("reservations need the capability {right}; run this as root, with it");
+        let capability = self.namespace.map_or("CAP_SYS_RAWIO", |_| "CAP_SYS_ADMIN");
+        let why = format!(
+            "reservations need the capability {capability}; run this as root with that capability"
+        );
         io::Error::new(error.kind(), why)
     }
 }

@@ -184,7 +184,7 @@ impl Registration {
         // An earlier version may have accepted such a disk, and its volume must still mount.
         if let Ok(Ok(false)) = self.disk.paths().map(|paths| paths.keeps_keys()) {
             tracing::warn!(
-                "the device forgets its keys in a power cut, so a machine that was fenced can then write again; \
+                "the device forgets its keys when it loses power, so a host that was fenced can then write again; \
                  also set up a fence agent (docs/fencing.md)"
             );
         }
@@ -217,7 +217,8 @@ impl Registration {
             biased;
             removed = self.remove(dead) => removed,
             () = self.until_others_write() => Err(io::Error::other(
-                "this machine cannot remove a key, although nodes can write to the device; check its paths",
+                "this host cannot remove a reservation key, although nodes can write to the device; check this host's \
+                 paths to the device",
             )),
         }
     }
@@ -288,8 +289,11 @@ impl Registration {
     }
 
     fn refusal(&self) -> io::Error {
-        let refused =
-            || temporary("the device refuses writes on a path that cannot get the node's key");
+        let refused = || {
+            temporary(
+                "the device refuses writes on a path where the node's key cannot be registered",
+            )
+        };
         self.lost().map_or_else(refused, io::Error::other)
     }
 
@@ -348,7 +352,7 @@ impl Registration {
                     return match ends > *since + whole {
                         true => Ok(()),
                         false => Err(temporary(
-                            "the node has registered its key again, and awaits its lease",
+                            "the node has registered its key again, and is waiting for its lease to be renewed",
                         )),
                     };
                 }

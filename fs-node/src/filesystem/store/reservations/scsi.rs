@@ -103,7 +103,7 @@ fn report(disk: &impl Transport, action: u8) -> io::Result<Vec<u8>> {
     let mut data = vec![0; REPORT_BYTES.into()];
     let result = run(disk, &command, &mut data)?;
     if !has_succeeded(&result)? {
-        let why = "another machine has reserved the whole device with SCSI-2's RESERVE";
+        let why = "another host has reserved the whole device with SCSI-2's RESERVE";
         return Err(io::Error::other(why));
     }
     let bytes = u32::from_be_bytes([data[4], data[5], data[6], data[7]]);
@@ -112,7 +112,7 @@ fn report(disk: &impl Transport, action: u8) -> io::Result<Vec<u8>> {
     // A key that is cut off would count as removed, and its node as fenced.
     if 8 + body.len() + result.residue > data.len() {
         return Err(temporary(
-            "a report of reservations is incomplete; check the paths to the device",
+            "the device's reservation report is incomplete; check the paths to the device",
         ));
     }
     Ok(body)
