@@ -1,4 +1,5 @@
-//! The gfs2 cluster filesystem in user space, which is all of this library. Each module imports only those below it.
+//! The gfs2 cluster filesystem in user space, which makes up this whole library. Each module imports only the modules
+//! below it in this table.
 //!
 //! | module | job |
 //! |---|---|
@@ -14,7 +15,7 @@
 //! | `heap.rs` | the allocator's free memory |
 //! | `budget.rs` | the memory that the caches may take |
 //! | `latencies.rs` | histograms for the metrics |
-//! | `stop_points.rs` | where tests hold threads |
+//! | `stop_points.rs` | points at which tests can suspend a thread |
 
 pub(crate) mod advisory;
 mod budget;

@@ -1,17 +1,23 @@
-//! Lets a node grant the shared range locks of a file by itself, while no owner in the cluster needs an exclusive one.
+//! Lets a node grant a file's shared range locks locally, as long as no owner in the cluster needs an exclusive lock.
+//! The idea resembles a read delegation in NFS.
 //!
-//! Normally each range lock costs requests to the lock manager: a file's bytes form a tree of ranges (*blocks*), and an
-//! owner locks the blocks that its ranges need (its *cover*, see [`fs_core::ranges`]). A *delegation* saves those
+//! Normally each range lock costs requests to the lock manager. A file's bytes form a tree of ranges (*blocks*), and an
+//! owner locks the blocks that its ranges need (its *cover*, see [`fs_core::ranges`]). A *delegation* avoids those
 //! requests. It consists of two ordinary locks in PR:
 //!
-//! - The tree's root, which keeps every exclusive lock out.
+//! - The root of the tree, which conflicts with every exclusive lock.
 //! - The file's serialization lock ([`Asker::serialize`]). A non-blocking request may fail only while it holds this
-//!   lock, so even such a request waits for the delegation to end.
+//!   lock, so even a non-blocking request waits for the delegation to end.
 //!
-//! On a blocking callback the node *publishes*: it takes the block locks that its owners have skipped. Only then does
-//! it release the two locks. So a request fails only for a real holder, and other nodes need not know of delegations.
+//! A delegation ends like this:
 //!
-//! This file, `blocks.rs` and `ranges.rs` import each other, because the node's `RangeLocks` has all delegations.
+//! 1. A program on another node requests an exclusive lock, and this node gets a blocking callback.
+//! 2. This node *publishes* its owners' locks: it takes the block locks that they have skipped.
+//! 3. Only then does this node release the delegation's two locks.
+//!
+//! So a request fails only if it conflicts with a real lock, and other nodes need not know about delegations.
+//!
+//! This file, `blocks.rs` and `ranges.rs` import each other, because the node's `RangeLocks` contains all delegations.
 
 use std::collections::{BTreeMap, HashMap};
 use std::mem::take;

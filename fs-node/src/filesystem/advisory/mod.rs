@@ -2,8 +2,8 @@
 //! on ranges of its bytes.
 //!
 //! flock(2) uses glocks of a separate type, as in gfs2 (`flock.rs`). gfs2 leaves range locks to a daemon; here they are
-//! ordinary locks in a second lockspace (see [`fs_core::ranges`]). So they need no recovery of their own: a dead node
-//! loses them like all its locks, after it is fenced.
+//! ordinary locks in a second lockspace (see [`fs_core::ranges`]). So range locks need no recovery of their own: a dead
+//! node loses them with all its other locks, after it is fenced.
 
 mod blocks;
 mod caller;

@@ -1,8 +1,10 @@
-//! One inode's pages in the node's page cache: filled from the volume, mapped into user space, written back, dropped.
+//! One inode's pages in the node's page cache. This file reads them from the volume, maps them into user space, writes
+//! them back and drops them.
 //!
-//! A thread holds the inode's glock locally while it fills, maps or pins a page, and the pages are revoked for another
-//! node only when the glock has no holder. So the glock controls access, and the page lock (this file's mutex) makes
-//! each step atomic. No thread waits while holding the page lock.
+//! Two locks protect the pages. The inode's glock keeps them coherent with other nodes: a thread holds the glock while
+//! it fills, maps or pins a page, and the pages are revoked for another node only when the glock has no holder. The
+//! page lock (the mutex in this file) makes each step atomic among this node's threads. No thread waits while it holds
+//! the page lock.
 
 use std::io;
 use std::ops::Range;

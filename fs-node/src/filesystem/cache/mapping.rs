@@ -1,9 +1,10 @@
-//! The library's mmap(2): mappings of a volume's files into this process. The node serves their page faults from its
-//! own page cache, through userfaultfd.
+//! The library's equivalent of mmap(2), which maps a volume's files into this process. The node serves the page faults
+//! of these mappings from its own page cache, through userfaultfd.
 //!
-//! Without a userfaultfd, page protection can stand in. A page is then *closed* unless the cache has it for that access.
-//! An access through [`Mapping`] survives the signal, has the [`Pager`] serve its fault, and is repeated. An access
-//! through a raw address would crash, so only the laboratory's nodes work this way.
+//! Where userfaultfd is unavailable, the node can use page protection instead. A page is then *closed* (protected)
+//! unless the cache has the page ready for that kind of access. An access through [`Mapping`] catches the resulting
+//! signal, asks the [`Pager`] to serve the fault, and is retried. An access through a raw address would crash the
+//! process, so only the nodes in `laboratory/` use this mode.
 
 use std::io;
 use std::ops::Range;

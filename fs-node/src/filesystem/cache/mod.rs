@@ -1,4 +1,5 @@
-//! The page cache and its mappings: real memory whose faults the node serves (`io/page_fault.rs`).
+//! The node's page cache, and the memory mappings of its pages. The node serves the page faults of those mappings
+//! itself (`io/page_fault.rs`).
 //!
 //! This file, `inode.rs` and `mapping.rs` import each other because they are one linked structure, like the kernel's
 //! address space and its VMAs: a mapping finds its pages through its inode, an inode write-protects pages in all its

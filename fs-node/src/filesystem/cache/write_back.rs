@@ -1,4 +1,7 @@
-//! Writes an inode's dirty pages from the node's page cache to the volume, and drops clean pages.
+//! Writes an inode's dirty pages from the node's page cache back to the volume, and drops clean pages.
+//!
+//! A program can store into a mapped page while the page is being written. So the page is first write-protected, marked
+//! clean and copied, and the copy is written. A later store causes a page fault, which marks the page dirty again.
 
 use std::io;
 use std::ops::Range;

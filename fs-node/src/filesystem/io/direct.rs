@@ -1,11 +1,17 @@
-//! Direct I/O: between the volume and user memory, which may be mapped from other files of the volume.
+//! Direct I/O between the volume and a user buffer, which may itself be a memory mapping of other files on the volume.
 //!
 //! The I/O holds the glock of its *target*, the file that it reads or writes, in DF (the shared state in which no node
-//! caches pages). A mapped page of the buffer also needs its own file's glock, and waiting for that could deadlock. So
-//! a *policy* ([`fs_core::direct_io`]) decides how the I/O locks and pins each such page. The kernel then moves the
-//! bytes between the device and the node's own mapping of the pinned pages, which never faults.
+//! caches pages). A mapped page of the buffer also needs the glock of its own file, and waiting for that glock can
+//! deadlock:
 //!
-//! If the policy gives up, the I/O goes on through *bounce memory* (a temporary buffer) or through the page cache.
+//! 1. Node 1 holds file A's glock for an I/O whose buffer is mapped from file B.
+//! 2. Node 2 holds B's glock for an I/O whose buffer is mapped from A.
+//! 3. Each node faults on its buffer, and waits for the glock that the other node holds.
+//!
+//! A *policy* ([`fs_core::direct_io`]) therefore decides how the I/O locks and pins each mapped page. The kernel then
+//! transfers the data between the device and the node's own mapping of the pinned pages, which never faults.
+//!
+//! If the policy gives up, the I/O continues through a bounce buffer or through the page cache.
 
 mod fault_in;
 mod gfs2_fallback;

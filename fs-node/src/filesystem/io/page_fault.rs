@@ -1,11 +1,11 @@
-//! The page-fault handler: serves the faults that userfaultfd reports for the node's mappings.
+//! The page fault handler, which serves the faults that userfaultfd reports for the node's mappings.
 //!
-//! One *reader* thread receives all faults. It passes a fault that may wait for a glock (cluster lock) or the volume to
-//! a pool of workers, so that the fault does not delay others. Faults never wait for each other, because a faulting
-//! thread holds no glock: the node's own reads and writes never let the kernel fault on their buffers.
+//! One reader thread receives all faults. A fault that has to wait for a glock or for the device would delay all other
+//! faults, so the reader thread passes such a fault to a pool of worker threads. If the node already has both the page
+//! and its glock, the reader thread serves the fault itself, because waking a worker would take longer than the work.
 //!
-//! If the node has both the page and its glock, the reader thread serves the fault itself, because waking a worker
-//! would take longer than the work.
+//! One fault never waits for another, because a faulting thread holds no glock. The node's own reads and writes ensure
+//! this: they never let the kernel fault on their buffers.
 
 use std::collections::{HashMap, VecDeque};
 use std::io::{self, PipeReader, PipeWriter};

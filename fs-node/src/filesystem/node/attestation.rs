@@ -1,10 +1,13 @@
-//! A node's part in [`dlm_admin::attestation`]. To *attest* for a session is to tell the cluster that it has stopped
-//! writing, so that its locks are released without a fence.
+//! A node's part in attestation ([`dlm_admin::attestation`]).
 //!
-//! A node keeps a *record* of its session in a file on its host. After a restart, the next node there reads the record,
-//! and attests for the old session. A node also attests for other hosts' nodes that could not reach a lock server when
-//! they stopped. Those have left *clean-shutdown record*, a sector on the volume that says so
-//! (`store/shutdown_record.rs`).
+//! The cluster normally fences a dead session before it releases the session's locks, because the session might still
+//! be writing. A fence is unnecessary if somebody can *attest* that the session has stopped writing. A node attests in
+//! two cases:
+//!
+//! - Each node keeps a record of its session in a file on its host. After a restart, the next node on that host reads
+//!   the record, and attests for the old session.
+//! - A node that stops while it cannot reach a lock server writes a clean-shutdown record to the volume
+//!   (`store/shutdown_record.rs`). The nodes on other hosts read that record, and attest for the stopped node.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -21,11 +24,11 @@ use super::{Cancel, NodeConfig};
 use crate::filesystem::store::{UnconfirmedWrites, shutdown_record};
 use crate::filesystem::volume::Volume;
 
-/// How often the node reads the other nodes' clean-shutdown record. A node writes them while a third of its lease is
-/// left, so the others read them before the cluster begins to fence that node.
+/// How often the node reads the other nodes' clean-shutdown records. A node writes its record while a third of its
+/// lease is left, so the other nodes read the record before the cluster begins to fence that node.
 const READ_EVERY: Duration = Duration::from_secs(1);
 
-/// The delay between reading a node's clean-shutdown record and attestation for it. That node usually closes its
+/// The delay between reading a node's clean-shutdown record and attesting for that node. The node usually closes its
 /// session itself in this time, which is cheaper for the cluster.
 const GOODBYE_WAIT: Duration = Duration::from_millis(250);
 
@@ -125,7 +128,7 @@ fn keep_record(
 }
 
 /// Ends the session of a node that has stopped writing, and tries for up to `patience` to inform the cluster. If that
-/// fails, the record stays for the machine's next node.
+/// fails, the record stays for the host's next node.
 pub(super) fn end(
     own: Option<&Attestation>,
     client: &Client,
@@ -151,7 +154,7 @@ pub(super) fn end(
     }
 }
 
-/// Passes the clean-shutdown record on the volume on to the cluster.
+/// Reads the clean-shutdown records on the volume, and reports them to the cluster.
 struct Reader {
     volume: Arc<Volume>,
     options: ConnectOptions,
@@ -166,7 +169,7 @@ impl Reader {
         }
     }
 
-    /// Reads all clean-shutdown record. If some are new, waits for `wait`, and then attests for their sessions.
+    /// Reads all clean-shutdown records. If some are new, waits for `wait`, and then attests for their sessions.
     async fn attest(&mut self, wait: Duration) {
         let volume = Arc::clone(&self.volume);
         let Ok(Ok(all)) = spawn_blocking(move || shutdown_record::read(volume.device())).await

@@ -1,16 +1,21 @@
-//! A node's part in a freeze, which stops all writes to the volume and leaves every journal clean.
+//! A node's part in a freeze, which stops all writes to the volume and leaves every journal clean, like fsfreeze(8) for
+//! the whole cluster.
 //!
-//! Every node holds one lock in PR for each [`Step`], in the nodes' lockspace ([`nodes_lockspace`]). The *freezer*,
-//! which is `fs-node freeze`, asks for them in EX, one after the other. A node answers the blocking callback by taking
-//! the step and unlocking. So a step begins only after all nodes have taken the one before, and never needs a glock
-//! that another node can no longer give up.
+//! The nodes cannot simply stop independently, because one node may still need a glock that a stopped node can no
+//! longer release. So a freeze has several steps ([`Step`]), and each step begins only after all nodes have finished
+//! the previous step:
 //!
-//! Meanwhile each node waits for the first lock again, and thaws when it gets that, or at the freezer's time limit. A
-//! node that is about to mount waits for the same lock.
+//! 1. Every node holds one lock in PR for each step, in the nodes' lockspace ([`nodes_lockspace`]).
+//! 2. The *freezer* (the command `fs-node freeze`) requests the first step's lock in EX.
+//! 3. Each node gets a blocking callback, performs the step, and releases its lock.
+//! 4. When the freezer is granted the lock, it requests the next step's lock.
 //!
-//! Getting all locks does not prove that the volume is frozen: a dead node, or one of an older version, holds none. So
-//! the freezer checks the journals too. A mounted node's journal is clean only while the node is frozen, and a node
-//! that thaws writes a new journal header before anything else, so the freezer can detect a thaw.
+//! Meanwhile each node requests the first lock again. The node thaws when that request is granted, or when the
+//! freezer's time limit expires. A node that is about to mount waits for the same lock.
+//!
+//! Holding all the locks does not prove that the volume is frozen, because a dead node or a node of an older version
+//! holds none of them. So the freezer also checks the journals. A mounted node's journal is clean only while the node
+//! is frozen. A node that thaws writes a new journal header before anything else, so the freezer can detect a thaw.
 
 use std::future::{pending, poll_fn};
 use std::pin::{Pin, pin};

@@ -1,16 +1,21 @@
-//! Ties a lockspace to one volume and the volume to that lockspace, with two sectors on the disk
-//! ([`fs_core::tenure`]). A *volume ownership* is one cluster's ownership of the volume, and a *bid* is the attempt to
-//! begin one. A *heartbeat* is a heartbeat that the volume ownership's nodes write to the disk. *Reservations* are SCSI
-//! or NVMe persistent reservations, for which each node registers a *key*.
+//! Checks that a starting node's device and its lockspace belong together, and then keeps writing its disk heartbeats.
 //!
-//! Every node holds the *volume ownership lock* in PR. Its value block has the volume ownership's number, and whether
-//! the volume ownership uses reservations. A new node first tries for that lock in EX. If it succeeds, it is the first
-//! node, and bids for the volume. If it fails, the try sends the holders a blocking callback, which they answer by
-//! writing a heartbeat. The new node joins once it has seen that heartbeat on its own device. This rejects a copy of
-//! the volume, which has the same UUID, journals and volume ownership, but on which no heartbeat arrives.
+//! Locks protect a volume only if all of its nodes use one lockspace, and if all nodes of that lockspace see the same
+//! device. Comparing UUIDs is not enough, because a copy of a volume has the same UUID, journals and owner sector as
+//! the original. So the check uses the owner sector together with the disk heartbeat ([`fs_core::tenure`]).
 //!
-//! The volume ownership lock is in a separate lockspace ([`nodes_lockspace`]). If a node opened the volume's lockspace
-//! for it, the node could be assigned a replay before it has proved that it has the right device.
+//! Every node holds the *ownership lock* in PR. The lock's value block contains the id of the cluster's current
+//! ownership of the volume, and says whether the nodes use SCSI or NVMe persistent reservations. A new node proceeds as
+//! follows:
+//!
+//! 1. It trylocks the ownership lock in EX. If that succeeds, it is the first node, and it *bids* for the volume: it
+//!    tries to make its cluster the owner.
+//! 2. If the trylock fails, the holders get a blocking callback, and respond by writing a heartbeat.
+//! 3. The new node joins once it has seen that heartbeat on its own device. The heartbeat never appears on a copy, so a
+//!    copy is rejected.
+//!
+//! The ownership lock is in a separate lockspace ([`nodes_lockspace`]). If the node had to open the volume's lockspace
+//! for this check, the cluster could assign it a journal replay before it has proved that it has the right device.
 
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
@@ -92,7 +97,7 @@ impl Membership {
         })
     }
 
-    /// Stops beating, and frees the volume if no other node is left. The node must have made its last write.
+    /// Stops writing heartbeats, and frees the volume if no other node is left. The node must have made its last write.
     pub(super) fn leave(&self, runtime: &Runtime) {
         self.stopping.notify_one();
         let task = self.task.lock();
@@ -115,11 +120,11 @@ struct Newcomer<'a> {
 }
 
 impl Newcomer<'_> {
-    /// Begins a period of ownership or joins the lockspace's. Waits while the lockspace has only dead nodes that are
-    /// not fenced.
+    /// Acquires ownership of the volume, or joins the nodes that already own it. Waits while the lockspace has only
+    /// dead nodes that are not fenced.
     fn prove(&self, nodes: &Lockspace) -> Result<(Guard, Arc<VolumeOwnership>), NodeError> {
         let bid = ownership::begin_bid(self.device()).map_err(|error| self.failed(error))?;
-        let mut silent: Option<(u64, Instant)> = None;
+        let mut suspect: Option<(u64, Instant)> = None;
         loop {
             let mut last =
                 ownership::read_heartbeat(self.device()).map_err(|error| self.failed(error))?;
@@ -138,33 +143,34 @@ impl Newcomer<'_> {
                 }
                 self.wait(sleep(PROOF_PAUSE * look))?;
             }
-            self.refuse_if_ignored(&mut silent)?;
+            self.refuse_if_ignored(&mut suspect)?;
         }
     }
 
-    /// Joins the lockspace's volume ownership, if that is the one whose heartbeat has just arrived on the device.
+    /// Joins the lockspace's other nodes, if their ownership id is `ownership_id`, the id in the heartbeat that has
+    /// just appeared on the device.
     fn join(
         &self,
         nodes: &Lockspace,
-        heartbeat_thread: u64,
+        ownership_id: u64,
     ) -> Result<Option<(Guard, Arc<VolumeOwnership>)>, NodeError> {
         let guard = self.wait(nodes.lock_with_value(RESOURCE, Mode::Pr))?;
         let guard = guard.map_err(NodeError::Lockspace)?;
-        let number = heartbeat_thread.to_be_bytes();
+        let number = ownership_id.to_be_bytes();
         let value = guard.value().map(|value| value.whatever_it_is().to_vec());
         let value = value.filter(|value| value.starts_with(&number));
-        let owner = self.owner()?.filter(|one| one.tenure == heartbeat_thread);
+        let owner = self.owner()?.filter(|one| one.tenure == ownership_id);
         let Some((value, owner)) = value.zip(owner) else {
             return Ok(None);
         };
-        if !value.starts_with(&self.value(heartbeat_thread)) {
+        if !value.starts_with(&self.value(ownership_id)) {
             return Err(self.refused(
                 "its other nodes do not follow its persistent reservation setting; unmount it everywhere, and upgrade \
                  all nodes"
                     .into(),
             ));
         }
-        if let Some(own) = self.lock_key(nodes, heartbeat_thread)? {
+        if let Some(own) = self.lock_key(nodes, ownership_id)? {
             self.wait(own.join())?.map_err(|error| self.failed(error))?;
         }
         Ok(Some((
@@ -173,7 +179,7 @@ impl Newcomer<'_> {
         )))
     }
 
-    /// Returns the value of the volume ownership's lock.
+    /// Returns the value of the ownership lock.
     fn value(&self, ownership: u64) -> Vec<u8> {
         [&ownership.to_be_bytes()[..], &[self.disk.is_some().into()]].concat()
     }
@@ -194,16 +200,16 @@ impl Newcomer<'_> {
     }
 
     /// Refuses the volume if no heartbeat has arrived for a whole lease, although a node of the lockspace keeps
-    /// renewing its session. `silent` holds that node's session, and when this function first saw it.
-    fn refuse_if_ignored(&self, silent: &mut Option<(u64, Instant)>) -> Result<(), NodeError> {
+    /// renewing its session. `suspect` holds that node's session, and when this function first saw it.
+    fn refuse_if_ignored(&self, suspect: &mut Option<(u64, Instant)>) -> Result<(), NodeError> {
         let whole = self.client.lease()?.whole;
         let mut live = self.sessions()?;
         live.retain(|one| one.is_live());
         let Some(node) = live.first() else {
             return Ok(());
         };
-        let known = silent.filter(|&(session, _)| session == node.session);
-        let (_, since) = *silent.insert(known.unwrap_or_else(|| (node.session, Instant::now())));
+        let known = suspect.filter(|&(session, _)| session == node.session);
+        let (_, since) = *suspect.insert(known.unwrap_or_else(|| (node.session, Instant::now())));
         let left = Duration::from_micros(node.lease_left_us.unwrap_or_default());
         if since.elapsed() < whole || left < whole / 2 {
             return Ok(());
@@ -264,12 +270,12 @@ impl Newcomer<'_> {
             tls: self.config.servers.tls().cloned(),
             is_vouched_for: false,
         };
-        let ask = |silent: &Owner| {
+        let ask = |former: &Owner| {
             // In the same lockspace there is no need to ask: the former nodes' locks block this node until their fence.
-            if (&silent.servers, &silent.lockspace) == (&owner.servers, &owner.lockspace) {
+            if (&former.servers, &former.lockspace) == (&owner.servers, &owner.lockspace) {
                 return Ok(());
             }
-            self.wait(silence.check(silent)).map_err(io::Error::other)?
+            self.wait(silence.check(former)).map_err(io::Error::other)?
         };
         let run = |record| ownership::run_bid(self.device(), bid, record, pause, ask);
         let owner: &dyn Fn(&mut [u8]) = &|sector| owner.encode(sector);
@@ -290,7 +296,7 @@ impl Newcomer<'_> {
     }
 
     /// Refuses a volume whose nodes in another cluster still need a fence. Missing heartbeats prove nothing, since
-    /// their machines may only be paused.
+    /// their hosts may only be suspended.
     fn refuse_if_unfenced(&self, own: &Owner) -> Result<(), NodeError> {
         let other = self.owner()?;
         let Some(other) = other.filter(|other| other.fenced && other.servers != own.servers) else {
@@ -305,7 +311,7 @@ impl Newcomer<'_> {
         )))
     }
 
-    /// Lists the sessions that have the volume's lockspace open, or none if the servers do not answer.
+    /// Lists the sessions that have the volume's lockspace open, or none if the servers do not respond.
     fn sessions(&self) -> Result<Vec<ClusterSession>, NodeError> {
         let status = self.wait(inspect::cluster(self.client.servers()))?;
         let mut sessions = status.map(|status| status.sessions).unwrap_or_default();
@@ -338,7 +344,7 @@ impl Newcomer<'_> {
     }
 }
 
-/// A node of the volume ownership.
+/// A node of the cluster that owns the volume.
 struct Member {
     nodes: Lockspace,
     ownership: Arc<VolumeOwnership>,

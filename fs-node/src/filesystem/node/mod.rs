@@ -1,5 +1,6 @@
-//! A *node*, one member of the cluster filesystem: a session with the lock servers, a page cache, and the *tasks* (lock
-//! owners) that do I/O. A *glock* is a cluster lock that the node caches, as in gfs2.
+//! A node is one member of the cluster filesystem. It consists of a session with the lock servers, a page cache, and
+//! the *tasks* (lock owners) that do I/O. As in gfs2, a node keeps its cluster locks cached after use, and such a lock
+//! is called a *glock*.
 
 mod advisory;
 mod attestation;

@@ -7,9 +7,9 @@
 //!
 //! A dead node may leave files that are unlinked but not freed, and another node must search for them. A clean journal
 //! does not prove that this has happened, because a tool or a kernel may have replayed it without a search. So a second
-//! mark, *settled*, says that a journal needs no search ([`journal::Head::is_settled`]). A mounting node that finds an
-//! unconfirmed journal takes over the search, and marks that journal settled. Its own journal becomes settled only if
-//! the node unmounts after finishing the search, so a crash passes the duty on.
+//! mark, *settled*, says that a journal needs no search ([`journal::Head::is_settled`]). A mounting node that finds a
+//! journal without this mark takes over the search, and marks that journal settled. Its own journal becomes settled
+//! only if the node unmounts after finishing the search, so a crash passes the duty on.
 
 use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 use std::time::{Duration, Instant};
@@ -49,7 +49,7 @@ pub(super) struct Mounted {
     holders: Mutex<Option<Holders>>,
     /// Journals that were dirty and unowned at mount.
     found_dirty: u64,
-    /// Whether an unowned journal was unconfirmed at mount, or had unpublished statfs or quota changes.
+    /// Whether an unowned journal was not settled at mount, or had unpublished statfs or quota changes.
     found_left: bool,
 }
 
@@ -118,7 +118,7 @@ pub(super) fn mount(
     let (mounted, quotas) = if volume.store().is_read_only() {
         (Mounted::default(), None)
     } else {
-        let (mounted, unconfirmed) = claim(&volume, &glocks, config.quotas, cancel)?;
+        let (mounted, not_settled) = claim(&volume, &glocks, config.quotas, cancel)?;
         read_index(&volume, &glocks, cancel)?;
         let quotas = Quotas::new(config.quotas, &volume, mounted.number);
         let quotas = quotas.map_err(VolumeError::from)?;
@@ -127,7 +127,7 @@ pub(super) fn mount(
         if mounted.found_unfinished() {
             orphans.owe_search(true);
         }
-        mark_settled(&volume, &unconfirmed);
+        mark_settled(&volume, &not_settled);
         (mounted, quotas)
     };
     let journals = volume.system().journals.len();
@@ -181,8 +181,8 @@ fn read_index(volume: &Volume, glocks: &Glocks, cancel: &Cancel) -> Result<(), N
     Ok(())
 }
 
-/// Takes a journal, and replays all dirty journals that have no owner. Also returns the other unowned journals that
-/// are unconfirmed.
+/// Takes a journal, and replays all dirty journals that have no owner. Also returns the other unowned journals that are
+/// not settled.
 fn claim(
     volume: &Volume,
     glocks: &Glocks,
@@ -192,7 +192,7 @@ fn claim(
     let until = Instant::now() + JOURNAL_WAIT_MAX;
     let mut own: Option<Mounted> = None;
     let (mut found_dirty, mut found_left) = (0, false);
-    let mut unconfirmed = Vec::new();
+    let mut not_settled = Vec::new();
     let mut has_warned = false;
     loop {
         let system = volume.find_system().map_err(VolumeError::from)?;
@@ -209,7 +209,7 @@ fn claim(
             found_left |= !clean.head.is_settled();
             if own.is_some() {
                 found_left |= has_unpublished(volume, files, quotas);
-                unconfirmed.extend(Some(clean).filter(|clean| !clean.head.is_settled()));
+                not_settled.extend(Some(clean).filter(|clean| !clean.head.is_settled()));
             } else {
                 let hold = |file| {
                     let holder = lock(glocks, GlockName::inode(file), HolderFlags::empty(), cancel);
@@ -234,7 +234,7 @@ fn claim(
                     found_left,
                     ..own
                 };
-                return Ok((own, unconfirmed));
+                return Ok((own, not_settled));
             }
             None if Instant::now() < until => {
                 if !std::mem::replace(&mut has_warned, true) {

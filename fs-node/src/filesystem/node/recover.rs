@@ -1,9 +1,11 @@
 //! Replays the journals of dead nodes before their locks are released.
 //!
-//! The cluster assigns each replay to a survivor ([`Lockspace::replay_wanted`]), which finds the journal by the session
-//! number in its headers. The survivor takes no glock: the dead node's locks stay until the replay is reported, so no
-//! node accesses those blocks meanwhile. Afterwards it completes the dead node's *unfinished work*, such as freeing its
-//! unlinked files.
+//! A dead node's journal may contain committed changes that have not reached their home blocks, so no other node may
+//! use those blocks before the replay. The cluster therefore keeps the dead node's locks, and assigns the replay to a
+//! surviving node ([`Lockspace::replay_wanted`]). The survivor finds the journal by the session number in its headers.
+//! It needs no glock, because the dead node's locks are kept until the survivor reports that the replay is complete.
+//!
+//! Afterwards the survivor completes the dead node's unfinished work, such as freeing its unlinked files.
 
 use std::io;
 use std::sync::atomic::{AtomicU64, Ordering};

@@ -252,8 +252,9 @@ async fn warn_if_unfenced(config: &NodeConfig) {
         .unwrap_or(false)
     {
         tracing::warn!(
-            "{} has no fencing, so a suspended host or a write that the storage delays can damage it; run fs-node \
-             reservations --on, set fence-command on the lock servers, or give all nodes --fenced (docs/fencing.md)",
+            "{} has no fence configured, so a suspended host or a write that the storage delays can damage it; run \
+             fs-node reservations --on, set fence-command on the lock servers, or give all nodes --fenced \
+             (docs/fencing.md)",
             config.volume.display()
         );
     }

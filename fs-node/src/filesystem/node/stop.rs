@@ -1,9 +1,9 @@
-//! Stopping a node, with or without its lock servers.
+//! Stops a node, with or without its lock servers.
 //!
-//! Saving the programs' changes needs only the lease, so it comes first. The rest may wait for the servers. If they
-//! stay unreachable, a second thread aborts the wait: the journal then stays dirty, and the node writes its *last
-//! words*, a sector which attests that it has stopped writing (`store/shutdown_record.rs`). They make a fence before
-//! the replay unnecessary.
+//! Flushing the programs' changes needs only the lease, so it comes first. The remaining steps may wait for the lock
+//! servers. If the servers stay unreachable, a second thread aborts the wait. The journal then stays dirty, and the
+//! node writes its clean-shutdown record, a sector which attests that the node has stopped writing
+//! (`store/shutdown_record.rs`). With that record, the journal can be replayed without a fence.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::mpsc::{Receiver, RecvTimeoutError, channel};
@@ -36,8 +36,8 @@ impl Node {
     /// It also ends a node that has lost its session, so that this process can start another.
     ///
     /// # Errors
-    /// If changes could not be saved. If the device fails, the session ends without a goodbye, and another node replays
-    /// the journal.
+    /// If changes could not be flushed. If the device fails, the session ends without a goodbye, and another node
+    /// replays the journal.
     pub fn stop(self) -> Result<(), NodeError> {
         let inner = &*self.inner;
         let was_lost = inner.client.lease().is_err();
@@ -77,8 +77,8 @@ impl Node {
         })
     }
 
-    /// Describes the changes that calls have acknowledged and that are not durable, if there are any. It never waits
-    /// for the device, and knows nothing of a mount's pages in the kernel.
+    /// Describes the unflushed changes, if there are any: changes that calls have acknowledged but that are not
+    /// durable. It never waits for the device, and knows nothing of a mount's pages in the kernel.
     #[must_use]
     pub fn unsaved(&self) -> Option<String> {
         let (volume, cache) = (&self.inner.filesystem.volume, &self.inner.filesystem.cache);

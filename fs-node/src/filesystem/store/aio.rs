@@ -1,8 +1,10 @@
-//! Linux's native asynchronous I/O (AIO), with which one thread keeps many transfers on the device.
+//! A wrapper for Linux's native asynchronous I/O (AIO), which lets one thread keep many transfers in flight.
 //!
-//! io_uring would not do. Its workers look a descriptor up and start a write long after the submission, and so after
-//! the lease was checked. And it ends a dead process's requests in the background (`io_ring_exit_work`). In contrast,
-//! `io_submit` does both in the calling thread, and `exit_aio` waits for all requests. This was read in Linux 6.1.
+//! A node must not start a write after its lease has ended, and its writes must not outlive its process. io_uring
+//! guarantees neither. Its worker threads may look up the file descriptor and start a write long after the submission,
+//! and thus long after the lease was checked. It also finishes a dead process's requests in the background
+//! (`io_ring_exit_work`). With AIO, `io_submit` looks up the descriptor and starts the write in the calling thread, and
+//! `exit_aio` waits for all requests. These statements are based on the source of Linux 6.1.
 
 use std::os::fd::RawFd;
 use std::sync::Mutex;

@@ -1,7 +1,8 @@
-//! Runs many reads or writes at once, while the calling thread waits for all of them. On a far disk, they then take
-//! little longer than one.
+//! Runs many reads or writes at once, while the calling thread waits for all of them. On a disk with high latency, they
+//! then take little longer than one.
 //!
-//! Each transfer has a [`IoPermit`]. One that gets none, or that fails, is repeated with an ordinary call afterwards.
+//! Each transfer needs an [`IoPermit`]. A transfer that gets no permit, or that fails, is repeated with an ordinary
+//! call afterwards.
 
 use std::io;
 use std::sync::{Arc, Mutex};
@@ -82,7 +83,7 @@ pub(crate) fn transfer_all(
             locked(&QUEUES).unused.push(queue);
             failed.iter().try_for_each(transfer)?;
         }
-        // This call waits for whatever has kept the part from its pass, such as a heartbeat that is due.
+        // This call waits for whatever has kept the part from getting a permit, such as a heartbeat that is due.
         match parts.split_off_first() {
             Some(part) => transfer(part)?,
             None => return Ok(()),
@@ -90,7 +91,7 @@ pub(crate) fn transfer_all(
     }
 }
 
-/// Takes parts from the front until one gets no pass or fails, and waits for them. Returns those that have failed.
+/// Takes parts from the front until one gets no permit or fails, and waits for them. Returns those that have failed.
 fn run(
     queue: &Queue,
     parts: &mut &[Part],

@@ -1,5 +1,7 @@
-//! Barriers that block a node's threads while the volume is frozen, which means that no node may write to it.
-//! `node/freeze.rs` closes and opens them.
+//! Barriers that block a node's threads while the volume is frozen.
+//!
+//! No node may write to a frozen volume. So a thread enters a barrier before it changes anything, and waits there while
+//! the barrier is closed. `node/freeze.rs` closes the barriers during a freeze, and opens them at the thaw.
 
 use std::sync::{Arc, Condvar, Mutex, PoisonError};
 use std::thread::{self, ThreadId};

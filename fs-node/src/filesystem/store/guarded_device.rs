@@ -1,8 +1,12 @@
-//! A node's only access to its device. Every write and discard passes the same checks here: the freeze barrier, the
-//! cluster's volume ownership of the volume ([`fs_core::tenure`]), the session's lease ([`LeaseTimer`]), and the
-//! reservation key. The *volume ownership* is a cluster's exclusive use of the volume. Nodes keep it by rewriting one
-//! sector periodically, and each such write is a *heartbeat*. The *key* is the node's SCSI or NVMe persistent
-//! reservation key.
+//! A node's only path to its device.
+//!
+//! A write can corrupt the volume if the node has lost its locks, or if another cluster has taken the volume over. So
+//! every write and discard passes the same checks here:
+//!
+//! - The volume is not frozen (the freeze barrier).
+//! - A recent disk heartbeat has confirmed that this cluster still owns the volume ([`fs_core::tenure`]).
+//! - The session's lease is valid ([`LeaseTimer`]).
+//! - If the volume uses SCSI or NVMe persistent reservations, the node's key is still registered.
 
 mod permit;
 mod shortcuts;
@@ -17,7 +21,7 @@ use fs_core::gfs2::disk::SUPERBLOCK_OFFSET;
 use fs_core::tenure::BEAT_OFFSET;
 
 pub(crate) use self::permit::IoPermit;
-use self::shortcuts::{Shortcut, Verdicts};
+use self::shortcuts::{Shortcut, TrialResults};
 use super::freeze_barrier::FreezeBarrier;
 use super::lease_timer::{LeaseTimer, Permit};
 use super::ownership::VolumeOwnership;
@@ -28,9 +32,9 @@ use super::{DeviceFile, RawBuf, Store};
 use crate::filesystem::latencies::Latencies;
 use crate::filesystem::stop_points::stop_point;
 
-/// The device of a node. In a cluster, a write needs the session's lease and the cluster's volume ownership of the
-/// volume. While the node is *paused*, which means that it waits for the renewal of an expired lease, no write starts
-/// and no operation returns.
+/// The device of a node. In a cluster, a write needs the session's lease and the cluster's ownership of the volume.
+/// While the node is *paused*, which means that it waits for the renewal of an expired lease, no write starts and no
+/// operation returns.
 pub(crate) struct GuardedDevice {
     device: Arc<DeviceFile>,
     is_shared: bool,
@@ -40,10 +44,10 @@ pub(crate) struct GuardedDevice {
     /// The reason why all further writes fail.
     closed: OnceLock<String>,
     requests: Requests,
-    shortcuts: Verdicts,
+    shortcuts: TrialResults,
     /// `None` without a cluster, or on a local image (`local.rs`).
     pub(crate) unconfirmed: Option<UnconfirmedWrites>,
-    /// Closed while the volume is frozen. The volume ownership's sectors bypass it.
+    /// Closed while the volume is frozen. The owner and heartbeat sectors bypass it.
     pub(crate) barrier: FreezeBarrier,
 }
 
@@ -60,7 +64,7 @@ impl GuardedDevice {
             registration: OnceLock::new(),
             closed: OnceLock::new(),
             requests: Requests::default(),
-            shortcuts: Verdicts::default(),
+            shortcuts: TrialResults::default(),
             barrier: FreezeBarrier::default(),
         })
     }
@@ -222,7 +226,7 @@ impl GuardedDevice {
 
     fn permit(&self, offset: u64) -> io::Result<Permit> {
         let early = || io::Error::other("the node has not joined the volume's cluster");
-        // The volume ownership's own sectors lie before the superblock.
+        // The owner and heartbeat sectors lie before the superblock.
         let ownership =
             (offset >= SUPERBLOCK_OFFSET).then(|| self.ownership.get().ok_or_else(early));
         let (ownership, lease) = (ownership.transpose()?, self.lease.get().ok_or_else(early)?);

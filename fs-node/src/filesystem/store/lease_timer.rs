@@ -31,8 +31,8 @@ use rustix::time::{ClockId, clock_gettime};
 use super::DeviceFile;
 use crate::filesystem::stop_points::stop_point;
 
-/// No write begins in the last `1 / MARGIN_DIVISOR` of a lease. Writes in progress can then finish, so that a node that is cut
-/// off is not killed.
+/// No write begins in the last `1 / MARGIN_DIVISOR` of a lease. Writes in progress can then finish, so a node that
+/// cannot reach the lock servers is not killed.
 const MARGIN_DIVISOR: u32 = 8;
 
 /// How many times per lease the timer's thread moves the timer while a write hangs.

@@ -1,14 +1,16 @@
 //! The lowest layer of the filesystem: uncached access to the device that all nodes share ([`Store`]), and the checks
-//! that stop a node from writing once it has lost the right to.
+//! that stop a node from writing once it is no longer allowed to.
 //!
-//! - `guarded_device` checks each write: against a freeze of the volume (`freeze_barrier`), the session's lease
-//!   (`lease_timer`), the disk's persistent reservations (`reservations`), and `ownership`.
-//! - `ownership` keeps a second cluster off the volume with a disk heartbeat. `silence` explains a missing heartbeat.
+//! - `guarded_device` checks each write against a freeze of the volume (`freeze_barrier`), the session's lease
+//!   (`lease_timer`), the disk's persistent reservations (`reservations`), and volume ownership.
+//! - `ownership` uses a disk heartbeat to keep a second cluster off the volume. `takeover` decides whether a volume
+//!   whose heartbeat has stopped is really free.
 //! - `exclusion` keeps nodes from mounting during `mkfs`, and `lone_session` marks the journal of an `--alone` node.
-//! - `shutdown_record` records on the disk that a leaving node has stopped writing, so that it needs no fence.
-//! - `unconfirmed` counts the writes that may still arrive, and `local` knows the storage that has none.
-//! - `aio` runs transfers for which no thread waits, and `batch` many for which one does.
-//! - `duties` detects background threads that hang, and `temporary` retries temporary device errors.
+//! - `shutdown_record` records on the disk that a leaving node has stopped writing, so that the node needs no fence.
+//! - `unconfirmed` counts the writes that may still reach the disk, and `local` recognizes storage on which no write
+//!   can arrive late.
+//! - `aio` runs asynchronous transfers, and `batch` runs many transfers at once while the calling thread waits.
+//! - `duties` detects background threads that hang, and `temporary` retries after temporary device errors.
 
 mod aio;
 mod aligned;

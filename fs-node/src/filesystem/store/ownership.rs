@@ -1,11 +1,17 @@
-//! The device I/O for [`fs_core::tenure`], which keeps two clusters off one volume. `node/membership.rs` has the
-//! locks.
+//! The device I/O for volume ownership, which keeps two clusters from using one volume, like ext4's multi-mount
+//! protection. [`fs_core::tenure`] has the protocol, and `node/membership.rs` takes the locks that go with it.
 //!
-//! A *volume ownership* is a cluster's exclusive use of the volume, and the *owner* sector names that cluster. Its
-//! nodes keep rewriting a second sector with a heartbeat. Each heartbeat lets a node write for most of a *lease*. A
-//! *bid* is an attempt to start a new volume ownership: it watches the second sector, and wins if no heartbeat arrives
-//! for one lease. If heartbeats take over half a lease, a node marks its volume ownership as *slow* in a third sector,
-//! which lengthens the lease.
+//! Two clusters have separate lock servers, so they can see each other only on the disk. Three sectors serve that
+//! purpose:
+//!
+//! - The *owner* sector names the cluster that owns the volume.
+//! - That cluster's nodes keep rewriting the *heartbeat* sector. Each heartbeat allows a node to write for most of a
+//!   lease.
+//! - If heartbeats take more than half a lease, a node marks the ownership as *slow* in the third sector, which
+//!   lengthens the lease.
+//!
+//! A *bid* is an attempt to become the owner. The bidder watches the heartbeat sector, and wins if no heartbeat arrives
+//! for one lease.
 
 use std::path::Path;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -32,18 +38,18 @@ const WATCH_PAUSE: Duration = Duration::from_millis(50);
 /// How long [`is_copy`] waits for a node to complete a heartbeat on the original device.
 const PROOF_MAX: Duration = Duration::from_secs(5);
 
-/// After this many slow heartbeats in a row, a node marks its volume ownership as slow. A single one may be due to a
-/// path failover.
+/// After this many slow heartbeats in a row, a node marks the ownership as slow. A single slow heartbeat may be due to
+/// a path failover.
 const SLOW_HEARTBEATS: u64 = 2;
 
-/// A node's part in its cluster's volume ownership of the volume.
+/// A node's part in its cluster's ownership of the volume.
 pub(crate) struct VolumeOwnership {
     lease_us: u64,
-    /// The last heartbeat. It is locked during the next one.
+    /// The last heartbeat. The mutex is held while the next heartbeat is written.
     heartbeat: Mutex<Beat>,
     /// The `CLOCK_BOOTTIME` value from which a write needs a new heartbeat first, in microseconds.
     due_us: AtomicU64,
-    /// How many heartbeats in a row were slow. It stays at [`SLOW_HEARTBEATS`] once the volume ownership is marked.
+    /// How many heartbeats in a row were slow. It stays at [`SLOW_HEARTBEATS`] once the ownership is marked as slow.
     slow_heartbeats: AtomicU64,
     lost: OnceLock<String>,
 }
@@ -63,12 +69,12 @@ impl VolumeOwnership {
         }
     }
 
-    /// Returns how often the node should heartbeat, so that no write has to wait for a heartbeat.
+    /// Returns how often the node should write a heartbeat, so that no other write has to wait for one.
     pub(crate) const fn period(&self) -> Duration {
         Duration::from_micros(self.lease_us / 4)
     }
 
-    /// Returns why the volume ownership has ended, if it has.
+    /// Returns why the cluster has lost the volume, if it has.
     pub(crate) fn lost(&self) -> Option<&str> {
         self.lost.get().map(String::as_str)
     }
@@ -78,8 +84,8 @@ impl VolumeOwnership {
         now_us() >= self.due_us.load(Ordering::Acquire)
     }
 
-    /// Checks that the node may write. Heartbeats first if the last heartbeat is too old, as it is after the device has
-    /// hung.
+    /// Checks that the node may write. Writes a heartbeat first if the last heartbeat is too old, as it is after the
+    /// device has hung.
     pub(super) fn confirm(&self, device: &dyn Store) -> io::Result<()> {
         // Repeat, because a slow heartbeat may have expired by the time it completes. A second slow one lengthens the
         // lease.
@@ -92,7 +98,7 @@ impl VolumeOwnership {
         Ok(())
     }
 
-    /// Writes a heartbeat, and checks that the volume's owner is still this volume ownership.
+    /// Writes a heartbeat, and checks that the owner sector still has this cluster's ownership id.
     pub(crate) fn heartbeat(&self, device: &dyn Store) -> io::Result<()> {
         self.renew(device, &mut locked(&self.heartbeat))
     }
@@ -115,7 +121,7 @@ impl VolumeOwnership {
         Err(io::Error::other(self.lost().unwrap_or_default()))
     }
 
-    /// Lets the node write after a heartbeat that began at `began_us` and has confirmed the volume ownership.
+    /// Lets the node write after a heartbeat that began at `began_us` and has confirmed the ownership.
     fn extend(&self, device: &dyn Store, heartbeat: &Beat, began_us: u64) -> io::Result<()> {
         let before = self.slow_heartbeats.load(Ordering::Relaxed);
         let factor = if before == SLOW_HEARTBEATS {
@@ -143,7 +149,7 @@ impl VolumeOwnership {
         Ok(())
     }
 
-    /// Frees the volume, so that its next mount need not wait. No other node of the volume ownership may be left.
+    /// Frees the volume, so that its next mount need not wait. The caller must be the last node.
     pub(crate) fn end(&self, device: &dyn Store) -> io::Result<()> {
         self.heartbeat(device)?;
         self.due_us.store(0, Ordering::Release);
@@ -170,10 +176,10 @@ pub(crate) fn run_bid(
     pause: impl Fn(Duration) -> io::Result<()>,
     ask: impl Fn(&Owner) -> io::Result<()>,
 ) -> io::Result<bool> {
-    let (mut output, mut silent) = (Output::ReadBeat, None);
+    let (mut output, mut former_owner) = (Output::ReadBeat, None);
     loop {
-        if let Some(silent) = silent.take_if(|_| output == Output::WriteOwner) {
-            ask(&silent)?;
+        if let Some(former_owner) = former_owner.take_if(|_| output == Output::WriteOwner) {
+            ask(&former_owner)?;
             output = Output::ReadBeat;
         }
         let input = match (output, record) {
@@ -185,10 +191,10 @@ pub(crate) fn run_bid(
                 Input::Beat(read_heartbeat(device)?)
             }
             (Output::ReadOwner, _) => {
-                silent = read_owner(device)?;
+                former_owner = read_owner(device)?;
                 let slow = Beat::decode(&read(device, SLOW_OFFSET)?).tenure;
                 let factor = |one: &Owner| if one.tenure == slow { SLOW_FACTOR } else { 1 };
-                Input::Owner(silent.as_ref().map(|one| one.lease_us * factor(one)))
+                Input::Owner(former_owner.as_ref().map(|one| one.lease_us * factor(one)))
             }
             (Output::WriteOwner, Some(record)) => {
                 write(device, OWNER_OFFSET, record)?;
@@ -201,7 +207,8 @@ pub(crate) fn run_bid(
     }
 }
 
-/// Lets a test spare a debug build the watch of a whole lease, by creating the file `GLOCKWORK_OWNERSHIP_END`.
+/// In a debug build, a test can end the wait for a heartbeat early, by creating the file that `GLOCKWORK_TENURE_END`
+/// names.
 fn has_test_ended_ownership() -> bool {
     cfg!(debug_assertions)
         && env::var_os("GLOCKWORK_TENURE_END").is_some_and(|file| Path::new(&file).exists())
@@ -258,7 +265,7 @@ fn find_owner(
     match run_bid(&device, bid, record, pause, ask) {
         Ok(true) => Ok(None),
         Ok(false) => Ok(read_owner(&device)?.or(owner)),
-        // The device is reserved for other machines, and the command will remove their keys.
+        // The device is reserved for other hosts, and the command will remove their keys.
         Err(error) if error.raw_os_error() == Some(libc::EBADE) => Ok(None),
         Err(error) => Err(error),
     }

@@ -1,11 +1,14 @@
-//! A node's *clean-shutdown record*: a sector in which a leaving node attests that it has stopped writing, in case no
-//! lock server receives its *goodbye*, the message that closes its session.
+//! Writes and reads clean-shutdown records, which let a node stop without being fenced while the lock servers are
+//! unreachable.
 //!
-//! A node writes its session's number and nonce as its very last write. They prove that it has stopped, also on any
-//! copy of the volume. If the sector is overwritten or erased, the only cost is a fence.
+//! A node normally tells a lock server that it is closing its session. If that message does not arrive, the cluster
+//! must assume that the node may still write. So the node also writes its session's number and nonce to a sector of the
+//! volume, as its very last write. This record proves that the node has stopped writing, even if it is read from a copy
+//! of the volume. If the sector is overwritten or erased, the only consequence is an unnecessary fence.
 //!
-//! The sectors lie before the superblock, where gfs2 keeps nothing. A journal would not do: a node has released its
-//! journal before it says goodbye, and the fence would begin before a starting node had read all journals.
+//! The sectors lie before the superblock, where gfs2 stores nothing. The record cannot be kept in the node's journal,
+//! for two reasons: a node releases its journal before it closes its session, and the fence would begin before a
+//! starting node had read all journals.
 
 use std::io;
 
@@ -18,7 +21,7 @@ use super::{AlignedBuf, GuardedDevice, RawBuf, read_block};
 
 /// The first sector stays empty, because other programs look for partition tables there.
 const FIRST_OFFSET: u64 = SECTOR_BYTES as u64;
-/// The number of sectors for clean-shutdown record. A node uses the one at its journal's number modulo this count.
+/// The number of sectors for clean-shutdown records. A node uses the sector at its journal's number modulo this count.
 const SECTORS: usize = (SEAL_OFFSET - FIRST_OFFSET) as usize / SECTOR_BYTES;
 
 /// There is no checksum, because the cluster refuses a wrong nonce.
@@ -27,14 +30,14 @@ const MAGIC: &[u8; 16] = b"Glockwork left 1";
 /// Stops all other writes, then writes the attestation into the sector of `journal`. Fails at once without a lease, or
 /// if an earlier write may still arrive.
 pub(crate) fn write(device: &GuardedDevice, journal: usize, own: Attest) -> io::Result<()> {
-    let words = [
+    let record = [
         &MAGIC[..],
         &own.session.0.to_be_bytes(),
         &own.nonce.to_be_bytes(),
     ]
     .concat();
     let mut sector = AlignedBuf::new(SECTOR_BYTES);
-    sector[..words.len()].copy_from_slice(&words);
+    sector[..record.len()].copy_from_slice(&record);
     let (addr, len) = (sector.addr(), SECTOR_BYTES);
     let offset = FIRST_OFFSET + (journal % SECTORS * SECTOR_BYTES) as u64;
     device.stop_writes_with(offset, &[RawBuf { addr, len }])

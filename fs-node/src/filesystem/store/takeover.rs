@@ -1,15 +1,15 @@
 //! Decides whether a volume that looks unused may be taken over, by asking the lock servers about its nodes.
 //!
-//! Every node that uses a volume keeps writing a heartbeat to it, the *heartbeat* ([`fs_core::tenure`]). If the
-//! heartbeat has stopped, the nodes may be dead. But their writes may also be stuck in flight, and arrive later. Or
-//! this device is a copy, and the nodes write their heartbeats to the original. So live nodes are *challenged* to write
-//! a heartbeat now.
+//! Every node that uses a volume keeps writing a disk heartbeat to it ([`fs_core::tenure`]). A heartbeat that has
+//! stopped has three possible causes. The nodes may be dead. They may be alive, with writes that are stuck in flight
+//! and will arrive later. Or this device may be a copy, while the nodes write their heartbeats to the original. To tell
+//! these cases apart, the check *challenges* the live nodes to write a heartbeat now.
 //!
-//! | the servers know | this device is |
+//! | the lock servers know of | this device is |
 //! |---|---|
-//! | no node that is live or awaits its fence | free |
-//! | a node that writes a heartbeat when challenged, while the heartbeat on this device stays the same | a copy, and free |
-//! | nodes that are live or await their fence, but none that writes a heartbeat | in use |
+//! | no node that is live or waiting to be fenced | free |
+//! | a node that writes a heartbeat when challenged, while this device's heartbeat is unchanged | a copy, and free |
+//! | nodes that are live or waiting to be fenced, none of which writes a heartbeat | in use |
 
 use std::collections::BTreeMap;
 use std::io;
@@ -25,25 +25,25 @@ use tokio::time::sleep;
 use crate::filesystem::stop_points::stop_point;
 
 /// The lock that every node holds in PR, in the lockspace that a volume's nodes use to signal each other. A node
-/// answers a blocking callback for it by writing a heartbeat and then converting the lock.
+/// responds to a blocking callback for it by writing a heartbeat and then converting the lock.
 pub(crate) const RESOURCE: &str = "tenure";
 /// The flags of a trylock that sends that callback.
 pub(crate) const ASKING: RequestFlags = RequestFlags::NOQUEUE.union(RequestFlags::NOQUEUEBAST);
 
 /// How many conversions prove a new heartbeat. A node's first conversion may follow a heartbeat from before the
 /// request.
-const ANSWERS_NEEDED: u32 = 2;
+const RESPONSES_NEEDED: u32 = 2;
 /// The interval between two queries to the servers.
 const PAUSE: Duration = Duration::from_millis(100);
 
-/// The settings of this check. Besides the caller's servers, it asks those named in the volume's *owner sector*, which
-/// records the cluster that last used the volume.
+/// The settings of the check whether a volume without a heartbeat may be taken over. Besides the caller's servers, the
+/// check asks those named in the volume's *owner sector*, which records the cluster that last used the volume.
 #[doc(hidden)]
 #[derive(Clone, Debug, Default)]
 pub struct Silence {
     /// The caller's own servers.
     pub servers: Option<Servers>,
-    /// Whether the caller needs those servers anyway, so that the check fails if they do not answer.
+    /// Whether the caller needs those servers anyway, so that the check fails if they do not respond.
     pub must_answer: bool,
     pub tls: Option<Tls>,
     /// Whether the operator attests that dead nodes have stopped. Then only a live node without a heartbeat fails the
@@ -102,7 +102,7 @@ impl Silence {
                 }
                 Err(_) => return None,
                 Ok(nodes) => {
-                    // Once the servers have listed a node, a later failure to answer must not free the volume.
+                    // Once the servers have listed a node, a later failure to respond must not free the volume.
                     must_answer = true;
                     self.why_in_use(challenge, &nodes).await?
                 }
@@ -138,7 +138,7 @@ impl Silence {
                 "{name} has it mounted in {place} and is alive, but its device does not respond; its writes may still \
                  arrive, so repair its path to the disk, or power its host off"
             )),
-            // Without the right to request a heartbeat, trust the operator. Any other failure may be temporary.
+            // Without the permission to request a heartbeat, trust the operator. Any other failure may be temporary.
             Err(_) if self.is_vouched_for && challenge.is_denied().await => None,
             Err(error) => Some(format!(
                 "{name} is alive in {place}, but cannot be asked whether it uses this device: {error}"
@@ -191,14 +191,14 @@ pub fn process_name() -> String {
     format!("{host:.56}:{}", std::process::id())
 }
 
-/// Asks the nodes of a lockspace for heartbeats, and counts their answers.
+/// Asks the nodes of a lockspace for heartbeats, and counts their responses.
 struct Challenge<'a> {
     servers: &'a Servers,
     lockspace: &'a str,
     nodes: Option<Lockspace>,
-    /// The number of answers by master's epoch, session and lock. A new master forgets which locks had callbacks, which
-    /// would look like an answer. So each epoch counts from zero.
-    answers: BTreeMap<(u32, u64, u64), u32>,
+    /// The number of responses by master's epoch, session and lock. A new master forgets which locks had callbacks,
+    /// which would look like a response. So each epoch counts from zero.
+    responses: BTreeMap<(u32, u64, u64), u32>,
 }
 
 impl<'a> Challenge<'a> {
@@ -207,20 +207,20 @@ impl<'a> Challenge<'a> {
             servers,
             lockspace,
             nodes: None,
-            answers: BTreeMap::new(),
+            responses: BTreeMap::new(),
         }
     }
 
     /// Returns whether a node has completed a heartbeat since the first call. If not, sends the callback (again).
     ///
     /// The server marks a lock that has had a callback (`told`), and only a conversion clears the mark. So if the
-    /// previous call's trylock marked a lock, and the listing now shows no mark, that lock's node has answered.
+    /// previous call's trylock marked a lock, and the listing now shows no mark, that lock's node has responded.
     async fn is_met(&mut self) -> anyhow::Result<bool> {
         // The counts are stored again only if the trylock below fails, because only then has it marked the locks.
-        let before = std::mem::take(&mut self.answers);
+        let before = std::mem::take(&mut self.responses);
         let beside = nodes_lockspace(self.lockspace);
         let is_wanted = |one: &Resource| one.object.name.as_bytes() == RESOURCE.as_bytes();
-        let mut answers = BTreeMap::new();
+        let mut responses = BTreeMap::new();
         for resource in inspect::search(self.servers, &beside, is_wanted).await? {
             for lock in resource
                 .locks
@@ -228,14 +228,14 @@ impl<'a> Challenge<'a> {
                 .filter(|one| one.granted == Some(Mode::Pr))
             {
                 let key = (resource.epoch, lock.session, lock.lock);
-                let has_answered = u32::from(lock.told.is_none());
-                answers.insert(
+                let has_responded = u32::from(lock.told.is_none());
+                responses.insert(
                     key,
-                    before.get(&key).map_or(0, |count| count + has_answered),
+                    before.get(&key).map_or(0, |count| count + has_responded),
                 );
             }
         }
-        if answers.values().any(|&count| count >= ANSWERS_NEEDED) {
+        if responses.values().any(|&count| count >= RESPONSES_NEEDED) {
             return Ok(true);
         }
         let nodes = self.open(&beside).await?;
@@ -243,7 +243,7 @@ impl<'a> Challenge<'a> {
             .request(RESOURCE, Mode::Ex, ASKING, dlm_locks::Owner(0))
             .await
         {
-            Err(LockError::TryFailed) => self.answers = answers,
+            Err(LockError::TryFailed) => self.responses = responses,
             granted => drop(granted?),
         }
         stop_point("after-challenge");

@@ -1,6 +1,9 @@
-//! Counts a node's *unconfirmed* writes: those that the storage has neither confirmed nor refused. One may lie in
-//! a socket or a server, and arrive long after its call has failed or its process has ended. Only a fence stops it, so
-//! nobody may attest that its session has stopped writing. A write that has failed stays unconfirmed for good.
+//! Counts a node's *unconfirmed* writes, which the storage has neither completed nor rejected.
+//!
+//! An unconfirmed write may be waiting in a socket buffer or on a storage server, and can reach the disk long after its
+//! system call has failed or its process has ended. Only a fence stops such a write. So while the count is above zero,
+//! nobody may attest that the node's session has stopped writing. A write that has failed without a definite rejection
+//! stays unconfirmed forever.
 
 use std::fs::File;
 use std::os::fd::AsRawFd;
@@ -8,7 +11,7 @@ use std::sync::OnceLock;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::{io, ptr};
 
-/// The errors with which the kernel refuses to send a write, or which are the storage's own answer (`blk_errors`).
+/// The errors with which the kernel refuses to send a write, or which are the storage's own response (`blk_errors`).
 const REFUSALS: [i32; 13] = [
     libc::EBADF,
     libc::EFAULT,
@@ -68,7 +71,7 @@ impl UnconfirmedWrites {
         self.count().fetch_add(1, Ordering::SeqCst);
     }
 
-    pub(super) fn settle(&self) {
+    pub(super) fn confirm(&self) {
         self.count().fetch_sub(1, Ordering::SeqCst);
     }
 
@@ -76,7 +79,7 @@ impl UnconfirmedWrites {
         self.begin();
         let result = write();
         if !result.as_ref().is_err_and(may_arrive) {
-            self.settle();
+            self.confirm();
         }
         result
     }

@@ -1,9 +1,14 @@
-//! Runs operations that change the volume, and adds each to the journal atomically.
+//! Runs the operations that change the volume, and adds each operation to the journal atomically.
 //!
-//! An operation holds the glocks of its inodes, but does not know its resource groups in advance. It runs with the
-//! groups held so far. If it needs another, it fails without effect and runs again with that group. Groups are locked
-//! in address order: before waiting for one, a task releases all higher ones. So no task waits for a glock inside a
-//! transaction, and no two nodes wait for each other's groups.
+//! An operation holds the glocks of its inodes, but it does not know in advance which resource groups it will need.
+//! Locking a group in the middle of a transaction could deadlock, so the operation is retried instead:
+//!
+//! 1. The operation runs with the groups that it holds so far.
+//! 2. If it needs another group, it fails without any effect.
+//! 3. The task locks that group, and runs the operation again.
+//!
+//! Groups are locked in address order: before a task waits for a group, it releases all groups at higher addresses. So
+//! no task waits for a glock inside a transaction, and no two nodes wait for each other's groups.
 
 mod groups;
 mod quotas;

@@ -1,6 +1,9 @@
-//! The counts of blocks and inodes that `statfs` reports. As in gfs2, each node counts its allocations and frees
-//! locally, and *publishes* them: it adds them to the global counts periodically and when it leaves. If a node dies,
-//! the node that replays its journal adds its counts.
+//! Maintains the counts of blocks and inodes that `statfs` reports.
+//!
+//! Updating the global counts for every allocation would make all nodes contend for one lock. So, as in gfs2, each node
+//! counts its allocations and frees locally. It *publishes* its local counts (adds them to the global counts)
+//! periodically and when it unmounts. If a node dies, the node that replays its journal publishes the dead node's
+//! counts.
 
 use std::time::Duration;
 

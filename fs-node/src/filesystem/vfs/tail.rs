@@ -1,7 +1,12 @@
-//! Zeroes the space past the end of a file: the rest of its last block, and preallocated blocks.
+//! Zeroes the space past EOF: the rest of a file's last block, and its preallocated blocks.
 //!
-//! An append writes there before its size is committed, so after a crash those bytes can be anything. An operation that
-//! extends the file over bytes that it does not write must zero them first.
+//! That space can contain stale data. For example:
+//!
+//! 1. An append writes its data past EOF.
+//! 2. The node crashes before the new size is committed, so the file keeps its old size.
+//! 3. A later truncation extends the file, which would expose the data of the lost append instead of zeros.
+//!
+//! So an operation that extends a file over bytes that it does not write must zero those bytes first.
 
 use std::ops::Range;
 

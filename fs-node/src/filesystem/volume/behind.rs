@@ -1,15 +1,17 @@
 //! Write-behind: a queue of file data in front of the device, for writes that bypass the node's page cache.
 //!
-//! To its users, the queue looks like a device with a volatile cache. A read or write waits for the queued bytes that
-//! it overlaps, and a flush for all earlier ones. So the journal's flush before each header also puts the data of new
-//! blocks before their commit, and the last write to a freed block before its reuse.
+//! Sending each small write to the device separately would be slow, so the queue collects and merges writes. To its
+//! users, the queue looks like a device with a volatile write cache. A read or write waits for the queued bytes that it
+//! overlaps, and a flush waits for all bytes that were queued before it. The journal flushes the device before it
+//! writes each header. That flush therefore also ensures that the data of new blocks is written before their allocation
+//! is committed, and that the last write to a freed block completes before the block is reused.
 //!
-//! A *run* is a range of consecutive bytes that belongs to one file. Background threads write long runs at once. Short
-//! runs stay queued, so that adjacent writes can be merged into them, until enough have gathered for a batch. A thread
-//! that waits for runs writes them itself, so an `fsync` wakes no other thread.
+//! A *run* is a range of consecutive bytes that belongs to one file. Background threads write long runs immediately.
+//! Short runs stay queued, so that adjacent writes can be merged into them, until there are enough short runs for a
+//! batch. A thread that has to wait for runs writes them itself, so an `fsync` need not wake another thread.
 //!
-//! Direct I/O goes past the queue, but leaves a *claim* in it. All that would wait for a run waits for a claim too, so
-//! the transfer needs no holder of its file's glock, which would keep allocations in that file waiting.
+//! Direct I/O bypasses the queue, but enters a *claim* on its byte range. Every operation that would wait for a run
+//! also waits for a claim. So the transfer need not hold its file's glock, which would block allocations in that file.
 
 use std::io;
 use std::ops::Range;

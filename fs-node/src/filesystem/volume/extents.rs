@@ -1,10 +1,13 @@
-//! Caches the block maps of large files as extents, which take a small part of the memory of their indirect blocks. A
-//! *leaf* is an indirect block that points to data.
+//! Caches the block maps of large files as extents, like ext4's extent status tree.
 //!
-//! A file's extents are valid under its glock (cluster lock), and go with it. A transaction drops those that it changes.
+//! gfs2 maps a file with indirect blocks, which have one pointer for each data block. Extents describe the same map in
+//! a small fraction of the memory. In this file, a *leaf* is an indirect block that points to data.
 //!
-//! A short request adds extents only if it has to read the device. Random writes into a hole have their leaves in the
-//! block cache anyway, and would pay for one more extent with each block.
+//! A file's extents are valid while the node has the file's glock, and are dropped with the glock. A transaction drops
+//! the extents that it changes.
+//!
+//! A short request adds extents to the cache only if it has to read the device. Otherwise, random writes into a hole
+//! would add one extent for each block without any benefit, since their leaves are in the block cache anyway.
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;

@@ -1,10 +1,12 @@
-//! The I/O driver for the journal's state machine, [`fs_core::gfs2::journal::Log`].
+//! Performs the I/O for the journal's state machine, [`fs_core::gfs2::journal::Log`]. The state machine decides what to
+//! write and in which order, and tracks the effects.
 //!
-//! A *flush* commits the current *batch* of operations to the journal. A *write-back* later writes committed blocks *in
-//! place*, which means to their own addresses on the volume.
+//! A change reaches the volume in two stages. A *flush* commits the current *batch* of operations to the journal.
+//! Later, a *write-back* (a checkpoint, in ext4's terms) writes the committed blocks *in place*, which means to their
+//! own addresses on the volume.
 //!
-//! The state machine decides what to write and in which order, and tracks the effects. This file does the writing. One
-//! flush runs at a time. Threads that need a flush meanwhile all share the next one.
+//! Only one flush runs at a time. All threads that need a flush in the meantime share the next flush, as in a
+//! database's group commit.
 
 use std::collections::BTreeSet;
 use std::io;

@@ -1,7 +1,8 @@
 //! A mounted gfs2 volume: its blocks, its journal, and the location of file data.
 //!
-//! Callers hold the necessary glocks (cached cluster locks), and nothing here waits for one. So the work before a
-//! glock's release ([`Volume::sync_for_release`]) can always proceed.
+//! Before a node releases a glock (a cached cluster lock), it must write back the changes that it made under that glock
+//! ([`Volume::sync_for_release`]). That work could deadlock if it needed another glock. So nothing in this module waits
+//! for a glock, and callers must already hold the glocks that they need.
 //!
 //! This file and `log.rs` import each other because the journal is part of the volume's block cache: a read looks in
 //! the journal for a block's newest version, and a flush writes through the volume's device.

@@ -1,14 +1,18 @@
-//! The volume's *shape* as this node knows it: its size, resource groups and journals. All three only grow.
+//! Tracks the volume's *shape* as this node knows it: its size, resource groups and journals. Another node can increase
+//! all three while the volume is mounted, but they never shrink.
 //!
-//! A node that adds groups holds the glock (cluster lock) of `rindex`, the index of groups, in EX. So while a node has
-//! that glock cached, it knows all groups. After it has lost the glock, the node is *in doubt*: it accepts pointers to
-//! any block of the device beyond its last group, which lets it read without waiting. Before it needs such a block's
-//! group, it takes the glock and *catches up*: it reads the index again.
+//! A node that adds resource groups holds the glock of `rindex`, the index of groups, in EX. So a node knows all groups
+//! as long as it has that glock cached. For example:
 //!
-//! The journals are read without a glock, because a replay cannot wait for one. [`fs_core::gfs2::journal::add`] keeps
-//! them readable at all times.
+//! 1. Node A grows the volume, so node B has to release the glock of `rindex`.
+//! 2. B is now *in doubt*. It accepts pointers to any block of the device beyond its last known group, so it can read
+//!    files without waiting for the glock.
+//! 3. Before B needs the group of such a block, it takes the glock and *catches up*: it reads the index again.
 //!
-//! This file and `mod.rs` import each other because the shape is part of the volume, and is read through it.
+//! The list of journals is read without a glock, because a replay cannot wait for a glock.
+//! [`fs_core::gfs2::journal::add`] keeps the journals readable at all times.
+//!
+//! This file and `mod.rs` import each other because the shape is part of the volume, and is read through the volume.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};

@@ -1,6 +1,8 @@
-//! Finishes a direct write as Linux's gfs2 does if it makes no progress: as a buffered write that copies straight from
-//! the buffer's pages, and retries without a limit. [`BufferedWrite`] has the rules, and explains how two nodes
-//! livelock in them. Only the policy `nofault` under `--hold-rule gfs2` gets here.
+//! Reproduces the fallback of Linux's gfs2 for a direct write that makes no progress. The write is finished as a
+//! buffered write, which copies straight from the buffer's pages and retries without a limit.
+//!
+//! [`BufferedWrite`] has the rules, and explains how two nodes can livelock under them. This code runs only for the
+//! policy `nofault` with `--hold-rule gfs2`.
 
 use dlm_locks::{GlockName, State};
 use fs_core::direct_io::Access;

@@ -1,9 +1,12 @@
-//! One *pass* of a direct I/O: locks the *target* (the file that is read or written), transfers a part of the buffer,
-//! and releases all locks.
+//! Runs one *pass* of a direct I/O. A pass locks the *target* (the file that is read or written), transfers a part of
+//! the buffer, and releases all its locks.
 //!
-//! The buffer may be mapped from other files, whose glocks the pass then needs too. A [`LockSet`] is the state machine
-//! that decides, by the task's *policy*, how to take them without deadlock. This file carries out its actions. A
-//! *piece* is a part of the buffer in one kind of memory, and a *bounced* piece is copied through a buffer of the node.
+//! The buffer may be mapped from other files, and the pass then needs their glocks too. Taking those glocks carelessly
+//! could deadlock with another node. A [`LockSet`] is the state machine that decides how to take them, according to the
+//! task's policy. This file executes the state machine's actions.
+//!
+//! The buffer is divided into *pieces*, each of which lies in one kind of memory. A *bounced* piece is copied through a
+//! bounce buffer that belongs to the node.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

@@ -1,5 +1,8 @@
-//! The checks of a [`GuardedDevice`] for a transfer that no thread waits for. They are those of any read or write, but
-//! none of them waits or repeats: if one would have to, the caller uses the device's ordinary calls instead.
+//! The checks of a [`GuardedDevice`] for an asynchronous transfer.
+//!
+//! An ordinary read or write may wait in its checks, for example for the renewal of the lease, and it may be retried.
+//! An asynchronous transfer has no thread that could wait. So this file makes the same checks, but never waits or
+//! retries. If a check would have to, the caller falls back to the device's ordinary blocking calls.
 
 use std::io;
 use std::os::fd::AsRawFd;
@@ -14,7 +17,7 @@ use crate::filesystem::store::reservations::KeyGuard;
 use crate::filesystem::store::temporary::Request;
 use crate::filesystem::store::unconfirmed::may_arrive;
 
-/// The right to make one transfer behind the superblock. It must last until that has ended.
+/// Permission for one transfer in the area after the superblock. The caller must keep it until the transfer has ended.
 pub(crate) struct IoPermit {
     device: Arc<GuardedDevice>,
     offset: u64,
@@ -33,7 +36,7 @@ struct Write {
 }
 
 impl GuardedDevice {
-    /// Returns a pass for a transfer between `buffer` and byte `offset`, unless that would have to wait.
+    /// Returns a permit for a transfer between `buffer` and byte `offset`, unless that would have to wait.
     pub(crate) fn try_permit(
         self: &Arc<Self>,
         offset: u64,
@@ -112,7 +115,7 @@ impl IoPermit {
 impl Drop for IoPermit {
     fn drop(&mut self) {
         if self.write.as_ref().is_some_and(|it| !it.may_arrive) {
-            self.device.unconfirmed.iter().for_each(|it| it.settle());
+            self.device.unconfirmed.iter().for_each(|it| it.confirm());
         }
     }
 }

@@ -28,7 +28,7 @@ pub(super) enum Shortcut {
 
 /// Whether each shortcut works. `None` before its trial.
 #[derive(Default)]
-pub(super) struct Verdicts([Mutex<Option<bool>>; 2]);
+pub(super) struct TrialResults([Mutex<Option<bool>>; 2]);
 
 impl GuardedDevice {
     /// Fails with `EOPNOTSUPP` if the caller has to do without the shortcut.
@@ -54,8 +54,8 @@ impl GuardedDevice {
     }
 
     fn offers(&self, shortcut: Shortcut) -> io::Result<bool> {
-        let mut verdict = locked(&self.shortcuts.0[shortcut as usize]);
-        if let Some(works) = *verdict {
+        let mut result = locked(&self.shortcuts.0[shortcut as usize]);
+        if let Some(works) = *result {
             return Ok(works);
         }
         let mut works = false;
@@ -65,7 +65,7 @@ impl GuardedDevice {
         if !works {
             tracing::info!(command = ?shortcut, "this command does not work on the device; not using it");
         }
-        Ok(*verdict.insert(works))
+        Ok(*result.insert(works))
     }
 
     fn passes_trial(&self, shortcut: Shortcut) -> io::Result<bool> {

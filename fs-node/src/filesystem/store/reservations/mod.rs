@@ -1,4 +1,4 @@
-//! Fencing by SCSI or NVMe persistent reservations: the disk refuses writes from a machine whose key was removed. This
+//! Fencing by SCSI or NVMe persistent reservations: the disk rejects writes from a host whose key was removed. This
 //! module does the device I/O and locking, and [`fs_core::reservations`] makes the decisions.
 
 mod kernel;

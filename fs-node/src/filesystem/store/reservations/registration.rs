@@ -1,10 +1,12 @@
-//! A node's SCSI or NVMe persistent reservation key, and the fencing of other nodes by removing their keys.
-//! [`fs_core::reservations`] has the rules. A *volume ownership* is a cluster's exclusive use of the volume
-//! ([`fs_core::tenure`]). The first node starts one by winning a *bid*, and all nodes keep it with *heartbeats*,
-//! which are periodic writes to one sector.
+//! Registers a node's SCSI or NVMe persistent reservation key, and fences other nodes by removing their keys.
+//! [`fs_core::reservations`] has the rules.
 //!
-//! From before it registers until its session ends, a node holds a lock with its key's name in the nodes' lockspace
-//! ([`nodes_lockspace`]). So a key whose lock is free belongs to no live node of the cluster, and never will again.
+//! The first node of a cluster registers its key, bids for ownership of the volume ([`fs_core::tenure`]), and fences
+//! all other hosts if it wins. Later nodes register their keys alongside the existing keys.
+//!
+//! To remove stale keys, a node must know which keys are still in use. So each node holds a lock that is named after
+//! its key, in the nodes' lockspace ([`nodes_lockspace`]), from before it registers until its session ends. A key whose
+//! lock is free therefore belongs to no live node of the cluster, and never will again.
 
 use std::io;
 use std::sync::{Arc, Mutex, OnceLock, PoisonError, RwLock};
@@ -24,7 +26,7 @@ use crate::filesystem::store::temporary::{is_temporary, retry_while_temporary, t
 /// node may rely on the list of keys meanwhile.
 const REMOVING: &str = "removing keys";
 
-/// How long a node waits for its machine's former session to end, before its caller decides whether to go on.
+/// How long a node waits for its host's former session to end, before its caller decides whether to go on.
 const PREDECESSOR_MAX: Duration = Duration::from_secs(60);
 
 /// How long a disk may keep executing a command whose reply was lost.
@@ -102,13 +104,13 @@ impl Registration {
         })
     }
 
-    /// Registers the node's key before its bid, because the bid is a write. The key replaces this machine's former
-    /// keys, and no node is fenced. The volume must have no live node.
+    /// Registers the node's key before its bid, because the bid is a write. The key replaces this host's former keys,
+    /// and no node is fenced. The volume must have no live node.
     pub(crate) async fn enter(&self) -> io::Result<()> {
         self.register(async |_| Ok(())).await
     }
 
-    /// Fences all other machines, once the node has won its bid.
+    /// Fences all other hosts, once the node has won its bid.
     pub(crate) async fn take(&self) -> io::Result<()> {
         let taking = self.ask(|paths| reservations::reserve_alone(paths, self.key));
         taking.await?;
@@ -116,8 +118,8 @@ impl Registration {
         Ok(())
     }
 
-    /// Registers alongside the volume ownership's other nodes. The error is temporary if this machine's previous node
-    /// has not ended yet.
+    /// Registers alongside the cluster's other nodes. The error is temporary if this host's previous node has not ended
+    /// yet.
     pub(crate) async fn join(&self) -> io::Result<()> {
         self.register(async |key| self.await_end(key).await).await?;
         self.fence(None).await?;
@@ -125,7 +127,7 @@ impl Registration {
         Ok(())
     }
 
-    /// Registers in place of this machine's keys, if `may_replace` accepts each of them.
+    /// Registers in place of this host's keys, if `may_replace` accepts each of them.
     async fn register(&self, may_replace: impl AsyncFn(Key) -> io::Result<()>) -> io::Result<()> {
         let (mut former, mut is_refused) = (Vec::new(), false);
         // A path that was down during one search shows its key only in the next.
@@ -151,7 +153,7 @@ impl Registration {
     }
 
     /// Waits until the session that owns `key` ends. A session that does not end is not fenced yet, or belongs to
-    /// another machine with the same identity.
+    /// another host with the same identity.
     async fn await_end(&self, key: Key) -> io::Result<()> {
         match timeout(PREDECESSOR_MAX, self.nodes.lock(lock_of(key), Mode::Pr)).await {
             Ok(ended) => ended.map(drop).map_err(io::Error::other),
@@ -192,8 +194,7 @@ impl Registration {
             .get_or_init(|| (Instant::now(), Mutex::default()));
     }
 
-    /// Checks that the reservation still exists, if a check is due. The volume ownership's heartbeats trigger this on
-    /// an idle node too.
+    /// Checks that the reservation still exists, if a check is due. Disk heartbeats trigger this on an idle node too.
     fn watch(&self) {
         let Some((origin, watch)) = self.watch.get() else {
             return;

@@ -1,5 +1,7 @@
-//! Finds and locks the gfs2 resource groups in which an operation allocates or frees blocks. The operation's *goal* is
-//! the block that it wants to allocate near.
+//! Finds and locks the gfs2 resource groups in which an operation allocates or frees blocks.
+//!
+//! Waiting for a group that another node holds is slow, so the search for free space runs in several passes, and begins
+//! with trylocks. An operation's *goal* is the block near which it wants to allocate.
 
 use std::time::Duration;
 

@@ -1,5 +1,7 @@
-//! Reads the headers and bitmaps of gfs2 resource groups in bulk: to check a group's consistency, once for as long as its
-//! blocks stay cached, and to let the searches for space and for unlinked inodes skip the groups that have none.
+//! Reads the headers and bitmaps of gfs2 resource groups in bulk, because reading them block by block would be slow.
+//!
+//! The reads serve two purposes. A group's consistency is checked once, and the check stays valid while the group's
+//! blocks are cached. And the searches for free space and for unlinked inodes can skip the groups that contain none.
 
 use std::ops::Range;
 
