@@ -35,9 +35,9 @@ fn a_cluster_in_containers_starts_survives_faults_and_is_removed() {
     assert!(status.success(), "{status}");
 }
 
-/// Has Compose create two containers without their image, and starts neither. The base images are a mock, in which
-/// cargo copies `true` and most other build tools are `true`. The variables only keep the names apart from other
-/// clusters.
+/// Has Compose create two containers without their image, and starts neither. The base images are replaced by a mock
+/// image, in which cargo copies `true` and most other build tools are `true`. The variables only keep the names apart
+/// from other clusters.
 const BUILD: &str = r#"
 compose() { if docker compose version >/dev/null 2>&1; then docker compose "$@"; else docker-compose "$@"; fi; }
 tools=$0 name=glockwork-compose-$$

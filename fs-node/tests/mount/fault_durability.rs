@@ -1,9 +1,11 @@
-//! The *test* tests durability: three nodes write during random faults, and no acknowledged change may be lost. A
-//! *expected state* outside the volume records the changes, an *injector* causes the faults, and a *finding* is a
-//! violation.
+//! The durability test: three nodes write to one volume during random faults, and no acknowledged change may be lost.
 //!
-//! A *stage* is the test cluster, and a node's *life* is one run of its daemon. `GLOCKWORK_LONG=1` injects 200 faults,
-//! and cuts the power 100 times. `GLOCKWORK_SEED=7` repeats the faults of a run, though not its timing.
+//! The volume itself cannot show what is missing from it, so the test records each acknowledged change outside the
+//! volume, in the `ExpectedState`. The `Injector` causes the faults, and each violation is reported as a *finding*.
+//! `Stage` is the test cluster, and a node's *life* is one run of its daemon.
+//!
+//! `GLOCKWORK_LONG=1` injects 200 faults, and simulates 100 power failures. `GLOCKWORK_SEED=7` repeats the faults of a
+//! run, though not their timing.
 
 mod availability;
 mod disk;

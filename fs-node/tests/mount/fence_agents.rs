@@ -116,7 +116,7 @@ fn a_running_server_reports_an_agent_that_fails_and_a_session_without_a_table() 
 }
 
 /// Runs `try-fence` for the first of these `[[fence]]` tables, each an agent and its options, and returns its status
-/// and output. `TOOL` in a table becomes the path of the script `tool`, a mock for `ipmitool` or the like.
+/// and output. `TOOL` in a table becomes the path of the script `tool`, a mock of `ipmitool` or the like.
 fn trial(tool: &str, tables: &[(&str, &str)]) -> (Option<i32>, String) {
     let dir = tempfile::tempdir().unwrap();
     let (script, config) = (dir.path().join("tool"), dir.path().join("server.toml"));

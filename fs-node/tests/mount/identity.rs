@@ -1,6 +1,6 @@
 //! Tests that a volume belongs to one cluster, and a lockspace to one volume. The volume's first sectors record its
-//! owning cluster, and mounted nodes write *heartbeats* (heartbeats) there. Another cluster may take a volume over
-//! after a lease without heartbeats, unless its nodes need a fence. [`fs_core::tenure`] has the protocol.
+//! owning cluster, and mounted nodes write disk heartbeats there. Another cluster may take a volume over after a lease
+//! without heartbeats, unless its nodes need a fence. [`fs_core::tenure`] has the protocol.
 
 use std::fs::{self, File};
 use std::os::unix::fs::FileExt;

@@ -1,4 +1,5 @@
-//! Tests which users may send a node *orders*: `dlm` commands that change it. A *stage* is a test cluster.
+//! Tests which users may send node commands, the `dlm` commands that change what a running node does. `Stage` is the
+//! test cluster.
 
 use std::fs;
 use std::os::unix::fs::PermissionsExt;
@@ -39,13 +40,13 @@ fn is_refused(stage: &Stage, user: u32, line: &str) {
 fn another_user_may_look_at_roots_mount_and_change_nothing() {
     let Some(stage) = stage() else { return };
     let one = stage.mount("one", &["--quota", "on"]);
-    for order in [
+    for node_command in [
         "dlm node withdraw one",
         "dlm node set-quota one --user 7 --limit 4k",
         "dlm node store one fail",
         "dlm workload --seconds 1",
     ] {
-        is_refused(&stage, NOBODY, order);
+        is_refused(&stage, NOBODY, node_command);
     }
     for look in [
         "dlm node list",
@@ -71,13 +72,13 @@ fn a_node_obeys_its_own_user_and_root() {
     command.args("./fs-node mount --foreground --name one --quota on volume one".split(' '));
     fs::create_dir(stage.path("one")).unwrap();
     let mut daemon = command.spawn().unwrap();
-    let order = "dlm node set-quota one --user 7 --limit 1g";
+    let node_command = "dlm node set-quota one --user 7 --limit 1g";
     until("the node obeys its user", || {
         assert_eq!(daemon.try_wait().unwrap(), None);
-        succeeds(&mut command_of(&stage, 1234, order))
+        succeeds(&mut command_of(&stage, 1234, node_command))
     });
-    run(&mut command_of(&stage, 0, order));
-    is_refused(&stage, NOBODY, order);
+    run(&mut command_of(&stage, 0, node_command));
+    is_refused(&stage, NOBODY, node_command);
     daemon.kill().unwrap();
     daemon.wait().unwrap();
 }

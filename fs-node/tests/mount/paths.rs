@@ -1,8 +1,8 @@
 //! Tests paths, open directories and the working directory while another node, or this one, renames and removes names.
 //! A *site* is one directory seen through two mounts. Even *sides* (threads) use one mount, odd sides the other.
 //!
-//! A *mock* is a lookup reply with a moved file's attributes under another inode number. The daemon gives one if
-//! the real inode would mislead the kernel in a concurrent rename. [`fs_core::kernel_names`] and
+//! An *alias inode* is a lookup reply with a moved file's attributes under another inode number. The daemon returns an
+//! alias inode if the real inode would mislead the kernel in a concurrent rename. [`fs_core::kernel_names`] and
 //! [`fs_core::kernel_places`] have the daemon's rules.
 
 use std::collections::BTreeSet;
@@ -468,7 +468,7 @@ fn a_moved_file_gets_a_link_while_a_call_waits_in_its_old_directory() {
     });
 }
 
-/// The kernel has no old name to move here, so only the end of the listing can spare the second attempt a mock.
+/// The kernel has no old name to move here, so only the end of the listing can spare the second attempt an alias inode.
 #[test]
 fn a_moved_directory_is_found_while_a_call_waits_in_its_old_parent() {
     if !has_root("only root may remount") {
@@ -571,7 +571,8 @@ fn a_rename_that_succeeds_has_moved_its_file() {
     on_two_mounts(pass_back_and_forth);
 }
 
-/// The lookups must not return mocks: the kernel updates an open directory's path only if it gets the real inode.
+/// The lookups must not return alias inodes: the kernel updates an open directory's path only if it gets the real
+/// inode.
 #[test]
 fn an_open_directory_follows_its_renames_on_either_node() {
     on_two_mounts(|site| {

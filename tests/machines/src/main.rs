@@ -1,9 +1,9 @@
 //! Counts the instructions of this crate's benchmark workloads (the lock table and other pure state machines) under
 //! valgrind, and compares them with the baseline in `instructions.json`.
 //!
-//! Timings are unreliable on a busy host, but instruction counts are the same in every run. The cost of one
-//! *iteration*, an iteration of a workload, comes from the difference between runs of N and 2N iterations, so that
-//! process startup and exit cancel out.
+//! Timings are unreliable on a busy host, but instruction counts are the same in every run. The cost of one iteration
+//! of a workload comes from the difference between runs of N and 2N iterations, so that process startup and exit cancel
+//! out.
 
 use std::collections::BTreeMap;
 use std::path::Path;

@@ -9,7 +9,7 @@
 //! temporary buffer before or after the pass, so the pass does not need its lock.
 //!
 //! A `Successor` builds the model's next state. Each task has a stack of steps, so the steps of a later call to `then`
-//! run first. A *site* is one node's side of one lock. A `InjectedBug` is a deliberate bug that the checker must find.
+//! run first. A *site* is one node's side of one lock. An `InjectedBug` is a deliberate bug that the checker must find.
 
 use fs_core::direct_io::{Access, Action, Direction, Event, LockSet, Policy, Why};
 use fs_core::limits::PAGE_BYTES;

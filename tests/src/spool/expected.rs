@@ -1,8 +1,10 @@
 //! The expected state of the files in the spool workload, a test in which filesystem nodes write files and are killed.
 //!
-//! The [`ExpectedState`] holds the state that nodes reported as durable, which must survive a crash. The [`Board`]
-//! holds the state that every reader must see, in a file beside the volume that all processes share. A `Slot`
-//! identifies a file, a *cell* is one page of it, and a cell's *generation* grows with every write.
+//! A killed node loses its memory, so the expected state is kept outside the nodes, in two places. The
+//! [`ExpectedState`] holds the state that nodes have reported as durable, which must survive a crash. The [`Board`]
+//! holds the state that every reader must see. It is a file next to the volume, which all processes share.
+//!
+//! A `Slot` identifies a file, and a *cell* is one page of a file. A cell's *generation* increases with every write.
 
 use std::collections::BTreeMap;
 use std::fs::{self, OpenOptions};

@@ -4,7 +4,7 @@
 //! A *clerk* is a thread that is the only writer of a few files, which all nodes read. Every word of a file identifies
 //! its origin ([`content`]). A clerk posts on the [`Board`], a file outside the volume, the state that others must see
 //! from now on, and prints on standard output the state that must survive a crash ([`Report`]). The parent process
-//! records that in a [`ExpectedState`].
+//! records that in an [`ExpectedState`].
 //!
 //! Both records outlive a killed node. The workloads of `dlm workload` keep theirs in the node's memory, so they cannot
 //! tell whether the data that a killed node had synced has survived.

@@ -39,7 +39,7 @@ impl Death {
 
         let (stranger, glocks) = cluster.block_on(join(cluster, survivor.lockspace()));
         let journal = thread::scope(|threads| {
-            // The request is queued, so it heartbeats the survivor's try.
+            // The request is queued, so it wins against the survivor's trylock.
             let waits = threads.spawn(|| glocks.lock(journal_request(1)));
             until("the stranger waits", || cluster.status().waiting == 1);
             let fails = victim.fail_store(StoreFault::Fail, None);

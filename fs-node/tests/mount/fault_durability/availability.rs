@@ -1,17 +1,19 @@
-//! Tests availability: three hosts, each with a lock server and a mount, recover from every fault without an operator.
-//! No program may see an error unless its node was declared dead or its host went down. A *injector* injects *rounds*
-//! of faults, and checks that the healthy hosts work meanwhile. A *test* checks each recovery, and the *expected state*
-//! records acknowledged writes and violations.
+//! The availability test: three hosts, each with a lock server and a mount, must recover from every fault without an
+//! operator. No program may see an error, unless its node was declared dead or its host went down.
 //!
-//! Together, the three tests meet each kind of fault once. `GLOCKWORK_LONG=1` injects 67 faults into each, and
-//! `GLOCKWORK_FAULTS` sets another number. `GLOCKWORK_SEED=7` repeats the faults of a run, though not its timing.
+//! The `Injector` injects faults in rounds, and checks that the healthy hosts keep working meanwhile. After each round,
+//! `checker.rs` checks the recovery. The `ExpectedState` records acknowledged writes and violations.
 //!
-//! A run with such a number is *strict*, and needs the machine for itself. The servers have their default lease, and a
-//! healthy host must be served within two session leases and the fence, and must never die. Other runs give the
-//! servers a lease of a second, and a healthy host a minute, for which the fault stays.
+//! Together, the three tests inject each kind of fault once. `GLOCKWORK_LONG=1` injects 67 faults in each test, and
+//! `GLOCKWORK_FAULTS` sets another number. `GLOCKWORK_SEED=7` repeats the faults of a run, though not their timing.
 //!
-//! `GLOCKWORK_STRETCH` is for a slow machine, and such a run is never strict. A value of 3 triples the leases and the
-//! faults' lengths, but not the time to recover.
+//! If `GLOCKWORK_LONG` or `GLOCKWORK_FAULTS` sets the number of faults, the run is *strict*, and needs an otherwise
+//! idle computer. In a strict run, the lock servers have their default lease. A healthy host must be served within two
+//! session leases plus the duration of the fence, and must never be declared dead. In other runs, the servers have a
+//! lease of one second, and a healthy host must be served within a minute, during which the fault stays in place.
+//!
+//! `GLOCKWORK_STRETCH` is for slow computers, and a run that uses it is never strict. For example, a value of 3 triples
+//! the leases and the durations of the faults, but not the time that is allowed for recovery.
 
 mod checker;
 mod faults;

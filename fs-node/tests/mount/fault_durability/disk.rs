@@ -1,7 +1,10 @@
-//! Simulates a shared disk with a volatile cache, for the power-cut tests. Before each write, a node appends the bytes
-//! that it replaces to a file in `records`, after four numbers: the flushes so far, time, offset and length (see
-//! `store/fault_injection/unflushed.rs`). The size of the file `flushes` counts the flushes. A power cut restores some
-//! of the bytes replaced since the last flush.
+//! Simulates a shared disk with a volatile write cache, for the power failure tests.
+//!
+//! A real power failure loses some of the writes since the last flush. To imitate that, the nodes keep an undo log.
+//! Before each write, a node appends an entry to a file in the directory `records`. The entry consists of four numbers
+//! (the count of flushes so far, the time, the offset and the length), followed by the bytes that the write replaces.
+//! See `store/fault_injection/unflushed.rs`. The size of the file `flushes` is the count of flushes. A simulated power
+//! failure restores some of the bytes that were replaced since the last flush.
 
 use std::cmp::Reverse;
 use std::fs::{self, File};

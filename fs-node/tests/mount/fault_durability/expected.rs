@@ -1,11 +1,13 @@
-//! The *expected state* of the durability tests. It changes files through a mount, records outside the volume which
-//! changes were acknowledged as durable, and later compares the files with that record. A mismatch is a *finding*.
+//! The expected state of the files in the durability tests. `ExpectedState` changes files through a mount, and records
+//! outside the volume which changes were acknowledged as durable. Later it compares the files with that record, and
+//! reports each mismatch as a *finding*.
 //!
-//! A file consists of sectors, each filled with a *stamp*, a number that no other sector has ever had. So a wrong
-//! sector tells which write it came from. The stamp 0 is that of a hole.
+//! Each sector of a file is filled with a *stamp*, a number that no other sector has ever had. So a wrong sector shows
+//! which write it came from. A hole has the stamp 0.
 //!
-//! A *slot* is a pair of file names, with the expected contents under each. A file is renamed only to its slot's other
-//! name, so each slot can be checked by itself. A parameter `name` is 0 or 1, and selects one of the two names.
+//! A *slot* is a pair of file names, with the expected contents under each name. A file is renamed only to the other
+//! name of its slot, so each slot can be checked independently. A parameter `name` is 0 or 1, and selects one of the
+//! two names.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, File};

@@ -1,6 +1,9 @@
-//! The faults that the durability test injects into nodes, servers and devices, in an order that a seed chooses. To
-//! *strike* is to inject a fault. Meanwhile writer threads record their changes in the *expected state*, whose *batch*
-//! is a set of small files that can be dirtied at once. A node's *life* is one run of its daemon.
+//! The faults that the durability test injects into nodes, lock servers and devices, in an order that depends on a
+//! seed.
+//!
+//! Meanwhile, writer threads record their changes in the `ExpectedState`. Some faults must hit a node during a long
+//! write-back, so they first dirty the expected state's *batch*, a set of small files. A node's *life* is one run of
+//! its daemon.
 
 use std::hint::spin_loop;
 use std::num::NonZero;
@@ -73,10 +76,11 @@ pub(super) const ROUND: usize = KINDS.len();
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Fault {
     kind: Kind,
-    /// Which node or server it strikes.
+    /// Which node or server the fault affects.
     victim: usize,
     length: Duration,
-    /// How long the writers work before it. If `None`, it strikes while the cluster recovers from the last fault.
+    /// How long the writers work before the fault. If `None`, the fault is injected while the cluster recovers from the
+    /// last fault.
     calm: Option<Duration>,
 }
 
@@ -123,7 +127,7 @@ impl Drop for Stopped<'_> {
 }
 
 impl Injector<'_> {
-    /// Strikes, and tries again if the victim has failed by itself just then, or its write-back was missed.
+    /// Injects the fault, and tries again if the victim has failed by itself just then, or its write-back was missed.
     pub(super) fn inject_fault(&self, fault: Fault) {
         if let Some(calm) = fault.calm {
             self.await_progress();
@@ -228,13 +232,13 @@ impl Injector<'_> {
     /// Tests that a node which loses its locks in the middle of a write-back writes nothing afterwards.
     ///
     /// The victim dirties the batch. Another node then reads one of those files, which makes the victim write all their
-    /// inodes back. The fault strikes after the first few. Returns false if it has missed the write-back.
+    /// inodes back. The fault is injected after the first few. Returns false if it has missed the write-back.
     fn inject_write_back(&self, fault: Fault, life: &Life) -> bool {
         let (node, name) = (&self.nodes[fault.victim], &life.name);
         let others = [1, 2].map(|step| (fault.victim + step) % self.nodes.len());
         let stops = matches!(fault.kind, Kind::StopInWriteBack);
-        // A slow device leaves time to strike. `writes` is the number of device writes to wait for. The write-back
-        // begins after five: four for a journal commit, and one for a heartbeat.
+        // A slow device leaves time to inject the fault. `writes` is the number of device writes to wait for. The
+        // write-back begins after five: four for a journal commit, and one for a heartbeat.
         let (delay_ms, writes) = if stops { (100, 7) } else { (SLOW_WRITE_MS, 2) };
         if self.expected.rewrite_batch(&life.mount.dir).is_err()
             || !self.dlm(&format!(

@@ -1,4 +1,5 @@
-//! Runs fsx on the disk that forgets (`disk.rs`), and cuts the power in the middle of a second run.
+//! Runs fsx on the simulated disk with a volatile write cache (`disk.rs`), and simulates a power failure in the middle
+//! of a second run.
 
 use std::fs;
 use std::process::Stdio;

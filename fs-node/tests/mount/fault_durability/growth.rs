@@ -1,5 +1,6 @@
-//! A scenario of the durability test: while threads write on the mounts, the volume gains space and journals, and the
-//! node that does this work is killed. The `Injector` injects the faults, and a node's *life* is one run of its daemon.
+//! A scenario of the durability test. While threads write through the mounts, one node adds space and journals to the
+//! volume, and is killed during that work. The `Injector` injects the faults, and a node's *life* is one run of its
+//! daemon.
 
 use std::io;
 use std::process::Stdio;

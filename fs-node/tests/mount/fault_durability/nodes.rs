@@ -1,5 +1,5 @@
-//! A node of the durability test, in which three nodes write to one volume during random faults. It has its own loop
-//! device, and mounts the volume again whenever its mount has failed.
+//! One of the three nodes that write to a volume in the durability test. Each node has its own loop device, and mounts
+//! the volume again whenever its mount has failed.
 
 use std::os::unix::process::ExitStatusExt;
 use std::path::{Path, PathBuf};

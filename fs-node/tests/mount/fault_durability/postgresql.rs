@@ -1,6 +1,8 @@
-//! Runs PostgreSQL on a mount whose node is declared dead again and again. It may crash and recover, but must keep each
-//! commit that it has acknowledged. Its buffers are small, so its backends write pages that another process syncs much
-//! later. `GLOCKWORK_LONG=1` cuts the node off 20 times, and stops its daemon 10 times.
+//! Runs PostgreSQL on a mount whose node is repeatedly declared dead. PostgreSQL may crash and recover, but it must
+//! keep every commit that it has acknowledged.
+//!
+//! Its buffers are configured to be small, so its backends write pages that another process syncs much later.
+//! `GLOCKWORK_LONG=1` disconnects the node 20 times, and stops its daemon 10 times.
 
 use std::collections::BTreeSet;
 use std::fs;

@@ -1,8 +1,10 @@
-//! Tests durability: cuts the power of all nodes and their simulated disk at once, repeatedly, while threads write.
-//! After each cut the volume must match the *expected state*, the record of acknowledged changes; a mismatch is a
-//! *finding*. A node's *life* is one run of its daemon, and `Disk::drop_cache(n)` undoes n eighths of the unflushed
-//! writes. The *test* is this family of tests, and its *injector* injects the faults. The expected state's *ends* are
-//! files that get appends just before a cut.
+//! Tests durability through power failures. While threads write, the test repeatedly cuts the power of all nodes and of
+//! their simulated disk at once. After each power failure, the volume must match the `ExpectedState`, which records the
+//! acknowledged changes. Each mismatch is reported as a *finding*.
+//!
+//! `Disk::drop_cache(n)` undoes n eighths of the unflushed writes. The expected state's *ends* are files that are
+//! appended to just before a power failure. The `Injector` injects the faults, and a node's *life* is one run of its
+//! daemon.
 
 use std::fs::{self, File};
 use std::io::{self, Write};

@@ -1,8 +1,10 @@
-//! Judges programs that live through a rejoin of their mount (`survivor.py`). They keep descriptors, mappings, working
-//! directories and file handles, create and overwrite until they get an error, and sync late through new descriptors.
-//! Another node creates files meanwhile, and each file's bytes name their owner.
+//! Tests programs that keep running while their mount rejoins the cluster (`survivor.py`).
 //!
-//! `GLOCKWORK_LONG=1` goes through 100 rejoins. `GLOCKWORK_SEED=7` repeats a run's faults, though not its timing.
+//! The programs keep file descriptors, mappings, working directories and file handles across the rejoin. They create
+//! and overwrite files until they get an error, and sync them later through new descriptors. Meanwhile another node
+//! creates files. The contents of each file identify its owner, so a write to the wrong file is detected.
+//!
+//! `GLOCKWORK_LONG=1` runs 100 rejoins. `GLOCKWORK_SEED=7` repeats the faults of a run, though not their timing.
 
 use std::fs;
 
@@ -37,7 +39,7 @@ enum Habit {
     Stores,
 }
 
-/// The node `one`, which the faults strike.
+/// The node `one`, into which the faults are injected.
 pub(super) struct Victim<'a> {
     stage: &'a Stage,
     pub(super) mount: Mounted,

@@ -1,4 +1,6 @@
-//! The deliberate bugs of the model for page cache coherence. `mod.rs` and `node.rs` define the terms.
+//! The bugs that tests can inject into the model of page cache coherence. A model check that passes means little unless
+//! it would fail on a wrong implementation, so the checker must find each of these bugs. `mod.rs` and `node.rs` define
+//! the terms.
 
 /// A deliberate bug in the driver, which the checker must find.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]

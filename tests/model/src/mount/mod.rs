@@ -9,7 +9,7 @@
 //! | `kernel.rs` | the kernel's pages, write-back and invalidation |
 //! | `program.rs` | system calls, loads and stores |
 //! | `node.rs`, `volume.rs` | one node, whose threads carry out the machine's outputs |
-//! | `injected_bug.rs` | their deliberate bugs |
+//! | `injected_bug.rs` | the bugs that tests inject into them |
 //! | `search.rs` | the exhaustive check, and random walks |
 //! | `life.rs` | one such node through the end of its session and the rejoin, with the real machine for that |
 //!

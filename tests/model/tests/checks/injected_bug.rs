@@ -1,5 +1,5 @@
-//! Injects deliberate bugs (*injected bugs*) into scenarios (*worlds*) of direct-I/O locking. The model checker must
-//! then report a deadlock, or a page that is pinned or cached without its lock.
+//! Tests that the model checker can find bugs in the locking of direct I/O. Each test injects a bug into a scenario (a
+//! *world*). The checker must then report a deadlock, or a page that is pinned or cached without its lock.
 
 use fs_core::direct_io::{Access, Direction, Policy};
 use glockwork_model::properties::{NO_DEADLOCK, NO_STALE_PAGE, PINS_UNDER_LOCKS};

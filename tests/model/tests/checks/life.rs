@@ -1,5 +1,5 @@
 //! Model-checks a FUSE mount through outages, the end of its session or its daemon, and the rejoin. A *scene* is the
-//! calls of one program, and a *injected bug* a deliberate bug.
+//! calls of one program. An `InjectedBug` is a deliberate bug that the checker must find.
 
 use glockwork_model::mount::life::Call::{Fsync, Lock, Store, Unlock, Write};
 use glockwork_model::mount::life::{Call, InjectedBug, Scene, check};

@@ -1,5 +1,5 @@
 //! Model-checks that the page caches of one file stay coherent under the FUSE mounts of two nodes. A *scene* is the
-//! programs and settings to check, and a *injected bug* is a deliberate bug in the FUSE daemon.
+//! programs and settings to check, and an `InjectedBug` is a deliberate bug in the FUSE daemon.
 //!
 //! The daemon keeps the file's lock while its kernel caches pages (the *loan*), until another node *recalls* it. If a
 //! cached page may lack a write's bytes, the daemon invalidates it (a *repair*).

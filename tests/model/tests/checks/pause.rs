@@ -1,6 +1,6 @@
 //! Model-checks one file under the FUSE mounts of two nodes, while node 0 *pauses*: its lease runs out, and it waits
 //! until its session resumes or is declared dead. It must drop its kernel's pages (a *sweep*), and lose no data if it
-//! resumes. A *scene* is the programs to check, and a *injected bug* a deliberate bug. Offsets count *cells* (half
+//! resumes. A *scene* is the programs to check, and an `InjectedBug` is a deliberate bug. Offsets count *cells* (half
 //! pages).
 //!
 //! A node has a *loan* while it keeps the file's cluster lock for its kernel's cached pages. In a scene, `outages` is

@@ -43,7 +43,7 @@ fn the_kernel_follows_moved_directories_through_all_pairs_of_calls() {
     println!("{states} states");
 }
 
-/// Each injected bug removes one rule from the FUSE daemon, and the checker must then find a fault.
+/// Each injected bug removes one rule from the FUSE daemon, and the checker must then find a violation.
 #[test]
 fn each_rule_for_moved_directories_is_needed() {
     let mut beside_a_rename = scene(&[&[Stat(2)], &[Rename(1, 1)]]);

@@ -1,5 +1,5 @@
 //! Model-checks that no system call uses a stale `i_size`, under the FUSE mounts of two nodes. A *scene* is the
-//! programs to check, and a *injected bug* a deliberate bug. Sizes count *cells*, small parts of a page.
+//! programs to check, and an `InjectedBug` is a deliberate bug. Sizes count *cells*, small parts of a page.
 //!
 //! If another node changes a file's size, this node's kernel still has the old one. So the FUSE daemon delays its
 //! answers to requests until it has *corrected* the kernel's size. It raises the size with a notification (`Raise`). It

@@ -13,7 +13,7 @@
 //! - A session ended that held or wanted PW or EX. The servers remove (*purge*) a dead session's locks only later, and
 //!   may grant its pending requests until then.
 //! - The resource's *slot* (hash partition) lost its master. The next master recovers the slot from the locks that the
-//!   sessions report (*claim*), and a value that no session can attest for becomes invalid.
+//!   sessions report (*claim*), and a value that no session can confirm becomes invalid.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -1,8 +1,8 @@
-//! Deliberate bugs that the cluster simulator's checkers must find. The real server and session contain no injected bug
-//! code, so each bug is imitated by altering their inputs or outputs.
+//! The bugs that tests inject into the cluster simulator, to prove that its checkers can find them. The real server and
+//! session contain no code for these bugs, so the simulator imitates each bug by altering their inputs or outputs.
 //!
-//! Several bugs concern failover. A *slot* is a hash partition of the resources. If its master is lost, the clients
-//! report (*claim*) their locks to the next master, and the slot's *epoch* grows.
+//! Several bugs concern failover. Resources are hashed into *slots*, each of which has one master. If a master is lost,
+//! the clients report (*claim*) their locks to the next master, and the slot's *epoch* increases.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -62,7 +62,7 @@ const TOO_LONG_US: u64 = 600_000;
 /// The client that claims no held lock under `ClaimsNothing`.
 const FORGETFUL_CLIENT: ProcessId = ProcessId(3);
 
-/// Applies injected bug to a server.
+/// Injects a bug into a server.
 #[derive(Clone, Debug)]
 pub(super) struct ServerBug {
     bug: Option<InjectedBug>,
@@ -184,7 +184,7 @@ impl ServerBug {
     }
 }
 
-/// Applies injected bug to a client.
+/// Injects a bug into a client.
 #[derive(Clone, Debug)]
 pub(super) struct ClientBug {
     bug: Option<InjectedBug>,

@@ -1,6 +1,6 @@
-//! The checks of the availability test. After each *round* (one or more faults that the `Injector` injects), the three
-//! hosts must recover, and a fault must explain each error of their programs and each *death* of a lock session.
-//! Violations go into the `ExpectedState`.
+//! The checks that the availability test makes after each round of one or more faults. All three hosts must recover.
+//! Each error that a program saw, and each session that was declared dead, must be explained by an injected fault.
+//! Violations are recorded in the `ExpectedState`.
 
 use std::cell::LazyCell;
 use std::collections::{BTreeMap, BTreeSet};

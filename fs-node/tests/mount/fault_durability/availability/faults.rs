@@ -1,5 +1,5 @@
-//! The faults that the availability test injects into a cluster of three hosts, each with a lock server and a mount. To
-//! *strike* is to inject a fault. A *round* is one or more faults, after which the test checks the recovery.
+//! The faults that the availability test injects into a cluster of three hosts, each with a lock server and a mount.
+//! The faults are grouped into *rounds* of one or more, and the test checks the recovery after each round.
 
 use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::SeqCst;
@@ -85,14 +85,14 @@ const KINDS: [(Kind, u64, u64, &[Fence]); 17] = [
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Fault {
     pub(super) kind: Kind,
-    /// The host that it strikes, or at which it begins.
+    /// The host that the fault affects, or at which it begins.
     victim: usize,
     length: Duration,
     /// How the network is cut, if this fault cuts it.
     cut: Cut,
     /// Whether all hosts' disks are slow or hang.
     all_disks: bool,
-    /// The time before it strikes.
+    /// The delay before the fault is injected.
     calm: Duration,
     /// For each direction of a link that fails, whether its packets are lost.
     directions: [bool; 2],
@@ -169,8 +169,8 @@ pub(super) fn lease() -> Duration {
     stretched(LEASE_MS)
 }
 
-/// Draws `count` faults, or by default one of each kind that `KINDS` lists for `fence`. Within a round, a fault strikes
-/// while the cluster recovers from the last one.
+/// Draws `count` faults, or by default one of each kind that `KINDS` lists for `fence`. Within a round, a fault is
+/// injected while the cluster recovers from the last one.
 pub(super) fn draw(random: &mut StdRng, fence: Fence, count: Option<usize>) -> Vec<Vec<Fault>> {
     let mut kinds: Vec<_> = KINDS
         .into_iter()
@@ -232,7 +232,7 @@ pub(super) struct Injector<'a> {
 }
 
 impl Injector<'_> {
-    /// Strikes, and returns when the fault is over. Fails if a command that is part of the fault fails.
+    /// Injects the fault, and returns when it is over. Fails if a command that is part of the fault fails.
     pub(super) fn inject_fault(&self, fault: Fault) -> Result<(), String> {
         let Fault { victim, length, .. } = fault;
         let (cluster, host) = (self.cluster, &self.cluster.hosts[victim]);

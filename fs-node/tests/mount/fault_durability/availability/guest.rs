@@ -1,5 +1,5 @@
-//! Tests that a virtual machine whose disk is an image file on a mount sees no I/O error and loses no data while a
-//! network outage cuts all three hosts of the cluster off from each other.
+//! Tests a virtual machine whose disk is an image file on a mount. The guest must see no I/O error and lose no data
+//! while a network partition separates all three hosts of the cluster from each other.
 
 use std::fs::File;
 use std::path::PathBuf;

@@ -1,5 +1,5 @@
-//! Checks that the programs of the availability test work during a fault, on the *healthy* hosts: those that run, and
-//! reach a majority of the servers.
+//! Checks that the availability test's programs keep working on the healthy hosts during a fault. A host is *healthy*
+//! if it is running and can reach a majority of the lock servers.
 
 use std::sync::atomic::Ordering::SeqCst;
 use std::thread::sleep;

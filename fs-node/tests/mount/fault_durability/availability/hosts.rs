@@ -1,5 +1,6 @@
-//! Simulates the three hosts of the availability test, each with a lock server and a mount. A host does only what a
-//! machine does without an operator: it boots if it has power, and restarts a daemon as our systemd units say.
+//! Simulates the three hosts of the availability test, each with a lock server and a mount. The test must show that
+//! recovery needs no operator, so a simulated host does only what a real host does automatically: it boots if it has
+//! power, and it restarts a daemon as our systemd units specify.
 
 use std::io::Write;
 use std::os::unix::fs::PermissionsExt;

@@ -1,5 +1,5 @@
-//! The simulated network of the availability test, which can cut hosts off. It has a network namespace for each of
-//! three hosts, and one for the switch between them. None is connected to the outside.
+//! The simulated network of the availability test, which can be partitioned. Each of the three hosts has a network
+//! namespace, and a fourth namespace contains the switch between them. No namespace is connected to the outside.
 
 use std::ffi::OsStr;
 use std::fs;

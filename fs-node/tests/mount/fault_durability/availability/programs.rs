@@ -1,6 +1,8 @@
 //! The two programs that each simulated host runs in the availability test: a writer that shares its files with the
-//! other hosts, and a database. They are threads, because the *expected state*, which makes and records their writes,
-//! has to outlive them. If their host goes down, their calls fail and they start anew.
+//! other hosts, and a database.
+//!
+//! The programs are threads rather than processes, because they write through the `ExpectedState`, which records their
+//! writes and has to outlive them. If their host goes down, their calls fail and the programs restart.
 
 use std::fs::File;
 use std::io;

@@ -1,6 +1,8 @@
-//! Tests that the simulator's checkers find each deliberate bug, under a suitable fault plan (`PlanKind`) and mix of
-//! operations (`Workload`). To *claim* is to report one's locks to a new master. A *paused* client has outlived its
-//! lease.
+//! Tests that the simulator's checkers find each injected bug, given a suitable fault plan (`PlanKind`) and mix of
+//! operations (`Workload`).
+//!
+//! In these tests, a client *claims* its locks when it reports them to a new master. A *paused* client is still running
+//! although its lease has expired.
 
 use glockwork_sim::cluster::PlanKind::{
     Breaks, ClientAway, LateMessages, Masters, Restarts, Split,
