@@ -165,7 +165,7 @@ rolling_from() {
     share one two three
 }
 
-walk() {
+random() {
     end_cluster
     new_host four
     on four 'apt install ./glockwork-*.deb' >/dev/null 2>&1

@@ -391,7 +391,7 @@ mend() {
     await one 'dlm status | grep ^HEALTHY'
 }
 
-verdict() {
+health() {
     local host
     on two 'fs-node freeze --timeout 200 /dev/mapper/shared'
     mend 'is frozen' one 'fs-node thaw /dev/mapper/shared'
