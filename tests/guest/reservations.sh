@@ -178,7 +178,7 @@ test_commands() {
     mount_node b $two
     shows $one '^key' 2
     if grep 'has no fence' /run/a.log; then false; fi
-    refused 'one node on a machine' fs-node mount $one /mnt/c
+    refused 'only one node per host' fs-node mount $one /mnt/c
     refused 'it is mounted' fs-node reservations --clear --endpoints 127.0.0.1:7170 $map
     for word in --on --off --clear; do refused 'has it mounted' fs-node reservations $word --no-cluster-check $map; done
 
@@ -422,7 +422,7 @@ test_nvme() {
 clear_nvme() { nvme resv-release "$1" -n 1 --rrela=1 --crkey="$(fs-node reservations "$1" | awk '/^key/ { print $2 }')"; }
 
 test_availability() {
-    GLOCKWORK_STRETCH=1 GLOCKWORK_FAULTS=${faults:?} run_mount_test availability::a_cluster_without_a_fence_comes_back
+    GLOCKWORK_STRETCH=1 GLOCKWORK_FAULT_COUNT=${faults:?} run_mount_test availability::a_cluster_without_a_fence_comes_back
 }
 
 test_durability() { run_mount_test no_acknowledged_byte_is_lost_under_any_fault; }

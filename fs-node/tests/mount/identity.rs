@@ -247,7 +247,7 @@ fn missing_heartbeats_allow_no_takeover_while_a_node_waits_for_its_disk() {
     save(&stage, &one, "before");
     let stop = stage.stop_at(&one, &["before-beat"]);
     stop.await_arrival();
-    let hangs = |said: String| assert!(said.contains("device does not answer"), "{said}");
+    let hangs = |said: String| assert!(said.contains("device does not respond"), "{said}");
     let (stage, endpoints) = (&stage, second.endpoints());
     thread::scope(|scope| {
         scope.spawn(|| hangs(refusal(stage, "label", "volume", &["--lockspace", "other"])));

@@ -240,7 +240,7 @@ fn an_embedded_node_that_stops_without_servers_reports_its_losses_and_restarts_w
         drop(task);
         let said = node.stop().unwrap_err().to_string();
         assert!(
-            said.contains("could not save: the latest changes"),
+            said.contains("could not flush: the latest changes"),
             "{said}"
         );
     });

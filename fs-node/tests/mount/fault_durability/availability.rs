@@ -5,9 +5,9 @@
 //! `checker.rs` checks the recovery. The `ExpectedState` records acknowledged writes and violations.
 //!
 //! Together, the three tests inject each kind of fault once. `GLOCKWORK_LONG=1` injects 67 faults in each test, and
-//! `GLOCKWORK_FAULTS` sets another number. `GLOCKWORK_SEED=7` repeats the faults of a run, though not their timing.
+//! `GLOCKWORK_FAULT_COUNT` sets another number. `GLOCKWORK_SEED=7` repeats the faults of a run, though not their timing.
 //!
-//! If `GLOCKWORK_LONG` or `GLOCKWORK_FAULTS` sets the number of faults, the run is *strict*, and needs an otherwise
+//! If `GLOCKWORK_LONG` or `GLOCKWORK_FAULT_COUNT` sets the number of faults, the run is *strict*, and needs an otherwise
 //! idle computer. In a strict run, the lock servers have their default lease. A healthy host must be served within two
 //! session leases plus the duration of the fence, and must never be declared dead. In other runs, the servers have a
 //! lease of one second, and a healthy host must be served within a minute, during which the fault stays in place.
@@ -63,8 +63,8 @@ fn run_test(fence: Fence) {
     let random = |stream: usize| {
         StdRng::seed_from_u64(seed ^ ((stream as u64) << 32) ^ ((fence as u64) << 40))
     };
-    let given = env::var("GLOCKWORK_FAULTS").ok();
-    let given = given.map(|count| count.parse().expect("GLOCKWORK_FAULTS is a number"));
+    let given = env::var("GLOCKWORK_FAULT_COUNT").ok();
+    let given = given.map(|count| count.parse().expect("GLOCKWORK_FAULT_COUNT is a number"));
     let count = given.or_else(|| is_long().then_some(67));
     let rounds = faults::draw(&mut random(0), fence, count);
     let is_strict = count.is_some() && faults::stretch().is_none();

@@ -329,7 +329,11 @@ impl Drop for Cluster<'_> {
         if !thread::panicking() {
             return;
         }
-        let kept = format!("glockwork-judge-{:?}-{}", self.fence, std::process::id());
+        let kept = format!(
+            "glockwork-availability-{:?}-{}",
+            self.fence,
+            std::process::id()
+        );
         let kept = env::temp_dir().join(kept);
         let _ = fs::create_dir(&kept);
         for log in self.stage.logs() {
