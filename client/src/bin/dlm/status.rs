@@ -310,7 +310,7 @@ fn write_text(
         let silent = all.filter(|one| one.is_live() && one.is_silent()).count();
         let live = status.sessions.len().saturating_sub(dead + silent);
         let silent = if silent > 0 {
-            format!("{silent} silent, ")
+            format!("{silent} unresponsive, ")
         } else {
             String::new()
         };
