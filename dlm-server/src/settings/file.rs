@@ -431,9 +431,9 @@ mod tests {
 
     #[test]
     fn the_error_for_an_unknown_key_names_its_documentation() {
-        assert!(mistakes("colour = 1")[0].ends_with("docs/servers.md lists all"));
+        assert!(mistakes("colour = 1")[0].ends_with("docs/servers.md lists them all"));
         let found = mistakes("[[access]]\nname = 'a'\ncolour = 1");
-        assert!(found[0].ends_with("docs/access.md lists all"));
+        assert!(found[0].ends_with("docs/access.md lists them all"));
     }
 
     #[test]
