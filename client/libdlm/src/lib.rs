@@ -34,7 +34,7 @@ const NAME_BYTES_MAX: usize = 64;
 
 /// The version of the kernel's interface since Linux 3.19. With an older one, lvmlockd works around a kernel bug.
 const VERSION: [u32; 3] = [6, 0, 2];
-/// The node id that programs use for their own computer. It is the same on every computer.
+/// The node id that programs use for their own host. It is the same on every host.
 const NODE: c_int = 1;
 
 fn set_errno(errno: Errno) {

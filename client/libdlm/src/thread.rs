@@ -18,7 +18,7 @@ use crate::status_block;
 pub(crate) struct Dispatcher(AtomicPtr<Running>);
 
 struct Running {
-    /// A child process inherits this struct but not the thread, so it holds the id of the process that has the thread.
+    /// The id of the process that runs the thread. A child process inherits this struct, but not the thread.
     process: u32,
     thread: JoinHandle<()>,
     shared: Arc<Shared>,

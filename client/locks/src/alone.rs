@@ -1,4 +1,4 @@
-//! The driver (event loop) of a session without servers, for a filesystem that only one computer mounts. It answers
+//! The driver (event loop) of a session without servers, for a filesystem that only one host mounts. It serves requests
 //! from a lock table in this process. No other session can get the locks, so there is no lease.
 
 use std::collections::BTreeMap;
@@ -175,7 +175,7 @@ impl LocalDriver {
         }
         let command = self.taken.commands.pop_front();
         self.shared.taken(command.iter().len());
-        // Only the drop of the last handle ends the wait without a command.
+        // The wait ends without a command only if the last handle was dropped.
         command.unwrap_or(Command::Close)
     }
 

@@ -196,8 +196,8 @@ impl Asts {
     /// # Errors
     /// [`LockError::QueueFull`], [`LockError::InFlight`] or [`LockError::SessionLost`].
     pub async fn barrier(&self, lockspace: &Lockspace) -> Result<(), LockError> {
-        // A purge follows all earlier operations to every master of our locks. No task has this id, so it removes
-        // nothing.
+        // A purge is sent to every master of our locks, after all earlier operations. No task has this owner id, so the
+        // purge removes nothing.
         let kind = EverywhereKind::PurgeOrphans {
             lockspace: lockspace.id,
             owner: Some(Owner(u64::MAX)),

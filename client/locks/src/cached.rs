@@ -132,7 +132,7 @@ impl CachedLock {
     }
 
     /// Takes the lock if that is possible without waiting. It also fails if another session only caches the lock; that
-    /// session is asked to release it, so a later try may succeed.
+    /// session is asked to release it, so a later trylock may succeed.
     ///
     /// # Errors
     /// [`LockError::TryFailed`], and as [`CachedLock::lock`].
@@ -283,7 +283,7 @@ struct Names {
 struct Entry {
     resource: ResourceName,
     hooks: Arc<CacheHooks>,
-    /// Set when the last handle is dropped. Keeps the table alive for the server's answers until the glock is freed.
+    /// Set when the last handle is dropped. Keeps the table alive for the server's replies until the glock is freed.
     unused: Option<Glocks>,
 }
 
@@ -350,7 +350,7 @@ impl Objects for Names {
             _ => None,
         };
         drop(entries);
-        // The closures may own anything, even cached locks.
+        // The closures may own anything, even cached locks, so drop them outside the mutex.
         drop(gone);
     }
 }

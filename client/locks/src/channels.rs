@@ -40,7 +40,7 @@ const LATE_US_MAX: u64 = 1_000_000;
 #[derive(Clone, Copy)]
 enum Health {
     Untried,
-    /// The last call was answered.
+    /// The last call got a reply.
     Healthy,
     /// All calls have timed out since this time.
     LateSince(Tick),
@@ -51,7 +51,7 @@ pub(crate) struct Connection {
     keepalives: Keepalives,
     dialer: Dialer,
     tls: Option<Tls>,
-    /// Attempts at a plain link since the last one that got an answer or a refusal.
+    /// The number of attempts to open a plain link since the server last accepted or refused one.
     silent_links: AtomicU32,
     joiner: Arc<Joiner>,
 }
@@ -65,14 +65,16 @@ pub(crate) struct Joiner {
     pub(crate) pauses: bool,
 }
 
-/// After this many silent attempts at a plain link, the next stream tries gRPC: a proxy may swallow the preface.
+/// After this many attempts to open a plain link without a response, the next stream tries gRPC, because a proxy may be
+/// discarding the link's preface.
 const SILENT_LINKS_MAX: u32 = 2;
 
 /// Set this environment variable to `grpc` to use no plain link.
 const LINK_VARIABLE: &str = "GLOCKWORK_LINK";
 
 impl Connection {
-    /// Returns the origin for gRPC requests, which this server relays if they have another `target`.
+    /// Returns the origin URI for gRPC requests. If `target` is another server, this server relays the requests to the
+    /// target.
     pub(crate) fn origin(&self, target: Option<&Endpoint>) -> Uri {
         target.map_or_else(Uri::default, |target| {
             relay::origin(target, &self.joiner.name)
@@ -112,7 +114,7 @@ impl Channels {
         }
     }
 
-    /// Returns the connection to a server. An unreachable server shows only when the connection is used.
+    /// Returns the connection to a server. An unreachable server is detected only when the connection is used.
     ///
     /// # Errors
     /// [`ConnectError::Endpoint`] if a server has named an invalid address.
@@ -139,7 +141,7 @@ impl Channels {
         Ok(connection)
     }
 
-    /// Records a call's result, and drops a connection that has stopped answering.
+    /// Records a call's result, and drops a connection that has become unresponsive.
     pub(crate) fn record_result<T>(
         &mut self,
         now: Tick,
@@ -162,14 +164,14 @@ impl Channels {
     }
 }
 
-/// Why a call has no answer.
+/// Why a call has no reply.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum CallFailure {
-    /// No answer came in time.
+    /// The call timed out.
     Late,
-    /// The transport failed, or the answer was invalid.
+    /// The transport failed, or the reply was invalid.
     Failed(String),
-    /// The certificate lacks a right. All servers have the same rules, so no other one is asked.
+    /// The certificate lacks a permission. All servers have the same access rules, so no other server is asked.
     Denied(String),
 }
 
@@ -187,7 +189,8 @@ pub(crate) async fn call(
     target: Option<&Endpoint>,
     call: Call,
 ) -> Result<CallAnswer, CallFailure> {
-    // A stream of keepalives ends with its server, so it needs the check only when it opens.
+    // A stream of keepalives ends when its server stops, so the server's cluster id needs to be checked only when the
+    // stream opens.
     if target.is_some() || !matches!(call, Call::KeepAlive { .. }) {
         check_cluster(&to.channel, to.tls.as_ref()).await?;
     }
@@ -257,8 +260,8 @@ type KeepaliveStream = (mpsc::Sender<KeepAliveRequest>, Streaming<KeepAliveReply
 /// Sends keepalives over a stream that stays open. A server without that service gets one call for each keepalive.
 #[derive(Default)]
 struct Keepalives {
-    /// A stream on which every request was answered. A keepalive takes it out and puts it back only with its answer,
-    /// so **no keepalive gets the answer to an earlier one**, which would make the lease too long.
+    /// A stream on which every request has got its reply. A keepalive takes the stream out, and puts it back only after
+    /// its own reply, so **no keepalive gets the reply to an earlier keepalive**, which would make the lease too long.
     idle: Mutex<Option<Box<KeepaliveStream>>>,
     by_calls: AtomicBool,
 }

@@ -37,7 +37,7 @@ pub struct ConnectOptions {
 pub enum Beginning {
     /// Joins as a new session. An `Attest` is the proof that an earlier session cannot have written anything.
     Join(Option<Attest>),
-    /// Continues a session that an earlier process has saved.
+    /// Continues a session whose state an earlier process has stored.
     Resume(Box<SavedSession>),
 }
 
@@ -55,15 +55,15 @@ pub struct Terms {
 /// A session with a cluster of lock servers. Clones share the session.
 ///
 /// The session ends with [`Client::close`], when the last clone and everything created from it is dropped, or when its
-/// lease expires. It survives servers that fail or restart. By its own clock it ends before the cluster gives its locks
-/// away. It never rejoins by itself: connect again.
+/// lease expires. It survives servers that fail or restart. The client measures the lease with its own clock, and ends
+/// the session before the cluster grants its locks to other sessions. It never rejoins automatically: connect again.
 #[derive(Clone)]
 pub struct Client {
     pub(crate) session: Arc<Session>,
     servers: Arc<Servers>,
     id: SessionId,
     nonce: u128,
-    /// Stands in for the servers if the session has none.
+    /// The local lock table that replaces the servers if the session has none.
     table: Option<LocalTable>,
 }
 
@@ -101,8 +101,8 @@ pub fn is_expired(client: &Client) -> bool {
     client.session.shared.is_expired()
 }
 
-/// Asks the leader whether an operator has evicted this session, which may have ended long ago. Waits for as long as no
-/// leader answers. Returns `None` if the cluster cannot tell: its leader is of an earlier version, or denies the call.
+/// Asks the leader whether an operator has evicted this session, which may have ended long ago. Waits until a leader
+/// replies. Returns `None` if the leader is of an earlier version, or denies the call.
 pub async fn was_evicted(client: &Client) -> Option<bool> {
     match client.table {
         Some(_) => Some(false),
@@ -220,16 +220,17 @@ impl Client {
         })
     }
 
-    /// Returns why a server last denied this session a lockspace, with the certificate and the right that it lacks.
+    /// Returns why a server last denied this session a lockspace. The error names the certificate and the missing
+    /// permission.
     #[must_use]
     pub fn denial(&self) -> Option<ConnectError> {
         let why = self.session.shared.denial.borrow().clone()?;
         Some(ConnectError::Tls { why })
     }
 
-    /// Ends the session without a goodbye and releases nothing. Use it if the data under the locks cannot be left
-    /// consistent. When the lease expires, the cluster fences the session, has its journals replayed, and only then
-    /// releases its locks. Every holder gets `why` in its error.
+    /// Ends the session without notifying the cluster, and releases nothing. Use it if the data under the locks cannot
+    /// be left consistent. When the lease expires, the cluster fences the session, has its journals replayed, and only
+    /// then releases its locks. Every holder gets `why` in its error.
     pub fn abandon(&self, why: &str) {
         let why = why.to_owned();
         self.session.send(Command::Abort { why });
@@ -286,7 +287,8 @@ impl Client {
         self.session.send(Command::Close);
         let mut sent = self.counters().operations_sent;
         while timeout(CLOSE_MAX, self.session.ended()).await.is_err() {
-            // The goodbye may be queued behind a million unlocks, and a program that exits without it is fenced.
+            // The request that closes the session may be queued behind a million unlocks. Wait for it, because a
+            // program that exits without closing its session is fenced.
             let before = std::mem::replace(&mut sent, self.counters().operations_sent);
             if sent - before < crate::limits::STEPS_AT_ONCE_MAX as u64 {
                 tracing::debug!(target: "dlm_client::connect", "the cluster did not confirm the session's end in time");

@@ -1,6 +1,6 @@
-//! The clock by which a client session measures its lease. It keeps running while the process is stopped, while the
-//! computer is suspended and, if that can be measured, while a hypervisor pauses the computer. All of that counts
-//! against the lease.
+//! The clock by which a client session measures its lease. The lease also expires while the client is not running. So
+//! this clock keeps counting while the process is stopped, while the host is suspended and, if that can be measured,
+//! while a hypervisor pauses the host.
 
 use std::io;
 use std::pin::Pin;
@@ -19,7 +19,7 @@ use tokio::net::unix::pipe;
 /// jump.
 const SLEEP_US_MAX: u64 = 200_000;
 
-/// Returns the time, in microseconds since the machine was started.
+/// Returns the time, in microseconds since the host booted.
 #[inline]
 pub(crate) fn now() -> Tick {
     Tick(glockwork_clock::holder_us())
@@ -62,7 +62,7 @@ impl Alarm {
             return Ok(());
         }
         let at = if glockwork_clock::can_jump() && at > now().plus(SLEEP_US_MAX) {
-            // Align the wakeups, so that all sessions on a machine share one.
+            // Align the wakeups, so that all sessions on a host wake together.
             at.min(Tick((now().0 + 1).next_multiple_of(SLEEP_US_MAX)))
         } else {
             at

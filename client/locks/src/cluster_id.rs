@@ -17,7 +17,8 @@ use crate::tls::Tls;
 /// # Errors
 /// If the call fails, or the server has no cluster yet.
 pub async fn cluster_id(channel: Channel) -> Result<u128, Status> {
-    // Servers of all versions answer an introduction, and record none whose sender is not among their peers.
+    // Use an `Introduction` from a nonexistent server. Servers of all versions reply to it, and do not record it,
+    // because its sender is not one of their peers.
     let stranger = wire::Introduction {
         server: u64::MAX,
         identity: render::identity(0),
@@ -30,10 +31,10 @@ pub async fn cluster_id(channel: Channel) -> Result<u128, Status> {
     reply.cluster.ok_or_else(waits)
 }
 
-/// Checks a server before a call. The result must not be kept, because a channel connects again without notice.
+/// Checks a server before a call. The result must not be cached, because a channel reconnects without notice.
 ///
 /// # Errors
-/// If `tls` names a cluster, and the server does not show that it belongs to that.
+/// If `tls` names a cluster, and the server does not show that it belongs to that cluster.
 pub async fn check_cluster(channel: &Channel, tls: Option<&Tls>) -> Result<(), Status> {
     let Some(tls) = tls else { return Ok(()) };
     let TrustedCluster::Only(ours) = tls.0.current().cluster() else {
@@ -41,7 +42,7 @@ pub async fn check_cluster(channel: &Channel, tls: Option<&Tls>) -> Result<(), S
     };
     // Boxed, so that the calls of other clients stay small.
     let theirs = match Box::pin(cluster_id(channel.clone())).await {
-        // Only a host's certificate may ask. Other clients may have a copy of its authorities.
+        // Only a host's certificate may ask for the id. Other clients may use a copy of a host's CA file.
         Err(status) if status.code() == Code::PermissionDenied => return Ok(()),
         asked => asked?,
     };

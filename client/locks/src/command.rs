@@ -25,10 +25,10 @@ pub(crate) enum Command {
         request: Request,
         reply_to: ReplyTo,
     },
-    /// Ends the session with a goodbye.
+    /// Ends the session, and notifies the cluster.
     Close,
-    /// Ends the session without a goodbye. The node may still be using its locks, so the cluster must wait for the
-    /// lease to expire, or fence the node.
+    /// Ends the session without notifying the cluster. The node may still be using its locks, so the cluster must wait
+    /// for the lease to expire, or fence the node.
     Abort {
         why: String,
     },
@@ -39,7 +39,7 @@ const _: () = assert!(size_of::<Command>() <= 128);
 const _: () = assert!(size_of::<Action<ReplyTo>>() <= 128);
 
 impl Command {
-    /// Builds a cancel whose answer is ignored: the cancelled operation gets its own.
+    /// Builds a cancel whose reply is ignored, because the cancelled operation gets its own reply.
     pub(crate) fn cancel(lock: LockId) -> Self {
         Self::Submit {
             request: Request::Lock(OperationKind::Cancel { lock }),
@@ -180,7 +180,7 @@ pub(crate) trait GlockListener: Any + Send + Sync {
     fn session_lost(self: Arc<Self>);
 }
 
-/// The receiver of a lock's answers and callbacks.
+/// The receiver of a lock's replies and callbacks.
 #[derive(Clone)]
 pub(crate) enum Listener {
     /// The guard of an uncached lock.
@@ -238,7 +238,8 @@ impl Listener {
                     table.blocking(name, mode);
                 }
             }
-            // A converting glock has no holder and has already invalidated its cache. The answer brings its mode.
+            // A converting glock has no holder and has already invalidated its cache. It learns its mode from the
+            // conversion's reply.
             (Self::Glock(..), LockNotice::Weakened(_)) => {}
         }
         Ok(())
@@ -248,7 +249,7 @@ impl Listener {
     pub(crate) fn gone(&self) -> Result<(), String> {
         self.lost();
         match self {
-            // This node may still cache the object while another one is granted its lock.
+            // This node may still cache the object while another node is granted its lock.
             Self::Glock(_, name) => Err(format!(
                 "the lock of glock {name} was taken away with its task"
             )),

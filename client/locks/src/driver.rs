@@ -42,12 +42,12 @@ mod iterations;
 mod tests;
 mod unlock_delay;
 
-/// The maximum number of unanswered unlocks. A server ends the stream of a session that is 65,536 answers behind, and a
-/// program can drop a million guards at once.
+/// The maximum number of unlocks that await a reply. A server closes the stream of a session that has 65,536 unread
+/// replies, and a program can drop a million guards at once.
 const UNLOCKS_UNDER_WAY_MAX: usize = 1 << 15;
 
-/// The refusal that the driver passes to the machine if a server denies the right to open a lockspace. No server
-/// refuses an opening with this value, and it does not end the session.
+/// The refusal that the driver passes to the state machine if a server denies the permission to open a lockspace. This
+/// value is unambiguous, because no server uses it to refuse such a request, and it does not end the session.
 pub(crate) const OPENING_DENIED: CommandRefusal = CommandRefusal::LockspaceNotOpen;
 
 pub(crate) struct Driver {
@@ -65,18 +65,18 @@ pub(crate) struct Driver {
     reading: Option<(StreamId, VecDeque<FromServer>)>,
     /// Whether the last iteration ended before it had run all commands that it could.
     has_more_commands: bool,
-    /// Commands that wait for a cancel of their lock. The cancelled operation is answered before the cancel, so its
-    /// caller may send the next one while the machine would still refuse it as busy.
+    /// Commands that wait until a cancel of their lock has completed. The cancelled operation completes before the
+    /// cancel does, so its caller may send the next operation while the state machine would still refuse it as busy.
     behind_cancel: IdMap<LockId, VecDeque<Command>>,
-    /// Commands that go before new ones: those whose cancel has ended, and unlocks for dropped guards.
+    /// Commands that run before new commands: those that were waiting for a cancel, and unlocks for dropped guards.
     follow_ups: VecDeque<Command>,
     /// The clock's reading for this iteration.
     now: Tick,
-    /// Iterations and machine steps since the driver last yielded.
+    /// Iterations and state machine steps since the driver last yielded.
     steps: usize,
     /// Whether the driver's task waits, or was woken and has not run yet.
     is_asleep: bool,
-    /// The machine's next timer.
+    /// The state machine's next timer.
     due: Option<Tick>,
     /// The lease's end as last published in `shared`.
     lease_ends: Option<Tick>,
@@ -84,7 +84,7 @@ pub(crate) struct Driver {
     has_unserved_slots: bool,
     /// Present until the session has joined.
     joining: Option<Joining>,
-    /// If set, the session closes when all unlocks are answered, or at this time.
+    /// If set, the session closes when all unlocks have completed, or at this time.
     close_by: Option<Tick>,
     end_announced: bool,
     actions: Vec<Action<ReplyTo>>,
@@ -146,7 +146,7 @@ impl Driver {
         self.finish_step();
     }
 
-    /// Publishes the lease, then executes the machine's actions unless the session is lost.
+    /// Publishes the lease, then executes the state machine's actions unless the session is lost.
     fn finish_step(&mut self) {
         self.steps += 1;
         let ends = self.machine.lease_ends();
@@ -240,7 +240,7 @@ impl Driver {
             }
             Action::Gone(listeners) => {
                 listeners.iter().for_each(Listener::lost);
-                // A goodbye gives up cached glocks on purpose.
+                // Closing the session gives up cached glocks on purpose.
                 if !self.end_announced {
                     listeners.iter().try_for_each(Listener::gone)?;
                 }
@@ -370,7 +370,7 @@ impl Driver {
         self.step(Incoming::Answered { call, answer });
     }
 
-    /// Ends the session because its certificate lacks a right.
+    /// Ends the session because its certificate lacks a permission.
     fn denied(&mut self, why: String) {
         if let Some(joining) = self.joining.take() {
             joining.denied(why.clone());
@@ -391,7 +391,7 @@ impl Driver {
         }
     }
 
-    /// Passes the next piece of the current frame to the machine.
+    /// Passes the next piece of the current frame to the state machine.
     fn read(&mut self) {
         for _ in 0..STEPS_AT_ONCE_MAX {
             let Some((stream, messages)) = &mut self.reading else {
@@ -419,14 +419,14 @@ impl Driver {
                 _ => None,
             };
             self.step(Incoming::Received { stream, message });
-            // The machine ignores the event if it has already reported the orphan to a newer master.
+            // The state machine ignores the event if it has already reported the orphan to a newer master.
             if let Some(lock) = purged.filter(|&lock| self.machine.grant(lock).is_none()) {
                 self.report(Report::Purged(lock));
             }
         }
     }
 
-    /// Runs commands until the machine is full or the iteration's steps are used up.
+    /// Runs commands until the state machine is full or the iteration's steps are used up.
     fn run_commands(&mut self) {
         let until = self.steps + STEPS_AT_ONCE_MAX;
         let mut taken = 0;
@@ -472,7 +472,7 @@ impl Driver {
             .submit(self.now, request, reply_to, &mut self.actions);
         self.finish_step();
         if self.machine.next_op() == op {
-            // The machine sent no operation.
+            // The state machine sent no operation.
             self.shared.traces.forget(op);
         }
     }
@@ -483,7 +483,7 @@ impl Driver {
         }
     }
 
-    /// Gives up joining, or sends the goodbye, if it is time.
+    /// Gives up joining, or asks the cluster to close the session, if the deadline for that has come.
     fn check_deadlines(&mut self) {
         if self.joining.is_none() && self.close_by.is_none() {
             return;
@@ -496,11 +496,12 @@ impl Driver {
             }
             self.fail("the cluster did not admit it".to_owned());
         }
-        // A session that has failed must not send a goodbye.
+        // A session that has failed must not ask the cluster to close it.
         if self.is_over() || self.end_announced {
             return;
         }
-        // The cluster may have admitted the session already, and a goodbye needs the id in its answer.
+        // The cluster may have admitted the session already. Wait for its reply, which has the id that is needed to
+        // close the session.
         let is_settled = self.joining.is_none() && self.machine.unlocks() == 0;
         if self.close_by.is_some_and(|at| at <= now || is_settled) {
             // Holders must know before the cluster gives their locks away.
@@ -521,7 +522,8 @@ impl Driver {
         self.fail(why);
     }
 
-    /// Ends the session at once, without a goodbye. Answers that are not delivered yet fail too.
+    /// Ends the session at once, without notifying the cluster. Operations whose replies are not delivered yet fail
+    /// too.
     fn fail(&mut self, ending: impl Into<Ending>) {
         self.announce_end(ending.into());
         self.fail_commands();
@@ -582,7 +584,7 @@ fn may_wait(message: &ToServer, machine: &SessionMachine<ReplyTo>) -> bool {
 /// Wakes all waiters, also after a panic or when the runtime stops.
 impl Drop for Driver {
     fn drop(&mut self) {
-        // The cause of a panic may strike again here, and that must not abort the user's program.
+        // The bug that caused a panic may cause another panic here, which must not abort the user's program.
         let why = || "its event loop has stopped".to_owned();
         _ = catch_unwind(AssertUnwindSafe(|| self.announce_end(why().into())));
         _ = catch_unwind(AssertUnwindSafe(|| self.fail(why())));

@@ -13,7 +13,7 @@ use crate::limits::{CONNECT_ATTEMPT_MAX, SIGN_OF_LIFE_MAX, SILENCE_MAX};
 use crate::tls::Tls;
 
 /// The addresses and TLS settings of a cluster's servers. The list may be incomplete and may include servers that are
-/// down: the client learns the others from any server that answers.
+/// down: the client learns the other addresses from any server that replies.
 #[derive(Clone, Debug)]
 pub struct Servers {
     endpoints: Vec<Endpoint>,
@@ -76,7 +76,7 @@ impl Servers {
     }
 }
 
-/// A server on this machine at the default port.
+/// A server on this host at the default port.
 impl Default for Servers {
     fn default() -> Self {
         Self {

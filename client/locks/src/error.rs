@@ -41,7 +41,7 @@ pub enum ConnectError {
         advice(why, "; give readable PEM files")
     )]
     Tls {
-        /// The defect, or the server's denial.
+        /// The problem with the certificates, or the server's denial.
         why: String,
     },
     /// The operating system refused a resource that a session needs.
@@ -172,7 +172,7 @@ pub enum LockError {
     #[error("the lockspace's name is invalid: {0}")]
     LockspaceName(TextRefusal),
     /// The cluster refused to open or leave the lockspace. [`CommandRefusal::NotYours`] means that the certificate
-    /// lacks the right; [`Client::denial`](crate::Client::denial) has the server's message.
+    /// lacks the permission; [`Client::denial`](crate::Client::denial) has the server's message.
     #[error("{}", not_opened(.0))]
     LockspaceRefused(CommandRefusal),
     /// The cluster refused the report of a replayed journal.
@@ -184,7 +184,7 @@ pub enum LockError {
          again later"
     )]
     QueueFull,
-    /// [`OPERATIONS_IN_FLIGHT_MAX`] operations are unanswered, including those that wait for locks.
+    /// [`OPERATIONS_IN_FLIGHT_MAX`] operations await a reply, including those that wait for locks.
     #[error(
         "{OPERATIONS_IN_FLIGHT_MAX} operations of this session are already waiting for replies; wait for some of \
          them, or drop them"
@@ -211,7 +211,7 @@ fn not_opened(why: &CommandRefusal) -> String {
      in `lockspaces` and, to be fenced there, the session's name in `sessions`".into()
 }
 
-/// Returns the server's message if it has denied a right.
+/// Returns the server's message if it has denied a permission.
 pub(crate) fn denial(status: &Status) -> Option<String> {
     is_denial(status).then(|| status.message().into())
 }

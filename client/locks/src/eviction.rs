@@ -1,5 +1,5 @@
-//! Asks the lock servers whether an operator has evicted a session, which its secret nonce identifies. The question
-//! needs no live session.
+//! Asks the lock servers whether an operator has evicted a session. The session is identified by its secret nonce, so
+//! the query also works after the session has ended.
 
 use std::time::Duration;
 
@@ -16,14 +16,15 @@ use crate::endpoints::{Servers, transport};
 use crate::error::denial;
 use crate::limits::LATE_ANSWER_MAX;
 
-/// The pause before the next round, if no server has given the answer.
+/// The pause before the next round, if no server has returned a result.
 const ASK_AGAIN: Duration = Duration::from_millis(500);
 
-/// Asks each server in turn until the leader answers. Returns `None` if the call is denied, or the cluster is of an
-/// earlier version that lacks it. See [`crate::internal::was_evicted`].
+/// Asks one server after the other until the leader replies. Returns `None` if the call is denied, or the cluster is of
+/// an earlier version that lacks it. See [`crate::internal::was_evicted`].
 pub(crate) async fn ask(servers: &Servers, nonce: u128) -> Option<bool> {
     loop {
-        // An old server does not implement the call. A new one sets `head` in its reply if it cannot answer itself.
+        // An old server does not implement the call. A new server sets `head` in its reply if it cannot serve the call
+        // itself.
         let (mut any_old, mut any_new) = (false, false);
         for endpoint in servers.endpoints() {
             let mut reply = check(servers, endpoint, Uri::default(), nonce).await;

@@ -21,8 +21,8 @@ use crate::error::LockError;
 use crate::raw::{Busy, CallbackReader, RawLock, Value};
 use crate::session::Session;
 
-/// A lock that is held. Dropping it unlocks, without waiting for the answer. A busy session may delay that unlock by a
-/// millisecond if no other session has asked for the lock; [`Guard::unlock`] does not.
+/// A lock that is held. Dropping it unlocks, without waiting for the reply. A busy session may delay that unlock by a
+/// millisecond if no other session has asked for the lock; [`Guard::unlock`] is never delayed.
 pub struct Guard {
     session: Arc<Session>,
     raw: Arc<RawLock>,
@@ -74,14 +74,15 @@ impl Guard {
             .send(Command::for_raw(Arc::clone(&self.raw), kind));
     }
 
-    /// Waits for the answer to a request or conversion.
+    /// Waits for the reply to a request or conversion.
     async fn granted(&self, answer: oneshot::Receiver<Status>) -> Result<(), LockError> {
         match answer.await {
             Ok(Status::Granted | Status::Adopted) => Ok(()),
             Ok(Status::TryFailed) => Err(LockError::TryFailed),
             Ok(Status::Deadlock) => Err(LockError::Deadlock),
             Ok(Status::Refused(refusal)) => Err(LockError::Refused(refusal)),
-            // Only a caller that stops waiting cancels, so the session, the task or the lockspace must have ended.
+            // A caller cancels only when it stops waiting. This caller is still waiting, so the session, the task or
+            // the lockspace must have ended.
             Ok(
                 Status::Cancelled | Status::Unlocked | Status::NothingToCancel | Status::CancelDone,
             )
@@ -109,7 +110,7 @@ impl Guard {
         self.raw.token()
     }
 
-    /// Returns the flags of the last answer:
+    /// Returns the flags of the last reply:
     ///
     /// - ALTMODE: the lock was granted in the mode of [`RequestFlags::ALTPR`] or [`RequestFlags::ALTCW`].
     /// - DEMOTED: the lock gave up its mode while it waited ([`RequestFlags::CONVDEADLK`]).
@@ -286,7 +287,7 @@ impl Guard {
         }
     }
 
-    /// Waits for the answer of a conversion whose future was dropped.
+    /// Waits for the reply to a conversion whose future was dropped.
     async fn wait_until_idle(&self) {
         let Some(answer) = self.raw.watch_pending() else {
             return;

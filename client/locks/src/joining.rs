@@ -21,7 +21,7 @@ pub(crate) struct Joining {
     tried: Vec<(Endpoint, String)>,
     /// Servers whose transport has failed.
     unreachable: Vec<Endpoint>,
-    /// Whether any server has answered, or is only slow and still may.
+    /// Whether any server has replied, or is only slow and may still reply.
     reached: bool,
     /// The cluster has reported that it has no room for a session.
     full: bool,

@@ -11,10 +11,10 @@ use glock_core::session::{ENDPOINTS_MAX, OPERATIONS_MAX};
 /// overloaded. Unlocks and demotions are exempt: there is at most one per held lock, and other sessions wait for them.
 pub const OPERATIONS_QUEUED_MAX: usize = 1 << 15;
 
-/// The maximum number of unanswered operations per session, including those that wait for locks.
+/// The maximum number of operations per session that await a reply, including those that wait for locks.
 ///
-/// It is half of the session machine's limit, which leaves room for unlocks and demotions; these are exempt. A grant
-/// and a callback for every such operation also fit into [`ASTS_QUEUED_MAX`].
+/// It is half of the limit of the session's state machine, which leaves room for unlocks and demotions; these are
+/// exempt. A grant and a callback for every such operation also fit into [`ASTS_QUEUED_MAX`].
 pub const OPERATIONS_IN_FLIGHT_MAX: usize = 1 << 16;
 
 const _: () = assert!(2 * OPERATIONS_IN_FLIGHT_MAX <= OPERATIONS_MAX);
@@ -34,8 +34,8 @@ pub const GLOCKS_MAX_DEFAULT: usize = 1 << 20;
 /// The maximum number of tasks that have names in reports. Further tasks appear under their numbers.
 pub const TASK_NAMES_MAX: usize = 1 << 14;
 
-/// The maximum number of unanswered queries from one server for pages of this session's glock dump. Further ones may
-/// get no answer. Servers have the same limit.
+/// The maximum number of pending queries from one server for pages of this session's glock dump. Further queries may
+/// get no reply. Servers have the same limit.
 pub const GLOCKS_QUERIES_MAX: usize = 16;
 
 /// The maximum number of connections that are kept: one to each server that a session knows, and some to servers that
@@ -53,9 +53,9 @@ pub const STEPS_AT_ONCE_MAX: usize = 256;
 /// How long connecting may take in total, over all servers.
 pub const CONNECT_MAX: Duration = Duration::from_secs(10);
 
-/// The maximum number of sessions of a process that start joining at once. A lease runs from the first call, and a
-/// process that started thousands together could renew none in time. [`CONNECT_MAX`] counts from when a session may
-/// start.
+/// The maximum number of sessions of a process that start joining at once. A lease starts with the session's first
+/// call, and a process that started thousands of sessions together could renew none of them in time. [`CONNECT_MAX`]
+/// counts from when a session may start.
 pub const JOINS_AT_ONCE_MAX: usize = 32;
 
 /// How long an unfinished join may delay the next session of its process.
@@ -74,7 +74,7 @@ pub const UNLOCKS_MAX: Duration = Duration::from_secs(1);
 
 const _: () = assert!(UNLOCKS_MAX.as_millis() < CLOSE_MAX.as_millis());
 
-/// How long a connection may be silent before the client pings the server.
+/// How long the client may receive nothing on a connection before it pings the server.
 pub const SILENCE_MAX: Duration = Duration::from_millis(500);
 
 /// Like [`SILENCE_MAX`], for a session's connections, of which a server has thousands. TCP keepalive probes them every
@@ -85,7 +85,7 @@ pub const SESSION_SILENCE_MAX: Duration = Duration::from_secs(5);
 /// replies, their retries would keep it busy until their leases expired.
 pub const LATE_ANSWER_MAX: Duration = Duration::from_secs(3);
 
-/// How long the answer to a ping (the *sign of life*) may take before the connection is closed. It is long enough for a
+/// How long the reply to a ping (the *sign of life*) may take before the connection is closed. It is long enough for a
 /// busy server. Together with [`SILENCE_MAX`] it is shorter than a lease, which leaves time to reconnect.
 pub const SIGN_OF_LIFE_MAX: Duration = Duration::from_secs(2);
 

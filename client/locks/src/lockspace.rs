@@ -1,5 +1,5 @@
 //! `Lockspace`, a namespace of locks that a session has opened: opening and leaving it, taking locks in it, and the
-//! orders to replay the journals of its dead sessions.
+//! cluster's requests to replay the journals of its dead sessions.
 
 use std::sync::Arc;
 
@@ -290,16 +290,16 @@ impl Lockspace {
         Ok(self.cached.add(resource, hooks, new_glocks))
     }
 
-    /// Waits until the cluster orders this session to replay a dead session's journal. This happens in lockspaces with
+    /// Waits until the cluster asks this session to replay a dead session's journal. This happens in lockspaces with
     /// [`ClusterOptions::replayed`]. The dead session's locks stay held until [`Lockspace::replayed`] is called, so the
     /// replay needs no locks of its own.
     ///
-    /// Each order is returned once, to one caller, including those in [`Lockspace::replays`]. The session cannot leave
-    /// until it has reported the replay. After ten minutes without a report the cluster declares this session dead too,
-    /// fences it and picks another. Dropping the future loses no order.
+    /// Each replay request is returned once, to one caller, including those in [`Lockspace::replays`]. The session
+    /// cannot leave until it has reported the replay. After ten minutes without a report, the cluster declares this
+    /// session dead too, fences it and picks another session. Dropping the future loses no request.
     ///
     /// # Errors
-    /// [`SessionLost`], which also voids the session's orders.
+    /// [`SessionLost`], which also cancels the session's replay requests.
     pub async fn replay_wanted(&self) -> Result<ReplayOrder, SessionLost> {
         let shared = &self.client.session.shared;
         shared.replays.next(self.id, shared).await
@@ -309,7 +309,7 @@ impl Lockspace {
     /// releases the dead session's locks. Repeating the call or dropping the future is harmless.
     ///
     /// # Errors
-    /// [`LockError::ReplayRefused`] if this session has no such order or has already reported it;
+    /// [`LockError::ReplayRefused`] if this session was not asked for that replay or has already reported it;
     /// [`LockError::QueueFull`], [`LockError::InFlight`] or [`LockError::SessionLost`].
     pub async fn replayed(&self, dead: SessionId) -> Result<(), LockError> {
         let lockspace = self.id;

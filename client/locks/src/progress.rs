@@ -1,4 +1,4 @@
-//! Tells the leader how far a journal's replay has come.
+//! Reports the progress of a journal replay to the leader.
 
 use dlm_core::SessionId;
 use dlm_core::cluster::Endpoint;
@@ -13,8 +13,9 @@ use crate::client::{Client, attestation};
 use crate::endpoints::transport;
 use crate::limits::LATE_ANSWER_MAX;
 
-/// Reports the bytes that were read and written for the journal of `dead`. It asks all servers at once, because one has
-/// often died with that session. The caller repeats the report, so failures are ignored.
+/// Reports the bytes that were read and written for the journal of `dead`. The report goes to all servers at once,
+/// because one server has often died together with that session. The caller repeats the report, so failures are
+/// ignored.
 pub async fn report_replay_progress(client: &Client, dead: SessionId, [read, written]: [u64; 2]) {
     let (own, servers, mut progress) = (
         attestation(client),

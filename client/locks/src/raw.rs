@@ -74,7 +74,7 @@ struct RawState {
     mode: Option<Mode>,
     token: Token,
     flags: StatusFlags,
-    /// As the last grant read it.
+    /// The value block, as the last grant read it.
     value: Option<Value>,
     busy: Busy,
     /// The guard was dropped, so the lock must be released.
@@ -181,7 +181,7 @@ impl RawLock {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Applies an answer. Returns an unlock if the lock is held and its guard was dropped.
+    /// Applies a reply. Returns an unlock if the lock is held and its guard was dropped.
     pub(crate) fn done(&self, done: Completion) -> Option<OperationKind> {
         let value = done.value.map(|block| Value::new(block, done.flags));
         let mut state = self.state();
@@ -247,7 +247,7 @@ impl RawLock {
     }
 
     /// Records that the guard was dropped, and returns the operation to send. If an operation is in progress,
-    /// [`RawLock::done`] unlocks after its answer.
+    /// [`RawLock::done`] unlocks after its reply.
     pub(crate) fn abandon(&self) -> Option<OperationKind> {
         let mut state = self.state();
         let lock = state.lock;
@@ -266,7 +266,7 @@ impl RawLock {
     }
 }
 
-/// Builds the unlock for a dropped guard. No task waits for its answer, so the server may delay the answer.
+/// Builds the unlock for a dropped guard. No task waits for its reply, so the server may delay the reply.
 const fn lazy_unlock(lock: LockId) -> OperationKind {
     OperationKind::Unlock {
         lock,

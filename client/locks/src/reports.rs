@@ -1,7 +1,7 @@
-//! Answers a lock server's diagnostic queries: which of this client's tasks hold or wait for its glocks (cached cluster
-//! locks), and a dump of those glocks, which takes several queries.
+//! Replies to a lock server's diagnostic queries: which of this client's tasks hold or wait for its glocks (cached
+//! cluster locks), and a dump of those glocks, which takes several queries.
 //!
-//! An answer scans all glocks, so it is built on a blocking thread: the runtime must stay free to renew the lease.
+//! Building a reply scans all glocks, so it runs on a blocking thread: the runtime must stay free to renew the lease.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -27,7 +27,7 @@ pub(crate) enum Query {
     Glocks(GlocksQuery),
 }
 
-/// Starts a task that answers one query after the other, until the sender is dropped.
+/// Starts a task that replies to one query after the other, until the sender is dropped.
 pub(crate) fn start(
     shared: Arc<Shared>,
     sender: TaskSender,

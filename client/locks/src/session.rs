@@ -49,7 +49,7 @@ pub(crate) struct Session {
 /// How long a session lives if it is not renewed. It ends a safety margin before the cluster gives its locks away.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Lease {
-    /// The end in this machine's boot time (`CLOCK_BOOTTIME`), which keeps counting during suspend.
+    /// The end in this host's boot time (`CLOCK_BOOTTIME`), which keeps counting during suspend.
     pub ends: Duration,
     /// The length of a freshly renewed lease.
     pub whole: Duration,
@@ -67,7 +67,7 @@ impl Lease {
 /// Why a session ends.
 pub(crate) struct Ending {
     pub(crate) why: String,
-    /// Whether its lease has run out or the cluster has declared it dead, so that a new session may do better.
+    /// Whether its lease has run out or the cluster has declared it dead. In these cases, a new session may succeed.
     is_expired: bool,
 }
 
@@ -82,7 +82,7 @@ impl From<Loss> for Ending {
     }
 }
 
-/// A reason of this process, whatever its words.
+/// A reason that originates in this process never counts as an expiry, whatever its text says.
 impl From<String> for Ending {
     fn from(why: String) -> Self {
         let is_expired = false;
@@ -90,7 +90,8 @@ impl From<String> for Ending {
     }
 }
 
-/// A session's end. [`SessionLost`] is released, and cannot get another field.
+/// Why a session has ended. This is a separate type because [`SessionLost`] is part of the released API, and cannot get
+/// another field.
 #[derive(Debug)]
 struct Lost {
     error: SessionLost,
@@ -104,7 +105,7 @@ pub(crate) struct Shared {
     pub(crate) counters: AtomicCounters,
     /// Commands that the driver has not run yet.
     queued: AtomicUsize,
-    /// Operations sent and not yet answered.
+    /// Operations that were sent and await a reply.
     in_flight: AtomicUsize,
     next_lock: AtomicU64,
     next_holder: AtomicU64,
@@ -317,11 +318,11 @@ impl Shared {
     fn mark_lost(&self, Ending { why, is_expired }: Ending) {
         let servers = self.servers.clone();
         let error = SessionLost { servers, why };
-        // The first reason is the true one.
+        // Keep the first reason, which is the real cause.
         let _ = self.lost.set(Lost { error, is_expired });
     }
 
-    /// Returns the error for a request that will never be answered.
+    /// Returns the error for a request that will never get a reply.
     pub(crate) fn lost_error(&self) -> SessionLost {
         let unknown = || SessionLost {
             servers: self.servers.clone(),
@@ -359,7 +360,7 @@ impl Shared {
                 let left_us = Tick(self.ends_at.load(Ordering::Acquire)).since(clock::now());
                 sleep(lease.whole.min(Duration::from_micros(left_us))).await;
             }
-            // A healthy driver may still be sending its goodbye.
+            // A healthy driver may still be closing the session.
             sleep(CLOSE_MAX).await;
         };
         let mut ended = self.ended.subscribe();
@@ -448,7 +449,7 @@ impl AtomicCounters {
     }
 }
 
-/// The cluster's order to replay the journal of a dead, fenced session.
+/// The cluster's request to replay the journal of a dead, fenced session.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ReplayOrder {
     /// The dead session's id.
@@ -457,10 +458,10 @@ pub struct ReplayOrder {
     pub name: String,
 }
 
-/// Replay orders that the program has not taken yet.
+/// Replay requests that the program has not taken yet.
 #[derive(Debug, Default)]
 pub(crate) struct Replays {
-    /// Holds at most one order for each dead session.
+    /// Holds at most one request for each dead session.
     waiting: Mutex<BTreeMap<LockspaceId, VecDeque<ReplayOrder>>>,
     changed: Notify,
 }

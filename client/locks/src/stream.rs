@@ -44,7 +44,7 @@ pub(crate) struct Stream {
 #[derive(Default)]
 struct Outgoing {
     messages: VecDeque<ToServer>,
-    /// Answers to the server's queries, a frame each.
+    /// Replies to the server's queries, one frame each.
     reports: VecDeque<ToServerFrame>,
 }
 
@@ -180,7 +180,8 @@ impl Reader {
             None => connection.link().await,
         };
         if let Some(io) = link.map_err(|error| Status::unavailable(error.to_string()))? {
-            // A link that hangs, although TCP answers, must be given up in time for a relay to take over.
+            // A link can hang while its TCP connection still works. Time out early enough to switch to a relay before
+            // the lease expires.
             let silence = SESSION_SILENCE_MAX.min(self.shared.usable_lease() / 2);
             let answer = SIGN_OF_LIFE_MAX;
             let mut link =
@@ -234,7 +235,7 @@ impl Reader {
                 .into_iter()
                 .chain(frame.glocks_query.map(Query::Glocks))
             {
-                // If the queue is full, drop the query: the server would give up before it got the answer.
+                // If the queue is full, drop the query: the server would time out before it got the reply.
                 let _ = reporter.try_send(query);
             }
         }
@@ -257,7 +258,8 @@ impl Reader {
     }
 }
 
-/// Returns whether a frame replies to the session. A server also sends queries and callbacks while it hears nothing.
+/// Returns whether a frame contains a reply to the session. Only a reply proves that the server receives our messages,
+/// because it sends queries and callbacks in any case.
 fn has_reply(frame: &FromServerFrame) -> bool {
     frame.messages.iter().any(|message| match message {
         FromServer::Event { event, .. } => matches!(

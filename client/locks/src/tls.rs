@@ -1,4 +1,4 @@
-//! Optional TLS for connections to the lock servers, and for the ports on which clients take orders. The client
+//! Optional TLS for connections to the lock servers, and for the ports on which clients accept commands. The client
 //! verifies servers against the user's certificate authority, and presents its own certificate if it has one.
 
 use std::fmt;
@@ -13,8 +13,8 @@ use tonic::transport::Server;
 
 use crate::error::ConnectError;
 
-/// The interval at which a port from `listen` pings an idle caller, and the time that the caller has to answer. A
-/// vanished caller must not tie up a file descriptor.
+/// The interval at which a port from `listen` pings an idle caller, and the timeout for the caller's reply. A vanished
+/// caller must not tie up a file descriptor.
 const PROBE: Duration = Duration::from_secs(30);
 
 /// The certificates for TLS connections to the servers.
@@ -77,8 +77,8 @@ fn unusable(errors: Vec<TlsError>) -> ConnectError {
     ConnectError::Tls { why }
 }
 
-/// Sets up the gRPC port on which a filesystem node, or the service that fences containers, takes orders. With `tls`,
-/// callers must present a certificate from a trusted authority.
+/// Sets up the gRPC port on which a filesystem node or the container fencer accepts commands. With `tls`, callers must
+/// present a certificate from a trusted authority.
 pub fn listen(
     socket: TcpListener,
     tls: Option<&Tls>,

@@ -50,7 +50,7 @@ pub(crate) struct Traces {
 struct Contexts {
     /// For operations that the session's driver task has not taken yet. A lock has one operation at a time.
     by_lock: BTreeMap<LockId, TraceContext>,
-    /// For submitted operations without an answer.
+    /// For submitted operations that await a reply.
     by_op: BTreeMap<OpId, TraceContext>,
 }
 
@@ -86,7 +86,7 @@ impl Traces {
         self.recount(&contexts);
     }
 
-    /// Forgets the context of an operation that was answered or never sent.
+    /// Forgets the context of an operation that has completed or was never sent.
     pub(crate) fn forget(&self, op: OpId) {
         if self.is_empty() {
             return;

@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum EventKind {
-    /// The target's links were cut.
+    /// The target was partitioned from the network.
     Cut,
     /// The target's links were restored.
     Heal,
@@ -137,11 +137,11 @@ pub struct Event {
 }
 
 impl Event {
-    /// The text of the note that no other node could verify a node's writes.
+    /// The text of the note that is recorded if no other node could verify a node's writes.
     #[doc(hidden)]
     pub const READ_OWN_WRITES: &str = "it has read back its own writes";
 
-    /// Notes a node's policy in a run whose nodes differ. [`crate::Run::policies`] reads it back.
+    /// Records a node's policy in a run whose nodes have different policies. [`crate::Run::policies`] reads it back.
     #[doc(hidden)]
     #[must_use]
     pub fn of_policy(node: &str, policy: Policy) -> Self {

@@ -19,7 +19,7 @@ pub struct NodeRun {
     pub stall_us: u64,
     /// When that gap began, from the run's start.
     pub stall_at_us: u64,
-    /// The results of the node's *witness* task. The witnesses of all nodes take one lock in turn, to check mutual
+    /// The results of the node's *witness* task. The witnesses of all nodes compete for one lock, to check mutual
     /// exclusion.
     pub witness: Witnessed,
     /// The earliest lives and the last one, at most [`LIVES_MAX`] in all.

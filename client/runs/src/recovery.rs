@@ -55,7 +55,7 @@ pub(crate) fn recoveries(
             let from_us = events[event].at_us;
             let pause = pause(node_gaps, from_us, until_us.max(from_us + 1));
             let back_after = |undone_us: u64| {
-                // The interval of the undoing may have operations from before it.
+                // The interval in which the fault was undone may also contain earlier operations.
                 let is_then =
                     |it: &&Gap| it.from_us <= undone_us + interval_us && undone_us < it.to_us;
                 let to_us = node_gaps.iter().find(is_then)?.to_us;

@@ -1,4 +1,4 @@
-//! Made-up but plausible results of `dlm workload` runs, as input for the tests of reports, plots and verdicts.
+//! Made-up but plausible results of `dlm workload` runs, as input for the tests of reports, plots and the evaluation.
 
 use glockwork_proto::node::{Errors, Policy, Progress, Tally, Witnessed, WorkloadResult};
 
@@ -103,7 +103,7 @@ pub(crate) fn report_ops(life: &mut Life, first: u64, ops: Vec<u32>) {
     });
 }
 
-/// Builds a run in which node2 is cut off for 8 s, loses its session, exits and comes back.
+/// Builds a run in which node2 is partitioned for 8 s, loses its session, exits and comes back.
 pub(crate) fn cut() -> Run {
     let mut seen = seen(Policy::Ordered, 3, 30);
     seen.config.scenario = Some("node-cut".into());

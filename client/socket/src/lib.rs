@@ -37,7 +37,7 @@ pub const EUNLOCK: i32 = 0x10002;
 /// The status of an operation in progress.
 pub const EINPROG: i32 = 0x10003;
 
-/// A flag of [`Kind::Create`]: fail if the machine has joined the lockspace already.
+/// A flag of [`Kind::Create`]: fail if the host has joined the lockspace already.
 pub const NEW_EXCLUSIVE: u32 = 0x8;
 /// A flag of [`Kind::Release`]: drop the remaining locks instead of failing.
 pub const FORCE: u32 = 0x1;

@@ -1,4 +1,4 @@
-//! The messages between a program that uses libdlm and `dlm agent`, the daemon that holds the locks of this machine's
+//! The messages between a program that uses libdlm and `dlm agent`, the daemon that holds the locks of this host's
 //! programs. They are protocol buffers: never reuse a tag. A *handle* is an open lockspace, with a pipe for its events.
 
 use prost::{Enumeration, Message};
@@ -11,11 +11,11 @@ use crate::EVENT_BYTES;
 pub enum Kind {
     /// Does nothing.
     Ping = 0,
-    /// Joins the lockspace `name` for the machine, with the permissions `mode`, and opens it.
+    /// Joins the lockspace `name` for the host, with the permissions `mode`, and opens it.
     Create = 1,
-    /// Opens the lockspace `name`, which the machine has joined.
+    /// Opens the lockspace `name`, which the host has joined.
     Open = 2,
-    /// Undoes one `Create` of `name`. The last one makes the machine leave the lockspace.
+    /// Undoes one `Create` of `name`. The last `Release` makes the host leave the lockspace.
     Release = 3,
     /// Waits until the locks of `handle` are gone, if no process has its pipe open.
     Close = 4,
@@ -27,7 +27,7 @@ pub enum Kind {
     BreakDeadlock = 7,
     /// Releases the orphans of `process`, or all if that is 0.
     Purge = 8,
-    /// Returns the agent's session id (0 if it has none) in the reply's `handle`, and the machine's lockspace with the
+    /// Returns the agent's session id (0 if it has none) in the reply's `handle`, and the host's lockspace with the
     /// index `lock`, if there is one.
     Describe = 9,
 }
@@ -109,7 +109,7 @@ pub struct Reply {
     pub lockspace: Option<Description>,
 }
 
-/// A lockspace that the machine has joined.
+/// A lockspace that the host has joined.
 #[derive(Clone, PartialEq, Eq, Message)]
 pub struct Description {
     #[prost(string, tag = "1")]
@@ -131,7 +131,7 @@ pub struct Description {
 /// A completion, or a blocking callback.
 #[derive(Clone, PartialEq, Eq, Message)]
 pub struct Event {
-    /// Increases with each event that this machine's agent sends.
+    /// Increases with each event that this host's agent sends.
     #[prost(uint64, tag = "1")]
     pub sequence: u64,
     /// An agent that was killed may have sent this event already.

@@ -1,4 +1,4 @@
-//! Chooses a volume's fence, and puts it into a mount's options.
+//! Chooses how a volume's dead hosts are fenced, and writes that choice into a mount's options.
 
 use std::path::Path;
 
@@ -9,14 +9,14 @@ use super::disks::Storage;
 use super::settings::Settings;
 use crate::member_list::Volume;
 
-/// The mount's lease. It is longer than a network switch's failover, and leaves time for a replay before virtual
-/// machines time out on their disks after 30 s.
+/// The mount's lease. It is longer than a network switch's failover, and leaves time for a journal replay before
+/// virtual machines reach their disk timeout of 30 s.
 const LEASE_SECONDS: u32 = 10;
 /// The lease if nothing fences a dead host. A node begins no write in the last eighth of its lease. Without a fence,
 /// only that margin keeps late writes from corrupting the volume, and a longer lease widens it.
 const UNFENCED_LEASE_SECONDS: u32 = 20;
 
-/// The operator's choice for a disk without reservations.
+/// The fencing method that the operator chooses for a disk without persistent reservations.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Fence {
     Manual,
@@ -47,7 +47,8 @@ pub(super) fn none_found(device: &Path, why: &str) -> anyhow::Error {
     )
 }
 
-/// Gives the volume the fence of its running mounts, or the `recorded` one, or else the best one.
+/// Sets the volume's fencing method. It is the method that the volume's running mounts use, or else the `recorded`
+/// method, or else the `wanted` method, or else the best that is available.
 pub(super) fn choose(
     volume: &mut Volume,
     wanted: Option<Fence>,
@@ -66,7 +67,8 @@ pub(super) fn choose(
             Err(why) => ensure!(overview.has_fence_command, none_found(device, &why)),
         }
     }
-    // With `--fenced`, the volume waits for a fence even if the servers lose theirs.
+    // With `--fenced`, the volume waits for a dead host to be fenced even if the servers no longer have a fence
+    // command.
     volume.is_fenced = agreed.or(wanted).unwrap_or(!volume.has_reservations);
     ensure!(
         wanted.is_none_or(|wanted| wanted == volume.is_fenced),
@@ -78,7 +80,8 @@ pub(super) fn choose(
     Ok(())
 }
 
-/// Puts the fence and its lease into the options, and returns lines for the report. The operator's own lease stays.
+/// Writes the fencing method and its lease into the mount options, and returns lines for the report. A lease that the
+/// operator has set is preserved.
 pub(super) fn apply(
     settings: &mut Settings,
     volume: &Volume,
@@ -93,7 +96,7 @@ pub(super) fn apply(
         LEASE_SECONDS
     };
     settings.replace_options(&["--fenced", &short, &long], "")?;
-    // These go first, because later options override them.
+    // Put our options first, so that the operator's options override them.
     let (fenced, rest) = (
         if volume.is_fenced { " --fenced" } else { "" },
         settings.get("OPTIONS"),

@@ -24,11 +24,12 @@ use crate::store::Store;
 
 const LIST_WAIT_MAX: Duration = Duration::from_secs(3);
 
-/// The reason why a mount has to wait, such as a disk that comes late.
+/// The reason why a mount has to wait, such as a disk that has not appeared yet.
 #[derive(Debug, PartialEq, Eq)]
 pub struct NotReady(pub String);
 
-/// Writes the values for the next start of a unit's instance. It needs no server, because the mount checks its disk.
+/// Writes the settings for the next start of a unit's instance. This needs no lock server, because the mount verifies
+/// its disk itself.
 pub fn prepare(
     store: &Store,
     storage: &dyn Storage,
@@ -37,7 +38,8 @@ pub fn prepare(
     write_values(&covered_unit(store, instance)?, storage, Vec::new())
 }
 
-/// Works like [`prepare`]. If the servers answer, it also passes over an old copy, and follows a moved volume.
+/// Works like [`prepare`]. If the servers reply, it also rejects an outdated copy of the volume, and finds a volume
+/// that has moved to another disk.
 pub async fn prepare_with_servers(
     store: &Store,
     servers: &Servers,
@@ -54,7 +56,8 @@ pub async fn prepare_with_servers(
     write_values(&unit, storage, records)
 }
 
-/// Covers a unit's directory if needed. This comes first, because the boot goes on while the mount waits or fails.
+/// Returns the unit, after write-protecting its mount point with a tmpfs if needed. This is the first step, because the
+/// boot continues while the mount waits or fails, and programs could write into the bare directory.
 fn covered_unit<'a>(store: &'a Store, instance: &str) -> Result<Unit<'a>> {
     let unit = Unit {
         store,
@@ -72,10 +75,10 @@ fn write_values(
     mut records: Vec<VolumeRecord>,
 ) -> Result<Result<(), NotReady>> {
     let store = unit.store;
-    // A drop-in may name another file.
+    // The settings file may be missing, because a systemd drop-in can name another file.
     let mut settings = unit.settings()?.unwrap_or_default();
     if unit.is_added() {
-        // A damaged list of hosts must not keep a volume away.
+        // A damaged member list must not prevent the mount.
         let all = store.public();
         if let Some(all) = all.as_ref().filter(|_| !store.has_certificate()) {
             let why = store.standing(all).problem(&all.own);
@@ -89,7 +92,7 @@ fn write_values(
         unit.path_in(Some(&settings), "VOLUME")?;
         unit.path_in(Some(&settings), "DIRECTORY")?;
         let noted = unit.record()?;
-        // 0.1.1 has left no note.
+        // Version 0.1.1 wrote no local record.
         if noted.is_none() {
             records = with_older_hosts(records, &member_list)?;
         }
@@ -97,7 +100,7 @@ fn write_values(
             Ok(record) => record,
             Err(why) => return Ok(Err(NotReady(format!("{why:#}")))),
         };
-        // Nor must a full system disk.
+        // A full system disk must not prevent the mount, so only log the error.
         unit.save(&record)
             .unwrap_or_else(|why| store.system.say(&format!("{why:#}")));
         let name = name
@@ -120,7 +123,7 @@ fn write_values(
     .map(Ok)
 }
 
-/// Covers the directory that the settings name, or the last one if they cannot be read.
+/// Write-protects the mount point that the settings name, or the previous mount point if the settings cannot be read.
 fn cover(unit: &Unit<'_>) -> Result<()> {
     let named = unit
         .settings()
@@ -132,7 +135,8 @@ fn cover(unit: &Unit<'_>) -> Result<()> {
     })
 }
 
-/// Notes the disks that are mounted, before a boot can take others. 0.1.1 has noted none, and 0.1.2 could note a copy.
+/// Records which disks are mounted now, so that the next boot cannot pick other disks. Version 0.1.1 recorded no disk,
+/// and version 0.1.2 could record a copy of the volume.
 pub fn record_mounted(store: &Store, storage: &dyn Storage) -> Result<()> {
     let record = |unit: &Unit<'_>| {
         let source = store.system.mounted_on(&store.place(&unit.directory()?));
@@ -152,7 +156,7 @@ pub fn record_mounted(store: &Store, storage: &dyn Storage) -> Result<()> {
         )?;
         match noted {
             None => unit.save(&found),
-            // The name has gone to another disk.
+            // The device name now refers to another disk.
             Some(noted) if noted.mount.volume.uuid != found.mount.volume.uuid => Ok(()),
             Some(noted) => unit.save(&Record {
                 named: noted.named,
@@ -160,7 +164,7 @@ pub fn record_mounted(store: &Store, storage: &dyn Storage) -> Result<()> {
             }),
         }
     };
-    // One unit's failure must not leave the others out.
+    // Process all units before returning the first error.
     Vec::from_iter(Unit::all(store).iter().map(record))
         .into_iter()
         .collect()
@@ -181,7 +185,7 @@ pub(super) fn uuid_on(storage: &dyn Storage) -> impl Fn(&Path) -> Option<String>
     |device| Some(storage.label(device).ok()?.uuid)
 }
 
-/// Finds the disk that the host has had, unless the cluster has gone on to another.
+/// Finds the disk that this host mounted last, unless the cluster has moved the volume to another disk.
 fn find(
     unit: &Unit<'_>,
     settings: &Settings,
@@ -223,7 +227,8 @@ fn find(
         // The operator has named another disk.
         None => return accept(disks.usable(&named)?, None),
     };
-    // Another host may know this disk by one of its paths, which is no substitute for a multipath map that is late.
+    // Another host may have recorded this disk by one of its paths. If this host used a multipath map, it must wait for
+    // the map instead of using a single path.
     let has_had_map = noted
         .and_then(|it| it.mount.disk.as_ref())
         .is_some_and(|id| id.contains("mpath-"));
@@ -248,7 +253,7 @@ pub(super) fn describe(
         uuid: label.uuid,
         lockspace: settings.lockspace().map_or(label.lockspace, str::to_owned),
         is_fenced: settings.is_fenced(),
-        // The mount itself reports a volume that it cannot read.
+        // Ignore errors: the mount itself reports a volume that it cannot read.
         has_reservations: storage.has_reservations(&disk.path).unwrap_or(false),
     };
     Ok(Record {

@@ -1,4 +1,5 @@
-//! Reads and changes the cluster's records of volumes, by the rules of `rules.rs`.
+//! Reads and changes the volume records that the lock servers keep. `rules.rs` explains the rules, and the *generation*
+//! counter that detects an outdated copy of a volume.
 
 use std::io;
 use std::sync::Arc;
@@ -12,10 +13,10 @@ use tokio::task::spawn_blocking;
 
 use super::rules::Candidate;
 
-/// A disk's generation under a record's id. It is 0 until one is written.
+/// Access to the generation that a disk stores for a volume record's id. The generation is 0 until it is first written.
 pub trait Generations: Send + Sync {
     fn read(&self, id: u64) -> io::Result<u64>;
-    /// Makes a higher generation durable.
+    /// Durably writes a higher generation.
     fn write(&self, id: u64, generation: u64) -> io::Result<()>;
 }
 
@@ -23,19 +24,19 @@ pub trait Generations: Send + Sync {
 pub enum RecordError {
     #[error("{0}")]
     Refused(String),
-    /// Another attempt may succeed.
+    /// A request to the lock servers failed. A retry may succeed.
     #[error(transparent)]
     Servers(#[from] InspectError),
     #[error("cannot use the volume's generation: {0}")]
     Disk(#[from] io::Error),
 }
 
-/// The records, as the leader has had them.
+/// The volume records, as last read from the leader.
 #[derive(Default)]
 pub(super) struct Records {
     pub(super) all: Vec<VolumeRecord>,
     revision: u64,
-    /// False while the servers are too old to change them.
+    /// False while the servers' version is too old to support changes to the records.
     pub(super) are_kept: bool,
 }
 
@@ -55,7 +56,8 @@ impl Records {
         }
     }
 
-    /// Makes a change unless another came first, and returns whether it has. Either way, this is then up to date.
+    /// Applies a change unless the records have changed since they were read, like a compare-and-swap. Returns whether
+    /// the change was applied. In both cases, `self` is up to date afterwards.
     pub(super) async fn change(
         &mut self,
         servers: &Servers,
@@ -76,7 +78,8 @@ pub(super) fn new_id() -> io::Result<u64> {
 }
 
 impl Candidate {
-    /// Checks the disk before a mount's first write, and adopts the volume's fence. `read` is [`Generations::read`].
+    /// Verifies the disk before a mount's first write, and adopts the volume's fencing setting. `read` is
+    /// [`Generations::read`].
     pub async fn check(
         &mut self,
         servers: &Servers,
@@ -93,26 +96,27 @@ impl Candidate {
         Ok(())
     }
 
-    /// Checks the disk again, and leaves all its copies behind. The volume gets a record if it has none. Returns false
-    /// if the servers are too old for that.
+    /// Verifies the disk again and increases its generation, so that all existing copies of the disk become outdated.
+    /// Creates the volume's record if it has none. Returns false if the servers are too old to keep records.
     pub async fn raise(
         &self,
         servers: &Servers,
         disk: Arc<dyn Generations>,
     ) -> Result<bool, RecordError> {
         let (mut records, mut written) = (Records::read(servers).await?, None);
-        // A round is lost only to another host's change.
+        // An update of the records fails only if another host has changed them first.
         while records.are_kept {
             let is_known = self
                 .record(&records.all)
                 .map_err(RecordError::Refused)?
                 .is_some();
             let mut put = self.bound(&records.all, new_id()?);
-            // The disk gets no id before the cluster has agreed on one.
+            // Write no id to the disk before the cluster has agreed on the id.
             if is_known {
                 let (own, reader, writer) = (&mut put[0], Arc::clone(&disk), Arc::clone(&disk));
                 let id = own.id;
-                // Changes to other volumes must not starve a slow disk.
+                // On a retry, reuse the generation that is already on the disk. Otherwise, changes to other volumes'
+                // records could starve a host with a slow disk.
                 let generation = match written {
                     Some((under, generation)) if under == id && generation > own.generation => {
                         generation
@@ -122,7 +126,7 @@ impl Candidate {
                         let next = self
                             .next_generation(own, on_disk)
                             .map_err(RecordError::Refused)?;
-                        // Another mount of this disk has done the work.
+                        // Another mount of this disk has already increased the generation.
                         if written.is_some_and(|(under, _)| under == id)
                             && records.all.contains(own)
                         {

@@ -1,4 +1,4 @@
-//! `fs-node remove`, which unmounts volumes for good: all that it is asked for, or none.
+//! `fs-node remove`, which unmounts volumes permanently. It removes either all of the requested volumes or none.
 
 use std::fs;
 use std::io::ErrorKind;
@@ -12,7 +12,7 @@ use super::unit::{Unit, announce};
 use crate::calls::exchange_with_all;
 use crate::store::Store;
 
-/// Removes the volume on `directory`, or all volumes, and tells the hosts that answer.
+/// Removes the volume on `directory`, or all volumes, and notifies the hosts that are reachable.
 pub async fn remove(store: &Store, directory: Option<&str>) -> Result<String> {
     let report = remove_here(store, directory)?;
     if store.member().is_ok() {
@@ -38,7 +38,7 @@ pub(crate) fn remove_here(store: &Store, wanted: Option<&str>) -> Result<String>
         };
         units.push((directory.ok_or_else(missing)?, unit));
     }
-    // A mount within another one goes first.
+    // Unmount a nested mount before the mount that contains it.
     units.sort_by(|one, other| other.0.cmp(&one.0));
     unmount_all_or_none(store, &units)?;
     let mut report = String::new();
@@ -51,7 +51,7 @@ pub(crate) fn remove_here(store: &Store, wanted: Option<&str>) -> Result<String>
     Ok(report)
 }
 
-/// Unmounts, because stopping a unit would take the files away from their programs.
+/// Unmounts the volumes explicitly, because stopping a unit would remove its mount even while programs use the files.
 fn unmount_all_or_none(store: &Store, units: &[(String, Unit<'_>)]) -> Result<()> {
     let system = &store.system;
     let busy = |at: &Path| {
@@ -73,7 +73,8 @@ fn unmount_all_or_none(store: &Store, units: &[(String, Unit<'_>)]) -> Result<()
         ensure!(has_inner || !system.is_busy(at), busy(at));
     }
     for (count, (at, _)) in mounted.iter().enumerate() {
-        // A program may have come since, or use the mount from another namespace.
+        // This can still fail: a program may have started to use the mount since the check, or may use it from another
+        // mount namespace.
         if let Err(error) = system.unmount(at) {
             for (_, unit) in mounted[..count].iter().rev() {
                 system
@@ -89,10 +90,11 @@ fn unmount_all_or_none(store: &Store, units: &[(String, Unit<'_>)]) -> Result<()
     Ok(())
 }
 
-/// Stops a unit and deletes its files. The record goes last, because a repeated command finds the unit by it.
+/// Stops a unit and deletes its files. The unit's record is deleted last, because a repeated command needs the record
+/// to find the unit.
 pub(super) fn delete_unit(unit: &Unit<'_>, directory: &Path) -> Result<()> {
     let (system, order) = (&unit.store.system, unit.order_path());
-    // The unit's package may be gone.
+    // The package that provides the unit may have been uninstalled.
     if system
         .check_unit("glockwork-mount@.service", "glockwork-node")
         .is_ok()

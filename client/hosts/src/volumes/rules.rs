@@ -14,7 +14,8 @@
 
 use glockwork_proto::wire::VolumeRecord;
 
-/// How far a disk that replaces another jumps ahead. The other may have raises that no record has.
+/// How much the generation increases when a disk replaces another. The step is large, because the replaced disk's
+/// generation may be higher than the record's.
 const REPLACEMENT_STEP: u64 = 1 << 32;
 
 /// What a host wants to mount, and where.
@@ -25,7 +26,8 @@ pub struct Candidate {
     pub device: String,
     pub directory: String,
     pub is_fenced: bool,
-    /// The operator's leave to take a disk that is behind. It lapses with the next raise by any host.
+    /// The operator's permission to use a disk whose generation is lower than the record's. The permission expires when
+    /// any host next increases the generation.
     pub claim: Option<u64>,
 }
 
@@ -54,7 +56,7 @@ impl Candidate {
         (&self.uuid, &self.lockspace)
     }
 
-    /// Returns the volume's record, if it has one. Fails if the directory is another volume's.
+    /// Returns the volume's record, if it has one. Fails if the directory belongs to another volume.
     pub(super) fn record<'r>(
         &self,
         records: &'r [VolumeRecord],
@@ -69,7 +71,8 @@ impl Candidate {
         }
     }
 
-    /// Returns the next generation of a disk that has `on_disk`, which was read after the record. Fails for an old copy.
+    /// Returns the next generation for a disk whose generation is `on_disk`. The caller must read the disk after the
+    /// record. Fails if the disk is an outdated copy.
     pub(super) fn next_generation(
         &self,
         record: &VolumeRecord,
@@ -86,7 +89,7 @@ impl Candidate {
         }
     }
 
-    /// Returns the records that change if the directory becomes this volume's. Its own is the first.
+    /// Returns the records that change if the directory is assigned to this volume. This volume's record comes first.
     pub(super) fn bound(&self, records: &[VolumeRecord], new_id: u64) -> Vec<VolumeRecord> {
         let mut own = of_volume(records, self.id()).cloned().unwrap_or_else(|| {
             let mut new = VolumeRecord::default();
@@ -120,7 +123,7 @@ impl Candidate {
 mod tests {
     use super::*;
 
-    /// Plays every sequence of six steps on the right disk, a copy of it, and the record.
+    /// Checks every sequence of six steps on the correct disk, a copy of that disk, and the record.
     #[test]
     fn no_crash_locks_the_right_disk_out_and_no_raise_leaves_a_copy_in() {
         for steps in 0..6_u32.pow(6) {
@@ -132,7 +135,7 @@ mod tests {
                 }
                 let next = candidate.next_generation(&record, right).unwrap();
                 match step {
-                    // A replacement, or a whole raise.
+                    // A disk replacement, or a complete increase of the generation.
                     0 | 1 => {
                         (earlier, right, record.generation) = (record.generation, next, next);
                         candidate.claim = None;
@@ -141,7 +144,7 @@ mod tests {
                     // A crash between the two writes.
                     2 => right = next,
                     3 => copy = right,
-                    // `force-single` on a server that lacks the last raise.
+                    // `force-single` on a server that has missed the last increase.
                     4 if record.generation - earlier < REPLACEMENT_STEP => {
                         record.generation = earlier
                     }

@@ -25,18 +25,20 @@ Before=remote-fs.target
 Wants=remote-fs.target
 ";
 
-/// While the volume is not mounted, programs must not write into the bare mount point, so `add` makes that immutable.
-/// If it cannot, this line in the drop-in has each start cover the directory with an empty, read-only tmpfs. That is
-/// only a fallback, because the directory then looks as if the volume were mounted. 0.1.1 has written the same line.
+/// While the volume is not mounted, programs must not write into the bare mount point, so `fs-node add` makes the
+/// directory immutable. If that fails, this line in the drop-in makes each start cover the directory with an empty,
+/// read-only tmpfs. The tmpfs is only a fallback, because the directory then looks as if the volume were mounted.
+/// Version 0.1.1 wrote the same line.
 pub(super) const TMPFS_COVER: &str = "\
 # The directory cannot be made immutable, so an empty filesystem keeps programs from writing beneath the mount.
 ";
 
-/// What a host knows of a mount. It is not in the settings file, which a playbook may write anew.
+/// A host's local record of a mount. It is separate from the settings file, which a tool such as Ansible may overwrite.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Record {
     pub(super) directory: String,
-    /// `VOLUME` in the settings file. If that differs, somebody has edited it.
+    /// The value of `VOLUME` when the record was written. If the settings file has another value, the file has been
+    /// edited.
     pub(super) named: String,
     /// See [`Candidate::claim`].
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -91,7 +93,7 @@ impl<'a> Unit<'a> {
         })
     }
 
-    /// Lists the mount points that `fs-node add` has set up, or has begun to.
+    /// Lists the mount points that `fs-node add` has set up, completely or partly.
     pub(super) fn all(store: &'a Store) -> Vec<Self> {
         let mut instances = BTreeSet::new();
         for (directory, start, end) in [("", "mount-", ".conf"), ("volumes", "", ".json")] {
@@ -112,12 +114,13 @@ impl<'a> Unit<'a> {
         units.filter(Self::is_added).collect()
     }
 
-    /// Returns false for a unit that was set up by hand. 0.1.1 has left no record, but its drop-in.
+    /// Returns false for a unit that was set up by hand. Version 0.1.1 wrote no record, so its units are recognized by
+    /// their drop-in.
     pub(super) fn is_added(&self) -> bool {
         let is_ours = |path| {
             fs::read_to_string(path).is_ok_and(|text| text.contains("fs-node add has written"))
         };
-        // A copy of a settings file has the header too, but not the name of its directory.
+        // A copy of a settings file has the header too, but its file name does not match its `DIRECTORY`.
         let has_its_name = || {
             self.directory()
                 .is_ok_and(|directory| instance_of(&directory) == self.instance)

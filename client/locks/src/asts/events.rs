@@ -13,7 +13,7 @@ use tokio_stream::Stream;
 use crate::limits::ASTS_QUEUED_MAX;
 use crate::raw::Value;
 
-/// Identifies an operation and its answer. Unique within a session.
+/// Identifies an operation and its completion. Unique within a session.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Ticket(pub u64);
 
@@ -45,8 +45,8 @@ pub enum Ast {
         /// The mode of the blocked request.
         mode: Mode,
     },
-    /// The lock's server was lost during a conversion, so the conversion's result is unknown. Until the conversion is
-    /// answered, the lock holds a weaker mode than before.
+    /// The lock's server was lost during a conversion, so the conversion's result is unknown. Until the conversion
+    /// completes, the lock holds a weaker mode than before.
     Weakened {
         /// The affected lock of this session.
         lock: LockId,

@@ -100,7 +100,7 @@ impl Driver {
         }
         if std::mem::take(&mut self.taken.handles_dropped) {
             if self.reports.is_some() {
-                // Other programs still use the locks, and a goodbye would release them.
+                // Other programs still use the locks, and closing the session would release them.
                 self.fail("its owner has stopped".to_owned());
             } else {
                 self.close();

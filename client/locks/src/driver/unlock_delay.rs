@@ -1,8 +1,9 @@
 //! Decides whether the client delays an unlock, so that it shares the next frame (batch of messages) to its server.
 //!
-//! With one server, the unlock of a dropped guard shares a frame with the next request. With three, that request
-//! usually goes elsewhere, and a frame for the unlock alone costs both ends as much as a request. So a session that
-//! sends requests in quick succession holds such an unlock back, unless another session is known to want the lock.
+//! With one server, the unlock of a dropped guard shares a frame with the next request. With three servers, the next
+//! request usually goes to another server, and a frame for the unlock alone costs both ends as much as a request. So a
+//! session that sends requests in quick succession delays such an unlock, unless another session is known to want the
+//! lock.
 
 use dlm_core::Tick;
 
@@ -25,7 +26,7 @@ enum Queued {
 pub(super) struct UnlockDelay {
     queued: Queued,
     last_urgent: Tick,
-    /// When the messages that are held back must go.
+    /// When the delayed messages must be sent.
     due: Option<Tick>,
 }
 
@@ -54,7 +55,7 @@ impl UnlockDelay {
         is_busy && self.due.is_none_or(|due| now < due)
     }
 
-    /// Notes whether the flush has held any message back.
+    /// Records whether the flush has delayed any message.
     pub(super) fn flushed(&mut self, now: Tick, has_unsent: bool) {
         self.due = has_unsent.then(|| self.due.unwrap_or_else(|| now.plus(DELAY_US_MAX)));
     }
@@ -68,7 +69,7 @@ impl UnlockDelay {
 mod tests {
     use super::*;
 
-    /// Queues an unlock for one server and perhaps a request for another. Returns whether the unlock stays behind.
+    /// Queues an unlock for one server and perhaps a request for another. Returns whether the unlock is delayed.
     fn unlock(delay: &mut UnlockDelay, at_us: u64, requests: bool) -> bool {
         delay.queued(false);
         delay.queued(requests);

@@ -18,7 +18,7 @@ pub trait Objects: Send + Sync + 'static {
     fn sync(&self, name: GlockName);
 
     /// Drops what must not be cached in state `to`: everything for UN, data for DF. Called after [`Objects::sync`] and
-    /// before the change is sent to the server. If the session is lost it is called without a sync, because dirty data
+    /// before the change is sent to the server. If the session is lost, it is called without a sync, because dirty data
     /// must not be written any more.
     fn invalidate(&self, name: GlockName, to: State);
 
@@ -29,7 +29,7 @@ pub trait Objects: Send + Sync + 'static {
         true
     }
 
-    /// Reads the object in, on its first use after UN.
+    /// Reads the object from storage, on its first use after UN.
     ///
     /// # Errors
     /// A message, which the holder gets as [`super::GlockError::Io`].

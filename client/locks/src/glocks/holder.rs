@@ -105,7 +105,7 @@ impl Holder {
     }
 
     /// Keeps the glock on this node for `pause` from now, for the next operation of a series. Call it just before the
-    /// release. However long the series is, it delays another node by `turn` at most.
+    /// release. However long the series is, it delays another node by at most one time slice (`turn`).
     pub fn linger(&self, pause: Duration, turn: Duration) {
         let [pause, turn] = [pause, turn].map(clock::micros);
         let linger = |glock: &mut Glock| glock.linger(clock::now(), pause, turn);

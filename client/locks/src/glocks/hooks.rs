@@ -1,9 +1,10 @@
 //! Runs the *hooks* of a glock table: the methods of `Objects` that write back, drop or read in the data that is cached
 //! under a glock. They may block, so they run on the runtime's blocking threads.
 //!
-//! A hook that a task or another node waits for gets a thread at once. Unused glocks are freed by the thousand, and a
-//! thread for each would take more memory than they do. So their hooks are *deferred*: they queue for a few threads.
-//! A request for such a glock starts its hook at once, so that it never waits behind the hook of another glock.
+//! A hook that a task or another node waits for gets a thread at once. However, thousands of unused glocks may be freed
+//! together, and a thread for each would take more memory than the glocks do. So their hooks are *deferred*: they queue
+//! for a small pool of threads. A request for such a glock starts its hook at once, so that the request never waits
+//! behind the hook of another glock.
 
 use std::collections::VecDeque;
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -18,7 +19,7 @@ use super::table::Effects;
 use crate::clock;
 use crate::command::Command;
 
-/// How many threads run deferred hooks. There are several, so that their writes overlap on a distant disk.
+/// How many threads run deferred hooks. There are several, so that their writes overlap on a disk with high latency.
 const DEFERRED_THREADS_MAX: usize = 16;
 
 #[derive(Clone, Copy)]
@@ -30,13 +31,14 @@ pub(super) enum Hook {
 
 #[derive(Default)]
 pub(super) struct Deferred {
-    /// The hooks are in these glocks' entries, unless a request has started them since.
+    /// The glocks with a deferred hook. Each hook is stored in its glock's entry, unless a request has started it
+    /// since.
     names: VecDeque<GlockName>,
     threads: usize,
 }
 
 impl Entry {
-    /// Steps the machine, and starts a deferred hook if somebody now waits for it.
+    /// Steps the glock's state machine, and starts a deferred hook if a task or another node now waits for it.
     pub(super) fn step(
         &mut self,
         now: Tick,
@@ -45,15 +47,16 @@ impl Entry {
         effects: &mut Effects,
     ) {
         self.is_unwanted = match input {
-            // With a demand, another node may be waiting already for the minimum hold time to pass.
+            // If a demotion was requested, another node may already be waiting for the minimum hold time to expire.
             Input::Free if self.slots.is_empty() && self.glock.demand().is_none() => true,
-            // The end of a loan comes as a timer.
+            // The end of a loan arrives as `Input::Timer`.
             Input::Free | Input::Timer => self.is_unwanted,
             _ => false,
         };
         self.glock.step(now, input, outputs);
         match self.deferred.take_if(|_| !self.is_unwanted) {
-            // Nothing may be written any more. The machine goes on to invalidate everything.
+            // The session is lost, so nothing may be written. Skip the hook; the state machine then invalidates
+            // everything.
             Some(_) if self.glock.is_lost() => self.glock.step(now, Input::HookDone, outputs),
             Some(hook) => effects.hooks.push((self.glock.name(), hook)),
             None => {}
@@ -99,7 +102,7 @@ impl GlockTable {
         self.deferred.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Runs a hook, and those that follow from it.
+    /// Runs a hook, and then each further hook that the glock's state machine asks for.
     fn run_hooks(self: &Arc<Self>, name: GlockName, mut next: Option<Hook>) {
         while let Some(hook) = next {
             next = self.run_hook(name, hook);

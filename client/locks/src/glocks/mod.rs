@@ -233,7 +233,7 @@ impl Glocks {
         mut holder: Holder,
         answer: Result<GrantResult, oneshot::error::RecvError>,
     ) -> Result<Holder, GlockError> {
-        // While the table lives, the sender is never dropped without an answer.
+        // While the table lives, the sender is never dropped without a result.
         let answer = answer.unwrap_or_else(|_| Err(self.inner.session.shared.lost_error().into()));
         match answer {
             Ok(token) => {
@@ -241,7 +241,7 @@ impl Glocks {
                 Ok(holder)
             }
             Err(error) => {
-                // The machine has already dequeued it.
+                // The state machine has already dequeued the holder.
                 holder.release = None;
                 Err(error)
             }
@@ -285,10 +285,12 @@ impl Glocks {
         self.inner.shards().map(|shard| shard.round_trips).sum()
     }
 
-    /// Lends a glock in SH or EX to an outside cache, such as the kernel's, that needs new holders to empty itself, or
-    /// ends the loan with UN. To begin or raise a loan, the caller must hold the glock in that state.
+    /// Lends a glock in SH or EX to an outside cache, such as the kernel's page cache, which needs new holders in order
+    /// to empty itself. The state UN ends the loan. To begin a loan or raise its state, the caller must hold the glock
+    /// in that state.
     ///
-    /// A lent glock keeps that state and goes on granting holders. If it has to change, it calls [`Objects::recall`].
+    /// A lent glock keeps its state and continues to grant holders. If the state has to change, the table calls
+    /// [`Objects::recall`].
     pub fn lend(&self, name: GlockName, state: State) {
         self.inner.adjust(name, &|glock| glock.lend(state));
     }
@@ -304,14 +306,14 @@ impl Glocks {
         self.inner.step(name, Input::Demote);
     }
 
-    /// Demotes a glock like [`Glocks::demote`], then unlocks it. A new request in the meantime revokes that.
+    /// Demotes a glock like [`Glocks::demote`], then unlocks it. A new request in the meantime cancels the unlock.
     ///
     /// As long as nobody waits for the glock, its hooks queue for a few threads that all such glocks share.
     pub fn free(&self, name: GlockName) {
         self.inner.step(name, Input::Free);
     }
 
-    /// Makes new glocks push out the least recently used ones once the table has about `count`. They are freed as by
+    /// Makes new glocks evict the least recently used glocks once the table has about `count`. They are freed as by
     /// [`Glocks::free`]; a glock with a holder stays. Without this call the table grows until
     /// [`GlockConfig::glocks_max`] refuses more.
     pub fn shrink_above(&self, count: usize) {
@@ -327,7 +329,8 @@ impl Glocks {
         self.inner.age_unused(is_old)
     }
 
-    /// Like [`Glocks::lock_async`], for a caller that keeps the table alive. A cached hold costs a fifth less.
+    /// Like [`Glocks::lock_async`], for a caller that keeps the table alive. Holding a cached glock is then 20%
+    /// cheaper.
     pub(crate) async fn hold(&self, request: HolderRequest) -> Result<BareHold, GlockError> {
         // Yield before taking the hold: if the future were dropped afterwards, nothing would release it.
         consume_budget().await;
@@ -369,7 +372,7 @@ impl Glocks {
     }
 }
 
-/// Creates the span of a request, cached or not.
+/// Creates the tracing span of a request, whether or not the glock is cached.
 fn span(request: &HolderRequest) -> Span {
     let (name, state) = (request.name, request.state);
     debug_span!(target: "dlm_client::glocks", "glock", %name, %state)

@@ -55,7 +55,7 @@ impl GlockTable {
         let now = clock::now();
         let holders = entry.glock.holders().filter_map(|holder| {
             let slot = entry.slots.iter().find(|slot| slot.id == holder.id)?;
-            // A wait that ends by itself cannot be part of a deadlock, so the lock graph gets no edge for it.
+            // A trylock or a wait with a timeout cannot be part of a deadlock, so the lock graph gets no edge for it.
             if !holder.granted && (slot.is_timed || holder.is_try()) {
                 return None;
             }
@@ -167,7 +167,7 @@ impl GlockTable {
     }
 }
 
-/// Answers a query with a page of glocks or with their counters.
+/// Replies to a query with a page of glocks or with their counters.
 pub(crate) fn answer_query(
     tables: &[Arc<GlockTable>],
     query: GlocksQuery,
@@ -220,7 +220,8 @@ pub(crate) struct Dump {
     names: BinaryHeap<Reverse<GlockName>>,
 }
 
-/// Makes a page of the glocks in all tables of a session. If two tables have the same glock, it shows the first one's.
+/// Builds a page of the glocks in all tables of a session. If two tables have the same glock, the page shows the first
+/// table's.
 fn page(tables: &[Arc<GlockTable>], query: GlocksQuery, dump: &mut Dump) -> GlocksReport {
     let lockspace = query.lockspace;
     let tables = || tables.iter().filter(|table| table.lockspace() == lockspace);

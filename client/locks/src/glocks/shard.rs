@@ -43,7 +43,7 @@ pub(super) type GrantResult = Result<Token, GlockError>;
 #[repr(align(128))]
 pub(super) struct Shard {
     /// Uses a fast hash: lookups are most of the cost of a cached hold. The entries are boxed, because up to half of a
-    /// table's slots are empty.
+    /// hash table's buckets are empty.
     pub(super) glocks: HashMap<GlockName, Box<Entry>, RandomState>,
     pub(super) counters: GlockCounters,
     /// See [`super::Glocks::round_trips`].
@@ -68,7 +68,7 @@ pub(super) struct Entry {
     pub(super) aged: (HolderId, u32),
     /// Whether the glock is being freed, and no task or node has asked for it since.
     pub(super) is_unwanted: bool,
-    /// The hook that the machine has asked for, while it waits for a thread.
+    /// The hook that the state machine has asked for, while the hook waits for a thread.
     pub(super) deferred: Option<Hook>,
 }
 
@@ -225,7 +225,7 @@ pub struct GlockCounters {
     pub requests: u64,
     /// Holders granted.
     pub granted: u64,
-    /// Of those, granted at once from the cached state, without a message.
+    /// Granted holders that were granted at once from the cached state, without a message.
     pub cached: u64,
     /// Holders that had to wait for any reason.
     pub waits: u64,
@@ -235,7 +235,7 @@ pub struct GlockCounters {
     pub interrupted: u64,
     /// Messages to the lock manager.
     pub messages: u64,
-    /// Of those, demotions and unlocks.
+    /// The messages that were demotions or unlocks.
     pub demotions: u64,
     /// Blocking callbacks: another node wanted what was cached here.
     pub callbacks: u64,

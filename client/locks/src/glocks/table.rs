@@ -164,7 +164,7 @@ impl GlockTable {
         // Numbers of one filesystem are dense or strided; the multiplication spreads them.
         let spread = (name.number ^ ((name.kind as u64) << 56)).wrapping_mul(0x9e37_79b9_7f4a_7c15);
         let at = (spread >> 32) as usize % SHARDS;
-        // A panic under this mutex is a bug in the machine, and there is no better state to fall back to.
+        // A panic under this mutex is a bug in the state machine, and there is no better state to fall back to.
         self.shards[at]
             .lock()
             .unwrap_or_else(PoisonError::into_inner)
@@ -174,7 +174,8 @@ impl GlockTable {
         self.kept.slice().micros(self.config.hold)
     }
 
-    /// Returns the time until which an operation on several glocks can count on this one, with the current time slice.
+    /// Returns the time until which an operation on several glocks can expect to keep this glock, given the current
+    /// time slice.
     pub(super) fn useful_until(&self, name: GlockName) -> Option<Tick> {
         let slice_us = self.kept.slice().micros(self.config.hold_of(name));
         let mut shard = self.shard(name);
@@ -339,8 +340,8 @@ impl GlockTable {
         self.step_at(clock::now(), shard, name, input, None, effects);
     }
 
-    /// Like [`Self::step_locked`]. `now` must have been read after locking, so that a machine's time never goes back.
-    /// `io` is the error of a failed instantiate hook.
+    /// Like [`Self::step_locked`]. `now` must have been read after locking, so that a state machine's time never goes
+    /// back. `io` is the error of a failed instantiate hook.
     pub(super) fn step_at(
         self: &Arc<Self>,
         now: Tick,
@@ -429,8 +430,8 @@ impl GlockTable {
         }
     }
 
-    /// Aborts the session if a server has given the glock an impossible answer. The table cannot just drop that one
-    /// glock, because the server would keep its lock.
+    /// Aborts the session if a server has sent the glock an impossible reply. The table cannot just drop that glock,
+    /// because the server would keep its lock.
     fn check(&self, entry: &Entry) {
         if cfg!(debug_assertions)
             && let Err(violation) = invariants::check(&entry.glock)

@@ -34,7 +34,7 @@ impl Description {
         self.add(Fact::Program(owner, name));
     }
 
-    /// Sets the path of a file. A path of more than about 480 bytes is cut at the front.
+    /// Sets the path of a file. A path of more than about 480 bytes is truncated at the front.
     pub fn path(&mut self, inode: u64, path: &str) {
         self.add(Fact::Path(inode, path));
     }

@@ -95,8 +95,8 @@ impl Glocks {
             let (id, enqueued) = self.inner.enqueue_counting(request, round_trips);
             round_trips *= u64::from(matches!(enqueued, Enqueued::Answered(_)));
             let is_try = (request.flags).intersects(HolderFlags::TRY | HolderFlags::TRY_1CB);
-            // If the caller does not wait for a try, dequeue it: its reply needs no waiter, and a waiter would be in
-            // the way of the next try.
+            // If the caller does not wait for a trylock, dequeue its holder. The reply needs no waiter, and a queued
+            // waiter would block the next trylock.
             if !(is_try && within.is_zero())
                 && let Some(slot) = self.inner.shard(name).slot_mut(name, id)
                 && slot.waiting.is_some()

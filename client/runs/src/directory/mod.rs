@@ -158,7 +158,7 @@ impl<'p> Unfinished<'p> {
             let path = parent.join(name(number));
             match fs::create_dir(&path) {
                 Ok(()) => return Ok(Self { parent, path }),
-                // It belongs to another thread, or to a killed process that had the same id.
+                // The temporary name belongs to another thread, or to a killed process that had the same id.
                 Err(why) if why.kind() == ErrorKind::AlreadyExists => {}
                 Err(why) => return Err(write_error(&path, why)),
             }

@@ -187,7 +187,7 @@ impl Checker<'_> {
         let troubles = self.run.troubles();
         for one in self.run.recoveries.iter().filter(|one| one.touched) {
             let event = &self.run.events[one.event];
-            // A node may work for a moment, and only then pay for the fault.
+            // A node may work briefly after the fault is undone, and only then pause because of the fault.
             let ended_us = one.back_us.map(|us| event.at_us + us);
             let times = ended_us.zip(undone_us(&troubles, one.event));
             let paused_us = times.map_or(0, |(ended, undone)| {

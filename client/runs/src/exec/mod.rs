@@ -56,12 +56,13 @@ pub struct Attempt {
 }
 
 impl Attempt {
-    /// Reads the summary of `fs-node exec`: direct I/Os, retries, lock cycles, the most in one I/O, and fallbacks.
+    /// Parses the summary of `fs-node exec`: direct I/Os, retries, lock cycles, the most lock cycles in one I/O, and
+    /// fallbacks.
     pub(crate) fn counts(&self) -> Option<[u64; 5]> {
         self.numbers(" direct I/Os, ")
     }
 
-    /// Reads how many I/Os were direct, bounced, fallbacks and buffered.
+    /// Parses how many I/Os took each path: direct, through a bounce buffer, as a fallback, and buffered.
     pub(crate) fn routes(&self) -> Option<[u64; 4]> {
         self.numbers("fs-node: routes: ")
     }
@@ -77,7 +78,7 @@ impl Attempt {
             .ok()
     }
 
-    /// Describes the end, as the predicate of a sentence about the program.
+    /// Describes how the program ended, as a phrase that can follow "the program".
     #[must_use]
     pub fn ending(&self) -> String {
         match self.status {

@@ -1,4 +1,4 @@
-//! Renders a plot as PNG, for viewers without SVG. The font is embedded, so the picture is the same on every machine.
+//! Renders a plot as PNG, for viewers without SVG. The font is embedded, so the picture is the same on every host.
 
 use plotters::style::RGBColor;
 use tiny_skia::{Color, FillRule, LineJoin, Paint, PathBuilder, Pixmap, Shader, Stroke, Transform};

@@ -348,7 +348,7 @@ pub fn exec_comparison(runs: &[ExecRun]) -> String {
     text
 }
 
-/// Sums one of the counts of routes, if any attempt has reported them.
+/// Sums the I/Os that took one path, such as direct or buffered, if any attempt has reported these counts.
 fn routed(run: &ExecRun, route: usize) -> Option<u64> {
     let counts = run
         .attempts

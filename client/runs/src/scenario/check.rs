@@ -197,7 +197,8 @@ fn action(timed: &Timed, actions: &mut Vec<Step>, mistakes: &mut Mistakes<'_>) {
     actions.push((action, peer));
 }
 
-/// Returns an error message if the two have no link, or the verb does not apply to one.
+/// Returns an error message if `target` and `peer` have no link between them, or the verb does not apply to a single
+/// link.
 fn link_mismatch(verb: Verb, target: &Target, peer: &Target) -> Option<String> {
     if !matches!(verb, Verb::Cut(_) | Verb::Slow { .. } | Verb::Heal) {
         Some(format!(
@@ -372,7 +373,7 @@ fn link((action, peer): &Step) -> Option<[&Target; 2]> {
     Some([one.min(other), one.max(other)])
 }
 
-/// Returns whether the first is a fault on all links of a member that may be an end of the second's link.
+/// Returns whether the first step is a fault on all links of a member that may be an end of the second step's link.
 fn includes_link((whole, peer): &Step, other: &Step) -> bool {
     let is_role = |one: &Target| matches!(one, Target::Leader | Target::Follower);
     let may_be = |end: &Target| {

@@ -8,7 +8,7 @@ use crate::event::EventKind;
 /// The effect of an action on its target.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Verb {
-    /// Cuts the target's links to the servers.
+    /// Partitions the target from the servers.
     Cut(Direction),
     /// Delays the traffic on the target's links to the servers.
     Slow {
@@ -42,7 +42,7 @@ pub enum Verb {
     ReleaseStore,
 }
 
-/// The direction in which a link is cut or delayed.
+/// The direction in which a link is partitioned or delayed.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub enum Direction {
     /// Both directions.

@@ -1,5 +1,5 @@
-//! `dlm caches`: lists each node's cache of glocks (cluster locks that a node keeps after use), with its hit rate. A
-//! *silent* session is one that did not respond the query in time.
+//! `dlm caches`: lists each node's cache of glocks (cluster locks that a node keeps after use), with its hit rate. The
+//! output calls a session `silent` if it did not reply to the query in time.
 
 use std::fmt::Write;
 

@@ -45,7 +45,7 @@ async fn evict_host(servers: &Servers, host: &str) -> Result<(), CommandError> {
     let mut said = String::new();
     for one in sessions_of(host, &all)? {
         if let Err(error) = inspect::evict(servers, one.session).await {
-            // It may have died before, or of the first one's fence.
+            // The session may have died already, for example because the fence of the host's first session stopped it.
             let now = inspect::cluster(servers).await?.sessions;
             if now
                 .iter()

@@ -19,7 +19,7 @@ use crate::error::CommandError;
 use crate::output::{self, JsonFlag};
 use crate::warning;
 
-/// How long a fault waits for the list of sessions, which earlier faults may hold back.
+/// The timeout for fetching the list of sessions, which faults that were injected earlier may delay.
 const SESSIONS_WAIT_MAX: Duration = Duration::from_secs(1);
 
 #[derive(Debug, Args)]
@@ -215,7 +215,7 @@ pub(crate) async fn run(servers: &Servers, arguments: &FaultArguments) -> Result
     }
 }
 
-/// Returns the link's session, if the cluster is known to have none of that name.
+/// Returns the session name that the link contains, if the cluster is known to have no session of that name.
 async fn unknown_session<'a>(servers: &Servers, link: &'a Link) -> Option<&'a str> {
     let ((Member::Session(name), _) | (_, Member::Session(name))) = (&link.from, &link.to) else {
         return None;

@@ -30,7 +30,8 @@ use crate::warning;
 /// The `argv[0]` of the process that looks paths up.
 pub(crate) const LOOKUP: &str = "dlm-lookup";
 
-/// How long a lookup may take. If a mount knows the path, the lookup only finds a file that has replaced that one.
+/// How long a lookup may take. The second, shorter timeout applies if a mount has already reported the path. The lookup
+/// can then only find a file that has replaced the reported file.
 const LOOKUP_WAIT_MAX: Duration = Duration::from_secs(3);
 const KNOWN_LOOKUP_WAIT_MAX: Duration = Duration::from_millis(500);
 
@@ -186,7 +187,8 @@ async fn look_up_aside(paths: &BTreeSet<PathBuf>, is_known: bool) -> String {
 /// Prints the device and the inode number of each path that exists.
 pub(crate) fn print_inodes(paths: impl Iterator<Item = OsString>) -> ExitCode {
     for path in paths.map(PathBuf::from) {
-        // Unlike stat(2), a listing neither waits for the file's glock, nor takes it from the node that has it.
+        // Read the inode number from the directory. Unlike stat(2), this neither waits for the file's glock, nor takes
+        // the glock from the node that has it.
         let listed = || {
             let (directory, name) = (path.parent()?, path.file_name()?);
             let entry = fs::read_dir(directory)

@@ -94,12 +94,13 @@ struct PartialGraph {
     stalls: Vec<String>,
     /// How many cycles the filters have hidden.
     other_cycles: usize,
-    /// Set if the user has named a path that nothing is known of.
+    /// Set if the user has given a path at which no file is known.
     doubt: Option<String>,
 }
 
 impl PartialGraph {
-    /// Renders the text, with an all-clear only if that holds for what the user may have meant.
+    /// Renders the text. It omits "no deadlock" if the filters hide a cycle, or if the user's path matches no known
+    /// file.
     fn text(&self) -> String {
         let text = text::render_part(&self.graph, self.left_out);
         let Some(locks) = text.strip_suffix("no deadlock\n") else {
@@ -187,7 +188,7 @@ impl GraphArguments {
                 *left_out = LeftOut::Nothing;
             } else if query.resource.is_some() {
                 *left_out = LeftOut::Nothing;
-                // A lock may have the very name of a file.
+                // Query both patterns, because an ordinary lock may be named like a file's path.
                 for pattern in BTreeSet::from([query.resource.take(), selection.pattern.clone()]) {
                     query.resource = pattern;
                     let (narrow, omitted) = graph_part(servers, &query).await?;

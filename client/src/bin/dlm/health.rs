@@ -63,7 +63,7 @@ pub(crate) async fn run(
     })
 }
 
-/// Returns the address at which to ask this host's server, unless that is one of those that have failed.
+/// Returns the address of this host's server, or `None` if its health check in `results` has failed.
 async fn local_unless_failed(results: &[(&str, bool)], patience: Duration) -> Option<String> {
     let mut local = DEFAULT_ENDPOINT;
     for &(endpoint, serves) in results {

@@ -51,7 +51,8 @@ Columns:
 Example: list the waiting locks whose names start with job
   dlm locks --waiting --lockspace default --name 'job*'";
 
-/// If more locks wait, the listing does without the lock graph, which would cost far more than the listing itself.
+/// If more locks than this are waiting, the listing omits the lock graph, which would cost far more than the listing
+/// itself.
 const GRAPH_WAITS_MAX: u64 = 256;
 
 const HEADER: &str = "MODE     TIME           TOKEN    TASK  SESSION             RESOURCE\n";
@@ -138,7 +139,7 @@ fn tasks_of(graph: &GraphSnapshot) -> BTreeMap<(u64, u64), String> {
     named.filter(|(_, names)| !names.is_empty()).collect()
 }
 
-/// Lists the waits of tasks for which no lock waits at a server.
+/// Lists the waits of tasks within a node, for which no lock is waiting at a server.
 fn waits_on_nodes<'a>(graph: &'a GraphSnapshot, selection: &Selection) -> Vec<&'a Edge> {
     let mut queued = BTreeSet::new();
     for resource in &graph.resources {
@@ -169,7 +170,8 @@ async fn all_programs(servers: &Servers) -> Programs {
 }
 
 impl LocksArguments {
-    /// Fetches the tasks behind the locks, if the user asks who waits or who has a file.
+    /// Fetches the lock graph, which names the tasks that use the locks, if the user asks for waiters or for a file's
+    /// locks.
     async fn graph(&self, servers: &Servers, selection: &Selection) -> GraphSnapshot {
         let is_file =
             !selection.files.is_empty() || self.name.as_deref().and_then(inode_number).is_some();
@@ -183,7 +185,7 @@ impl LocksArguments {
         }
         let pattern = selection.pattern_for_servers().filter(|_| is_file);
         let (mut graph, left_out) = waits::graph(servers, self.lockspace.clone(), pattern).await;
-        // If the queues are cut short, a wait at a server could pass for one within a node.
+        // If the queues are truncated, a wait at a server could be mistaken for a wait within a node.
         graph
             .edges
             .retain(|it| left_out <= LeftOut::Idle || it.is_unopposed());

@@ -34,7 +34,7 @@ pub(crate) async fn connect(options: ConnectOptions) -> Result<Client, ConnectEr
     receiver.await.expect("connecting does not panic")
 }
 
-/// Opens a lockspace. If an access right is missing, the error contains the server's message.
+/// Opens a lockspace. If a permission is missing, the error contains the server's message.
 pub(crate) async fn open_lockspace(client: &Client, name: &str) -> Result<Lockspace, CommandError> {
     let opened = client.lockspace(name).await;
     opened.map_err(|error| client.denial().map_or_else(|| error.into(), Into::into))

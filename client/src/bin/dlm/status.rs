@@ -249,7 +249,7 @@ impl Document<'_> {
             + &section("warnings", self.warnings)
     }
 
-    /// Puts the health status first, and leaves out what that has said.
+    /// Formats the status with the health summary first, and omits what the summary already covers.
     fn text_on_host(&self, health: &Health) -> String {
         let (mut status, mut protection) = (self.status.clone(), self.protection.to_vec());
         status.lockspaces.retain(|name| !Health::is_auxiliary(name));

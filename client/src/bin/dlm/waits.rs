@@ -13,13 +13,14 @@ use tokio::time::timeout;
 
 use crate::warning;
 
-/// How long a command waits for the graph. That is enough for two snapshots without a server and a session.
+/// How long a command waits for the graph. That is enough for two snapshots, even if a server and a session do not
+/// reply.
 const GRAPH_WAIT_MAX: Duration = Duration::from_secs(4);
 
 /// The maximum number of deadlocks, and of other waits, in `dlm status`.
 const STATUS_WAITS_MAX: usize = 10;
 
-/// A healthy cluster has many shorter waits, which are over before the user reads of them.
+/// Shorter waits are not shown. A healthy cluster has many of them, and they are over before the user reads the output.
 const WAITED_US_MIN: u64 = 100_000;
 
 /// Fetches the resources that match `pattern`, or else those with a waiter. Warns if that fails.

@@ -17,9 +17,9 @@ use crate::cluster::this_host;
 use crate::error::CommandError;
 use crate::output;
 
-/// The pause between two looks at the leases. It is shorter than the time between two keepalives.
+/// The interval at which the leases are polled. It is shorter than the time between two keepalives.
 const PAUSE: Duration = Duration::from_millis(150);
-/// How long to wait for a lease to be renewed or to run out. Those of `fs-node add` are shorter.
+/// How long to wait for a lease to be renewed or to expire. The leases that `fs-node add` sets are shorter than this.
 const WATCH_MAX: Duration = Duration::from_secs(30);
 
 #[derive(Debug, Args)]
@@ -54,7 +54,7 @@ pub(super) async fn run(
             return output::write(None, &said);
         }
     }
-    // The leader says why it refuses, unless the lease has run out just now.
+    // The leader refuses this request and gives the reason, unless the lease has just expired.
     inspect::confirm_fence(servers, found[0].session).await?;
     confirm_lost(servers, found[1..].iter().copied().cloned().collect()).await?;
     output::write(None, &fenced(found[0]))
@@ -71,7 +71,8 @@ fn fenced(session: &ClusterSession) -> String {
     )
 }
 
-/// Prints only at the end, so that a reader which closes its pipe cannot leave a part of the host unconfirmed.
+/// Confirms the fence of each lost session. Prints only at the end, so that a closed output pipe cannot leave some of
+/// the host's sessions unconfirmed.
 async fn confirm_lost(
     servers: &Servers,
     sessions: Vec<ClusterSession>,
@@ -82,8 +83,8 @@ async fn confirm_lost(
     ended.and(printed)
 }
 
-/// Follows each session until it is lost or renews its lease, and confirms the lost ones. The leases of a dead host end
-/// at different times, and a host that has rebooted has live sessions of the same name.
+/// Polls each session until it is lost or renews its lease, and confirms the lost sessions. This is needed because the
+/// leases of a dead host expire at different times, and a host that has rebooted has live sessions of the same name.
 async fn follow(
     servers: &Servers,
     mut open: Vec<ClusterSession>,

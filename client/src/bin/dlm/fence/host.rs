@@ -1,7 +1,7 @@
 //! Finds a host's sessions by their names: `HOST` for its mounts and its agent, and `HOST:PID` for other programs.
 //!
-//! Letter case does not count. A name without a domain stands for the same host as one with it, unless that name occurs
-//! in several domains.
+//! Names are case-insensitive. A short hostname matches a fully qualified one, unless the short name occurs in several
+//! domains.
 
 use std::collections::BTreeSet;
 

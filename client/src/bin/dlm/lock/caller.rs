@@ -1,9 +1,9 @@
-//! The signal handling of `dlm lock`, in the process that holds the lock. It turns the user's signals into orders for
-//! the *watchdog*, the child process that runs the user's command.
+//! The signal handling of `dlm lock`, in the process that holds the lock. It converts the user's signals into messages
+//! (`Order`) for the *watchdog*, the child process that runs the user's command.
 //!
 //! On a terminal, the user may suspend the shell's job, but a stopped process could not renew the lock. So the process
 //! in the job, the *front* (`front.rs`), leaves the lock to a second process outside the job, the *keeper*. This file
-//! then runs in the keeper, and also receives the orders that the front sends over a socket, the *link*.
+//! then runs in the keeper, and also receives the messages that the front sends over a socket, the *link*.
 
 use std::future::pending;
 use std::io;
@@ -81,7 +81,7 @@ impl Caller {
         self.front.as_ref().map(|front| front.process)
     }
 
-    /// Waits for the next order for the watchdog. Dropping the future loses no order.
+    /// Waits for the next message for the watchdog. Dropping the future loses no message.
     pub(super) async fn next(&mut self) -> Order {
         loop {
             tokio::select! {
@@ -115,7 +115,7 @@ impl Caller {
     /// Handles a front that is stopped although the command is running, which has two causes:
     ///
     /// - The front stopped itself along with the command, and only the command was continued. This continues the front.
-    /// - The front got STOP, which it cannot catch and pass on. This returns an order to stop the command too.
+    /// - The front got STOP, which it cannot catch and pass on. This returns a message that stops the command too.
     pub(super) fn sync_stop_state(&self, command: Pid) -> Option<Order> {
         let front = self.front.as_ref()?;
         if is_stopped(command)? || !is_stopped(front.process)? {

@@ -1,14 +1,15 @@
-//! `dlm lock` on a terminal: the process that represents the user's command, which runs under a lock, in the shell's
-//! job.
+//! `dlm lock` on a terminal: the process that represents the user's command in the shell's job.
 //!
-//! A shell considers a job stopped only if its own child is, and a stopped process cannot renew a session. So this
-//! process, the front, leaves the lock to a second one, the keeper, which is outside the job and never stops. The
-//! keeper runs the command under a *watchdog* process, which ends it if the lock is lost. The front passes the job's
-//! signals and terminal to the command, stops when the command stops, and exits as the command did. The safety of the
-//! lock does not depend on the front.
+//! Job control conflicts with holding a lock. A shell considers a job stopped only if the shell's own child is stopped,
+//! but a stopped process cannot renew a session. So `dlm lock` splits in two. This process, the *front*, belongs to the
+//! job. A second process, the *keeper*, holds the lock, is outside the job, and never stops. The keeper runs the
+//! command under a *watchdog* process, which terminates the command if the lock is lost.
 //!
-//! A command that is the whole job has the terminal from the start. In a pipeline or script the terminal goes to the
-//! process group that was last stopped for using it, so that a pager gets its keys and a script its Ctrl-C.
+//! The front passes the job's signals and terminal to the command, stops when the command stops, and exits with the
+//! command's status. The safety of the lock does not depend on the front.
+//!
+//! If the command is the whole job, it has the terminal from the start. In a pipeline or script, the terminal goes to
+//! the process group that was last stopped for using it, so that a pager gets its keys and a script gets Ctrl-C.
 
 use std::os::fd::{AsFd, OwnedFd};
 use std::os::unix::net::UnixStream;
@@ -98,7 +99,7 @@ pub(super) fn is_whole_job(front: Pid) -> bool {
     let mut outputs = [fstat(io::stdout()), fstat(io::stderr())]
         .into_iter()
         .flatten();
-    // ksh makes its pipelines of sockets.
+    // ksh uses sockets for its pipelines.
     let is_pipe = |kind| matches!(kind, FileType::Fifo | FileType::Socket);
     getpgid(Some(front)) == Ok(front)
         && !outputs.any(|output| is_pipe(FileType::from_raw_mode(output.st_mode)))
@@ -122,7 +123,7 @@ impl Front {
         })
     }
 
-    /// Follows the command until the keeper is done, and returns how it ended, unless the keeper failed.
+    /// Tracks the command until the keeper is done. Returns how the command ended, or `None` if the keeper failed.
     async fn follow(&mut self) -> Option<Ending> {
         loop {
             tokio::select! {

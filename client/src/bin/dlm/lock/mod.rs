@@ -84,7 +84,8 @@ async fn hold(
     let supervised = Supervised::start(&arguments.command, &environment, &session, lease, caller)?;
     match supervised.run(&client, &mut guard).await? {
         CommandOutcome::Ended(ending) => {
-            // Servers that return within the lease still receive the unlock, and do not fence the session.
+            // If the servers come back before the lease expires, they still receive the unlock, and do not fence the
+            // session.
             let why = tokio::select! {
                 unlocked = timeout(lease.whole, guard.unlock()) => match unlocked {
                     Ok(Ok(())) => return Ok(ending),

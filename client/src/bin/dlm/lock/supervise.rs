@@ -25,8 +25,9 @@ use crate::watchdog::{self, terminal, watch};
 pub(super) const VALUE: &str = "GLOCKWORK_VALUE";
 pub(super) const VALUE_VALID: &str = "GLOCKWORK_VALUE_VALID";
 
-/// How many heartbeats in a row the watchdog may leave unanswered: three seconds' worth. A timeout would also expire
-/// while this process is suspended, and the watchdog would wrongly count as hung.
+/// How many heartbeats in a row the watchdog may fail to acknowledge: three seconds' worth. This is a count and not a
+/// timeout, because a timeout would also expire while this process is suspended, and the watchdog would wrongly count
+/// as hung.
 const UNANSWERED_MAX: u32 = 20;
 
 pub(super) enum CommandOutcome {
@@ -135,7 +136,8 @@ impl<'a> Supervised<'a> {
         heartbeats.set_missed_tick_behavior(MissedTickBehavior::Delay);
         while self.unanswered <= UNANSWERED_MAX {
             tokio::select! {
-                // Reports first: a loss detected after the command has ended must not count against it.
+                // Handle the watchdog's reports first: a lock that is lost after the command has ended must not count
+                // as a failure.
                 biased;
                 message = self.link.receive() => {
                     let Some(Ok(report)) = message.map(Report::parse) else { break };

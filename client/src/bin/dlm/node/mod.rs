@@ -197,7 +197,7 @@ impl From<NodeStatus> for Status {
     }
 }
 
-/// Finds the volume's lockspace, and checks that the caller has the right that the command needs in it.
+/// Finds the volume's lockspace, and checks that the caller has the permission that the command needs in it.
 async fn lockspace(servers: &Servers, arguments: &NodeArguments) -> Result<String, CommandError> {
     let right = match arguments.command {
         NodeCommand::List { .. } | NodeCommand::Glocks { .. } | NodeCommand::Quotas { .. } => {

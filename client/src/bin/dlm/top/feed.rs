@@ -113,7 +113,7 @@ async fn poll(servers: &Servers) -> Result<Polled, InspectError> {
         tokio::try_join!(graph, caches, status, cluster)?;
     let mut paths = Paths::new();
     for volume in volumes(&status) {
-        // The caller may lack the right to look at a volume.
+        // The caller may lack the permission to inspect a volume.
         for (inode, path) in inspect::paths(servers, volume).await.unwrap_or_default() {
             paths.entry((volume.into(), inode)).or_default().push(path);
         }

@@ -40,7 +40,7 @@ pub(crate) enum Scope {
 
 /// The descendants of this process.
 pub(crate) struct Descendants {
-    /// The descendants from before the command's start, as after a shell's `exec`. They get no signal.
+    /// The descendants that existed before the command started, as after a shell's `exec`. They get no signal.
     spared: Vec<Process>,
 }
 
@@ -102,8 +102,9 @@ impl Descendants {
     /// Sends KILL to each process in scope, apart from `except`. Repeat it, and [`reap`], while some are dying.
     pub(crate) fn kill(&self, group: Pid, scope: Scope, except: Option<Pid>) -> Survivors {
         let are_dying = signal_group(group, Signal::KILL);
-        // Reading all of `/proc` takes long on a large machine. The lease's margin may be over by then, and a process
-        // that keeps forking into new sessions is gone. So first kill what can be found without that.
+        // Reading all of `/proc` takes long on a large host. By then, the lease's safety margin may be used up, and a
+        // process that keeps forking into new sessions has escaped. So first kill the processes that can be found
+        // without a full scan.
         let (listed, _) = self.find(processes::listed_below(getpid()), group, scope);
         for process in listed.iter().filter(|it| Some(it.id) != except) {
             let _ = process.signal(Signal::KILL);

@@ -39,7 +39,7 @@ pub(crate) enum Order {
     Suspended(bool),
 }
 
-/// The command's deadlines, on a clock that keeps running while the machine sleeps.
+/// The command's deadlines, on a clock that keeps running while the host is suspended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Limits {
     /// When to send TERM.
@@ -143,7 +143,7 @@ impl Order {
         }
     }
 
-    /// Waits for the next order. End of file is an error.
+    /// Waits for the next message from `dlm lock`. End of file is an error.
     pub(crate) fn receive(mut from: &UnixStream) -> io::Result<Self> {
         let mut message = Message::default();
         from.read_exact(&mut message)?;
@@ -232,7 +232,7 @@ fn unknown() -> io::Error {
     io::Error::new(io::ErrorKind::InvalidData, "an invalid message")
 }
 
-/// Sends the command's standard input, with the first order.
+/// Sends the command's standard input, with the first message.
 pub(crate) fn send_stdin(to: &UnixStream, stdin: BorrowedFd<'_>, order: Order) -> io::Result<()> {
     let mut space = [MaybeUninit::uninit(); rustix::cmsg_space!(ScmRights(1))];
     let mut control = SendAncillaryBuffer::new(&mut space);
@@ -248,7 +248,7 @@ pub(crate) fn send_stdin(to: &UnixStream, stdin: BorrowedFd<'_>, order: Order) -
     Ok(())
 }
 
-/// Receives the command's standard input and the first order. Fails if either is missing.
+/// Receives the command's standard input and the first message. Fails if either is missing.
 pub(crate) fn receive_stdin(from: &UnixStream) -> io::Result<(OwnedFd, Order)> {
     let mut space = [MaybeUninit::uninit(); rustix::cmsg_space!(ScmRights(1))];
     let mut control = RecvAncillaryBuffer::new(&mut space);

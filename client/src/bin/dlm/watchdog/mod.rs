@@ -1,8 +1,8 @@
 //! The process that terminates a command when its lock is lost, even if `dlm lock` itself is stopped or killed.
 //!
 //! `dlm lock` starts the watchdog, which starts the command as the leader of a new process group. A socket ([`link`])
-//! carries heartbeats and orders to the watchdog, and the command's state back. [`watch`] makes the decisions; this
-//! file has only the blocking threads and the system calls.
+//! carries heartbeats and other messages to the watchdog, and the command's state back. [`watch`] makes the decisions;
+//! this file has only the blocking threads and the system calls.
 //!
 //! The watchdog is the command's parent, and adopts its orphans ([`descendants`]). So it misses no event and no process
 //! if `dlm lock` is stopped or killed. On a terminal, `dlm lock` is two processes: the front, which is the shell's job,
@@ -122,7 +122,7 @@ fn end_on_panic(group: Pid) {
     }));
 }
 
-/// Reads a clock that keeps running while the machine sleeps, as leases do.
+/// Reads a clock that keeps running while the host is suspended, as leases do.
 fn now() -> Duration {
     let now = clock_gettime(ClockId::Boottime);
     Duration::try_from(now).expect("boot time is not negative")

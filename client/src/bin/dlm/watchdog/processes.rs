@@ -95,8 +95,9 @@ pub(super) fn listed_below(root: Pid) -> Vec<Process> {
 /// Splits `all` into the descendants of `root` and the rest, to which the `spared` and their descendants belong.
 ///
 /// The descendants come in the order in which to signal them. A parent precedes its children, because a shell that
-/// outlives its child runs its next line. Siblings come in the reverse order of `all`, which is the youngest first
-/// unless ids have wrapped around, because a pipeline's reader that outlives the writer takes its input for complete.
+/// outlives its child would run its next line. Siblings come in the reverse order of `all`, which is the youngest first
+/// unless ids have wrapped around. The reason is that a pipeline's reader that outlives the writer would treat its
+/// truncated input as complete.
 pub(super) fn split(
     all: Vec<Process>,
     root: Pid,

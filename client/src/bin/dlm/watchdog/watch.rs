@@ -28,7 +28,7 @@ use super::link::{Ending, Limits, Order};
 /// How often `dlm lock` sends a heartbeat.
 pub(crate) const HEARTBEAT_INTERVAL: Duration = Duration::from_millis(150);
 
-/// The heartbeat timeout. It spans several heartbeats, so that a busy machine is not mistaken for a stopped process.
+/// The heartbeat timeout. It spans several heartbeats, so that a busy host is not mistaken for a stopped process.
 pub(crate) const SILENCE_MAX: Duration = Duration::from_millis(1300);
 
 /// The maximum time that a command gets to clean up between TERM and KILL.
@@ -88,7 +88,7 @@ pub(crate) enum Input {
     Order(Order),
     /// `dlm lock` is gone.
     Closed,
-    /// One of [`INTERRUPTS`] has reached the command without an order.
+    /// One of [`INTERRUPTS`] has reached the command directly, and not through a message from `dlm lock`.
     Interrupted,
     /// The command has ended.
     CommandEnded(Ending),
@@ -169,7 +169,8 @@ impl Watch {
             }
             Input::Order(Order::Suspended(_)) | Input::Clock => {}
             Input::Interrupted => self.interrupted = true,
-            // The grace period is over: `dlm lock` may have been killed by the watchdog of an expired outer lock.
+            // Skip the rest of the grace period: `dlm lock` may have been killed by the watchdog of an expired outer
+            // lock.
             Input::Closed if self.term_passed => {
                 if matches!(self.phase, Escalation::Guarding | Escalation::Ending { .. }) {
                     self.phase = Escalation::Ending { kill_at: now };
