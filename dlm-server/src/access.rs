@@ -1,8 +1,9 @@
-//! The lock server's access control: maps the names in a peer's certificate to its rights.
+//! The lock server's access control: maps the names in a peer's certificate to its permissions.
 //!
-//! Every peer presents a certificate from the configured authority, so its names are trusted. Rules give rights to
-//! names. A peer has the rights of all rules that match it, and none if no rule does. Without TLS, peers are anonymous
-//! and may do everything. That is meant for loopback, or for a network that the operator trusts (`--insecure`).
+//! Every peer presents a certificate from the configured authority, so its names are trusted. Rules give permissions to
+//! names. A peer has the permissions of all rules that match it, and none if no rule does. Without TLS, peers are
+//! anonymous and may do everything. That is meant for loopback, or for a network that the operator trusts
+//! (`--insecure`).
 
 mod grants;
 mod nonce;
@@ -33,7 +34,7 @@ pub enum Access {
     /// No TLS: callers are anonymous and may do everything.
     #[default]
     Everything,
-    /// Rights depend on the caller's certificate.
+    /// Permissions depend on the caller's certificate.
     ByCertificate {
         /// The rules for clients.
         rules: Vec<Rule>,
@@ -42,7 +43,7 @@ pub enum Access {
     },
 }
 
-/// An [`Access`] as a running server keeps it.
+/// The form of [`Access`] that a running server uses.
 #[derive(Debug)]
 pub(crate) enum Policy {
     Everything,
@@ -64,7 +65,7 @@ pub enum AccessError {
         name: String,
         lockspace: String,
     },
-    /// The action needs operator rights.
+    /// The action needs an operator's permissions.
     #[error(
         "{CERTIFICATE} {name:?} may not {what}; it needs a rule [[access]] with admin = true in the servers' \
          settings files"
@@ -97,7 +98,7 @@ impl From<AccessError> for Status {
     }
 }
 
-/// A caller's identity and rights. Without TLS it is empty, and has all rights.
+/// A caller's identity and permissions. Without TLS it is empty, and has all permissions.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Caller(Option<Certified>);
 

@@ -29,7 +29,7 @@ const PIECE_BYTES_MAX: usize = 64 << 10;
 /// How long a reply is kept for a client that does not read: long enough for a person with a pager.
 const UNREAD_MAX: Duration = Duration::from_secs(600);
 
-/// The same limit for a message of many megabytes, which a client can use only once it has all of it.
+/// How long an unread message of many megabytes is kept. A client can use such a message only once it has all of it.
 const LARGE_UNREAD_MAX: Duration = Duration::from_secs(10);
 
 /// Added to this thread's nice value. If CPUs are scarce, it gets a third of the lock thread's CPU share.
@@ -68,7 +68,7 @@ pub(crate) fn compute<T>(work: impl FnOnce() -> T) -> T {
     }
 }
 
-/// A gRPC service whose calls are decoded, answered and encoded on the inspection thread.
+/// A gRPC service whose calls are decoded, handled and encoded on the inspection thread.
 #[derive(Clone, Debug)]
 pub(crate) struct Aside<S> {
     service: S,

@@ -1,7 +1,11 @@
-//! Packs and unpacks the settings for which the released structs have no field. A new field would break the programs
-//! that construct them, so the `[[fence]]` tables travel in a fence command, and a rule's extra rights in its name.
+//! Packs and unpacks the settings for which the released structs have no field.
 //!
-//! A server unpacks them once, into its `Config`. Add no carrier: a new setting goes from `Effective` to `Config`.
+//! A new field would break the programs that construct these structs, so such settings are carried inside existing
+//! fields. The `[[fence]]` tables are encoded in a fence command, and a rule's extra permissions are stored in its
+//! name.
+//!
+//! A server unpacks them once, into its `Config`. Do not pack any further setting in this way: pass a new setting
+//! directly from `Effective` to `Config`.
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -11,7 +15,7 @@ use tonic::codegen::http::Extensions;
 use crate::access::{Access, AccessError, Caller, Grants, Pattern, Permit, Policy, Rule};
 use crate::fence::{FenceCommand, Fencer, Machine};
 
-/// The program of a command whose argument is JSON, with the tables and the real command.
+/// The program name that marks a packed fence command. Its argument is JSON that holds the tables and the real command.
 const TABLES: &str = "[[fence]]";
 
 type CommandLine = (PathBuf, Vec<String>);
@@ -63,13 +67,13 @@ impl Fencer {
 }
 
 impl Rule {
-    /// Returns the rule's extra rights.
+    /// Returns the rule's extra permissions.
     #[must_use]
     pub const fn grants(&self) -> &Grants {
         &self.name.carried
     }
 
-    /// Sets the rule's extra rights. Replacing [`name`](Self::name) afterwards discards them.
+    /// Sets the rule's extra permissions. Replacing [`name`](Self::name) afterwards discards them.
     #[must_use]
     pub fn with_grants(mut self, grants: Grants) -> Self {
         self.name.carried = grants;
@@ -100,7 +104,7 @@ impl Access {
         self.unpack().authorized(extensions)
     }
 
-    /// Returns the rights of the holder of this DER certificate.
+    /// Returns the permissions of the holder of this DER certificate.
     ///
     /// # Errors
     /// [`AccessError::NoCertificate`] if rules apply and the certificate is missing or cannot be parsed.
@@ -108,7 +112,7 @@ impl Access {
         self.unpack().holder(certificate)
     }
 
-    /// Returns the rights of a certificate with these names.
+    /// Returns the permissions of a certificate with these names.
     #[must_use]
     pub fn caller(&self, names: &[String]) -> Caller {
         self.unpack().caller(names)

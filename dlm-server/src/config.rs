@@ -1,4 +1,4 @@
-//! What a running server knows of its settings. Unlike [`Settings`], this type is private, and so can gain fields.
+//! The settings of a running server. Unlike [`Settings`], this type is private, and so can gain fields.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -14,12 +14,12 @@ use crate::settings::Settings;
 use crate::settings::durations::SessionLimits;
 use crate::tls::Tls;
 
-/// [`Settings`] describes the fields that it has too.
+/// Fields that also exist in [`Settings`] are documented there.
 #[derive(Clone)]
 pub(crate) struct Config {
     pub(crate) server: ServerId,
     pub(crate) listen: SocketAddr,
-    /// The address that others connect to, with the port that the server has got.
+    /// The address that others connect to, with the port that the server has actually bound.
     pub(crate) endpoint: Endpoint,
     pub(crate) peers: BTreeMap<ServerId, Endpoint>,
     pub(crate) join: bool,

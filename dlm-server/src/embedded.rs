@@ -100,7 +100,7 @@ fn run_limited(
                 let error = stall::watch(stalled).await;
                 error!("cannot start a thread: {error}");
             });
-            // Lets the watch begin before `ready`, which may block.
+            // Let the stall watchdog start before `ready`, which may block.
             tokio::task::yield_now().await;
         }
         let mut ready = Some(ready);
@@ -126,7 +126,7 @@ fn run_limited(
     result
 }
 
-/// Serves alone, in memory, as [`run`] does.
+/// Runs a standalone in-memory server, as [`run`] does.
 ///
 /// # Errors
 /// As [`run`].

@@ -1,4 +1,5 @@
-//! The lock server's errors: of starting and running it, of a session's stream, and of inspection requests ("looks").
+//! The lock server's errors: of starting and running it, of a session's stream, and of inspection requests
+//! (`LookError`).
 
 use std::io;
 use std::net::SocketAddr;
@@ -84,7 +85,7 @@ pub enum ServeError {
 }
 
 impl ServeError {
-    /// Blames the disk only if the fault is not in the log itself.
+    /// Converts an error of the event loop. A corrupt log is reported as a storage error, not as a disk failure.
     pub(crate) fn of_loop(error: EngineError) -> Self {
         match error {
             EngineError::Disk(error @ StorageError::Corrupt { .. }) => Self::Storage(error),
@@ -168,12 +169,12 @@ pub enum LookError {
         "slot {slot} of the resource is not being served by that server now; try again in a moment"
     )]
     NoMaster { slot: u32 },
-    /// The resource's master does not answer.
+    /// The resource's master does not respond.
     #[error(
         "server {server} is the resource's master and does not respond: {why}; try again in a moment"
     )]
     NotReached { server: u64, why: String },
-    /// The answer is too large.
+    /// The reply is too large.
     #[error(
         "the graph takes {bytes} bytes; ask for less with dlm graph --lockspace, --resource or --cycles-only"
     )]

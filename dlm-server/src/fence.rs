@@ -93,7 +93,7 @@ impl FenceCommand {
         outcome(self.try_run(dead).await)
     }
 
-    /// Returns whether this process may start the program. Only a real fence can show more.
+    /// Returns whether this process may execute the program. Only a real fence can show whether the program works.
     pub(crate) fn can_start(&self) -> bool {
         let may_run = |path: &PathBuf| path.is_file() && access(path, Access::EXEC_OK).is_ok();
         match self.program.components().count() {
@@ -131,7 +131,7 @@ fn outcome(result: Result<(), String>) -> FenceOutcome {
     }
 }
 
-/// A program that has ended within its time.
+/// A program that has exited within its time limit.
 struct Ended {
     program: String,
     status: ExitStatus,

@@ -68,13 +68,14 @@ fn main() -> ExitCode {
     serve(&loaded)
 }
 
-/// Implements `--check`: prints the settings. Fails if they are the systemd unit's, and its user cannot read a file.
+/// Implements `--check`: prints the settings. Fails if they are the systemd unit's settings, and the unit's user cannot
+/// read one of the files.
 fn check(loaded: &Loaded, config: Option<&Path>, json: bool) -> ExitCode {
     let is_for_unit = config.is_some_and(unit_user::is_units_file);
     let tls = loaded.settings.tls.as_ref();
     let expiry = tls.and_then(Tls::expiry_warning);
     let unreadable = tls.map_or_else(Vec::new, |tls| unit_user::unreadable(tls.files()));
-    // The options of fence agents are arguments too.
+    // The fence agents' options are packed into the fence command's arguments, so this covers them too.
     let fence = loaded.settings.fence.as_ref();
     let may_have_password = fence.is_some_and(|fence| is_for_unit || !fence.args.is_empty());
     let exposed = config
@@ -131,7 +132,8 @@ fn serve(loaded: &Loaded) -> ExitCode {
         Err(_) => ExitCode::FAILURE,
         Ok(Err(error)) => {
             Stderr::line(format_args!("dlm-server: {error}"));
-            // Like a wrong setting, such a directory stays wrong, and the units know not to restart after this code.
+            // Like an invalid setting, a retired directory is not fixed by a restart. The systemd units do not restart
+            // the server after this exit code.
             match settings.data.as_deref().is_some_and(is_retired) {
                 true => ExitCode::from(USAGE),
                 false => ExitCode::FAILURE,
@@ -140,7 +142,7 @@ fn serve(loaded: &Loaded) -> ExitCode {
     }
 }
 
-/// Lists the machines of the `[[fence]]` tables that run servers, or returns a warning.
+/// Lists the hosts of the `[[fence]]` tables that run servers, or returns a warning.
 fn layout(settings: &Settings) -> Result<Vec<String>, &'static str> {
     match &settings.fence {
         Some(fence) => Fencer::of(fence).layout(settings.server, &settings.peers),

@@ -207,7 +207,7 @@ impl Default for Metrics {
     }
 }
 
-/// Reads the certificate's expiry at each scrape, so that a renewal shows. Has no sample without TLS.
+/// Reads the certificate's expiry at each scrape, so that a renewal becomes visible. Has no sample without TLS.
 #[derive(Debug)]
 struct CertificateExpiry(Option<Tls>);
 
@@ -221,7 +221,7 @@ impl Collector for CertificateExpiry {
     }
 }
 
-/// Describes its metric even without a sample, which a registered family does not.
+/// Exports the metric's description even if it has no sample. A directly registered family does not do this.
 #[derive(Debug)]
 struct Troubles(Family<TroubleLabels, Gauge>);
 

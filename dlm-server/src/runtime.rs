@@ -14,7 +14,7 @@
 //! | `found.rs` | finding or founding the cluster |
 //! | `in_memory.rs` | restarts without a data directory |
 //! | `older.rs` | the leases of older servers, during an upgrade |
-//! | `server_loop.rs` | the loop: wait, step the machine, act |
+//! | `server_loop.rs` | the loop: wait, step the state machine, act |
 //! | `handle.rs` | commands to the loop |
 //! | `batching.rs` | the thread's scheduling policy under load |
 //! | `sessions.rs` | the outboxes of clients' streams |
@@ -23,7 +23,7 @@
 //! | `clock.rs`, `random.rs` | time and random numbers from the kernel |
 //! | `standing.rs` | warnings if the server takes no part in its cluster |
 //! | `crowding.rs` | a warning if the lease is too short for the number of sessions |
-//! | `lease_ends.rs` | the end of a lease on a test's demand |
+//! | `lease_ends.rs` | expiring a lease early, for tests |
 //! | `counting.rs` | metrics |
 //! | `following.rs`, `spans.rs` | metrics, logs and spans of locks, read from the history |
 

@@ -1,8 +1,8 @@
 //! Detects that the thread of the lock server's event loop has stalled permanently.
 //!
-//! A second thread counts how many of its checks find no heartbeat, instead of measuring the time since the last one.
-//! So SIGSTOP, a frozen container or a suspended machine, which stop both threads, count as one check however long they
-//! last.
+//! A watchdog thread counts how many of its checks find no heartbeat, instead of measuring the time since the last
+//! heartbeat. So SIGSTOP, a frozen container or a suspended host, which stop both threads, count as one check however
+//! long they last.
 
 use std::fs::File;
 use std::io;

@@ -4,13 +4,13 @@
 //!
 //! # Checks at open
 //!
-//! A server that has lost an acknowledged write must not vote or answer under its old identity. So opening either
+//! A server that has lost an acknowledged write must not vote or respond under its old identity. So opening either
 //! returns every acknowledged write or fails. Each batch of writes carries a record ([`summary`]) with the
 //! batch count and digests of the whole log after that batch. A second file, the mark (`storage/mark.rs`), counts the
 //! durable batches, and is itself synced before they are acknowledged. Opening compares log, record and mark:
 //!
 //! - A log that ends before the mark is [`StorageError::Truncated`], whatever the cause: truncation within or between
-//!   batches, a removed file, or a flipped bit in the last file, which the engine cuts off as a torn write.
+//!   batches, a removed file, or a flipped bit in the last file, which the engine discards as a torn write.
 //! - A log that does not match its last record is [`StorageError::Corrupt`].
 //! - A missing, foreign or damaged identity each has its own error.
 //!

@@ -205,7 +205,7 @@ pub(crate) fn check_alone(
     )))
 }
 
-/// Returns a target for tonic: in TLS with the certificates now in use, or in plain text without `tls`.
+/// Returns a target for tonic. It uses TLS with the current certificates, or plain text if `tls` is `None`.
 ///
 /// # Errors
 /// If the endpoint is not a valid address, or TLS cannot be set up.

@@ -1,5 +1,6 @@
-//! Matches files' rights with the user of the systemd unit `dlm-server.service`. Otherwise a command would pass as root,
-//! and the service would then fail to start, or others would read its passwords.
+//! Checks file permissions against the user of the systemd unit `dlm-server.service`. Without these checks, a command
+//! could succeed when it is run as root, and the service would then fail to start. Or other users could read the
+//! service's passwords.
 
 use std::os::unix::fs::{MetadataExt, lchown};
 use std::path::{self, Path, PathBuf};
@@ -35,7 +36,7 @@ fn user() -> String {
     user.unwrap_or_else(|| UNIT_USER.into())
 }
 
-/// Returns a warning if others than the server's user may read its settings file.
+/// Returns a warning if users other than the server's user may read its settings file.
 pub(crate) fn exposed(config: &Path) -> Option<String> {
     let (file, user) = (config.metadata().ok()?, user());
     let group_has_others = || {
@@ -57,7 +58,7 @@ pub(crate) fn exposed(config: &Path) -> Option<String> {
     })
 }
 
-/// Gives the files that root has made in a data directory to the directory's owner.
+/// Changes the owner of the files that root has created in a data directory to the directory's owner.
 pub(crate) fn give_to_owner(dir: &Path) -> io::Result<()> {
     let owner = dir.metadata()?;
     if owner.uid() == 0 || !rustix::process::geteuid().is_root() {

@@ -28,8 +28,8 @@
 //! This file and `slow_disk.rs` import each other: that file holds one field of [`Replica`] together with the
 //! methods of `Replica` that act on it.
 //!
-//! A *read* asks whether this server still leads. The answer never relies on a leader lease. It takes a *quorum round*,
-//! in which a majority answers a heartbeat that was sent after the read was requested.
+//! A *read* asks whether this server still leads. The result never relies on a leader lease. It takes a *quorum round*,
+//! in which a majority responds to a heartbeat that was sent after the read was requested.
 
 pub mod action;
 pub mod event;
@@ -96,18 +96,19 @@ pub struct Replica {
     /// The term that is known to be on the disk.
     term_on_disk: u64,
     disk_lag: DiskLag,
-    /// Whether this server reaches no majority in good time, and so gives the lead to a follower that asks.
+    /// Whether this server cannot reach a majority quickly, and so transfers the leadership to a follower that asks for
+    /// it.
     is_late: bool,
     last_round: LastRound,
     witness: Witness,
     rollback: RollbackCheck,
     /// This server's proposals that are not applied yet, by log index: the term of each, and the caller's id for it.
     proposals: BTreeMap<u64, (u64, Context)>,
-    /// The reads whose quorum round is under way, by read number.
+    /// The reads whose quorum round is in progress, by read number.
     reads: BTreeMap<u64, Context>,
     /// The number of the last read.
     read: u64,
-    /// Reads that the quorum has confirmed, each with the log index that must be applied before it is answered.
+    /// Reads that the quorum has confirmed, each with the log index that must be applied before the read completes.
     reads_waiting: VecDeque<(u64, Context)>,
 }
 
@@ -262,8 +263,9 @@ impl Replica {
         self.identity
     }
 
-    /// Returns why this log does not fit the cluster's, once a leader has shown that. The replica then takes no more
-    /// messages, so it neither votes nor wins votes. The caller must stop, and never use the storage again.
+    /// Returns why this server's log contradicts the cluster's log, once a leader's message has revealed a
+    /// contradiction. The replica then accepts no more messages, so it neither votes nor receives votes. The caller
+    /// must stop, and never use the storage again.
     #[doc(hidden)]
     #[must_use]
     pub const fn rollback(&self) -> Option<Rollback> {
@@ -307,12 +309,13 @@ impl Replica {
         self.last_round.0
     }
 
-    /// Lets this server's votes say that there has been no general outage, if the election ends before `until`.
+    /// Lets this server's votes report that there has been no cluster-wide outage, provided that the election ends
+    /// before `until`.
     pub(crate) const fn witness_until(&mut self, until: Tick) {
         self.witness.own = until;
     }
 
-    /// Returns whether a voter has said that of this server's election.
+    /// Returns whether a voter in this server's election has reported that there was no cluster-wide outage.
     pub(crate) fn has_witness(&self, now: Tick) -> bool {
         now < self.witness.voters
     }
@@ -321,7 +324,7 @@ impl Replica {
         self.is_late = is_late;
     }
 
-    /// Asks the leader to hand over to this server. The next step sends the message.
+    /// Asks the leader to transfer the leadership to this server. The next step sends the message.
     pub(crate) fn ask_for_lead(&mut self) {
         self.raw.transfer_leader(self.identity.server.0);
     }

@@ -1,5 +1,5 @@
-//! Checks the rights that the lock server's access rules give to a caller: to have sessions, to inspect ("look at") the
-//! cluster, to request a fence, and to give *orders*, which are administrative commands to a volume's filesystem nodes.
+//! Checks the permissions that the lock server's access rules give to a caller: to have sessions, to inspect the
+//! cluster (`look`), to request a fence, and to send node commands (`orders`) to a volume's filesystem nodes.
 
 use glockwork_proto::internal::carriers::denial::{self, CERTIFICATE};
 use tonic::Status;
@@ -49,7 +49,7 @@ impl Caller {
         max.unwrap_or(SESSIONS_DEFAULT)
     }
 
-    /// Tests a right. Without TLS, every caller has all rights.
+    /// Tests a permission. Without TLS, every caller has all permissions.
     pub(super) fn has(&self, right: impl FnOnce(&Certified) -> bool) -> bool {
         self.0.as_ref().is_none_or(right)
     }

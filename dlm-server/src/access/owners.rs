@@ -20,11 +20,11 @@ type Sessions = BTreeMap<SessionId, Session>;
 #[derive(Debug, Default)]
 pub(crate) struct Owners {
     known: HashMap<u128, String>,
-    /// Admitted joins that have no answer yet. They count towards the limit even if their client has disconnected.
+    /// Admitted joins that have no reply yet. They count towards the limit even if their client has disconnected.
     joining: HashMap<u128, (String, Tick)>,
     /// Sessions with an unknown owner, and when each was first seen.
     unknown: HashMap<u128, Tick>,
-    /// The owners that the server keeps through a restart (`rpc/attestation.rs`).
+    /// The owners that the server stores on disk, so that they survive a restart (`rpc/attestation.rs`).
     pub(crate) noted: BTreeSet<String>,
 }
 
@@ -33,7 +33,7 @@ pub(crate) struct Owners {
 pub(crate) enum Reservation {
     Reserved,
     Full,
-    /// The answer depends on sessions whose owners are not known yet.
+    /// The result depends on sessions whose owners are not known yet.
     InDoubt,
 }
 
@@ -58,7 +58,8 @@ impl Owners {
         names.any(|name| bind(nonce, name) == session.nonce)
     }
 
-    /// Notes the owners of these sessions that their names do not reveal. Returns all as lines if one is new.
+    /// Records the owners of these sessions that cannot be derived from the session names. If any owner is new, returns
+    /// all recorded owners, one per line.
     pub(crate) fn note<'a>(
         &mut self,
         sessions: impl Iterator<Item = &'a Session>,
@@ -101,8 +102,8 @@ impl Owners {
     }
 
     /// Counts a join against the limit, unless its owner has `max` sessions. Dead sessions count until they are purged.
-    /// A reservation lasts for `patience_us`. A session with an unknown owner might be this owner's, so it can make the
-    /// answer `InDoubt`, but only for `patience_us` after it was first seen.
+    /// A reservation lasts for `patience_us`. A session with an unknown owner might belong to this owner, so it can
+    /// make the result `InDoubt`, but only for `patience_us` after it was first seen.
     pub(crate) fn reserve(
         &mut self,
         (nonce, owner, max): (u128, &str, usize),
@@ -138,7 +139,8 @@ impl Owners {
     }
 }
 
-/// Returns the host that a session is named after, as it is and as `dlm cluster` writes it into a certificate.
+/// Returns the host that a session is named after, both unchanged and in the form that `dlm cluster` writes into a
+/// certificate.
 fn likely_owners(session: &Session) -> [String; 2] {
     let host = session.name.as_str().split(':').next().unwrap_or_default();
     let short = host.split('.').next().unwrap_or_default();

@@ -1,4 +1,4 @@
-//! An access rule of the lock server, which gives rights to the holders of certificates with matching names.
+//! An access rule of the lock server, which gives permissions to the holders of certificates with matching names.
 
 use dlm_core::cluster::limits::SESSIONS_MAX;
 use wildmatch::WildMatch;
@@ -39,7 +39,7 @@ impl Pattern {
     }
 }
 
-/// The rights of the certificates that match a name.
+/// The permissions of the certificates that match a name.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Rule {
     /// Matched against a certificate's common name and its alternative names.
@@ -50,7 +50,7 @@ pub struct Rule {
     pub admin: bool,
 }
 
-/// A [`Rule`] as a running server keeps it.
+/// The form of a [`Rule`] that a running server uses.
 #[derive(Debug)]
 pub(crate) struct Permit {
     pub(crate) name: Pattern,
@@ -59,7 +59,7 @@ pub(crate) struct Permit {
     pub(crate) grants: Grants,
 }
 
-/// The extra rights of a [`Rule`], beyond its public fields.
+/// The extra permissions of a [`Rule`], beyond its public fields.
 #[derive(Clone, Debug, Default, PartialEq)]
 #[non_exhaustive]
 pub struct Grants {
@@ -85,7 +85,7 @@ impl Grants {
         sum
     }
 
-    /// Returns the lists under their names in the file.
+    /// Returns the lists, each with its key in the settings file.
     pub(crate) fn lists(&self) -> [(&'static str, &[Pattern]); 3] {
         [
             ("look", &self.look),

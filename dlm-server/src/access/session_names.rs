@@ -1,9 +1,9 @@
 //! Decides which name a session gets if its client joins with a TLS certificate.
 //!
-//! The fence command stops the machine that a dead session is named after, so a session must not take another machine's
-//! name. If a fence command is configured, a name that the certificate does not own and that may be a machine's
-//! therefore gets the prefix `CERTIFICATE~`. A name that the access rules forbid is refused. The name is decided once,
-//! at the join, and only from the rules: it depends neither on other sessions nor on later leaders.
+//! The fence command stops the host that a dead session is named after, so a session must not take another host's name.
+//! If a fence command is configured, a name therefore gets the prefix `CERTIFICATE~` if the certificate does not own
+//! the name and it may be a host's name. A name that the access rules forbid is refused. The name is decided once, at
+//! the join, and only from the rules: it depends neither on other sessions nor on later leaders.
 
 use std::net::IpAddr;
 
@@ -28,7 +28,8 @@ impl Policy {
             return Ok(wanted.clone());
         };
         // A name is *reserved* if some rule lists it under `sessions`. A certificate *owns* the names that its rules
-        // list there, its own names, and those with or without a domain unless that form is reserved.
+        // list there, and the names in the certificate itself. It also owns its own names with a domain added or
+        // removed, unless that form is reserved.
         let is_reserved = |name: &str| {
             let mut given = rules.iter().flat_map(|rule| &rule.grants.sessions);
             given.any(|one| names_specifically(&one.text(), name))
@@ -42,7 +43,8 @@ impl Policy {
         let keeps_it = if known.admin || is_own(name) || is_offline(name) {
             true
         } else if let Some(host) = host_of_process(name) {
-            // A fence command may strip the process id and stop the host, so prefix another machine's known name.
+            // A fence command may strip the process id and stop the host, so add the prefix to another host's known
+            // name.
             let mut named = rules.iter().map(|rule| &rule.name).chain(servers);
             let is_named = named
                 .any(|one| names_specifically(without_domain(&one.text()), without_domain(host)));
@@ -60,8 +62,8 @@ impl Policy {
 }
 
 impl Caller {
-    /// Checks that the session got the name that it requested. Otherwise the fence command would not find its machine,
-    /// and might report success while the machine still writes.
+    /// Checks that the session got the name that it requested. Otherwise the fence command would not find the session's
+    /// host, and might report success while the host is still writing.
     pub(crate) fn can_be_fenced(&self, session: &Name) -> Result<(), Status> {
         let prefix = self.0.as_ref().map(prefix);
         match prefix.and_then(|prefix| session.as_str().strip_prefix(&prefix)) {
@@ -118,7 +120,7 @@ fn host_of_process(name: &str) -> Option<&str> {
 }
 
 /// Recognizes `offline-UUID`, the session of a tool that works on an unmounted volume. Filesystem nodes look for this
-/// exact name before they mount, and it names no machine.
+/// exact name before they mount, and it names no host.
 fn is_offline(name: &str) -> bool {
     let uuid = name.strip_prefix("offline-").unwrap_or_default();
     uuid.len() == 36 && uuid.chars().all(|c| c.is_ascii_hexdigit() || c == '-')

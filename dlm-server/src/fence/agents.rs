@@ -1,14 +1,15 @@
-//! Fences the machine of a dead session: the lock servers' leader switches it off or reboots it with one of
-//! `ClusterLabs`' fence agents. The settings file has one `[[fence]]` table for each machine, with its agent and
-//! options.
+//! Fences the host of a dead session: the lock servers' leader powers the host off or reboots it with one of
+//! `ClusterLabs`' fence agents. The settings file has one `[[fence]]` table for each host, with its agent and options.
+//! The code calls a host a `machine`, after the key of that name in the table.
 //!
-//! An agent reads `name=value` lines from its standard input, and exits with 0 once it has seen the machine off. It
-//! knows machines, not sessions. So it runs only for a session that may write to storage, which is one with a `fenced`
-//! or `replayed` lockspace open. Other sessions, and those that match no table, are left to the *fence command*: an
-//! optional program of the operator's, which gets the session's number and name.
+//! An agent reads `name=value` lines from its standard input, and exits with 0 once it has confirmed that the host is
+//! off. An agent acts on whole hosts, not on sessions. It therefore runs only for a session that may write to storage,
+//! which is a session with a `fenced` or `replayed` lockspace open. Other sessions, and sessions that match no table,
+//! are left to the *fence command*: an optional program that the operator supplies, and that gets the session's number
+//! and name.
 //!
-//! A fenced machine may itself run a lock server, so two fences at once could cost the Raft majority. Such fences take
-//! *turns*, and `majority.rs` decides whether each may run.
+//! A fenced host may itself run a lock server, so two concurrent fences could destroy the Raft quorum. Such fences are
+//! serialized by a mutex, and `majority.rs` decides whether each may run.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -38,9 +39,9 @@ const UNKNOWN_OPTION: &str = "Ignoring unknown option '";
 #[derive(Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Machine {
     pub(crate) name: String,
-    /// Patterns for the names of the machine's sessions. A session with the machine's own name matches too.
+    /// Patterns for the names of the host's sessions. A session with the host's own name matches too.
     pub(crate) sessions: Vec<String>,
-    /// The id of the lock server on this machine, or 0 for none. If unset, `name` is compared with the servers' hosts.
+    /// The id of the lock server on this host, or 0 for none. If unset, `name` is compared with the servers' hosts.
     pub(crate) server: Option<u64>,
     pub(crate) agent: PathBuf,
     /// `reboot` or `off`.
@@ -68,8 +69,8 @@ impl Machine {
             || patterns.any(|pattern| WildMatch::new(pattern).matches(session))
     }
 
-    /// Asks the agent for its metadata, which does not affect the machine, and checks the options. An unknown option
-    /// must be found now: it would fail the fence only after the reboot, so each retry would reboot the machine again.
+    /// Asks the agent for its metadata, which does not affect the host, and checks the options. An unknown option must
+    /// be found now: it would fail the fence only after the reboot, so each retry would reboot the host again.
     async fn check(&self, limit: Duration) -> Result<(Metadata, Checked), String> {
         let ended = self.ask("metadata", &self.options, limit).await?;
         let metadata = Metadata::parse(&ended.output.text());
@@ -100,7 +101,7 @@ impl Machine {
                 false => format!("{name}=\"{value}\"\n"),
             }
         });
-        // The action comes first. An agent that got only a part of its input would take its default, a reboot.
+        // The action comes first. An agent that got only a part of its input would run its default action, a reboot.
         let input = format!("action={action}\n{}", lines.collect::<String>());
         let mut command = Command::new(&self.agent);
         command.stdout(match action {
@@ -108,7 +109,7 @@ impl Machine {
             _ => Stdio::null(),
         });
         let ended = run_program(command, &input, limit).await?;
-        // An agent ignores a misspelt option such as `plug`, and may then have reported on another machine.
+        // An agent ignores a misspelt option such as `plug`, and may then have reported on another host.
         match ended.tail.text().split_once(UNKNOWN_OPTION) {
             Some((_, line)) => {
                 let name = line.split(['=', '\'']).next().unwrap_or_default();
@@ -119,7 +120,7 @@ impl Machine {
     }
 }
 
-/// What an agent says about its machine.
+/// The power status that an agent reports for its host.
 pub(crate) enum Power {
     On,
     Off,
@@ -129,7 +130,7 @@ pub(crate) enum Power {
 /// A server's fence agents and its fence command.
 #[derive(Debug)]
 pub struct Fencer {
-    /// Each machine, with the start of its last successful fence.
+    /// Each host, with the start time of its last successful fence.
     machines: Vec<(Machine, Mutex<Option<Instant>>)>,
     /// Held during any fence that may take down a server. Waiters get it in order of arrival.
     turn: Mutex<Majority>,
@@ -163,8 +164,8 @@ impl Fencer {
         self.command.as_ref()
     }
 
-    /// Returns whether a session has a `fenced` or `replayed` lockspace open, so that its machine may keep writing
-    /// after the lease expires.
+    /// Returns whether a session has a `fenced` or `replayed` lockspace open, so that its host may keep writing after
+    /// the lease expires.
     pub(crate) fn may_write(state: &ClusterState, session: SessionId) -> bool {
         let mut open = state.lockspaces_of(session);
         open.any(|id| {
@@ -173,7 +174,7 @@ impl Fencer {
         })
     }
 
-    /// Finds the machine of a session that may write. Returns `None` if the command has to fence it.
+    /// Finds the host of a session that may write. Returns `None` if the fence command has to fence the session.
     pub(crate) fn machine_of(&self, session: &str) -> Result<Option<usize>, String> {
         let all = self.machines().enumerate();
         let mut found = all.filter(|(_, machine)| machine.runs(session));
@@ -190,7 +191,7 @@ impl Fencer {
         }
     }
 
-    /// Finds the machine of a server that is known under these host names.
+    /// Finds the table for the host of a server that is known under these host names.
     fn machine_with(&self, server: ServerId, hosts: &[String]) -> Option<usize> {
         let is_named = |one: &Machine| {
             one.server.is_none() && hosts.iter().any(|host| is_same_host(&one.name, host))
@@ -199,10 +200,10 @@ impl Fencer {
         told.or_else(|| self.machines().position(is_named))
     }
 
-    /// Returns a line for each machine that runs a server, as far as the settings of the server `us` show.
+    /// Returns a line for each host that runs a server, as far as the settings of the server `us` show.
     ///
     /// # Errors
-    /// A warning, if no table is known to be a server's machine and some table does not set `server`.
+    /// A warning, if no table is known to describe a server's host and some table does not set `server`.
     pub fn layout(
         &self,
         us: ServerId,
@@ -228,7 +229,7 @@ impl Fencer {
         Ok(lines)
     }
 
-    /// Fences a session, and waits until that has ended.
+    /// Fences a session, and waits until the fence has finished.
     pub(crate) async fn run(
         &self,
         dead: &DeadSession,
@@ -250,8 +251,8 @@ impl Fencer {
         })
     }
 
-    /// Runs a machine's agent once for all sessions that died with the machine. A second reboot could kill the sessions
-    /// that replaced them.
+    /// Runs a host's agent once for all sessions that died with the host. A second reboot could kill the sessions that
+    /// replaced them.
     async fn switch_off(
         &self,
         at: usize,
@@ -266,7 +267,7 @@ impl Fencer {
         }
         let mut turn = self.take_turn(at, dead.session, servers).await?;
         let (_, checked) = machine.check(self.time_limit).await?;
-        // Check again that the fence is still ours to run. During the waits, the machine may have restarted and
+        // Check again that this server should still run the fence. During the waits, the host may have restarted and
         // reported that its old session has ended, or another server may have become the leader.
         servers.leader_for(dead.session).await?;
         let began = Instant::now();
@@ -332,11 +333,11 @@ impl Fencer {
         Ok(voters.collect())
     }
 
-    /// Asks a machine's agent whether the machine is on, without affecting the machine.
+    /// Asks a host's agent whether the host is on, without affecting the host.
     ///
     /// # Errors
-    /// A one-line message if the agent does not know the action or an option, another table names the same machine, or
-    /// the agent does not report the machine as on.
+    /// A one-line message if the agent does not know the action or an option, another table names the same host, or the
+    /// agent does not report the host as on.
     pub async fn try_out(&self, machine: &Machine) -> Result<(), String> {
         match self.power_of(machine).await? {
             Power::On => Ok(()),
@@ -351,7 +352,7 @@ impl Fencer {
         }
     }
 
-    /// Checks a machine's table, and asks its agent for the status.
+    /// Checks a host's table, and asks its agent for the power status.
     pub(crate) async fn power_of(&self, machine: &Machine) -> Result<Power, String> {
         let (metadata, checked) = machine.check(self.time_limit).await?;
         if metadata.lacks(&machine.action) {
@@ -385,7 +386,7 @@ impl Fencer {
         }
     }
 
-    /// Finds another table for the same machine. Tables with different agents can match only if they have an address.
+    /// Finds another table for the same host. Tables with different agents can match only if they have an address.
     fn twin_of(&self, machine: &Machine, metadata: &Metadata) -> Option<&Machine> {
         let choice = metadata.choice(&machine.options);
         self.machines().find(|other| {
@@ -409,7 +410,7 @@ mod tests {
     use crate::fence::servers::VoterStatus;
     use crate::machine::SessionAge;
 
-    /// A lone server on a machine without a table.
+    /// A standalone server on a host without a table.
     #[derive(Debug)]
     struct Alone;
 

@@ -1,5 +1,5 @@
 //! Extracts the cause of a fence agent's failure from its standard error, and hides passwords in it. The agents are
-//! `ClusterLabs`' Python programs that switch machines off. Most of them share one library.
+//! `ClusterLabs`' Python programs that power hosts off. Most of them share one library.
 
 /// Parts of the names of options whose values are secret.
 const SECRET: [&str; 7] = [

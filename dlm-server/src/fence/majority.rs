@@ -24,20 +24,20 @@ use std::time::{Duration, Instant};
 
 use dlm_core::{ServerId, SessionId};
 
-/// How long to wait for a server that went down during a reboot, if its machine is unknown. The wait is limited because
+/// How long to wait for a server that went down during a reboot, if its host is unknown. The wait is limited because
 /// the server may have failed for another reason.
 const BOOT_MAX: Duration = Duration::from_secs(600);
 
-/// After a server has handed over the lead to get a session fenced, it does not do so again for this long. Each
-/// election restarts all leases, so the lead must not keep rotating while the fence agents fail.
+/// After a server has transferred the leadership to get a session fenced, it does not do so again for this long. Each
+/// election restarts all leases, so the leadership must not keep rotating while the fence agents fail.
 const HAND_OVER_AGAIN: Duration = Duration::from_secs(180);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Voter {
     pub(super) server: ServerId,
-    /// Whether it has just answered.
+    /// Whether the voter has just responded.
     pub(super) runs: bool,
-    /// The index of its machine among the `[[fence]]` tables of the settings, if the machine is known.
+    /// The index of its host among the `[[fence]]` tables of the settings, if the host is known.
     pub(super) machine: Option<usize>,
 }
 
@@ -56,14 +56,14 @@ pub(super) enum Decision {
 /// What this server remembers of its earlier fences.
 #[derive(Debug, Default)]
 pub(super) struct Majority {
-    /// The servers with an unknown machine that were down after a fence, and so may run on the fenced machine. Each has
-    /// that machine's index, and the time until which other fences wait for the server (`None`: no limit).
+    /// The servers with an unknown host that were down after a fence, and so may run on the fenced host. Each has the
+    /// fenced host's index, and the time until which other fences wait for the server (`None`: no limit).
     missed: BTreeMap<ServerId, (usize, Option<Instant>)>,
     handed_over: BTreeMap<SessionId, Instant>,
 }
 
 impl Majority {
-    /// Decides whether the leader `us` may fence a machine. `voters` must be sorted by id.
+    /// Decides whether the leader `us` may fence a host. `voters` must be sorted by id.
     pub(super) fn decide(
         &self,
         now: Instant,
@@ -108,11 +108,11 @@ impl Majority {
                 "the host runs the leader, which will transfer the leadership again within 3 minutes".into(),
             );
         }
-        // Choose the next voter by id, so that a third server gets the lead if two have to be fenced.
+        // Choose the next voter by id, so that a third server becomes the leader if two servers have to be fenced.
         Decision::HandOver(*rest.iter().find(|&&one| one > us).unwrap_or(&rest[0]))
     }
 
-    /// Finds a server that is still down after the fence of another machine.
+    /// Finds a server that is still down after the fence of another host.
     fn awaited(&self, now: Instant, machine: usize, voters: &[Voter]) -> Option<ServerId> {
         let down = voters.iter().filter(|one| !one.runs);
         down.map(|one| one.server).find(|server| {
@@ -124,7 +124,7 @@ impl Majority {
     }
 
     /// Records the servers that are down after the fence agent of `machine` has run. A server that was already down
-    /// before may also be on that machine, so after a reboot it gets the time `patience` to come back.
+    /// before may also be on that host, so after a reboot it gets the time `patience` to come back.
     pub(super) fn fenced(
         &mut self,
         now: Instant,
@@ -167,8 +167,8 @@ mod tests {
     const SESSION: SessionId = SessionId(7);
     const MINUTE: Duration = Duration::from_secs(60);
 
-    /// Parses voters, numbered from 1: `r` is running and `d` is down. Each is on the machine with its number, or on an
-    /// unknown machine if the letter is a capital.
+    /// Parses voters, numbered from 1: `r` is running and `d` is down. Each is on the host with its number, or on an
+    /// unknown host if the letter is a capital.
     fn voters(text: &str) -> Vec<Voter> {
         let voter = |(kind, number): (char, usize)| Voter {
             server: ServerId(number as u64),

@@ -9,16 +9,16 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use roxmltree::{Document, Node};
 
-/// The library's switches that make a fence trust an unverified peer, or succeed without finding the machine.
+/// The library's switches that make a fence trust an unverified peer, or succeed without finding the host.
 const HARMFUL: [&str; 2] = ["ssl_insecure", "missing_as_off"];
 
 /// Less harmful switches that the library's agents also cannot turn off if they are on by default.
 const STUCK: [&str; 3] = ["ssl", "ssh", "instance_filtering"];
 
-/// With any of these options, an agent exits with 0 and leaves the machine on.
+/// With any of these options, an agent exits with 0 and leaves the host on.
 const NO_FENCE: [&str; 4] = ["action", "option", "help", "version"];
 
-/// An option whose name contains one of these words only tunes the agent, and does not select the machine to fence.
+/// An option whose name contains one of these words only tunes the agent, and does not select the host to fence.
 const NO_CHOICE: [&str; 7] = [
     "timeout", "_wait", "delay", "retry", "verbose", "debug", "_sleep",
 ];
@@ -131,8 +131,8 @@ impl Metadata {
         Ok(checked)
     }
 
-    /// Returns the options that can select the machine to fence, in a form that does not depend on their spelling. The
-    /// caller compares the results to find two tables that fence the same machine.
+    /// Returns the options that can select the host to fence, in a form that does not depend on their spelling. The
+    /// caller compares the results to find two tables that fence the same host.
     pub(super) fn choice(&self, options: &Options) -> BTreeMap<String, String> {
         let chooses = |(name, value): &(String, String)| {
             let (parameter, id) = self.find(name);
@@ -187,7 +187,7 @@ impl Parameter {
     }
 }
 
-/// Returns a name without the differences that agents ignore.
+/// Normalizes a name by removing the differences in spelling that agents ignore.
 fn plain(name: &str) -> String {
     name.to_ascii_lowercase().replace('-', "_")
 }

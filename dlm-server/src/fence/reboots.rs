@@ -13,7 +13,8 @@ use std::time::{Duration, Instant};
 
 use dlm_core::SessionId;
 
-/// How long a report counts, and how long a fence then waits. The machine repeats its report until the session is dead.
+/// How long a report stays valid, and how long a fence then waits. The host repeats its report until the session is
+/// dead.
 pub(crate) const GRACE: Duration = Duration::from_secs(15);
 
 #[derive(Debug, Default)]

@@ -1,17 +1,17 @@
-//! The interface through which fencing asks the cluster of lock servers which machines they run on, and hands over the
-//! Raft leadership. Fencing needs both, so that it switches off neither the leader nor the majority.
+//! The interface through which fencing finds out which hosts the lock servers run on, and transfers the Raft
+//! leadership. Fencing needs both, so that it powers off neither the leader nor a majority of the servers.
 
 use std::fmt;
 use std::net::IpAddr;
 
 use dlm_core::{ServerId, SessionId};
 
-/// A voting server, and whether it has just answered the leader.
+/// A voting server, and whether it has just responded to the leader.
 #[derive(Clone, Debug)]
 pub(crate) struct VoterStatus {
     pub(crate) server: ServerId,
     pub(crate) runs: bool,
-    /// The host in its address, and its machine's host name if it has reported one.
+    /// The host part of the server's address, and its host name if it has reported one.
     pub(crate) hosts: Vec<String>,
 }
 
@@ -20,20 +20,20 @@ pub(crate) trait Servers: fmt::Debug + Send + Sync {
     /// Returns this server's id. Fails unless it leads and the session still waits for its fence.
     async fn leader_for(&self, session: SessionId) -> Result<ServerId, String>;
 
-    /// Waits for an attestation if the session's machine has announced one. Returns whether the session needs no fence
-    /// any more.
+    /// Waits for an attestation if the session's host has announced one. Returns whether the session no longer needs a
+    /// fence.
     async fn is_attested(&self, _session: SessionId) -> Result<bool, String> {
         Ok(false)
     }
 
-    /// Asks all voters whether they run, and returns them in order.
+    /// Checks which voters are running, and returns all voters in order.
     async fn voters(&self) -> Result<Vec<VoterStatus>, String>;
 
-    /// Offers the lead to another voter, and returns whether this server has lost it.
+    /// Offers the leadership to another voter, and returns whether this server has stopped leading.
     async fn hand_over(&self, to: ServerId) -> bool;
 }
 
-/// Returns this machine's name.
+/// Returns this host's name.
 pub(crate) fn own_host() -> String {
     let system = rustix::system::uname();
     system.nodename().to_string_lossy().into_owned()

@@ -16,8 +16,8 @@ use tonic::transport::Uri;
 
 use super::{Gated, Gates};
 
-/// Dials another server for tonic's `Endpoint::connect_with_connector`, with or without TLS. While the link is cut, a
-/// dial hangs as if packets were lost, so give the endpoint a `connect_timeout`.
+/// Dials another server for tonic's `Endpoint::connect_with_connector`, with or without TLS. During an injected
+/// partition, a dial hangs as if packets were lost, so give the endpoint a `connect_timeout`.
 #[derive(Clone, Debug)]
 pub struct Connector {
     gates: Gates,

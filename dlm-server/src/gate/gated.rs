@@ -19,8 +19,8 @@ use super::outgoing::{Outgoing, lock, pump};
 /// A socket whose bytes are blocked, delayed or dropped by injected faults.
 ///
 /// Writes behave as on a socket with a large buffer: bytes that cannot be sent yet are accepted while there is room,
-/// and sent in the background. If this is dropped during a cut, the socket stays open until the cut ends, so the peer
-/// sees no early close.
+/// and sent in the background. If this is dropped during a partition, the socket stays open until the partition ends,
+/// so the peer sees no early close.
 #[derive(Debug)]
 pub struct Gated<S: AsyncRead + AsyncWrite + Send + Unpin + 'static>(Kind<S>);
 

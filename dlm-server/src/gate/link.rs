@@ -73,8 +73,9 @@ impl Link {
         self.lost.store(true, Ordering::Relaxed);
     }
 
-    /// Returns whether reads and writes must fail. A connection that has lost bytes cannot continue, but while the
-    /// fault lasts its ends must notice only silence, as on a real network. So it breaks when the fault ends.
+    /// Returns whether reads and writes must fail. A connection that has lost bytes cannot continue. But while the
+    /// fault lasts, its ends must notice only that no data arrives, as on a real network. The connection therefore
+    /// breaks when the fault ends.
     pub(super) fn is_broken(&self) -> bool {
         let lost = self.lost.load(Ordering::Relaxed);
         lost && self.outgoing() != Passage::Lost && self.arriving() != Passage::Lost
@@ -101,7 +102,7 @@ impl Link {
     }
 
     /// Tries to get a permit to keep the socket open after the server has dropped it. Closing it during a fault would
-    /// tell the peer something that a real cut would hide. The permits limit the number of such sockets.
+    /// tell the peer something that a real partition would hide. The permits limit the number of such sockets.
     pub(super) fn try_linger(&self) -> Option<OwnedSemaphorePermit> {
         Arc::clone(&self.linger_permits).try_acquire_owned().ok()
     }

@@ -1,19 +1,20 @@
 //! Network fault injection for testing a cluster of lock servers. Every connection gets a *gate*: a wrapper around its
 //! socket, below HTTP/2 and TLS, that applies the faults which an operator has injected.
 //!
-//! Like a real cut, an injected one causes silence and does not close the connection. The protocols above get no
-//! notice. Their bytes are blocked, delayed or dropped (`gated.rs`, `outgoing.rs`, `arriving.rs`), as a pure table
-//! decides (`table.rs`). Each end of a link enforces a fault independently: for traffic from A to B, A does not write
-//! and B does not read. Between servers, both ends do this. A client has no gate, so the server's gate does it all.
-//! Only one end adds a delay: the sender between servers, and the server on a session's link.
+//! Like a real network partition, an injected partition stops the traffic without closing the connection. The protocols
+//! above the gate are not notified. Their bytes are blocked, delayed or dropped (`gated.rs`, `outgoing.rs`,
+//! `arriving.rs`), according to the table of active faults (`table.rs`). Each end of a link enforces a fault
+//! independently: for traffic from A to B, A does not write and B does not read. Between servers, both ends do this. A
+//! client has no gate, so the server's gate enforces both directions. Only one end adds a delay: the sender between
+//! servers, and the server on a session's link.
 //!
 //! The peer of an outgoing connection is the server that was dialled. An accepted connection is anonymous until its
 //! peer identifies itself (`Caller::is` in `caller.rs`), and the first identification is final. No fault applies before
-//! that, so anonymous calls, above all those of the fault service, are never blocked.
+//! that, so anonymous calls, in particular calls to the fault service, are never blocked.
 //!
-//! The imitation has two limits. Both kernels still acknowledge received data, even on a link that is cut one way, so a
-//! sender's buffers drain further than they really would. And a process that is killed while its link is cut closes its
-//! connections, which an end without a gate sees.
+//! The simulation has two limits. Both kernels still acknowledge received data, even during a one-way partition, so a
+//! sender's buffers drain further than they really would. Also, a process that is killed during a partition closes its
+//! connections, and a peer without a gate sees the close.
 
 mod arriving;
 mod caller;

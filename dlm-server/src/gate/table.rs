@@ -1,5 +1,5 @@
 //! The table of the network faults that are injected into a lock server: which links between servers and sessions are
-//! cut, delayed or lossy, and until when. It does no I/O, and each step is given the time.
+//! partitioned, delayed or lossy, and until when. It does no I/O, and each step is given the time.
 
 use std::collections::BTreeMap;
 

@@ -1,5 +1,5 @@
-//! Sends an inspection query to all other lock servers or all client sessions, and collects the answers. `Look` gives
-//! access to this server's state and event loop. A `Coverage` records which servers a merged answer includes.
+//! Sends an inspection query to all other lock servers or all client sessions, and collects the replies. `Look` gives
+//! access to this server's state and event loop. A `Coverage` records which servers a merged reply includes.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -20,18 +20,18 @@ use crate::error::LookError;
 use crate::limits::REPORT_WAIT_MAX;
 use crate::view;
 
-/// How long a server may work on an answer, provided that it responds to probes. A client's timeout covers two such
-/// answers.
+/// How long a server may work on a reply, provided that it responds to probes. A client's timeout covers two such
+/// replies.
 const WORK_WAIT_MAX: Duration = Duration::from_secs(4);
 
 /// The interval between health probes.
 const PROBE_EVERY: Duration = Duration::from_millis(250);
 
-/// How many sessions are queried between pauses. Each query and each answer is work for the loop's thread.
+/// How many sessions are queried between pauses. Each query and each reply is work for the event loop's thread.
 const SESSIONS_AT_ONCE: usize = 32;
 const SESSIONS_PAUSE: Duration = Duration::from_millis(1);
 
-/// Queries each session, and returns the answers that arrive in time.
+/// Queries each session, and returns the replies that arrive in time.
 pub(super) async fn sessions<L: Look, R: Send + 'static, F>(
     look: &L,
     all: &[SessionId],
@@ -77,8 +77,8 @@ pub(super) async fn holders<L: Look>(
     Ok((reports, silent))
 }
 
-/// Lists the programs that use the `wanted` sessions. Only an agent, which shares one session among a host's programs,
-/// has any: its report names the agent itself as owner 0.
+/// Lists the programs that use the `wanted` sessions. Only an agent has such programs, because it shares one session
+/// among a host's programs. An agent is recognized by its report, which names the agent itself as owner 0.
 pub(super) async fn programs<L: Look>(
     look: &L,
     wanted: Vec<u64>,
@@ -156,7 +156,7 @@ pub(super) async fn master<L: Look>(look: &L, master: ServerId) -> Result<Channe
 }
 
 impl Other {
-    /// Waits for an answer whose cost grows with the number of locks. Health probes distinguish a busy server from a
+    /// Waits for a reply whose cost grows with the number of locks. Health probes distinguish a busy server from a
     /// stopped one.
     pub(super) async fn answer<T>(
         &self,
@@ -186,7 +186,7 @@ impl Other {
     }
 }
 
-/// Waits up to `OTHERS_WAIT_MAX` for another server's answer.
+/// Waits up to `OTHERS_WAIT_MAX` for another server's reply.
 pub(super) async fn with_timeout<T>(
     asking: impl Future<Output = Result<T, Status>>,
 ) -> Result<T, String> {
@@ -209,7 +209,7 @@ fn status_reason(status: &Status) -> String {
 }
 
 impl Others {
-    /// Queries all servers. One that does not answer is marked unreachable and not queried again.
+    /// Queries all servers. A server that does not reply is marked unreachable and is not queried again.
     pub(super) async fn ask<R, F>(&mut self, ask: impl Fn(Channel) -> F) -> Vec<R>
     where
         R: Send + 'static,
@@ -240,7 +240,7 @@ impl Others {
         answers.into_iter().map(|(_, answer)| answer).collect()
     }
 
-    /// Merges an answer's coverage into the total.
+    /// Merges a reply's coverage into the total.
     pub(super) fn cover(&mut self, of: Option<wire::Coverage>) -> Result<(), LookError> {
         self.coverage.merge(convert::coverage(of)?);
         Ok(())

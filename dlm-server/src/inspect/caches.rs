@@ -70,7 +70,8 @@ async fn fetch<L: Look>(look: L, session: SessionId) -> Result<Option<Vec<Cache>
     Ok(report.map(|report| report.caches))
 }
 
-/// Queries the `silent` sessions through the other servers, and removes those that answer from `silent`.
+/// Queries the sessions that have not replied (`silent`) through the other servers, and removes each session that
+/// replies from `silent`.
 async fn query_through_others<L: Look>(
     look: &L,
     silent: &mut BTreeMap<SessionId, String>,
@@ -89,7 +90,7 @@ async fn query_through_others<L: Look>(
     for reply in asked.await {
         let reply = convert::caches_reply(reply);
         let unreached = BTreeMap::from_iter(reply.silent);
-        // If several servers reach a session, use only the first answer.
+        // If several servers reach a session, use only the first reply.
         let is_first = |cache: &SessionCache| {
             silent.contains_key(&cache.session) && !unreached.contains_key(&cache.session)
         };

@@ -1,6 +1,6 @@
 //! Implements `Inspect.Glocks`: lists the glocks (cached locks) of filesystem nodes, asking each node's session for a
-//! page only as the client reads. A session that does not answer is reported as *silent*. `Look` gives access
-//! to this server's state and to its sessions.
+//! page only as the client reads. A session that does not reply is reported as `silent`. `Look` gives access to this
+//! server's state and to its sessions.
 
 use dlm_core::cluster::ClusterState;
 use dlm_core::{LockspaceId, ResourceName, SessionId};
@@ -60,7 +60,7 @@ pub(super) fn targets(
 
 type Pages = PageSender<wire::GlocksPage>;
 
-/// Fetches the pages at the reader's pace. If a session has no stream here or does not answer, queries it through the
+/// Fetches the pages at the reader's pace. If a session has no stream here or does not reply, queries it through the
 /// other servers.
 pub(super) async fn collect<L: Look>(look: L, all: Vec<Target>, others: Vec<Other>, pages: Pages) {
     for target in all {
@@ -149,7 +149,7 @@ impl<L: Look> Dump<'_, L> {
         self.report_silent().await
     }
 
-    /// Reports the session as silent, unless it has ended and so has no glocks.
+    /// Reports that the session did not reply, unless it has ended and so has no glocks.
     async fn report_silent(&self) -> Result<(), Status> {
         let session = self.target.session;
         let known = move |machine: &ServerMachine, _| {

@@ -2,7 +2,7 @@
 //! awaits each lock. A filesystem node shares one cached lock (a *glock*) among its tasks, so each session is also
 //! asked which tasks use its locks.
 //!
-//! Servers and sessions answer at different moments, so a cycle counts as a deadlock only if two snapshots show it. A
+//! Servers and sessions reply at different moments, so a cycle counts as a deadlock only if two snapshots show it. A
 //! graph has a size limit, and `LeftOut` says what it omits: nothing, idle locks, or even waits. `Look` gives access to
 //! this server's state.
 
@@ -51,7 +51,7 @@ pub(super) struct Scope {
 }
 
 impl Scope {
-    /// Selects all resources, or a part if they are too many, with the server's own rights.
+    /// Selects all resources, or a part if they are too many, with the server's own permissions.
     pub(super) fn summary(lockspace: &str) -> Self {
         Self {
             lockspace: lockspace.to_owned(),
@@ -146,14 +146,14 @@ pub(super) struct Snapshot {
     /// Which tasks hold or await the locks, as reported by the sessions that have a stream to this server.
     pub(super) reports: Vec<NodeReport>,
     pub(super) notes: Notes,
-    /// The sessions that did not answer.
+    /// The sessions that did not reply.
     pub(super) silent: Vec<SessionId>,
     /// Dead sessions, which hold their locks until they are fenced.
     pub(super) dead: BTreeSet<SessionId>,
     /// The lockspaces with deadlock breaking enabled.
     pub(super) breaking: BTreeSet<LockspaceId>,
     pub(super) names: Names,
-    /// Which shards of the lock table are included, and which servers did not answer.
+    /// Which shards of the lock table are included, and which servers did not reply.
     pub(super) coverage: Coverage,
     /// The time of the snapshot, by this server's clock.
     pub(super) now: Tick,
@@ -187,7 +187,8 @@ impl Snapshot {
         }
     }
 
-    /// Adds the waits of programs, which are only for display. Returns the tasks that may go on although they wait.
+    /// Adds the waits of programs, which are only for display. Returns the tasks that appear to wait but may still be
+    /// able to proceed.
     fn add_programs(&mut self) -> BTreeSet<Task> {
         nesting::add(&mut self.graph, &self.reports, &self.names);
         let mut processes = Processes::new(&self.notes);
@@ -228,7 +229,7 @@ pub(super) async fn take_snapshot<L: Look>(look: &L, scope: &Scope) -> Result<Sn
             others.cover(reply.coverage)?;
             left_out = left_out.max(omitted);
         }
-        // Filter again: the other servers answer with a server's rights, and older versions ignore the pattern.
+        // Filter again: the other servers reply with a server's permissions, and older versions ignore the pattern.
         let lockspaces = BTreeSet::from_iter(lockspaces);
         let is_wanted = |lockspace, name: &ResourceName| {
             let object = || Object {
@@ -276,7 +277,7 @@ fn node_report((session, report): (SessionId, HoldersReport)) -> Option<NodeRepo
     })
 }
 
-/// Returns the graph with only the cycles that two snapshots show. Servers and nodes answer at different moments, so a
+/// Returns the graph with only the cycles that two snapshots show. Servers and nodes reply at different moments, so a
 /// single snapshot could show a cycle that never existed.
 pub(super) async fn confirmed<L: Look>(look: &L, scope: &Scope) -> Result<Snapshot, Status> {
     let (mut last, doubted) = confirmed_with_doubts(look, scope).await?;
@@ -284,7 +285,8 @@ pub(super) async fn confirmed<L: Look>(look: &L, scope: &Scope) -> Result<Snapsh
     Ok(last)
 }
 
-/// Works like [`confirmed`], but returns the tasks that may go on although they wait, instead of marking their names.
+/// Works like [`confirmed`], but returns the waiting tasks that may still be able to proceed, instead of marking their
+/// names.
 pub(super) async fn confirmed_with_doubts<L: Look>(
     look: &L,
     scope: &Scope,
@@ -335,7 +337,7 @@ pub(super) async fn paths<L: Look>(
     }))
 }
 
-/// Answers a client with the graph over all servers.
+/// Builds the reply to a client, with the graph over all servers.
 pub(super) async fn of_cluster<L: Look>(look: &L, scope: &Scope) -> Result<Reply, Status> {
     let mut snapshot = confirmed(look, scope).await?;
     compute(move || {

@@ -26,7 +26,7 @@ use crate::view::listing::Listing;
 use crate::view::merge::LocksMerge;
 use crate::view::names_in;
 
-/// A page is sent at this interval even if it is empty, because readers time out on a silent server.
+/// A page is sent at this interval even if it is empty, because a reader times out if the server sends nothing.
 const PAGE_EVERY: Duration = Duration::from_millis(250);
 
 type LocalListing = Listing<ResourceDetail>;

@@ -1,4 +1,4 @@
-//! Cluster inspection and administration. The server that gets a request queries all others and merges their answers.
+//! Cluster inspection and administration. The server that gets a request queries all others and merges their replies.
 //!
 //! **An incomplete view is marked as such**: the reply names each server that was not reached within
 //! [`OTHERS_WAIT_MAX`]. A `local` request comes from another server and is not forwarded.
@@ -65,7 +65,7 @@ use crate::access::{AccessError, Caller};
 use crate::error::LookError;
 use crate::machine::{Input, OrderId, Ordered, ServerMachine};
 
-/// After this much silence, another server is considered stopped or cut off.
+/// If another server sends nothing for this long, it is considered stopped or unreachable.
 pub const OTHERS_WAIT_MAX: Duration = Duration::from_secs(1);
 
 /// Access to the loop that owns the server's state machine, to the sessions' streams, and to the other servers.
@@ -97,7 +97,7 @@ pub trait Look: Clone + Send + Sync + 'static {
         query: GlocksQuery,
     ) -> impl Future<Output = Result<Option<GlocksReport>, LookError>> + Send;
 
-    /// Returns the caller's identity and rights from a request's `extensions`. Fails if it cannot be identified.
+    /// Returns the caller's identity and permissions from a request's `extensions`. Fails if it cannot be identified.
     fn caller(&self, extensions: &Extensions) -> Result<Caller, AccessError>;
 
     /// Returns a channel to another server, which connects on first use.

@@ -1,9 +1,10 @@
 //! Adds the waits of nested `dlm lock` commands to a wait-for graph. In `dlm lock a -- dlm lock b -- …`, each command
-//! has its own session, and the *outer* one holds `a` while the *inner* one waits for `b`. The outer one in effect
-//! waits for the inner one, but no lock shows that, so a deadlock through both would not show as a cycle.
+//! has its own session, and the *outer* command holds `a` while the *inner* command waits for `b`. The outer command in
+//! effect waits for the inner command, but no lock shows this wait, so a deadlock through both would not appear as a
+//! cycle.
 //!
-//! The outer command may also have started the inner one in the background, without waiting for it. So these edges are
-//! only for display, and no request is ever failed because of them.
+//! The outer command may also have started the inner command in the background, without waiting for it. So these edges
+//! are only for display, and no request is ever failed because of them.
 
 use std::collections::{BTreeMap, BTreeSet};
 

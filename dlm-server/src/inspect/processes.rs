@@ -23,15 +23,16 @@ use super::programs::Notes;
 use super::waits::{task_of, wait_of};
 use crate::limits::GRAPH_EDGES_MAX;
 
-/// Bounds a walk from parents to children, which a mount reads at different moments.
+/// Limits the depth of a traversal from parent to child processes, because a mount reads these relations at different
+/// moments.
 const GENERATIONS_MAX: usize = 64;
 
-/// The session of a machine's first mount, and a process id there.
+/// The session of a host's first mount, and a process id on that host.
 type Process = (SessionId, u32);
 
 pub(super) struct Processes<'a> {
     notes: &'a Notes,
-    /// The sessions of each machine's mounts.
+    /// The sessions of each host's mounts.
     machines: BTreeMap<&'a str, Vec<SessionId>>,
     /// The task that stands for a process, or for one of its threads.
     vertices: BTreeMap<(Process, Option<u32>), Task>,
@@ -66,7 +67,8 @@ impl<'a> Processes<'a> {
         Some((machine, id))
     }
 
-    /// Returns the process of a `dlm lock`, whose session has a name like `host:812`, with a long host cut short.
+    /// Returns the process of a `dlm lock`, whose session has a name like `host:812`. A long host name is truncated
+    /// there.
     fn command_named(&self, name: &str) -> Option<Process> {
         let (start, id) = names::host_and_process(name)?;
         let is_host =
@@ -103,7 +105,7 @@ impl<'a> Processes<'a> {
     }
 
     /// Adds an edge from each program that waits for a file lock to the holders. Such a request overtakes other
-    /// waiters, so none of them is in its way. Returns whether the graph had room for all edges.
+    /// waiters, so no waiter blocks it. Returns whether the graph had room for all edges.
     pub(super) fn add_locks(
         &mut self,
         graph: &mut Graph,
@@ -130,7 +132,7 @@ impl<'a> Processes<'a> {
             let known = blockers.entry((resource.lockspace, &resource.name, wait.wants));
             let locks = known.or_insert_with(|| self.blockers(resource, wait.wants, &waiting));
             for lock in locks.iter().filter(|it| task_of(it) != wait.waiter) {
-                // Threads that take turns at a lock are no cycle.
+                // Threads of one process that alternate in holding a lock do not form a cycle.
                 let by_thread = self.process_of(wait.waiter) == self.process_of(task_of(lock));
                 graph.edges.push(Edge {
                     waiter: self.vertex(wait.waiter, by_thread),
@@ -148,7 +150,7 @@ impl<'a> Processes<'a> {
         true
     }
 
-    /// Lists the programs' locks that exclude `wants`: the first few, and all that may be part of a cycle.
+    /// Lists the programs' locks that conflict with `wants`: the first few, and all that may be part of a cycle.
     fn blockers<'r>(
         &self,
         resource: &'r ResourceView,
@@ -171,7 +173,7 @@ impl<'a> Processes<'a> {
     }
 
     /// Adds an edge from each process to its nearest descendant that waits for a lock, and searches for cycles again.
-    /// Returns the tasks that may go on although they wait.
+    /// Returns the tasks that appear to wait but may still be able to proceed.
     pub(super) fn add_commands(mut self, graph: &mut Graph, names: &Names) -> BTreeSet<Task> {
         let (mut doubted, mut added) = (BTreeSet::new(), Vec::new());
         if self.vertices.is_empty() {
@@ -216,7 +218,8 @@ impl<'a> Processes<'a> {
     }
 }
 
-/// Works like [`deadlock::confirm`], but lets no cycle through a `doubted` task hide a certain one.
+/// Works like [`deadlock::confirm`], but ensures that a cycle through a `doubted` task, which may not really be
+/// blocked, does not hide a definite cycle.
 pub(super) fn confirm(mut first: Graph, second: &Graph, doubted: &BTreeSet<Task>) -> Graph {
     let all = deadlock::confirm(&first, second);
     if doubted.is_empty() {

@@ -40,7 +40,7 @@ impl Notes {
         self.of(task.session)?.programs.get(&task.owner)
     }
 
-    /// Returns what a session has said of a task of any kind.
+    /// Returns what a session has reported about a task of any kind.
     pub(super) fn task(&self, task: Task) -> Option<&Program> {
         self.program(task)
             .or_else(|| self.of(task.session)?.tasks.get(&task.owner))
@@ -87,7 +87,7 @@ impl Notes {
         }
     }
 
-    /// Appends to each task's name the path that the file has on the task's machine.
+    /// Appends to each task's name the path that the file has on the task's host.
     pub(super) fn add_paths(&self, reply: &mut wire::GraphReply) {
         for resource in &mut reply.resources {
             let locks = resource.locks.iter_mut();
@@ -102,7 +102,8 @@ impl Notes {
         // A drawing of the graph has one box per task, so a task needs the same name in all edges. Prefer the file that
         // it waits for.
         let mut paths = BTreeMap::new();
-        // A process that waits through its command gets the file that it holds.
+        // A process that waits only indirectly, for a command that it has started, is labelled with the file whose lock
+        // it holds.
         let is_direct = |edge: &&wire::GraphEdge| {
             edge.holds() != wire::Mode::Nl
                 || edge.holder.as_ref().is_some_and(|it| {

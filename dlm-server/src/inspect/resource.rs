@@ -1,7 +1,7 @@
-//! Answers the inspection queries about one resource: its recent lock events, and its granted and waiting locks. Their
+//! Handles the inspection queries about one resource: its recent lock events, and its granted and waiting locks. Their
 //! cost does not depend on other locks or sessions.
 //!
-//! The answers come from the *master*, the server that keeps the resource's *slot* (shard of the lock table). Another
+//! The replies come from the *master*, the server that keeps the resource's *slot* (shard of the lock table). Another
 //! server forwards the query there, unless it is `local`, that is, forwarded already. `Look` gives access to this
 //! server's state.
 

@@ -1,7 +1,7 @@
-//! Breaks deadlocks in the lockspaces that enable it. The Raft leader takes two snapshots of the cluster's
-//! wait-for graph, because the servers answer at different moments and one snapshot can show a cycle that never
-//! existed. For each cycle in both, it ends one wait: the *victim's* request fails. `Look` gives access to this
-//! server's state.
+//! Breaks deadlocks in the lockspaces that enable deadlock breaking. The Raft leader takes two snapshots of the
+//! cluster's wait-for graph, because the servers reply at different moments and one snapshot can show a cycle that
+//! never existed. For each cycle that is in both snapshots, the leader ends one wait: the *victim's* request fails.
+//! `Look` gives access to this server's state.
 
 use std::time::{Duration, Instant};
 
@@ -124,9 +124,10 @@ pub(super) async fn somebody_waits_somewhere<L: Look>(
 
 /// Chooses the waits to end.
 ///
-/// If several cycles share tasks, a graph lists only one of them. That one may lie in lockspaces without deadlock
-/// breaking, and so hide a cycle that could be broken. So the first search looks only at the lockspaces with breaking.
-/// If it finds nothing, a second looks at all, for cycles that lie only partly in those lockspaces.
+/// If several cycles share tasks, a graph lists only one of them. The listed cycle may lie in lockspaces without
+/// deadlock breaking, and so hide a cycle that could be broken. The first search therefore covers only the lockspaces
+/// with breaking. If it finds nothing, a second search covers all lockspaces, to find cycles that lie only partly in
+/// lockspaces with breaking.
 fn victims(first: &Snapshot, second: &Snapshot) -> Vec<Victim> {
     let within = |snapshot: &Snapshot| {
         let resources = snapshot.within(&second.breaking);

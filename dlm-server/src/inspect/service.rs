@@ -1,5 +1,5 @@
-//! The gRPC service that shows the cluster's locks, waits and events. A method checks the caller's rights, takes a
-//! permit that limits concurrent requests, and merges all servers' answers, unless the request is `local` (from another
+//! The gRPC service that shows the cluster's locks, waits and events. A method checks the caller's permissions, takes a
+//! permit that limits concurrent requests, and merges all servers' replies, unless the request is `local` (from another
 //! server). `Look::look` runs a closure on this server's state.
 
 use std::sync::Arc;
@@ -57,7 +57,7 @@ impl<L: Look> InspectService<L> {
         }
     }
 
-    /// Creates a service with full rights for the web page, which does its own filtering.
+    /// Creates a service with all permissions for the web page, which does its own filtering.
     pub(crate) fn for_page(look: L) -> Self {
         let caller = Some(Policy::Everything.caller(&[]));
         Self {

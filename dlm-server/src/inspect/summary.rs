@@ -1,4 +1,4 @@
-//! Cuts a wait-for graph of locks down to a *summary* that a person can read: deadlocks first, then the longest waits.
+//! Trims a wait-for graph of locks to a *summary* that a person can read: deadlocks first, then the longest waits.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};

@@ -1,4 +1,4 @@
-//! Answers `Waits.List`: filters the edges of the cluster's wait-for graph, and gives each fact its own field.
+//! Implements `Waits.List`: filters the edges of the cluster's wait-for graph, and returns them as structured records.
 
 use std::cmp::Reverse;
 use std::collections::BTreeSet;
@@ -20,7 +20,8 @@ use super::graph::{Scope, Snapshot, confirmed_with_doubts};
 use crate::access::Caller;
 use crate::aside::compute;
 
-/// With the longest names and paths, a reply stays below the 4 MiB that gRPC's clients accept by default.
+/// The maximum number of waits in a reply. Even with the longest names and paths, a reply then stays below the 4 MiB
+/// that gRPC's clients accept by default.
 const WAITS_MAX: usize = 2048;
 
 /// A volume's lockspace, and an inode number there.
@@ -55,12 +56,13 @@ pub(super) async fn answer<L: Look>(
 
 struct List<'a> {
     snapshot: &'a Snapshot,
-    /// The tasks that may go on although they wait.
+    /// The tasks that appear to wait but may still be able to proceed.
     doubted: BTreeSet<Task>,
 }
 
 impl List<'_> {
-    /// Finds files by their locks, because those tell the volume, and are limited to what the caller may see.
+    /// Finds files through their locks, because a lock identifies the volume, and the locks are already limited to what
+    /// the caller may see.
     fn files_at(&self, pattern: &str) -> BTreeSet<File> {
         let mut files = BTreeSet::new();
         for resource in &self.snapshot.joined.resources {

@@ -22,7 +22,7 @@ pub(super) const fn task_of(lock: &LockView) -> Task {
     }
 }
 
-/// Makes an edge that leads to the waiter's own session, and names no obstacle.
+/// Makes an edge that leads to the waiter's own session, and names no blocking lock.
 fn bare_edge(
     (lockspace, name): (LockspaceId, &ResourceName),
     waiter: Task,
@@ -48,7 +48,7 @@ fn bare_edge(
     }
 }
 
-/// Makes an edge without an obstacle for a lock, if that waits.
+/// Makes an edge without a blocker for a lock, if the lock is waiting.
 pub(super) fn wait_of(resource: &ResourceView, lock: &LockView, now: Tick) -> Option<Edge> {
     let (of, wait) = (
         (resource.lockspace, &resource.name),
@@ -57,7 +57,7 @@ pub(super) fn wait_of(resource: &ResourceView, lock: &LockView, now: Tick) -> Op
     Some(bare_edge(of, task_of(lock), lock.requested?, wait))
 }
 
-/// Identifies an edge's wait without its task, for which another task of the same process may stand.
+/// Identifies an edge's wait regardless of its task, because another task of the same process may represent that task.
 fn identity(edge: &Edge) -> (LockspaceId, ResourceName, u64, u64) {
     (
         edge.lockspace,
@@ -130,7 +130,7 @@ pub(super) fn add(
             ahead = Some(lock);
         }
     }
-    // No server has these waits: their nodes are busy with the glock, or their requests are under way.
+    // No server knows of these waits: their nodes are busy with the glock, or their requests are still in flight.
     let mut rest = reported.into_values().flatten().filter(is_new);
     let room = GRAPH_EDGES_MAX.saturating_sub(graph.edges.len());
     graph.edges.extend(rest.by_ref().take(room));
@@ -147,7 +147,7 @@ fn excluding(resource: &ResourceView, wants: Mode) -> Vec<&LockView> {
         .collect()
 }
 
-/// Returns the task that has a lock. A glock is its node's, whichever task asked for it last.
+/// Returns the task that holds a lock. A glock belongs to its node, regardless of which task last requested it.
 fn keeper(resource: &ResourceView, lock: &LockView, notes: &Notes) -> Task {
     let (lockspace, name, mut task) = (String::new(), resource.name.clone(), task_of(lock));
     if (Object { lockspace, name }).glock().is_some() && notes.program(task).is_none() {

@@ -193,7 +193,7 @@ impl<L: Look> ClusterWatch<L> {
         }
         self.coverage.set_local(local.slots().await?);
         self.add_changes(&mut reply);
-        // Send a reply even if it is empty: once at the start, and then at each pulse.
+        // Send a reply even if it is empty: once at the start, and then periodically as a keepalive.
         let mut due = true;
         loop {
             remove_forbidden(&local.caller, &mut reply);

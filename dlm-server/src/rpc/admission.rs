@@ -1,4 +1,4 @@
-//! Checks a session's calls before the server executes them: its certificate's rights, its name, and the limit on
+//! Checks a session's calls before the server executes them: its certificate's permissions, its name, and the limit on
 //! sessions per certificate. A session's *owner* is the name in its certificate, and its *nonce* is a random number
 //! from its client. Owners are not in the Raft log, so servers ask each other for them.
 
@@ -22,14 +22,14 @@ use crate::access::owners::Reservation;
 use crate::machine::internal::JoinTerms;
 use crate::settings::SESSION_LEASE_MS_MAX;
 
-/// How often a server looks for sessions whose owners it does not know, and how long the other servers have to answer.
+/// How often a server looks for sessions whose owners it does not know, and how long the other servers have to reply.
 const ASK_EVERY: Duration = Duration::from_secs(1);
 
 /// How long a join waits before it retries, if its certificate's session count is in doubt.
 const DOUBT_PAUSE: Duration = Duration::from_millis(200);
 
 /// Refuses to open a `fenced` lockspace, in which a dead session's locks stay until it is fenced. This is for servers
-/// without storage. The answer is the same as if the lockspace existed without that option.
+/// without storage. The reply is the same as if the lockspace existed without that option.
 fn refuse_fenced(asked: &Call) -> Option<CallAnswer> {
     static WARNED: Once = Once::new();
     let Call::OpenLockspace { options, .. } = asked else {
@@ -130,7 +130,7 @@ impl ServiceContext {
         Ok(answer)
     }
 
-    /// Refuses to open a lockspace that guards storage if the fence could not find the session's machine.
+    /// Refuses to open a lockspace that guards storage if the fence could not find the session's host.
     async fn check_fence(&self, caller: &Caller, asked: &Call) -> Result<(), Status> {
         let &Call::OpenLockspace {
             session,

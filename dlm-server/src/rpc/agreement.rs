@@ -1,6 +1,6 @@
 //! Reports the settings that should be equal on all servers, and warns if they are not.
 //!
-//! A difference is no error, because a setting is changed one server at a time.
+//! A difference is not an error, because a setting is changed on one server at a time.
 
 use std::sync::Arc;
 use std::time::Duration;

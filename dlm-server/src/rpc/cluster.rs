@@ -312,7 +312,7 @@ impl wire::eviction_server::Eviction for ClusterService {
         let Call::KeepAlive { nonce, .. } = caller.of_its_own(round.clone()) else {
             return Err(Status::internal("a keepalive has become another call"));
         };
-        // A client asks only about a session that it has given up.
+        // A client asks only about a session that it has abandoned.
         let (handle, context) = (self.context.handle()?, Arc::clone(&self.context));
         let ending = handle.tell(move |machine, now| {
             let mut sessions = machine.state().sessions().iter();

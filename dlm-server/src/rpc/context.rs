@@ -34,11 +34,11 @@ pub(crate) struct ServiceContext {
     pub(super) access: Arc<Policy>,
     pub(crate) fencer: Option<Arc<Fencer>>,
     pub(super) reboots: Reboots,
-    /// The servers that had a fence when they last answered.
+    /// The servers that had a fence configured when they last replied.
     pub(super) fencing_servers: watch::Sender<BTreeSet<u64>>,
-    /// Why the last check of a machine's fence has failed, by the machine's name.
+    /// Why the last check of each host's fence failed, by host name.
     pub(super) failed_fences: watch::Sender<BTreeMap<String, String>>,
-    /// The servers to which large packets get lost.
+    /// The servers whose links from this server drop large packets.
     pub(super) narrow_links: watch::Sender<BTreeSet<ServerId>>,
     shared_channels: Mutex<BTreeMap<(ServerId, Endpoint), Channel>>,
     owners: Mutex<Owners>,
@@ -56,7 +56,7 @@ enum Stage {
     Founding(Box<Founder>),
     /// It cannot join a cluster.
     Failed,
-    /// It belongs to a cluster, and has these members as far as it knows; its loop is about to begin.
+    /// The server belongs to a cluster, which has these members as far as it knows. Its event loop is about to start.
     Founded(Identity, Members),
     /// It belongs to a cluster and runs.
     Running(Running),
@@ -131,12 +131,12 @@ impl ServiceContext {
         Ok(channels[key].clone())
     }
 
-    /// Returns the caller and its rights.
+    /// Returns the caller and its permissions.
     pub(crate) fn caller<T>(&self, request: &Request<T>) -> Result<Caller, Status> {
         Ok(self.access.authorized(request.extensions())?)
     }
 
-    /// Returns the caller, if it has the right to open a session.
+    /// Returns the caller, if it has permission to open a session.
     pub(super) fn session_caller<T>(&self, request: &Request<T>) -> Result<Caller, Status> {
         let caller = self.caller(request)?;
         caller.check_join()?;
@@ -190,8 +190,8 @@ impl ServiceContext {
         }
     }
 
-    /// Decides the next step of founding; `create` makes the storage. Introductions block meanwhile, because a
-    /// server that has made its storage must answer as a member of its cluster.
+    /// Decides the next step of founding; `create` makes the storage. Introductions block meanwhile, because a server
+    /// that has made its storage must reply as a member of its cluster.
     pub(crate) fn decide<E: From<FoundingError>>(
         &self,
         create: impl FnOnce(&Decision) -> Result<Option<(Identity, Members)>, E>,

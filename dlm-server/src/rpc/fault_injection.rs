@@ -19,8 +19,8 @@ use super::context::ServiceContext;
 use crate::gate::{FaultsFull, Gates};
 use crate::runtime::Channels;
 
-/// The timeout for forwarding a fault to a server, which may be stopped or really cut off. Connecting and answering
-/// normally take about 2 ms.
+/// The timeout for forwarding a fault to a server, which may be stopped or behind a real partition. Connecting and
+/// getting a reply normally take about 2 ms.
 const FORWARD_WAIT_MAX: Duration = Duration::from_secs(2);
 
 /// `glockwork.v1.Fault`.
@@ -61,7 +61,7 @@ impl FaultService {
             .ok_or(FaultError::NotAllowed)
     }
 
-    /// Checks the caller's right. For a forwarded request, the first server has checked the original caller.
+    /// Checks the caller's permission. For a forwarded request, the first server has checked the original caller.
     fn check_caller<T>(&self, request: &Request<T>) -> Result<(), Status> {
         let caller = self.0.caller(request)?;
         let server = caller.server();

@@ -1,5 +1,5 @@
-//! Checks this server's fence before it is needed. Unlike `try-fence`, the running server has the user and the sandbox of
-//! a real fence, and knows the sessions' names.
+//! Checks this server's fencing configuration before a fence is needed. Unlike `try-fence`, these checks run in the
+//! server itself. They therefore have the same user and sandbox as a real fence, and know the sessions' names.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -13,13 +13,14 @@ use super::context::ServiceContext;
 use crate::fence::{Fencer, Power};
 use crate::inspect::Look;
 
-/// How often each machine's agent is asked, and how often after a failure. A BMC may lock out a user who fails often.
+/// How often each host's fence agent is queried, normally and after a failure. A BMC may lock out a user after repeated
+/// failures.
 const FENCE_CHECK_EVERY: Duration = Duration::from_secs(600);
 const FAILED_CHECK_EVERY: Duration = Duration::from_secs(60);
 
 const LOOK_EVERY: Duration = Duration::from_secs(2);
 
-/// How many sessions without a table a server names.
+/// The maximum number of sessions that a server lists as matching no `[[fence]]` table.
 const UNMATCHED_MAX: usize = 16;
 
 impl ServiceContext {
@@ -50,7 +51,7 @@ impl ServiceContext {
         all.map(|why| format!("{FENCE_FAILS}: {why}")).collect()
     }
 
-    /// Asks each machine's agent for its status from time to time. Never returns.
+    /// Periodically asks each host's fence agent for the power status. Never returns.
     pub(crate) async fn check_fences(self: Arc<Self>, fencer: Arc<Fencer>) {
         let mut due = Vec::from_iter(fencer.machines().map(|_| Instant::now()));
         loop {
@@ -60,7 +61,7 @@ impl ServiceContext {
                 }
                 let name = machine.name();
                 let failure = match fencer.power_of(machine).await {
-                    // A machine may be off on purpose, and its agent has answered.
+                    // A host may be off on purpose. What matters is that its agent has responded.
                     Ok(Power::On | Power::Off | Power::Unknown) => None,
                     Err(why) => Some(format!(
                         "the agent for {name} says \"{why}\"; correct its table, and let the server's user read the agent's files"
@@ -84,7 +85,7 @@ impl ServiceContext {
         }
     }
 
-    /// Returns whether a real fence may run. Some switches allow only one login at a time.
+    /// Returns whether a real fence may be running. Some power switches allow only one login at a time.
     async fn is_fencing(self: &Arc<Self>) -> bool {
         let looking = self.look(|machine, _| machine.fences_wanted().next().is_some());
         looking.await.unwrap_or(true)

@@ -32,17 +32,18 @@ use crate::runtime::{Handle, Stopping};
 use crate::storage::StorageError;
 use crate::storage::note::{self, FENCING_SERVERS};
 
-/// Leaves out the volumes that their disk's reservations fence.
+/// Excludes the volumes that are fenced by reservations on their disk.
 pub(crate) const VOLUMES_NEED_A_FENCE: FenceRule = FenceRule(|options| {
     options.replayed && options.locks.value_length.bytes() != RESERVED_VALUE_BYTES
 });
 
 const LOOK_EVERY: Duration = Duration::from_secs(1);
-/// The same until a majority has answered, because the locks of dead nodes may wait for that.
+/// The shorter polling interval that applies until a majority has replied, because the locks of dead nodes may be
+/// waiting for these replies.
 const FIRST_LOOKS_EVERY: Duration = Duration::from_millis(200);
 const ANSWER_WAIT_MAX: Duration = Duration::from_secs(2);
 
-/// The fencing servers, as each server that has answered knows them. One with a fence lists itself.
+/// For each server that has replied, its list of the fencing servers. A server with a fence lists itself.
 type Replies = BTreeMap<u64, BTreeSet<u64>>;
 
 /// What the task needs of the server's state.
@@ -103,7 +104,7 @@ impl ServiceContext {
         }
     }
 
-    /// Follows the other servers' fences. Never returns.
+    /// Tracks which other servers have a fence. Never returns.
     pub(crate) async fn follow_fences(self: Arc<Self>, handle: Handle, dir: PathBuf) {
         let _ = self.follow_fences_until_stop(&handle, &dir).await;
         std::future::pending().await
@@ -118,7 +119,7 @@ impl ServiceContext {
         loop {
             sleep(if knows { LOOK_EVERY } else { FIRST_LOOKS_EVERY }).await;
             let seen = handle.look(|machine, _| Seen::of(machine)).await?;
-            // Add no load to a failover, unless that may wait for the answers.
+            // Do not add load during a failover, unless the failover may be waiting for the replies.
             let is_urgent = !knows || !seen.waiting.is_empty();
             let is_stale = !knows || seen.running != answered;
             if seen.has_leader && is_stale && (seen.is_served || is_urgent) {
@@ -143,8 +144,9 @@ impl ServiceContext {
         }
     }
 
-    /// Hands the lead to a fencing server if sessions wait. Each process gets it only once for the same sessions: a
-    /// server that would have to fence its own machine hands the lead on, perhaps back to this one.
+    /// Transfers the leadership to a fencing server if sessions are waiting for a fence. Each server process gets the
+    /// offer only once for the same sessions. This avoids a loop: a server that would have to fence its own host passes
+    /// the leadership on, perhaps back to this server.
     async fn offer_lead(
         self: &Arc<Self>,
         seen: Seen,
@@ -168,7 +170,7 @@ impl ServiceContext {
         }
     }
 
-    /// Returns the answers that come in time, and this server's own.
+    /// Returns the replies that arrive in time, and this server's own list.
     async fn ask_for_fences(&self) -> Replies {
         let (others, mut asking) = (self.others.borrow().clone(), JoinSet::new());
         for (server, endpoint) in others {
@@ -210,7 +212,7 @@ impl ServiceContext {
     }
 }
 
-/// Returns the fencing servers. What a server says of itself overrides what others remember.
+/// Returns the fencing servers. A server's report about itself overrides what other servers remember about it.
 fn merge(answers: &Replies, members: &BTreeMap<u64, bool>) -> BTreeSet<u64> {
     let has_fence = |server: &u64| answers.get(server).map(|own| own.contains(server));
     let has_successor = members.keys().any(|one| has_fence(one) == Some(true));
@@ -223,7 +225,7 @@ fn text(servers: &BTreeSet<u64>) -> String {
     Vec::from_iter(servers.iter().map(u64::to_string)).join(" ")
 }
 
-/// Reads a list. A damaged number counts as a removed server.
+/// Parses a list. A malformed number counts as a removed server.
 fn parse(list: &str) -> BTreeSet<u64> {
     list.split_whitespace()
         .map(|word| word.parse().unwrap_or(0))

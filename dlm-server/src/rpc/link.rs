@@ -25,7 +25,7 @@ use crate::limits::{HELLO_WAIT_MAX, PROBE_INTERVAL, PROBE_WAIT_MAX};
 use crate::machine::StreamId;
 use crate::runtime::{Handle, SessionOutbox, SessionQueue};
 
-/// After how much silence a plain link pings its client, and how long it waits for the answer.
+/// How long a plain link may be idle before it pings its client, and how long it waits for the reply.
 const PROBES: Probes = Probes {
     silence: PROBE_INTERVAL,
     answer: PROBE_WAIT_MAX,
@@ -53,7 +53,7 @@ impl LinkService {
         (outbox, self.turns.pace(stream))
     }
 
-    /// Checks the caller. Its rights in a lockspace are checked when its session opens the lockspace.
+    /// Checks the caller. Its permissions in a lockspace are checked when its session opens the lockspace.
     fn reader<T>(
         &self,
         request: &Request<T>,

@@ -1,5 +1,5 @@
-//! Warns of links to other servers that drop large packets. Our own connections send only small ones, but older clients
-//! and the storage may use the same link.
+//! Warns about links to other servers that drop large packets, as happens with an MTU mismatch. Our own connections
+//! send only small packets, but older clients and the storage may use the same link.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -19,13 +19,13 @@ use super::context::ServiceContext;
 const CHECK_EVERY: Duration = Duration::from_secs(5);
 const ANSWER_WITHIN: Duration = Duration::from_secs(1);
 
-/// More than a jumbo frame holds.
+/// The size of a large test request: more than a jumbo frame holds.
 const LARGE_BYTES: usize = 10_000;
 
-/// How often in a row a large request must get lost between small ones that pass.
+/// How many consecutive large requests must be lost, while the small requests between them succeed.
 const LOSSES_MIN: usize = 3;
 
-/// Sends a request of this size, which servers of all versions answer. Returns `None` if it got lost.
+/// Sends a request of this size, to which servers of all versions reply. Returns `None` if it was lost.
 async fn is_answered(channel: Channel, bytes: usize) -> Option<bool> {
     let (mut client, service) = (HealthClient::new(channel), "x".repeat(bytes));
     let answer = timeout(ANSWER_WITHIN, client.check(HealthCheckRequest { service })).await;
@@ -54,7 +54,7 @@ impl ServiceContext {
             .collect()
     }
 
-    /// Checks the links in turn. Never returns.
+    /// Checks the links one after another. Never returns.
     pub(crate) async fn check_packets(self: Arc<Self>) {
         let mut working = BTreeMap::new();
         loop {
@@ -81,7 +81,8 @@ impl ServiceContext {
         }
     }
 
-    /// Tries a link. `working` keeps the channel that has passed, which saves the next handshake.
+    /// Tests whether a link drops large packets. `working` keeps a channel that has passed the test, so that the next
+    /// test needs no handshake.
     async fn is_narrow(&self, at: &Endpoint, working: &mut Option<Channel>) -> bool {
         for _ in 0..LOSSES_MIN {
             let Some(channel) = working

@@ -29,7 +29,7 @@ use super::context::ServiceContext;
 use crate::gate;
 use crate::runtime::reason;
 
-/// The extension of a request that has come through this other server.
+/// The request extension that identifies the server that relayed the request.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct RelayedBy(pub(super) ServerId);
 
@@ -73,7 +73,7 @@ impl RelayService {
         let info = head.extensions.get_mut::<ConnectInfo<gate::Caller>>();
         let info = info.ok_or_else(|| Status::internal("the request has no connection"))?;
         if from.is_some() {
-            // A denial would end the client's session, which is not at fault.
+            // A denial would end the client's session, although the client is not the cause.
             caller
                 .server()
                 .map_err(|error| Status::unavailable(error.to_string()))?;

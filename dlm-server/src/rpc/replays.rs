@@ -1,4 +1,4 @@
-//! Passes the progress of a journal's replay to the leader's machine.
+//! Passes the progress of a journal replay to the leader's state machine.
 
 use std::sync::Arc;
 
@@ -20,7 +20,7 @@ impl wire::replays_server::Replays for ReplaysService {
         request: Request<wire::ReplayProgress>,
     ) -> Result<Response<wire::ReplayProgressReply>, Status> {
         let (caller, progress) = (self.0.session_caller(&request)?, request.into_inner());
-        // The caller proves its session as in a keepalive.
+        // The caller authenticates its session in the same way as for a keepalive.
         let proof = convert::call_keep_alive(wire::KeepAliveRequest {
             session: progress.session,
             nonce: progress.nonce,

@@ -1,6 +1,6 @@
-//! The gRPC service for questions about access rights. `check` says whether a certificate has a right: filesystem nodes
-//! and container fencers (which kill dead nodes' containers) ask this about their own callers. `owners` tells another
-//! server which certificate opened each session, identified by its nonce.
+//! The gRPC service for queries about permissions. `check` says whether a certificate has a permission: filesystem
+//! nodes and container fencers (which kill dead nodes' containers) ask this about their own callers. `owners` tells
+//! another server which certificate opened each session, identified by its nonce.
 
 use std::sync::Arc;
 
@@ -22,7 +22,7 @@ impl wire::rights_server::Rights for RightsService {
         &self,
         request: Request<wire::CheckRightRequest>,
     ) -> Result<Response<wire::CheckRightReply>, Status> {
-        // The caller itself needs no right, because no access rule has to match a container fencer's certificate.
+        // The caller itself needs no permission, because no access rule has to match a container fencer's certificate.
         let mut holder = self.0.caller(&request)?;
         let asked = request.into_inner();
         if !asked.certificate.is_empty() {

@@ -12,7 +12,7 @@ use tonic::{Code, Request, Response, Status};
 use super::context::ServiceContext;
 use crate::machine::internal::Inquiry;
 
-/// How long an answer may take. The leader has asked again many times by then.
+/// The timeout for a reply. By then, the leader has repeated its inquiry many times.
 const ANSWER_WITHIN: Duration = Duration::from_secs(2);
 
 /// `glockwork.v1.Silence`.
@@ -35,7 +35,8 @@ impl wire::silence_server::Silence for SilenceService {
 }
 
 impl ServiceContext {
-    /// Asks a master, and passes its answer to this server's machine, which also deals with the lack of one.
+    /// Queries a master, and passes the reply to this server's state machine. The state machine also handles a missing
+    /// reply.
     pub(crate) async fn inquire(self: Arc<Self>, master: ServerId, inquiry: Inquiry) -> Option<()> {
         let sessions = inquiry.clone();
         let mut client = SilenceClient::new(self.shared_channel(master).ok()?);
@@ -50,7 +51,7 @@ impl ServiceContext {
                 .into_iter()
                 .map(SessionId)
                 .collect(),
-            // An older server cannot say, and may have waiters.
+            // An older server does not support the inquiry, and may have waiters.
             Err(status) if status.code() == Code::Unimplemented => {
                 inquiry.iter().map(|one| SessionId(one.session)).collect()
             }

@@ -1,4 +1,5 @@
-//! Reads and changes the records of volumes. Any server passes a change on, since a host may not reach the leader.
+//! Reads and changes the cluster's table of volumes. Any server forwards a change to the leader, because a host may be
+//! unable to reach the leader itself.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -18,7 +19,7 @@ use tonic::{Code, Request, Response, Status};
 use super::context::ServiceContext;
 use crate::access::Caller;
 
-/// The table travels in one entry of the log.
+/// The whole table must fit into one log entry.
 const VOLUMES_BYTES_MAX: usize = 60 << 10;
 const CHANGE_WAIT_MAX: Duration = Duration::from_secs(5);
 const PEER_WAIT_MAX: Duration = Duration::from_secs(2);
@@ -61,7 +62,8 @@ impl VolumesService {
         change: ChangeVolumesRequest,
     ) -> Result<ChangeVolumesReply, Status> {
         if is_change(&change) && caller.server().is_err() {
-            // The rights depend on the records that are replaced, and this server's copy may lack those.
+            // The required permissions depend on the records that are replaced, and this server's copy of the table may
+            // lack these records.
             let before = self.at_leader(ChangeVolumesRequest::default()).await?;
             let Some(table) = before
                 .table
@@ -129,8 +131,8 @@ impl VolumesService {
         Ok(reply)
     }
 
-    /// Asks the other voters for the table, which this server may have dropped while it was of an older version. Returns
-    /// `None` if they are too old for a majority to have a table.
+    /// Asks the other voters for the table, which this server may have dropped while it ran an older version. Returns
+    /// `None` if their versions are too old for a majority to have a table.
     async fn newest_of(&self, others: Vec<ServerId>) -> Result<Option<VolumeTable>, Status> {
         let (needed, mut asking) = (others.len().div_ceil(2), JoinSet::new());
         for channel in others.into_iter().flat_map(|it| self.0.shared_channel(it)) {
@@ -156,7 +158,7 @@ impl VolumesService {
         ))
     }
 
-    /// Returns whether the table has replaced the last one.
+    /// Proposes a table, and returns whether it has replaced the previous table.
     async fn propose(&self, table: VolumeTable) -> Result<bool, Status> {
         match self.0.handle()?.propose_volumes(table).await? {
             CallAnswer::NotLeader(_) => Err(no_leader()),

@@ -1,9 +1,9 @@
 //! Switches a busy lock server to `SCHED_BATCH`, so that it handles its clients' frames (messages) in batches.
 //!
-//! A woken server usually takes the CPU from a client on the same machine, handles that one frame and sleeps
-//! again. Under `SCHED_BATCH` it preempts no other program: it runs once a CPU is free, and then finds many
-//! frames. With few clients there is nothing to batch, and their requests would only wait for other programs' time
-//! slices to end. So the server uses this policy only while it is busy.
+//! A woken server usually takes the CPU from a client on the same host, handles that one frame and sleeps again. Under
+//! `SCHED_BATCH` it preempts no other program: it runs once a CPU is free, and then finds many frames. With few clients
+//! there is nothing to batch, and their requests would only wait for other programs' time slices to end. So the server
+//! uses this policy only while it is busy.
 
 use std::cell::Cell;
 use std::fs;
@@ -24,7 +24,7 @@ thread_local! {
 /// Lets the next event loop that starts on this thread change the thread's scheduling policy. A server that is embedded
 /// in another program's runtime must not call this.
 pub(crate) fn allow() {
-    // A seccomp filter may answer the scheduler call with SIGSYS, as the filter of our systemd unit does.
+    // A seccomp filter may raise SIGSYS on the scheduler call, as the filter of our systemd unit does.
     let status = fs::read_to_string("/proc/thread-self/status").unwrap_or_default();
     IS_ALLOWED.set(status.lines().any(|line| line == "Seccomp:\t0"));
 }

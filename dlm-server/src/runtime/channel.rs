@@ -23,7 +23,7 @@ pub(crate) const CONNECT_WAIT_MAX: Duration = Duration::from_secs(1);
 const PROBE_INTERVAL: Duration = Duration::from_millis(500);
 const PROBE_WAIT_MAX: Duration = Duration::from_millis(1000);
 
-/// The same for a connection on which no work depends.
+/// The probe interval for a connection on which no work depends.
 const IDLE_PROBE_INTERVAL: Duration = Duration::from_secs(20);
 
 /// The configuration of connections to other servers.

@@ -13,8 +13,8 @@ use rustix::time::{
 use tokio::io::{AsyncRead, ReadBuf};
 use tokio::net::unix::pipe;
 
-/// Returns the microseconds since the machine was booted. They include a suspend, and any pause of a virtual machine
-/// that the guest can detect, because leases must expire then too.
+/// Returns the microseconds since the host was booted. They include a suspend, and any pause of a virtual machine that
+/// the guest can detect, because leases must expire then too.
 pub(crate) fn now() -> Tick {
     Tick(glockwork_clock::grantor_us())
 }
@@ -30,7 +30,7 @@ pub(super) struct Alarm {
 }
 
 impl Alarm {
-    /// Makes an alarm that rings at once. Fails if the process has too many open files.
+    /// Creates an alarm that fires immediately. Fails if the process has too many open files.
     pub(super) fn new() -> io::Result<Self> {
         let flags = TimerfdFlags::NONBLOCK | TimerfdFlags::CLOEXEC;
         let timer = timerfd_create(TimerfdClockId::Boottime, flags)?;
@@ -49,7 +49,8 @@ impl Alarm {
         (self.at, self.is_armed) = (at, false);
     }
 
-    /// Makes the alarm ring no later than `at`. Returns true if that is sooner, and the alarm must be polled again.
+    /// Makes the alarm fire no later than `at`. Returns true if this moves the alarm forward, in which case it must be
+    /// polled again.
     pub(super) fn ring_by(&mut self, at: Tick) -> bool {
         let is_sooner = at < self.at;
         if is_sooner {

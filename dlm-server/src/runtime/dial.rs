@@ -21,7 +21,7 @@ use tracing::{debug, info, warn};
 use super::channel::{self, Channels};
 
 /// The maximum number of messages queued for one server. The oldest are dropped: servers repeat every message that
-/// matters. The leader may answer the forwarded keepalives of all sessions at once, so these must fit.
+/// matters. The leader may reply to the forwarded keepalives of all sessions at once, so these replies must fit.
 const MESSAGES_QUEUED_MAX: usize = 4096 + dlm_core::cluster::limits::SESSIONS_MAX;
 
 /// The unsent messages for one server.

@@ -104,7 +104,7 @@ pub(super) struct Disk {
     writes: mpsc::Sender<Write>,
     name: String,
     promises: Option<Promises>,
-    /// The numbers of the last write that the thread was given, and of the last that it has done.
+    /// The numbers of the last write that was submitted to the thread, and of the last write that it completed.
     given: u64,
     done: u64,
     silent_seconds: u32,
@@ -113,7 +113,8 @@ pub(super) struct Disk {
 /// The maximum number of writes that share one sync.
 const GROUP_MAX: usize = 256;
 
-/// After this many seconds without an answer the server warns, and again at each doubling.
+/// If the disk has not responded for this many seconds, the server logs a warning. It warns again each time the wait
+/// doubles.
 const SILENT_SECONDS_LOGGED: u32 = 4;
 
 /// After this many seconds the server stops, because the write queue keeps growing. Linux has tried a SCSI command six
@@ -165,14 +166,14 @@ impl Disk {
         &self.name
     }
 
-    /// Gives a write to the thread.
+    /// Submits a write to the thread.
     pub(super) fn write(&mut self, write: Write) {
         self.given = write.number;
         // This fails only after an error, which the thread has already reported.
         let _ = self.writes.send(write);
     }
 
-    /// Notes the thread's answer.
+    /// Records that the thread has completed the writes up to `number`.
     pub(super) const fn written(&mut self, number: u64) {
         (self.done, self.silent_seconds) = (number, 0);
     }
@@ -263,7 +264,7 @@ mod tests {
 
     #[test]
     fn the_storage_counts_as_closed_only_after_its_last_write_and_its_drop() {
-        /// Meets the test twice in each call, so that the test can look in between.
+        /// Waits at a barrier twice in each call, so that the test can inspect the state while the call is in progress.
         struct Slow(Arc<Barrier>);
         impl Slow {
             fn pause(&self) {

@@ -94,7 +94,7 @@ fn trusted_instead_of(cluster: ClusterId, config: &Config) -> Option<u128> {
     }
 }
 
-/// Refuses the storage of another cluster, unless `force-single` has made that from the host's.
+/// Refuses the storage of another cluster, unless `force-single` created that cluster from the host's cluster.
 fn check_cluster(dir: &Path, stored: ClusterId, config: &Config) -> Result<(), StorageError> {
     let Some(ours) = trusted_instead_of(stored, config) else {
         return Ok(());
@@ -168,7 +168,7 @@ fn create(dir: &Path, decision: &Decision) -> Result<Option<(Identity, Members)>
     Ok(Some((*identity, members)))
 }
 
-/// Introduces the server to all peers, and returns whether all answered. `failures` holds the last failure logged for
+/// Introduces the server to all peers, and returns whether all replied. `failures` holds the last failure logged for
 /// each peer, to avoid repeating it.
 async fn ask_all(
     config: &Config,

@@ -81,10 +81,10 @@ pub(super) enum Command {
     Stop,
 }
 
-/// A function that runs on the machine inside the loop.
+/// A function that runs on the state machine inside the loop.
 pub(super) type Look = Box<dyn FnOnce(&mut ServerMachine, Tick) + Send>;
 
-/// Builds an order's input from the id that the loop assigns.
+/// Builds the input for an administrative command from the id that the loop assigns.
 pub(super) type Order = Box<dyn FnOnce(OrderId) -> Input + Send>;
 
 /// Input from another server.
@@ -141,7 +141,7 @@ struct Shared {
     cell: LoopCell<LoopQueues, ServerLoop, 2>,
     /// The next stream id.
     streams: AtomicU64,
-    /// The loop time that looks have used since their last pause. Only the mutex's holder may run a look.
+    /// The loop time that inspection queries have used since their last pause. Only the mutex's holder may run a query.
     looked: Arc<Mutex<Duration>>,
 }
 
@@ -198,7 +198,7 @@ impl Drop for LoopReceiver {
 /// The maximum number of frames from other servers that are read but not yet handled.
 const PEER_FRAMES_QUEUED_MAX: usize = 64;
 
-/// After looks have used this much loop time, all of them pause for [`LOOKS_PAUSE`].
+/// After inspection queries have used this much loop time, all of them pause for [`LOOKS_PAUSE`].
 const LOOKS_AT_ONCE: Duration = Duration::from_millis(2);
 const LOOKS_PAUSE: Duration = Duration::from_millis(1);
 
@@ -212,7 +212,7 @@ impl Handle {
         (Self(Arc::clone(&shared)), LoopReceiver(shared))
     }
 
-    /// Makes a call to the cluster. It gets no answer while there is no quorum.
+    /// Makes a call to the cluster. It gets no reply while there is no quorum.
     pub(crate) async fn call(&self, asked: Call, terms: JoinTerms) -> Result<CallAnswer, Stopping> {
         let (answer, answered) = oneshot::channel();
         let call = Command::Call {
@@ -231,7 +231,7 @@ impl Handle {
         answered.await.map_err(|_| Stopping)
     }
 
-    /// Runs `look` on the machine inside the loop, which is blocked meanwhile.
+    /// Runs `look` on the state machine inside the loop, which is blocked meanwhile.
     pub(crate) async fn look<T: Send + 'static>(
         &self,
         look: impl FnOnce(&ServerMachine, Tick) -> T + Send + 'static,
@@ -239,7 +239,7 @@ impl Handle {
         self.tell(|machine, now| look(machine, now)).await
     }
 
-    /// Works like [`look`](Self::look), for those of the machine's methods that change it and have no outputs.
+    /// Works like [`look`](Self::look), for methods that modify the state machine but have no outputs.
     pub(crate) async fn tell<T: Send + 'static>(
         &self,
         tell: impl FnOnce(&mut ServerMachine, Tick) -> T + Send + 'static,
@@ -253,8 +253,8 @@ impl Handle {
         answered.await.map_err(|_| Stopping)
     }
 
-    /// Works like [`look`](Self::look), but runs looks one at a time and with pauses. However many callers there are, a
-    /// lock request waits for only a few looks.
+    /// Works like [`look`](Self::look), but runs queries one at a time and with pauses. However many callers there are,
+    /// a lock request waits for only a few queries.
     pub(crate) async fn look_in_turn<T: Send + 'static>(
         &self,
         look: impl FnOnce(&ServerMachine, Tick) -> T + Send + 'static,
@@ -273,7 +273,7 @@ impl Handle {
         timed.await
     }
 
-    /// Passes an order to the machine and waits for its outcome.
+    /// Passes an administrative command to the state machine and waits for its outcome.
     pub(crate) async fn order(&self, order: Order) -> Result<Ordered, Stopping> {
         let (answer, answered) = oneshot::channel();
         self.send(Command::Order { order, answer }).await?;
@@ -314,7 +314,7 @@ impl Handle {
         self.send(Command::Closed { stream }).await
     }
 
-    /// Asks a session for the local holders of its locks. Returns `None` if it does not answer.
+    /// Asks a session for the local holders of its locks. Returns `None` if it does not reply.
     pub(crate) async fn holders(
         &self,
         session: SessionId,
@@ -324,7 +324,7 @@ impl Handle {
         Ok(answered.await.ok())
     }
 
-    /// Asks a session for a page of its glocks. Returns `None` if it does not answer.
+    /// Asks a session for a page of its glocks. Returns `None` if it does not reply.
     pub(crate) async fn glocks(
         &self,
         session: SessionId,

@@ -27,7 +27,7 @@ pub(super) fn create_storage(
     bound: SocketAddr,
 ) -> Result<OpenedStorage, StorageError> {
     let dirs = last_run::directories();
-    // With port 0 the kernel picks the port, so this run succeeds no earlier one.
+    // With port 0 the kernel picks the port, so this run has no predecessor.
     let (guarded, taken_over) = match config.listen.port() {
         0 => Default::default(),
         _ => Guarded::inherit(&dirs.readable, bound)?,

@@ -1,8 +1,9 @@
-//! Lets a test end a session's lease at the leader of a debug build, so that it need not wait for that. A release build
-//! cannot.
+//! Lets a test expire a session's lease on the leader immediately, instead of waiting for it to run out. This works
+//! only in a debug build.
 //!
 //! `GLOCKWORK_LEASE_ENDS` names a directory. If a file appears there, the leader ends the leases of the sessions that
-//! have the file's name, and removes it. The test must have ended them at their holders first.
+//! have the file's name, and removes the file. The test must first have ended these leases in the clients that hold
+//! them.
 
 use std::path::PathBuf;
 use std::time::Duration;

@@ -20,10 +20,10 @@ use crate::config::Config;
 use crate::settings::durations::{LEASE_MS_MAX, with_server_lease, with_session_lease};
 use crate::storage::Stored;
 
-/// How long the start waits for a peer's answer. Sessions may be waiting for this server to complete a majority.
+/// How long startup waits for a peer's reply. Sessions may be waiting for this server to complete a majority.
 const ANSWER_WAIT_MAX: Duration = Duration::from_secs(1);
 
-/// Returns the durations with the older servers' leases, or `None` if no such server answers.
+/// Returns the durations with the older servers' leases, or `None` if no such server replies.
 pub(super) async fn timing(
     config: &Config,
     stored: &Stored,

@@ -442,7 +442,8 @@ impl ServerTask {
                 vital.spawn("follows the other servers' fences", aside::run(follow));
             }
         }
-        // A server that keeps no state waits only for the default lease after a restart, so it grants no longer one.
+        // A server that keeps no state waits only for the default lease after a restart, so it must not grant a longer
+        // lease.
         let lease_us_max = if keeps_fences {
             self.config.session_limits.lease_us_max
         } else {

@@ -1,12 +1,13 @@
-//! The lock server's event loop. It owns the pure state machine (`ServerMachine`, "the machine"): it waits for an
-//! input, steps the machine, and carries out the outputs.
+//! The lock server's event loop. It owns the pure state machine (`ServerMachine`): it waits for an input, steps the
+//! state machine, and carries out the outputs.
 //!
-//! While the loop is idle, the task that has read a client's frame runs it inline, which saves a wakeup per
-//! lock. That is why this file and `handle.rs` import each other: the handle runs the loop's code, and the loop
-//! takes the handle's commands.
+//! While the loop is idle, the task that has read a client's frame runs the loop's code inline, which avoids a wakeup
+//! per lock.
+//! That is why this file and `handle.rs` import each other: the handle runs the loop's code, and the loop takes the
+//! handle's commands.
 //!
-//! Sockets and timers share the loop's thread, so it yields after [`TURN_US`] of work, which is one *turn*. Otherwise
-//! many short steps in a row could delay lease renewals just as one long step does.
+//! Sockets and timers share the loop's thread, so the loop yields after a time slice of [`TURN_US`]. Otherwise many
+//! short steps in a row could delay lease renewals just as one long step does.
 
 use std::collections::BTreeMap;
 use std::future::poll_fn;
@@ -67,7 +68,7 @@ const TURN_US: u64 = 1_000;
 
 type Fencing = (Arc<Fencer>, Arc<dyn Servers>);
 
-/// Starts to ask another server about unresponsive sessions.
+/// Starts an inquiry to another server about unresponsive sessions.
 type Inquire = Box<dyn Fn(ServerId, Inquiry) + Send>;
 
 pub(super) struct ServerLoop {
@@ -107,7 +108,7 @@ pub(super) struct ServerLoop {
     searches: watch::Sender<bool>,
     /// The log index and the leader that `searches` was derived from.
     searches_at: (LogIndex, Option<ServerId>),
-    /// Rings for the next tick.
+    /// Fires when the next tick is due.
     alarm: Alarm,
     tick_us: u64,
     out: Vec<Output>,
@@ -123,7 +124,7 @@ pub(super) struct ServerLoop {
 /// The arguments of [`ServerLoop::new`].
 pub(super) struct LoopParts {
     pub(super) machine: ServerMachine,
-    /// The machine's initial outputs.
+    /// The state machine's initial outputs.
     pub(super) first: Vec<Output>,
     pub(super) disk: Disk,
     pub(super) data: Option<PathBuf>,
@@ -197,8 +198,8 @@ impl ServerLoop {
         ended
     }
 
-    /// Spends one turn on new inputs and one on the machine's deferred work. Returns `Ready(None)` if the loop must
-    /// yield and then continue.
+    /// Spends one time slice on new inputs and one on the state machine's deferred work. Returns `Ready(None)` if the
+    /// loop must yield and then continue.
     fn poll_turn(
         &mut self,
         receiver: &LoopReceiver,
@@ -252,7 +253,7 @@ impl ServerLoop {
         Ok(())
     }
 
-    /// Returns when the machine or the loop next needs a tick.
+    /// Returns when the state machine or the loop next needs a tick.
     fn tick_due(&self, now: Tick) -> Tick {
         let due = self.machine.tick_due();
         if self.sessions.has_lazy() || self.failure.is_some() {
@@ -261,7 +262,7 @@ impl ServerLoop {
         due
     }
 
-    /// Adds the duration of a step that ends now to the turn. Returns whether the turn is over.
+    /// Adds the duration of a step that ends now to the time slice. Returns whether the time slice is used up.
     fn count_work(&mut self, began: Tick) -> bool {
         let took_us = clock::now().since(began);
         self.steps.observe(took_us as f64 / 1e6);
@@ -281,11 +282,11 @@ impl ServerLoop {
     ) -> Inline<ToServerFrame> {
         let (began, was_behind) = (clock::now(), self.machine.is_behind());
         if began.since(self.alarm.at()) > self.tick_us {
-            // The loop takes the late tick first, which may have to renew the lease.
+            // Let the loop handle the overdue tick first, because that tick may have to renew the lease.
             return Inline::Queue(frame);
         }
         self.frame(stream, frame);
-        // Computing the machine's next deadline for every lock would cost more than a possibly needless tick.
+        // Computing the state machine's next deadline for every lock would cost more than a possibly needless tick.
         let is_sooner = self.alarm.ring_by(began.plus(self.tick_us));
         if is_sooner || self.machine.is_behind() && !was_behind {
             self.waker.wake_by_ref();
@@ -377,7 +378,7 @@ impl ServerLoop {
         }
     }
 
-    /// Numbers a call, or sends its client to another server if too many wait.
+    /// Assigns an id to a call, or redirects its client to another server if too many calls are waiting.
     fn admit(&mut self, answer: oneshot::Sender<CallAnswer>) -> Option<CallId> {
         if self.calls.len() >= CALLS_MAX {
             let _ = answer.send(CallAnswer::NotLeader(None));
@@ -501,7 +502,7 @@ impl ServerLoop {
         self.after_step(now);
     }
 
-    /// Records a step of the machine and carries out its outputs.
+    /// Records a step of the state machine and carries out its outputs.
     fn after_step(&mut self, now: Tick) {
         if let Err(error) = self.disk.record(now, self.machine.state()) {
             self.failure = Some(error);
@@ -522,7 +523,7 @@ impl ServerLoop {
         }
     }
 
-    /// Carries out the machine's outputs in order.
+    /// Carries out the state machine's outputs in order.
     fn apply_outputs(&mut self) {
         let mut overflowed = Vec::new();
         self.metrics.outputs(&self.out);

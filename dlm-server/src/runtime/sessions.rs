@@ -85,12 +85,12 @@ struct Connected {
 pub(super) enum Flush {
     /// As soon as the transport takes it.
     Now,
-    /// With the next message, or at the second call of [`Sessions::flush_lazy`] at the latest. No client waits
-    /// for it, and a frame of its own would cost both ends as much as an urgent one.
+    /// With the next message, or at the second call of [`Sessions::flush_lazy`] at the latest. No client waits for such
+    /// a message, and a separate frame would cost both ends as much as an urgent frame does.
     Piggyback,
 }
 
-/// All open streams, and the queries that are not answered yet.
+/// All open streams, and the queries that have no reply yet.
 #[derive(Debug, Default)]
 pub(super) struct Sessions {
     streams: BTreeMap<StreamId, Connected>,
@@ -165,7 +165,7 @@ impl Sessions {
         !self.lazy.is_empty()
     }
 
-    /// Sends the lazy messages that no later message has taken along.
+    /// Sends the lazy messages that have not been piggybacked on a later message.
     pub(super) fn flush_lazy(&mut self) {
         self.lazy.retain(|stream| {
             let Some(connected) = self.streams.get_mut(stream) else {
@@ -205,7 +205,7 @@ impl Sessions {
         }
     }
 
-    /// Asks a session for its local holders. There is no answer if it has no stream here.
+    /// Asks a session for its local holders. There is no reply if it has no stream to this server.
     pub(super) fn ask_holders(
         &mut self,
         session: SessionId,
@@ -269,7 +269,8 @@ impl Sessions {
     }
 }
 
-/// Forgets the oldest abandoned queries. All have the same time limit, so the others soon follow.
+/// Forgets the oldest abandoned queries. All queries have the same timeout, so any other abandoned queries are
+/// forgotten soon afterwards.
 fn forget_abandoned<T>(asked: &mut BTreeMap<QueryId, oneshot::Sender<T>>) {
     while let Some(oldest) = asked.first_entry().filter(|one| one.get().is_closed()) {
         oldest.remove();

@@ -1,5 +1,5 @@
-//! Logs warnings about the server's standing in its cluster: it has no contact with a leader, its disk lags, or it has
-//! to guess some sessions' leases after an upgrade.
+//! Logs warnings about the server's health in its cluster: it has no contact with a leader, its disk lags, or it has to
+//! guess some sessions' leases after an upgrade.
 
 use dlm_core::Tick;
 use dlm_core::cluster::Endpoint;

@@ -1,5 +1,5 @@
 //! The lock server's two configurable leases, and the durations derived from them. The session lease is how long a
-//! silent client counts as alive; the server lease is the same for a server.
+//! client counts as alive without a renewal. The server lease is how long a server does.
 
 use dlm_core::cluster::Timing;
 use dlm_core::cluster::timing::TimingRule;
@@ -49,7 +49,7 @@ pub(crate) fn with_server_lease(timing: Timing, lease_ms: u64) -> Timing {
     Timing {
         server_lease_us,
         server_renewal_us: scaled(Timing::DEFAULT.server_renewal_us),
-        // The server checks the time only once a tick, however short its lease is.
+        // The server checks the time only once per tick, however short its lease is.
         server_margin_us: margin_us.max(2 * timing.tick_us),
         ..timing
     }
@@ -110,7 +110,7 @@ mod tests {
     #[test]
     fn the_longest_leases_are_accepted() {
         assert!(checked(Timing::DEFAULT, with_session_lease, LEASE_MS_MAX).is_ok());
-        // A session has to outlive its server.
+        // A session's lease must outlast a server's lease.
         assert!(checked(Timing::DEFAULT, with_server_lease, LEASE_MS_MAX).is_err());
         let long = with_session_lease(Timing::DEFAULT, LEASE_MS_MAX);
         assert!(checked(long, with_server_lease, LEASE_MS_MAX / 2).is_ok());

@@ -1,5 +1,5 @@
 //! Reads the lock server's TOML file: the settings, and two kinds of tables that only the file can hold. `[[access]]`
-//! gives rights to certificates, and `[[fence]]` names the agent program that switches a machine off.
+//! gives permissions to certificates, and `[[fence]]` names the fence agent that powers a host off.
 
 use std::path::Path;
 
@@ -55,7 +55,7 @@ const RULE: [&str; 7] = [
 /// The error if `fence` is not an array of tables.
 const NO_MACHINE: &str = "a host's fence must be a table that begins with a line [[fence]]";
 
-/// Reads the file. Invalid entries become mistakes, and the valid ones still count.
+/// Reads the file. Invalid entries are recorded as errors, and the valid entries are still used.
 pub(crate) fn read(path: &Path) -> FileContents {
     let read = text_file::read(path, FILE_BYTES_MAX);
     let path = path.display().to_string();
@@ -91,7 +91,7 @@ pub(crate) fn parse(path: &str, text: &str) -> FileContents {
         );
     }
     reader.found.mistakes.dedup();
-    // After a syntax error the parser guesses, which would produce spurious mistakes.
+    // After a syntax error the parser guesses, which would produce spurious errors.
     if errors.is_empty() {
         for (name, value) in table.get_ref() {
             let result = reader.entry(name.get_ref(), value.get_ref(), name.span().start);
@@ -263,7 +263,7 @@ fn machine_part(machine: &mut Machine, name: &str, value: &DeValue<'_>) -> Resul
 }
 
 fn agent_option(name: &str, value: &DeValue<'_>) -> Result<(String, String), String> {
-    // With any of these options, a fence agent exits with 0 and leaves the machine on.
+    // With any of these options, a fence agent exits with 0 and leaves the host on.
     if ["action", "option", "help", "version"].contains(&name) {
         return Err(format!(
             "`{name}` would keep the agent from fencing; remove it from `options`"

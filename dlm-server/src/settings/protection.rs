@@ -34,8 +34,8 @@ impl Resolver {
         tls.ok()
     }
 
-    /// Checks that clients and peers will accept the certificate, and requires the same of each renewed certificate.
-    /// Assumes that the peers share our certificate authority and access rules.
+    /// Checks that clients and peers will accept the certificate, and arranges the same check for each renewed
+    /// certificate. Assumes that the peers share our certificate authority and access rules.
     pub(super) fn certificate_fits(&mut self, tls: &Tls, all: &Settings, servers: Vec<Pattern>) {
         let (path, advertise) = (tls.files().cert.clone(), all.advertise.clone());
         let is_alone = all.peers.is_empty();

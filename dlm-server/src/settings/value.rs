@@ -25,7 +25,7 @@ pub(super) const HIDDEN: &str = " (arguments hidden)";
 pub enum LogFormat {
     #[default]
     Text,
-    /// One JSON document a line.
+    /// One JSON document per line.
     Json,
 }
 

@@ -62,8 +62,8 @@ impl Guarded {
                 let Some((network, state)) = read(&path).map_err(failed(&path))? else {
                     continue;
                 };
-                // Skip the runs that are still alive. A run with our socket address in our network namespace cannot be:
-                // it is exiting, even if its file is still locked.
+                // Skip the runs that are still alive. A run with our socket address in our network namespace cannot be
+                // alive: it is exiting, even if its file is still locked.
                 if !runs(&dir.join(run)) || (theirs, network) == (at, our_network()) {
                     guarded.add(&state, |_| true);
                     files.push(path);

@@ -6,13 +6,13 @@ use std::path::Path;
 
 use super::StorageError;
 
-/// The ids that the storage's cluster had before `force-single`, one in each line. `dlm cluster serve` reads it too.
+/// The ids that the storage's cluster had before `force-single`, one per line. `dlm cluster serve` reads this file too.
 pub(crate) const FORMER_CLUSTERS: &str = "former-clusters";
 /// The numbers of the other servers that have a fence.
 pub(crate) const FENCING_SERVERS: &str = "fencing-servers";
 /// Why no server may start with this storage any more.
 pub(crate) const RETIRED: &str = "retired";
-/// The names in the certificates of nodes whose sessions have other names, one in each line.
+/// The certificate names of the nodes whose session name differs from their certificate name, one per line.
 pub(crate) const OWNERS: &str = "owners";
 
 /// Returns an empty text if there is no such file.

@@ -37,7 +37,7 @@ pub(crate) fn check(dir: &Path) -> Result<(), StorageError> {
     }
 }
 
-/// Returns whether starting a server with this storage again would be in vain.
+/// Returns whether the storage is retired, so that restarting a server with it would fail.
 #[must_use]
 pub fn is_retired(dir: &Path) -> bool {
     matches!(check(dir), Err(StorageError::Corrupt { .. }))

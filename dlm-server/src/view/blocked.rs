@@ -72,7 +72,7 @@ pub(super) fn blocked_with(
     if machine.leader().is_none() {
         all.push(by(By::NoLeader));
     }
-    // A server whose disk lags does not know that its slots have gone to others.
+    // A server whose disk lags does not know that its slots have moved to other servers.
     if machine.lease_left_us(now).is_none() && !machine.replica().disk_lags() {
         let masters = state.slots().filter_map(|(_, slot)| slot.master);
         let ours = masters.filter(|master| master.server == machine.server());

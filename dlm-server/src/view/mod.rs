@@ -1,13 +1,13 @@
 //! Read-only views for inspection (locks, counts, status): pure functions of one server's state machine, and the
 //! merging of several servers' replies. A *slot* is a shard of the lock table, served by one server.
 //!
-//! A query blocks the loop that owns the machine, and leases depend on that loop. So each step has a limit
+//! A query blocks the event loop, and leases depend on that loop. So each step has a limit
 //! ([`LOOK_COST_MAX`]), and a view of all slots consists of pieces read at different times. The server uses [`scan`]
 //! and [`listing`]; the functions that go slot by slot take time proportional to a slot's size.
 //!
 //! | file | contents |
 //! |---|---|
-//! | `scan.rs` | a pass over all tables, in steps |
+//! | `scan.rs` | a scan of all tables, in steps |
 //! | `listing.rs` | resources in name order, in steps |
 //! | `locks.rs` | pages of locks, slot by slot |
 //! | `counts.rs` | counts for the status and the list of lockspaces |

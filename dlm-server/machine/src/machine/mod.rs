@@ -3,7 +3,7 @@
 //! holds the lock table of one slot.
 //!
 //! ```text
-//!   time, peers, calls, streams ──► step ──► persist, send, answer, stream
+//!   time, peers, calls, streams ──► step ──► persist, send, reply, stream
 //!                                    │
 //!    replica ─► state ─► effects ─► masters ─► streams
 //! ```
@@ -15,7 +15,7 @@
 //! later declares it lost, the process drops its lock tables and announces itself again, as a new incarnation.
 //!
 //! The files that extend [`ServerMachine`] import each other: each adds the methods for one topic, and defines
-//! the state that the machine keeps for it.
+//! the state that is kept for that topic.
 //!
 //! | file | what |
 //! |---|---|
@@ -141,7 +141,7 @@ pub struct ServerMachine {
     needs: Needs,
     /// The last tick at which this process knew a leader.
     led_at: Option<Tick>,
-    /// When a long time without a leader ended, until the sessions have their grace.
+    /// When a long period without a leader ended. It is kept until the sessions have been given their grace period.
     outage_ended: Option<Tick>,
     fence_rule: FenceRule,
     /// `None` until the announcement is applied.
@@ -155,7 +155,7 @@ pub struct ServerMachine {
     coordinator: Option<Coordinator<ReplyTo>>,
     /// When the leader next compares Raft's members with the state's servers.
     change_members_at: Tick,
-    /// Changes of members that a caller waits for.
+    /// Membership changes that a caller waits for.
     member_changes: BTreeMap<Context, PendingChange>,
     /// Whether this server is a member; `None` until it knows the members.
     member: Option<bool>,
@@ -163,7 +163,8 @@ pub struct ServerMachine {
     contexts: u64,
     /// The callers that wait for a proposed log entry to be applied.
     proposed: BTreeMap<Context, ReplyTo>,
-    /// The last id given to a keepalive that was relayed to the leader. `relayed` has the unanswered ones.
+    /// The last id given to a keepalive that was relayed to the leader. `relayed` has the keepalives that await a
+    /// reply.
     relays: u64,
     relayed: BTreeMap<CallId, Relayed>,
     /// The journal replays that are due, each with the session that must do it. Cached for one log index.
@@ -184,12 +185,12 @@ pub struct ServerMachine {
     outputs: MasterOutputs,
     /// See [`ServerMachine::lazy_replies`].
     lazy_replies: Vec<usize>,
-    /// The last session found live, cached for one log index. The next operation is usually from the same one.
+    /// The last session found live, cached for one log index. The next operation is usually from the same session.
     live: Option<(LogIndex, SessionId)>,
 }
 
 impl ServerMachine {
-    /// Creates the machine of a starting process from its replica and the replica's first actions.
+    /// Creates the state machine of a starting process from its replica and the replica's first actions.
     #[must_use]
     pub fn new(
         now: Tick,
@@ -224,7 +225,7 @@ impl ServerMachine {
             member: None,
             contexts: 0,
             proposed: BTreeMap::new(),
-            // Start at random, so that answers to an earlier process's relayed calls match none of ours.
+            // Start at a random id, so that replies to an earlier process's relayed calls match none of our calls.
             relays: config.nonce as u64,
             relayed: BTreeMap::new(),
             replay_orders: (LogIndex(0), Vec::new()),
@@ -264,13 +265,14 @@ impl ServerMachine {
         self.fence_rule = rule;
     }
 
-    /// Takes one input and appends the outputs. `now` never goes back.
+    /// Handles one input and appends the outputs. `now` never decreases.
     pub fn step(&mut self, now: Tick, input: Input, out: &mut Vec<Output>) {
         self.step_all(now, [input], out);
     }
 
-    /// Takes a call like [`step`](Self::step). If it is a `Join`, the session gets at least `lease_us`, unless the
-    /// cluster has a server too old to honour that. The caller has checked the limit.
+    /// Handles a call like [`step`](Self::step). If the call is a `Join`, the session gets a lease of at least
+    /// `lease_us`, unless the cluster has a server that is too old to support this. The caller has checked `lease_us`
+    /// against the limit.
     pub fn step_wanting(&mut self, now: Tick, call: Input, lease_us: u64, out: &mut Vec<Output>) {
         let pauses = false;
         self.step_on_terms(now, call, JoinTerms { lease_us, pauses }, out);
@@ -289,19 +291,20 @@ impl ServerMachine {
         self.terms = JoinTerms::default();
     }
 
-    /// Notes for [`troubles`](Self::troubles) that an open stream comes through another server.
+    /// Records for [`troubles`](Self::troubles) that an open stream is relayed by another server.
     #[doc(hidden)]
     pub fn note_relay(&mut self, stream: StreamId, relay: ServerId) {
         self.streams.note_relay(stream, relay);
     }
 
-    /// Offers the lead to another voter, if this server leads. Only a change of [`leader`](Self::leader) shows success.
+    /// Offers the leadership to another voter, if this server leads. Only a change of [`leader`](Self::leader) shows
+    /// success.
     pub fn hand_over(&mut self, now: Tick, to: ServerId, out: &mut Vec<Output>) {
         self.events.push_back(Event::TransferLeader { to });
         self.step_all(now, [], out);
     }
 
-    /// Takes a batch of inputs in order; see [`Replica::step_all`].
+    /// Handles a batch of inputs in order; see [`Replica::step_all`].
     pub fn step_all(
         &mut self,
         now: Tick,
@@ -377,7 +380,7 @@ impl ServerMachine {
         &self.state
     }
 
-    /// Returns how many entries and quorum rounds this process has asked its replica for.
+    /// Returns how many log entries and quorum rounds this process has requested from its replica.
     #[must_use]
     pub const fn proposed(&self) -> u64 {
         self.contexts
@@ -400,7 +403,7 @@ impl ServerMachine {
         self.leader
     }
 
-    /// Returns whether this server may serve now, as far as its lease goes.
+    /// Returns whether this server's lease is valid, which it must be for the server to grant locks.
     #[must_use]
     pub fn holds_lease(&self, now: Tick) -> bool {
         self.lease.holds(now)

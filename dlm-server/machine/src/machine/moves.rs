@@ -30,7 +30,7 @@ use super::reply_cache::HandedLedger;
 #[derive(Debug)]
 pub(super) struct Arrival {
     from: ServerId,
-    /// The piece that is asked for, and when it is asked for again.
+    /// The piece that is being requested, and when the request is repeated.
     next: u32,
     ask_at: Tick,
     /// The reply cache that came with the first piece. It is installed once the whole table has arrived.
@@ -59,7 +59,7 @@ pub(super) struct Departure {
 }
 
 impl ServerMachine {
-    /// Stops a master for good and starts to send its table.
+    /// Stops a master permanently and starts to send its table.
     pub(super) fn leave(&mut self, key: Key, mut departure: Departure, out: &mut Vec<Output>) {
         let Some(mastered) = self.masters.all.get_mut(&key) else {
             return;
@@ -138,8 +138,8 @@ impl ServerMachine {
         }
     }
 
-    /// Takes a piece of an incoming table. If this server's lease does not hold, the piece is dropped and requested
-    /// again, because the new master starts to grant locks with the last piece.
+    /// Receives a piece of an incoming table. If this server has no valid lease, the piece is dropped and requested
+    /// again, because the new master starts to grant locks when it gets the last piece.
     pub(super) fn receive_image(
         &mut self,
         from: ServerId,

@@ -35,24 +35,26 @@ const VISITED_MAX: usize = 8192;
 /// How long an inquiry or a failed trylock is remembered. This is long enough to cover an election.
 const RECENT_US: u64 = 2_000_000;
 
-/// How often a session must be found needed and without a stream. The checks span the deadline for claims.
+/// How many checks must find a session needed and without a stream before it is evicted. The checks span the deadline
+/// for claims.
 const CHECKS_TO_EVICT: u64 = 5;
 
 type Sessions = BTreeSet<SessionId>;
 
 #[derive(Debug, Default)]
 pub(super) struct Needs {
-    /// The sessions of the last inquiry, with the end of their grace.
+    /// The unresponsive sessions in the leader's last inquiry, each with the end of its grace period.
     silent: BTreeMap<SessionId, Tick>,
     asked_at: Tick,
-    /// When this server first heard that each of them was without its lease.
+    /// When this server first learned that each of these sessions had no lease.
     expired: BTreeMap<SessionId, Tick>,
-    /// When each session was last without its lease, or in its grace. Kept for as long as a session may take to claim.
+    /// When each session was last without its lease, or in its grace period. Kept for as long as a session may take to
+    /// send its claims.
     excused: BTreeMap<SessionId, Tick>,
     /// When each unresponsive session last blocked a trylock.
     tried: BTreeMap<SessionId, Tick>,
     check_at: Tick,
-    /// In how many checks in a row each session was needed, and had no stream.
+    /// For each session, the number of consecutive checks in which it was needed and had no stream.
     missing: BTreeMap<SessionId, u64>,
 }
 
@@ -76,14 +78,14 @@ impl Needs {
         known.map(move |(&session, &at)| (session, now.since(at)))
     }
 
-    /// Returns the graces that the previous leader gave, for the next one.
+    /// Returns the grace periods that the previous leader gave, for the next leader.
     pub(super) fn graces(&self, now: Tick) -> impl Iterator<Item = (SessionId, u64)> {
         let running = self.silent.iter().filter(move |(_, end)| now < **end);
         running.map(move |(&session, end)| (session, end.since(now)))
     }
 }
 
-/// Collects the sessions that are in some request's way.
+/// Collects the sessions that block some request.
 #[derive(Default)]
 struct Search {
     found: Sessions,
@@ -91,7 +93,8 @@ struct Search {
 }
 
 impl Search {
-    /// Adds the sessions that hold a resource in conflict with `wanted`, or queue for it. Returns `None` at the limit.
+    /// Adds the sessions that hold a resource in conflict with `wanted`, or queue for it. Returns `None` if the search
+    /// has reached its limit.
     fn visit(
         &mut self,
         master: &SlotMaster,
@@ -112,7 +115,7 @@ impl Search {
 }
 
 impl ServerMachine {
-    /// Answers the leader's inquiry with the sessions that are needed here.
+    /// Replies to the leader's inquiry with the sessions that are needed on this server.
     #[doc(hidden)]
     pub fn inquire(&mut self, now: Tick, inquiry: &Inquiry) -> Vec<SessionId> {
         let needs = &mut self.needs;
@@ -124,7 +127,7 @@ impl ServerMachine {
             if one.expired {
                 needs.expired.entry(session).or_insert(now);
             }
-            // A session that is always renewed at the last moment must still claim.
+            // A session whose lease is always renewed at the last moment must still send its claims.
             if one.expired || one.grace_us > 0 {
                 needs.excused.insert(session, now);
             }
@@ -137,7 +140,7 @@ impl ServerMachine {
         needed.into_iter().collect()
     }
 
-    /// Returns those of the `absent` sessions that a present one waits for.
+    /// Returns the `absent` sessions for which a present session waits.
     fn needed(&self, absent: Sessions) -> Sessions {
         let is_present = |session: SessionId| {
             let known = self.state.sessions().get(&session);
@@ -162,7 +165,8 @@ impl ServerMachine {
     ) -> Option<()> {
         let master = &mastered.master;
         if master.awaited().next().is_some() {
-            // Even housekeeping counts here: it cannot cancel, and a program may queue behind it at its client.
+            // Even housekeeping requests count here: they cannot be cancelled, and a program's request may be queued
+            // behind one in the client.
             let blocked = self.masters.waiting.get(&(WaitReason::Service, key));
             let blocked = blocked
                 .into_iter()
@@ -242,7 +246,8 @@ impl ServerMachine {
         Some(())
     }
 
-    /// Forgets old inquiries, and evicts the sessions that others have needed for long while they had no stream here.
+    /// Forgets old inquiries, and evicts the sessions that other sessions have needed for a long time while they had no
+    /// stream to this server.
     pub(super) fn check_absent(&mut self) {
         let now = self.now;
         if now.since(self.needs.asked_at) >= RECENT_US {

@@ -1,7 +1,9 @@
-//! Carries out two orders on a lock server: ending a wait that the deadlock search chose, and purging a session's
-//! orphan locks for an operator. A *master* holds the lock table of one *slot*, which is a shard of the resources.
+//! Carries out two administrative commands (*orders* in the code) on a lock server: ending a wait that the deadlock
+//! search chose, and purging a session's orphan locks for an operator. A *master* holds the lock table of one *slot*,
+//! which is a shard of the resources.
 //!
-//! A server without its lease refuses both orders at once. If the deadlock lasts, the next search finds it again.
+//! A server without a valid lease refuses both commands immediately. If the deadlock persists, the next search finds it
+//! again.
 
 use dlm_core::deadlock::Victim;
 use dlm_core::link::Event;
@@ -14,7 +16,7 @@ use super::masters::{Cause, Mastered, Work};
 use super::message::{OrderId, OrderRefusal, Ordered, Output};
 use super::per_slot::Key;
 
-/// A purge of orphans that is under way.
+/// A purge of orphans that is in progress.
 #[derive(Debug)]
 pub(super) struct Purge {
     session: SessionId,

@@ -20,7 +20,7 @@ impl ServerMachine {
         self.idle_until().map_or(soonest, |at| at.max(soonest))
     }
 
-    /// Returns the earliest deadline, or `None` if anything is under way.
+    /// Returns the earliest deadline, or `None` if any work is in progress.
     fn idle_until(&self) -> Option<Tick> {
         let is_idle = self.leader.is_some()
             && self.lease.holds(self.now)

@@ -54,8 +54,8 @@ impl ServerMachine {
         let Some(leader) = self.leader.filter(|_| again || hurried) else {
             return;
         };
-        // A server whose disk lags cannot apply the log, so it cannot tell whether the log has its proposals already.
-        // Nor should it announce itself, because it would be given slots that it cannot serve.
+        // A server whose disk lags cannot apply the log, so it cannot tell whether the log already has its proposals.
+        // It should not announce itself either, because it would be given slots that it cannot serve.
         if self.replica.disk_lags() {
             return;
         }

@@ -35,17 +35,20 @@ use crate::replica::Event;
 
 const PROBE_EVERY_US: u64 = 500_000;
 
-/// How many probes of each server await their answers, and how many of the newest decide.
+/// How many probes are kept per server to await their replies, and how many of the newest probes are used to rate the
+/// link.
 const PROBES_KEPT: usize = 8;
 const PROBES_COUNTED: usize = 3;
 
-/// After this time without an answer, a probe counts as lost.
+/// After this time without a reply, a probe counts as lost.
 const PROBE_LOST_US: u64 = 1_000_000;
 
-/// One round of probes in so many asks for the map. Every round does while a link is in doubt.
+/// One in this many rounds of probes also requests the slot map, to test large packets. Every round does so while a
+/// link is suspect.
 const LARGE_ONE_IN: u64 = 4;
 
-/// How long a server stays away after its second loss in a row, and at most. Serving that long ends the row.
+/// The minimum and maximum backoff before a server rejoins. The minimum applies after the server is declared lost for
+/// the second consecutive time. The backoff is reset if the server then goes the maximum time without being lost.
 const DAMPING_US_MIN: u64 = 4_000_000;
 const DAMPING_US_MAX: u64 = 64_000_000;
 
@@ -55,7 +58,7 @@ pub(super) struct Reach {
     /// The probes of each other member, newest first.
     probes: BTreeMap<ServerId, VecDeque<Probe>>,
     rounds: u64,
-    /// When this process may announce itself again, if the cluster has ever given it up.
+    /// When this process may announce itself again, if the cluster has ever declared it lost.
     returns_at: Option<Tick>,
     damping_us: u64,
 }
@@ -130,7 +133,7 @@ impl ServerMachine {
         members.filter(|&server| server != self.config.server)
     }
 
-    /// Returns whether this server and those that pass `test` are most of the voters.
+    /// Returns whether this server and the servers that satisfy `test` form a majority of the voters.
     fn is_majority(&self, test: impl Fn(ServerId) -> bool) -> bool {
         let members = self.replica.members();
         let voters = members.iter().filter(|(_, member)| member.voter);
@@ -138,7 +141,7 @@ impl ServerMachine {
         2 * passed.count() > members.voters()
     }
 
-    /// Returns the times of the newest probes that were answered, or have had `limit_us` for it.
+    /// Returns the round-trip times of the newest probes that either got a reply or have waited `limit_us` for it.
     fn probe_times(&self, server: ServerId, limit_us: u64) -> impl Iterator<Item = Option<u64>> {
         let probes = self.reach.probes.get(&server).into_iter().flatten();
         let due =
@@ -157,8 +160,8 @@ impl ServerMachine {
         self.config.timing.server_stops(Tick(0)).0
     }
 
-    /// Returns how long a probe may take. A renewal needs two round trips and waits for a heartbeat, and must be back
-    /// before the previous one has run out.
+    /// Returns how long a probe may take. A lease renewal needs two round trips and waits for a heartbeat, and it must
+    /// complete before the previous renewal expires.
     fn probe_us_max(&self, server: ServerId) -> u64 {
         let round_trip_us = self.usable_lease_us() / 4;
         match self.leader == Some(server) {
@@ -167,7 +170,8 @@ impl ServerMachine {
         }
     }
 
-    /// Returns whether all of the last probes were in time. A link with one late probe is neither quick nor late.
+    /// Returns whether all recent probes got their replies in time. A link with one late probe counts as neither quick
+    /// nor late.
     fn is_quick(&self, server: ServerId) -> bool {
         self.missed_probes(server, self.probe_us_max(server)) == 0
     }
@@ -176,7 +180,7 @@ impl ServerMachine {
         2 * self.missed_probes(server, self.probe_us_max(server)) > PROBES_COUNTED
     }
 
-    /// Returns the shortest time of the last probes, if all were answered late.
+    /// Returns the shortest round-trip time of the recent probes, if all of their replies were late.
     pub(super) fn lateness_us(&self, server: ServerId) -> Option<u64> {
         let limit_us = self.probe_us_max(server);
         let shortest_us = self.probe_times(server, u64::MAX).flatten().min()?;
@@ -189,7 +193,8 @@ impl ServerMachine {
         times.filter(Option::is_none).count() == PROBES_COUNTED
     }
 
-    /// Returns how much longer this server stays away because it was lost too often. It returns at once if none serves.
+    /// Returns the remaining backoff before this server rejoins, if it was declared lost too often. There is no backoff
+    /// if no server is serving.
     pub(super) fn damped_us(&self) -> u64 {
         let returns_at = self
             .reach
@@ -198,7 +203,7 @@ impl ServerMachine {
         returns_at.map_or(0, |at| at.since(self.now))
     }
 
-    /// Returns whether this server leaves its slots to the others.
+    /// Returns whether this server gives up its slots to the other servers.
     pub(super) fn stands_aside(&self) -> bool {
         let Some(leader) = self.leader else {
             return false;
@@ -207,7 +212,7 @@ impl ServerMachine {
             Some(_) => self.lease.lapses() && !self.is_quick(leader),
             None if self.reach.returns_at.is_none() => false,
             None if leader != self.config.server => !self.is_quick(leader) || self.damped_us() > 0,
-            // The leader is the last resort, and serves if its lease can hold at all.
+            // The leader is the last resort, so it serves as long as it can keep a valid lease at all.
             None => !self.is_majority(|server| {
                 self.missed_probes(server, self.usable_lease_us()) < PROBES_COUNTED
             }),
@@ -225,8 +230,8 @@ impl ServerMachine {
                 .any(|one| self.is_unreachable(one.server))
     }
 
-    /// Returns the server that gets a relayed request for `target` next, which may be this one. A request that
-    /// `has_hopped` already goes straight to its target, so it cannot circle.
+    /// Returns the next server on the route of a relayed request for `target`, which may be this server. If
+    /// `has_hopped` is set, the request goes directly to its target, which prevents routing loops.
     #[doc(hidden)]
     #[must_use]
     pub fn next_hop(&self, target: &Endpoint, has_hopped: bool) -> Option<ServerId> {

@@ -124,7 +124,8 @@ fn grant_kind(entry: &Entry) -> EventKind {
     }
 }
 
-/// Returns how long a lock has had its mode. For a converting lock only the wait's record has that time.
+/// Returns how long a lock has been held in its mode. For a converting lock, that time is stored only in the record of
+/// its wait.
 fn held_us(lock: &LockView, wait: Option<Wait>, now: Tick) -> Option<u64> {
     let since = if lock.queue == Queue::Granted {
         lock.since
@@ -174,7 +175,7 @@ mod tests {
         })
     }
 
-    /// Runs one operation a tick. Returns each entry's session, kind, modes, and times waited and held.
+    /// Runs one operation per tick. Returns each entry's session, kind, modes, and times waited and held.
     fn entries(script: Vec<(u64, Action)>) -> Vec<String> {
         let (mut table, mut history) = (LockTable::new(Limits::DEFAULT, 1), LockHistory::default());
         let key = (SlotId::of(SPACE, &name()), Epoch(1));

@@ -1,10 +1,10 @@
 //! A cache of the replies that sessions may not have received. It belongs to one slot (a shard of the resources), and
 //! moves with the slot from one lock server to the next.
 //!
-//! After a planned move, clients resend every unanswered operation. Some of those were applied already: their
-//! replies are in flight, or lost with the old server. So the old master hands over each session's
-//! unacknowledged replies and waiting operations. The new master answers a resent operation from this cache, and
-//! **does not apply it again**.
+//! After a planned move, clients resend every operation for which they have no reply. Some of these operations were
+//! already applied: their replies are in flight, or were lost with the old server. So the old master hands over each
+//! session's unacknowledged replies and waiting operations. The new master replies to a resent operation from this
+//! cache, and **does not apply it again**.
 
 use std::collections::BTreeMap;
 
@@ -32,8 +32,8 @@ struct WaitingOperation {
     lock: LockId,
     /// The operation's position in the resource's queue.
     serial: u64,
-    /// Whether the operation came from the previous master. If so, the session may still resend it, even after it was
-    /// answered here.
+    /// Whether the operation came from the previous master. If so, the session may still resend it, even after this
+    /// master has replied.
     inherited: bool,
 }
 
@@ -141,8 +141,8 @@ impl ReplyCache {
 }
 
 impl SessionReplies {
-    /// Caches a reply. A full cache drops its oldest reply. That is safe, because the server accepts only a limited
-    /// number of operations beyond an unacknowledged reply, so the session must have received that one.
+    /// Caches a reply. A full cache drops its oldest reply. This is safe because the server accepts only a limited
+    /// number of operations beyond an unacknowledged reply, so the session must have received the oldest reply.
     fn answer(&mut self, op: OpId, answer: Event) {
         self.answered.insert(op, answer);
         if self.answered.len() > ANSWERED_MAX {

@@ -9,7 +9,7 @@ use super::ServerMachine;
 use super::streams::StreamStatus;
 use crate::history::LockHistory;
 
-/// The leases that a leader counts, and the remaining time of each, in microseconds.
+/// The leases that a leader tracks, and the remaining time of each, in microseconds.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Leases {
     pub servers: Vec<(ServerId, u64)>,
@@ -58,13 +58,13 @@ impl ServerMachine {
         self.fence_rule.wanted(&self.state)
     }
 
-    /// Returns the rest of this server's lease by its own clock, or `None` if it does not hold.
+    /// Returns the remaining time of this server's lease by its own clock, or `None` if it has no valid lease.
     #[must_use]
     pub fn lease_left_us(&self, now: Tick) -> Option<u64> {
         self.lease.left_us(now)
     }
 
-    /// Returns the leases as this server counts them; none if it does not lead.
+    /// Returns the leases that this server tracks. Only the leader tracks any.
     #[must_use]
     pub fn leases(&self, now: Tick) -> Leases {
         let Some(coordinator) = &self.coordinator else {
@@ -80,7 +80,8 @@ impl ServerMachine {
         }
     }
 
-    /// Returns how many entries each other member's log is behind this one's; none if it does not lead.
+    /// Returns by how many entries each other member's log lags behind this server's log. Empty unless this server
+    /// leads.
     pub fn lags(&self) -> impl Iterator<Item = (ServerId, u64)> {
         let members = self.replica.members().iter();
         let others = members.filter(|(server, _)| *server != self.config.server);

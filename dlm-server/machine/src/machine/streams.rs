@@ -24,7 +24,7 @@ use super::message::{Output, StreamId};
 /// The slot that an event is about, and the epoch in which it happened.
 pub(super) type At = Option<(SlotId, Epoch)>;
 
-/// How many streams get a change of the map at once, and then in each tick: about a millisecond of work.
+/// How many streams are sent a change of the slot map immediately, and then in each tick: about a millisecond of work.
 const MAPS_AT_ONCE_MAX: usize = 256;
 
 #[derive(Debug, Default)]
@@ -60,7 +60,7 @@ struct Link {
     held_back: usize,
     /// The last change of the map that was sent to the stream.
     map_index: LogIndex,
-    /// The server through which `stream` comes, if any.
+    /// The server that relays `stream`, if any.
     relay: Option<ServerId>,
     /// `stream` and `last_number` at the last call of [`Streams::take_absent`].
     checked: (Option<StreamId>, u64),
@@ -132,7 +132,7 @@ impl Streams {
         self.sessions.get(&session)?.heard_at
     }
 
-    /// Notes a hello or an acknowledgement. [`Self::accept`] notes all other messages.
+    /// Records the arrival of a hello or an acknowledgement. [`Self::accept`] records all other messages.
     pub(super) fn hear(&mut self, now: Tick, session: SessionId) {
         if let Some(link) = self.sessions.get_mut(&session) {
             link.heard_at = Some(now);
@@ -153,7 +153,7 @@ impl Streams {
         links.filter_map(|(&session, link)| Some((session, link.stream.and(link.relay)?)))
     }
 
-    /// Returns the sessions that have neither kept a stream nor got a message through since the last call.
+    /// Returns the sessions that have neither kept a stream open nor had a message accepted since the last call.
     pub(super) fn take_absent(&mut self) -> BTreeSet<SessionId> {
         let absent = self.sessions.iter_mut().filter_map(|(&session, link)| {
             let (stream, number) =
@@ -169,7 +169,7 @@ impl Streams {
         self.streams.get(&stream).copied()
     }
 
-    /// Ends a stream with a reason. The session's next stream continues its numbers.
+    /// Ends a stream with a reason. The session's next stream continues with the same sequence numbers.
     pub(super) fn end(&mut self, stream: StreamId, why: StreamRefusal, out: &mut Vec<Output>) {
         self.closed(stream);
         out.push(Output::StreamEnd { stream, why });
@@ -183,8 +183,8 @@ impl Streams {
         }
     }
 
-    /// Checks a message's number, and consumes it if it is the next one and `fits` is set: the message names the right
-    /// slot.
+    /// Checks a message's number. Consumes the number if it is the next in sequence and `fits` is set, which means that
+    /// the message names the right slot.
     pub(super) fn accept(
         &mut self,
         now: Tick,
@@ -213,7 +213,7 @@ impl Streams {
         SequenceCheck::Next
     }
 
-    /// Counts the session's waiting work up by one if `more` is set, and otherwise down by one.
+    /// Increments the count of the session's waiting work if `more` is set, and otherwise decrements it.
     pub(super) fn held_back(&mut self, session: SessionId, more: bool) {
         if let Some(link) = self.sessions.get_mut(&session) {
             link.held_back = if more {

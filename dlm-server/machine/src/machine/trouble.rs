@@ -4,7 +4,7 @@ use dlm_core::{ServerId, SessionId, Tick};
 
 use super::ServerMachine;
 
-/// How many troubles a server reports. Those of servers come first.
+/// The maximum number of problems that a server reports. Problems with other servers are listed first.
 const TROUBLES_MAX: usize = 32;
 
 #[derive(Clone, Debug, PartialEq, Eq)]

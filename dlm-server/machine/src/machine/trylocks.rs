@@ -201,7 +201,7 @@ impl ServerMachine {
         };
         for session in absent {
             if self.masters.trylocks.asked.insert(session) {
-                // Clients of all versions acknowledge this reply to no operation, and otherwise ignore it.
+                // This reply refers to no operation. Clients of all versions acknowledge it, and otherwise ignore it.
                 self.notify(
                     session,
                     None,

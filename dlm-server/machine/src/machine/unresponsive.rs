@@ -44,15 +44,15 @@ const NEED_LASTS_US: u64 = 5 * ASK_EVERY_US;
 /// If a running master has not replied for this long, the leader assumes that it has waiters.
 const MUTE_US: u64 = 3_000_000;
 
-/// The leader's question to the masters.
+/// The leader's query to the masters.
 pub type Inquiry = Vec<InquiredSession>;
 
 #[derive(Debug, Default)]
 pub(super) struct UnresponsiveSessions {
-    /// With 0, every session dies with its lease.
+    /// How long a session may be unresponsive. With 0, every session is declared dead when its lease expires.
     pub(super) limit_us: u64,
     sessions: BTreeMap<SessionId, Unresponsive>,
-    /// The sessions whose death is decided.
+    /// The sessions that the leader has decided to declare dead.
     ended: BTreeSet<SessionId>,
     /// When the next inquiry is due, unless the last one was empty.
     ask_at: Option<Tick>,
@@ -66,7 +66,7 @@ struct Unresponsive {
     lease_end: Option<Tick>,
     grace_end: Option<Tick>,
     needed_until: Tick,
-    /// When it reaches the limit, if it became unresponsive under an earlier leader.
+    /// When the session reaches the time limit, if it became unresponsive under an earlier leader.
     inherited_end: Option<Tick>,
 }
 
@@ -102,7 +102,7 @@ impl UnresponsiveSessions {
         }
     }
 
-    /// Returns whether a session, whose lease is at least half over, has to die now.
+    /// Returns whether a session, whose lease is at least half over, must be declared dead now.
     pub(super) fn must_die(
         &mut self,
         now: Tick,
@@ -136,7 +136,7 @@ impl UnresponsiveSessions {
         is_over
     }
 
-    /// Returns whether a session may be renewed even if its lease is over.
+    /// Returns whether a session's lease may be renewed even if it has expired.
     pub(super) fn may_return(&self, session: SessionId) -> bool {
         self.sessions.contains_key(&session)
     }
@@ -159,7 +159,7 @@ impl UnresponsiveSessions {
         self.ended.remove(&session);
     }
 
-    /// Returns the inquiry for all running servers, if one is due. The last one is empty.
+    /// Returns the inquiry for all running servers, if one is due. The final inquiry of a series is empty.
     pub(super) fn inquiry(&mut self, now: Tick, state: &ClusterState) -> Option<Inquiry> {
         if self.sessions.is_empty() {
             self.unanswered.clear();
@@ -188,7 +188,8 @@ impl UnresponsiveSessions {
         }
     }
 
-    /// Lists the sessions that live without a lease, each with the time until the limit and the rest of its grace.
+    /// Lists the sessions that are alive without a lease, each with the time until the limit and its remaining grace
+    /// period.
     pub(super) fn list(&self, now: Tick) -> impl Iterator<Item = (SessionId, u64, u64)> {
         self.sessions.iter().filter_map(move |(&session, it)| {
             let lease_end = it.lease_end.filter(|&end| end < now)?;

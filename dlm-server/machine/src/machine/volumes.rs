@@ -1,8 +1,11 @@
-//! Replicates the records of the hosts' volumes.
+//! Replicates the table of the hosts' volumes through the Raft log.
 //!
-//! An entry has the whole table, and counts if its revision is higher than the last one. So of two changes to one
-//! revision only the first counts. And a server that has dropped the table, because it was of 0.1.2 when it made a
-//! snapshot, has it again after the next change. To such a server, the entry is the goodbye of a session that never was.
+//! Each log entry contains the whole table, and takes effect only if its revision is higher than the current table's
+//! revision. If two changes are based on the same revision, only the first therefore takes effect.
+//!
+//! A server that runs version 0.1.2 reads such an entry as the departure of a session that never existed, and drops the
+//! table when it makes a snapshot. Because every entry contains the whole table, the upgraded server has the table
+//! again after the next change.
 
 use dlm_core::call::{CallAnswer, CallId};
 use dlm_core::cluster::{Command, Reply};
@@ -32,8 +35,8 @@ impl ServerMachine {
         others.map(|(server, _)| server).collect()
     }
 
-    /// Proposes a table. The answer is `Done` if it has replaced the last one, and a refusal if not. After either, this
-    /// server has applied all earlier changes.
+    /// Proposes a table. The reply is `Done` if the table has replaced the previous table, and otherwise a refusal. In
+    /// both cases, this server has then applied all earlier changes.
     #[doc(hidden)]
     pub fn propose_volumes(
         &mut self,
@@ -53,7 +56,8 @@ impl ServerMachine {
         self.step_all(now, [], out);
     }
 
-    /// Takes an entry's table, if it has a newer one, and returns the reply for that case.
+    /// Installs the table in a log entry if that table is newer than the current one, and in that case returns the
+    /// reply.
     pub(super) fn apply_volumes(&mut self, entry: &[u8]) -> Option<Reply> {
         self.volumes = volumes::load(entry).filter(|it| it.revision > self.volumes.revision)?;
         Some(Reply::Done)

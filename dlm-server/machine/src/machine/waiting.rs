@@ -23,11 +23,11 @@ pub(super) enum WaitReason {
     /// The work names an epoch that this server has not applied yet.
     Epoch,
     /// The work names a lockspace that the session has not opened as far as this server knows, or is queued behind such
-    /// work. The session may still be right: the Raft leader confirms an opening once it has applied that log entry,
+    /// work. The request may still be valid: the Raft leader confirms an opening once it has applied that log entry,
     /// and this server may apply the entry later. [`ServerMachine::release_unopened`] decides when to refuse the work.
     Lockspace(SessionId),
-    /// The master is recovering, is receiving its table, or has run out of fencing tokens. The work waits here and
-    /// not in the master, because the reply cache that comes with the table may already have its answer.
+    /// The master is recovering, is receiving its table, or has run out of fencing tokens. The work waits here and not
+    /// in the master, because the reply cache that comes with the table may already have its reply.
     Service,
 }
 
@@ -109,7 +109,7 @@ impl ServerMachine {
 
     /// Releases work whose lockspace was certainly not open when it arrived, so that the table refuses it.
     ///
-    /// The leader has just acknowledged a lease renewal that this server sent at time `sent`. Before it answers, the
+    /// The leader has just acknowledged a lease renewal that this server sent at time `sent`. Before it replies, the
     /// leader runs a new quorum round and applies all entries committed before that round. So its log index `applied`
     /// covers every opening that any leader had confirmed to a session by `sent`. Once this server has applied that
     /// index too, it knows all openings that work from before `sent` can rely on.
@@ -162,7 +162,7 @@ impl ServerMachine {
                     !queue.is_empty()
                 }
                 WaitReason::Lockspace(of) => of != session,
-                // These queues can be too long to search. The work is skipped when its turn comes.
+                // These queues can be too long to search. The work is skipped when it is dequeued instead.
                 WaitReason::Service => true,
             });
     }

@@ -12,7 +12,8 @@ use dlm_core::cluster::{ClusterState, Endpoint};
 
 use crate::members::{Members, ServerIdentity};
 
-/// The maximum number of stored greetings: for each member its own, and one from a replaced server that still runs.
+/// The maximum number of stored greetings: two per member, one from the member itself and one from a replaced server
+/// that is still running.
 const GREETINGS_MAX: usize = 2 * SERVERS_MAX;
 
 /// The other servers' addresses from the settings and from greetings.

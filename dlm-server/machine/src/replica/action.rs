@@ -18,7 +18,7 @@ pub enum Action {
     /// Pass this to the [`Storage`](crate::storage::Storage), and report [`Persisted`](super::Event::Persisted) when it
     /// is written. Later actions need not wait for it.
     Persist(Write),
-    /// Send this to that server. It may be lost, or come late or twice.
+    /// Send these bytes to the server `to`. The message may be lost, delayed or duplicated.
     Send { to: ServerId, bytes: Vec<u8> },
     /// Apply a committed entry. Entries come in index order, with gaps for Raft's own entries.
     Apply {

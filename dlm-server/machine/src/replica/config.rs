@@ -5,7 +5,7 @@ use dlm_core::cluster::Timing;
 use raft::ReadOnlyOption;
 use thiserror::Error;
 
-/// A replica's parameters. All servers of a cluster should use the same.
+/// A replica's parameters. All servers of a cluster should use the same values.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Config {
     /// The period of Raft's clock, in microseconds.
@@ -17,7 +17,7 @@ pub struct Config {
     pub election_ticks: usize,
     /// A snapshot is requested once this many entries were applied since the last one.
     pub snapshot_entries: u64,
-    /// The same threshold, in bytes of entries.
+    /// A snapshot is also requested once this many bytes of entries were applied since the last snapshot.
     pub snapshot_bytes: usize,
     /// How many entries before a snapshot are kept, so that a lagging server can catch up without the snapshot. A
     /// running server that gets a snapshot has to rejoin without its lock tables. So this is large: a few times

@@ -295,7 +295,7 @@ impl Replica {
         }
     }
 
-    /// Answers the confirmed reads whose commit index has been applied.
+    /// Completes the confirmed reads whose commit index has been applied.
     fn answer_reads(&mut self, out: &mut Vec<Action>) {
         while let Some(&(index, context)) = self.reads_waiting.front() {
             if index > self.applied {

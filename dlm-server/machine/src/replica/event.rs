@@ -21,26 +21,25 @@ pub enum Event {
         /// The last write's [`number`](crate::storage::Write::number).
         number: u64,
     },
-    /// Proposes a log entry. Answered by [`Apply`](super::Action::Apply) with its context, or by
-    /// [`ProposalDropped`](super::Action::ProposalDropped). There is no answer while there is no majority.
+    /// Proposes a log entry. The result is [`Apply`](super::Action::Apply) with its context, or
+    /// [`ProposalDropped`](super::Action::ProposalDropped). There is no result while there is no majority.
     Propose {
-        /// Comes back with the answer.
+        /// Returned with the result.
         context: Context,
         /// The entry; not empty.
         bytes: Vec<u8>,
     },
-    /// Starts a new quorum round to confirm that this server still leads. Answered by
+    /// Starts a new quorum round to confirm that this server still leads. The result is
     /// [`ReadReady`](super::Action::ReadReady) or [`ReadDropped`](super::Action::ReadDropped). Without a majority, the
-    /// answer takes at most an election timeout.
+    /// result takes at most an election timeout.
     Read {
-        /// Comes back with the answer.
+        /// Returned with the result.
         context: Context,
     },
-    /// A change of the membership. Answered by
-    /// [`MembershipChanged`](super::Action::MembershipChanged) or
+    /// Changes the membership. The result is [`MembershipChanged`](super::Action::MembershipChanged) or
     /// [`ProposalDropped`](super::Action::ProposalDropped).
     Change {
-        /// Comes back with the answer.
+        /// Returned with the result.
         context: Context,
         change: MemberChange,
     },

@@ -168,8 +168,9 @@ impl raft::Storage for LogView {
     }
 
     /// Returns the snapshot to send to `to`. A server accepts only a snapshot that lists it as a member, so a server
-    /// that was added after the newest snapshot needs a new one. That also holds if the snapshot lists an earlier
-    /// member with its number: the server would take that one's place, and might not recognize the leader.
+    /// that was added after the newest snapshot needs a new snapshot. A new snapshot is also needed if the existing one
+    /// lists an earlier member with the same number: the server would take the earlier member's place, and might not
+    /// recognize the leader.
     fn snapshot(&self, request_index: u64, to: u64) -> raft::Result<eraftpb::Snapshot> {
         let known = self.snapshot.members.member(ServerId(to)).is_some();
         let added_at = self.added_at.get(&ServerId(to)).copied().unwrap_or(0);

@@ -10,12 +10,13 @@ use raft::eraftpb::{Message, MessageType};
 
 use super::log_view::LogView;
 
-/// Whose storage has gone back.
+/// Whose storage was rolled back.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Rollback {
     /// This server lacks entries that it has acknowledged.
     Ours,
-    /// The leader lacks entries that this server has seen committed. Servers that have lost them must have elected it.
+    /// The leader lacks entries that this server has seen committed. It must have been elected by servers that lost
+    /// these entries.
     Others,
 }
 
@@ -53,8 +54,8 @@ impl RollbackCheck {
         }
     }
 
-    /// Checks a heartbeat's commit index, which never exceeds what this server has acknowledged to that leader. The
-    /// log's length alone would not do: the older copy may end in entries that were replaced later.
+    /// Checks a heartbeat's commit index, which never exceeds what this server has acknowledged to that leader.
+    /// Checking the log's length is not enough, because the older copy may end in entries that were replaced later.
     fn has_forgotten(&self, raft: &Raft<LogView>, heartbeat: &Message) -> bool {
         heartbeat.commit > raft.raft_log.last_index()
             || heartbeat.commit > 0 && heartbeat.term > self.acknowledged_in
@@ -66,7 +67,7 @@ fn contradicts_commits(raft: &Raft<LogView>, append: &Message) -> bool {
     let log = &raft.raft_log;
     let differs = |(index, term)| match log.term(index) {
         Ok(ours @ 1..) => ours != term,
-        // A snapshot has replaced the entry, but terms never fall along a log.
+        // A snapshot has replaced the entry, but terms never decrease along a log.
         _ => log.term(log.committed).is_ok_and(|last| last < term),
     };
     let entries = append.entries.iter().map(|entry| (entry.index, entry.term));

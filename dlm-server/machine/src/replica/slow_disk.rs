@@ -32,8 +32,8 @@ impl Replica {
         self.disk_lag.ticks >= LAG_TIMEOUTS_MAX * self.config.election_ticks
     }
 
-    /// Returns whether the disk has lagged for two heartbeats, and so holds up a read (a check that this server still
-    /// leads). A read that a majority has confirmed is answered only once the entries before it are applied.
+    /// Returns whether the disk has lagged for two heartbeats, and so delays a read (a check that this server still
+    /// leads). A read that a majority has confirmed completes only once the entries before it are applied.
     pub(crate) fn rounds_wait_for_disk(&self) -> bool {
         !self.reads_waiting.is_empty() && self.disk_lag.ticks >= 2 * self.config.heartbeat_ticks
     }

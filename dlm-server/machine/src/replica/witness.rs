@@ -20,14 +20,15 @@ use raft::eraftpb::{Message, MessageType};
 pub(super) struct Witness {
     /// Until when this server is a witness.
     pub(super) own: Tick,
-    /// Until when one of its voters is, at least.
+    /// A lower bound on the time until which one of this server's voters is a witness.
     pub(super) voters: Tick,
     /// The term for which this server last asked for votes, and when.
     asked: (u64, Tick),
 }
 
 impl Witness {
-    /// Notes a message from another server. A vote may have been under way for long, so it counts from its request.
+    /// Notes a message from another server. A vote may have been in transit for a long time, so the time that it
+    /// reports is counted from when the vote was requested.
     pub(super) fn received(&mut self, message: &Message) {
         let (term, asked_at) = self.asked;
         if message.get_msg_type() == MessageType::MsgRequestVoteResponse
@@ -38,7 +39,8 @@ impl Witness {
         }
     }
 
-    /// Notes a request for votes, or adds to a vote that has its age already.
+    /// Records an outgoing request for votes, or appends the witness time to an outgoing vote, which already contains
+    /// its age.
     pub(super) fn sending(&mut self, now: Tick, message: &mut Message) {
         match message.get_msg_type() {
             MessageType::MsgRequestVote => self.asked = (message.term, now),

@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 use dlm_core::ServerId;
 use thiserror::Error;
 
-/// The remedy for a server that has lost acknowledged writes.
+/// The advice for a server that has lost acknowledged writes.
 const REJOIN: &str = "this server must not continue as the same member: remove it from the cluster, and let it join as a new member \
      with an empty directory";
 

@@ -129,7 +129,7 @@ impl LogSummary {
         &self.record
     }
 
-    /// Accounts for one batch.
+    /// Updates the summary with one batch.
     ///
     /// # Panics
     /// If the entries would leave a gap in the log.

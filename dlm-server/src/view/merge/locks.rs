@@ -1,4 +1,5 @@
-//! Merges several servers' sorted lock lists. Two may both list a moving resource; the later epoch is current.
+//! Merges several servers' sorted lock lists. While a slot moves, two servers may list the same resource; the entry
+//! with the later epoch is then the current one.
 
 use std::collections::VecDeque;
 

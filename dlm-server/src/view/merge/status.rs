@@ -11,7 +11,7 @@ use glockwork_proto::wire::blocked::By;
 
 use crate::view::blocked::is_a_servers_own;
 
-/// Returns the leader's status if the leader answered, and otherwise `ours`. Adds every server's report on itself, and
+/// Returns the leader's status if the leader replied, and otherwise `ours`. Adds every server's report on itself, and
 /// the `blocked` entries that only that server knows.
 #[must_use]
 pub fn cluster(
