@@ -18,12 +18,12 @@ pub use filesystem::{cache, io, mount, node, store};
 pub use fs_core::direct_io::Policy;
 pub use fs_core::gfs2;
 
-/// Checks that this process can get a userfaultfd, which a node needs to start. The error gives the remedy.
+/// Checks that this process can get a userfaultfd, which a node needs to start. The error says how to fix the problem.
 pub fn userfaultfd_available() -> Result<(), cache::OpenError> {
     cache::Userfaultfd::open().map(drop)
 }
 
-/// What our own packages share beyond the released interface. It may change in any version.
+/// Items that Glockwork's own packages share, but that are not part of the public API. They may change in any version.
 #[doc(hidden)]
 pub mod internal {
     pub use crate::filesystem::heap::limit_arenas;

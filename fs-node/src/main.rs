@@ -50,7 +50,7 @@ fn main() -> ExitCode {
         }
     };
     if std::env::temp_dir().as_os_str().is_empty() {
-        // An empty TMPDIR counts as not set. Only a second call could fail.
+        // Treat an empty TMPDIR as unset. The override can fail only if it is called twice.
         let _ = tempfile::env::override_temp_dir("/tmp".as_ref());
     }
     match run(cli.command) {
@@ -84,7 +84,8 @@ fn start_tracing(command: &Command, to_syslog: bool) -> anyhow::Result<Option<Ex
         .with_ansi(!to_syslog && std::io::stderr().is_terminal())
         .with_writer(Stderr::default)
         .with_filter(log_filter());
-    // Export only our own spans. Those of dependencies are not about locks, and the exporter's would feed back into it.
+    // Export only our own spans. The spans of dependencies are not about locks, and exporting the exporter's own spans
+    // would cause a feedback loop.
     let ours = Targets::new()
         .with_target("fs_node", Level::DEBUG)
         .with_target("dlm_client", Level::DEBUG);

@@ -25,7 +25,7 @@ fn checked_out() -> Option<String> {
     if env::var("PROFILE").ok()? != "release" || !Path::new("../../.git").exists() {
         return None;
     }
-    // A commit changes the log of HEAD, and a checkout also changes HEAD itself.
+    // A commit changes HEAD's reflog, and a checkout also changes HEAD itself.
     for file in ["HEAD", "logs/HEAD"] {
         let path = git(&["rev-parse", "--git-path", file])?;
         if Path::new(&path).exists() {

@@ -1,7 +1,7 @@
-//! Converts between `CallAnswer`, the lock server's answer to any call of its cluster service, and each gRPC method's
+//! Converts between `CallAnswer`, the lock server's reply to any call of its cluster service, and each gRPC method's
 //! typed outcome.
 //!
-//! A server converts its answer to a [`CallOutcome`] and encodes that:
+//! A server converts its reply to a [`CallOutcome`] and encodes the outcome:
 //! `render::join_reply(CallOutcome::try_from(answer)?)`. A client does the reverse:
 //! `CallAnswer::from(convert::join_reply(reply)?)`.
 
@@ -11,14 +11,14 @@ use thiserror::Error;
 
 use crate::cluster::{Alive, CallOutcome, Joined, Opened};
 
-/// The answer does not match the call's method: the server has mixed up two calls.
+/// The reply does not match the call's method: the server has mixed up two calls.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Error)]
 #[error("the reply belongs to a different call; this is a bug in the server, try another server")]
 pub struct OtherCall;
 
 impl<T> CallOutcome<T> {
-    /// Converts the answers that all methods share, and passes any other to `done`. A failed call becomes "no known
-    /// leader", so that the client retries.
+    /// Converts the replies that all methods share, and passes any other reply to `done`. A failed call becomes "no
+    /// known leader", so that the client retries.
     fn from_answer(
         answer: CallAnswer,
         done: impl FnOnce(CallAnswer) -> Option<T>,
@@ -160,7 +160,7 @@ mod tests {
     use crate::strategies;
 
     proptest! {
-        /// A successful answer converts for exactly one method. Every other answer converts for all methods.
+        /// A successful reply converts for exactly one method. Every other reply converts for all methods.
         #[test]
         fn a_successful_answer_converts_for_one_method_only(answer in strategies::peer::call_answer()) {
             let taken = [

@@ -12,7 +12,7 @@ pub enum CallOutcome<T> {
     Done(T),
     /// The server is not the leader. Retry at this address, or later if it knows of no leader.
     Leader(Option<Endpoint>),
-    /// Nothing changed.
+    /// The call was refused, and nothing changed.
     Refused(CommandRefusal),
 }
 

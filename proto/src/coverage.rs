@@ -11,16 +11,16 @@ use dlm_core::{ServerId, SlotId};
 pub struct Coverage {
     /// The slots that were read. The others are recovering or moving, or their master is missing or unreachable.
     pub slots: BTreeSet<SlotId>,
-    /// The servers that did not answer.
+    /// The servers that did not reply.
     pub unreachable: BTreeMap<ServerId, Unreachable>,
 }
 
-/// A server that did not answer.
+/// A server that did not reply.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Unreachable {
     /// The address that was tried. `None` if the server has no known process.
     pub endpoint: Option<String>,
-    /// A description of why there is no answer.
+    /// A description of why there is no reply.
     pub why: String,
 }
 

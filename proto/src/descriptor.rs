@@ -10,5 +10,5 @@ pub const FENCE_DESCRIPTORS: &[u8] = include_bytes!("../generated/fence.bin");
 /// The services of a filesystem node.
 pub const NODE_DESCRIPTORS: &[u8] = include_bytes!("../generated/node.bin");
 
-/// The services of `dlm agent`, which keeps one lock session for all programs of a machine.
+/// The services of `dlm agent`, which keeps one lock session for all programs on a host.
 pub const AGENT_DESCRIPTORS: &[u8] = include_bytes!("../generated/agent.bin");

@@ -163,7 +163,7 @@ pub enum WireError {
     /// A histogram bucket is invalid or repeated.
     #[error("a histogram with a bucket {bucket} out of order; the sender is broken")]
     Latencies { bucket: u32 },
-    /// A test workload's ledger, the record of the pages that a task wrote, is inconsistent or exceeds a limit.
+    /// The expected contents of the pages that a test workload's task wrote are inconsistent or exceed a limit.
     #[error(
         "the expected state of task {task} on node {node} is inconsistent; the sender is broken"
     )]

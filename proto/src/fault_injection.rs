@@ -77,7 +77,7 @@ pub enum Fault {
     },
     /// Connections succeed but carry nothing, as if the peer's process were stopped.
     Stall,
-    /// New connections fail, and bytes are held back until the link is healed.
+    /// A network partition: new connections fail, and bytes are held back until the link is healed.
     Cut,
     /// New connections fail, and bytes are lost. A connection that lost bytes is closed when the fault ends, since
     /// TCP could not continue it either.

@@ -1,5 +1,5 @@
-//! Decoded requests and replies of the container fencer (`dlm fence agent`, "the agent"). A lock server asks it to kill
-//! the containers of a dead session's node, so that the node cannot write after its locks go to others.
+//! Decoded requests and replies of the container fencer (`dlm fence agent`). A lock server asks the fencer to kill the
+//! containers of a dead session's node, so that the node cannot write after its locks are granted to other sessions.
 
 use std::fmt;
 
@@ -32,7 +32,7 @@ pub struct FenceAnswer {
     pub containers: Vec<String>,
 }
 
-/// Describes the outcome, for the agent's log and for `dlm fence call`.
+/// Describes the outcome, for the fencer's log and for `dlm fence call`.
 impl fmt::Display for FenceAnswer {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let containers = self.containers.join(", ");
@@ -51,7 +51,7 @@ impl fmt::Display for FenceAnswer {
 /// Why a session can no longer write.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum FenceOutcome {
-    /// Its containers were running, and the agent killed them.
+    /// Its containers were running, and the fencer killed them.
     Killed,
     /// Its containers are not running.
     Down,

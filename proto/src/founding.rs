@@ -1,4 +1,4 @@
-//! The introductions that lock servers exchange to find their cluster, or to found a new one.
+//! The introductions that lock servers exchange to find their cluster, or to create (*found*) a new one.
 
 use std::collections::BTreeMap;
 
@@ -12,7 +12,7 @@ pub struct Introduction {
     pub identity: u128,
     /// The sender's cluster, if it belongs to one.
     pub cluster: Option<u128>,
-    /// The recipient's standing in the sender's cluster, if known.
+    /// The recipient's membership status in the sender's cluster, if known.
     pub you: Option<Standing>,
     /// The servers with which the sender wants to found a cluster, itself included, and their identities if known.
     /// `None` if it is not founding a cluster.

@@ -23,7 +23,7 @@ pub struct GlocksQuery {
 /// A page of a session's glocks.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct GlocksReport {
-    /// The query that this answers.
+    /// The query that this report replies to.
     pub query: QueryId,
     /// Sorted by name.
     pub glocks: Vec<Glock>,

@@ -13,7 +13,7 @@ pub struct QueryId(pub u64);
 /// The tasks that hold or wait for a session's locks.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct HoldersReport {
-    /// The query that this answers.
+    /// The query that this report replies to.
     pub query: QueryId,
     /// The tasks' names.
     pub tasks: Vec<(Owner, Name)>,
@@ -30,8 +30,8 @@ impl HoldersReport {
     }
 }
 
-/// An entry in a report's task list that carries other text than a task's name. Its key is an owner number with a tag
-/// in the top two bits, which older servers never look up.
+/// An entry in a report's task list that carries some text other than a task's name. Its key is an owner number with a
+/// tag in the top two bits, so older servers never look it up.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 #[non_exhaustive]
 pub enum Note {

@@ -1,8 +1,8 @@
 //! Several queues for one task, under one mutex.
 //!
-//! It is the reverse of an [outbox](crate::outbox): many tasks put, and one takes. With a channel per kind of message,
-//! the task would poll and register with each of them on every wait. That takes longer than handling an uncontended
-//! lock request.
+//! With a channel per kind of message, the task would have to poll and register with each channel on every wait. That
+//! takes longer than handling an uncontended lock request. An inbox is the reverse of an [outbox](crate::outbox): many
+//! tasks add messages, and one task takes them.
 
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::task::{Context, Poll, Waker};

@@ -47,7 +47,7 @@ impl<T> Lent<T> {
                 // While the state is locked here, the loop cannot be between taking a message and handling it.
                 inbox.take(is_empty).then(|| act(state))
             }
-            // The loop sees a poisoned mutex at its next turn.
+            // The loop sees a poisoned mutex in its next iteration.
             Err(TryLockError::Poisoned(_) | TryLockError::WouldBlock) => None,
         }
     }

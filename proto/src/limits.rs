@@ -3,7 +3,7 @@
 
 use dlm_core::value::VALUE_BYTES_MAX;
 
-/// The lock server's port. It is not 21064, because the kernel's DLM may be using that on the same machines.
+/// The lock server's port. It is not 21064, because the kernel's DLM may be using that port on the same hosts.
 pub const DEFAULT_PORT: u16 = 7170;
 
 /// The default address for servers and clients. Loopback only, because it has no authentication.

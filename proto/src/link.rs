@@ -17,9 +17,9 @@ use crate::trace::TraceContext;
 pub struct ToServerFrame {
     /// The messages, in order. A hello is alone in its frame, and an acknowledgement comes last.
     pub messages: Vec<ToServer>,
-    /// The answer to a holders query.
+    /// The reply to a holders query.
     pub holders: Option<HoldersReport>,
-    /// The answer to a glocks query. Never in the same frame as `holders`, because both are large.
+    /// The reply to a glocks query. Never in the same frame as `holders`, because both are large.
     pub glocks: Option<GlocksReport>,
     /// The trace contexts of this frame's traced operations, at most one per message.
     pub traces: Vec<(OpId, TraceContext)>,

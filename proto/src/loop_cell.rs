@@ -147,7 +147,7 @@ impl<Q: Queues, S, const LANES: usize> LoopCell<Q, S, LANES> {
             .poll_take(context, |inbox| take(&mut inbox.queues))
     }
 
-    /// Frees one place in `lane`. The loop calls this for each message that it takes from a lane.
+    /// Frees the capacity for one message in `lane`. The loop calls this for each message that it takes from a lane.
     pub fn make_room(&self, lane: usize) {
         self.room[lane].add_permits(1);
     }

@@ -42,9 +42,9 @@ const CLOSE_MAX: Duration = Duration::from_secs(1);
 /// The timing of the pings that check whether the peer is alive.
 #[derive(Clone, Copy, Debug)]
 pub struct Probes {
-    /// A ping is sent after a whole period of this length without an [answer](Link::answered_by).
+    /// A ping is sent after a whole period of this length without a [response](Link::answered_by).
     pub silence: Duration,
-    /// The link fails if no answer arrives for this long after a ping.
+    /// The link fails if no response arrives for this long after a ping.
     pub answer: Duration,
 }
 
@@ -65,7 +65,7 @@ pub struct Link<T, R, S> {
     timer: Pin<Box<Sleep>>,
     is_answer: fn(&R) -> bool,
     has_heard: bool,
-    /// Whether bytes have arrived since the last probe, and whether a record has.
+    /// Whether any bytes have arrived since the last probe, and whether a complete record has arrived.
     has_read: bool,
     has_parsed: bool,
     has_pinged: bool,
@@ -106,17 +106,18 @@ where
         }
     }
 
-    /// Says which frames show that the other end hears this one, as a pong does. By default all do.
+    /// Selects the frames that count as a response like a pong, because they prove that the peer receives our data. By
+    /// default, all frames count.
     #[must_use]
     pub const fn answered_by(mut self, is_answer: fn(&R) -> bool) -> Self {
         self.is_answer = is_answer;
         self
     }
 
-    /// Waits for the next frame, and writes the outgoing ones meanwhile. Dropping the future loses none.
+    /// Waits for the next frame, and writes the outgoing frames meanwhile. Dropping the future loses no frame.
     ///
     /// # Errors
-    /// The status that the other end has sent, or the one that gRPC has for the same failure.
+    /// The status that the peer has sent, or the status that gRPC would return for the same failure.
     pub async fn message(&mut self) -> Result<Option<R>, Status> {
         poll_fn(|context| self.poll_message(context)).await
     }
@@ -134,7 +135,8 @@ where
 
     fn poll_message(&mut self, context: &mut Context<'_>) -> Poll<Result<Option<R>, Status>> {
         loop {
-            // Frames that have arrived together are answered together.
+            // Return buffered frames before writing, so that the replies to frames that arrived together are sent
+            // together.
             if let Some(frame) = self.parse()? {
                 self.has_heard = self.has_heard || (self.is_answer)(&frame);
                 return Poll::Ready(Ok(Some(frame)));
@@ -155,7 +157,7 @@ where
     }
 
     fn probe(&mut self) -> Result<(), Status> {
-        // On a slow link, the pong may be behind one long record.
+        // On a slow link, the pong may be queued behind a long record that is still arriving.
         let is_receiving = self.has_read && !self.has_parsed;
         let pings = !self.has_heard && !is_receiving;
         (self.has_heard, self.has_read, self.has_parsed) = (false, false, false);

@@ -47,8 +47,8 @@ fn decode(bytes: &[u8]) -> Result<String, Unreadable> {
     Ok(text)
 }
 
-/// Describes any artefact of pasting from a word processor or a web page in the line at which a parser failed. The
-/// parser's own message is misleading in that case, because the line looks right.
+/// Checks the line at which a parser failed for artefacts of pasting from a word processor or a web page, and describes
+/// any that it finds. The parser's own message is misleading in that case, because the line looks right.
 #[must_use]
 pub fn pasted(text: &str, offset: usize) -> Option<String> {
     let start = text.get(..offset)?.rfind('\n').map_or(0, |end| end + 1);

@@ -1,4 +1,4 @@
-//! Makes the link between the nodes and the laboratory's own lock server slow, as `dlm fault delay` does.
+//! Delays the messages between the nodes and the lock server of the demo or benchmark, as `dlm fault delay` does.
 
 use std::fmt;
 use std::str::FromStr;
@@ -7,7 +7,7 @@ use dlm_admin::fault_injection::{self, Fault, FaultOptions, Member};
 use dlm_locks::Servers;
 use serde::{Serialize, Serializer};
 
-/// The longest one-way delay. With it, one hand-over of two glocks takes about a second.
+/// The longest one-way delay. At this delay, handing over two glocks takes about a second.
 const DELAY_MS_MAX: f64 = 100.0;
 
 /// The time by which each message between a node and the lock server is delayed, in each direction.

@@ -1,4 +1,5 @@
-//! Starts the laboratory's nodes. Their workloads load and store only through `Mapping`, and so need no userfaultfd.
+//! Starts the nodes for the demo and the benchmark. Their workloads access mapped memory only through `Mapping`, so
+//! they do not need userfaultfd.
 
 use clap::Args;
 use dlm_locks::internal::HoldRule;
@@ -24,7 +25,7 @@ pub(crate) fn start(config: NodeConfig, rule: HoldRule) -> Result<Node, NodeErro
     Ok(node)
 }
 
-/// Names the way in which such a node learns of page faults on this host.
+/// Names the mechanism by which these nodes detect page faults on this host.
 pub(crate) fn page_faults() -> &'static str {
     match fs_node::userfaultfd_available() {
         Ok(()) => "userfaultfd",

@@ -8,10 +8,12 @@ use std::time::Duration;
 use fs_node::internal::{LIVELOCK_RETRIES, LIVELOCK_TIME};
 use serde::Serialize;
 
-/// A node starves if its share is below this. gfs2's hold times alone give a share of 0.2, which is 40 ms to 200 ms.
+/// A node counts as starved if its operation count is below this fraction of the fastest node's. gfs2's hold times
+/// alone can cause a fraction of 0.2 (40 ms against 200 ms).
 const STARVATION_SHARE: f64 = 0.1;
 
-/// A node also starves if its share is below this, and an operation has taken at least [`STARVATION_WAIT`].
+/// A node also counts as starved if its fraction is below this, and an operation has taken at least
+/// [`STARVATION_WAIT`].
 const STARVATION_SHARE_AFTER_WAIT: f64 = 0.25;
 
 /// Five times gfs2's longest hold time.
@@ -23,7 +25,7 @@ const STARVATION_WAIT: Duration = Duration::from_secs(1);
 pub(crate) enum RunOutcome {
     #[default]
     Progress,
-    /// One node hardly completed an operation, while another did.
+    /// One node completed almost no operations, while another node made progress.
     Starvation,
     /// For at least half of the run, the nodes kept retrying and none completed an operation.
     Livelock,
@@ -80,7 +82,7 @@ pub(crate) struct Observed {
     pub(crate) length: Duration,
     /// See [`Stalls::total`].
     pub(crate) stalled: Duration,
-    /// The most retries of one I/O between which it transferred no byte.
+    /// The highest number of consecutive retries of one I/O that transferred no data.
     pub(crate) retries_in_a_row: u64,
     /// The slowest node's operations divided by the fastest node's.
     pub(crate) share: f64,

@@ -32,7 +32,7 @@ pub enum Access {
     Write,
 }
 
-/// An existing volume. While it is open for writing, no node on this machine has it mounted.
+/// An existing volume. While it is open for writing, no node on this host has it mounted.
 #[derive(Debug)]
 pub struct Device {
     path: PathBuf,
@@ -62,7 +62,7 @@ impl Device {
     /// replayed. Without the index, a pointer to any block of the volume is accepted.
     ///
     /// # Errors
-    /// [`VolumeError`]. Opening for writing fails as busy if the volume is mounted on this machine.
+    /// [`VolumeError`]. Opening for writing fails as busy if the volume is mounted on this host.
     pub fn find(path: &Path, access: Access) -> Result<Self, VolumeError> {
         let io = |source| VolumeError::Io {
             path: path.into(),
@@ -223,7 +223,7 @@ impl Blocks for Device {
         let (end, count) = self.last_run.get();
         let follows = (end..end + 2).contains(&number);
         let ahead = follows.then(|| self.read_run(number, (count * 4).clamp(1, RUN_MAX)));
-        // A bad sector further on must not fail this block.
+        // A bad sector in the read-ahead range must not fail the read of this block.
         let block = ahead.flatten().or_else(|| self.read_run(number, 1));
         block.ok_or(Error::Io { block: number })
     }

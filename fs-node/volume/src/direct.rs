@@ -1,4 +1,4 @@
-//! Reads and writes that bypass this machine's page cache, which knows nothing of other machines' writes.
+//! Reads and writes that bypass this host's page cache, which may be stale because other hosts write to the volume.
 
 use std::fs::File;
 use std::io;
@@ -8,7 +8,7 @@ use fs_core::limits::PAGE_BYTES;
 use rustix::fs::{AtFlags, OFlags, SeekFrom, StatxFlags, fcntl_getfl, fcntl_setfl, statx};
 use rustix::io::Errno;
 
-/// A file or block device that takes any offset, length and buffer, although `O_DIRECT` takes only whole sectors.
+/// A file or block device that accepts any offset, length and buffer, although `O_DIRECT` accepts only whole sectors.
 #[derive(Debug)]
 pub(crate) struct DirectFile {
     file: File,
@@ -16,7 +16,7 @@ pub(crate) struct DirectFile {
 }
 
 impl DirectFile {
-    /// Switches to direct I/O, unless `file` is an image on a filesystem that has none.
+    /// Switches to direct I/O, unless `file` is an image on a filesystem that does not support direct I/O.
     pub(crate) fn new(file: File) -> io::Result<Self> {
         let kind = file.metadata()?.file_type();
         let direct = || fcntl_setfl(&file, fcntl_getfl(&file)? | OFlags::DIRECT);
@@ -104,7 +104,7 @@ impl DirectFile {
     }
 }
 
-/// Returns the unit of direct I/O on a regular file: a page if its filesystem does not say.
+/// Returns the alignment for direct I/O on a regular file, or the page size if its filesystem does not report one.
 fn sector_of_image(file: &File) -> usize {
     match statx(file, c"", AtFlags::EMPTY_PATH, StatxFlags::DIOALIGN) {
         Ok(status) if status.stx_dio_offset_align > 0 => status.stx_dio_offset_align as usize,

@@ -17,7 +17,7 @@ pub use device::{Access, Device};
 pub use error::{ReportError, VolumeError};
 pub use usage::{Usage, Use};
 
-/// What our own packages share beyond the released interface. It may change in any version.
+/// Items that Glockwork's own packages share, but that are not part of the public API. They may change in any version.
 #[doc(hidden)]
 pub mod internal {
     pub use crate::mkfs::arguments::mebibytes;

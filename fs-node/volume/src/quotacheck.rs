@@ -96,7 +96,7 @@ fn correct(
     let read = system.journals.iter();
     let read = read.map(|files| Pending::read(device, files.quota));
     let mut pending: Vec<Pending> = read.collect::<Result<_, _>>().map_err(failed)?;
-    // A new quota record may need a block, which a damaged bitmap would take from a file.
+    // A new quota record may need a block. With a damaged bitmap, the allocator could pick a block that a file uses.
     let mut groups = 0..device.index().groups().len();
     let checked = groups.try_for_each(|at| device.index().check_group(device, at));
     checked.map_err(failed)?;
@@ -108,7 +108,8 @@ fn correct(
         let head = journal::look(device, &journal).map_err(failed)?;
         journal::commit(device, &journal, &head, changes, now(), LogFlags::USERSPACE)
     };
-    // Only a user's first entry in a change file counts. Erase the duplicates before it, or one would start to count.
+    // Only a user's first entry in a quota change file counts. Erase the duplicates first, because a duplicate would
+    // start to count once the first entry is erased.
     for node in &pending {
         for some in node.duplicates().chunks(Pending::ERASED_MAX) {
             let space = Space {

@@ -111,7 +111,8 @@ impl Reading {
         }
     }
 
-    /// Returns the highest rate, in ticks a microsecond, that fits both readings. It errs towards shorter pauses.
+    /// Returns the highest rate, in ticks per microsecond, that fits both readings. A rate that is too high only
+    /// underestimates pauses.
     fn rate_since(self, earlier: Self) -> f64 {
         let shortest_us = self.before_us.saturating_sub(earlier.after_us + 1).max(1);
         self.ticks.abs_diff(earlier.ticks) as f64 / shortest_us as f64
@@ -122,8 +123,8 @@ impl Reading {
 struct Meter {
     last: Reading,
     rates: [f64; INTERVALS],
-    /// Whether the counter has ever gone back. If so, it may differ between CPUs, and a step forward proves
-    /// nothing.
+    /// Whether the counter has ever gone backwards. If so, it may differ between CPUs, and a step forward does not
+    /// prove a pause.
     is_erratic: bool,
 }
 
@@ -144,7 +145,7 @@ impl Meter {
         rates[INTERVALS / 2]
     }
 
-    /// Returns how long the machine was paused since the last reading.
+    /// Returns how long the virtual machine was paused since the last reading.
     fn step(&mut self, reading: Reading) -> u64 {
         let (last, rate) = (std::mem::replace(&mut self.last, reading), self.rate());
         self.rates.rotate_right(1);

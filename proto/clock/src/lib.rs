@@ -23,7 +23,7 @@ const US_PER_S: u64 = 1_000_000;
 /// Set once both pause detectors are initialized, if the time stamp counter is not in use.
 static ONLY_RTC: AtomicBool = AtomicBool::new(false);
 
-/// Reads boot time, which the kernel's timers and other processes go by.
+/// Reads boot time (`CLOCK_BOOTTIME`), which the kernel's timers and other processes use.
 #[must_use]
 #[inline]
 pub fn boot_us() -> u64 {
@@ -46,10 +46,12 @@ pub fn holder_us() -> u64 {
     boot_us() + holder_paused_us()
 }
 
-/// Returns the length of all pauses that either clock has shown to this process.
+/// Returns the total length of the pauses that the time stamp counter or the real-time clock has detected in this
+/// process.
 ///
-/// The real-time clock shows a pause slightly late and only to the second. A holder that uses it at worst gives up a
-/// lease early. A grantor would revoke a lease early, so it must not use this.
+/// The real-time clock detects a pause slightly late, and only to the second. At worst, a lease holder that uses this
+/// value gives up its lease early, which is safe. A grantor would revoke a lease early, so it must not use this
+/// function.
 #[must_use]
 #[inline]
 pub fn holder_paused_us() -> u64 {
@@ -71,7 +73,7 @@ fn both_paused_us() -> u64 {
     counter::paused_us() + rtc::paused_us()
 }
 
-/// Returns whether [`holder_us`] can jump ahead of boot time on this machine. Kernel timers do not notice such a jump.
+/// Returns whether [`holder_us`] can jump ahead of boot time on this host. Kernel timers do not notice such a jump.
 #[must_use]
 pub fn can_jump() -> bool {
     counter::is_watched() || rtc::is_watched() || skip::is_watched()

@@ -1,8 +1,9 @@
-//! Lets a test end a lease in a debug build, by moving the holder's clock forward as a hypervisor's pause does. A
-//! release build cannot skip.
+//! Lets a test expire a lease by moving the lease holder's clock forward, as a hypervisor's pause does. This works only
+//! in debug builds.
 //!
-//! `GLOCKWORK_SKIP` names a file, whose length counts as milliseconds. Every reading of the clock looks at it, so a skip
-//! reaches all threads at once, also those of a stopped process.
+//! The environment variable `GLOCKWORK_SKIP` names a file. The file's size in bytes is added to the clock as
+//! milliseconds. Every reading of the clock checks the file, so all threads see a jump at once, even in a process that
+//! was stopped at the time.
 
 use std::path::PathBuf;
 use std::sync::LazyLock;

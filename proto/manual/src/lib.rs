@@ -85,7 +85,7 @@ pub fn manual(
     found.ok_or(ManualError::NoCommand { program, name })
 }
 
-/// Adds a command and those within it, under the titles of their pages.
+/// Adds a command and its subcommands to `pages`, each with the title of its page.
 fn list<'a>(command: &'a Command, title: String, pages: &mut Vec<(String, &'a Command)>) {
     pages.push((title.clone(), command));
     for inner in command.get_subcommands().filter(|it| !it.is_hide_set()) {

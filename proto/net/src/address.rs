@@ -1,6 +1,6 @@
 //! Parses, resolves and connects to addresses, including link-local ones with a zone: `[fe80::1%eth0]:7170`.
 //!
-//! A zone names an interface of one machine and means nothing on another (RFC 4007, section 6). Servers and nodes
+//! A zone names an interface of one host and means nothing on another host (RFC 4007, section 6). Servers and nodes
 //! still send each other such addresses, so a process replaces the zone with one that its own user has configured.
 
 use std::io;
@@ -17,13 +17,13 @@ use tokio::time::timeout;
 
 use crate::resolver;
 
-/// The addresses with a zone that the user gave. Global, because interfaces belong to the machine.
+/// The addresses with a zone that the user gave. The list is global, because interfaces belong to the host.
 static GIVEN: Mutex<Vec<(Ipv6Addr, String)>> = Mutex::new(Vec::new());
 
 /// Enough for all servers of several clusters. The oldest address is forgotten first.
 const GIVEN_MAX: usize = 256;
 
-/// How long one address of a host is tried alone before the next is tried beside it (RFC 8305, section 5).
+/// How long a connection attempt runs before the host's next address is tried in parallel (RFC 8305, section 5).
 const HEAD_START: Duration = Duration::from_millis(250);
 
 /// Parses an address to listen on.
@@ -84,7 +84,7 @@ pub fn certified_host(endpoint: &str) -> &str {
     host.split_once('%').map_or(host, |(ip, _)| ip)
 }
 
-/// Notes that the user of this process gave `endpoint`, so that its zone, if any, is one of this machine.
+/// Records that the user of this process gave `endpoint`, which means that its zone, if any, is valid on this host.
 pub fn note_zone(endpoint: &str) {
     let Some((ip, Some(zone))) = split(endpoint).and_then(|(host, _)| ipv6(host)) else {
         return;
@@ -97,7 +97,7 @@ pub fn note_zone(endpoint: &str) {
     }
 }
 
-/// Chooses the zone for an address that may come from another machine: the closest match among the zones that the user
+/// Chooses the zone for an address that may come from another host: the closest match among the zones that the user
 /// gave.
 fn local_zone<'a>(
     given: &'a [(Ipv6Addr, String)],
@@ -143,16 +143,17 @@ async fn resolve(host: &str, port: u16) -> io::Result<Vec<SocketAddr>> {
     ])
 }
 
-/// The largest TCP segment of our connections: the size that IPv4 assumes of any path (RFC 9293, section 3.7.1).
+/// The maximum TCP segment size of our connections. IPv4 assumes that any path supports this size (RFC 9293, section
+/// 3.7.1).
 ///
-/// A link whose MTU is too small drops large packets without a word. Heartbeats would pass it, and work would hang.
-/// Most of our messages are smaller than this anyway.
+/// A link whose MTU is too small may drop large packets without reporting it. Heartbeats would still get through, while
+/// larger messages would hang. Most of our messages are smaller than this limit anyway.
 const SEGMENT_BYTES_MAX: u32 = 536;
 
-/// Connects to whichever address of `host` answers first. Both ends then send only small packets.
+/// Connects to whichever address of `host` responds first. Both ends then send only small packets.
 ///
 /// # Errors
-/// The resolver's, or that of the last address.
+/// The resolver's error, or the connection error for the last address.
 pub async fn connect(host: &str, port: u16) -> io::Result<TcpStream> {
     connect_with(host, port, Some(SEGMENT_BYTES_MAX)).await
 }
@@ -169,7 +170,7 @@ async fn open(address: SocketAddr, segment_bytes_max: Option<u32>) -> io::Result
         SocketAddr::V6(_) => TcpSocket::new_v6()?,
     };
     if let Some(bytes) = segment_bytes_max.filter(|_| !address.ip().is_loopback()) {
-        // The handshake announces it to the other end (tcp(7), TCP_MAXSEG).
+        // The TCP handshake announces this limit to the other end (tcp(7), TCP_MAXSEG).
         SockRef::from(&socket).set_tcp_mss(bytes)?;
     }
     socket.connect(address).await
@@ -181,7 +182,7 @@ async fn connect_with(
     segment_bytes_max: Option<u32>,
 ) -> io::Result<TcpStream> {
     let mut addresses = resolve(host, port).await?;
-    // If one family is not routed, the second attempt already uses the other.
+    // Try the other address family second, in case the first family has no route.
     let is_other = |each: &SocketAddr| each.is_ipv4() != addresses[0].is_ipv4();
     if let Some(other) = addresses.iter().position(is_other) {
         addresses.swap(1, other);

@@ -1,9 +1,9 @@
-//! Opens connections for gRPC, and reports the cause if the peer has the wrong protocol or rejects a certificate.
-//! Also opens *plain links*: connections to the same port that carry a lock session's messages without HTTP/2.
+//! Opens connections for gRPC, and reports the cause if the peer has the wrong protocol or rejects a certificate. Also
+//! opens *plain links*: connections to the same port that carry a lock session's messages without HTTP/2.
 //!
-//! The dialer opens HTTP/2 itself and waits for the answer. That costs a round trip per connection, but is the only
-//! reliable way to learn the cause: in TLS 1.3 a client learns that its certificate was refused only when it reads, and
-//! once hyper has the connection, calls fail with whichever error comes first.
+//! In TLS 1.3, a client learns that its certificate was refused only when it reads. Once hyper has the connection,
+//! calls fail with whichever error comes first, which may hide the cause. So the dialer sends the HTTP/2 preface itself
+//! and waits for the response. This costs a round trip per connection, but is the only reliable way to learn the cause.
 
 use std::io;
 use std::pin::Pin;
@@ -87,8 +87,8 @@ impl Dialer {
         })
     }
 
-    /// Limits how long TCP may take to connect, how long the other side may be silent before it is probed, and how
-    /// long it then has to answer.
+    /// Sets three timeouts: for the TCP connection (`connect`), for the idle time before a keepalive probe is sent
+    /// (`silence`), and for the reply to the probe (`probe`).
     #[must_use]
     pub fn timeouts(mut self, connect: Duration, silence: Duration, probe: Duration) -> Self {
         self.connect_max = connect;
@@ -101,8 +101,9 @@ impl Dialer {
         self
     }
 
-    /// Leaves the frequent probes to TCP, within the limits of [`Self::timeouts`], and probes the program at the other
-    /// end only after `silence`. The other side's kernel answers TCP, so idle connections cost that program little.
+    /// Uses TCP keepalives for the frequent probes, within the limits of [`Self::timeouts`], and sends an HTTP/2 ping
+    /// only after `silence`. The peer's kernel replies to TCP keepalives, so idle connections cost the peer's process
+    /// little.
     #[must_use]
     pub fn probed_by_tcp(mut self, silence: Duration) -> Self {
         self.target = self.target.http2_keep_alive_interval(silence);
@@ -117,7 +118,8 @@ impl Dialer {
         })
     }
 
-    /// Marks the connections as coming from a lock server. Another server accepts those even if it is full of clients.
+    /// Marks the connections as coming from a lock server. Another server accepts them even if it has reached its limit
+    /// on client connections.
     #[must_use]
     pub const fn between_servers(mut self) -> Self {
         self.from_server = true;
@@ -142,14 +144,14 @@ impl Dialer {
         self
     }
 
-    /// Returns a channel that connects when it is used. Every channel connects again after a failure.
+    /// Returns a channel that connects when it is first used. Every channel reconnects after a failure.
     #[must_use]
     pub fn connect_lazy(&self) -> Channel {
         self.channel(None)
     }
 
-    /// Returns a channel once TCP has connected, even if the program there is stopped. Other failures show in the
-    /// first call.
+    /// Returns a channel once TCP has connected, even if the peer's process is stopped. The first RPC reports any other
+    /// failure.
     ///
     /// # Errors
     /// If nothing listens at the address.
@@ -183,18 +185,19 @@ impl Dialer {
     }
 
     async fn socket(&self) -> io::Result<Box<dyn Io>> {
-        // A slow resolver says nothing about the host, so the first lookup has only the resolver's own limits.
+        // A slow resolver does not mean that the host is down, so only the resolver's own timeouts apply to the first
+        // lookup.
         if address::ipv6(&self.host).is_none() {
             resolver::learn(&self.host).await?;
         }
         timeout(self.connect_max, (self.open)(self.host.clone(), self.port)).await?
     }
 
-    /// Opens a plain link. Returns `None` if the peer answers with anything else, so that the caller can fall back to
-    /// gRPC, which reports the cause.
+    /// Opens a plain link. Returns `None` if the peer responds with anything but the link's preface, so that the caller
+    /// can fall back to gRPC, which reports the cause.
     ///
     /// # Errors
-    /// If nothing listens at the address, or it does not answer in time.
+    /// If nothing listens at the address, or the peer does not respond in time.
     pub fn link(&self) -> Pin<Box<dyn Future<Output = io::Result<Option<Socket>>> + Send + '_>> {
         Box::pin(async move {
             let io = self.socket().await?;
@@ -263,7 +266,8 @@ fn boxed<S: Io, F: Future<Output = io::Result<S>> + Send + 'static>(
     })
 }
 
-/// Returns the frames before the acknowledgement of our settings. hyper did not send those, so it must not see it.
+/// Returns the frames that precede the acknowledgement of our settings. hyper did not send these settings, so it must
+/// not see the acknowledgement.
 async fn until_acknowledged(socket: &mut Socket) -> io::Result<Vec<u8>> {
     let mut frames = Vec::new();
     loop {

@@ -21,8 +21,9 @@ pub(crate) const ACK: u8 = 1;
 /// The start of a full server's GOAWAY payload: no stream was handled, and the code is `ENHANCE_YOUR_CALM`.
 pub(crate) const OVERLOADED: [u8; 8] = [0, 0, 0, 0, 0, 0, 0, 11];
 
-/// The setting with which a lock server asks another for one of the file descriptors reserved for servers, and to be
-/// read ahead of clients. It grants no other rights. A peer ignores settings that it does not know (section 6.5.2).
+/// The HTTP/2 setting with which a lock server asks another server for one of the file descriptors reserved for
+/// servers, and for its messages to be read before those of clients. It grants no other permissions. A peer ignores
+/// settings that it does not know (section 6.5.2).
 const FROM_SERVER: [u8; 6] = [0xf7, 0x17, 0, 0, 0, 1];
 
 /// A TLS record with the fatal alert `unexpected_message` (RFC 8446, section 6).
@@ -76,7 +77,7 @@ impl Protocol {
             b"PRI " | [0, _, _, SETTINGS] => Self::Http2,
             [21 | 22, 3, ..] => Self::Tls,
             b"SSH-" => Self::Ssh,
-            // Some web servers answer what they cannot parse with a bare page.
+            // Some web servers respond to a request that they cannot parse with an HTML page that has no HTTP header.
             b"HTTP" | b"<!DO" | b"<htm" | b"GET " | b"HEAD" | b"POST" | b"PUT " => Self::Http1,
             _ => Self::Unknown,
         }

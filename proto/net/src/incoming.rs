@@ -1,5 +1,5 @@
-//! The connections of a gRPC port: each is checked for its protocol and certificate, and refused with a reason.
-//! The port may also accept *plain links*, which carry a lock session's messages without HTTP/2.
+//! Accepts the connections of a gRPC port. It checks each connection's protocol and certificate, and tells a refused
+//! caller the reason. The port may also accept *plain links*, which carry a lock session's messages without HTTP/2.
 
 use std::convert::Infallible;
 use std::pin::Pin;
@@ -23,7 +23,8 @@ use crate::pacing::Turns;
 use crate::socket::{Io, Socket, dismiss};
 use crate::tls::{Credentials, cause};
 
-/// How many new connections proceed in one round of the event loop. Small, so that established clients come first.
+/// How many new connections proceed in one iteration of the event loop. The number is small, so that established
+/// clients have priority.
 const OPENINGS_AT_ONCE: usize = 2;
 
 /// How long a caller over its connection limit may take to send its preface. Short, because it occupies a spare file
@@ -57,7 +58,7 @@ pub struct Incoming<S: Connected> {
     listener: Listener,
     tls: Option<Credentials>,
     wrap: Box<dyn Fn(TcpStream) -> S + Send>,
-    /// Takes the connections that open a plain link. Without it, they fail as bad HTTP/2.
+    /// The handler for connections that open a plain link. Without a handler, they fail as invalid HTTP/2.
     links: Option<Links<S::ConnectInfo>>,
     /// A task for each connection that is still in its handshake or preface.
     opening: JoinSet<Option<Accepted<S::ConnectInfo>>>,
@@ -177,7 +178,7 @@ enum Failure {
     Refused {
         why: String,
         io: Box<dyn Io>,
-        /// Bytes from which the caller can tell the cause.
+        /// The response that tells the caller the cause.
         answer: Vec<u8>,
     },
 }

@@ -1,8 +1,8 @@
-//! Connections, for servers and clients alike: everything between an address and the first gRPC call.
+//! Sets up connections for servers and clients: everything between an address and the first gRPC call.
 //!
-//! tonic can make connections itself, but it reads certificates only once, retries a failed `accept` without a
-//! pause, and reports a wrong port or a refused certificate as a broken pipe. So [`Incoming`] and [`Dialer`] hand
-//! it connections that are already known to work.
+//! tonic can make connections itself, but it reads certificates only once, retries a failed `accept` without a pause,
+//! and reports a wrong port or a refused certificate as a broken pipe. So [`Incoming`] and [`Dialer`] hand it
+//! connections that are already known to work.
 
 pub mod address;
 pub mod files;
@@ -30,7 +30,7 @@ pub use listener::{Arrival, Listener, Port};
 pub use pacing::{Paced, Turns};
 pub use socket::Io;
 
-/// What our own packages share beyond the released interface. It may change in any version.
+/// Items that Glockwork's own packages share, but that are not part of the public API. They may change in any version.
 #[doc(hidden)]
 pub mod internal {
     pub use crate::tls::cluster::TrustedCluster;

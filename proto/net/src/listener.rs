@@ -58,7 +58,7 @@ pub struct Listener {
     pub(crate) has_tls: bool,
     /// Whether the kernel can report the user id of a local caller.
     finds_users: bool,
-    /// The port's own limit on connections, and those that count against it.
+    /// The port's own limit on connections, and the connections that count against it.
     bound: Option<(u64, Places)>,
     pause: Option<Pin<Box<Sleep>>>,
     log: Bounded,
@@ -80,8 +80,8 @@ impl Listener {
     /// Takes over a socket that listens.
     #[must_use]
     pub fn new(socket: TcpListener, port: Port) -> Self {
-        // Asks for the longest backlog that the kernel allows: a caller that finds it full tries again only after a
-        // second. If this fails, the backlog stays as it is.
+        // Ask for the longest backlog that the kernel allows, because a caller that finds it full retries only after a
+        // second. If this call fails, the backlog stays as it is.
         let _ = rustix::net::listen(&socket, i32::MAX);
         Self {
             finds_users: socket.local_addr().is_ok_and(user::can_find_quickly),
@@ -122,8 +122,8 @@ impl Listener {
                             continue;
                         }
                     };
-                    // Otherwise an answer can wait 40 ms for the acknowledgement of the one before. It only fails
-                    // on a dead socket, which the first read reports.
+                    // With Nagle's algorithm, a reply can wait 40 ms for the acknowledgement of the previous reply.
+                    // This call fails only on a dead socket, which the first read reports.
                     let _ = socket.set_nodelay(true);
                     let (port, log) = (self.port, self.log.clone());
                     return Poll::Ready(Arrival {
@@ -173,7 +173,7 @@ impl Listener {
         }
     }
 
-    /// Tells the caller and the log why the connection ends, without waiting for anything.
+    /// Sends the reason for closing the connection to the caller and to the log, without blocking.
     fn turn_away(&self, socket: &TcpStream, remote: SocketAddr, why: &str) {
         self.log.refused(remote, why);
         let words = match self.port {
@@ -194,8 +194,8 @@ impl Listener {
 }
 
 impl Arrival {
-    /// Returns the socket, unless the caller is silent or uses another protocol than HTTP. In that case, reports the
-    /// reason to the caller and the log. Keep the permit as long as the socket.
+    /// Returns the socket, unless the caller sends nothing or uses a protocol other than HTTP. In that case, reports
+    /// the reason to the caller and the log. Keep the permit as long as the socket.
     pub async fn http(mut self) -> Option<(TcpStream, Permit)> {
         let mut first = [0; Protocol::BYTES];
         let peeked = timeout(OPENING_MAX, self.socket.peek(&mut first)).await;

@@ -1,20 +1,22 @@
-//! Divides a number of connections among users and hosts, so that none of them can shut out the others.
+//! Divides a limited number of connections among users and hosts, so that none of them can lock out the others.
 //!
-//! A *place* is room for one connection, and a *party* is a user or host. A fixed quota would be too small for a
-//! benchmark, or too large for several untrusted parties. So a party's limit depends on how many places are still free:
+//! A *place* is the capacity for one connection, and a *party* is a local user or a remote host. A fixed quota per
+//! party would be too small for a benchmark, or too large for several untrusted parties. So a party's limit depends on
+//! how many places are still free:
 //!
-//! | places | go to |
+//! | places | available to |
 //! |---|---|
-//! | seven eighths | any party, but an untrusted one gets at most seven eighths of what the others have left |
-//! | the next sixteenth | parties that have only a few |
-//! | the last sixteenth | root and the process's own user, if they have only a few |
+//! | the first seven eighths | any party; an untrusted party gets at most seven eighths of what the others have left |
+//! | the next sixteenth | parties that have only a few connections |
+//! | the last sixteenth | root and the process's own user, if they have only a few connections |
 
 use std::collections::BTreeMap;
 use std::fmt;
 use std::net::IpAddr;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-/// A party has only a few connections if it has less than a 128th of the places, within these bounds.
+/// A party counts as having only a few connections if it has less than 1/128 of the places. The threshold is clamped to
+/// these bounds.
 const FEW_MIN: u64 = 4;
 const FEW_MAX: u64 = 32;
 
@@ -23,7 +25,7 @@ const FEW_MAX: u64 = 32;
 pub(crate) enum Party {
     /// Root or the process's own user, at one of the host's addresses.
     Trusted(IpAddr),
-    /// Another user of this host, who could choose among millions of addresses.
+    /// Another user of this host. It is identified by its user id, because it could connect from millions of addresses.
     User(u32),
     /// Local users whom the kernel does not identify.
     Unnamed,
@@ -40,7 +42,7 @@ impl fmt::Display for Party {
     }
 }
 
-/// The places that are taken. Clones share them.
+/// The count of open connections for each party. Clones share the counts.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Places(Arc<Mutex<Taken>>);
 
@@ -74,7 +76,7 @@ impl Places {
     }
 }
 
-/// A place, which is free again when this is dropped.
+/// Counts one connection as open until it is dropped.
 #[derive(Debug)]
 pub(crate) struct Place(Places, Party);
 

@@ -1,7 +1,7 @@
 //! Resolves host names, and caches their last known addresses.
 //!
-//! If the first name server is silent, each lookup takes five seconds, which is a whole lease. So a connection waits
-//! for the resolver only if the process has never had an answer for that name.
+//! If the first name server does not respond, each lookup takes five seconds, which is as long as a lease. So a
+//! connection waits for the resolver only if the process has never resolved that name before.
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr, ToSocketAddrs};
@@ -22,7 +22,7 @@ static HOSTS: Mutex<BTreeMap<String, watch::Sender<Host>>> = Mutex::new(BTreeMap
 
 #[derive(Default)]
 struct Host {
-    /// The last non-empty answer, with port 0. A failed lookup does not change it.
+    /// The last non-empty result of a lookup, with port 0. A failed lookup does not change it.
     addresses: Vec<SocketAddr>,
     failure: String,
     is_looking: bool,

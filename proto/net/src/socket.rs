@@ -11,7 +11,7 @@ use tokio::time::timeout;
 use crate::greeting::HEADER_BYTES;
 use crate::pacing::Paced;
 
-/// How long a refused caller has to read why.
+/// How long a refused caller has to read the reason.
 const LINGER_MAX: Duration = Duration::from_millis(250);
 
 /// A stream of bytes in both directions.
@@ -38,7 +38,7 @@ pub struct Socket<T = ()> {
     pub(crate) read_ahead: Vec<u8>,
     /// How many of the bytes that the library writes first we have already sent.
     pub(crate) written_ahead: usize,
-    /// The first bytes that arrived: they tell the protocol if the library fails.
+    /// The first bytes that arrived. If the library fails, they identify the peer's protocol.
     pub(crate) first: Vec<u8>,
     /// Set if reads are throttled, so that many clients cannot delay the traffic between lock servers.
     pub(crate) paced: Option<Paced<()>>,

@@ -1,6 +1,6 @@
 //! Finds the local user at the other end of a TCP connection.
 //!
-//! Once no process has a socket open, the kernel reports it as root's, with inode 0. Any user could pass for root by
+//! Once no process has a socket open, the kernel reports it as root's, with inode 0. Any user could impersonate root by
 //! sending a request and closing at once, so the user of such a socket counts as unknown.
 
 use std::fs::File;
@@ -34,13 +34,13 @@ struct Entry {
 
 impl Entry {
     /// Returns the socket's user, unless the socket is closed or is a listener. If the kernel does not find the
-    /// requested connection, it answers with a listener at the same port, which says nothing about the caller.
+    /// requested connection, it returns a listener at the same port, which says nothing about the caller.
     fn user(self) -> Option<u32> {
         (self.inode != 0 && self.state != TCP_LISTEN).then_some(self.user)
     }
 }
 
-/// Returns whether either end has a loopback address. A local caller can bind its end to any address of the machine.
+/// Returns whether either end has a loopback address. A local caller can bind its end to any address of the host.
 #[must_use]
 pub fn is_on_loopback(local: SocketAddr, remote: SocketAddr) -> bool {
     [local, remote]
@@ -54,8 +54,8 @@ pub fn is_trusted(user: u32) -> bool {
     user == 0 || user == geteuid().as_raw()
 }
 
-/// Finds the user who has connected from `remote` to `local`, if that socket is on this machine and still open. This
-/// blocks: if the kernel or a sandbox does not allow a direct query, it reads the list of all sockets.
+/// Finds the user who has connected from `remote` to `local`, if that socket is on this host and still open. This
+/// function may block: if the kernel or a sandbox does not allow a direct query, it reads the list of all sockets.
 #[must_use]
 pub fn find(local: SocketAddr, remote: SocketAddr) -> Option<u32> {
     let search_tables = || {
@@ -70,8 +70,8 @@ pub(crate) fn find_quickly(local: SocketAddr, remote: SocketAddr) -> Option<u32>
     query_socket(remote, local)?.user()
 }
 
-/// Returns whether the kernel answers such queries, by asking about our own listener. A kernel without the module
-/// `tcp_diag` would try to load it for each query.
+/// Returns whether the kernel supports netlink socket queries, by asking about our own listener. A kernel without the
+/// module `tcp_diag` would try to load the module for each query.
 pub(crate) fn can_find_quickly(listener: SocketAddr) -> bool {
     let mut nobody = listener;
     nobody.set_port(0);
@@ -110,7 +110,7 @@ fn query_socket(own: SocketAddr, peer: SocketAddr) -> Option<Entry> {
     ];
     let (kind, protocol) = (SocketType::DGRAM, Some(netlink::SOCK_DIAG));
     let kernel = socket_with(AddressFamily::NETLINK, kind, SocketFlags::CLOEXEC, protocol).ok()?;
-    // The kernel has answered when this returns.
+    // The kernel's reply is ready when this call returns.
     send(&kernel, &request.concat(), SendFlags::DONTWAIT).ok()?;
     let mut reply = [0; INODE_AT + 4];
     let (bytes, _) = recv(&kernel, &mut reply[..], RecvFlags::DONTWAIT).ok()?;
@@ -149,7 +149,7 @@ fn search(table: &str, own: SocketAddr, peer: SocketAddr) -> Option<u32> {
     })
 }
 
-/// Parses `0100007F:1C02`: the address is printed as words in the machine's byte order.
+/// Parses `0100007F:1C02`: the address is printed as words in host byte order.
 fn parse_address(end: &str) -> Option<(IpAddr, u16)> {
     let (words, port) = end.split_once(':')?;
     let mut bytes = Vec::new();

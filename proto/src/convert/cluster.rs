@@ -166,7 +166,7 @@ pub fn call(wire: wire::CallAsked) -> Result<Call, WireError> {
     })
 }
 
-/// Decodes the answer to a relayed call.
+/// Decodes the reply to a relayed call.
 pub fn call_answer(wire: wire::CallAnswered) -> Result<CallAnswer, WireError> {
     use wire::call_answered::Kind;
 

@@ -1,4 +1,5 @@
-//! Decodes the messages of the fault injection service, with which tests cut or delay a lock server's network links.
+//! Decodes the messages of the fault injection service, with which tests partition or delay a lock server's network
+//! links.
 
 use dlm_core::ServerId;
 

@@ -1,5 +1,5 @@
 //! Decodes a server's part of the lock graph (who holds and who waits), and a reply's *coverage*: the slots that were
-//! read, and the servers that did not answer. Resources are hashed into 256 slots, each of which one server masters.
+//! read, and the servers that did not reply. Resources are hashed into 256 slots, each of which one server masters.
 
 use dlm_core::deadlock::{LockView, ResourceView};
 use dlm_core::{Epoch, LockId, LockspaceId, Owner, RequestFlags, ServerId, SessionId, Tick};

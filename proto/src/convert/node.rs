@@ -1,6 +1,6 @@
 //! Decodes the protobuf messages of a filesystem node's control service: its status, quotas, injected disk faults and
-//! *workloads*, the I/O stress tests that `dlm workload` runs. A workload's result has counts and latencies (the
-//! *tally*), and the contents that the written pages may have (the *ledgers*).
+//! *workloads*, the I/O stress tests that `dlm workload` runs. A workload's result has counts and latencies (`Tally`),
+//! and the expected contents of the written pages (`WorkloadLedger`).
 
 use dlm_core::SessionId;
 

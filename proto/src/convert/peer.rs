@@ -1,8 +1,8 @@
-//! Decodes the protobuf messages between lock servers: the introductions with which they find or found their cluster,
+//! Decodes the protobuf messages between lock servers: the introductions with which they join or create their cluster,
 //! Raft traffic, lease renewals, relayed client calls, proposals to the leader, and moves of slots.
 //!
-//! A *slot* is a shard of the lock table. It moves to another server as an *image*, a copy of its table in chunks,
-//! and a *ledger*, the replies that its sessions may not have received.
+//! A *slot* is a shard of the lock table. When it moves to another server, two things are sent: a copy of its table in
+//! chunks (`image`), and its reply cache (`ledger`), which holds the replies that sessions may not have received.
 
 use std::collections::BTreeMap;
 

@@ -1,5 +1,6 @@
-//! Decodes what client sessions report for inspection tools, and the servers' replies that pass it on: their glocks
-//! (cluster locks that a client caches), the tasks that hold or await those, and cache counters.
+//! Decodes what client sessions report for inspection tools, and the servers' replies that forward these reports. A
+//! session reports its glocks (cluster locks that a client caches), the tasks that hold or wait for them, and its cache
+//! counters.
 
 use dlm_core::deadlock::{GlockReport, HolderReport};
 use dlm_core::{LockspaceId, Owner, SessionId};

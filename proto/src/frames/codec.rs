@@ -11,7 +11,7 @@ use tonic::codec::{Codec, DecodeBuf, Decoder, EncodeBuf, Encoder};
 
 use super::{Frame, FrameError};
 
-/// Writes frames of one kind, and reads those of the other.
+/// Writes frames of type `W`, and reads frames of type `R`.
 pub struct FrameCodec<W, R>(PhantomData<(W, R)>);
 
 impl<W, R> Default for FrameCodec<W, R> {

@@ -1,4 +1,5 @@
-//! What a filesystem node reports of the programs and files behind its locks. All of it is only for display.
+//! What a filesystem node reports about the programs that use its locks, and about the locked files. This information
+//! is used only for display.
 
 use std::collections::BTreeMap;
 
@@ -10,9 +11,9 @@ pub const FIRST_PROGRAM: Owner = Owner(1 << 52);
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Details {
-    /// The host's name, after which `dlm lock` names its session.
+    /// The host's name, which `dlm lock` also uses in its session's name.
     pub host: Option<String>,
-    /// Is equal for mounts whose process ids mean the same.
+    /// An identifier that is equal for mounts in which a process id refers to the same process.
     pub machine: Option<String>,
     /// The tasks that use glocks.
     pub tasks: BTreeMap<Owner, Program>,
@@ -21,13 +22,13 @@ pub struct Details {
     /// The thread that has asked for each owner's file lock.
     pub threads: BTreeMap<Owner, u32>,
     pub processes: BTreeMap<u32, Process>,
-    /// By inode number.
+    /// The paths of files, by inode number.
     pub paths: BTreeMap<u64, String>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Program {
-    /// As the node has sent it, such as `sqlite3[812]`.
+    /// The text as the node has sent it, such as `sqlite3[812]`.
     pub label: String,
     pub name: String,
     pub process: Option<u32>,
@@ -36,13 +37,13 @@ pub struct Program {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Process {
     pub kind: ProcessKind,
-    /// The child that it seems to wait for.
+    /// The child process that this process seems to wait for.
     pub child: Option<u32>,
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum ProcessKind {
-    /// Does nothing else while it waits.
+    /// A process that does nothing else while it waits.
     Single,
     /// A `dlm` command.
     Dlm,

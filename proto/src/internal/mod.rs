@@ -10,11 +10,11 @@ pub mod relay;
 /// a running server. Its view of the cluster is then stale or partial.
 pub const CONNECTED: &str = "glockwork.connected";
 
-/// Begins a server's warning about an injected fault. All servers have the same faults.
+/// The prefix of a server's warning about an injected fault. All servers have the same faults.
 pub const INJECTED: &str = "injected fault";
 
-/// Begins the leader's line about the progress of a replay.
+/// The prefix of the leader's message about the progress of a journal replay.
 pub const REPLAY_OF: &str = "the replay of the journal of";
 
-/// Begins a server's warning about its fence.
+/// The prefix of a server's warning that fencing would fail.
 pub const FENCE_FAILS: &str = "a fence would fail";

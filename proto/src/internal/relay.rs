@@ -1,6 +1,8 @@
-//! The path of a gRPC request that one lock server relays to another: `/glockwork.v1.Relay/TARGET/SESSION`, and then
-//! the method's usual path. A server that cannot relay does not know that service, whereas it would ignore a header
-//! and take the request for its own.
+//! The path of a gRPC request that one lock server relays to another: `/glockwork.v1.Relay/TARGET/SESSION`, followed by
+//! the method's usual path.
+//!
+//! If the target were in a header, a server that cannot relay would ignore the header and handle the request itself.
+//! With the target in the path, such a server rejects the request as an unknown service.
 
 use dlm_core::cluster::Endpoint;
 use percent_encoding::{NON_ALPHANUMERIC, percent_decode_str, utf8_percent_encode};
@@ -12,7 +14,7 @@ pub const SERVICE: &str = "glockwork.v1.Relay";
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct RelayPath {
-    /// The server that is meant, by its address in the slot map.
+    /// The destination server, identified by its address in the slot map.
     pub target: Endpoint,
     /// The caller's session, only for fault injection.
     pub session: Option<Name>,

@@ -1,6 +1,6 @@
 //! The parameters, progress reports and results of a *workload*: an I/O stress test that `dlm workload` runs on several
-//! filesystem nodes at once. Tasks write *stamps* (words that identify the write) into pages, and keep a *ledger* of
-//! what each page may contain. A *witness* task on each node checks that a lock is exclusive.
+//! filesystem nodes at once. Tasks write *stamps* (words that identify the write) into pages, and record each page's
+//! expected contents (`WorkloadLedger`). A *witness* task on each node checks that a lock is exclusive.
 
 use std::fmt;
 use std::str::FromStr;
@@ -21,8 +21,8 @@ pub const WORKLOAD_FILES_MAX: usize = 256;
 pub const WORKLOAD_PAGES_MAX: usize = 1024;
 /// The maximum number of pages in one task's part of a file (64 MiB). A task has memory for two parts.
 pub const PART_PAGES_MAX: usize = 1 << 14;
-/// The maximum number of pages that a node's tasks write across all files. Their expected contents (the
-/// *ledgers*) must fit into one message.
+/// The maximum number of pages that a node's tasks write across all files. The expected contents of these pages must
+/// fit into one message.
 pub const LEDGER_PAGES_MAX: usize = 1 << 20;
 
 /// Which operations a workload is made of.
@@ -104,8 +104,8 @@ pub enum Policy {
     Block,
     /// The policy of gfs2 since Linux 5.16: disables page faults while it holds the file's lock.
     Nofault,
-    /// The policy proposed for gfs2 in May 2023: tries a lock that is out of order, and on failure retakes all in
-    /// order.
+    /// The policy proposed for gfs2 in May 2023: uses a trylock for a lock that is out of order. If the trylock fails,
+    /// it releases all locks and takes them again in order.
     TryCycle,
     /// Locks in the order of inode numbers.
     Ordered,
@@ -197,20 +197,21 @@ pub struct WorkloadResult {
     pub ledgers: Vec<WorkloadLedger>,
     /// The longest time in which no operation ended, in microseconds.
     pub stall_us: u64,
-    /// When that began, in microseconds from the start.
+    /// When the longest stall began, in microseconds from the start.
     pub stall_at_us: u64,
     /// The findings of the witness task.
     pub witness: Witnessed,
 }
 
-/// The result of the witness's check: nodes take a lock in turn, and each writes its fencing token to a shared file.
+/// The result of the mutual exclusion check, in which the nodes repeatedly take the same lock, and each holder writes
+/// its fencing token to a shared file.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Witnessed {
-    /// The number of turns.
+    /// How many times the lock was granted.
     pub grants: u64,
-    /// Turns in which another holder intruded, or had already written a later token.
+    /// Grants during which another holder wrote to the file, or before which another holder had written a later token.
     pub violations: Errors,
-    /// The longest time without a turn, in microseconds.
+    /// The longest time without a grant, in microseconds.
     pub stall_us: u64,
 }
 
@@ -223,8 +224,7 @@ pub struct Legal {
     pub attempted: u64,
 }
 
-/// A task's expected state (its *ledger*): the expected contents of the pages that only this task writes, by file and
-/// then by page.
+/// The expected contents of the pages that only one task writes, by file and then by page.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename = "Ledger", expecting = "struct Ledger")]
 pub struct WorkloadLedger {

@@ -1,6 +1,6 @@
 //! Upper bounds on the protobuf size of messages between lock servers, in bytes. A sender uses them to fill a batch of
-//! messages without encoding them first. A *slot* is a share of the resources. If it moves to another server, its lock
-//! table travels as an *image*, with a *ledger* of the replies that sessions may have missed.
+//! messages without encoding them first. A *slot* is a shard of the resources. If it moves to another server, a copy of
+//! its lock table (`image`) is sent, together with a cache of the replies that sessions may have missed (`ledger`).
 //!
 //! A number takes up to ten bytes, or five if it has 32 bits, and its tag takes one. The constants here are larger than
 //! necessary, and a test checks them against encoded messages.
@@ -17,13 +17,13 @@ const OVERHEAD: usize = 96;
 /// A client's call that a server relays to the leader: a session's or lockspace's name, nonces and options.
 const CALL: usize = 256;
 
-/// A proposal to the leader. The largest of fixed size announces a server's start, with its two addresses.
+/// A proposal to the leader. The largest fixed-size proposal announces a server's start, with its two addresses.
 const PROPOSAL: usize = 640;
 
-/// The fixed part of the answer to a call: at most the leader's address, or a refusal.
+/// The fixed part of the reply to a call: at most the leader's address, or a refusal.
 const ANSWER: usize = 320;
 
-/// An order to replay a dead session's journal: the session's name, and two numbers.
+/// A request to replay a dead session's journal: the session's name, and two numbers.
 const REPLAY: usize = 96;
 
 /// A slot map entry, including its master.

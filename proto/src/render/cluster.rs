@@ -86,7 +86,7 @@ pub fn call(call: Call) -> Kind {
     }
 }
 
-/// Encodes the answer to a relayed call.
+/// Encodes the reply to a relayed call.
 #[must_use]
 pub fn call_answer(answer: CallAnswer) -> wire::CallAnswered {
     use wire::call_answered::Kind;

@@ -1,7 +1,7 @@
-//! Encodes the protobuf messages between lock servers, and the introductions with which they found or join a cluster.
+//! Encodes the protobuf messages between lock servers, and the introductions with which they create or join a cluster.
 //!
-//! A *slot* is a shard of the lock table. It moves to another server as an *image*, a copy of its table in chunks,
-//! and a *ledger*, the replies that its sessions may not have received.
+//! A *slot* is a shard of the lock table. When it moves to another server, two things are sent: a copy of its table in
+//! chunks (`image`), and its reply cache (`ledger`), which holds the replies that sessions may not have received.
 
 use dlm_core::link::Event;
 use dlm_core::peer::{HandedLedger, HandedSession, PeerMessage, Proposal};

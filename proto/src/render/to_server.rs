@@ -74,7 +74,8 @@ pub fn to_server_frame(frame: ToServerFrame) -> wire::ToServerFrame {
                 };
                 (number, Kind::Claims(claims))
             }
-            // Only the decoder creates this, and it discards the original operation. So encode one without a kind.
+            // Only the decoder creates this variant, and it discards the original operation. So encode an operation
+            // without a kind.
             ToServer::Unreadable { number, op, .. } => {
                 let operation = wire::SlotOperation {
                     op: op.0,

@@ -63,7 +63,7 @@ pub struct ClusterServer {
     pub lease_left_us: Option<u64>,
     /// How many entries its log is behind the leader's.
     pub lag: Option<u64>,
-    /// `null` if the server did not answer.
+    /// `null` if the server did not reply.
     pub report: Option<Report>,
 }
 
@@ -142,13 +142,13 @@ impl ClusterSession {
         self.state == LIVE
     }
 
-    /// Returns whether it is dead, and its machine may still write.
+    /// Returns whether the session is dead, but its host may still write.
     #[must_use]
     pub fn awaits_fence(&self) -> bool {
         self.state == DEAD
     }
 
-    /// Returns whether it is dead, and can write no more.
+    /// Returns whether the session is dead, and can no longer write.
     #[must_use]
     pub fn is_fenced(&self) -> bool {
         self.state == FENCED
@@ -163,7 +163,7 @@ impl ClusterSession {
 }
 
 impl ClusterStatus {
-    /// Lists what the operator should attend to on each server, and each injected fault once.
+    /// Lists each server's warnings for the operator. Each injected fault is listed only once.
     #[doc(hidden)]
     #[must_use]
     pub fn warnings(reply: &wire::ClusterStatusReply) -> Vec<String> {
@@ -179,7 +179,7 @@ impl ClusterStatus {
         lines.into_iter().chain(faults).collect()
     }
 
-    /// Describes each setting that should be equal on all servers, and differs among those that have reported it.
+    /// Describes each setting that should be equal on all servers, but differs among the servers that have reported it.
     #[must_use]
     pub fn disagreements(reply: &wire::ClusterStatusReply) -> Vec<String> {
         let mut settings: BTreeMap<&str, BTreeMap<String, Vec<String>>> = BTreeMap::new();

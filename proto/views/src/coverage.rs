@@ -9,20 +9,20 @@ pub struct Coverage {
     /// How many of the [`SLOTS`] were read. The others are recovering or moving, or their master is missing or
     /// unreachable.
     pub slots: usize,
-    /// The servers that were asked and did not answer.
+    /// The servers that were asked and did not reply.
     pub unreachable: Vec<Unreachable>,
 }
 
 /// How many slots a cluster has.
 pub const SLOTS: usize = dlm_core::slot::SLOTS as usize;
 
-/// A server that did not answer.
+/// A server that did not reply.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct Unreachable {
     pub server: u64,
     /// The address that was tried. `null` if the server has no known process.
     pub endpoint: Option<String>,
-    /// Why there is no answer.
+    /// Why there is no reply.
     pub why: String,
 }
 

@@ -18,7 +18,7 @@ pub fn object(event: &Event) -> Option<Object> {
     })
 }
 
-/// Returns the event's time by this machine's clock. `read` is when the event was received.
+/// Returns the event's time by this host's clock. `read` is when the event was received.
 #[must_use]
 pub fn date(event: &Event, read: SystemTime) -> SystemTime {
     let age = Duration::from_micros(event.age_us);

@@ -2,7 +2,7 @@
 //! mount point, and why it has failed or is stalled, by locking resources whose names spell out that text. A name has
 //! at most 64 bytes, so a longer text is split into pieces.
 //!
-//! The daemon's gRPC service cannot report these texts to other machines, because it listens on loopback by default.
+//! The daemon's gRPC service cannot report these texts to other hosts, because it listens on loopback by default.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -23,7 +23,8 @@ pub const HINDERED: &[u8] = b"hindered ";
 #[doc(hidden)]
 pub const FREEZE_LIMIT: &str = "freeze limit";
 
-/// What keeps programs from working on a mount that runs. A cause comes before its effects.
+/// A condition that keeps programs from using a running mount. The variants are ordered so that a cause comes before
+/// its effects.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]
 #[serde(rename_all = "snake_case")]
 #[non_exhaustive]
@@ -32,14 +33,14 @@ pub enum Hindrance {
     Detached,
     Frozen,
     Full,
-    /// Its oldest unanswered request is at least this old.
+    /// The mount's oldest pending request is at least this old.
     Waiting {
         seconds: u64,
     },
 }
 
 impl Hindrance {
-    /// Returns its text in a lock's name.
+    /// Returns the text that represents the condition in a lock's name.
     #[doc(hidden)]
     #[must_use]
     pub fn word(self) -> String {
@@ -74,17 +75,17 @@ impl fmt::Display for Hindrance {
     }
 }
 
-/// A mount of a volume on some machine.
+/// A mount of a volume on some host.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 #[non_exhaustive]
 pub struct FoundMount {
     /// The node's name in the cluster.
     pub name: String,
-    /// The node's session id. A mount that has failed reports that in a new session.
+    /// The node's session id. A mount that has failed reports the failure in a new session.
     pub session: u64,
-    /// The mount point on the node's machine.
+    /// The mount point on the node's host.
     pub directory: String,
-    /// Why the mount answers EIO, if it does.
+    /// Why the mount returns EIO, if it does.
     pub failure: Option<String>,
     /// What its programs wait for, if its disk hangs.
     #[serde(skip_serializing_if = "Option::is_none")]

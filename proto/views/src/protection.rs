@@ -113,7 +113,7 @@ mod tests {
         });
         for (fence_command, agents, expected) in [
             (false, None, [Lease, Operator, Lease]),
-            // The answering server's agents do not count, because the leader cannot fence.
+            // The fence agents of the server that replied do not count, because the leader cannot fence.
             (false, Some(AGENTS_ALONE), [Lease, Operator, Lease]),
             (true, None, [FenceCommand; 3]),
             (true, Some(AGENTS_ALONE), [Lease, FenceAgents, FenceAgents]),

@@ -6,7 +6,7 @@ use std::fmt;
 
 use serde::Serialize;
 
-/// Follows a volume's name in the lockspace of its range locks.
+/// The suffix that is appended to a volume's name to form the lockspace of its range locks.
 pub const SUFFIX: &str = ".ranges";
 
 /// The largest offset in a file.
@@ -25,7 +25,8 @@ impl Bytes {
         let (first, last) = match (block, block.trim_end_matches('.')) {
             ("*", _) => (0, LAST),
             (".", _) => (0, 15),
-            // No other offset than 0 starts with the digit 0.
+            // Offsets have no leading zeros, so a block of only free digits starts at the first offset with that many
+            // digits.
             (_, "") => (filled("f")? / 16 + 1, filled("f")?),
             (_, prefix) if prefix.contains(['.', '+']) => return None,
             _ => (filled("0")?, filled("f")?),

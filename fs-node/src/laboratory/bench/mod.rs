@@ -48,11 +48,11 @@ The benchmark starts its own lock server and nodes on a volume in a temporary di
 The column TIMES BASELINE is a scenario's time divided by the time for the same operations without a node. Both \
 times are measured in the same rounds.";
 
-/// Room on the volume for the files of all scenarios.
+/// The space on the volume for the files of all scenarios.
 const FILES_BYTES: u64 = 64 << 20;
 
-/// The default durations of a trial. On a slow link, a node keeps its glocks for several hundred milliseconds, and a
-/// trial needs several hand-overs.
+/// The default durations of a trial (`--turn-ms`). On a slow link, a node keeps its glocks for several hundred
+/// milliseconds, and a trial must span several handovers of the glocks.
 const TURN_MS: u64 = 250;
 const TURN_MS_WITH_DELAY: u64 = 4000;
 
@@ -233,7 +233,8 @@ impl Job {
         Ok(report)
     }
 
-    /// Sets the link delay, if the user has asked for one. The nodes start and stop without it, which saves time.
+    /// Sets the link delay, if the user has asked for one. The nodes start and stop without the delay, which saves
+    /// time.
     fn set_delay(&self, delay: LinkDelay) -> Result<(), BenchError> {
         if self.delay.is_none() {
             return Ok(());

@@ -1,7 +1,7 @@
 //! The `fault` scenario of `fs-node bench`. It times page faults that a node serves from its cache, and compares them
 //! with *bare* faults, whose handler replies at once without a node. A trial is one timed measurement of both.
 //!
-//! All threads run on one CPU, because waking a thread on another takes longer than a fault.
+//! All threads run on one CPU, because waking a thread on another CPU takes longer than a page fault.
 
 use std::rc::Rc;
 use std::time::Duration;
@@ -71,7 +71,7 @@ impl Touch {
         Trial::with_baseline(duration, bare, node)
     }
 
-    /// Touches every page of a new mapping once, and times that.
+    /// Measures the time to touch every page of a new mapping once.
     fn every_page(
         self,
         tally: &mut Tally,

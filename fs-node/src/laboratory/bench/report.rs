@@ -38,7 +38,7 @@ struct Row {
 struct Summary<'a> {
     scenario: &'a str,
     what: &'a str,
-    /// Nodes that worked at once.
+    /// The number of nodes that ran concurrently.
     nodes: usize,
     /// Operations per second of all nodes together: minimum, median and maximum over the trials.
     per_second: [f64; 3],
@@ -48,28 +48,28 @@ struct Summary<'a> {
     p50_us: f64,
     p99_us: f64,
     longest_us: f64,
-    /// The median latency of the floor: the same work without a node, or by a single node.
+    /// The median latency of the baseline: the same work without a node, or by a single node.
     #[serde(skip_serializing_if = "Option::is_none")]
     floor_us: Option<f64>,
-    /// The floor's operations per second: the median over the trials.
+    /// The baseline's operations per second: the median over the trials.
     #[serde(skip_serializing_if = "Option::is_none")]
     floor_per_second: Option<f64>,
-    /// The time per operation as a multiple of the floor's: minimum, median and maximum over the trials.
+    /// The time per operation as a multiple of the baseline's: minimum, median and maximum over the trials.
     #[serde(skip_serializing_if = "Option::is_none")]
     times_floor: Option<[f64; 3]>,
     /// The slowest node's operation count as a fraction of the fastest's, in the worst trial.
     #[serde(skip_serializing_if = "Option::is_none")]
     smallest_share: Option<f64>,
-    /// The median of that fraction over the trials.
+    /// The slowest node's operation count as a fraction of the fastest's: the median over the trials.
     #[serde(skip_serializing_if = "Option::is_none")]
     median_share: Option<f64>,
-    /// That fraction in the best trial.
+    /// The slowest node's operation count as a fraction of the fastest's, in the best trial.
     #[serde(skip_serializing_if = "Option::is_none")]
     largest_share: Option<f64>,
     /// The most lock cycles in one operation.
     #[serde(skip_serializing_if = "Option::is_none")]
     lock_cycles_max: Option<u32>,
-    /// The operations of all trials that fell back.
+    /// The number of operations that fell back from direct I/O, over all trials.
     #[serde(skip_serializing_if = "Option::is_none")]
     fallbacks: Option<u64>,
     /// The percentage of operations that fell back from direct I/O to avoid a deadlock: the median over the trials.
@@ -78,9 +78,9 @@ struct Summary<'a> {
     /// Lock requests and callbacks for each operation: the median over the trials.
     #[serde(skip_serializing_if = "Option::is_none")]
     lock_messages_per_op: Option<f64>,
-    /// How many trials ended in a deadlock. If any did, the times mean nothing.
+    /// How many trials ended in a deadlock. If any did, the timings are meaningless.
     deadlocks: usize,
-    /// How many trials were a livelock.
+    /// How many trials livelocked.
     livelocks: usize,
     /// The median outcome of the trials, if two nodes contended for each other's glocks.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -228,7 +228,7 @@ fn table<const N: usize>(heads: [&str; N], rows: impl Iterator<Item = [String; N
     align(&rows, 2).join("\n") + "\n"
 }
 
-/// Formats the table of single-node cases and their floors.
+/// Formats the table of single-node cases and their baselines.
 fn single_node_table(rows: &[&Summary<'_>]) -> String {
     let heads = [
         "SCENARIO",
@@ -316,7 +316,7 @@ fn outcome_table(rows: &[&Summary<'_>]) -> String {
     table(heads, rows.iter().map(line))
 }
 
-/// Formats the table of the policies' costs. With two nodes, the time is that for one write of either.
+/// Formats the table of the policies' costs. With two nodes, the table shows the time for one write by either node.
 fn cost_table(rows: &[Summary<'_>]) -> String {
     let heads = [
         "BUFFER",

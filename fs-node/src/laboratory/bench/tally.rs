@@ -24,7 +24,7 @@ impl Case {
     }
 }
 
-/// The timings of one node's operations, or of the floor's.
+/// The timings of one node's operations, or of the baseline's.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Tally {
     /// The total time spent in operations.
@@ -91,7 +91,7 @@ pub(super) struct Trial {
     pub(super) contention: Option<Contention>,
 }
 
-/// How a trial went in which two nodes contended for each other's glocks.
+/// The result of a trial in which two nodes contended for each other's glocks.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Contention {
     pub(super) outcome: RunOutcome,
@@ -102,7 +102,7 @@ pub(super) struct Contention {
 }
 
 impl Trial {
-    /// Runs a node and its floor alternately in short batches, so that other load on the machine affects both.
+    /// Runs a node and its baseline alternately in short batches, so that other load on the host affects both.
     pub(super) fn with_baseline(
         duration: Duration,
         mut floor: impl FnMut(&mut Tally) -> Result<(), BenchError>,
@@ -136,11 +136,11 @@ impl Trial {
         self.nodes.iter().map(Tally::rate).sum()
     }
 
-    /// Returns the time per operation as a multiple of the floor's.
+    /// Returns the time per operation as a multiple of the baseline's.
     pub(super) fn times_floor(&self) -> Option<f64> {
         let floor = self.floor.as_ref()?;
         Some(match &self.nodes[..] {
-            // Compare medians: other load on the machine makes a few operations take a hundred times as long.
+            // Compare medians, because other load on the host makes a few operations take a hundred times as long.
             [one] => one.median_us() / floor.median_us().max(f64::EPSILON),
             _ if self.rate() == 0.0 => return None,
             _ => floor.rate() / self.rate(),

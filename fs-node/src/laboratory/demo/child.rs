@@ -1,5 +1,5 @@
-//! The main functions of the child processes of `fs-node demo`: the filesystem nodes and the lock server. A node takes
-//! *orders* (JSON commands) from the demo, and runs the I/O workload in a set of threads, its *crew*.
+//! The main functions of the child processes of `fs-node demo`: the filesystem nodes and the lock server. A node
+//! receives JSON commands (`Order`) from the demo, and runs the I/O workload in a set of threads (`Crew`).
 //!
 //! A child never outlives the demo: it exits when its standard input closes, and the kernel kills it if its parent
 //! dies.
@@ -23,7 +23,7 @@ use crate::laboratory::workload::progress::{Progress, break_up};
 
 /// The interval at which a node reports its progress.
 const PROGRESS_EVERY: Duration = Duration::from_millis(100);
-/// Why a node process cannot go on.
+/// Why a node process cannot continue.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum ChildError {
     #[error(transparent)]
@@ -33,7 +33,7 @@ pub(crate) enum ChildError {
     /// The pipe to or from the demo failed.
     #[error("cannot communicate with the demo: {0}")]
     Pipe(#[from] io::Error),
-    /// A malformed order.
+    /// A malformed command.
     #[error("invalid command: {0}; commands must come from fs-node demo of the same version")]
     Order(#[from] serde_json::Error),
     /// `Start` arrived without a `Prepare`.
@@ -49,7 +49,7 @@ struct Running {
     breaker: Option<JoinHandle<()>>,
 }
 
-/// Runs a node that takes orders from standard input. An error leaves the node as if it had crashed.
+/// Runs a node that reads commands from standard input. An error leaves the node as if it had crashed.
 pub(crate) fn serve_orders(config: NodeConfig, rule: HoldRule) -> Result<(), ChildError> {
     die_with_parent();
     die_with_any_thread();
@@ -150,7 +150,7 @@ fn emit(event: &Event) -> io::Result<()> {
 pub(crate) fn serve_locks(listen: SocketAddr, allows_faults: bool) -> anyhow::Result<()> {
     die_with_parent();
     thread::spawn(|| {
-        // A read error counts as the end, too. A server in memory needs no clean shutdown.
+        // Treat a read error like EOF. An in-memory server needs no clean shutdown.
         let _ = io::stdin().lock().read_to_end(&mut Vec::new());
         process::exit(0);
     });
@@ -194,7 +194,7 @@ fn run_alone(
     let parent = getpid();
     let tie = move || {
         set_parent_process_death_signal(Some(Signal::KILL))?;
-        // No signal comes if the parent died before that call.
+        // The kernel sends no signal if the parent died before the death signal was set.
         if getppid() == Some(parent) {
             Ok(())
         } else {

@@ -1,5 +1,6 @@
-//! Starts, commands and stops the cluster of `fs-node demo`: a lock server and filesystem nodes, each a child process
-//! on loopback. The demo sends *orders* to a node's standard input, and reads *events* from its standard output.
+//! Starts, controls and stops the cluster of `fs-node demo`: a lock server and filesystem nodes, each a child process
+//! on loopback. The demo sends commands (`Order`) to a node's standard input, and reads events from its standard
+//! output.
 
 use std::collections::BTreeMap;
 use std::ffi::OsString;
@@ -15,7 +16,7 @@ use super::process::{ChildOutput, Process};
 use super::protocol::{Event, Order};
 use super::{DemoConfig, DemoError};
 
-/// How long a process may take until it is ready.
+/// How long a process may take to become ready.
 const START_WAIT: Duration = Duration::from_secs(20);
 
 #[derive(Debug)]
@@ -93,8 +94,8 @@ impl Cluster {
         Ok(())
     }
 
-    /// Waits until every node has sent an event that `wanted` accepts, and returns these in node order. Fails with
-    /// [`DemoError::Silent`] if no event arrives for `patience`.
+    /// Waits until every node has sent an event that `wanted` accepts, and returns the events in node order. Fails with
+    /// [`DemoError::Silent`] if no event arrives within the timeout `patience`.
     pub(crate) async fn wait_for_all(
         &mut self,
         patience: Duration,
@@ -127,7 +128,8 @@ impl Cluster {
                     let garbled = |source| DemoError::Garbled(format!("node{number}"), source);
                     return Ok((number, serde_json::from_str(&line).map_err(garbled)?));
                 }
-                // Stored, because the caller may cancel while `exit_error` waits for the node's error output.
+                // Store the node's number, because the caller may cancel while `exit_error` waits for the node's error
+                // output.
                 Some((number, ChildOutput::Ended)) => self.exited_node = Some(number),
                 None => return Err(DemoError::Start(io::ErrorKind::BrokenPipe.into())),
             }
@@ -135,7 +137,7 @@ impl Cluster {
         Err(self.exit_error(self.exited_node.unwrap_or_default()).await)
     }
 
-    /// Sends each node the order built for its number.
+    /// Sends each node the command that `order` builds for the node's number.
     pub(crate) async fn order(&mut self, order: impl Fn(usize) -> Order) -> Result<(), DemoError> {
         for number in 0..self.nodes.len() {
             let line = serde_json::to_string(&order(number)).expect("an order is plain data");
@@ -174,7 +176,7 @@ impl Cluster {
         self.server.stop().await;
     }
 
-    /// Builds the error for a lost node. Blames the server if that has exited too.
+    /// Builds the error for a node that has exited. If the server has exited too, the error names the server instead.
     async fn exit_error(&mut self, number: usize) -> DemoError {
         tokio::time::sleep(Duration::from_millis(100)).await;
         if self.server.has_ended() {

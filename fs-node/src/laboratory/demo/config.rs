@@ -19,7 +19,7 @@ const STRESS_LENGTH: Duration = Duration::from_secs(1);
 pub(crate) struct DemoConfig {
     /// The numbers of nodes, tasks and files of the stress test, and the size of its I/Os.
     pub(crate) layout: Layout,
-    /// How long each part and each policy's stress test runs, if the user has said so.
+    /// How long each part and each policy's stress test runs, if the user has specified a duration.
     pub(crate) length: Option<Duration>,
     /// The policies, in the order in which they run.
     pub(crate) policies: Vec<Policy>,
@@ -27,7 +27,7 @@ pub(crate) struct DemoConfig {
     pub(crate) seed: u64,
     /// The volume to use, or `None` for a temporary one.
     pub(crate) volume: Option<PathBuf>,
-    /// The file that gets a picture of the first deadlock.
+    /// The file to which a picture of the first deadlock is written.
     pub(crate) svg: PathBuf,
     /// Whether the result is one JSON document.
     pub(crate) json: bool,
@@ -39,7 +39,7 @@ pub(crate) struct DemoConfig {
     pub(crate) delay: Option<LinkDelay>,
     /// Whether to print the wide tables of counters.
     pub(crate) counters: bool,
-    /// Whether the nodes lose data on purpose.
+    /// Whether the nodes deliberately lose data by skipping write-backs.
     pub(crate) skips_write_backs: bool,
 }
 

@@ -12,7 +12,7 @@ use tokio::time::timeout;
 /// The timeout for the lock server's reply. The server waits 0.5 s for a slow node, and samples the graph twice.
 const ANSWER_WAIT: Duration = Duration::from_secs(5);
 
-/// One wait of a deadlock.
+/// One edge of a deadlock cycle.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub(crate) struct EdgeReport {
     /// The task that waits.
@@ -35,7 +35,7 @@ pub(crate) struct EdgeReport {
 /// A deadlock whose edges were the same in two samples.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Deadlock {
-    /// Its waits; the holder of each is the waiter of the next.
+    /// The edges of the cycle. Each edge's holder is the next edge's waiter.
     pub(crate) edges: Vec<EdgeReport>,
     /// The cycle as readable text.
     pub(crate) text: String,

@@ -50,14 +50,14 @@ use self::volume::Volume;
 use crate::laboratory::link_delay::LinkDelay;
 use crate::laboratory::workload::{Group, crosswise};
 
-/// The same-file group runs for the cross group's time divided by this, but at least half a second.
+/// The `same-file` workload runs for the `cross` workload's duration divided by this, but for at least half a second.
 const SAME_FILE_PART: u32 = 3;
 const SAME_FILE_LENGTH_MIN: Duration = Duration::from_millis(500);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum DemoOutcome {
     Passed,
-    /// Data errors, I/O errors, or a deadlock under a policy that promises none.
+    /// There were data errors or I/O errors, or a deadlock under a policy that should be deadlock-free.
     Failed,
     /// A signal ended the demo.
     Interrupted,
@@ -256,7 +256,7 @@ impl Demo<'_> {
                 Ok(()) => {
                     format!("   The demo interrupted the waits. The lock graph is drawn in {path}.")
                 }
-                // The user has not asked for it, and may be in a directory of root's.
+                // The user has not asked for the picture, and the current directory may belong to root. Do not fail.
                 Err(error) if svg.as_os_str() == SVG_DEFAULT => {
                     format!("   The lock graph cannot be drawn in {path}: {error}")
                 }

@@ -116,7 +116,7 @@ impl Part {
         }
     }
 
-    /// Says what happened.
+    /// Describes the part's result in one sentence.
     pub(super) fn sentence(&self) -> String {
         let record = &self.record;
         let writes = counted(record.ops, "write");

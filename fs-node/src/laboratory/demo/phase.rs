@@ -28,8 +28,8 @@ const STALL_SUSPICIOUS: Duration = Duration::from_secs(2);
 const GRAPH_CHECK_EVERY: Duration = Duration::from_millis(300);
 /// The demo waits up to this many times the phase's length for `block` to deadlock.
 const DEADLOCK_WAIT_FACTOR: u32 = 10;
-/// The demo waits up to this many times the phase's length for an expected livelock. On a busy host, a node that is not
-/// scheduled for a moment lets the other make progress for one hold time.
+/// The demo waits up to this many times the phase's length for an expected livelock. On a busy host, a node may be
+/// descheduled briefly, which lets the other node make progress for one hold time.
 const LIVELOCK_WAIT_FACTOR: u32 = 2;
 /// The display's refresh interval.
 const TICK: Duration = Duration::from_millis(100);
@@ -47,7 +47,7 @@ pub(crate) struct PhasePlan {
     /// The seed of all random choices.
     pub(crate) seed: u64,
     pub(crate) length: Duration,
-    /// The rule with which the nodes were started.
+    /// The hold rule with which the nodes were started.
     pub(crate) rule: HoldRule,
     /// The one-way link delay while the tasks run.
     pub(crate) delay: LinkDelay,
@@ -59,7 +59,8 @@ pub(crate) struct PhasePlan {
 pub(crate) struct PhaseResult {
     /// The sum over the nodes.
     pub(crate) tally: Tally,
-    /// Operations of each node. After a livelock, this leaves out those that completed only because the phase ended.
+    /// Each node's operation count. After a livelock, this excludes operations that completed only because the phase
+    /// ended.
     pub(crate) node_ops: Vec<u64>,
     /// The contents that each task wrote.
     pub(crate) ledgers: Vec<ExpectedContents>,
@@ -85,7 +86,7 @@ struct RunningPhase<'a> {
     last_progress: Instant,
     last_retry: Instant,
     last_graph_check: Instant,
-    /// The nodes have been ordered to stop.
+    /// The nodes have been told to stop.
     ending: bool,
     /// The phase runs beyond its length, because the expected deadlock has not occurred yet.
     extended: bool,
@@ -259,7 +260,8 @@ impl RunningPhase<'_> {
         self.cluster.order(|_| Order::Interrupt).await
     }
 
-    /// Returns whether the time is up. Extends it if an expected deadlock or livelock has not occurred yet.
+    /// Returns whether the phase's time is up. Extends the phase if an expected deadlock or livelock has not occurred
+    /// yet.
     fn is_over(&mut self, elapsed: Duration) -> bool {
         let PhasePlan { policy, length, .. } = self.phase;
         if elapsed < length {

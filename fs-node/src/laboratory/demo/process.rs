@@ -1,5 +1,5 @@
-//! The handle of `fs-node demo` on a child process (a node or the lock server): its input, its output, and the tail of
-//! its standard error. Signals reach only the demo, which then ends its children.
+//! A handle on a child process of `fs-node demo` (a node or the lock server): its input, its output, and the tail of
+//! its standard error. Signals reach only the demo, which then stops its children.
 
 use std::collections::VecDeque;
 use std::ffi::OsString;
@@ -17,7 +17,7 @@ use tokio::time::timeout;
 
 /// Lines kept of a child's standard error: enough for a panic with a backtrace.
 const STDERR_LINES_MAX: usize = 200;
-/// How long a child may take to end by itself.
+/// How long a child may take to exit before it is killed.
 const GRACE: Duration = Duration::from_secs(5);
 
 /// An item from a child's standard output.
@@ -106,7 +106,7 @@ impl Process {
             Ok(Err(error)) => error.to_string(),
             Err(_) => "it closed its output but did not exit".into(),
         };
-        // The reader ends with the process's standard error; grandchildren could keep that open.
+        // The reader runs until the process's standard error closes, but grandchildren could keep the pipe open.
         let _ = timeout(Duration::from_millis(500), &mut self.stderr_reader).await;
         let tail = self.stderr_tail.lock();
         let mut tail = tail.unwrap_or_else(PoisonError::into_inner);

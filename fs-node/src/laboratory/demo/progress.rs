@@ -1,5 +1,5 @@
-//! The demo's progress display, on standard error: one line that is overwritten on a terminal, otherwise a line now
-//! and then. Messages go to standard output, or to standard error if standard output is reserved for JSON.
+//! The demo's progress display, on standard error. On a terminal it overwrites a single line, and otherwise it prints a
+//! line periodically. Messages go to standard output, or to standard error if standard output is reserved for JSON.
 
 use std::io::{self, IsTerminal, Write};
 use std::time::{Duration, Instant};
@@ -28,7 +28,7 @@ impl Display {
     pub(crate) fn show_progress(&mut self, line: &str) {
         let is_due = self.printed.is_none_or(|at| at.elapsed() >= LINE_EVERY);
         if self.terminal {
-            // Wrapping is off meanwhile, or a narrow terminal would scroll.
+            // Disable line wrapping while the line is printed, because a narrow terminal would scroll.
             write_stderr(format_args!("\r\x1b[K\x1b[?7l{line}\x1b[?7h"));
         } else if is_due {
             self.printed = Some(Instant::now());

@@ -8,7 +8,7 @@ use crate::laboratory::workload::Plan;
 use crate::laboratory::workload::expected::ExpectedContents;
 use dlm_admin::nodes::{Errors, Tally};
 
-/// From the demo to a node.
+/// A command from the demo to a node.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub(crate) enum Order {
@@ -24,11 +24,11 @@ pub(crate) enum Order {
     Finish,
     /// Stop the tasks, and interrupt all waits for locks.
     Interrupt,
-    /// Lose dirty pages at each demotion from now on.
+    /// From now on, discard dirty pages instead of writing them back when a glock is demoted.
     SkipWriteBacks,
 }
 
-/// From a node to the demo.
+/// A message from a node to the demo.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub(crate) enum Event {
@@ -56,7 +56,7 @@ pub(crate) struct NodeProgress {
     pub(crate) ops: u64,
     /// Retries, including those of operations that are still running.
     pub(crate) retries: u64,
-    /// The most retries of one operation between which it transferred no byte.
+    /// The highest number of consecutive retries of one operation that transferred no data.
     pub(crate) retries_in_a_row: u64,
 }
 

@@ -19,13 +19,13 @@ pub(super) struct Document {
     /// The random seed. The same seed and flags give the same choices.
     pub(crate) seed: u64,
     pub(crate) nodes: usize,
-    /// The cross group, a record for each policy.
+    /// The results of the `cross` workload, one record for each policy.
     pub(crate) policies: Vec<Record>,
-    /// The same-file group.
+    /// The results of the `same-file` workload.
     pub(crate) same_file: Vec<Record>,
-    /// One I/O under `ordered`, if that has run.
+    /// The trace of one I/O under `ordered`, if the demo has recorded it.
     pub(crate) story: Option<Story>,
-    /// How the nodes learn of page faults.
+    /// The mechanism by which the nodes detect page faults.
     pub(crate) page_faults: &'static str,
     /// The hold rule and the one-way link delay of `policies` and `same_file`.
     pub(crate) hold_rule: &'static str,
@@ -35,7 +35,7 @@ pub(super) struct Document {
     pub(crate) parts: Vec<Part>,
 }
 
-/// One policy on one group.
+/// The results of one workload under one policy.
 #[derive(Clone, Debug, Default, PartialEq, Serialize)]
 pub(crate) struct Record {
     pub(crate) policy: &'static str,
@@ -75,7 +75,8 @@ pub(crate) struct Record {
     pub(crate) outcome: RunOutcome,
     /// The total length of the periods of at least a second in which no node completed an operation.
     pub(crate) stalled_us: u64,
-    /// The most retries of one operation between which it transferred no byte, if its policy had no limit on them.
+    /// The highest number of consecutive retries of one operation that transferred no data, if the policy does not
+    /// limit retries.
     pub(crate) retries_in_a_row: u64,
 }
 
@@ -130,12 +131,12 @@ impl Document {
         parts.chain(&self.policies).chain(&self.same_file)
     }
 
-    /// Returns whether any run had data or I/O errors, or deadlocked under a policy that promises not to.
+    /// Returns whether any run had data or I/O errors, or deadlocked under a policy that should be deadlock-free.
     pub(crate) fn failed(&self) -> bool {
         self.records().any(Record::failed)
     }
 
-    /// Says whether all data was right.
+    /// Describes the result of the data verification.
     pub(crate) fn verification(&self) -> String {
         let data: u64 = self.records().map(|record| record.data_errors).sum();
         let io: u64 = self.records().map(|record| record.io_errors).sum();

@@ -10,7 +10,8 @@ use dlm_admin::terminal::Stderr;
 
 const PROGRAM: &str = "dlm-server";
 
-/// Builds the command for a single server in memory. Prefers the program beside `own_path` to one on `PATH`.
+/// Builds the command for a single in-memory server. Prefers the program in the directory of `own_path` to one on
+/// `PATH`.
 pub(super) fn command(own_path: &Path, listen: SocketAddr) -> Command {
     let beside = own_path.with_file_name(PROGRAM);
     let mut command = Command::new(if beside.is_file() {

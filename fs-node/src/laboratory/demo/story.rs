@@ -1,8 +1,9 @@
-//! The story of one direct I/O under `ordered`, which the demo tells and draws.
+//! Traces one direct I/O under the policy `ordered`, so that the demo can describe and draw it step by step. The code
+//! calls this trace the *story*.
 //!
-//! Two nodes write crosswise, on a volume of their own, so that the logging slows no measured run. The first keeps
-//! writing the lower file. The second writes the higher file once, and so meets its buffer's glock out of order. The
-//! steps are the `tracing` events of their threads.
+//! Two nodes write crosswise. They use a separate volume, so that the tracing does not slow down a measured run. The
+//! first node keeps writing the file with the lower inode number. The second node writes the other file once, and
+//! therefore needs its buffer's glock out of lock order. The steps are the `tracing` events of the two writing threads.
 
 use std::fmt::{Debug, Write};
 use std::path::Path;
@@ -26,7 +27,7 @@ use super::volume::{Volume, start_node};
 pub(super) const NODES: [&str; 2] = ["node0", "node1"];
 const LOCKSPACE: &str = "story";
 const BYTES: usize = 32 << 10;
-/// Bounds the first node's steps. It needs a few hundred writes.
+/// Limits how many writes of the first node are recorded. A few hundred are usually enough.
 const WRITES_MAX: usize = 10_000;
 
 #[derive(Clone, Debug, Default, Serialize)]
@@ -42,11 +43,11 @@ pub(crate) struct Step {
 pub(crate) struct Story {
     /// The file that each node writes.
     pub(super) inodes: [u64; 2],
-    /// The second node's write.
+    /// The steps of the second node's write.
     pub(super) steps: Vec<Step>,
-    /// The first node's write at the time of the refusal.
+    /// The steps of the first node's write that was in progress when the second node's trylock failed.
     pub(super) other_steps: Vec<Step>,
-    /// The lock server's events for each file's glock, as `dlm history --json` has them.
+    /// The lock server's events for each file's glock, in the format of `dlm history --json`.
     history: [serde_json::Value; 2],
 }
 
@@ -55,7 +56,7 @@ pub(super) async fn record(endpoint: &str) -> anyhow::Result<Story> {
     let volume = Volume::prepare(None, NODES.len(), 0)?;
     let (path, server) = (volume.path().to_owned(), endpoint.to_owned());
     let (done, story) = oneshot::channel();
-    // A signal abandons this thread, and its nodes end with the process.
+    // On a signal, this thread is abandoned, and its nodes end with the process.
     thread::Builder::new()
         .name("story".into())
         .spawn(move || drop(done.send(play(&path, &server))))?;
@@ -187,7 +188,7 @@ impl Story {
     }
 }
 
-/// Puts the steps of one I/O into words, but for its releases.
+/// Describes each step of one I/O in words, omitting the lock releases.
 pub(super) fn told(steps: &[Step]) -> impl Iterator<Item = (&Step, String)> {
     steps.iter().enumerate().filter_map(|(at, one)| {
         let (Step { inode, state, .. }, target) = (one, steps[0].inode);

@@ -1,5 +1,6 @@
-//! Draws the demo's story as SVG: a column for each node, a row for each step, and a bar while an I/O holds a glock.
-//! The rows are evenly spaced, because some steps are a thousand times as long as others.
+//! Draws the demo's trace of one direct I/O as SVG. The picture has a column for each node, a row for each step, and a
+//! bar while an I/O holds a glock. The rows are evenly spaced, because some steps take a thousand times as long as
+//! others.
 
 use super::story::{NODES, Step, Story, told};
 
@@ -7,9 +8,9 @@ const TOP: usize = 110;
 const ROW: usize = 26;
 const LEFT: usize = 110;
 const COLUMN: usize = 490;
-/// The room for one glock's bars.
+/// The width reserved for one glock's bars.
 const LANE: usize = 52;
-/// One for each file. They differ for the colour-blind too.
+/// One colour for each file. Colour-blind readers can also tell them apart.
 const COLOURS: [&str; 2] = ["#0072b2", "#b35900"];
 
 pub(super) fn render(story: &Story) -> String {
@@ -96,7 +97,7 @@ fn bars(node: usize, steps: &[Step], inodes: [u64; 2], y_of: impl Fn(&Step) -> u
     svg
 }
 
-/// Formats a label. All words are our own, so none needs escaping.
+/// Formats a label. The text never comes from a user, so it needs no escaping.
 fn text(x: usize, y: usize, style: &str, words: &str) -> String {
     format!("<text x='{x}' y='{y}' {style}>{words}</text>\n")
 }

@@ -62,7 +62,7 @@ impl Volume {
         }
         let directory = TempDir::with_prefix("glockwork-").map_err(PrepareError::TempDir)?;
         let path = directory.path().join("volume");
-        // The journals are at most half of a volume, and files need more than their data.
+        // The journals may take at most half of a volume, and files need space for metadata as well as data.
         let journals = nodes as u64 * JOURNAL_BYTES;
         make(&path, nodes, 2 * journals + bytes + bytes / 8 + (32 << 20))?;
         Ok(Self {

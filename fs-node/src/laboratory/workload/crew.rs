@@ -27,7 +27,7 @@ pub(crate) struct CrewResult {
     pub(crate) ledgers: Vec<ExpectedContents>,
     /// The result of the mutual exclusion check in `exclusion.rs`.
     pub(crate) turns: Witnessed,
-    /// The longest series of retries in which an I/O transferred no byte.
+    /// The longest series of retries in which an I/O transferred no data.
     pub(crate) longest_series: RetrySeries,
 }
 
@@ -74,8 +74,8 @@ impl Drop for Crew {
 }
 
 impl Crew {
-    /// Starts a thread for each task. Each checks its regions against an earlier crew's `ledgers`, rewrites them, and
-    /// waits. Also returns the errors that those checks found.
+    /// Starts a thread for each task. Each task checks its regions against the expected contents from an earlier run
+    /// (`ledgers`), rewrites the regions, and waits for the start. Also returns the errors that those checks found.
     pub(crate) fn prepare(
         node: &Node,
         plan: Plan,
@@ -233,7 +233,7 @@ impl Gate {
         let _ = self.0.set(false);
     }
 
-    /// Waits, and returns whether it was opened.
+    /// Waits until the run starts or is cancelled, and returns whether it started.
     fn pass(&self) -> bool {
         *self.0.wait()
     }

@@ -90,7 +90,7 @@ impl Worker {
         Ok(())
     }
 
-    /// Runs an I/O on a buffer list. `private` stands in for the mappings of files other than the target.
+    /// Runs an I/O on a buffer list. If `private` is given, it replaces the mappings of files other than the target.
     pub(super) fn list_operation(
         &mut self,
         call: Call,

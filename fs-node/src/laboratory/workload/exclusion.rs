@@ -1,8 +1,9 @@
-//! Checks that the lock service gives mutual exclusion while a stress workload runs. The nodes take one lock in
-//! *turns*. During its turn, the holder writes a *mark* with its fencing token to a shared page, and reads it back.
+//! Checks that the lock service gives mutual exclusion while a stress workload runs. The nodes repeatedly take the same
+//! lock. In each round (called a `turn` in the code), the holder writes a record with its fencing token (a `Mark`) to a
+//! shared page, and reads the record back.
 //!
 //! Nodes access the page directly on the volume, without the filesystem's locks or the page cache. Exclusion was
-//! violated if a holder finds its mark overwritten, or finds a token that is not older than its own.
+//! violated if a holder finds its record overwritten, or finds a token that is not older than its own.
 
 use std::sync::Arc;
 use std::thread::{self, JoinHandle};
@@ -19,7 +20,7 @@ use super::progress::Progress;
 const LOCK_NAME: &str = "turns";
 /// How long a holder waits before it rereads its mark.
 const HOLD_TIME: Duration = Duration::from_millis(1);
-/// How long a node leaves the lock to others.
+/// How long a node waits between rounds, so that other nodes can take the lock.
 const PAUSE: Duration = Duration::from_millis(20);
 /// How long a node waits for the lock before it checks whether to stop.
 const WAIT: Duration = Duration::from_millis(200);
@@ -51,7 +52,7 @@ impl ExclusionCheck {
         })
     }
 
-    /// Starts a thread that takes turns until `progress` is stopped.
+    /// Starts a thread that runs rounds of the check until `progress` is stopped.
     pub(super) fn start(self, progress: Arc<Progress>) -> std::io::Result<JoinHandle<Witnessed>> {
         let thread = thread::Builder::new().name("turns".into());
         thread.spawn(move || self.run_until_stopped(&progress))
@@ -68,7 +69,7 @@ impl ExclusionCheck {
         while !progress.stopping() {
             match self.node.claim_within(LOCK_NAME, WAIT) {
                 Ok(Some(claim)) => {
-                    // A turn does not count if the session ends or the volume fails during it.
+                    // A round does not count if the session ends or the volume fails during it.
                     if self.turn(&claim, &mut witnessed.violations).is_some() {
                         record_stall(&mut witnessed);
                         witnessed.grants += 1;
@@ -84,7 +85,7 @@ impl ExclusionCheck {
         witnessed
     }
 
-    /// Takes one turn. Returns `None` if the lock is lost before the write, or the volume fails.
+    /// Runs one round of the check. Returns `None` if the lock is lost before the write, or the volume fails.
     fn turn(&mut self, claim: &Claim, violations: &mut Errors) -> Option<()> {
         let mine = Mark {
             run: self.run,

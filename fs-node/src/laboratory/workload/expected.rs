@@ -33,7 +33,7 @@ impl ExpectedContents {
         }
     }
 
-    /// Converts from the form that is sent over the network. Returns `None` if that does not fit the layout.
+    /// Converts from the form that is sent over the network. Returns `None` if `parts` does not fit the layout.
     pub(crate) fn of_parts(layout: &Layout, mut parts: nodes::Ledger) -> Option<Self> {
         let (node, task) = (parts.node, parts.task);
         let numbers = parts.files.pop()?;

@@ -11,7 +11,7 @@ use serde::{Deserialize, Serialize};
 
 /// Bytes in a page, which is also the unit of all I/O here.
 pub(crate) const PAGE_BYTES: usize = 4096;
-/// The maximum number of nodes. The demo starts a process for each on one machine.
+/// The maximum number of nodes. The demo starts a process for each node, all on one host.
 pub(crate) const NODES_MAX: usize = 16;
 /// The maximum number of tasks on a node. Each is a thread.
 pub(crate) const TASKS_MAX: usize = 32;

@@ -135,7 +135,7 @@ impl Progress {
         self.stopping.store(true, Ordering::Release);
     }
 
-    /// Locks the counts. Ignores poisoning, because they are always consistent.
+    /// Locks the counts. Ignores mutex poisoning, because the counts are always consistent.
     fn counts(&self) -> MutexGuard<'_, Counts> {
         self.counts.lock().unwrap_or_else(PoisonError::into_inner)
     }
@@ -143,8 +143,8 @@ impl Progress {
 
 /// Stops the tasks and interrupts their waits, from a thread that exits when they have ended.
 ///
-/// The interrupt repeats, because a task between two I/Os may run into the next deadlock. The pauses let loads and
-/// stores get their locks, since those must not be interrupted.
+/// The interrupt repeats, because a task that is between two I/Os may run into the next deadlock. Loads and stores must
+/// not be interrupted, so the pauses between interrupts let them get their locks.
 pub(crate) fn break_up(node: &Node, progress: &Arc<Progress>) -> JoinHandle<()> {
     progress.stop();
     let (node, progress) = (node.clone(), Arc::clone(progress));

@@ -94,7 +94,7 @@ impl Ring {
     }
 }
 
-/// Cuts `span` into non-empty pieces of random lengths, one for each of the `kinds`.
+/// Splits `span` into non-empty pieces of random lengths, one for each of the `kinds`.
 pub(crate) fn split_span(span: Span, kinds: Vec<BufferKind>, rng: &mut SmallRng) -> Vec<Piece> {
     let pieces = kinds.len();
     assert!(

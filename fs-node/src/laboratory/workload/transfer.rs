@@ -16,7 +16,7 @@ pub(super) enum Abort {
     Interrupted,
     /// The operation failed; the tally has the reason.
     Failed,
-    /// A load or store found no page: the volume failed, or the session is lost.
+    /// A load or store could not get its page, because the volume failed or the session was lost.
     NoPage,
 }
 
@@ -59,7 +59,7 @@ impl Worker {
         match outcome.route() {
 Route::Bounced => tally.bounced += 1,
 Route::Fallback => tally.fallbacks += 1,
-// The workload has allocated its files, so its figures must have none of these.
+// The workload has preallocated its files, so no I/O should fall back to buffered I/O.
 Route::Buffered => tally.io_errors.note(|| format!("{call:?} of file {file} was buffered, so the policy did not apply; the workload needs preallocated files \
      without jdata")),
 _ => {} }
@@ -152,7 +152,7 @@ _ => {} }
         }
     }
 
-    /// Returns the outcome of a complete I/O. Tallies an error or a short count as a failure.
+    /// Returns the outcome of a complete I/O. Records an error or a short count as a failure.
     pub(super) fn check_outcome(
         &mut self,
         call: Call,
@@ -172,7 +172,7 @@ _ => {} }
         }
     }
 
-    /// Tallies the error that ends an operation.
+    /// Records the error that ends an operation.
     pub(super) fn record_error(&mut self, what: &str, error: &IoError) -> Abort {
         if matches!(error, IoError::Interrupted) {
             self.tally.interrupted += 1;
@@ -181,7 +181,7 @@ _ => {} }
         self.record_failure(format!("{what}: {error}"))
     }
 
-    /// Tallies a failure.
+    /// Records a failure.
     pub(super) fn record_failure(&mut self, why: String) -> Abort {
         let writer = self.me;
         self.tally.io_errors.note(|| format!("{writer}: {why}"));

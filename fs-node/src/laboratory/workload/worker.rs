@@ -22,7 +22,7 @@ use super::transfer::{Abort, Call};
 use super::witness::Witness;
 use super::{Group, Plan};
 
-/// A task gives up after this many failed operations, because more would add nothing to the tally.
+/// A task gives up after this many failed operations, because further failures would add no information.
 const FAILURES_MAX: u32 = 3;
 
 /// A task with its state. Lives on one thread.
@@ -148,7 +148,7 @@ impl Worker {
         }
     }
 
-    /// Tallies a load or store that failed; everything else is tallied where it happened.
+    /// Records a load or store that failed. All other failures are recorded where they happen.
     pub(super) fn record_abort(&mut self, abort: Abort) {
         if abort == Abort::NoPage {
             let (writer, errors) = (self.me, &mut self.tally.io_errors);

@@ -48,7 +48,7 @@ pub(super) fn show(
     };
     let mut failed = None;
     printer.begin(&inode)?;
-    // Preallocated blocks can lie beyond the end of the file.
+    // Preallocated blocks can lie past EOF.
     let end = geometry.reach(inode.height.into());
     for extent in file::extents(view.blocks, &inode, 0..end) {
         match extent {

@@ -100,7 +100,8 @@ impl Inspect {
 
     fn open_and_show(&self, out: &mut dyn Write) -> Result<(), InspectError> {
         let device = Device::find(&self.image, Access::Read)?;
-        // These two are shown as they are on disk, without a replay. They are needed most if nothing else is readable.
+        // The superblock and the journals are shown as they are on disk, without a replay. They matter most when
+        // nothing else is readable.
         if let Some(Part::Superblock | Part::Journals) = self.part {
             return self.show(&View::of_device(&device, &self.image), out);
         }

@@ -187,7 +187,7 @@ pub(super) fn apply_extended(all: &[Extended], options: &mut Options) -> Alignme
     match (unit, width) {
         _ if !aligned => Alignment::None,
         (None, None) => Alignment::Device,
-        // If only one of the two is given, the other becomes 0, and the layout rejects the stripe.
+        // If only one of `sunit` and `swidth` is given, the other becomes 0, and the layout rejects the stripe.
         _ => Alignment::Bytes {
             unit: unit.unwrap_or(0),
             width: width.unwrap_or(0),

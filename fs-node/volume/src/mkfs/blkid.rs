@@ -1,18 +1,19 @@
-//! Asks util-linux's `blkid` what a device holds. It knows the formats that leave the first MiB blank, such as VMFS, and
-//! RAID members with their label at the end.
+//! Runs util-linux's `blkid` to detect existing data on a device. Our own check reads only the first MiB. `blkid` also
+//! detects formats that leave the first MiB blank, such as VMFS, and RAID members with their label at the end.
 
 use std::io::{self, ErrorKind};
 use std::path::{self, Path};
 use std::process::{Command, Output};
 
-/// An ordinary user's `PATH` lacks the latter two.
+/// The absolute paths are needed because an ordinary user's `PATH` lacks the `sbin` directories.
 const PROGRAMS: [&str; 3] = ["blkid", "/usr/sbin/blkid", "/sbin/blkid"];
 
 /// The exit codes in blkid(8).
 const NOTHING: i32 = 2;
 const AMBIVALENT: i32 = 8;
 
-/// Describes the content for a message. Returns `None` if blkid finds none, or is missing, as in a minimal container.
+/// Describes the content for a message. Returns `None` if blkid finds nothing, or if blkid is not installed, as in a
+/// minimal container.
 pub(super) fn content(device: &Path) -> io::Result<Option<String>> {
     let device = path::absolute(device)?;
     for program in PROGRAMS {
@@ -29,7 +30,7 @@ pub(super) fn content(device: &Path) -> io::Result<Option<String>> {
 fn describe(output: &Output) -> io::Result<Option<String>> {
     match output.status.code() {
         Some(0) => {
-            // A blank partition has tags too, which describe its entry in the disk's table.
+            // A blank partition has tags too, which describe its entry in the partition table.
             let text = String::from_utf8_lossy(&output.stdout);
             let mut tags = text.lines().filter_map(|line| line.split_once('='));
             let kind = tags.find(|(name, _)| ["TYPE", "PTTYPE"].contains(name));

@@ -5,7 +5,7 @@ use fs_core::gfs2::disk::{SUPERBLOCK_OFFSET, Superblock};
 /// The number of bytes to examine. All of [`SIGNATURES`] lie within them.
 pub(super) const PROBE_BYTES: usize = 1 << 20;
 
-/// Stands in the superblock's place while mkfs writes, so that an interrupted mkfs can be repeated without `-O`.
+/// A marker that replaces the superblock while mkfs writes, so that an interrupted mkfs can be repeated without `-O`.
 pub(super) const UNFINISHED: &[u8] = b"glockwork: fs-node mkfs has not finished\n";
 
 /// A signature at a fixed offset, and the name of the format that it identifies.
@@ -72,7 +72,8 @@ impl Content {
             let place = bytes.get(mark.at..mark.at + mark.bytes.len());
             place == Some(mark.bytes)
         };
-        // Whatever has used the device since then has most likely written before the mark, too.
+        // After an interrupted mkfs, ignore the bytes from its marker onwards. If another program has used the device
+        // since, it has most likely also written to the bytes in front of the marker.
         let own = superblock.filter(|rest| rest.starts_with(UNFINISHED));
         let foreign = &bytes[..bytes.len() - own.map_or(0, <[u8]>::len)];
         match SIGNATURES.iter().find(is_present) {

@@ -76,7 +76,7 @@ impl Report {
     pub(super) fn write_text(&self, out: &mut dyn Write) -> io::Result<()> {
         let Some(new) = &self.new else {
             let device = self.device.display();
-            // Scripts recognize by these words that `--if-missing` has made no volume.
+            // Scripts match this text to detect that `--if-missing` has not created a volume.
             return writeln!(
                 out,
                 "{device}: there is a gfs2 volume already; it was left unchanged"

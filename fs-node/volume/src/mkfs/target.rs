@@ -131,10 +131,11 @@ impl Target {
         let (Some(file), Content::Nothing, 1..) = (&self.file, start, self.length) else {
             return Ok(start.name());
         };
-        // blkid reads through the page cache, which lacks what other machines have written.
+        // blkid reads through the page cache, which does not reflect the writes of other hosts.
         let _ = fadvise(file.file(), 0, None, Advice::DontNeed);
         let found = blkid::content(&self.path).map_err(|source| self.error(source))?;
-        // The public error has room only for a static text, and it ends the command.
+        // The public error type can hold only a static string. Leaking it is harmless, because the error ends the
+        // command.
         Ok(found.map(|what| &*what.leak()))
     }
 
@@ -156,8 +157,8 @@ impl Target {
         notes
     }
 
-    /// Writes the volume. Replaces the old superblock by a mark first and writes the new one last, so that a reader
-    /// never finds a half-written volume.
+    /// Writes the volume. First replaces the old superblock with a marker, and writes the new superblock last, so that
+    /// a reader never finds a half-written volume.
     pub(super) fn write(&mut self, layout: &Layout, discard: bool) -> Result<(), MkfsError> {
         let written = self.try_write(layout, discard);
         written.map_err(|source| self.error(source))
@@ -178,7 +179,7 @@ impl Target {
             && let Err(error) = file.file().set_len(length)
         {
             if is_new {
-                // The empty file would be useless and in the way.
+                // Do not leave a useless empty file behind.
                 std::fs::remove_file(&self.path)?;
             }
             return Err(error);

@@ -56,7 +56,7 @@ impl Replay {
     }
 }
 
-/// Returns the current time by this machine's clock.
+/// Returns the current time by this host's clock.
 pub(crate) fn now() -> Time {
     let since = SystemTime::now().duration_since(UNIX_EPOCH);
     let since = since.unwrap_or_default();

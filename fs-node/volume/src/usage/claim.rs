@@ -1,12 +1,12 @@
-//! The `O_EXCL` claim on a block device, which makes the kernel refuse mounts, `fsck`, `mkfs` and `wipefs`.
+//! Opens a block device with `O_EXCL` (the *claim*), so that the kernel refuses mounts, `fsck`, `mkfs` and `wipefs`.
 //!
-//! The kernel grants the claim to only one open file, but a machine may run several nodes. So the nodes that have the
-//! file, the *holders*, share a socket on which a new node asks for a copy of the descriptor ([`handover`]). The claim
-//! lasts until the last holder ends. A node that cannot reach this socket, for example from another container, keeps
-//! trying to claim the device itself.
+//! The kernel grants the claim to only one open file, but a host may run several nodes. So the nodes that have this
+//! file open, the *holders*, share a socket on which a new node asks for a copy of the descriptor ([`handover`]). The
+//! claim lasts until the last holder exits. A node that cannot reach this socket, for example from another container,
+//! keeps trying to claim the device itself.
 //!
-//! If the device is busy, a node must tell another node's claim from another program's. So every holder sets a *mark*,
-//! a byte-range lock that all processes see in `/proc/locks` (see [`super`]).
+//! If the device is busy, a node must distinguish another node's claim from another program's. So every holder sets a
+//! *mark*, a byte-range lock that all processes see in `/proc/locks` (see [`super`]).
 
 use std::fs::{File, OpenOptions};
 use std::io;
@@ -21,10 +21,11 @@ use std::time::{Duration, Instant};
 use super::handover::{self, Requester};
 use super::kernel::{self, Lock};
 
-/// The pause between attempts. A device is unclaimed for this long if its holders end and no other node has a copy.
+/// The pause between attempts to claim the device. If all holders exit and no other node has a copy of the descriptor,
+/// the device stays unclaimed for this long.
 const RETRY: Duration = Duration::from_millis(20);
 
-/// How long a node waits for another program's claim to end: udev and a dying process hold one for a moment.
+/// How long a node waits for another program's claim to end. udev or a dying process may hold a claim briefly.
 const WAIT_MAX: Duration = Duration::from_secs(1);
 
 /// The pause between attempts to open the holders' socket, if a dying holder or another program has bound its name.
@@ -66,11 +67,12 @@ impl Claim {
         while !keeper.try_to_hold(&requester)? {
             let is_late = Instant::now() >= until;
             let is_asked = requester.request(keeper.device).is_ok();
-            // No copy is coming, but another node's claim protects the device. Go on, and let the thread keep trying.
+            // No copy of the descriptor will arrive, but another node's claim protects the device. Continue, and let
+            // the background thread keep trying.
             if (is_late || !is_asked) && is_marked()? {
                 break;
             }
-            // A holder may have ended since the attempt, and its mark with it.
+            // A holder may have exited since the last attempt, which also removes its mark. So try once more.
             if is_late && !keeper.try_to_hold(&requester)? {
                 return Err(busy());
             }
@@ -93,7 +95,7 @@ impl Drop for Claim {
     }
 }
 
-/// The state of the thread that gets the claim, and then hands out copies.
+/// The state of the thread that gets the claim, and then passes copies of the descriptor to other nodes.
 struct Keeper {
     path: PathBuf,
     device: u64,
@@ -107,7 +109,7 @@ struct Keeper {
 impl Keeper {
     fn run(mut self, requester: Requester) {
         while !self.try_to_hold(&requester).unwrap_or(false) {
-            // The holders may be out of reach.
+            // The request fails if the holders are unreachable.
             let _ = requester.request(self.device);
             if !self.wait(Some(&requester), Some(RETRY)) {
                 return;

@@ -1,9 +1,10 @@
-//! Passes the descriptor with which a node has claimed a device (`O_EXCL`) to another node on the same machine.
+//! Passes the descriptor with which a node has claimed a device (`O_EXCL`) to another node on the same host.
 //!
-//! The nodes that have the descriptor, its *holders*, share one datagram socket, whose abstract name follows from the
-//! device's number. Any process can write to it, so a *requester* must prove that it may open the device: it locks one
-//! byte of the device file, whose offset is a hash of its own socket's name. It does not send a descriptor as proof,
-//! because any process may have bound the holders' name. A holder keeps no state for a requester, and never waits.
+//! The nodes that have the descriptor, its *holders*, share one datagram socket, whose abstract name is derived from
+//! the device's number. Any process can write to this socket, so a *requester* must prove that it has permission to
+//! open the device. To do so, it locks one byte of the device file, whose offset is a hash of its own socket's name. It
+//! does not send a descriptor as proof, because any process may have bound the holders' name. A holder keeps no state
+//! for a requester, and never waits.
 
 use std::fs::File;
 use std::io::{self, IoSlice, IoSliceMut};
@@ -55,7 +56,7 @@ impl Requester {
         let mut random = [0; 16];
         getrandom(&mut random, GetRandomFlags::empty())?;
         let name = format!("glockwork-asker-{:x}", u128::from_ne_bytes(random));
-        // The lock exists only while the name is ours.
+        // Bind the socket first, so that the lock exists only while this process owns the socket's name.
         let requester = Self {
             socket: bind(name.as_bytes())?,
             volume: volume.try_clone()?,
@@ -65,7 +66,7 @@ impl Requester {
         Ok(requester)
     }
 
-    /// Sends a request. Fails if no holder is within reach.
+    /// Sends a request. Fails if no holder is reachable.
     pub(super) fn request(&self, device: u64) -> io::Result<()> {
         let holders = SocketAddrUnix::new_abstract_name(holders_name(device).as_bytes())?;
         rustix::net::sendto(&self.socket, &[0], SendFlags::NOSIGNAL, &holders)?;

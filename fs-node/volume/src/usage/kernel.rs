@@ -1,5 +1,6 @@
-//! The system calls that neither std nor our build of rustix has: locks of open file descriptions, `poll`, and a loop
-//! device's status. The parent module needs them to detect which processes on this machine use a volume.
+//! Wrappers for system calls that neither std nor our build of rustix provides: open file description (OFD) locks,
+//! `poll`, and a loop device's status. The parent module needs them to detect which processes on this host use a
+//! volume.
 
 use std::fs::File;
 use std::io;
@@ -69,7 +70,7 @@ pub struct KeptOpen(usize);
 
 impl KeptOpen {
     /// # Errors
-    /// If the file was not opened for reading, or its filesystem has no mappings.
+    /// If the file was not opened for reading, or its filesystem does not support `mmap`.
     pub fn new(file: &File) -> io::Result<Self> {
         let (null, fd) = (std::ptr::null_mut(), file.as_raw_fd());
         // SAFETY: a new mapping, which allows no access.

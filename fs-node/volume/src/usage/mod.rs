@@ -52,7 +52,7 @@ pub enum Use {
 impl Use {
     const ALL: [Self; 3] = [Self::Write, Self::Demo, Self::Mount];
 
-    /// Returns the error, with advice, for a process that conflicts with this use.
+    /// Returns the error for a process that conflicts with this use. The message says what the user can do.
     #[must_use]
     pub fn refusal(self) -> io::Error {
         let why = match self {
@@ -106,8 +106,8 @@ impl Usage {
         Ok(usage)
     }
 
-    /// Begins a mount without cluster locks, which others see as [`Use::Write`]. Unless it `writes`, it needs only the
-    /// right to read the volume.
+    /// Begins a mount without cluster locks, which other processes see as [`Use::Write`]. Unless `writes` is set, it
+    /// needs only read permission on the volume.
     ///
     /// # Errors
     /// As [`Self::begin`].
@@ -137,12 +137,12 @@ impl Usage {
         Ok(usage)
     }
 
-    /// Returns how the volume at `path` is used on this machine, if at all.
+    /// Returns how the volume at `path` is used on this host, if at all.
     pub fn find(path: &Path) -> io::Result<Option<Use>> {
         Self::open(path, false)?.other_use()
     }
 
-    /// Returns whether another node or command of this machine still uses the volume after a short wait.
+    /// Returns whether another node or command on this host still uses the volume after a short wait.
     pub fn is_shared(&self) -> io::Result<bool> {
         let until = Instant::now() + WAIT_MAX;
         while self.other_use()?.is_some() {
@@ -154,7 +154,7 @@ impl Usage {
         Ok(false)
     }
 
-    /// Ends the use. Closing the files would not do that while a child process that is being started shares them.
+    /// Ends the use. Closing the files is not enough, because a child process that is being started may share them.
     pub fn end(&self) {
         // Drop the claim first, because a command that waits for the marks then claims the device.
         *self.claim.lock().unwrap_or_else(PoisonError::into_inner) = None;
@@ -168,7 +168,7 @@ impl Usage {
         let volume = OpenOptions::new()
             .read(true)
             .write(writes)
-            // A named pipe would wait for a writer.
+            // Without this flag, opening a named pipe would block until it has a writer.
             .custom_flags(OFlags::NONBLOCK.bits().cast_signed())
             .open(path)?;
         let marks = memfd_create(c"glockwork-usage", MemfdFlags::CLOEXEC)?.into();
@@ -195,7 +195,7 @@ impl Usage {
         if other.is_some_and(|other| wanted != Use::Mount || other == Use::Write) {
             return Ok(other);
         }
-        // This lock works without /proc, and between machines that share the file over NFS.
+        // This lock works without /proc, and between hosts that share the file over NFS.
         let (lock, opponent) = match writes {
             true => (Lock::Exclusive, Use::Mount),
             false => (Lock::Shared, Use::Write),

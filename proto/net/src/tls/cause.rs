@@ -18,7 +18,7 @@ const PURPOSE: (&str, &str) = (
     "give it the extendedKeyUsage serverAuth to listen and clientAuth to connect",
 );
 
-/// Names the cause for the side that connects, with what to do.
+/// Describes the cause, and how to fix it, for the side that connects.
 pub(crate) fn for_dialer(error: &io::Error) -> String {
     match of_tls(error) {
         Some(Error::InvalidCertificate(error)) => {
@@ -77,7 +77,8 @@ fn flaw(error: &CertificateError) -> (String, &'static str) {
             let advice = "use a name from its subjectAltName, or add this one there";
             return (format!("is for another host ({error})"), advice);
         }
-        // rustls has no variant of its own for these two, which are what short openssl commands make.
+        // rustls has no dedicated variant for these two errors. Minimal openssl commands often create such
+        // certificates.
         E::Other(other) if other.to_string().contains("CaUsedAsEndEntity") => (
             "is self-signed or is a CA certificate",
             "have the authority in --tls-ca issue one with CA:FALSE",

@@ -10,7 +10,7 @@ const START: &str = "# glockwork-cluster ";
 /// The cluster of lock servers that a program accepts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum TrustedCluster {
-    /// The file names none, and a server may found one.
+    /// The file names no cluster, and a server may create a new one.
     Any,
     /// The cluster exists, but the host has yet to learn its id.
     Existing,

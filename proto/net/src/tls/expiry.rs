@@ -1,4 +1,4 @@
-//! When a program's certificates expire, and the warning before that.
+//! Finds when a program's certificates expire, and formats a warning ahead of the expiry.
 
 use std::time::{SystemTime, UNIX_EPOCH};
 

@@ -20,7 +20,7 @@ const KEY_LABELS: [&str; 3] = ["PRIVATE KEY", "RSA PRIVATE KEY", "EC PRIVATE KEY
 
 /// The certificates and configurations for new connections.
 pub struct Material {
-    /// Our certificate and those between it and its authority; empty if we have none.
+    /// Our certificate and its intermediate certificates. Empty if we have no certificate.
     pub chain: Vec<CertificateDer<'static>>,
     /// The authorities that we trust.
     pub roots: Arc<RootCertStore>,
@@ -37,7 +37,7 @@ pub struct Material {
 pub(super) type Content = (TlsFile, PathBuf, std::io::Result<Vec<u8>>);
 
 impl Material {
-    /// Parses the authorities alone or all three files, and reports everything that is wrong.
+    /// Parses either the CA file alone or all three files, and reports every error found.
     pub(super) fn parse(contents: Vec<Content>) -> Result<Self, Vec<TlsError>> {
         let (mut chain, mut key, mut roots) = (None, None, RootCertStore::empty());
         let (mut pem, mut errors) = (<[String; 3]>::default(), Vec::new());
@@ -77,7 +77,8 @@ impl Material {
         Ok(material)
     }
 
-    /// Builds the client and server configurations, without session resumption: it would accept an expired certificate.
+    /// Builds the client and server configurations. Session resumption is disabled, because it would accept an expired
+    /// certificate.
     fn new(roots: Arc<RootCertStore>, identity: Option<CertifiedKey>, pem: [String; 3]) -> Self {
         const SUPPORTED: &str = "ring supports the default versions";
         let provider = Arc::new(ring::default_provider());

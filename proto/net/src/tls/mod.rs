@@ -1,8 +1,8 @@
 //! TLS credentials that are reloaded when their files change.
 //!
-//! The files are read again for every new connection, so a library needs no task and no signal to pick up a renewal.
-//! Contents are compared rather than dates, which a swapped link or a copy can keep. New files replace the old only
-//! if all of them can be used together. Open connections are left alone.
+//! The files are read again for every new connection, so a library needs no background task and no signal to pick up a
+//! renewal. Changes are detected by content, because a swapped symlink or a copy can keep the old modification time.
+//! New files replace the old ones only if all of them can be used together. Open connections are not affected.
 
 pub(crate) mod any_name;
 pub(crate) mod cause;
@@ -51,7 +51,7 @@ pub struct Credentials(Arc<Shared>);
 
 struct Shared {
     current: watch::Sender<Arc<Material>>,
-    /// Locked while the files are read, so that a hanging disk holds one thread only.
+    /// Locked while the files are read, so that a hung disk blocks only one thread.
     files: Arc<Mutex<Files>>,
     check: OnceLock<Box<Check>>,
     paths: Vec<PathBuf>,
@@ -59,7 +59,7 @@ struct Shared {
 
 struct Files {
     sources: Vec<Source>,
-    /// Why the files were last refused: each reason is logged once.
+    /// Why the files were last refused. It is stored so that each reason is logged only once.
     refused: Option<String>,
 }
 
@@ -100,7 +100,7 @@ impl Credentials {
     fn of(contents: Vec<Content>, can_change: fn(&Path) -> bool) -> Result<Self, Vec<TlsError>> {
         let source = |(file, path, bytes): &Content| Source {
             file: *file,
-            // The program may change its directory.
+            // The program may change its working directory.
             path: path::absolute(path).unwrap_or_else(|_| path.clone()),
             can_change: can_change(path),
             in_use: bytes.as_deref().unwrap_or_default().to_vec(),
@@ -126,7 +126,7 @@ impl Credentials {
         })))
     }
 
-    /// Returns the paths of the authorities, the certificate and the key, up to the first that is no regular file.
+    /// Returns the paths of the CA file, the certificate and the key. Stops at the first that is not a regular file.
     #[must_use]
     pub fn paths(&self) -> &[PathBuf] {
         &self.0.paths
@@ -146,7 +146,7 @@ impl Credentials {
     /// Checks the files for changes, and returns the current material.
     #[doc(hidden)]
     pub async fn fresh(&self) -> Arc<Material> {
-        // A read that takes longer still counts for later connections.
+        // If the read times out, later connections still use its result.
         let _ = timeout(READ_WAIT_MAX, self.renew(false)).await;
         self.current()
     }

@@ -1,7 +1,8 @@
-//! A PEM reader that tolerates what editors, shells and web pages do to a file.
+//! A PEM reader that tolerates the changes that editors, shells and web pages make to a file.
 //!
-//! rustls decodes the blocks. Finding them is done here, because its reader names no line, and silently skips a block
-//! whose first line has anything before it: a byte order mark, an indent, or the end of the block before.
+//! The reader in rustls reports no line numbers. It also silently skips a block whose BEGIN marker is preceded by
+//! anything on its line, such as a byte order mark, an indent, or the end of the previous block. So this module finds
+//! the blocks, and rustls only decodes them.
 
 use std::io;
 
@@ -141,10 +142,10 @@ fn between_blocks(text: &str, line: usize) -> Result<(), TlsWhy> {
     Ok(())
 }
 
-/// Decodes text, with `\n` for every line end, a space for every blank, and nothing invisible.
+/// Decodes text. Converts every line ending to `\n` and every blank to a space, and drops invisible characters.
 fn plain_text(bytes: &[u8]) -> String {
-    // PEM is ASCII, so UTF-16 and UTF-32 differ from UTF-8 only by zeros and the bytes of their marks. Dropping
-    // those also reads a file that was joined from several encodings.
+    // PEM is ASCII, so UTF-16 and UTF-32 differ from UTF-8 only by zero bytes and byte order marks. Dropping these
+    // bytes also handles a file that was concatenated from several encodings.
     let mut bytes = bytes.to_vec();
     bytes.retain(|byte| !matches!(byte, 0 | 0xfe | 0xff));
     let text = String::from_utf8_lossy(&bytes).replace(['\u{feff}', '\u{200b}'], "");

@@ -1,6 +1,8 @@
-//! Tells a server's denial of a right or a lease from other uses of `PERMISSION_DENIED`, as by a firewall or a proxy.
+//! Distinguishes a lock server's refusal of a permission or a lease from other `PERMISSION_DENIED` errors, such as
+//! those of a firewall or a proxy.
 //!
-//! A server marks it in the metadata. Earlier clients and servers know only its first words, so those must stay.
+//! A server marks its refusal in the gRPC metadata. Older clients and servers identify a refusal only by the first
+//! words of its message, so these words must not change.
 
 use tonic::metadata::MetadataValue;
 use tonic::{Code, Status};
@@ -11,7 +13,7 @@ pub const CERTIFICATE: &str = "the certificate of";
 pub const CANNOT_FENCE: &str = "the lock servers cannot fence";
 pub const ALLOWED: &str = "the lock servers allow";
 
-/// Builds a denial.
+/// Builds a `PERMISSION_DENIED` status that is marked as coming from a lock server.
 #[must_use]
 pub fn status(message: String) -> Status {
     let mut status = Status::permission_denied(message);

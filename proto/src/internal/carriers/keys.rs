@@ -1,4 +1,4 @@
-//! All our keys of gRPC metadata. PROTOCOL.md says what each means.
+//! All gRPC metadata keys that Glockwork uses. PROTOCOL.md describes each key.
 
 pub const PAUSES_KEY: &str = "glockwork-pauses";
 pub const REBOOTED_KEY: &str = "glockwork-rebooted";

@@ -1,14 +1,16 @@
-//! The facts in the names of tasks and sessions, as `Inspect.Graph` has them. `Waits.List` has a field for each.
+//! Formats and parses the extra information that the RPC `Inspect.Graph` embeds in the names of tasks and sessions. The
+//! RPC `Waits.List` has a separate field for each item.
 
 const MAY_CONTINUE: &str = " (may continue)";
 
-/// Names a task in a cycle whose locks a thread or a process outside the cycle may release.
+/// Appends "(may continue)" to the name of a task in a cycle. This marks a task whose locks may be released by a thread
+/// or a process outside the cycle.
 #[must_use]
 pub fn doubted(name: &str) -> String {
     format!("{name}{MAY_CONTINUE}")
 }
 
-/// Returns whether [`doubted`] has made this name. The same words in its file's path do not count.
+/// Returns whether [`doubted`] has marked this name. The same words in the path of the task's file do not count.
 #[must_use]
 pub fn is_doubted(name: &str) -> bool {
     let before = name.split_once(MAY_CONTINUE);

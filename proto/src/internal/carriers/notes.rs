@@ -1,4 +1,5 @@
-//! How a node's report carries its [`Details`]: as the names of owners that no lock has.
+//! Encodes a node's [`Details`] in its report, which has no field for them. Each item is stored as an extra entry in
+//! the report's list of task names, under an owner number that no lock uses.
 
 use std::collections::BTreeMap;
 
@@ -25,7 +26,7 @@ const fn word(kind: ProcessKind) -> &'static str {
     }
 }
 
-/// Appends a fact to a report's tasks.
+/// Appends an item of the details to a report's task list.
 pub fn pack(fact: Fact<'_>, tasks: &mut Vec<(Owner, Name)>) {
     let mut add =
         |note: Note, text: &str| tasks.extend(note.owner().map(|it| (it, Name::lossy(text))));
@@ -47,9 +48,9 @@ pub fn pack(fact: Fact<'_>, tasks: &mut Vec<(Owner, Name)>) {
     }
 }
 
-/// Splits a path into names, and cuts it at the front if those would be too many.
+/// Splits a path into pieces that each fit into a name. Truncates the start of the path if it needs too many pieces.
 fn pieces(path: &str) -> Vec<String> {
-    // A piece ends up to three bytes early, between two characters.
+    // A piece must end at a UTF-8 character boundary, which can waste up to three bytes.
     let room = (NAME_BYTES_MAX - 4) * usize::from(Note::PIECES_MAX);
     let start = (path.len().saturating_sub(room)..).find(|&at| path.is_char_boundary(at));
     let path = match start {
@@ -66,7 +67,7 @@ fn pieces(path: &str) -> Vec<String> {
     pieces
 }
 
-/// Reads a report's tasks. The last entry for an owner counts.
+/// Decodes a report's task list. If an owner has several entries, the last one is used.
 #[must_use]
 pub fn unpack(tasks: &[(Owner, String)]) -> Details {
     let mut details = Details::default();
@@ -86,7 +87,8 @@ pub fn unpack(tasks: &[(Owner, String)]) -> Details {
     details
 }
 
-/// Adds a tagged fact. Returns `None` if it is none: a library's user may give a program any owner.
+/// Adds a tagged item to `details`. Returns `None` if the entry is not a valid tagged item, which can happen because
+/// users of the client library may give a program any owner number.
 fn unpack_tagged(Owner(owner): Owner, text: &str, details: &mut Details) -> Option<()> {
     match (owner >> TAG_SHIFT, owner % (1 << TAG_SHIFT)) {
         (HOST, 0) => details.host = Some(text.into()),

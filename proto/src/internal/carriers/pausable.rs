@@ -1,4 +1,5 @@
-//! How the log and its snapshots record that a session pauses at the end of its lease.
+//! Records in Raft log entries and snapshots which sessions pause when their lease expires. The information is appended
+//! to the encoded bytes as a separate protobuf message.
 
 use dlm_core::SessionId;
 use dlm_core::cluster::ClusterState;

@@ -16,7 +16,7 @@ use super::{Edge, GraphSnapshot, Holder, Object, Task};
 #[must_use]
 pub fn explain(snapshot: &GraphSnapshot, cycle: usize) -> Vec<String> {
     let edges: Vec<&Edge> = snapshot.cycle(cycle).collect();
-    // A node that did not report its tasks gives nothing to explain.
+    // There is nothing to explain for a node that did not report its tasks.
     let is_reported = |edge: &&Edge| !snapshot.silent.contains(&edge.waiter.session_name);
     if !edges.iter().all(is_reported) || !edges.iter().any(|wait| is_page_fault(snapshot, wait)) {
         return Vec::new();
@@ -29,7 +29,7 @@ pub fn explain(snapshot: &GraphSnapshot, cycle: usize) -> Vec<String> {
         .collect()
 }
 
-/// Lists what `task` holds of `object` or waits for, as its node has reported it.
+/// Lists the requests of `task` for `object`, both granted and waiting, as the task's node has reported them.
 fn requests<'a>(
     snapshot: &'a GraphSnapshot,
     task: &'a Task,

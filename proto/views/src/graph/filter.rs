@@ -23,7 +23,7 @@ pub struct GraphFilter {
 }
 
 impl GraphFilter {
-    /// Returns the selected part of a graph. Keeps its notes of the servers and sessions that did not answer.
+    /// Returns the selected part of a graph. Keeps the lists of the servers and sessions that did not reply.
     #[must_use]
     pub fn apply(&self, snapshot: GraphSnapshot) -> GraphSnapshot {
         if *self == Self::default() {

@@ -151,7 +151,7 @@ impl fmt::Display for Edge {
 }
 
 impl Edge {
-    /// Describes the task that is in the waiter's way, if one is.
+    /// Describes the task that blocks the waiter, if there is one.
     #[doc(hidden)]
     #[must_use]
     pub fn blocker(&self) -> Option<String> {
@@ -163,8 +163,8 @@ impl Edge {
         }
     }
 
-    /// Returns whether the edge leads from a process to a command that it has started: between two `dlm lock`, or from
-    /// or to a program with a file lock.
+    /// Returns whether the edge leads from a process to a command that it has started. Such an edge connects two `dlm
+    /// lock` commands, or starts or ends at a program with a file lock.
     #[doc(hidden)]
     #[must_use]
     pub fn is_nested(&self) -> bool {

@@ -48,11 +48,12 @@ impl GraphSnapshot {
         self.cycles[cycle].iter().map(|&edge| &self.edges[edge])
     }
 
-    /// Returns the cycles that are certainly deadlocks, because all their sessions reported their tasks, and none is
-    /// only [suspected](Cycle::is_suspected).
+    /// Returns the cycles that are certainly deadlocks: all their sessions reported their tasks, and the cycle is not
+    /// merely [suspected](Cycle::is_suspected).
     ///
-    /// For a session in `silent`, the task that last requested a lock is assumed to hold it. But a node caches locks
-    /// that no task holds, so a cycle through a stopped or dead node may be only a wait for that node.
+    /// If a session did not report its tasks (it is in `silent`), the task that last requested a lock is assumed to
+    /// hold it. But a node caches locks that no task holds, so a cycle through a stopped or dead node may be only a
+    /// wait for that node.
     pub fn proven(&self) -> impl Iterator<Item = usize> {
         let speaks = |edge: &Edge| {
             !self.silent.contains(&edge.waiter.session_name)
@@ -107,7 +108,7 @@ pub struct Cycle {
 }
 
 impl Cycle {
-    /// Returns whether a thread or a process outside the cycle may end it.
+    /// Returns whether a thread or a process outside the cycle may break the cycle.
     #[doc(hidden)]
     #[must_use]
     pub fn is_suspected(&self) -> bool {
@@ -116,7 +117,7 @@ impl Cycle {
             .any(|edge| names::is_doubted(&edge.waiter.name))
     }
 
-    /// Returns whether `other` is the same deadlock, ignoring wait times and the names of tasks, which may have paths.
+    /// Returns whether `other` is the same deadlock. Ignores wait times, and task names, which may contain paths.
     #[must_use]
     pub fn is_same(&self, other: &Self) -> bool {
         let timeless = |cycle: &Self| {
@@ -220,8 +221,8 @@ pub struct Task {
 }
 
 impl Task {
-    /// Returns the task without the path in its name. That is the file that it waits for, which would mislead next to a
-    /// lock that it holds.
+    /// Returns the task without the path in its name. The path names the file that the task waits for, so it would be
+    /// misleading next to a lock that the task holds.
     #[doc(hidden)]
     #[must_use]
     pub fn without_path(&self) -> Self {

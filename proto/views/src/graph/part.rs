@@ -9,7 +9,7 @@ pub const RESOURCE_KEY: &str = keys::RESOURCE_KEY;
 /// In a request for one lockspace: a resource's name. The reply has only its locks, without names, tasks or edges.
 pub const ONE_RESOURCE_KEY: &str = keys::ONE_RESOURCE_KEY;
 
-/// In a request, with any value: a large graph is cut down, and never refused.
+/// In a request, with any value: a graph that is too large is truncated instead of refused.
 pub const SUMMARY_KEY: &str = keys::SUMMARY_KEY;
 
 /// In a request, with any value: the graph has only the resources with a waiter.

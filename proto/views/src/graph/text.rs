@@ -65,7 +65,8 @@ pub fn title(cycle: &Cycle, is_suspected: bool) -> String {
     format!("{kind} of {count} {tasks}:")
 }
 
-/// Writes the ranges that each task holds, joined from their blocks. Returns the files that it has written.
+/// Writes the byte ranges that each task holds, merging the locked blocks into ranges. Returns the files that it has
+/// listed.
 fn write_ranges<'a>(
     text: &mut String,
     snapshot: &'a GraphSnapshot,
@@ -76,7 +77,8 @@ fn write_ranges<'a>(
             continue;
         };
         for lock in locks {
-            // The other modes only announce locks on smaller blocks, as PW does in addition to PR.
+            // The other modes are intention locks, which only announce locks on smaller blocks. PW combines an
+            // intention lock with PR.
             let mode = match lock.granted {
                 Some(Mode::Ex) => Mode::Ex,
                 Some(Mode::Pr | Mode::Pw) => Mode::Pr,

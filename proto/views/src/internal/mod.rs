@@ -1,11 +1,11 @@
-//! What our own packages share beyond the released interface. It may change in any version.
+//! Items that Glockwork's own packages share, but that are not part of the public API. They may change in any version.
 
 pub mod whole;
 
 pub use crate::ranges::SUFFIX as RANGES_SUFFIX;
 use crate::terminal::Stderr;
 
-/// Warns that a benchmark's figures mean little, unless this is the build that we ship.
+/// Warns that a benchmark's results are not representative, unless this is a release build.
 pub fn warn_of_debug_build() {
     if cfg!(debug_assertions) {
         Stderr::line(

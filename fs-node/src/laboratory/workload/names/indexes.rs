@@ -32,7 +32,7 @@ impl ExpectedIndexes {
         2 * log
     }
 
-    /// Returns the index for the segment that contains that record.
+    /// Returns the index for the segment that contains the task's last record in `log`.
     pub(super) const fn segment(self, log: usize) -> usize {
         2 * log + 1
     }

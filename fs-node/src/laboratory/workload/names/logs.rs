@@ -43,7 +43,7 @@ struct Log {
     chain: Chain,
     /// The last segment that is known to be full.
     full: u64,
-    /// The last record of each writer that was seen here.
+    /// The number of each writer's last record that this task has seen.
     seen: BTreeMap<Writer, u64>,
 }
 

@@ -105,7 +105,7 @@ impl Spool {
         let next = self.sent[to].peek();
         let oldest = numbered(worker.me, next - WAITING_MAX);
         if if_found(worker.io.look_up(mailbox.new, oldest))?.is_some() {
-            // The mailbox is full, so the task reads its own instead.
+            // The destination mailbox is full, so the task reads its own mailbox instead.
             return self.receive(worker);
         }
         self.send(worker, to, mailbox)
@@ -242,7 +242,7 @@ pub(super) fn verify(
             last = Some(message);
         }
         let found = last.unwrap_or(0);
-        // If no send is certain, the mailbox may have a message from an earlier run, or none.
+        // If no send is known to have succeeded, the mailbox may have a message from an earlier run, or none.
         if found < certain || found > attempted {
             errors.note(|| {
                 format!(

@@ -18,7 +18,7 @@ use crate::laboratory::workload::expected::ExpectedContents;
 use crate::laboratory::workload::files;
 use crate::laboratory::workload::worker::Worker;
 
-/// A tree has too few names to be this deep, so a deeper one is corrupt.
+/// A tree has too few entries to reach this depth, so a deeper tree is corrupt.
 const DEPTH_MAX: usize = 64;
 
 /// A task's state for the trees.

@@ -19,8 +19,8 @@ use crate::laboratory::workload::worker::Worker;
 
 /// The maximum number of its own files that a task keeps open.
 const OPEN_MAX: usize = 16;
-/// One in this many reads opens a random task's file instead. Of the rest, one in this many first drops the node's
-/// cache of the file, so that it reads from the volume.
+/// One in this many reads opens a random task's file instead. Of the remaining reads, one in this many first drops the
+/// node's cache of the file, so that the data comes from the volume.
 const RARE_ONE_IN: u32 = 8;
 
 /// A task's open files.

@@ -257,7 +257,7 @@ impl Default for Names {
 
 impl Names {
     fn next(&mut self, view: &View<'_>, inode: &Dinode) -> Option<Result<(Listed, Dirent), Error>> {
-        // An entry's resume offset comes from its successor, so buffer two entries unless this is the last.
+        // An entry's resume offset comes from its successor, so buffer two entries unless the listing has ended.
         while self.ready.len() < 2 && self.cookie.is_some() {
             if let Err(error) = self.fetch(view, inode) {
                 return Some(Err(error));
