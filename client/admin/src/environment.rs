@@ -49,7 +49,7 @@ fn with_defaults(command: Command, defaults: &Settings) -> Command {
                 return option;
             };
             if let Some(value) = name.to_str().and_then(|name| defaults.get(name)) {
-                // Clap keeps only references, and a program parses its command line once.
+                // Clap stores only references, so leak the value. A program parses its command line only once.
                 option = option.default_value(&*value.clone().leak());
             }
             match env::var_os(name) {

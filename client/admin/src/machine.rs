@@ -140,7 +140,7 @@ pub fn put(path: &Path, text: &str, readers: Readers) -> io::Result<()> {
 /// Replaces a file atomically and durably. `None` stands for this process's user or group.
 ///
 /// # Errors
-/// The system's, without the path.
+/// The operating system's error, without the path.
 pub fn replace(
     path: &Path,
     text: &str,

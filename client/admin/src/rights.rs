@@ -30,7 +30,7 @@ use dlm_locks::{Servers, internal};
 /// The time limit for the servers' reply. It is shorter than the time that a node's caller waits for the node.
 const ANSWER_MAX: Duration = Duration::from_secs(3);
 
-/// How long a reply is cached, and so how long a right outlives its rule.
+/// How long a reply is cached, and so how long a permission remains in effect after its rule has been removed.
 const CACHE_TIME: Duration = Duration::from_secs(5);
 
 /// The cache is cleared when it reaches this many replies.
@@ -66,7 +66,7 @@ fn query(right: Right, lockspace: &str, certificate: &[u8]) -> CheckRightRequest
     }
 }
 
-/// Asks all servers at once, since a fence is needed when machines are down. Returns the first answer, or all failures.
+/// Asks all servers at once, because fencing is needed when hosts are down. Returns the first reply, or all failures.
 async fn ask_all(
     servers: &Servers,
     learned: &[Endpoint],
@@ -117,7 +117,7 @@ pub(crate) async fn require_trusted_user<T: Sync>(request: &Request<T>) -> Resul
     )))
 }
 
-/// Checks the callers of a node or a container fencer. If it cannot learn a caller's rights, it refuses.
+/// Checks the callers of a node or a container fencer. Refuses a caller whose permissions it cannot determine.
 #[derive(Debug)]
 pub(crate) struct AccessChecker {
     servers: Servers,
@@ -192,9 +192,9 @@ impl AccessChecker {
         }
     }
 
-    /// Decides a right if the servers are too old to have the rights service. Such servers give every certificate the
-    /// read-only right `Look`. A caller certified for a server's host may also fence, since it could impersonate that
-    /// server anyway.
+    /// Decides whether a caller has a permission if the servers are too old to have the `Rights` service. Such servers
+    /// give every certificate the read-only permission `Look`. A caller certified for a server's host may also fence,
+    /// since it could impersonate that server anyway.
     async fn without_rules(&self, right: Right, certificate: &CertificateDer<'_>) -> bool {
         let is_certified_for = |endpoint: &Endpoint| {
             let host = ServerName::try_from(certified_host(endpoint.as_str())).ok()?;
@@ -203,7 +203,7 @@ impl AccessChecker {
         let mut endpoints = self.servers.endpoints().iter();
         let allowed = right == Right::Look
             || right == Right::Fence && endpoints.any(|one| is_certified_for(one).is_some());
-        // Any other gRPC program lacks the rights service too, so check that this is a lock server.
+        // Any other gRPC program lacks the `Rights` service too, so check that this is a lock server.
         allowed && inspect::cluster(&self.servers).await.is_ok()
     }
 

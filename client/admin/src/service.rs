@@ -1,4 +1,4 @@
-//! The gRPC server that nodes and container fencers share: socket, TLS, rights, health and reflection.
+//! The gRPC server that nodes and container fencers share: socket, TLS, permissions, health and reflection.
 
 use std::io;
 use std::net::SocketAddr;
@@ -30,7 +30,7 @@ impl ServiceSocket {
         })
     }
 
-    /// Returns the checker of callers' rights. There is none without TLS, since callers then have no certificate.
+    /// Returns the checker of callers' permissions. There is none without TLS, since callers then have no certificate.
     pub(crate) fn checker(&self, tls: Option<&Tls>) -> Option<Arc<AccessChecker>> {
         tls.and(self.checker.as_ref()).cloned()
     }

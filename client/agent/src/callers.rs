@@ -1,9 +1,9 @@
 //! Decides which local programs the agent (this host's lock daemon) trusts, and limits the file descriptors and `Hold`
 //! streams of each user. A `Hold` stream is a gRPC stream that holds one lock.
 //!
-//! The agent needs descriptors for its journal, its watchdog and its servers, and the watchdog resets the machine if
-//! the agent runs out of them. So callers share only a part of the descriptors, and untrusted users only a part of
-//! that.
+//! The agent needs descriptors for its journal, its watchdog and its servers, and the watchdog resets the host if the
+//! agent runs out of descriptors. So callers may use only a part of the descriptors, and untrusted users only a part of
+//! the callers' share.
 
 use std::collections::HashMap;
 use std::fs;

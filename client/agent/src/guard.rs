@@ -1,8 +1,8 @@
-//! Stops this machine from writing if it loses locks that protect shared storage. Such a loss raises an *alarm*: the
-//! agent runs the operator's stop command, and no longer feeds the watchdog.
+//! Stops this host from writing if it loses locks that protect shared storage. Such a loss raises an *alarm*: the agent
+//! runs the operator's stop command, and no longer feeds the watchdog.
 //!
-//! The watchdog runs while there are such locks, and the agent feeds it only while the session has its lease. So it
-//! also resets a machine whose agent is dead or hangs.
+//! The watchdog runs while the host has such locks, and the agent feeds it only while the session's lease is valid. So
+//! the watchdog also resets a host whose agent is dead or hung.
 
 use std::net::IpAddr;
 use std::process::Stdio;
@@ -36,7 +36,7 @@ impl Guard {
     /// lost.
     pub(crate) fn new(options: &Options, is_needed: bool) -> Result<Self, AgentError> {
         let mut endpoints = options.servers.endpoints().iter();
-        // If all servers are on this machine, a plain file may stand in for the watchdog.
+        // If all servers are on this host, a regular file may be used as a mock watchdog.
         let is_all_local = endpoints.all(|endpoint| is_loopback(endpoint.as_str()));
         let marker = options.directory.join("state/watchdog");
         let watchdog = options.watchdog.as_deref();

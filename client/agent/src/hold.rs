@@ -318,13 +318,13 @@ impl Hold {
         mut events: mpsc::UnboundedReceiver<Event>,
     ) -> Result<(), Status> {
         self.value.clone_from(&first.value);
-        // Whether a failed try is still to be followed by a request that queues.
+        // Whether a blocking request must still be sent if the trylock fails.
         let mut waits = first.limit_ms != Some(0);
         if self.state.granted {
             // Any blocking callbacks went to the earlier agent, so query the waiters.
             self.query_waiters_after(Duration::ZERO);
         } else {
-            // Try without queueing first: only a failed try shows that the request will have to wait.
+            // Start with a trylock, because only its failure shows that the request will have to wait.
             self.request(first, RequestFlags::NOQUEUE).await?;
         }
         let mut renewals = interval(RENEWAL_PERIOD);
@@ -405,7 +405,7 @@ impl Hold {
         Ok((session.ok_or_else(lost)?, events))
     }
 
-    /// Schedules the next query for the lock's waiters. Drops a pending one, whose answer would be out of date.
+    /// Schedules the next query for the lock's waiters. Drops a pending query, whose response would be out of date.
     fn query_waiters_after(&mut self, pause: Duration) {
         let waiters = Arc::clone(&self.waiters);
         self.waiters_query = self.held.clone().map(|lock| -> WaitersQuery {

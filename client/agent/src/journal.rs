@@ -48,7 +48,7 @@ impl Saved {
             self.locks.remove(&id);
         }
         self.serial = change.serial;
-        // An agent sends a step's replies before it journals the next.
+        // An agent sends a step's replies before it journals the next step.
         self.replies.retain(|reply| reply.is_unclaimed);
         self.replies.extend(change.replies);
         let is_unsent = |one: &EventFor| one.event.sequence >= change.unsent_from;

@@ -17,7 +17,7 @@ pub struct Options {
     /// The name that LVM records in its volume groups.
     pub cluster_name: String,
     pub policy: Policy,
-    /// A shell command that stops this machine from writing to shared storage. It runs if the agent loses its locks.
+    /// A shell command that stops this host from writing to shared storage. It runs if the agent loses its locks.
     pub stop_command: Option<String>,
     pub watchdog: Option<PathBuf>,
 }
@@ -27,7 +27,7 @@ pub struct Options {
 pub struct Policy {
     /// A user, or `None` for all, with a pattern of lockspaces that they may create, open and release.
     pub allowed: Vec<(Option<u32>, String)>,
-    /// Patterns of libdlm's lockspaces whose locks may pass to others without a fence if this host dies.
+    /// Patterns of libdlm's lockspaces whose locks may be granted to other hosts without a fence if this host dies.
     pub unfenced: Vec<String>,
 }
 

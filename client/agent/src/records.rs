@@ -108,11 +108,12 @@ impl Session {
     }
 }
 
-/// Identifies a lockspace of this machine. Unlike its name and its number in the cluster, it is never reused.
+/// Identifies a lockspace on this host. Unlike the lockspace's name and its number in the cluster, the key is never
+/// reused.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct SpaceKey(pub(crate) u64);
 
-/// A lockspace of this machine.
+/// A lockspace that this host uses.
 #[derive(Clone, PartialEq, Message)]
 pub(crate) struct Space {
     #[prost(uint64, tag = "1")]
@@ -315,13 +316,13 @@ impl Lock {
         mode(self.grant.as_ref()?.mode)
     }
 
-    /// Returns whether the lock has or wants a mode that keeps others out.
+    /// Returns whether the lock has or wants a mode that can block other locks.
     pub(crate) fn excludes(&self) -> bool {
         let wants = self.asking.as_ref().is_some_and(|op| op.mode > 0);
         wants || self.is_above_nl()
     }
 
-    /// Returns whether a program may rely on the lock to keep others out.
+    /// Returns whether a program may rely on the lock to block other locks.
     pub(crate) fn is_above_nl(&self) -> bool {
         self.held() > Some(Mode::Nl)
     }
@@ -364,7 +365,7 @@ impl From<&Grant> for session::Grant {
         Self {
             mode: mode(grant.mode).unwrap_or(Mode::Nl),
             told: mode(grant.told).unwrap_or(Mode::Nl),
-            // After the agent's restart, a lock whose request was unanswered has no token. The session treats it as
+            // After the agent's restart, a lock whose request had no reply has no token. The session treats the lock as
             // held in NL, and needs a nonzero token to report it to a new master. For NL, the token's value does not
             // matter.
             token: Token(grant.token.max(1)),

@@ -78,7 +78,7 @@ struct Agent {
     sockets: Sockets,
     /// Runs the watchdog and the operator's stop command.
     guard: Guard,
-    /// The directories that stand in for the kernel dlm's configfs, for LVM's lock daemon.
+    /// The directories that emulate the kernel DLM's configfs, for LVM's lock daemon.
     configfs: Configfs,
     session: Option<Session>,
     joining: Option<Joining>,
@@ -323,7 +323,7 @@ impl Agent {
     /// program repeats a call whose reply is already in `unclaimed`.
     fn handle_call(&mut self, mut call: Box<Call>, mut caller: Caller, origin: Origin) {
         caller.is_privileged = callers::is_privileged(caller.user);
-        // Calls in an open lockspace need no rights, and are too frequent to read /proc for each.
+        // Calls in an open lockspace need no permission check, and are too frequent to read /proc for each.
         if caller.is_trusted() && matches!(call.kind(), Kind::Create | Kind::Open | Kind::Release) {
             caller.is_contained = callers::looks_contained(caller.process);
         }
@@ -369,10 +369,10 @@ impl Agent {
         self.agent_state.step(now(), Input::Call(call, caller));
     }
 
-    /// Sends a reply. If it only accepts a call that also waits for its completion, the call keeps waiting.
+    /// Sends a reply. If the reply only accepts a call that also waits for its completion, the call keeps waiting.
     fn answer(&mut self, call: u64, waiting: Waiting, mut reply: Reply, why: &str) {
         if waiting.describes && self.is_paused() {
-            // Report no session during a pause, because it may be dead.
+            // Report no session during a pause, because the session may be dead.
             reply.handle = 0;
         }
         let has_opened = waiting.opens && reply.errno == 0;

@@ -56,8 +56,8 @@ impl Session {
         lease.is_ok_and(|lease| !lease.left().is_zero())
     }
 
-    /// Waits for the next report, and returns it only while the session has its lease. Without the lease, a queued
-    /// grant may belong to another machine by now.
+    /// Waits for the next report, and returns it only while the session's lease is valid. After the lease has expired,
+    /// the lock in a queued grant may already belong to another host.
     async fn next_event(&mut self) -> SessionEvent {
         let mut is_open = true;
         loop {

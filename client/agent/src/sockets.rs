@@ -38,7 +38,7 @@ const BACKLOG_MAX: usize = 1 << 16;
 const ARRIVALS_AT_ONCE_MAX: usize = 256;
 
 /// The maximum number of over-quota connections that one iteration of the event loop accepts. They use the agent's
-/// reserved descriptors until they are answered.
+/// reserved descriptors until the agent has replied.
 const EXCESS_MAX: usize = 8;
 
 /// If this bit is set in epoll's data, the other bits are a pipe's owner. Otherwise they are a descriptor.
@@ -92,7 +92,7 @@ pub(crate) fn listen(directory: &Path, path: &Path, kind: SocketType) -> io::Res
     Ok(listener)
 }
 
-/// Sends a reply. A caller that has gone needs none.
+/// Sends a reply. It is not an error if the caller has disconnected.
 pub(crate) fn send(socket: &OwnedFd, reply: &Reply, pipe: Option<&OwnedFd>) {
     let mut space = [MaybeUninit::uninit(); rustix::cmsg_space!(ScmRights(1))];
     let mut control = SendAncillaryBuffer::new(&mut space);
@@ -133,7 +133,7 @@ impl Sockets {
         epoll::add(&self.epoll, fd, data, EventFlags::IN)
     }
 
-    /// Drops silent connections, and listens again after a lack of descriptors.
+    /// Drops connections that have not sent their call in time, and resumes listening after a shortage of descriptors.
     pub(crate) fn maintain(&mut self) {
         self.silent
             .retain(|_, (_, since)| since.elapsed() < SILENCE_MAX);
@@ -171,7 +171,8 @@ impl Sockets {
         Ok(arrivals)
     }
 
-    /// Reads the call if `fd` is a connection that was silent. Otherwise `fd` is the listener: accepts new connections.
+    /// Reads the call if `fd` is a connection that had not sent its call yet. Otherwise `fd` is the listener, and this
+    /// accepts new connections.
     fn receive(&mut self, fd: RawFd, arrivals: &mut Vec<Arrival>) {
         if let Some((connection, _)) = self.silent.remove(&fd) {
             let _ = epoll::delete(&self.epoll, &connection.socket);

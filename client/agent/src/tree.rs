@@ -1,12 +1,12 @@
 //! The directory tree that the agent maintains for lvmlockd (LVM's lock daemon), in place of the kernel's
 //! `/sys/kernel/config/dlm`.
 //!
-//! | file | lvmlockd's question |
+//! | file | what lvmlockd learns from it |
 //! |---|---|
-//! | `cluster_name` | is there a lock manager, and is its cluster the one that the volume group names |
-//! | `comms/1/` | which node is this |
-//! | `spaces/NAME/` | which lockspaces can lvmlockd adopt |
-//! | `spaces/NAME/nodes/` | does another machine use the volume group that is to be removed |
+//! | `cluster_name` | whether there is a lock manager, and whether its cluster is the one that the volume group names |
+//! | `comms/1/` | the local node's id |
+//! | `spaces/NAME/` | which lockspaces lvmlockd can adopt |
+//! | `spaces/NAME/nodes/` | whether another host uses the volume group that is to be removed |
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
@@ -22,11 +22,11 @@ use tokio::time::timeout;
 /// How often the agent asks the servers which sessions have the lockspaces open.
 const REFRESH: Duration = Duration::from_secs(1);
 
-/// Each machine is node 1 to itself. While no server answers, node 0 stands for any other machines.
+/// Each host sees itself as node 1. While no server responds, node 0 represents any other hosts.
 const THIS_NODE: &str = "1";
 const UNKNOWN_NODE: &str = "0";
 
-/// The session, and the lockspaces of the machine that are lvmlockd's.
+/// The session's id, and those of this host's lockspaces that belong to lvmlockd.
 type Joined = (u64, BTreeSet<String>);
 
 pub(crate) struct Configfs {

@@ -1,9 +1,10 @@
 //! Polls the lock servers to learn whether other requests wait for a lock. A client of the agent (this host's lock
 //! daemon) can hold one lock through a `Hold` stream, which tells the client whether others currently want that lock.
 //!
-//! Blocking callbacks cannot keep that answer current: servers do not report that a waiter has left, and a holder gets
-//! no second callback for the same mode. Converting the lock would trigger the callbacks again, but would count as a
-//! new grant, which resets the lock's age and adds an entry to its history. So the agent reads the lock graph instead.
+//! Blocking callbacks cannot keep this information current: servers do not report that a waiter has left, and a holder
+//! gets no second callback for the same mode. Converting the lock would trigger the callbacks again, but would count as
+//! a new grant, which resets the lock's age and adds an entry to its history. So the agent reads the lock graph
+//! instead.
 
 use std::time::Duration;
 

@@ -31,8 +31,8 @@ use crate::options::{AgentError, at};
 /// The timeout that the agent gives its watchdog.
 const WATCHDOG_SECONDS: u32 = 20;
 
-/// How long the session waits for a renewal after its lease. The watchdog is not fed meanwhile, and the rest of its
-/// timeout is for the operator's command that stops this host's writing.
+/// How long the session waits for a renewal after its lease has expired. The watchdog is not fed meanwhile. The rest of
+/// the watchdog's timeout is left for the operator's command that stops this host from writing.
 pub(crate) const PAUSE_MAX: Duration = Duration::from_secs(WATCHDOG_SECONDS as u64 - 5);
 
 /// If this is the last byte before `close`, the kernel stops the watchdog. Any write feeds it.
@@ -76,8 +76,8 @@ fn failed(path: &Path, error: impl Into<io::Error>) -> AgentError {
     }
 }
 
-/// Finds the device in sysfs, and refuses it if its attributes are unsuitable. Returns `None` for a plain file that
-/// stands in for a watchdog.
+/// Finds the device in sysfs, and refuses it if its attributes are unsuitable. Returns `None` for a mock watchdog,
+/// which is a regular file.
 fn find_in_sysfs(path: &Path, is_all_local: bool) -> Result<Option<PathBuf>, AgentError> {
     let metadata = fs::metadata(path).map_err(|error| failed(path, error))?;
     // A write to /dev/watchdog leaves a file there if no driver is loaded.
@@ -156,7 +156,7 @@ fn configure(device: &File) -> io::Result<(u32, c_int)> {
 
 impl Watchdog {
     /// Checks the device, and starts it if it `is_needed` for an earlier agent's locks. Does not touch a running
-    /// watchdog. If `is_all_local` (all servers are on this machine), a file may stand in for the device.
+    /// watchdog. If `is_all_local` (all servers are on this host), a regular file may be used as a mock device.
     pub(crate) fn new(
         path: &Path,
         marker: PathBuf,

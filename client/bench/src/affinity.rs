@@ -57,7 +57,7 @@ impl Pinned {
 
 impl Drop for Pinned {
     fn drop(&mut self) {
-        // This needs no permission that pinning did not need.
+        // Restoring the affinity needs no more permissions than pinning did.
         let _ = Self::set_affinity(&self.processes, &self.before);
     }
 }

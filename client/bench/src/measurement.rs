@@ -1,7 +1,7 @@
-//! Runs the benchmark. Glockwork, the other lock services (*peers*) and the echo servers run each scenario alternately.
+//! Runs the benchmark. Glockwork, the other lock services (*peers*) and the echo servers run each scenario alternately,
+//! with one timed run for each service in each round.
 //!
-//! A *turn* is one timed run. An echo server only replies, so it shows the *baseline*: the minimum cost of a round
-//! trip.
+//! An echo server only replies, so it shows the *baseline*: the minimum cost of a round trip.
 
 use std::time::{Duration, Instant};
 
@@ -135,7 +135,7 @@ impl Bench {
         }
     }
 
-    /// Runs one turn of a scenario on every service that supports it.
+    /// Runs one round of a scenario: a timed run on every service that supports it.
     async fn turn(&mut self, scenario: Scenario) -> Result<(), BenchError> {
         let echo = match scenario.baseline() {
             Some(baseline) => {
@@ -173,7 +173,7 @@ impl Bench {
         Ok(())
     }
 
-    /// Runs an echo for half the length of a turn.
+    /// Runs an echo for half the duration of a lock service's timed run.
     async fn baseline(
         &mut self,
         transport: Transport,
@@ -197,8 +197,8 @@ impl Bench {
         Ok(result)
     }
 
-    /// Pins this process and the servers to one CPU to measure latency, or to different ones to measure one
-    /// client's throughput. Without `--start` Glockwork's servers cannot be pinned, so for fairness no service is.
+    /// Pins this process and the servers to one CPU to measure latency, or to different CPUs to measure one client's
+    /// throughput. Without `--start`, Glockwork's servers cannot be pinned, so for fairness no service is pinned.
     fn pin(
         &self,
         scenario: Scenario,

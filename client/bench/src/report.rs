@@ -1,7 +1,6 @@
-//! Collects the benchmark's measurements, and reduces the turns of each scenario and service to one row.
+//! Collects the benchmark's measurements, and reduces the timed runs of each scenario and service to one row.
 //!
-//! A *turn* is one timed run. A *pair* is a lock and its unlock. An *echo* is a server that only replies, as a
-//! baseline.
+//! A *pair* is a lock and its unlock. An *echo* is a server that only replies, as a baseline.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -40,7 +39,7 @@ impl fmt::Display for Service {
     }
 }
 
-/// The gRPC echo's result just before a turn.
+/// The gRPC echo's result just before a timed run.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct EchoBaseline {
     /// Pairs of round trips per second.
@@ -49,7 +48,7 @@ pub(crate) struct EchoBaseline {
     pub(crate) median_us: Option<u32>,
 }
 
-/// One turn of a scenario.
+/// One timed run of a scenario.
 pub(crate) struct Measured {
     pub(crate) tally: Tally,
     pub(crate) took: Duration,
@@ -110,14 +109,14 @@ pub struct Document {
     pub failover: Vec<Failover>,
 }
 
-/// The turns of one scenario with one service.
+/// The summary of all timed runs of one scenario with one service.
 #[derive(Debug, Serialize)]
 pub struct Row {
     #[serde(serialize_with = "name")]
     pub scenario: Scenario,
     #[serde(flatten)]
     pub service: Service,
-    /// Minimum, median and maximum over all turns. Counts lock and unlock pairs, conversion pairs, or handoffs.
+    /// Minimum, median and maximum over all timed runs. Counts lock and unlock pairs, conversion pairs, or handoffs.
     pub per_second: [f64; 3],
     /// The median ratio to the rate of the gRPC echo, which takes two round trips per pair.
     #[serde(skip_serializing_if = "Option::is_none")]

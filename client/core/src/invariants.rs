@@ -1,7 +1,7 @@
 //! The invariants of a glock (a cluster lock that a node caches) between two steps of its state machine.
 //!
 //! A *demand* is a pending request to demote. A *loan* lends the glock to a cache outside the process, and is
-//! *recalled* when that cache must give it back. A *try* is a holder that fails instead of waiting.
+//! *recalled* when that cache must give it back.
 //!
 //! | name | invariant | needed for |
 //! |---|---|---|
@@ -12,7 +12,7 @@
 //! | dirty-implies-exclusive | write-back and invalidation precede the message that gives up a mode | data integrity |
 //! | waiter-not-lost | a waiter is blocked by work in progress, a holder, a recalled loan, or a page in use | liveness |
 //! | demand-not-lost | a demand waits for work in progress, a holder, a recalled loan, or the armed timer | liveness of other nodes |
-//! | try-waits-for-nobody | no try waits for a holder, or a request that may queue | deadlock freedom of lock cycles |
+//! | try-waits-for-nobody | no trylock waits for a holder, or for a request that may queue | deadlock freedom of lock cycles |
 //! | message-has-a-waiter | a request that may queue serves the first waiter, is being cancelled, or is a demotion under gfs2's rule | no needless lock |
 //! | linked-unless-unlocked | without a lock at the lock manager the state is UN | exclusion between nodes |
 //! | value-stored | a value that was set under EX is stored before EX is left | readers of values |

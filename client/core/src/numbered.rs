@@ -1,7 +1,8 @@
 //! Hash maps for ids that are assigned in sequence.
 //!
-//! Operations sent together are mostly answered together, so lookups come in sequence too. An ordinary hash would miss
-//! the CPU cache each time; this one keeps consecutive ids next to each other.
+//! The replies to operations that were sent together mostly arrive together, so lookups come in sequence too. With an
+//! ordinary hash function, each lookup would miss the CPU cache. This hash function keeps consecutive ids next to each
+//! other.
 
 use core::hash::{BuildHasher, Hash, Hasher};
 
@@ -16,8 +17,8 @@ pub type IdMap<K, V> = HashMap<K, V, InRows>;
 /// Tables up to this capacity never shrink.
 const ROOM_MIN: usize = 1 << 10;
 
-/// Shrinks a mostly empty table; call it after a removal. New ids walk through the whole table, so a session that once
-/// had 100,000 locks would otherwise miss the cache for ever.
+/// Shrinks a mostly empty table; call it after a removal. New ids are spread over the whole table, so a session that
+/// once had 100,000 locks would otherwise keep missing the CPU cache.
 pub fn fit<K: Eq + Hash, V>(table: &mut IdMap<K, V>) {
     let room = table.capacity();
     if room > ROOM_MIN && table.len() < room / 8 {
@@ -85,7 +86,7 @@ mod tests {
             table.remove(&number);
             fit(&mut table);
         }
-        // With turnover, the table clears its tombstones when it runs out of room.
+        // As entries are added and removed, the table clears its tombstones whenever it runs out of space.
         for number in once..3 * once {
             table.insert(number, ());
             table.remove(&(number - held));

@@ -1,9 +1,9 @@
-//! The calls with which `dlm cluster` manages a cluster's hosts: one line of JSON each way, over TLS. The *member list*
+//! The RPCs with which `dlm cluster` manages a cluster's hosts: one line of JSON each way, over TLS. The *member list*
 //! is the list of the cluster's hosts.
 //!
 //! Every host is its own certificate authority (`member_list.rs`). Each side presents its authority's certificate, and
-//! the other recognizes it by its digest, as with ssh. So the certificate's names and dates do not matter, and only
-//! root, who can read the authority's key, can act for a host.
+//! the other side recognizes the certificate by its digest, as with ssh. So the certificate's names and dates do not
+//! matter, and only root, who can read the authority's key, can act for a host.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -36,7 +36,7 @@ pub(crate) const STRANGER_BYTES_MAX: u64 = 4 << 10;
 
 /// How long a connection, a handshake or a message may take.
 pub(crate) const STEP_MAX: Duration = Duration::from_secs(10);
-/// How long the other host's units may take. An unmount writes back all changes first.
+/// How long the other host may take to start or stop its systemd units. An unmount writes back all changes first.
 const UNITS_MAX: Duration = Duration::from_secs(300);
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -49,10 +49,10 @@ pub(crate) enum Request {
     },
     /// Sends the caller's member list, and asks for the called host's member list.
     Exchange(MemberList),
-    /// Asks the host to unmount the volumes that `fs-node add` has set up, unless a program uses one.
+    /// Asks the host to unmount the volumes that `fs-node add` has set up, unless a program is using one of them.
     Unmount,
-    /// Asks for the settings that should be equal on all servers. They may have passwords, so the member list lacks
-    /// them.
+    /// Asks for the settings that should be equal on all servers. They may contain passwords, so they are not in the
+    /// member list.
     Settings,
     /// Asks the host to start a lock server.
     Serve {
@@ -60,17 +60,18 @@ pub(crate) enum Request {
         shared: Option<String>,
     },
     Move(Move),
-    /// Shows a host that does not know the caller what it has once done itself.
+    /// Sent to a host that does not know the caller. It presents an admission that the called host itself once issued,
+    /// so that the called host can detect a rollback to an earlier snapshot.
     Remind(Admission),
 }
 
-/// Gives a host the address at which it is called.
+/// Tells a host to adopt the address at which this request has reached it.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct Move {
     pub(crate) address: String,
-    /// Whether a machine with the host's key answers at its old address.
+    /// Whether a computer with the host's key responds at the host's old address.
     pub(crate) is_at_old_address: bool,
-    /// The caller's member list. Without it, the host only says whether it would move.
+    /// The caller's member list. Without it, the request is a dry run: the host only reports whether it would move.
     // Released versions use this key.
     #[serde(rename = "roster")]
     pub(crate) member_list: Option<MemberList>,
@@ -209,7 +210,7 @@ pub(crate) fn acceptor(own: &Authority) -> Result<TlsAcceptor> {
     Ok(Arc::new(config).into())
 }
 
-/// Returns the digest of the authority whose key the other side has proved to have.
+/// Returns the digest of the authority whose private key the peer has proved to possess.
 pub(crate) fn peer(connection: &rustls::CommonState) -> Option<Digest> {
     Some(digest(connection.peer_certificates()?.first()?))
 }

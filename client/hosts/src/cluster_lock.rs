@@ -20,7 +20,7 @@ use tokio::time::{Instant, sleep, timeout};
 use crate::calls::{PORT, exchange_with_all};
 use crate::store::Store;
 
-/// The lock's names are those that `fs-node add` of 0.1.1 uses.
+/// The lockspace and resource names are the same as in `fs-node add` of version 0.1.1.
 pub(crate) const LOCKSPACE: &str = "glockwork.setup";
 const LOCK: &str = "add";
 
@@ -118,7 +118,7 @@ impl ClusterLock<'_> {
     }
 }
 
-/// Repeats an attempt until it succeeds, or returns its last error once the patience has run out.
+/// Repeats an attempt until it succeeds, or returns its last error after the timeout.
 pub(crate) async fn retry<T>(
     store: &Store,
     mut attempt: impl AsyncFnMut() -> Result<T>,

@@ -25,7 +25,7 @@ use crate::member_list::{Host, MemberList, Membership, Mount, short_name};
 use crate::store::Store;
 use crate::volumes::guard_of;
 
-/// Leaves time for one lost packet, which TCP repeats after a second.
+/// Leaves time for one lost packet, which TCP retransmits after a second.
 const SERVICE_WAIT_MAX: Duration = Duration::from_millis(1500);
 
 pub const TWO_SERVERS: &str = "with only two lock servers, locking stops if either is down; \
@@ -69,9 +69,9 @@ pub struct HostState {
 pub struct VolumeState {
     pub uuid: String,
     pub lockspace: String,
-    /// The directory on which most hosts have it.
+    /// The directory on which most hosts mount the volume.
     pub directory: String,
-    /// `None` if that depends on servers that do not respond.
+    /// `None` if the volume's fencing method depends on servers that do not respond.
     pub fence: Option<Guard>,
     pub mounts: Vec<MountState>,
 }
@@ -101,11 +101,11 @@ pub enum Activity {
 #[derive(Clone, Copy)]
 pub struct Seen<'a> {
     pub overview: &'a Overview,
-    /// `None` if they could not list all mounts.
+    /// `None` if the servers could not list all mounts.
     pub mounts: Option<&'a [FoundMount]>,
 }
 
-/// Says why this machine cannot act as its host, and what to do.
+/// Explains why this computer cannot act as the host to which its keys belong, and what to do.
 #[must_use]
 pub fn own_problem(store: &Store) -> Option<String> {
     let all = store.public()?;
@@ -158,7 +158,7 @@ pub fn assess(store: &Store, servers: &Servers, seen: Option<Seen<'_>>) -> Optio
     assess_with(store, servers, seen, &[])
 }
 
-/// Names the hosts at which nothing accepts a connection for their service.
+/// Returns the names of the hosts whose `dlm cluster serve` does not accept a connection.
 pub async fn silent_services(store: &Store, servers: &Servers) -> Vec<String> {
     let hosts = membership_for(store, servers)
         .into_iter()
@@ -228,7 +228,7 @@ impl Health {
         }
     }
 
-    /// Adds a message. Its own advice follows a semicolon, and `next` stands in if it has none.
+    /// Adds a message as a problem. Any advice in the message follows a semicolon, and `next` is the default advice.
     pub fn add_line(&mut self, line: &str, next: &str) {
         let (what, next) = line.rsplit_once("; ").unwrap_or((line, next));
         self.add(what, next);
@@ -243,7 +243,7 @@ impl Health {
                 .any(|end| lockspace.ends_with(end))
     }
 
-    /// Finds hosts that have taken the name of another.
+    /// Finds hosts that use the name of another host.
     fn assess_names(&mut self, member_list: &MemberList) {
         for host in member_list.hosts.values() {
             let hostname = host
@@ -347,7 +347,7 @@ fn activity(
     let sessions = seen.overview.status.sessions.iter();
     let sessions = sessions
         .filter(|one| one.lockspaces.contains(&mount.volume.lockspace) && is_there(&one.name));
-    // A successor waits for the older session.
+    // Use the oldest session, because a newer session of the same mount waits for it.
     match (sessions.min_by_key(|one| one.session), found) {
         (
             _,

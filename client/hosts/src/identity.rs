@@ -21,7 +21,8 @@ use crate::store::Store;
 
 const ANSWER_WAIT_MAX: Duration = Duration::from_secs(3);
 
-/// Records the id if it is unknown or was forced on this host. Returns whether it is known now.
+/// Records the cluster ID if it is unknown, or if `force-single` has replaced it on this host. Returns whether the ID
+/// is known now.
 pub(crate) async fn learn(store: &Store) -> Result<bool> {
     let known = store.membership()?.member_list.cluster;
     let found = match forced(store, known.as_ref()) {
@@ -58,9 +59,9 @@ fn stored_id(store: &Store) -> Option<String> {
     Some(format!("{:032x}", u128::from_str_radix(id, 16).ok()?))
 }
 
-/// Returns the cluster that `force-single` has made of the known one on this host.
+/// Returns the new cluster if `force-single` has replaced the `known` cluster on this host.
 fn forced(store: &Store, known: Option<&Cluster>) -> Option<Cluster> {
-    // The command writes these two in the opposite order.
+    // `force-single` writes these two files in the opposite order.
     let (id, former) = (stored_id(store)?, server_data(store, "former-clusters")?);
     let is_successor =
         !former.contains(&id) && known.is_none_or(|known| former.contains(&known.id));
@@ -68,7 +69,7 @@ fn forced(store: &Store, known: Option<&Cluster>) -> Option<Cluster> {
     is_successor.then_some(Cluster { generation, id })
 }
 
-/// Returns the cluster of more than half of the servers.
+/// Returns the cluster that a majority of the servers report.
 async fn ask(servers: &Servers) -> Option<Cluster> {
     let mut asking = JoinSet::new();
     for endpoint in servers.endpoints() {

@@ -25,7 +25,7 @@ use crate::{identity, service, units};
 /// An IPv4 and an IPv6 address that no host has, for looking up the default route (RFC 5737, RFC 3849).
 const UNASSIGNED_ADDRESSES: [&str; 2] = ["192.0.2.1", "2001:db8::1"];
 
-/// Founds a cluster, or completes the set-up of a host that has one.
+/// Creates a cluster, or completes the setup of a host that already belongs to a cluster.
 pub async fn init(store: &Store, address: Option<&str>) -> Result<String> {
     if store.find()?.is_none() {
         units::check_unused(store)?;
@@ -90,14 +90,14 @@ pub(crate) async fn present_token(store: &Store, token: &Token, own: Host) -> Re
         }),
         can_serve: false,
     };
-    // Without an answer the key stays, because the inviter may have admitted it.
+    // Keep the key if there is no reply, because the inviting host may have admitted it.
     let reply = calls::call(&authority, (&token.authority, &token.address), &request).await?;
     let member_list = reply.member_list(&token.address);
     if member_list.is_err() && is_first_attempt && store.find()?.is_none() {
         store.delete_membership()?;
     }
     let member_list = member_list?;
-    // A clone of a machine whose join was interrupted has that machine's key.
+    // A clone of a host whose join was interrupted has that host's key.
     let own = member_list
         .hosts
         .get(&authority.id())
@@ -109,7 +109,8 @@ pub(crate) async fn present_token(store: &Store, token: &Token, own: Host) -> Re
     store.begin(Membership::new(own, member_list))
 }
 
-/// Makes this machine's entry. Its address is the given one, or that of its first route to one of the `targets`.
+/// Builds this host's entry for the member list. The address is `given`, or else the source address of the first route
+/// to one of the `targets`.
 fn describe(store: &Store, given: Option<&str>, targets: &[&str]) -> Result<Host> {
     let machine = store.system.machine();
     let name = keys::host_name(&machine.hostname).map_err(|_| {
@@ -134,7 +135,7 @@ fn describe(store: &Store, given: Option<&str>, targets: &[&str]) -> Result<Host
         "cannot determine this host's address from its routes; use --address to give \
             an address that the other hosts can reach",
     )?;
-    // A name may stand for another address here than on the other hosts.
+    // A name may resolve to a different address here than on the other hosts.
     ensure!(
         address.parse::<IpAddr>().is_err() || store.system.has_address(&address),
         "this host does not have the address {address}; run ip address to list its addresses"

@@ -19,7 +19,7 @@ use rustls::pki_types::{CertificateDer, DnsName, PrivateKeyDer};
 
 use crate::member_list::{Admission, Digest, Host};
 
-/// The name in every host's certificate, to which the lock servers' access rules give all rights.
+/// The name in every host's certificate, to which the lock servers' access rules give all permissions.
 pub(crate) const HOST_ROLE: &str = "glockwork:host";
 
 const DAY_SECONDS: u64 = 24 * 3600;

@@ -19,8 +19,8 @@ use crate::servers::{self, await_majority, server_count_advice};
 use crate::store::Store;
 use crate::{keys, units, volumes};
 
-/// Removes a host. Checks all that can refuse before it changes anything. Revokes the host's key last, because its
-/// mounts and its server need the key to shut down cleanly.
+/// Removes a host. Runs all checks before it changes anything. Revokes the host's key last, because its mounts and its
+/// server need the key to shut down cleanly.
 pub async fn remove(store: &Store, name: &str, is_off: bool) -> Result<String> {
     let all = store.membership()?;
     if store.standing(&all).is_barred() {
@@ -86,7 +86,7 @@ async fn remove_under_cluster_lock(cluster_lock: &ClusterLock<'_>, name: &str) -
     let replaced = replace_servers(cluster_lock, id, &silent).await?;
     let cluster = inspect::cluster(servers).await.unwrap_or(cluster);
     if *host == all.own {
-        // The goodbye needs this host's certificate.
+        // Closing the session requires this host's certificate.
         cluster_lock.client.clone().close().await;
     }
     let silent = revoke(store, id).await?;
@@ -106,7 +106,8 @@ async fn remove_under_cluster_lock(cluster_lock: &ClusterLock<'_>, name: &str) -
     Ok(report + server_count_advice(&cluster))
 }
 
-/// Gives other hosts the servers that the cluster lacks without the host `leaving`. Returns lines for the report.
+/// Starts lock servers on other hosts if the cluster has too few servers without the host `leaving`. Returns lines for
+/// the report.
 async fn replace_servers(
     cluster_lock: &ClusterLock<'_>,
     leaving: &Digest,
@@ -135,7 +136,7 @@ async fn replace_servers(
     }
 }
 
-/// Takes a host off the member list, and returns the names of the hosts that have yet to learn that.
+/// Removes a host from the member list, and returns the names of the hosts that have not learned of the removal yet.
 async fn revoke(store: &Store, id: &Digest) -> Result<Vec<String>> {
     let before = store.membership()?.member_list;
     let mut after = before.clone();
@@ -144,7 +145,7 @@ async fn revoke(store: &Store, id: &Digest) -> Result<Vec<String>> {
         store.change(|all| all.member_list.remove(id))?;
         store.publish(keys::now())?;
     }
-    // If this host removes itself, its own service learns of the removal only from the other hosts' answers. So the
+    // If this host removes itself, its own service learns of the removal only from the other hosts' replies. So the
     // service ends only after another host knows of the removal.
     let silent = calls::exchange(store, &after, &before.hosts).await;
     match store.find()? {
@@ -156,14 +157,15 @@ async fn revoke(store: &Store, id: &Digest) -> Result<Vec<String>> {
     }
 }
 
-/// Returns whether the session is that of a command like this one.
+/// Returns whether the session belongs to a command that takes the cluster lock, as this command does.
 fn takes_cluster_lock(session: &ClusterSession) -> bool {
     session.lockspaces == [cluster_lock::LOCKSPACE]
 }
 
-/// Returns whether the session ends with the mounts of `fs-node add`. Other mounts have a process id in their names.
+/// Returns whether the session belongs to a mount that `fs-node add` has set up. Other mounts have a process id in
+/// their session names.
 fn is_added_mount(session: &ClusterSession, host: &Host) -> bool {
-    // A host of 0.1.1 does not list its mounts.
+    // A host that runs version 0.1.1 does not list its mounts.
     let is_listed = |name: &str| {
         host.revision == 0 || host.mounts.values().any(|one| one.volume.lockspace == name)
     };
@@ -206,7 +208,7 @@ async fn await_sessions(
 
 pub fn reset(store: &Store) -> Result<String> {
     if !store.own_directory().exists() {
-        // An interrupted command may have left only this step.
+        // After an interrupted command, this may be the only remaining step.
         let _ = store.system.systemctl(&["disable", units::HOST]);
         return Ok("dlm cluster has not set this host up, so nothing has changed.\n".into());
     }

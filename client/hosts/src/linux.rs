@@ -1,4 +1,4 @@
-//! The real machine, with systemd.
+//! The implementation of `System` for a real Linux host with systemd.
 
 use std::fs::File;
 use std::io;
@@ -48,7 +48,7 @@ impl System for Linux {
     }
 
     fn has_address(&self, address: &str) -> bool {
-        // Debian's /etc/hosts gives the machine's own name a loopback address, and a clone has that file too.
+        // Debian's /etc/hosts maps the host's own name to a loopback address, and a clone has that file too.
         let is_name = address.parse::<IpAddr>().is_err();
         let mut all = (address, 0).to_socket_addrs().into_iter().flatten();
         all.any(|one| !(is_name && one.ip().is_loopback()) && UdpSocket::bind(one).is_ok())
@@ -118,7 +118,8 @@ impl System for Linux {
     }
 
     fn is_busy(&self, directory: &Path) -> bool {
-        // umount(2): this only marks an idle mount, unless it has that mark already. Any use takes the mark off.
+        // See `MNT_EXPIRE` in umount(2): it only marks an idle mount as expired, but unmounts a mount that is already
+        // marked. Any access clears the mark, so open the directory first.
         drop(rustix::fs::open(
             directory,
             OFlags::PATH | OFlags::CLOEXEC,
@@ -183,7 +184,7 @@ fn last_log_line(unit: &str) -> String {
     line.trim_start_matches("fs-node: ").to_owned()
 }
 
-/// Returns what a program prints, also if it fails.
+/// Returns a program's output, even if the program fails.
 pub(crate) fn output(program: &str, arguments: &[&str]) -> String {
     let bytes = Command::new(program)
         .args(arguments)

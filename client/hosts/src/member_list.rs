@@ -32,7 +32,7 @@ pub(crate) const SERVERS_WANTED: usize = 5;
 /// The SHA-256 of an authority's certificate or of a token's secret, in hexadecimal.
 pub(crate) type Digest = String;
 
-/// A host's entry. Of two, the greater one counts.
+/// A host's entry. When two versions are merged, the one that compares greater wins.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub(crate) struct Host {
     #[serde(default)]
@@ -43,19 +43,21 @@ pub(crate) struct Host {
     pub(crate) address: String,
     /// Its authority's certificate, as PEM.
     pub(crate) authority: String,
-    /// The number of its lock server.
+    /// The number of the host's lock server.
     pub(crate) server: Option<u64>,
-    /// Whether it has the lock server's package.
+    /// Whether the lock server's package is installed on the host.
     #[serde(default)]
     pub(crate) can_serve: bool,
-    /// Whether `address` is a name that may stand for an IPv6 address.
+    /// Whether `address` is a name that may resolve to an IPv6 address.
     #[serde(default)]
     pub(crate) has_ipv6_name: bool,
-    /// These tell an outdated line in a server's settings from the operator's own.
+    /// The host's former addresses. They distinguish an outdated line in a server's settings from a line that the
+    /// operator has written.
     #[serde(default)]
     pub(crate) former_addresses: Vec<String>,
     pub(crate) machine: Option<Machine>,
-    /// The name of its mounts' sessions. It outlasts a new hostname, because fences and attestation go by it.
+    /// The session name of the host's mounts. It stays the same if the hostname changes, because fencing and
+    /// attestation identify a node by this name.
     pub(crate) node_name: Option<String>,
     /// Its volumes, by directory.
     #[serde(default)]
@@ -63,7 +65,7 @@ pub(crate) struct Host {
     pub(crate) last_admitted: Option<Admission>,
 }
 
-/// The machine on which a host runs.
+/// Identifies the physical or virtual computer on which a host runs.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Machine {
     pub hostname: String,
@@ -73,7 +75,8 @@ pub struct Machine {
     pub installation: Option<String>,
 }
 
-/// The proof that a host has admitted another. It convinces that host even if it has gone back to an earlier snapshot.
+/// The proof that a host has admitted another host. The admitting host can verify it even after a rollback to an
+/// earlier snapshot.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub(crate) struct Admission {
     pub(crate) host: Digest,
@@ -84,7 +87,7 @@ pub(crate) struct Admission {
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub(crate) struct Volume {
     pub(crate) uuid: String,
-    /// A copy has its original's UUID, and becomes another volume by a lockspace of its own.
+    /// A copy of a volume has the original's UUID, and counts as a different volume if it has its own lockspace.
     pub(crate) lockspace: String,
     /// Whether its mounts have `--fenced`.
     pub(crate) is_fenced: bool,
@@ -103,11 +106,11 @@ pub(crate) struct Mount {
     pub(crate) volume: Volume,
     /// The device on which the host has last found it.
     pub(crate) device: String,
-    /// The id of that disk, which a copy does not have.
+    /// The id of that disk. A copy of the volume on another disk has a different id.
     pub(crate) disk: Option<String>,
     /// The name of its session, if its options give one.
     pub(crate) node_name: Option<String>,
-    /// Always true. Hosts of 0.1.2 need the field.
+    /// Always true. Hosts that run version 0.1.2 need the field.
     pub(crate) is_set_up: bool,
 }
 
@@ -149,7 +152,7 @@ pub(crate) struct MemberList {
     pub(crate) cluster: Option<Cluster>,
 }
 
-/// The cluster of lock servers that the hosts accept. Of two, the greater one counts.
+/// The cluster of lock servers that the hosts accept. When two values are merged, the one that compares greater wins.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub(crate) struct Cluster {
     /// How often `dlm-server force-single` has replaced the id.
@@ -165,7 +168,7 @@ impl MemberList {
         self.cluster = self.cluster.take().max(other.cluster);
         for (id, mut host) in other.hosts {
             let known = self.hosts.entry(id).or_default();
-            // A host that has gone back to a snapshot may have revised an entry from before it got its server.
+            // A host that was rolled back to a snapshot may have revised an entry from before it got its server.
             let server = known.server.max(host.server);
             (known.server, host.server) = (server, server);
             if host > *known {
@@ -188,7 +191,7 @@ impl MemberList {
         servers
     }
 
-    /// Finds the host of a name, a hostname or a session's name.
+    /// Finds a host by its name, its hostname or a session's name.
     pub(crate) fn find(&self, name: &str) -> Option<(&Digest, &Host)> {
         let name = short_name(name);
         let mut renamed = self.hosts.iter().filter(|(_, host)| {
@@ -213,7 +216,7 @@ impl MemberList {
         })
     }
 
-    /// Returns the directory on which most hosts have the volume.
+    /// Returns the directory on which most hosts mount the volume.
     pub(crate) fn usual_directory(&self, volume: &Volume) -> Option<&str> {
         let mut counts = BTreeMap::<&str, usize>::new();
         for (_, directory, _) in self
@@ -237,12 +240,13 @@ struct Invitation {
 /// The state that a host stores. An invitation stays on the host that made it, so that it can be used only once.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Membership {
-    /// A copy of the host's entry, which outlasts its removal.
+    /// A copy of the host's entry, which remains after the host's removal.
     pub(crate) own: Host,
     // Released versions use this key.
     #[serde(rename = "roster")]
     pub(crate) member_list: MemberList,
-    /// Whether `dlm cluster init` lets this host's server found the cluster. It ends when the host learns the id.
+    /// Whether `dlm cluster init` has allowed this host's server to create the cluster. It is cleared when the host
+    /// learns the cluster ID.
     #[serde(default)]
     pub(crate) may_found: bool,
     /// Whether another host has proved that this state is from a snapshot, in which the host had the only server.
@@ -339,8 +343,9 @@ impl Membership {
         Ok(())
     }
 
-    /// Adds the host that has presented the secret. Only a host of 0.1.1 asks for a server's number here, with
-    /// `can_serve`. Later versions choose it under the cluster lock, because two inviters could assign the same number.
+    /// Adds the host that has presented the secret. Only a host that runs version 0.1.1 asks for a server number here,
+    /// with `can_serve`. Later versions choose the number under the cluster lock, because two inviting hosts could
+    /// assign the same number.
     pub(crate) fn admit(
         &mut self,
         secret: &Digest,

@@ -1,7 +1,8 @@
-//! `dlm cluster address`, which gives hosts new addresses. It needs no lock server, because all may have moved.
+//! `dlm cluster address`, which gives hosts new addresses. It needs no lock server, because all servers may have moved.
 //!
-//! A host proves by its key that it is at the new address. The hosts move one after another, and each is told where the
-//! earlier ones are. So of any two servers, the later one can greet the earlier one.
+//! A host proves with its key that it is at the new address. The hosts move one after another, and each host is told
+//! the new addresses of the hosts that have moved before it. So of any two servers, the server that moves later can
+//! connect to the other.
 
 use anyhow::{Context, Result, ensure};
 
@@ -11,7 +12,7 @@ use crate::member_list::{Digest, Host, MemberList};
 use crate::servers::await_voter;
 use crate::store::Store;
 
-/// Moves each named host to its address. Changes nothing unless all of them answer there.
+/// Moves each named host to its new address. Changes nothing unless all these hosts respond at their new addresses.
 pub async fn change_addresses(store: &Store, wanted: &[(String, String)]) -> Result<String> {
     let (own, before) = (store.authority()?, store.membership()?.member_list);
     let (moving, mut orders) = (new_entries(&before, wanted)?, Vec::new());
@@ -45,7 +46,7 @@ pub async fn change_addresses(store: &Store, wanted: &[(String, String)]) -> Res
         )
         .await?;
         if was_serving {
-            // The next restart must not cost the majority.
+            // Wait until this host's server votes again, so that the next server's restart does not lose the quorum.
             await_voter(
                 store,
                 &store.servers()?,

@@ -40,7 +40,7 @@ pub(crate) fn data_directory(path: &Path) -> Option<PathBuf> {
 }
 
 fn parse(text: &str) -> Result<DocumentMut> {
-    // The parser's message would quote a line, which may have a password.
+    // Omit the parser's error message, because it would quote a line that may contain a password.
     let text = text.replace("\r\n", "\n").replace('\r', "\n");
     text.parse()
         .map_err(|_| anyhow!("dlm-server.toml is invalid; dlm-server --check says why"))
@@ -57,10 +57,11 @@ pub(crate) fn has_fence(text: &str) -> bool {
     parse(text).is_ok_and(|file| file.contains_key("fence") || file.contains_key("fence-command"))
 }
 
-/// Lets only the server's user read the file, if all users can. Other rights are the operator's choice.
+/// If all users can read the file, restricts it to the server's user. Any other permissions are the operator's choice,
+/// and stay unchanged.
 pub(crate) fn make_private(path: &Path) -> io::Result<()> {
     if path.metadata().is_ok_and(|file| file.mode() & 0o004 != 0) {
-        // Not its group: the members of that administer locks, and need no fence's password.
+        // Give the server's group no access: its members administer locks, and do not need the fence passwords.
         chown(path, server_user()?, None)?;
         fs::set_permissions(path, Permissions::from_mode(0o600))?;
     }
@@ -81,7 +82,7 @@ fn server_user() -> io::Result<Option<u32>> {
         .unwrap_or("glockwork");
     let user = User::from_name(name)?.map(|user| user.uid.as_raw());
     match user.or_else(|| name.parse().ok()) {
-        // As root's, the file would keep the server from starting.
+        // If root owned the file, the server could not start.
         None if name != "glockwork" => Err(io::Error::other(format!("there is no user {name}"))),
         user => Ok(user),
     }
@@ -92,8 +93,8 @@ pub(crate) fn create(path: &Path, text: &str) -> io::Result<()> {
     machine::replace(path, text, server_user()?, None, 0o600)
 }
 
-/// Makes the server of `own` join the `servers`. Returns whether it has to restart, because its own address is new. A
-/// crash leaves the old file or the new one.
+/// Edits the file so that the server of `own` joins the `servers`. Returns whether the server has to restart, because
+/// its own address has changed. A crash leaves either the old file or the new file.
 pub(crate) fn follow(path: &Path, own: &Host, servers: &[(u64, &Host)]) -> io::Result<bool> {
     let path = fs::canonicalize(path)?;
     let (old, rights) = (fs::read_to_string(&path)?, path.metadata()?);
@@ -122,7 +123,7 @@ fn edit(text: &str, own: &Host, servers: &[(u64, &Host)]) -> Option<(String, boo
         set(file[key].as_value_mut()?, new);
         has_moved = true;
     }
-    // A server of an earlier version goes only by this setting.
+    // A server of an earlier version relies only on this setting.
     if servers.len() > 1 && file.contains_key("join") {
         set(file["join"].as_value_mut()?, true);
     }
@@ -147,8 +148,8 @@ fn peer(entry: &Value) -> Option<(u64, &str)> {
     Some((number.trim().parse().ok()?, at.trim()))
 }
 
-/// Adds the servers that are missing or have moved, and returns whether `own` has. Another entry goes only if one of
-/// those has its address, or needs its room.
+/// Adds the servers that are missing or have moved, and returns whether `own` has moved. Another entry is removed only
+/// if an added server has the same address, or if the list is full.
 fn update_peers(list: &mut Array, own: &Host, servers: &[(u64, &Host)]) -> Option<bool> {
     list.iter().map(peer).collect::<Option<Vec<_>>>()?;
     let host_of = |number| servers.iter().find(|one| one.0 == number).map(|one| one.1);
@@ -159,7 +160,7 @@ fn update_peers(list: &mut Array, own: &Host, servers: &[(u64, &Host)]) -> Optio
         .filter_map(peer)
         .any(|(number, at)| Some(number) == own.server && is_former(own, at));
     list.retain(|entry| !peer(entry).is_some_and(is_outdated));
-    // While two hosts exchange their addresses, both have the same one. The server's own entry goes first then.
+    // While two hosts swap their addresses, both have the same address. The server's own entry then takes precedence.
     let own_entry = own.server.filter(|_| has_moved).map(|number| (number, own));
     let others = servers
         .iter()

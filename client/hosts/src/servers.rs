@@ -18,7 +18,7 @@ use crate::member_list::{Digest, Host, MemberList, SERVERS_WANTED};
 use crate::store::Store;
 use crate::{identity, server_file, units};
 
-/// Returns advice if the cluster has too few servers to survive the loss of one.
+/// Returns advice if the cluster has too few servers to survive the loss of one server.
 #[must_use]
 pub const fn server_count_advice(cluster: &ClusterStatus) -> &'static str {
     match cluster.servers.len() {
@@ -28,7 +28,8 @@ pub const fn server_count_advice(cluster: &ClusterStatus) -> &'static str {
     }
 }
 
-/// Finds a host's lock server. The number is not enough, because 0.1.1 could give it to two hosts.
+/// Finds a host's lock server. The server's number is not enough, because version 0.1.1 could give the same number to
+/// two hosts.
 pub(crate) fn server_of<'a>(cluster: &'a ClusterStatus, host: &Host) -> Option<&'a ClusterServer> {
     let is_there = |at: &str| at == host.endpoint(DEFAULT_PORT) || server_file::is_former(host, at);
     cluster
@@ -42,8 +43,8 @@ pub(crate) fn is_wanted(member_list: &MemberList, host: &Host) -> bool {
     host.can_serve && host.server.is_none() && member_list.servers().len() < SERVERS_WANTED
 }
 
-/// Starts a server on the host `id`, and waits until it votes. `silent` names the hosts that are not worth asking for
-/// their settings.
+/// Starts a server on the host `id`, and waits until the server is a Raft voter. `silent` names the unresponsive hosts,
+/// which are not asked for their settings.
 pub(crate) async fn give(
     cluster_lock: &ClusterLock<'_>,
     (id, host): (&Digest, &Host),
@@ -90,7 +91,8 @@ pub(crate) async fn give(
     Ok(number)
 }
 
-/// Fetches the settings that should be equal on all servers. If they differ, prefers a fence, and then the leader's.
+/// Fetches the settings that should be equal on all servers. If they differ, prefers settings that configure fencing,
+/// and then the leader's settings.
 async fn shared_settings(
     store: &Store,
     cluster: &ClusterStatus,
@@ -113,10 +115,10 @@ async fn shared_settings(
     Ok(found.into_iter().max().map(|(.., text)| text))
 }
 
-/// Moves this host's server's data away if they are of a cluster that `force-single` has replaced, and if the new one
-/// runs without this server. The server can then join that.
+/// Moves the data of this host's server aside if the data belongs to a cluster that `force-single` has replaced, and
+/// the new cluster runs without this server. The server can then join the new cluster.
 pub(crate) async fn set_former_data_aside(store: &Store) -> Result<()> {
-    // This host may be the one on which it has just run.
+    // `force-single` may have just run on this host.
     let _ = identity::learn(store).await;
     let all = store.member()?;
     let is_former = all
@@ -165,7 +167,7 @@ pub(crate) fn start(store: &Store, number: u64, shared: Option<&str>) -> Result<
     store.publish(now())?;
     if !store.has_server_settings()? {
         store.write_server_settings(number, shared)?;
-        // The other servers' fence may need a program that this machine lacks.
+        // The other servers' fence command may need a program that this host lacks.
         let checked = store.system.check_server_settings(&store.server_settings());
         checked.map_err(|why| anyhow!("{why}; then run dlm cluster init on that host"))?;
     }
@@ -206,8 +208,8 @@ pub(crate) async fn await_voter(
     })
 }
 
-/// Waits until the cluster can do without the host's server. If that has just died as the leader, the others first
-/// need an election.
+/// Waits until the cluster has a quorum without the host's server. If that server was the leader and has just died, the
+/// other servers must first elect a new leader.
 pub(crate) async fn await_majority(store: &Store, servers: &Servers, host: &Host) -> Result<()> {
     let cluster = inspect::cluster(servers).await?;
     ensure!(

@@ -76,7 +76,7 @@ pub async fn run_on(store: &Store, at: &str, ready: impl FnOnce()) -> Result<()>
     units::take_down(store)
 }
 
-/// Returns whether a socket for IPv6 also gets the callers of IPv4.
+/// Returns whether an IPv6 socket also accepts IPv4 connections.
 fn is_dual_stack() -> bool {
     UdpSocket::bind("[::]:0")
         .is_ok_and(|socket| rustix::net::sockopt::ipv6_v6only(socket) == Ok(false))
@@ -86,7 +86,7 @@ fn is_dual_stack() -> bool {
 pub(crate) fn is_ipv6_name(address: &str) -> bool {
     let all = Vec::from_iter((address, PORT).to_socket_addrs().into_iter().flatten());
     let is_ipv6 = match is_dual_stack() {
-        // A loopback address in /etc/hosts hides what the others get.
+        // A loopback address in /etc/hosts hides the address to which other hosts resolve the name.
         true => all
             .iter()
             .any(|one| one.is_ipv6() || one.ip().is_loopback()),
@@ -95,7 +95,8 @@ pub(crate) fn is_ipv6_name(address: &str) -> bool {
     is_ipv6 && address.parse::<IpAddr>().is_err()
 }
 
-/// Puts the machine and its mounts into the host's entry, if the machine is that host.
+/// Records this computer's identity and its mounts in the host's entry, if this computer is still that host
+/// (`Standing::Own`).
 pub(crate) fn describe_machine(store: &Store) -> Result<Standing> {
     let (standing, machine) = (store.standing(&store.membership()?), store.system.machine());
     if standing == Standing::Own {
@@ -122,7 +123,7 @@ pub(crate) async fn serve(store: &Store, socket: TcpListener) -> Result<()> {
     let mut listener = Listener::new(socket, Port::Http).at_most(CONNECTIONS_MAX);
     let answering = async {
         loop {
-            // Errors are not logged: the remote caller sees them, and a flood of them would hide all other lines.
+            // Errors are not logged: the remote caller sees them, and a flood of them would hide all other log lines.
             tokio::spawn(Arc::clone(&service).answer(listener.accept().await));
         }
     };
@@ -144,7 +145,7 @@ fn publish(store: &Store) -> Result<()> {
     Ok(())
 }
 
-/// Gives systemd an order for the server without waiting, because the server may be waiting for this service.
+/// Runs a `systemctl` command for the server without waiting, because the server may be waiting for this service.
 fn order_server(store: &Store, verb: &str) {
     warn(
         store,
@@ -210,7 +211,8 @@ impl Service {
     fn follow(&self, old: &MemberList, new: &MemberList) {
         let store = &self.store;
         let has_moved = warn(store, store.update_server_peers()) == Some(true);
-        // Programs of earlier versions would accept a server of another cluster. After a restart, it refuses its data.
+        // Programs of earlier versions would accept a server of another cluster. After a restart, the server refuses to
+        // use that cluster's data.
         let is_foreign = new
             .cluster
             .as_ref()
@@ -267,7 +269,7 @@ impl Service {
         if after != before {
             self.changed.notify_one();
         }
-        // Unread bytes would reset the connection before the caller has read the answer.
+        // Closing the socket with unread bytes would reset the connection before the caller has read the reply.
         let _ = timeout(
             STEP_MAX,
             copy(&mut stream.take(MESSAGE_BYTES_MAX), &mut sink()),
@@ -321,13 +323,14 @@ impl Service {
             }
             _ => bail!("the caller is not a host of this cluster"),
         }
-        // The caller may decide by the mounts in this answer.
+        // The caller may base its decision on the mounts in this reply.
         describe_machine(store)?;
         Ok(Reply::Done(store.membership()?.member_list))
     }
 
-    /// Bars this host if it has forgotten an admission and believes that it has the only server, which would then
-    /// grant locks beside the cluster's. Any other host learns from those that it still knows.
+    /// Marks this host as outdated if it has forgotten an admission and believes that it has the only server. That
+    /// server would otherwise grant locks independently of the real cluster. In all other cases, the host catches up
+    /// from the hosts that it still knows.
     fn recall(&self, admission: &Admission) -> Result<()> {
         ensure!(
             self.own.has_sealed(admission),
@@ -372,7 +375,7 @@ impl Service {
         })?;
         publish(store)?;
         store.update_server_peers()?;
-        // Even a server that has its address may lack those of the others.
+        // Restart even if the server's own address is unchanged, because it may lack the other servers' new addresses.
         if store.runs_server()? {
             store.system.systemctl(&["restart", units::SERVER])?;
         }

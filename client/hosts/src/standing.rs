@@ -52,7 +52,7 @@ impl Standing {
         }
     }
 
-    /// Returns whether the machine's programs must not act as the host.
+    /// Returns whether this computer's programs must not act as the host to which the keys belong.
     pub(crate) const fn is_barred(self) -> bool {
         matches!(self, Self::Clone | Self::Outdated)
     }

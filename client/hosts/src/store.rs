@@ -60,7 +60,7 @@ impl Store {
         }
     }
 
-    /// Returns the host's place for an absolute path.
+    /// Maps an absolute path to its location under the host's root directory.
     pub(crate) fn place(&self, path: &str) -> PathBuf {
         self.root.join(path.trim_start_matches('/'))
     }
@@ -194,7 +194,7 @@ impl Store {
         })
     }
 
-    /// Returns the membership, if this machine may act as the host and the others can reach it.
+    /// Returns the membership, if this computer may act as the host and the other hosts can reach it.
     pub(crate) fn member(&self) -> Result<Membership> {
         let all = self.membership()?;
         ensure!(
@@ -221,7 +221,7 @@ impl Store {
             Readers::All,
         )?;
         if self.standing(&all).is_barred() {
-            // No server, mount or command of any version can do without it.
+            // Without the certificate, no server, mount or command of any version can connect.
             machine::delete(&self.path(CERTIFICATE))?;
             return Ok(false);
         }
@@ -309,7 +309,8 @@ impl Store {
         Ok(text.contains(&*self.path(KEY).to_string_lossy()))
     }
 
-    /// Writes the server's settings, unless it has some. `shared` is the part that another host's server has too.
+    /// Writes the server's settings, unless it already has settings. `shared` is the part that is copied from another
+    /// host's server.
     pub(crate) fn write_server_settings(&self, number: u64, shared: Option<&str>) -> Result<()> {
         if self.has_server_settings()? {
             return Ok(());
@@ -353,7 +354,8 @@ impl Store {
             .with_context(|| format!("cannot write {}", path.display()))
     }
 
-    /// Keeps fences' passwords from other users, also in the copy that a former membership has left.
+    /// Hides fence passwords from other users, including those in the copy of the file that a former membership has
+    /// left.
     pub(crate) fn hide_server_settings(&self) -> Result<()> {
         let path = self.server_settings();
         let old = path.with_extension("toml.old");
@@ -371,7 +373,8 @@ impl Store {
         Ok(())
     }
 
-    /// Names the hosts' servers in the settings of this host's. Returns whether that has to restart.
+    /// Lists the hosts' servers as peers in the settings of this host's server. Returns whether this host's server has
+    /// to restart.
     pub(crate) fn update_server_peers(&self) -> Result<bool> {
         let _lock = self.lock()?;
         let (all, path) = (self.membership()?, self.server_settings());
@@ -393,8 +396,8 @@ impl Store {
         Ok(put(&path, &(self.data_line() + "\n"), Readers::All)?)
     }
 
-    /// Deletes the host's keys and membership. The membership goes first, so that a retry does not find a membership
-    /// without keys.
+    /// Deletes the host's keys and membership. The membership is deleted first, so that a retry does not find a
+    /// membership without keys.
     pub(crate) fn delete_membership(&self) -> Result<()> {
         let _lock = self.lock()?;
         machine::delete(&self.client_settings())?;

@@ -1,5 +1,5 @@
-//! What the set-up needs of a host's operating system, apart from files and sockets. Tests put many hosts into one
-//! process by replacing it.
+//! The operating system services that a host's setup needs, apart from files and sockets. Tests mock this interface to
+//! run many hosts in one process.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -11,7 +11,7 @@ use crate::member_list::Machine;
 
 pub trait System: Send + Sync {
     fn machine(&self) -> Machine;
-    /// Returns whether an IP address or a DNS name leads to this machine.
+    /// Returns whether an IP address or a DNS name refers to this host.
     fn has_address(&self, address: &str) -> bool;
 
     /// Checks that systemd runs and has the `unit`, which comes with the `package`.
@@ -29,15 +29,15 @@ pub trait System: Send + Sync {
     /// Returns whether a program uses the mount.
     fn is_busy(&self, directory: &Path) -> bool;
     fn unmount(&self, directory: &Path) -> io::Result<()>;
-    /// Keeps even root from writing into a directory, or undoes that.
+    /// Sets or clears a directory's immutable flag, which keeps even root from writing into the directory.
     fn set_immutable(&self, directory: &Path, is_immutable: bool) -> io::Result<()>;
-    /// Mounts an empty, read-only filesystem on a directory, unless that has a mount.
+    /// Mounts an empty, read-only filesystem on a directory, unless something is already mounted there.
     fn cover(&self, directory: &Path) -> io::Result<()>;
 
     /// Closes the session if a signal ends the process. It would expire otherwise, and the servers would fence it.
     fn close_on_signal(&self, client: &Client) -> io::Result<()>;
     /// Returns how long a command waits for the cluster to apply a change.
     fn patience(&self) -> Duration;
-    /// Shows the operator a line that is no result.
+    /// Shows the operator a message that is not part of the command's result.
     fn say(&self, line: &str);
 }

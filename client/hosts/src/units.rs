@@ -17,7 +17,7 @@ pub(crate) fn can_serve(store: &Store) -> bool {
     store.system.check_unit(SERVER, "glockwork-server").is_ok()
 }
 
-/// Fails if the machine was set up by hand, because the commands would overwrite that.
+/// Fails if the host was set up manually, because the commands would overwrite that setup.
 pub(crate) fn check_unused(store: &Store) -> Result<()> {
     store.system.check_unit(HOST, "glockwork-client")?;
     let has_data = fs::read_dir(store.server_data()).is_ok_and(|mut all| {

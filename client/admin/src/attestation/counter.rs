@@ -32,7 +32,8 @@ impl Counter {
         Ok(file)
     }
 
-    /// Returns whether the count is 0. Anybody may take the name of a removed file, so it must belong to `owner`.
+    /// Returns whether the count is 0. Any user can reuse the name of a removed file, so the file must belong to
+    /// `owner`.
     pub(super) fn is_zero(self, owner: u32) -> bool {
         let flags = (OFlags::NOFOLLOW | OFlags::NONBLOCK).bits().cast_signed();
         let mut options = OpenOptions::new();

@@ -56,7 +56,7 @@ impl Machine {
     }
 }
 
-/// Reads the hardware's id and the installation's.
+/// Reads the hardware id and the installation's `/etc/machine-id`.
 #[must_use]
 pub fn machine_ids() -> [Option<String>; 2] {
     [HARDWARE.into_iter().find_map(read), read("/etc/machine-id")]

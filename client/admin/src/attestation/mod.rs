@@ -90,7 +90,7 @@ pub async fn for_machine(patience: Duration) -> Vec<Result<String, String>> {
     all.join_all().await
 }
 
-/// Returns the session if it needs no fence any more.
+/// Attests for one recorded session. Returns the session if it no longer needs a fence.
 async fn for_recorded(
     options: &ConnectOptions,
     former: &FormerSession,
@@ -165,7 +165,7 @@ pub async fn mark(client: &Client, lockspace: &str) -> Option<Guard> {
 }
 
 /// Returns whether the node of `session` is running and has attested for a predecessor. If so, an operator who tries to
-/// confirm this node's fence means the predecessor, which no longer needs one.
+/// confirm this node's fence really means the predecessor, which no longer needs a fence.
 pub async fn has_attested(servers: &Servers, session: SessionId) -> bool {
     let Some(status) = leaders_status(servers).await else {
         return false;

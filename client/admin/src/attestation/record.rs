@@ -40,9 +40,10 @@ const ENDED_LINE: &str = "over\n";
 /// Who writes under a session's locks.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Writer {
-    /// Only the process that has the session, on storage where no write outlasts its system call.
+    /// Only the process that owns the session, on storage where a write cannot complete after its system call has
+    /// returned.
     Process,
-    /// Other programs and the kernel, which outlast that process.
+    /// Other programs on the host and the kernel, which can keep writing after the session's process has exited.
     Machine,
 }
 
@@ -50,7 +51,7 @@ pub enum Writer {
 /// and so do not attest for such a session.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 enum Writes {
-    /// An earlier version's node, which noted its end even after a failed write.
+    /// A node of an earlier version, which marked its session as ended even after a failed write.
     #[serde(rename = "Process")]
     Uncounted,
     /// As [`Writer::Process`].
@@ -91,15 +92,15 @@ pub struct Record {
     locked: Mutex<Option<File>>,
 }
 
-/// What shows that a session has stopped writing.
+/// The evidence that a session has stopped writing.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Proof {
     Ended,
-    /// It holds only once the session's lease is over.
+    /// The host has rebooted. This proof is valid only after the session's lease has expired.
     Rebooted {
         lease: Duration,
     },
-    /// The node has ended, but a write of it may still arrive.
+    /// There is no proof: the node has exited, but one of its writes may still reach the disk.
     Lacking,
 }
 
@@ -122,8 +123,9 @@ impl FormerSession {
         &self.content.name
     }
 
-    /// Returns whether the session had this name, and one of these servers or the same keys of `dlm cluster`. Those
-    /// serve only one cluster, all of whose addresses may have changed.
+    /// Returns whether the session had the name in `options`, and used either one of the same servers or the same keys
+    /// from `dlm cluster`. Such keys are valid for only one cluster, so they identify it even if all its addresses have
+    /// changed.
     pub(super) fn belongs_to(&self, options: &ConnectOptions) -> bool {
         let mut servers = options.servers.endpoints().iter();
         let (keys, of_host) = (
@@ -192,8 +194,9 @@ impl Record {
         Self::keep_as(client, name, writer)
     }
 
-    /// Works like [`Self::keep`], for a process whose writes may outlast it. Also returns a file with one `u64`. The
-    /// process must keep that above 0 while the storage has neither confirmed nor refused one of its writes.
+    /// Works like [`Self::keep`], for a process whose writes may complete after it has exited. Also returns a file with
+    /// one `u64` counter. The process must keep the counter above 0 while the storage has neither completed nor
+    /// rejected one of its writes.
     ///
     /// # Errors
     /// As [`Self::keep`].
@@ -279,7 +282,7 @@ impl Record {
             let _ = file
                 .write_all(ENDED_LINE.as_bytes())
                 .and_then(|()| file.sync_data());
-            // A child that is being started may share the descriptor.
+            // Unlock explicitly, because a child process that is being started may share the descriptor.
             let _ = flock(&file, FlockOperation::Unlock);
         }
     }
@@ -313,7 +316,7 @@ fn without_process_id(name: &str) -> &str {
         .map_or(name, |(host, _)| host)
 }
 
-/// Lists the sessions that this host no longer uses. Removes the excess of old records.
+/// Lists the sessions that this host no longer uses. Removes the oldest records if there are too many.
 pub(super) fn list_former() -> Vec<FormerSession> {
     directory().map_or_else(
         |_| Vec::new(),

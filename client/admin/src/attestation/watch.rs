@@ -27,7 +27,7 @@ const PAUSE: Duration = Duration::from_millis(150);
 const UNRESPONSIVE_AFTER: Duration = Duration::from_secs(10);
 /// A session counts as alive if one leader has extended its lease this many times. An election alone extends it once.
 const RENEWALS_MIN: u32 = 2;
-/// How long a watch goes on without a response.
+/// How long polling continues without a response.
 const WATCH_MAX: Duration = Duration::from_secs(30);
 const CALL_MAX: Duration = Duration::from_secs(2);
 
@@ -47,7 +47,7 @@ pub(super) enum Fate {
 
 #[derive(Default)]
 struct Renewals {
-    /// The leader, and the rest of the lease by its clock.
+    /// The leader's id, and the remaining time of the lease by the leader's clock.
     last: Option<(u64, Option<u64>)>,
     count: u32,
 }
@@ -77,8 +77,8 @@ pub(super) fn find_unfenced(status: &ClusterStatus, session: SessionId) -> Optio
     find(status, session).filter(|one| !one.is_fenced())
 }
 
-/// Waits for the fate of a session from before a reboot, whose client counted on `lease`. Returns `None` if no leader
-/// responds for `WATCH_MAX`, or for `patience` if that is longer.
+/// Waits until it is known what has become of a session from before a reboot, whose client relied on a lease of length
+/// `lease`. Returns `None` if no leader responds for `WATCH_MAX`, or for `patience` if that is longer.
 pub(super) async fn await_fate(
     servers: &Servers,
     former: Attest,
@@ -113,8 +113,8 @@ pub(super) async fn await_fate(
     None
 }
 
-/// Returns whether the cluster has fenced or forgotten a session. One status does not show that, because a new leader
-/// may not have applied its log yet.
+/// Returns whether the cluster has fenced or forgotten a session. A single status reply does not prove this, because a
+/// new leader may not have applied its log yet.
 pub(super) async fn is_gone(servers: &Servers, former: Attest) -> bool {
     let Some(before) = leaders_status(servers).await else {
         return false;
@@ -125,8 +125,8 @@ pub(super) async fn is_gone(servers: &Servers, former: Attest) -> bool {
         })
 }
 
-/// Calls `Eviction.Check`, which renews nothing. Returns whether the leader of `status` has applied its log, or is
-/// too old to say so.
+/// Calls `Eviction.Check`, which does not renew a lease. Returns whether the leader of `status` has applied its log, or
+/// runs a version that is too old to report this.
 async fn call_leader(
     servers: &Servers,
     status: &ClusterStatus,

@@ -4,8 +4,8 @@
 //! started after the session joined, because that container runs a later session of the same name. Otherwise a node
 //! that restarted by itself would be killed for its previous session, again and again.
 //!
-//! An *order* is a request to fence one session. Orders run one at a time. An order includes restarting the containers
-//! that it stopped.
+//! Fence requests (`FenceOrder`) are handled one at a time. Handling a request includes restarting the containers that
+//! it stopped.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -24,7 +24,7 @@ use super::{CLUSTER_LABEL, NODE_LABEL};
 /// How long a killed process may take to exit. It must first finish any uninterruptible system call.
 const EXIT_WAIT_MAX: Duration = Duration::from_secs(30);
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
-/// The limit on queued orders: more than the number of nodes that can die at once.
+/// The limit on queued fence requests. It exceeds the number of nodes that can die at once.
 const ORDERS_MAX: usize = 64;
 /// The limit on nodes whose last fenced session is remembered. A forgotten node may be stopped once more than needed.
 const REMEMBERED_MAX: usize = 4096;
@@ -75,7 +75,7 @@ pub enum FenceError {
         /// The session's name.
         name: String,
     },
-    /// Too many orders are queued.
+    /// Too many fence requests are queued.
     #[error("{ORDERS_MAX} sessions are already waiting to be fenced; try again later")]
     Busy,
     /// The fencer is shutting down.
@@ -197,7 +197,8 @@ impl Agent {
         if self.config.action == Action::Reboot {
             let stopped = to_kill.iter().map(|&one| one.clone()).collect();
             let agent = self.clone();
-            // The session is fenced whether or not its node restarts. Only the next order waits for the restart.
+            // The session is fenced whether or not its node restarts. Only the next fence request waits for the
+            // restart.
             tokio::spawn(async move {
                 let _fenced = fenced;
                 agent.start(stopped).await;

@@ -34,7 +34,7 @@ pub enum AskError {
         /// The time limit.
         within: Duration,
     },
-    /// The fencer refused the order or failed to carry it out.
+    /// The fencer refused the request or failed to carry it out.
     #[error("the container fencer says: {why}")]
     Refused {
         /// The fencer's error message.
@@ -48,7 +48,7 @@ pub enum AskError {
     },
 }
 
-/// Sends a fence order to the first reachable fencer, and returns once the session certainly cannot write.
+/// Sends a fence request to the first reachable fencer, and returns once the session certainly cannot write.
 ///
 /// # Errors
 /// [`AskError`] if the session may still write.

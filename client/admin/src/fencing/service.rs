@@ -1,4 +1,4 @@
-//! The gRPC service of the container fencer, which takes orders to kill a dead session's containers.
+//! The gRPC service of the container fencer, which receives requests to kill a dead session's containers.
 
 use std::io;
 use std::net::SocketAddr;
@@ -55,8 +55,8 @@ impl AgentService {
         ServiceSocket::bind(addr).await.map(Self).map_err(failed)
     }
 
-    /// Restricts orders over TLS to callers that present the certificate of one of these lock servers. **Without this,
-    /// anyone with a certificate from the same authority can stop nodes.**
+    /// Restricts fence requests over TLS to callers that present the certificate of one of these lock servers.
+    /// **Without this, anyone with a certificate from the same authority can stop nodes.**
     #[must_use]
     pub fn guarded_by(mut self, servers: &Servers) -> Self {
         self.0.checker = Some(AccessChecker::new(servers, ""));
@@ -69,7 +69,7 @@ impl AgentService {
         self.0.addr
     }
 
-    /// Takes orders until the future is dropped. The fencer is healthy while its engine answers.
+    /// Serves fence requests until the future is dropped. The fencer is healthy while its container engine responds.
     ///
     /// # Errors
     /// [`AgentServiceError::Tls`], [`AgentServiceError::Broken`].
@@ -98,7 +98,7 @@ async fn report_health(health: &HealthReporter, agent: &Agent) {
     }
 }
 
-/// The fencer, and the checker of callers' rights if there is one.
+/// The fencer, and the checker of callers' permissions, if any.
 struct FenceHandler(Agent, Option<Arc<AccessChecker>>);
 
 #[tonic::async_trait]

@@ -27,7 +27,7 @@ pub struct Cache {
     pub lockspace: String,
     /// The number of glocks currently cached.
     pub glocks: u64,
-    /// Requests by tasks, including failed tries.
+    /// Requests by tasks, including failed trylocks.
     pub requests: u64,
     /// Requests granted from the cache without a message.
     pub hits: u64,

@@ -89,7 +89,8 @@ pub async fn overview(servers: &Servers) -> Result<Overview, InspectError> {
         .and_then(|value| value.to_str().ok());
     let mut protection = protection::of(&reply, agents);
     if metadata.contains_key(FENCING_SERVERS_KEY) {
-        // Even a leader without a fence then lets no volume go by the lease.
+        // Some server has a fence command, so even a leader without a fence command does not rely on the lease alone to
+        // protect a volume.
         let lockspaces = reply.state.iter().flat_map(|state| &state.lockspaces);
         for (one, lockspace) in protection.iter_mut().zip(lockspaces) {
             if lockspace.options.is_some_and(|options| options.replayed) {
@@ -111,7 +112,7 @@ pub async fn overview(servers: &Servers) -> Result<Overview, InspectError> {
 }
 
 impl Overview {
-    /// Adds the warnings of the servers that the cluster has not heard from, as far as this machine reaches them.
+    /// Adds the warnings of the servers that the cluster has not heard from, if this host can reach them.
     #[doc(hidden)]
     pub async fn ask_absent_servers(&mut self, servers: &Servers) {
         let absent = self
@@ -161,7 +162,7 @@ pub async fn confirm_fence(servers: &Servers, session: u64) -> Result<(), Inspec
     .await
 }
 
-/// Works like [`confirm_fence`], but succeeds also if the session's own fence has been faster.
+/// Works like [`confirm_fence`], but also succeeds if the session has already been fenced.
 ///
 /// # Errors
 /// [`InspectError`].
@@ -225,7 +226,8 @@ where
         // The named leader may be gone. In that case the other servers know its successor.
         let (endpoint, channel) = match (channel(&target).await, detour.take()) {
             (Err(_), detour) if Instant::now() < until => {
-                // Or only this machine cannot reach it, and the server that named it can relay.
+                // Alternatively, only this host cannot reach the leader, and the server that named the leader can relay
+                // the request.
                 if let Some((endpoint, client)) = detour
                     && let Ok(Ok(reply)) = timeout_at(until, ask(client)).await
                 {

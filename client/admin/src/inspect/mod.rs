@@ -60,7 +60,7 @@ pub struct ServerStatus {
     pub resources: u64,
     /// How many locks there are, held or waited for.
     pub locks: u64,
-    /// How many of them wait or convert.
+    /// How many of the locks are waiting or converting.
     pub waiting: u64,
     /// The parts of the cluster that these counters lack.
     pub coverage: Coverage,
@@ -73,9 +73,9 @@ pub struct SessionStatus {
     pub session: u64,
     /// The session's name.
     pub name: String,
-    /// How many locks it has or waits for.
+    /// How many locks the session holds or waits for.
     pub locks: u64,
-    /// How many of them wait or convert.
+    /// How many of the session's locks are waiting or converting.
     pub waiting: u64,
     /// How many messages the servers have received from the session since they started.
     pub operations: u64,
@@ -183,7 +183,7 @@ pub struct Program {
     pub name: String,
 }
 
-/// Lists the programs of those `sessions` that are agents and answer in time.
+/// Lists the programs of those `sessions` that are agents and reply in time.
 ///
 /// # Errors
 /// [`InspectError`].

@@ -83,8 +83,9 @@ pub(super) async fn connect(
     Ok((endpoint, client))
 }
 
-/// Connects to the first server of the cluster that reaches the others, and returns its address too. The second choice
-/// is one that serves. The last is one that stays silent (it is stopped or dying), or waits to be added.
+/// Connects to a server, and returns its address too. Prefers the first server that can reach the other servers, and
+/// then any server that is serving. The last resort is a server that does not respond (it is stopped or dying), or that
+/// is waiting to be added to the cluster.
 pub(crate) async fn channel(servers: &Servers) -> Result<(String, Channel), InspectError> {
     let mut tried = Vec::new();
     let (mut isolated, mut fallback) = (None, None);
@@ -133,7 +134,7 @@ async fn is_serving(channel: &Channel, servers: &Servers) -> Result<bool, Status
     }
 }
 
-/// Returns false if a server says that it lacks its lease or a link. Older servers do not know the question.
+/// Returns false if a server reports that it lacks its lease or a link. Older servers do not support this check.
 async fn is_connected(channel: &Channel) -> bool {
     let (mut client, service) = (HealthClient::new(channel.clone()), CONNECTED.into());
     let reply = timeout(ANSWERS_WITHIN, client.check(HealthCheckRequest { service })).await;

@@ -13,13 +13,14 @@ use tonic::Streaming;
 
 use super::{ANSWER_WAIT_MAX, Coverage, InspectError, answer, connect, refused, unreadable};
 
-/// How long a watched server may stay silent. It sends a message every second.
+/// The timeout for the next message from a watched server. The server sends a message every second.
 pub const WATCH_SILENCE_MAX: Duration = Duration::from_secs(5);
 
 /// The pause between attempts to resume a watch.
 const RESUME_PAUSE: Duration = Duration::from_millis(200);
 
-/// The limit on remembered deadlocks. They identify the new ones after a switch to another server.
+/// The limit on remembered deadlocks. After a switch to another server, the watch uses them to recognize which
+/// deadlocks are new.
 const CYCLES_MAX: usize = 1024;
 
 /// Selects events; the default selects all. Deadlocks are always reported.

@@ -45,7 +45,7 @@ fn grouped(program: Command, groups: &[Group]) -> Command {
 fn list<'a>(commands: impl Iterator<Item = &'a Command>) -> Command {
     let commands = commands.enumerate().map(|(place, one)| {
         let about = one.get_about().cloned().unwrap_or_default();
-        // Clap keeps only references, and a program parses its command line once.
+        // Clap stores only references, so leak the name. A program parses its command line only once.
         let name: &str = one.get_name().to_owned().leak();
         Command::new(name).about(about).display_order(place)
     });

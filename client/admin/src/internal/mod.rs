@@ -1,4 +1,4 @@
-//! What our own packages share beyond the released interface. It may change in any version.
+//! Code that Glockwork's own packages share. It is not part of the released interface, and may change in any version.
 
 #[cfg(feature = "clap")]
 pub mod help;

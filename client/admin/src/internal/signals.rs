@@ -7,7 +7,7 @@ use std::{fs, io};
 pub struct IgnoredSignals(u64);
 
 impl IgnoredSignals {
-    /// Asks the kernel.
+    /// Reads the set from the kernel.
     ///
     /// # Errors
     /// `/proc` cannot be read.

@@ -1,4 +1,4 @@
-//! Calls the lock servers for their records of volumes.
+//! Reads and changes the lock servers' volume records.
 
 use dlm_locks::Servers;
 use glockwork_proto::wire::volumes_client::VolumesClient;
@@ -9,7 +9,7 @@ use tonic::{Code, Response};
 
 use crate::inspect::{InspectError, answer, channel};
 
-/// Returns some server's copy, which may be outdated.
+/// Returns one server's copy of the volume records, which may be outdated.
 pub async fn list(servers: &Servers) -> Result<VolumeTable, InspectError> {
     let (endpoint, channel) = channel(servers).await?;
     answer(
@@ -19,7 +19,7 @@ pub async fn list(servers: &Servers) -> Result<VolumeTable, InspectError> {
     .await
 }
 
-/// Sends a change to a server that is new enough for it, if there is one.
+/// Sends a change to a server whose version supports it, if there is such a server.
 pub async fn change(
     servers: &Servers,
     change: &ChangeVolumesRequest,

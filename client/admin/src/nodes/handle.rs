@@ -1,7 +1,8 @@
 //! The client of a filesystem node's gRPC service: status, glocks, quotas, withdrawal, and test workloads.
 //!
 //! A *run* is one execution of a workload, in which tasks on several nodes read and write shared files. Progress is
-//! counted in *intervals* of fixed length. A task's *ledger* records what it wrote, so that other nodes can verify it.
+//! counted in *intervals* of fixed length. Each task records what it wrote (`WorkloadLedger`), so that other nodes can
+//! verify the files against this expected state.
 
 use std::time::Duration;
 

@@ -1,8 +1,9 @@
-//! Reads the state of this machine's mount daemons. This needs no lock server, so it works during an outage.
+//! Reads the state of this host's mount daemons. This needs no lock server, so it works during an outage.
 //!
-//! A daemon publishes memory files (memfd), which root and its own user open through /proc. So no user needs a writable
-//! directory, and a crash leaves nothing behind. The *state* file begins with [`LINE_BYTES`] for the daemon's current
-//! error message. The daemon's mount point and its lock servers' addresses follow. Each text ends with a zero byte.
+//! A daemon publishes memory files (memfd), which root and the daemon's own user can open through /proc. So no user
+//! needs a writable directory, and a crash leaves nothing behind. The *state* file begins with [`LINE_BYTES`] for the
+//! daemon's current error message. The daemon's mount point and its lock servers' addresses follow. Each text ends with
+//! a zero byte.
 
 use std::fs::{self, File};
 use std::os::unix::fs::FileExt;
@@ -29,7 +30,7 @@ pub struct Published {
     pub is_killed: bool,
 }
 
-/// A mount on this machine whose daemon reports a problem: the mount is paused by an outage, has failed, or waits.
+/// A mount on this host whose daemon reports a problem: the mount is paused by an outage, has failed, or is waiting.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct Trouble {
     /// The mount point.
@@ -67,8 +68,8 @@ pub fn published(name: &str) -> impl Iterator<Item = Published> + use<> {
     })
 }
 
-/// Lists the troubled mounts that may belong to the cluster of `servers`. One server can have many names, and the
-/// resolver may be part of the outage, so a common port counts as a match.
+/// Lists the mounts that report a problem and may belong to the cluster of `servers`. One server can have many names,
+/// and DNS may be affected by the outage, so an equal port number counts as a match.
 #[must_use]
 pub fn troubles(servers: &Servers) -> Vec<Trouble> {
     let port = |endpoint: &str| endpoint.rsplit(':').next().map(str::to_owned);

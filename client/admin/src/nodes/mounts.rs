@@ -20,7 +20,7 @@ const PIECE_BYTES: usize = 55;
 /// The prefix of the lock names for an injected fault.
 const FAULT: &[u8] = b"fault ";
 
-/// Shows a mount to [`find_mounts`] until the result is dropped. Each text is cut after 550 bytes.
+/// Makes a mount visible to [`find_mounts`] until the result is dropped. Each text is truncated to 550 bytes.
 ///
 /// # Errors
 /// [`LockError`].

@@ -1,7 +1,8 @@
-//! A filesystem node's gRPC service, which passes each request (an *order*) to an implementation of [`Orders`].
+//! A filesystem node's gRPC service, which passes each node command to an implementation of [`Orders`].
 //!
-//! Most orders control a *run*: one execution of a test workload, in which tasks on several nodes read and write shared
-//! files. Progress is counted in *intervals* of fixed length. A task's *ledger* records what it wrote.
+//! Most commands control a *run*: one execution of a test workload, in which tasks on several nodes read and write
+//! shared files. Progress is counted in *intervals* of fixed length. Each task records what it wrote in a
+//! `WorkloadLedger`.
 
 use std::io;
 use std::net::SocketAddr;
@@ -48,7 +49,7 @@ pub enum OrderError {
         /// The requested run's id.
         run: u64,
     },
-    /// The order does not suit the volume.
+    /// The command is not suitable for the volume.
     #[error("{0}")]
     Unfit(String),
     /// The node tried and failed.
@@ -149,8 +150,8 @@ impl NodeService {
         ServiceSocket::bind(addr).await.map(Self).map_err(failed)
     }
 
-    /// Checks TLS callers against these lock servers' access rules for the volume of `lockspace`. **Without this, any
-    /// certificate from the authority may give orders.**
+    /// Checks TLS callers against these lock servers' access rules for the volume of `lockspace`. **Without this,
+    /// anyone with a certificate from the authority may send node commands.**
     #[must_use]
     pub fn guarded_by(mut self, servers: &Servers, lockspace: &str) -> Self {
         self.0.checker = Some(AccessChecker::new(servers, lockspace));
@@ -163,8 +164,8 @@ impl NodeService {
         self.0.addr
     }
 
-    /// Takes orders until the future is dropped. On loopback without TLS, every user may read the node's state, but
-    /// only root and this process's user may change anything.
+    /// Serves node commands until the future is dropped. On loopback without TLS, every user may read the node's state,
+    /// but only root and this process's user may change anything.
     ///
     /// # Errors
     /// [`NodeServiceError::Tls`], [`NodeServiceError::Broken`].
@@ -220,7 +221,7 @@ impl OrderHandler {
         }
     }
 
-    /// Runs an order on a blocking thread.
+    /// Runs a node command on a blocking thread.
     async fn run_order<T: Send + 'static>(
         &self,
         order: impl FnOnce(&dyn Orders) -> T + Send + 'static,

@@ -209,8 +209,9 @@ impl AgentState {
         let is_patient = flags.contains(RequestFlags::NOQUEUE) && !self.is_hold(owner);
         flags.set(RequestFlags::PATIENT, is_patient);
         let kind = if let Some(held) = lock.held() {
-            // If an earlier agent's conversion was granted, this one leads from `mode` to `mode`. The master must not
-            // refuse that for QUECVT, nor store the buffer in place of reading into it.
+            // If an earlier agent's conversion was granted, the repeated conversion goes from `mode` to `mode`. The
+            // master must not refuse it because of QUECVT, and must not store the buffer if the original conversion was
+            // to read the value into it.
             let stores = !op.is_repeated || Transfer::of(Some(held), mode) == Transfer::Write;
             if op.is_repeated {
                 flags.remove(RequestFlags::QUECVT);
@@ -494,7 +495,7 @@ impl AgentState {
         self.put_back(lock);
     }
 
-    /// Returns the orphan that a call would adopt, if it is one that an earlier agent knew.
+    /// Returns the orphan that a call would adopt, if an earlier agent knew that orphan.
     fn orphan_for(&self, call: &Call) -> Option<&Lock> {
         let mut locks = self
             .table

@@ -48,7 +48,7 @@ const PARKED_US_MAX: u64 = 10_000_000;
 /// The minimum time between two log lines about calls that have hit a limit.
 const LOG_PAUSE_US: u64 = 1_000_000;
 
-/// Ends the text of a refusal if the servers denied access. The loop then appends the server's explanation.
+/// Ends the text of a refusal if the servers denied access. The event loop then appends the server's explanation.
 pub(crate) const NO_RIGHT: &str = "the lock servers deny this host access to it";
 
 /// The process behind a call.
@@ -94,7 +94,7 @@ pub(crate) enum Action {
     /// A handle was created, changed or removed.
     Handle(Owner),
     Log(String),
-    /// Logs the server's explanation of which right the certificate lacks.
+    /// Logs the server's explanation of which permission the certificate lacks.
     LogDenial,
 }
 

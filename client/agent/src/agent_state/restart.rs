@@ -78,7 +78,7 @@ impl AgentState {
                 .owned_by(owner)
                 .filter_map(|id| agent_state.table.get(id));
             let is_held = locks.any(|lock| lock.grant.is_some() && lock.unlocking.is_none());
-            // The earlier agent promised the client the lock for at most one lease.
+            // The earlier agent allowed the client to rely on the lock for at most one lease period.
             let until = now.plus(if is_held { lease_us } else { 0 });
             agent_state.detached.insert(owner, until);
         }

@@ -23,7 +23,7 @@ use crate::records::{Handle, Space, SpaceKey};
 /// half of these are in use.
 pub(crate) const HANDLES_MAX: usize = 8192;
 
-/// How many of the session's lockspaces only trusted users can join, so that lvmlockd always finds room.
+/// How many of the session's lockspaces are reserved for trusted users, so that lvmlockd can always join a lockspace.
 const SPACES_RESERVED: usize = 8;
 
 /// The maximum number of lockspaces that one untrusted user can make this host join.

@@ -11,7 +11,7 @@ use crate::clients::{LockClient, run_concurrently};
 use crate::tally::Tally;
 
 /// How long a client waits before it tries the next server. This is shorter than in the services' own clients, because
-/// a server may be waiting for the dead one.
+/// the contacted server may itself be waiting for the dead leader.
 const PATIENCE: Duration = Duration::from_millis(500);
 /// The pause after a failed reconnect.
 const PAUSE: Duration = Duration::from_millis(10);

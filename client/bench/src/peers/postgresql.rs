@@ -74,7 +74,7 @@ pub(super) async fn start(
     server.args(["-c", "listen_addresses=127.0.0.1"]);
     server.args(["-c", "unix_socket_directories="]);
     let connections = clients + SPARE_CONNECTIONS;
-    // The lock table is shared: one connection can use the room of all.
+    // The lock table is shared, so one connection can use the capacity of all connections.
     let for_each = LOCKS_MAX.div_ceil(connections);
     server.args(["-c", &format!("max_connections={connections}")]);
     server.args(["-c", &format!("max_locks_per_transaction={for_each}")]);

@@ -28,7 +28,7 @@ const EXTENSIONS_MAX: u8 = 4;
 /// A pending request to demote the glock.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct Demand {
-    /// The state to demote to. A second demand for another state makes it UN.
+    /// The state to demote to. If a second demand asks for a different state, this becomes UN.
     pub to: State,
     /// When the first request arrived.
     pub since: Tick,
@@ -42,8 +42,8 @@ pub struct Demand {
 pub enum Due {
     /// From this moment on.
     At(Tick),
-    /// One minimum hold time after the lock manager answers the pending request, so that the grant gets used. gfs2 does
-    /// the same.
+    /// One minimum hold time after the lock manager replies to the pending request, so that the grant gets used. gfs2
+    /// uses the same rule.
     AfterReply,
 }
 
@@ -84,9 +84,10 @@ impl Glock {
         });
     }
 
-    /// Returns whether the minimum hold time applies. It does if a page fault is waiting, or was served since the last
-    /// state change, because that thread needs time to use its page. It also does while a glock that was kept is being
-    /// acquired again, because another operation on several glocks is then likely to follow.
+    /// Returns whether the minimum hold time applies. It applies if a page fault is waiting, or was served since the
+    /// last state change, because the faulting thread needs time to use its page. It also applies while the node
+    /// reacquires a glock that it had kept for an operation on several glocks, because another such operation is then
+    /// likely to follow.
     fn serves_fault(&self) -> bool {
         self.fault_served
             || self.was_kept
@@ -94,7 +95,7 @@ impl Glock {
             || self.queue.waiters().any(|waiter| waiter.flags.needs_page())
     }
 
-    /// Returns the time until which an operation on several glocks can count on this one: the demand's deadline if the
+    /// Returns the time until which an operation on several glocks can rely on this glock: the demand's deadline if the
     /// glock is already kept and gets no extension, otherwise `hold.together` from now.
     #[must_use]
     pub fn useful_until(&self, now: Tick) -> Tick {
@@ -130,7 +131,7 @@ impl Glock {
         }
     }
 
-    /// Returns whether a kept glock is in the last quarter of its time, and has an extension left.
+    /// Returns whether a kept glock is in the last quarter of its time slice, and has an extension left.
     fn may_extend(&self, now: Tick) -> bool {
         let ends_soon = |demand: Demand| matches!(demand.due, Due::At(at) if (1..=self.hold.together / 4).contains(&at.since(now)));
         self.extensions < EXTENSIONS_MAX && self.demand.is_some_and(ends_soon)
@@ -156,9 +157,9 @@ impl Glock {
         (self.kept, self.was_kept) = (Some(until), true);
     }
 
-    /// Keeps the glock for `pause` more microseconds, in case another holder follows the one that is about to leave.
-    /// However many follow, another node waits for `turn` microseconds at most. The caller must then step the glock
-    /// with [`super::Input::Timer`].
+    /// Keeps the glock for `pause` more microseconds, in case another holder follows the holder that is about to
+    /// release it. However many holders follow, another node waits for at most one time slice of `turn` microseconds.
+    /// The caller must then step the glock with [`super::Input::Timer`].
     pub fn linger(&mut self, now: Tick, pause: u64, turn: u64) {
         if !self.queue.any_granted() {
             return;
@@ -182,11 +183,11 @@ impl Glock {
         });
     }
 
-    /// Gives a faulting thread a new minimum hold time if the original one has expired.
+    /// Gives a faulting thread a new minimum hold time if the original hold time has expired.
     ///
     /// After a slow fault (a slow device, a resource group held by another node) a demand may already be due, and the
-    /// thread could lose its page on every attempt. No holder is granted while a demand is due, so only those that held
-    /// the glock at that point can delay it.
+    /// thread could lose its page on every attempt. No holder is granted while a demand is due, so only the holders
+    /// that were already granted can delay the demand.
     pub(super) fn extend_after_slow_fault(&mut self, now: Tick) {
         if self.changed_at.plus(self.hold.now) <= now {
             self.in_use_until = now.plus(self.hold.now);
@@ -234,10 +235,10 @@ impl Glock {
         }
     }
 
-    /// Runs a due demand, and returns whether there is one.
+    /// Runs a demand that is due, and returns whether there is such a demand.
     ///
-    /// A due demand blocks new grants and waits for the current holders. Try-lock requests fail instead of waiting
-    /// behind it, because those holders may in turn be waiting for the trying task.
+    /// A due demand blocks new grants and waits for the current holders. Trylocks fail instead of waiting behind it,
+    /// because the current holders may themselves be waiting for the trylock's task.
     pub(super) fn run_demand(&mut self, now: Tick, out: &mut Outputs) -> bool {
         self.drop_satisfied_demand();
         let Some(demand) = self.demand else {
@@ -258,8 +259,9 @@ impl Glock {
         true
     }
 
-    /// Returns the state to demote to. A kept glock goes to UN if no cached page would remain anyway. A shared state
-    /// would save little, and block the other node's next conversion, which would end its slice after one operation.
+    /// Returns the state to demote to. A kept glock goes to UN if no cached page would remain anyway. Staying in a
+    /// shared state would gain little. It would also block the other node's next conversion, which would end that
+    /// node's time slice after one operation.
     fn demotion_for(&self, demand: Demand) -> State {
         if self.rule == HoldRule::Gfs2 {
             return demand.to;

@@ -41,7 +41,7 @@ pub enum Input {
         /// The task, or 0 for none. A task other than 0 may be in the queue only once.
         owner: Owner,
     },
-    /// Releases a holder. If it is still waiting, it is removed without an answer.
+    /// Releases a holder. If it is still waiting, it is removed without an `Output::Granted` or `Output::Failed`.
     Dequeue { holder: HolderId, release: Release },
     /// Fails a waiting holder with [`Failure::Interrupted`]. Has no effect if it was already granted or failed.
     CancelWait { holder: HolderId },

@@ -35,7 +35,7 @@ bitflags! {
 }
 
 impl HolderFlags {
-    /// Returns whether the holder earns its glock the minimum hold time.
+    /// Returns whether the minimum hold time applies to the glock because of this holder.
     pub(crate) const fn needs_page(self) -> bool {
         self.intersects(Self::FAULT.union(Self::BUFFER))
     }

@@ -1,5 +1,5 @@
 //! The minimum hold time of a glock (a cluster lock that a node caches): how long a page that was faulted in may be
-//! used before the node gives the lock to another.
+//! used before the node gives up the lock for another node.
 
 use core::str::FromStr;
 
@@ -11,10 +11,10 @@ pub enum HoldRule {
     /// that contend for those glocks get alternating time slices.
     #[default]
     Turns,
-    /// For comparison, as in `fs/gfs2/glock.c` of Linux 6.1 and 6.12: a demotion is delayed if its callback finds a
-    /// holder or a waiter. The hold time counts from the lock manager's last reply, so each further reply postpones it.
-    /// No release shortens or extends it, and nothing is kept together. A demotion between SH and DF is queued at the
-    /// lock master.
+    /// For comparison, the rule in `fs/gfs2/glock.c` of Linux 6.1 and 6.12: a demotion is delayed if the glock has a
+    /// holder or a waiter when the blocking callback arrives. The hold time counts from the lock manager's last reply,
+    /// so each further reply postpones the demotion. Releases neither shorten nor extend the delay, and there are no
+    /// time slices. A demotion between SH and DF is queued at the lock master.
     Gfs2,
 }
 
@@ -69,10 +69,10 @@ pub struct HoldTime {
     /// conflicting lock, and keeping ours longer makes the conflict worse.
     pub decrease: u64,
     /// The *time slice*: how long to keep glocks that one operation needs together ([`super::Glock::useful_until`]).
-    /// Each glock that moves costs a round of messages, a write-back and a refill of the cache, so a set must stay
-    /// longer to be worth moving; other nodes wait meanwhile. If the glocks are still in use near the end of this time,
-    /// it restarts, up to four times. The glock does not adapt it. A glock table lengthens it if hand-overs are slow,
-    /// unless `min` equals `max`.
+    /// Moving a glock to another node costs a round of messages, a write-back and a refill of the cache. So a set of
+    /// glocks must stay on a node longer to be worth moving, although other nodes wait meanwhile. If the glocks are
+    /// still in use near the end of the time slice, the time slice restarts, up to four times. The glock does not adapt
+    /// this value. A glock table increases it if hand-overs are slow, unless `min` equals `max`.
     pub together: u64,
 }
 

@@ -1,5 +1,5 @@
-//! A glock's queue of *holders*, which are the requests of this node's tasks: granted ones first, then waiters in
-//! arrival order. A *try* is a holder that fails instead of waiting.
+//! A glock's queue of *holders*, which are the requests of this node's tasks. The granted holders come first, followed
+//! by the waiters in arrival order.
 
 use alloc::collections::VecDeque;
 
@@ -60,7 +60,8 @@ pub(crate) struct Queue {
 }
 
 impl Queue {
-    /// Makes an empty queue. Most glocks never have two holders, and a growing queue would begin with room for four.
+    /// Makes an empty queue with capacity for one holder. Most glocks never have two holders, and by default the first
+    /// insertion would allocate space for four.
     pub(crate) fn with_room_for_one() -> Self {
         Self {
             holders: VecDeque::with_capacity(1),

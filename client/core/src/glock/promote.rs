@@ -1,5 +1,5 @@
-//! The local half of a glock: enqueues, grants and dequeues *holders*, which are the requests of this node's tasks. A
-//! *try* is a holder that fails instead of waiting. *Hooks* sync, invalidate or instantiate (read in) the object.
+//! The local half of a glock: enqueues, grants and dequeues *holders*, which are the requests of this node's tasks.
+//! *Hooks* are the caller's functions that sync, invalidate or instantiate (read in) the protected object.
 
 use dlm_core::{Owner, Tick};
 
@@ -127,7 +127,7 @@ impl Glock {
             }
             return;
         }
-        // If the first waiter is not a trylock, none is: a trylock is admitted only if all waiters are trylocks.
+        // If the first waiter is not a trylock, no waiter is: a trylock is admitted only if all waiters are trylocks.
         if let Some(first) = self.queue.first_waiter().copied() {
             self.kept.take_if(|until| *until <= now);
             self.start(first.state, Why::Promote, out);
@@ -157,7 +157,7 @@ impl Glock {
         });
     }
 
-    /// Releases a granted holder, or removes a waiter without answering it.
+    /// Releases a granted holder, or removes a waiter without reporting a result to it.
     pub(super) fn dequeue(&mut self, now: Tick, id: HolderId, release: Release, out: &mut Outputs) {
         let Some(holder) = self.queue.remove(id) else {
             return;

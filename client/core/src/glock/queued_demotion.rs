@@ -33,10 +33,10 @@ impl Glock {
 
     /// Returns the state that a callback for `wanted` demands.
     ///
-    /// If no task has used the glock since step 4, the callback demands UN. Otherwise three idle nodes could pass SH
-    /// and DF around for ever, each requesting what the previous one was asked for. In the kernel, such a callback
-    /// demands UN if it arrives before the workqueue has handled the grant (`handle_callback`). We do not rely on that
-    /// timing.
+    /// If no task has used the glock since step 4, the callback demands UN. Otherwise three idle nodes could alternate
+    /// between SH and DF forever, because each node's repeated request would demote another node. In the kernel, such a
+    /// callback demands UN if it arrives before the workqueue has handled the grant (`handle_callback`). We do not rely
+    /// on that timing.
     pub(super) fn demanded_state(&self, wanted: Mode) -> State {
         if self.rule == HoldRule::Gfs2 && !self.instantiated {
             return State::Un;

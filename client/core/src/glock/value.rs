@@ -77,8 +77,8 @@ impl Glock {
         may_set
     }
 
-    /// Returns the value to send with the message just emitted: one that was set and that the lock manager lacks. Only
-    /// a conversion down from EX or an unlock can have one, and then carries `VALBLK`.
+    /// Returns the value to send with the message just emitted, if this node has set a value that the lock manager does
+    /// not have yet. Only a conversion down from EX or an unlock can carry a value, and the message then has `VALBLK`.
     #[must_use]
     pub fn unstored_value(&self) -> Option<&[u8; VALUE_BYTES]> {
         let cached = self.value.cached.as_deref();
@@ -87,7 +87,7 @@ impl Glock {
             .map(|value| &value.bytes)
     }
 
-    /// Returns `VALBLK` if a change to `to` reads the value, or stores one that was set.
+    /// Returns `VALBLK` if a change to `to` reads the value, or stores a value that this node has set.
     pub(super) fn value_flags(&self, to: Mode) -> RequestFlags {
         let transfers = self.name.kind.has_value()
             && match Transfer::of(self.mode(), to) {

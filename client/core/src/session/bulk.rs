@@ -1,10 +1,10 @@
-//! A client session's bulk operations, which remove many locks: those of an ended task, a lockspace's orphans, or all
-//! in a lockspace. The protocol calls them `Everywhere`, because each goes to every master until all slots (shards of
-//! the lock resources) have applied it.
+//! A client session's bulk operations, which remove many locks: the locks of an ended task, a lockspace's orphans, or
+//! all locks in a lockspace. The protocol calls them `Everywhere`, because each goes to every master until all slots
+//! (shards of the lock resources) have applied it.
 //!
-//! A server applies the operation to the slots that it masters at that moment. The session counts a slot as done if the
-//! server was known to master it before the send, and the slot's epoch is unchanged at the answer. If a slot has moved
-//! meanwhile, the session sends the operation to its new master.
+//! A server applies the operation to the slots that it masters at that moment. The session counts a slot as done if it
+//! knew the server to be the slot's master before sending, and the slot's epoch is unchanged when the reply arrives. If
+//! a slot has moved meanwhile, the session sends the operation to its new master.
 
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec::Vec;
@@ -26,11 +26,11 @@ pub const EVERYWHERE_MAX: usize = 4096;
 pub(super) struct BulkOp<T> {
     pub(super) tag: T,
     pub(super) kind: EverywhereKind,
-    /// Slots that are not known to have applied it.
+    /// Slots that are not known to have applied the operation.
     pub(super) missing: BTreeSet<SlotId>,
-    /// The servers that owe an answer, with the slots and epochs that the answer will cover.
+    /// The servers whose reply is outstanding, with the slots and epochs that the reply will cover.
     under_way: BTreeMap<ServerId, Vec<(SlotId, Epoch)>>,
-    /// Slots that may have applied it.
+    /// Slots that may have applied the operation.
     sent: BTreeSet<SlotId>,
     /// The number of locks removed so far.
     locks: u64,
@@ -49,7 +49,7 @@ impl<T> BulkOp<T> {
     }
 }
 
-/// Returns whether bulk operation `op` removes this lock. It never removes one that was requested after it.
+/// Returns whether bulk operation `op` removes this lock. It never removes a lock that was requested after `op`.
 fn removes(kind: EverywhereKind, op: OpId, lock: &Lock, owner: Owner) -> bool {
     let matches = match kind {
         EverywhereKind::OwnerEnded { owner: ended } => {
@@ -152,7 +152,7 @@ impl<T: Tag> SessionMachine<T> {
         }
     }
 
-    /// Handles a server's answer to bulk operation `op`, for which it has removed `locks` locks.
+    /// Handles a server's reply to bulk operation `op`, for which it has removed `locks` locks.
     pub(super) fn purged(
         &mut self,
         server: ServerId,

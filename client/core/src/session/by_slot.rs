@@ -1,8 +1,8 @@
 //! An index of a session's locks or operations by slot (a shard of the lock resources), in the order of their arrival.
 //! The session reads it when a slot's master changes.
 //!
-//! That is rare, while locks come and go all the time. So a removal is only counted, and a list is compacted when half
-//! of its entries are stale.
+//! Changes of master are rare, whereas locks are added and removed all the time. So a removal is only counted, and a
+//! list is compacted when half of its entries are stale.
 
 use alloc::vec::Vec;
 
@@ -81,7 +81,7 @@ mod tests {
         for number in 0..1000_u32 {
             by_slot.add(slot, number);
             live.insert(number);
-            // One in ten stays.
+            // Keep one entry in ten.
             if number % 10 != 0 {
                 live.remove(&number);
                 by_slot.note_removal(slot, |entry| live.contains(&entry));

@@ -1,7 +1,8 @@
-//! A client session's calls to the leader of the lock servers: finding the leader, timeouts and retries. A *job* is
-//! the purpose of a call, such as a keepalive, and stays the same over its attempts.
+//! A client session's calls to the leader of the lock servers: finding the leader, timeouts and retries. A *job* is the
+//! purpose of a call, such as a keepalive, and stays the same over its attempts.
 //!
-//! If a server names a leader that has not answered this session, the call goes through that server, as its *relay*.
+//! If a server names a leader that has not replied to this session, that server acts as a *relay* and forwards the
+//! call.
 
 use alloc::boxed::Box;
 use alloc::collections::{BTreeMap, BTreeSet};
@@ -19,7 +20,7 @@ pub const ENDPOINTS_MAX: usize = 64;
 /// A call pauses after this many redirects: the servers disagree about the leader.
 const REDIRECTS_MAX: u32 = 3;
 
-/// How many timed-out or failed attempts of a call are remembered, so that a late answer still counts.
+/// How many timed-out or failed attempts of a call are remembered, so that a late reply still counts.
 const ABANDONED_MAX: usize = 8;
 
 /// Why a call is made.
@@ -65,9 +66,9 @@ pub(super) struct Calls {
     /// The index of the endpoint to try if the leader is unknown.
     at: usize,
     leader: Option<Endpoint>,
-    /// The servers that have not answered their last call.
+    /// The servers that have not replied to their last call.
     unreachable: BTreeSet<Endpoint>,
-    /// The last server that got the leader's answer to this session in time.
+    /// The last server that delivered the leader's reply to this session in time.
     pub(super) relay: Option<Endpoint>,
     next: u64,
     pub(super) backoff: Backoff,
@@ -157,7 +158,7 @@ impl Calls {
         pending.target.as_ref().and(pending.contact.as_ref())
     }
 
-    /// Notes that an attempt got no answer. If it was relayed, the next one to that leader goes directly.
+    /// Notes that an attempt got no reply. If it was relayed, the next attempt goes directly to that leader.
     fn unanswered(&mut self, now: Tick, timing: &Timing, job: Job) {
         let Pending {
             contact, target, ..
@@ -167,7 +168,8 @@ impl Calls {
         } else if self.unreachable.len() < ENDPOINTS_MAX {
             self.unreachable.extend(contact.clone());
         }
-        // Move on only from the server that has failed. Several calls that fail together could skip the only good one.
+        // Advance to the next endpoint only if the current endpoint has failed. Otherwise, several calls that fail
+        // together could skip the only working server.
         let kept = (contact.as_ref() != self.endpoints.get(self.at)).then_some(self.at);
         self.failed(now, timing, job);
         self.at = kept.unwrap_or(self.at);
@@ -221,7 +223,8 @@ impl Calls {
         }
     }
 
-    /// Handles an answer. If it ends the call, returns it with the job and the send time; otherwise schedules a retry.
+    /// Handles a reply. If the reply ends the call, returns it with the job and the send time; otherwise schedules a
+    /// retry.
     pub(super) fn answered(
         &mut self,
         now: Tick,
@@ -241,19 +244,19 @@ impl Calls {
             CallAnswer::NotLeader(Some(leader)) => self.redirected(now, timing, job, leader),
             answer if is_answer_to(job, &answer) => {
                 let contact = self.jobs.remove(&job).and_then(|pending| pending.contact);
-                // Any server answers for the map.
+                // Any server can reply to a request for the slot map.
                 if job != Job::Map {
                     self.relay = contact;
                 }
                 return Some((job, sent, answer));
             }
-            // An answer of the wrong kind counts as a failure.
+            // A reply of the wrong kind counts as a failure.
             _ => self.failed(now, timing, job),
         }
         None
     }
 
-    /// Accepts the answer to an abandoned attempt if it reports success.
+    /// Accepts the reply to an abandoned attempt if it reports success.
     fn answered_late(
         &mut self,
         call: CallId,
@@ -312,7 +315,7 @@ impl Calls {
     }
 }
 
-/// Returns whether the answer is of the right kind for the job.
+/// Returns whether the reply is of the right kind for the job.
 const fn is_answer_to(job: Job, answer: &CallAnswer) -> bool {
     matches!(
         (job, answer),

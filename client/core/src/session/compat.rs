@@ -1,6 +1,6 @@
 //! A second interface to the client's session state machine, with one enum each for all inputs and outputs. Its tags,
-//! which match an answer to its request, are plain numbers. It suits callers that log or compare inputs and outputs,
-//! such as the simulator.
+//! which match a reply to its request, are plain numbers. It suits callers that log or compare inputs and outputs, such
+//! as the simulator.
 
 use alloc::boxed::Box;
 use alloc::vec::Vec;
@@ -16,7 +16,7 @@ use super::link::{EverywhereKind, FromServer, Hello, OperationKind, ToServer};
 /// A session whose tags are [`Ticket`]s.
 pub type Session = SessionMachine<Ticket>;
 
-/// The caller's number for a request. It must not be reused before the answer.
+/// The caller's number for a request. It must not be reused before the reply.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Ticket(pub u64);
 

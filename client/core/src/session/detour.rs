@@ -28,13 +28,13 @@ pub(super) struct Detour {
     pub(super) relay: Option<Endpoint>,
     began: Tick,
     failures: u32,
-    /// The unanswered probe, and its deadline.
+    /// The probe that awaits its reply, and its deadline.
     probe: Option<(CallId, Tick)>,
     answers: u32,
 }
 
 impl Detour {
-    /// Chooses the way of a new stream.
+    /// Chooses whether a new stream is direct or relayed.
     pub(super) fn open(&mut self, now: Tick, relay: Option<&Endpoint>) {
         let was_direct = self.relay.is_none();
         self.relay = relay
@@ -43,7 +43,7 @@ impl Detour {
         (self.began, self.probe, self.answers) = (now, None, 0);
     }
 
-    /// Notes that the stream broke or could not be opened, without a word from the master.
+    /// Notes that the stream broke or could not be opened, without a message from the master.
     pub(super) fn failed(&mut self, now: Tick) {
         let was_steady = self.relay.is_none() && now.since(self.began) >= STEADY_US;
         self.failures = if was_steady {
@@ -53,7 +53,7 @@ impl Detour {
         };
     }
 
-    /// Forgets the failures, which the end of the master's previous process explains.
+    /// Forgets the failures, because they are explained by the master's restart.
     pub(super) const fn master_restarted(&mut self) {
         self.failures = 0;
     }
@@ -64,7 +64,7 @@ impl Detour {
         }
     }
 
-    /// Notes a successful keepalive, which may be the probe. Returns whether the direct way works again.
+    /// Notes a successful keepalive, which may be the probe. Returns whether the direct connection works again.
     pub(super) fn answered(&mut self, now: Tick, call: CallId) -> bool {
         let is_probe = self
             .probe

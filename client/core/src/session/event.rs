@@ -27,7 +27,7 @@ pub struct Config {
     pub nonce: u128,
     /// The protocol versions that the client supports.
     pub versions: Versions,
-    /// An earlier session of this boot that the client ended itself and that writes nothing any more.
+    /// An attestation for an earlier session of this boot, which the client ended itself and which has stopped writing.
     pub attests: Option<Attest>,
     /// At least one server.
     pub endpoints: Vec<Endpoint>,
@@ -41,7 +41,7 @@ pub struct Config {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct StreamId(pub u64);
 
-/// The caller's own data for a request, like fs/dlm's `astarg`. The session returns it with the answer, so the caller
+/// The caller's own data for a request, like fs/dlm's `astarg`. The session returns it with the reply, so the caller
 /// needs no table of operations or locks.
 pub trait Tag {
     /// The part that stays with a granted lock and comes back with each [`LockNotice`].
@@ -77,7 +77,7 @@ pub enum Request {
 pub enum Incoming {
     /// Time has passed; due at [`SessionMachine::wake_at`](super::SessionMachine::wake_at).
     Clock,
-    /// The answer to a call.
+    /// The reply to a call.
     Answered { call: CallId, answer: CallAnswer },
     Received {
         stream: StreamId,
@@ -85,7 +85,7 @@ pub enum Incoming {
     },
     /// A stream could not be opened, or is broken.
     Closed { stream: StreamId },
-    /// The caller closes the session. Unanswered requests fail.
+    /// The caller closes the session. Pending requests fail.
     Goodbye,
 }
 
@@ -94,7 +94,7 @@ pub enum Incoming {
 pub enum Action<T: Tag> {
     /// Make a call. The session applies its own timeout.
     Call {
-        /// Identifies the answer.
+        /// Identifies the reply.
         call: CallId,
         endpoint: Endpoint,
         request: Box<Call>,
@@ -126,8 +126,8 @@ pub enum Action<T: Tag> {
     /// The locks of these listeners were removed with their task, their lockspace or the session.
     Gone(Vec<T::Listener>),
     /// Replay the journal of a dead, fenced session. Its locks in that lockspace are released only after
-    /// [`Request::Replayed`]. Each order is emitted once, including those listed when the lockspace was opened. It
-    /// stands until it is reported or this session ends.
+    /// [`Request::Replayed`]. Each replay request is emitted once, including those listed when the lockspace was
+    /// opened. It remains in effect until the replay is reported or this session ends.
     ReplayWanted(ReplayOrder),
     /// The session and all its locks are lost. Emitted once, after all requests have failed. Later requests fail with
     /// [`Failure::Over`].
@@ -136,14 +136,14 @@ pub enum Action<T: Tag> {
     Ended,
 }
 
-/// An event of a lock that is not the answer to a request.
+/// An event of a lock that is not the reply to a request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum LockNotice {
-    /// The lock blocks a request for this mode. May be repeated, and may cross an unlock.
+    /// The lock blocks a request for this mode. The notice may be repeated, and may race with an unlock.
     Blocking(Mode),
     /// The lock has outlived this owner. It is the listener's last notice.
     Orphaned(Owner),
-    /// The master was lost during a conversion. Until the answer comes, only this weaker mode is certainly held.
+    /// The master was lost during a conversion. Until the reply arrives, only this weaker mode is certainly held.
     Weakened(Mode),
 }
 
@@ -164,7 +164,7 @@ pub enum Outcome {
         /// The dead sessions whose journals are to be replayed before any lock is taken there.
         replays: Vec<SessionId>,
     },
-    /// The cluster knows that the journal is replayed, and gives the dead session's locks away.
+    /// The cluster knows that the journal is replayed, and releases the dead session's locks.
     Replayed,
     /// The request was not executed, or its result is unknown.
     Failed(Failure),
@@ -216,7 +216,7 @@ impl core::error::Error for Failure {}
 /// Why a session was lost.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Loss {
-    /// Its lease expired: the cluster did not answer in time, or this computer was stalled.
+    /// Its lease expired: the cluster did not reply in time, or this host was stalled.
     Lease,
     /// The cluster has declared it dead.
     Dead,

@@ -12,8 +12,8 @@
 //! | `pending-known` | pending operations exist and match their lock and slot | a claim reflects what was sent |
 //! | `lock-has-reason` | a lock holds a mode, or something is in progress on it | only real locks are claimed |
 //! | `held-has-token` | a lock that holds a mode has a token | the new master accepts the claim |
-//! | `sent-or-unsent` | an operation was sent, or waits to be | every operation is answered |
-//! | `numbers-in-order` | unanswered messages have consecutive numbers, up to the last one sent | each is applied once |
+//! | `sent-or-unsent` | an operation was sent, or is queued for sending | every operation gets a reply |
+//! | `numbers-in-order` | unconfirmed messages have consecutive numbers, up to the last one sent | each is applied once |
 
 use core::fmt;
 

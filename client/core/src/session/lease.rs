@@ -1,11 +1,11 @@
 //! The lease of a client's session, by the client's own clock. The client may use its locks only during the lease.
 //!
 //! The leader counts the lease from when it acknowledges a keepalive. The client counts from when it *sent* that
-//! keepalive, minus a margin and the drift of clocks ([`Timing::session_ends`]). So the client stops first, whatever
-//! the network does.
+//! keepalive, minus a margin and the drift of clocks ([`Timing::session_ends`]). So the client's lease expires first,
+//! regardless of network delays.
 //!
-//! The first lease counts from the first `Join`, because a repeated `Join` renews nothing. If the first was sent long
-//! ago, the session waits for a keepalive.
+//! The first lease counts from the first `Join`, because a repeated `Join` does not renew it. If the first `Join` was
+//! sent long ago, the session waits until a keepalive is acknowledged.
 
 use dlm_core::Tick;
 use dlm_core::cluster::Timing;
@@ -20,7 +20,7 @@ const STRETCH_MAX: u64 = 4;
 /// How long the session lives.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Lease {
-    /// The first moment without the lease, unless another renewal is acknowledged.
+    /// When the lease expires, unless another renewal is acknowledged.
     pub(super) ends: Tick,
     /// When the last acknowledged renewal was sent.
     pub(super) renewed: Tick,
@@ -35,7 +35,7 @@ impl Lease {
         }
     }
 
-    /// Renews the lease from a keepalive that was sent at `sent`, unless a later one was acknowledged.
+    /// Renews the lease from a keepalive that was sent at `sent`, unless a later keepalive was acknowledged.
     pub(super) fn renewed(&mut self, timing: &Timing, sent: Tick) {
         if sent > self.renewed {
             *self = Self::new(timing, sent);

@@ -114,12 +114,13 @@ impl<T: Tag> SessionMachine<T> {
             Sequence::New => {}
         }
         let number = confirmed_number(&event, &self.ops);
-        // The server has the message that this event answers, so the stream need not keep it for resending.
+        // The server has received the message that this event replies to, so the stream need not keep it for resending.
         if number.is_some() || matches!(event, Event::Purged { .. } | Event::ClaimsTaken { .. }) {
             stream.confirm_receipt(number, |message| answers(&event, message));
         }
         if matches!(event, Event::Purged { op, .. } if op.0 == 0) {
-            // The server asks for a sign of life, and another session's try waits for it.
+            // The server is checking that this session is responsive, and another session's trylock is waiting for the
+            // result.
             stream.hurry(now);
         }
         stream.acknowledge(now, out);
@@ -215,14 +216,14 @@ impl<T: Tag> SessionMachine<T> {
         }
     }
 
-    /// Returns the server that should relay the stream of an [`Action::Open`]. A caller may ignore that.
+    /// Returns the server that should relay the stream of an [`Action::Open`]. A caller may ignore the relay.
     #[doc(hidden)]
     #[must_use]
     pub fn relay_of_stream(&self, stream: StreamId) -> Option<&Endpoint> {
         self.streams[&self.server_of(stream)?].detour.relay.as_ref()
     }
 
-    /// Sends a keepalive straight to each master whose stream is relayed. Its answer does not extend the lease here.
+    /// Sends a keepalive directly to each master whose stream is relayed. The reply does not extend the client's lease.
     pub(super) fn probe_masters(&mut self, now: Tick, out: &mut Vec<Action<T>>) {
         let (session, nonce) = (self.id, self.config.nonce);
         for stream in self.streams.values_mut() {
@@ -375,7 +376,7 @@ fn confirmed_number<T>(event: &Event, ops: &Ops<T>) -> Option<u64> {
     (entry.send_count == 1).then_some(entry.number)
 }
 
-/// Returns whether the event answers the message.
+/// Returns whether the event is the reply to the message.
 #[inline]
 fn answers(event: &Event, message: &ToServer) -> bool {
     match (event, message) {

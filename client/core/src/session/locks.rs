@@ -25,10 +25,10 @@ pub(super) struct Lock {
     pub(super) name: Box<[u8]>,
     pub(super) slot: SlotId,
     pub(super) owner: Owner,
-    /// The flags of the last answered request or conversion.
+    /// The flags of the last request or conversion that got a reply.
     pub(super) flags: RequestFlags,
     pub(super) granted: Option<Mode>,
-    /// The mode in the last answer. A claim may have weakened `granted` since.
+    /// The mode in the last reply. A claim may have weakened `granted` since.
     pub(super) answered_mode: Option<Mode>,
     /// Whether a blocking callback has arrived.
     pub(super) wanted: bool,
@@ -82,7 +82,7 @@ impl Lock {
         }
     }
 
-    /// Applies the answer to an operation on this lock.
+    /// Applies the reply to an operation on this lock.
     #[inline]
     pub(super) fn done(&mut self, kind: &OperationKind, done: &Done) {
         match *kind {
@@ -99,7 +99,7 @@ impl Lock {
                 self.accepted(flags, owner, done);
                 match done.status {
                     Status::Unlocked => self.granted = None,
-                    // During recovery, a master answers a try without looking at the lock.
+                    // During recovery, a master replies to a trylock without looking at the lock.
                     _ => {
                         self.granted = done.mode.or(self.granted);
                         self.answered_mode = done.mode.or(self.answered_mode);

@@ -1,7 +1,7 @@
 //! The client's copy of the slot map, which names the master of each *slot* (a shard of the lock resources).
 //!
-//! Each change of master begins a new *epoch* of the slot. If the old master's lock table was lost, the client owes the
-//! new master its *claims*: a report of its locks in that slot.
+//! Each change of master begins a new *epoch* of the slot. If the old master's lock table was lost, the client must
+//! send the new master its *claims*: a report of its locks in that slot.
 
 use alloc::vec::Vec;
 

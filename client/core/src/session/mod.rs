@@ -126,7 +126,7 @@ pub const CALLS_MAX: usize = 256;
 pub enum SessionPhase {
     Joining,
     Live,
-    /// The goodbye is unanswered.
+    /// The session has sent its `Goodbye`, and is waiting for the reply.
     Leaving,
     /// The session was closed or lost.
     Over,
@@ -140,7 +140,7 @@ struct Space {
     leaving: bool,
 }
 
-/// A session. Each request carries a *tag* of type `T`, which the caller chooses and gets back with the answer.
+/// A session. Each request carries a *tag* of type `T`, which the caller chooses and gets back with the reply.
 #[derive(Clone, Debug)]
 pub struct SessionMachine<T: Tag> {
     config: Config,
@@ -152,7 +152,7 @@ pub struct SessionMachine<T: Tag> {
     /// The log entry of the join, while the session waits for the keepalive that confirms it.
     unconfirmed: Option<LogIndex>,
     lease: Option<Lease>,
-    /// How long the session outlasts its lease.
+    /// How long the session may stay paused after its lease has expired.
     pause_us_max: u64,
     /// When the next keepalive is due.
     keepalive_at: Tick,
@@ -180,7 +180,7 @@ pub struct SessionMachine<T: Tag> {
     advanced_at: Option<Tick>,
 }
 
-/// Unanswered operations.
+/// The operations that await their reply.
 type Ops<T> = IdMap<OpId, Op<T>>;
 
 /// With debug assertions, sessions of up to this many locks check their invariants at every step.
@@ -285,8 +285,8 @@ impl<T: Tag> SessionMachine<T> {
         self.finish_step(now, out);
     }
 
-    /// Ends the session without a goodbye, and returns all tags and listeners through `out`. The cluster keeps the
-    /// locks until it has declared the session dead.
+    /// Ends the session without notifying the cluster, and returns all tags and listeners through `out`. The cluster
+    /// keeps the locks until it has declared the session dead.
     pub fn abort(&mut self, out: &mut Vec<Action<T>>) {
         self.end(Action::Ended, out);
     }
@@ -329,7 +329,7 @@ impl<T: Tag> SessionMachine<T> {
         self.lease.is_some().then_some(self.id)
     }
 
-    /// Returns the server that should relay an [`Action::Call`]. A caller may ignore that.
+    /// Returns the server that should relay an [`Action::Call`]. A caller may ignore the relay.
     #[doc(hidden)]
     #[must_use]
     pub fn relay_of_call(&self, call: CallId) -> Option<&Endpoint> {
@@ -466,7 +466,8 @@ impl<T: Tag> SessionMachine<T> {
         }
     }
 
-    /// Handles the answer to `Join`. If it was slow, a keepalive must first confirm that the session still lives.
+    /// Handles the reply to `Join`. If the reply was slow, a keepalive must first confirm that the session is still
+    /// alive.
     fn joined(&mut self, now: Tick, joined: LogIndex, out: &mut Vec<Action<T>>) {
         self.map = Map::new(joined);
         if now.since(self.join_started) < self.timing.keepalive_us {
@@ -508,7 +509,7 @@ impl<T: Tag> SessionMachine<T> {
                 if let Some(lease) = &mut self.lease {
                     lease.renewed(&self.timing, sent);
                 }
-                // The next keepalive may have been skipped while this one was unanswered.
+                // The next keepalive may have been skipped while this keepalive was pending.
                 self.keepalive_at = self.keepalive_at.min(sent.plus(self.timing.keepalive_us));
                 if map_index > self.map.index {
                     self.calls.begin(now, Job::Map, Call::Map);
@@ -558,13 +559,14 @@ impl<T: Tag> SessionMachine<T> {
     /// Makes the session live, with a lease counted from `since`.
     ///
     /// The cluster counts the first lease from the first `Join` that it executes; repeats do not renew it. The client
-    /// only knows that this `Join` was sent after `join_started`. So it counts from then if the answer was quick.
-    /// Otherwise it counts from a keepalive and does not use the session before that.
+    /// only knows that this `Join` was sent after `join_started`. So the client counts from `join_started` if the reply
+    /// was quick. Otherwise it counts from a keepalive, and does not use the session until that keepalive is
+    /// acknowledged.
     fn become_live(&mut self, now: Tick, since: Tick, joined: LogIndex, out: &mut Vec<Action<T>>) {
         self.lease = Some(Lease::new(&self.timing, since));
         self.phase = SessionPhase::Live;
         self.keepalive_at = since.plus(self.timing.keepalive_us);
-        // The answer may have taken longer than the lease.
+        // The reply may have taken longer than the lease.
         if self.is_over(now, out) {
             return;
         }
@@ -588,7 +590,8 @@ impl<T: Tag> SessionMachine<T> {
             _ if gone && self.phase == SessionPhase::Joining => self.lose(Loss::Join(why), out),
             _ if gone => self.lose(Loss::Dead, out),
             Job::Open(_) => self.refuse_caller(job, why, out),
-            // Only this session can leave, so an earlier attempt succeeded and its answer was lost.
+            // Only this session can make itself leave the lockspace, so an earlier attempt succeeded and its reply was
+            // lost.
             Job::Leave(_, lockspace, locks) if why == CommandRefusal::LockspaceNotOpen => {
                 self.spaces.remove(&lockspace);
                 let answer = Outcome::Purged { locks };
@@ -632,14 +635,14 @@ impl<T: Tag> SessionMachine<T> {
         if self.phase == SessionPhase::Over {
             return;
         }
-        // Most steps are one of many at the same moment, and leave nothing to do.
+        // Most steps run at the same tick as the previous step, and then there is nothing to do.
         let same_tick = self.advanced_at.replace(now) == Some(now);
         if same_tick && !self.retry_pending && self.calls.is_empty() && self.keepalive_at > now {
             return;
         }
         if self.phase == SessionPhase::Live {
             if self.keepalive_at <= now {
-                // A keepalive that outlasts the period ends by the call's own timeout.
+                // A keepalive that is still pending after one period is ended by the call's own timeout.
                 self.keep_alive(now);
                 self.probe_masters(now, out);
                 self.keepalive_at = now.plus(self.timing.keepalive_us);

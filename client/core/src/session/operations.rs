@@ -20,7 +20,7 @@ use crate::numbered::fit;
 /// glock that it waits for, and has a few thousand tasks.
 pub const OPERATIONS_MAX: usize = 1 << 17;
 
-/// An operation that is not answered.
+/// An operation that awaits its reply.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Op<T> {
     pub(super) tag: T,
@@ -36,11 +36,11 @@ pub(super) struct Op<T> {
     pub(super) serial: Option<u64>,
     /// Whether it was under way when the slot's table moved.
     pub(super) moved: bool,
-    /// A blocking callback that came after the move, to be repeated after the answer.
+    /// A blocking callback that arrived after the move, and must be repeated after the reply.
     pub(super) blocking: Option<Mode>,
 }
 
-/// How many of the unanswered operations are cancels and unlocks.
+/// How many of the pending operations are cancels and unlocks.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct OpCounts {
     cancels: usize,
@@ -68,13 +68,13 @@ const fn is_cancel(kind: &OperationKind) -> bool {
 }
 
 impl<T: Tag> SessionMachine<T> {
-    /// Returns the number of unanswered unlocks.
+    /// Returns the number of pending unlocks.
     #[must_use]
     pub const fn unlocks(&self) -> usize {
         self.op_counts.unlocks
     }
 
-    /// Returns whether a cancel of this lock is unanswered.
+    /// Returns whether a cancel of this lock is pending.
     #[must_use]
     pub fn is_cancelling(&self, lock: LockId) -> bool {
         let has_cancel = |lock: &Lock| {
@@ -91,7 +91,7 @@ impl<T: Tag> SessionMachine<T> {
     }
 
     /// Starts an operation: records it, and sends it now or once its slot's master is ready. If the session refuses the
-    /// operation, it answers at once.
+    /// operation, it replies at once.
     pub(super) fn operate(&mut self, tag: T, mut kind: OperationKind, out: &mut Vec<Action<T>>) {
         // An unlock with `CANCEL` is a cancel. If its flags are invalid, it stays an unlock, which the master refuses.
         if let OperationKind::Unlock { lock, flags, .. } = kind
@@ -202,7 +202,7 @@ impl<T: Tag> SessionMachine<T> {
         Ok(lock.slot)
     }
 
-    /// Queues a slot's unanswered operations for its new master.
+    /// Queues a slot's pending operations for its new master.
     pub(super) fn send_again(&mut self, slot: SlotId) {
         for op in self.ops_in(slot) {
             self.unsent.insert((slot, op));
@@ -263,7 +263,7 @@ impl<T: Tag> SessionMachine<T> {
         }
     }
 
-    /// Applies a master's answer and passes it to the caller. Ignores it if the previous master has already answered.
+    /// Applies a master's reply and passes it to the caller. Ignores it if the previous master has already replied.
     pub(super) fn done(&mut self, done: Done, out: &mut Vec<Action<T>>) {
         let Some(op) = self.ops.remove(&done.op) else {
             return;
@@ -306,7 +306,8 @@ impl<T: Tag> SessionMachine<T> {
         }
     }
 
-    /// Gives an orphan to its adopter and returns its mode. The orphan keeps its id; the request's own entry goes.
+    /// Gives an orphan to its adopter and returns its mode. The orphan keeps its id, and the request's own entry is
+    /// removed.
     fn adopted(&mut self, op: &Op<T>, done: &Done) -> Option<Mode> {
         let mode = self.book.entry(done.lock).and_then(|orphan| {
             orphan.lock.orphan = false;
@@ -367,7 +368,7 @@ impl<T: Tag> SessionMachine<T> {
         }
     }
 
-    /// Stops claiming a purged orphan. Its pending operations get their own answers. The previous master's `Orphaned`
+    /// Stops claiming a purged orphan. Its pending operations get their own replies. The previous master's `Orphaned`
     /// event may still arrive later.
     pub(super) fn orphan_purged(&mut self, lock: LockId, out: &mut Vec<Action<T>>) {
         if let Some(entry) = self.book.entry(lock) {

@@ -35,9 +35,9 @@ struct Reassertion {
     claim: Option<Claim>,
     /// The mode that the lock holds after the claim.
     held: Option<Mode>,
-    /// Operations that the claim names: the master answers them.
+    /// The operations that the claim includes. The new master replies to them.
     named: Vec<OpId>,
-    /// Whether the lock counts as removed by an unanswered *bulk* operation on many locks, such as leaving a lockspace.
+    /// Whether the lock counts as removed by a pending *bulk* operation on many locks, such as leaving a lockspace.
     removed_by_bulk: bool,
 }
 
@@ -46,7 +46,7 @@ impl<T: Tag> SessionMachine<T> {
         self.map.slot(slot).owes_claims
     }
 
-    /// Sends the owed claims to all reachable masters.
+    /// Sends the outstanding claims to all reachable masters.
     pub(super) fn claim_all(&mut self, out: &mut Vec<Action<T>>) {
         let owed = Vec::from_iter(SlotId::all().filter(|&slot| self.owes_claims(slot)));
         for slot in owed {
@@ -142,8 +142,8 @@ impl<T: Tag> SessionMachine<T> {
         claims
     }
 
-    /// Builds one lock's claim. Here and below, `main` is the lock's request or conversion that was sent and not
-    /// answered. A lock that an unanswered unlock or bulk operation may have removed is claimed as unlocked.
+    /// Builds one lock's claim. Here and below, `main` is the lock's request or conversion that was sent but has no
+    /// reply yet. A lock that a pending unlock or bulk operation may have removed is claimed as unlocked.
     fn reassert(&self, id: LockId, slot: SlotId, lock: &Lock) -> Reassertion {
         let sent = |op: Option<OpId>| {
             let op = op?;
@@ -218,7 +218,7 @@ fn reassert_kept<T>(mut claim: Claim, lock: &Lock, main: Option<(OpId, &Op<T>)>)
     }
 }
 
-/// Builds the claim of a lock whose conversion `op` from mode `from` is unanswered.
+/// Builds the claim of a lock whose conversion `op` from mode `from` has no reply yet.
 fn reassert_conversion<T>(
     mut claim: Claim,
     lock: &Lock,
@@ -298,7 +298,7 @@ fn base_claim<T>(id: LockId, lock: &Lock, main: Option<&Op<T>>, owner: Owner) ->
     }
 }
 
-/// Applies an unanswered operation's change of the value block to the claim, with the value's next sequence number.
+/// Applies a pending operation's change of the value block to the claim, with the value's next sequence number.
 fn apply_effect(claim: &mut Claim, stored: Option<ValueEffect>) {
     let Some(stored) = stored else {
         return;

@@ -1,11 +1,12 @@
-//! The cluster's orders to this session to replay the filesystem journals of dead sessions.
+//! Handles the cluster's requests that this session replay the filesystem journals of dead sessions.
 //!
-//! Each answer to a keepalive lists all orders. A server's hint that there are new orders only triggers a keepalive at
-//! once, so a lost hint or leader costs at most one keepalive period.
+//! Each reply to a keepalive lists all replay requests (`ReplayOrder`). A server's hint that there are new requests
+//! only triggers an immediate keepalive, so the loss of a hint or of the leader costs at most one keepalive period.
 //!
-//! **A stale order is never passed on.** After a replay is reported, other sessions get the dead one's locks, and a
-//! second replay would overwrite their writes. So the session ignores the orders of a keepalive that was sent before
-//! the report was answered, and sends another.
+//! **A stale replay request is never passed to the caller.** After a replay is reported, other sessions get the dead
+//! session's locks, and a second replay would overwrite their writes. So if a keepalive was sent before the cluster
+//! replied to the report, the session ignores the replay requests in that keepalive's reply, and sends another
+//! keepalive.
 
 use alloc::collections::BTreeSet;
 use alloc::vec::Vec;
@@ -20,20 +21,20 @@ use super::event::{Action, Outcome, Tag};
 
 #[derive(Clone, Debug, Default)]
 pub(super) struct Replays {
-    /// Orders that the caller has received and not reported.
+    /// The replay requests that the caller has received, and has not yet reported as done.
     owed: BTreeSet<(LockspaceId, SessionId)>,
-    /// The answer to the keepalive in progress may be stale.
+    /// The reply to the keepalive in progress may be stale.
     outdated: bool,
 }
 
 impl<T: Tag> SessionMachine<T> {
-    /// Makes a keepalive due at once, to fetch new orders.
+    /// Makes a keepalive due at once, to fetch new replay requests.
     pub(super) fn keep_alive_soon(&mut self, now: Tick) {
         self.replays.outdated = self.calls.is_pending(Job::KeepAlive);
         self.keepalive_at = now;
     }
 
-    /// Passes on the new orders in a keepalive's answer.
+    /// Passes the new replay requests in a keepalive's reply to the caller.
     pub(super) fn take_replays(
         &mut self,
         now: Tick,
@@ -81,8 +82,8 @@ impl<T: Tag> SessionMachine<T> {
         self.answer_caller(job, answer, out);
     }
 
-    /// Handles a refused report. An order stands while this session lives, so if the cluster no longer has it, an
-    /// earlier attempt succeeded and its answer was lost.
+    /// Handles a refused report. A replay request remains in effect while this session is alive. So if the cluster no
+    /// longer has the request, an earlier attempt to report succeeded and its reply was lost.
     pub(super) fn replay_refused(
         &mut self,
         job: Job,

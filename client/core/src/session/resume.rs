@@ -67,7 +67,7 @@ pub struct SavedSession {
 }
 
 impl<T: Tag> SessionMachine<T> {
-    /// Creates a machine that continues `saved` instead of joining. The previous process must have ended.
+    /// Creates a state machine that continues `saved` instead of joining. The previous process must have ended.
     #[must_use]
     pub fn resume(now: Tick, config: Config, saved: SavedSession) -> Self {
         let identity = saved.identity;
@@ -107,7 +107,7 @@ impl<T: Tag> SessionMachine<T> {
         })
     }
 
-    /// Returns the state to save for a lock, or `None` if it is not held.
+    /// Returns the state to persist for a lock, or `None` if it is not held.
     #[must_use]
     pub fn grant(&self, lock: LockId) -> Option<Grant> {
         let lock = self.book.get(lock)?;

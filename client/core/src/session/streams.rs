@@ -12,8 +12,8 @@ use super::detour::Detour;
 use super::event::{Action, StreamId, Tag};
 use super::link::{ToServer, Welcome};
 
-/// A new client process can *resume* the session of an earlier one. So that it reuses no stream or operation id, it
-/// starts these ids at its own number (`SavedSession::run`), shifted left by this many bits.
+/// A new client process can *resume* the session of an earlier process. To avoid reusing a stream or operation id, the
+/// new process starts these ids at its own number (`SavedSession::run`), shifted left by this many bits.
 pub(super) const RUN_SHIFT: u32 = 40;
 
 /// Events are acknowledged in batches, at most this long after they arrive. The server keeps them until then.
@@ -22,8 +22,8 @@ pub(super) const ACKNOWLEDGE_US_MAX: u64 = 50_000;
 /// This many events are acknowledged without further delay.
 pub(super) const ACKNOWLEDGE_EVENTS_MAX: u64 = 64;
 
-/// From this many events on, the acknowledgement goes with any other message. A separate frame would cost both ends as
-/// much as a request.
+/// Once this many events are unacknowledged, the acknowledgement is piggybacked on any other message. A separate frame
+/// would cost both ends as much as a request.
 const ACKNOWLEDGE_PIGGYBACK_MIN: u64 = 8;
 
 /// The session's state for one server, which outlives single streams.
@@ -257,8 +257,8 @@ impl Stream {
         self.failed = self.failed.saturating_add(1);
     }
 
-    /// Returns how long opening may take: longer after failures, or thousands of sessions would keep a busy server
-    /// sending welcomes that come too late.
+    /// Returns the timeout for opening the stream. It grows after failures, because otherwise thousands of sessions
+    /// would keep an overloaded server busy with sending welcomes that arrive too late.
     pub(super) fn open_timeout_us(&self, call_us_max: u64) -> u64 {
         call_us_max.saturating_mul(self.failed.clamp(1, 3).into())
     }

@@ -1,7 +1,8 @@
-//! Turns the symptoms in a cluster's status into problems, one for each cause, each with its next step.
+//! Turns the symptoms in a cluster's status into a list of problems, each with the next step for the operator.
 //!
-//! The symptoms are collected from the most to the least useful, and the first of each cause stands for it. A host is
-//! *away* if several of its parts are missing and none responds. That is one cause.
+//! One cause often has many symptoms, but should be reported as only one problem. So the symptoms are collected from
+//! the most to the least useful, and only the first symptom of each cause is reported. A host is *away* if several of
+//! its parts are missing and none responds, which counts as a single cause.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -33,7 +34,7 @@ struct Finder<'a> {
     cluster: &'a ClusterStatus,
     seen: Seen<'a>,
     silent_services: &'a [String],
-    /// The causes that have their problem. A host that is away has no parts.
+    /// The causes that have already been reported as a problem. For a host that is away, the part is `None`.
     known: BTreeSet<(String, Option<Part>)>,
     problems: Vec<Problem>,
 }
@@ -58,7 +59,7 @@ pub(super) fn find(
         .iter()
         .for_each(|mount| finder.report(mount, volumes));
     finder.silences();
-    // Requests also wait for each of the causes above.
+    // Each of the causes above also makes requests wait, so report a long wait only if there is no such cause.
     if finder.problems.is_empty() {
         finder.longest_wait(reports);
     }
@@ -87,7 +88,7 @@ impl<'a> Finder<'a> {
         self.problems.push(Problem { what, next });
     }
 
-    /// Adds a symptom of the host or session `name`, unless its cause has a problem already.
+    /// Adds a symptom of the host or session `name`, unless its cause has already been reported.
     fn add_for(&mut self, name: &str, part: Part, what: String, next: String) {
         let (is_away, name) = (
             self.host(name).is_some_and(|it| self.is_away(it)),
@@ -370,7 +371,7 @@ impl<'a> Finder<'a> {
         }
     }
 
-    /// Returns whether a server's warning is about a server or a session that has its problem.
+    /// Returns whether a server's warning is about a server or a session that has already been reported as a problem.
     fn is_explained(&self, text: &str) -> bool {
         let mut absent = self.cluster.servers.iter().filter(|it| is_absent(it));
         let is_gone = |it: &&ClusterSession| {

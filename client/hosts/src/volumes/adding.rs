@@ -46,14 +46,14 @@ pub struct Wanted {
     pub options: Vec<String>,
 }
 
-/// A mount point as the command has found it.
+/// The state of a mount point when the command started.
 struct Before {
     settings: Option<Settings>,
     record: Option<Record>,
     has_directory: bool,
 }
 
-/// The cluster as the command has found it.
+/// The state of the cluster when the command started.
 struct Cluster {
     overview: Overview,
     records: Vec<VolumeRecord>,
@@ -70,7 +70,8 @@ struct Addition<'a> {
     is_host: bool,
     /// `None` until the command changes a file.
     before: Option<Before>,
-    /// The record that had the directory, once the command may have changed that.
+    /// The volume record to which the directory was assigned before. It is set once the command may have changed that
+    /// assignment.
     former: Option<VolumeRecord>,
     report: String,
 }
@@ -84,7 +85,8 @@ pub async fn add(
     add_or_replace(store, servers, storage, wanted, false).await
 }
 
-/// Works like [`add`], but the disk takes the place of the directory's even if it is an old copy or has another volume.
+/// Works like [`add`], but replaces the directory's current disk even if the new disk has an old copy of the volume, or
+/// a different volume.
 pub async fn replace(
     store: &Store,
     servers: &Servers,
@@ -105,7 +107,7 @@ async fn add_or_replace(
     if is_host {
         store.member()?;
     }
-    // If this mount point is the cause, the command fails with it below.
+    // Ignore errors here. If an error concerns this mount point, the command runs into it again below.
     let _ = record_mounted(store, storage);
     let mut addition = Addition {
         unit,
@@ -147,7 +149,8 @@ impl Cluster {
         mounts.find_map(|(host, at, _)| (at == directory).then_some(&*host.name))
     }
 
-    /// Returns the record of a volume that another host uses. Any other may get a new fence.
+    /// Returns the volume's record if another host uses the volume. A volume that no other host uses may get a new
+    /// fencing method.
     fn shared(&self, volume: &Volume) -> Option<&VolumeRecord> {
         of_volume(&self.records, volume.id()).filter(|record| {
             record
@@ -292,7 +295,7 @@ impl Addition<'_> {
         }
     }
 
-    /// Makes the volume if asked to, and returns the unit's new files.
+    /// Creates the volume if asked to, and returns the contents of the mount unit's new files.
     fn decide(
         &mut self,
         cluster_lock: &ClusterLock<'_>,
@@ -328,7 +331,7 @@ impl Addition<'_> {
             .settings
             .clone()
             .map_or_else(|| Settings::parse(new), Ok)?;
-        // The file may have a better name for the same disk.
+        // Keep the file's device name if it refers to the same disk, because it may be a better name.
         if cluster_lock
             .store
             .place(settings.get("VOLUME"))
@@ -353,7 +356,7 @@ impl Addition<'_> {
             .record
             .as_ref()
             .is_some_and(|it| Some(&it.mount.volume.uuid) != uuid.as_ref());
-        // A new volume lacks the reservations of the one that it replaces.
+        // A new volume lacks the persistent reservations of the volume that it replaces.
         let needs_fence = is_other && !settings.is_fenced();
         if before.settings.is_none() || wanted.fence.is_some() || needs_fence {
             let volume = &mut record.mount.volume;
@@ -371,7 +374,7 @@ impl Addition<'_> {
         Ok((settings, record))
     }
 
-    /// Fails unless the disk has the volume that belongs on the directory, if one does.
+    /// If a volume is assigned to the directory, fails unless the disk contains that volume.
     fn check_volume(&self, uuid: Option<&str>, before: &Before, cluster: &Cluster) -> Result<()> {
         let Wanted {
             device, directory, ..
@@ -418,7 +421,8 @@ impl Addition<'_> {
             return Ok(());
         };
         let source = store.name_of(&source);
-        // The name may have gone to another disk since the start, which has noted the id.
+        // The device name may refer to another disk by now, so prefer the disk id that was recorded when the mount
+        // started.
         let noted = before.record.as_ref().and_then(|it| it.mount.disk.as_ref());
         let is_open = match noted {
             Some(id) => disk.has_id(id),
@@ -444,7 +448,7 @@ impl Addition<'_> {
     ) -> Result<Option<u64>> {
         let (candidate, replaces) = (own.candidate(), self.replaces);
         let unmounted = |record| check_unmounted(record, &cluster.overview, &self.unit.name());
-        // The UUID fits, but another lockspace makes it another volume.
+        // The UUID matches, but a different lockspace makes this a different volume.
         if let (Err(why), Some(_)) = (
             candidate.record(&cluster.records),
             cluster.host_on(&own.directory),
@@ -468,7 +472,7 @@ impl Addition<'_> {
     fn check_disk(&self, disks: &Disks, disk: &Disk, record: &Record) -> Result<()> {
         let volume = &record.mount.volume;
         disks.find(&volume.uuid, disk.id.as_ref(), uuid_on(self.storage))?;
-        // A second mount would wait for the first one's name.
+        // A second mount would have the same node name, and would wait for the first mount to release that name.
         for (directory, other) in recorded(self.unit.store) {
             let is_same =
                 other.volume.id() == volume.id() && other.node_name == record.mount.node_name;
@@ -507,7 +511,7 @@ impl Addition<'_> {
         Ok(system.systemctl(&["enable", &unit.name()])?)
     }
 
-    /// Writes the settings file, and keeps the rights or the link that the operator has given it.
+    /// Writes the settings file, and preserves any permissions or symbolic link that the operator has set up for it.
     fn write_settings(&self, settings: &Settings) -> Result<()> {
         let path = self.unit.settings_path();
         let (Ok(path), Ok(old)) = (path.canonicalize(), path.metadata()) else {

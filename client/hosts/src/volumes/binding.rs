@@ -1,4 +1,4 @@
-//! The part of `fs-node add` that gives a directory to a volume in the cluster's records.
+//! The part of `fs-node add` that assigns a directory to a volume in the lock servers' volume records.
 
 use anyhow::{Result, bail, ensure};
 use dlm_admin::inspect::Overview;
@@ -25,7 +25,7 @@ pub(super) fn with_older_hosts(
     Ok(records)
 }
 
-/// Fails if a host that answers has the volume mounted. A mount that comes back later is checked again.
+/// Fails if a responsive host has the volume mounted. A mount that comes back later is checked again.
 pub(super) fn check_unmounted(
     record: &VolumeRecord,
     overview: &Overview,
@@ -43,7 +43,8 @@ pub(super) fn check_unmounted(
     Ok(())
 }
 
-/// Gives the directory to the volume, with this fence. If there are many records, deletes those that no host uses.
+/// Assigns the directory to the volume, with this fencing method. If there are many records, deletes those that no host
+/// uses.
 pub(super) async fn bind(
     cluster_lock: &ClusterLock<'_>,
     volume: &Candidate,

@@ -35,19 +35,20 @@ pub struct Label {
     pub lockspace: String,
 }
 
-/// The work on a disk's contents, which is the filesystem's.
+/// The operations on a disk's contents, which the filesystem implements.
 pub trait Storage {
     fn label(&self, device: &Path) -> Result<Label>;
-    /// Reads as [`Generations::read`](super::Generations::read) does. With `None`, only the mount refuses an old copy.
+    /// Reads the volume's generation, as [`Generations::read`](super::Generations::read) does. If this returns `None`,
+    /// an old copy of the volume is refused only at mount time.
     fn generation(&self, _device: &Path, _id: u64) -> Result<Option<u64>> {
         Ok(None)
     }
     /// Makes a volume unless the disk has other data, and only while the session has its lease.
     fn create(&self, device: &Path, journals: usize, client: &Client) -> Result<()>;
     fn has_reservations(&self, device: &Path) -> Result<bool>;
-    /// Says why a disk of this kind cannot have reservations.
+    /// Returns the reason if a disk of this kind cannot have persistent reservations.
     fn lacks_reservations(&self, device: &Path) -> Option<String>;
-    /// Turns a volume's reservations on, or says why the disk has none.
+    /// Enables persistent reservations for a volume, or returns the reason why the disk does not support them.
     fn try_reservations(&self, device: &Path) -> Result<Result<(), String>>;
 }
 
@@ -59,7 +60,7 @@ pub(super) struct Disk {
     pub(super) id: Option<String>,
     /// For a multipath map, the ids of its paths.
     path_ids: Vec<String>,
-    /// Whether another device is built on this one, or multipath is about to do that.
+    /// Whether another device is stacked on this device, or multipath is about to claim it.
     is_held: bool,
 }
 
@@ -133,7 +134,7 @@ impl Disk {
     }
 }
 
-/// This machine's disks, each under one name.
+/// This host's disks, each under one name.
 pub(super) struct Disks {
     /// The disk that the operator has named, if it exists.
     pub(super) named: Option<Disk>,
@@ -143,7 +144,8 @@ pub(super) struct Disks {
 impl Disks {
     /// Lists the block devices. `further` are the devices of other mounts, which may be image files.
     pub(super) fn scan(store: &Store, named: &str, further: impl Iterator<Item = String>) -> Self {
-        // Opening a drive for CDs or floppies moves it, and /dev also has links to open files and to the memory.
+        // Skip CD and floppy drives, because opening them starts the drive's mechanics. /dev also has links to open
+        // files and to memory, so consider only block devices.
         let is_drive = |path: &Path| {
             ["/dev/sr", "/dev/fd"].iter().any(|start| {
                 path.canonicalize()
@@ -170,7 +172,7 @@ impl Disks {
         }
     }
 
-    /// Returns the named disk, or its multipath map if it is a path.
+    /// Returns the named disk, or its multipath map if the disk is a path of a multipath device.
     pub(super) fn usable(&self, name: &str) -> Result<&Disk> {
         let Some(named) = &self.named else {
             bail!(
@@ -259,8 +261,8 @@ mod tests {
 
     use super::*;
 
-    /// Describes the named devices of a machine on which `map` has the paths `sda` and `sdb`. The operator has named
-    /// the first.
+    /// Describes the named devices of a host on which `map` has the paths `sda` and `sdb`. The operator has named the
+    /// first device.
     fn disks(names: &str) -> Disks {
         let sysfs = tempfile::tempdir().unwrap();
         let place = |path: &str| {

@@ -48,8 +48,8 @@ pub enum DlmFile {
     Locks,
     /// `<lockspace>_all`: rows for resources, values and locks, with all fields.
     All,
-    /// `<lockspace>_waiters`: a row for each operation that has no answer yet. The server answers when an
-    /// operation has ended, so these are all locks that wait or convert.
+    /// `<lockspace>_waiters`: a row for each operation that has no reply yet. The server replies when an operation has
+    /// completed, so the file lists all waiting and converting locks.
     Waiters,
 }
 
@@ -129,7 +129,7 @@ pub enum View {
 /// A resource together with the dump's viewpoint.
 struct ViewedResource<'a> {
     resource: &'a Resource,
-    /// The resource's position in the dump, which stands in for its kernel address.
+    /// The resource's position in the dump, which is printed in place of its kernel address.
     number: u64,
     view: View,
     uptime_us: u64,
@@ -151,7 +151,7 @@ impl View {
         }
     }
 
-    /// Returns the `DLM_MSG_*` type of the lock's unanswered request, or 0 if there is none.
+    /// Returns the `DLM_MSG_*` type of the lock's pending request, or 0 if there is none.
     fn wait_type(self, lock: &Lock) -> u8 {
         match (self, lock.queue) {
             (Self::Session(_), _) | (_, Queue::Granted) => 0,
