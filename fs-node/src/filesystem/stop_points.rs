@@ -1,8 +1,11 @@
-//! Named places at which a test can hold the threads of a debug build, to arrange a race. A release build has none.
+//! Named points at which a test can block the threads of a debug build, in order to provoke a race. A release build has
+//! no such points.
 //!
-//! `GLOCKWORK_STOPS` names a directory. While that has the file `PID.NAME`, each thread that arrives adds a byte to it,
-//! and waits until it is removed. The crate `fail` does not fit: another process cannot switch its points or see an
-//! arrival, and its feature would also turn on those of raft-engine.
+//! `GLOCKWORK_STOPS` names a directory. While the directory contains the file `PID.NAME`, each thread that reaches the
+//! point appends a byte to the file, and waits until the file is removed.
+//!
+//! The crate `fail` is not suitable. Another process cannot switch its failpoints or see that a thread has reached one,
+//! and its Cargo feature would also enable the failpoints of raft-engine.
 
 use std::fs::{self, File};
 use std::io::Write;

@@ -1,5 +1,5 @@
 //! The ioctl by which `fs-node grow` and `fs-node add-journals` ask a mount's daemon to enlarge the volume or add
-//! journals. Request and answer are JSON, padded with blanks.
+//! journals. The request and the reply are JSON, padded with spaces.
 
 use std::fs::File;
 use std::io;

@@ -26,7 +26,8 @@ use crate::filesystem::cache::CachedInode;
 use crate::filesystem::locked;
 use crate::filesystem::vfs::needs_access_time;
 
-/// The least and most time for which a lookup's pin *lingers* (stays after the answer), and how many pins may linger.
+/// The minimum and maximum time for which a lookup's pin *lingers* (is kept after the reply), and how many pins may
+/// linger.
 const LINGER: Duration = Duration::from_secs(1);
 const LINGER_MAX: Duration = Duration::from_secs(10);
 const LINGERING_MAX: usize = 1024;
@@ -39,8 +40,8 @@ pub(crate) struct Inode {
     state: Mutex<InodeState>,
 }
 
-/// What the daemon keeps of every inode that the kernel knows. Before Linux 6.18 there can be millions of unused ones,
-/// so all that those do not need is in [`Busy`].
+/// The daemon's state for each inode that the kernel knows. Before Linux 6.18 there can be millions of unused inodes,
+/// so any state that an unused inode does not need is in [`Busy`].
 #[derive(Default)]
 pub(crate) struct InodeState {
     pub(super) formal: u64,
@@ -51,31 +52,32 @@ pub(crate) struct InodeState {
     pub(super) request: u64,
     /// For a directory, the last thread that has listed it.
     pub(super) lister: u32,
-    /// FUSE's lookup count: the answers that gave the kernel this inode, less those that it has forgotten.
+    /// FUSE's lookup count: the number of replies that gave the kernel this inode, minus the lookups that the kernel
+    /// has forgotten.
     pub(super) lookups: u64,
     /// Whether this node removed the last name, and frees the inode once the kernel forgets it.
     pub(super) is_nameless: bool,
-    /// Whether the kernel has got the inode's attributes or access list since the daemon last invalidated them.
+    /// Whether the kernel has received the inode's attributes or ACL since the daemon last invalidated them.
     pub(super) has_attributes: bool,
     pub(super) sent: Sent,
-    /// Whether the last open has tried for EX, in order to set the access time.
+    /// Whether the last open made a trylock for EX, in order to set the access time.
     pub(super) has_tried_for_access: bool,
     pub(super) changed_at: Option<Stamp>,
     /// When the node last gave up the inode's glock.
     pub(super) revoked_at: Option<Stamp>,
-    /// The state machine for the kernel's pages and size of the inode. Only `contents/machine.rs` steps it.
+    /// The state machine for the inode's cached pages and size in the kernel. Only `contents/machine.rs` steps it.
     pub(super) file: MountedFile,
     busy: Option<Box<Busy>>,
 }
 
-/// What the daemon remembers of the attributes in its last answer.
+/// What the daemon remembers of the attributes in its last reply.
 #[derive(Default)]
 pub(crate) enum Sent {
     #[default]
     Nothing,
-    /// A regular file or a symlink. Its machine has the size and the permissions.
+    /// A regular file or a symlink. Its state machine stores the size and the permissions.
     File { needs_access_time: bool },
-    /// Any other inode. Programs can use it without a request, and so after another node has freed it.
+    /// Any other inode. Programs can use it without sending a request, and thus even after another node has freed it.
     Whole(Box<Dinode>),
 }
 
@@ -98,7 +100,7 @@ impl Sent {
     }
 }
 
-/// A time in milliseconds that repeats after 49 days, and so is good only for hints.
+/// A timestamp in milliseconds. It wraps around after 49 days, so use it only for hints.
 #[derive(Clone, Copy)]
 pub(crate) struct Stamp(NonZeroU32);
 
@@ -116,36 +118,37 @@ impl Stamp {
 /// The state that only an inode in use needs.
 #[derive(Default)]
 pub(crate) struct Busy {
-    /// One for each open handle or lingering lookup. They keep all nodes from freeing the inode.
+    /// One pin for each open handle or lingering lookup. The pins prevent all nodes from freeing the inode.
     pub(super) pins: Vec<Arc<CachedInode>>,
-    /// The file's handles below this one have no pin: their file was freed before the mount rejoined the cluster.
+    /// Handles with a lower number have no pin, because their file was freed before the mount rejoined the cluster.
     pub(super) first_handle: u64,
     /// The single-use numbers under which lookups have returned this inode (`names/moved.rs`), each with the directory of its
     /// lookup. They keep this entry until the kernel forgets them, even if it has forgotten the inode itself.
     pub(super) alias_inodes: BTreeMap<u64, u64>,
     /// The requests that wait in the state machine, by their ids there.
     pub(super) jobs: HashMap<u64, Job>,
-    /// The jobs of the writes whose pages are being dropped, each with the thread for that once it has started.
+    /// The jobs of the writes whose pages are being invalidated, each with the invalidating thread once it has started.
     pub(super) repairs: HashMap<u64, Option<OwnThread>>,
     /// The id of the request that opened the first handle.
     pub(super) opened: u64,
     /// The thread that opened each handle, for the lock graph.
     pub(super) openers: HashMap<u64, u32>,
-    /// A count of the answers with attributes, and that count when a direct write last invalidated the attributes.
+    /// The number of replies with attributes, and its value when a direct write last invalidated the attributes.
     pub(super) attributes_sent: u64,
     pub(super) attributes_dropped: Option<u64>,
-    /// The error of a write-back that was answered early, while the node had no lease. The next `fsync` reports it.
+    /// The error of a write-back that the daemon acknowledged early, while the node had no lease. The next `fsync`
+    /// reports the error.
     pub(super) write_back_error: Option<Errno>,
     /// Whether a direct write has failed since the last truncation (`kernels/rollbacks.rs`).
     pub(super) has_failed_write: bool,
-    /// Whether a write had `RWF_APPEND`, once one was looked at (`kernels/append_flag.rs`).
+    /// Whether a write had `RWF_APPEND`. `None` until a write has been inspected (`kernels/append_flag.rs`).
     pub(super) had_append_flag: Option<bool>,
     pub(super) dirty: DirtyPages,
     pub(super) repetitions: VecDeque<Repetition>,
 }
 
 impl Busy {
-    /// Returns whether an inode without an open file needs none of this.
+    /// Returns whether this state can be discarded if the inode has no open file.
     fn is_idle(&self) -> bool {
         self.pins.is_empty()
             && self.first_handle == 0
@@ -270,7 +273,7 @@ impl Inodes {
         all.into_iter().map(|(_, number)| number).collect()
     }
 
-    /// Counts an answer that gives the kernel this inode.
+    /// Counts a reply that gives the kernel this inode.
     pub(super) fn remember(&self, inum: Inum) -> Arc<Inode> {
         let mut table = locked(&self.table);
         let inode = table.entry(inum.address).or_insert_with(|| {

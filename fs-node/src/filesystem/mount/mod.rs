@@ -75,13 +75,14 @@ use crate::filesystem::vfs::KernelCaches;
 /// How often the mount checks the lease by its own clock, in case the session's thread hangs.
 const LEASE_POLL_INTERVAL: Duration = Duration::from_millis(250);
 
-/// How often the daemon saves dirty mapped pages. A node promises to save changes every 5 s, so saving may take 1 s.
+/// How often the daemon flushes dirty mapped pages. A node promises to flush changes every 5 s, which leaves 1 s for
+/// the flush itself.
 const SAVE: Duration = Duration::from_secs(4);
 
 /// A mounted volume. Clones are the same mount. All calls may block, so do not make them on a runtime's thread.
 #[derive(Clone)]
 pub struct Mount {
-    /// The daemon of the latest connection to the kernel. A connection that was replaced keeps its failed one.
+    /// The daemon of the latest connection to the kernel. A connection that was replaced keeps its failed daemon.
     current: Arc<Mutex<Current>>,
     /// Lock this before `current`.
     unmounter: Arc<Mutex<Unmounter>>,
@@ -93,7 +94,7 @@ type Ended = Arc<OnceLock<Result<(), String>>>;
 
 #[derive(Default)]
 struct Flags {
-    /// The answer of [`Mount::has_left_whole`].
+    /// The result of [`Mount::has_left_whole`].
     has_left_whole: AtomicBool,
     /// [`Mount::wait`] has returned.
     is_drained: AtomicBool,
@@ -152,7 +153,8 @@ impl Mount {
         ended.clone().map_err(io::Error::other)
     }
 
-    /// Saves the pages that were changed through mappings, and detaches the mount. Programs that still use it get EIO.
+    /// Flushes the pages that were changed through mappings, and detaches the mount. Programs that still use it get
+    /// EIO.
     pub fn unmount(&self) {
         let (detached, daemon) = (locked(&self.unmounter).unmount(), self.daemon());
         daemon.life.step(mount_life::Input::Closing);
@@ -160,7 +162,7 @@ impl Mount {
         let _ = self.ended.set(detached.map_err(|error| error.to_string()));
     }
 
-    /// Returns why the mount answers EIO, if it has failed.
+    /// Returns why the mount replies with EIO, if it has failed.
     #[must_use]
     pub fn failure(&self) -> Option<String> {
         self.daemon().life.failure().cloned()
@@ -172,7 +174,7 @@ impl Mount {
         self.daemon().life.pause_length()
     }
 
-    /// Returns the age of the oldest unanswered request.
+    /// Returns the age of the oldest pending request.
     #[doc(hidden)]
     #[must_use]
     pub fn longest_wait(&self) -> Duration {
@@ -204,7 +206,8 @@ impl Mount {
         self.daemon().abilities().zeroes_last_page
     }
 
-    /// Returns whether the mount lost no data although it failed: it was unmounted in a pause, with nothing unsaved.
+    /// Returns whether the mount lost no data although it failed, because it was unmounted during a pause with no
+    /// unflushed changes.
     #[doc(hidden)]
     #[must_use]
     pub fn has_left_whole(&self) -> bool {
@@ -218,8 +221,8 @@ impl Mount {
         self.daemon().life.ask(MountLife::is_closing)
     }
 
-    /// Withdraws the node for good, and returns once the kernel has dropped its caches. Dirty pages are lost. The mount
-    /// fails by itself if the node loses its session or withdraws.
+    /// Withdraws the node permanently, and returns once the kernel has dropped its caches. Dirty pages are lost. The
+    /// mount fails automatically if the node loses its session or withdraws.
     pub fn fail(&self, why: &str) {
         // A rejoin holds this mutex from its last check until the new daemon serves.
         let current = locked(&self.current);
@@ -321,7 +324,8 @@ impl Mount {
         }
     }
 
-    /// Removes the list of unsaved files, unless the next mount has a loss to report. The node must have stopped.
+    /// Removes the list of files with unflushed changes, unless the next mount has a loss to report. The node must have
+    /// stopped.
     #[doc(hidden)]
     pub fn close(&self) {
         let daemon = self.daemon();
@@ -331,8 +335,8 @@ impl Mount {
         daemon.life.close_list();
     }
 
-    /// Makes the kernel drop its caches. The node's own tasks share the mount's glocks, so their changes cause no
-    /// recall: call this after them.
+    /// Makes the kernel drop its caches. Call this after the node's own tasks have changed files. Those tasks share the
+    /// mount's glocks, so their changes cause no recall.
     pub fn refresh(&self) {
         self.daemon().refresh();
     }
@@ -391,7 +395,8 @@ impl Mount {
     }
 }
 
-/// Returns the function that ends the mount with the connection that `own` serves, unless another has replaced that.
+/// Returns the function that ends the mount when the connection that `own` serves ends, unless that connection has been
+/// replaced.
 fn on_end(
     own: &Current,
     current: &Arc<Mutex<Current>>,
@@ -413,8 +418,8 @@ fn attach(daemon: &Arc<Daemon>) -> io::Result<()> {
     first.map_err(|_| io::Error::other("a node serves one mount; start another node"))
 }
 
-/// Saves pages that were changed through mappings, which the kernel alone would leave dirty for half a minute. Also
-/// evicts surplus inodes. Returns when the daemon stops serving.
+/// Periodically flushes pages that were changed through mappings, which the kernel would otherwise leave dirty for half
+/// a minute. Also evicts surplus inodes. Returns when the daemon stops serving.
 fn save_regularly(daemon: &Weak<Daemon>) {
     thread::sleep(SAVE);
     while let Some(daemon) = daemon.upgrade().filter(|it| it.check_serving().is_ok()) {

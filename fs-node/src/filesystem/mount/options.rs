@@ -30,16 +30,17 @@ pub struct MountOptions {
     pub sync: bool,
     /// Whether every change of a directory is durable when its call returns.
     pub dirsync: bool,
-    /// Whether the kernel may cache names.
+    /// Whether the kernel may cache dentries.
     pub name_cache: bool,
-    /// Whether direct I/O runs at any queue depth, on several nodes at once, and caches nothing. In return, a direct
-    /// read is refused if its buffer may be a mapped file that another node uses, an asynchronous read does not ask for
-    /// the size, and a modification time can be a second too old.
+    /// Whether direct I/O runs at any queue depth, on several nodes at once, and caches nothing. This has three costs:
+    /// a direct read is refused if its buffer may be a mapped file that another node uses, an asynchronous read does
+    /// not refresh the file size, and a modification time can be a second out of date.
     pub async_direct_io: bool,
     /// The minimum time that a file's pages stay in the kernel before another node gets the file. Also the maximum time
     /// that the node keeps a directory from other nodes while its own changes follow each other closely.
     pub hold: Duration,
-    /// Whether the mount tracks unsaved changes and file locks, so that a new node can serve it if its session expires.
+    /// Whether the mount tracks unflushed changes and file locks, so that a new node can serve it if its session
+    /// expires.
     pub may_rejoin: bool,
     /// With `may_rejoin`, the directory in which the mount lists the files with unflushed changes, so that the next
     /// mount can report their loss if this process dies. The directory should be in memory, and empty after a boot.

@@ -1,4 +1,4 @@
-//! The errors of FUSE requests, and the functions that answer them.
+//! The errors of FUSE requests, and the functions that reply to requests.
 
 use crate::filesystem::error::IoError;
 

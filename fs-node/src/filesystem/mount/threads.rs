@@ -11,16 +11,17 @@ use tokio::runtime::{Builder, Handle, Runtime};
 /// The maximum number of threads in a pool. Further work queues, bounded by the programs that wait for it.
 const THREADS_MAX: usize = 512;
 
-/// The limit for `recalls`. Its jobs do not block, and come by the hundred when the node evicts glocks.
+/// The limit for `recalls`. Its jobs do not block, and hundreds of them arrive at once when the node evicts glocks.
 const RECALLERS_MAX: usize = 8;
 
-/// The limit for `helpers`. A job there may block on a program's kernel lock, so the job that frees it must not queue.
+/// The limit for `helpers`. A job in that pool may block on a program's kernel lock, so the job that would unblock it
+/// must never have to queue.
 const HELPERS_MAX: usize = 1 << 15;
 
 /// How often the daemon checks on a program's thread, if the kernel sends no request to show that thread's progress.
 pub(super) const POLL_INTERVAL: Duration = Duration::from_micros(200);
 
-/// How long the daemon holds a loan or delays an answer for a thread that is stuck in the kernel. The thread may need a
+/// How long the daemon holds a loan or delays a reply for a thread that is stuck in the kernel. The thread may need a
 /// file that another node is holding for a stuck thread of its own, so waiting without a limit could deadlock.
 pub(super) const ASLEEP_MAX: Duration = Duration::from_secs(1);
 
@@ -44,7 +45,7 @@ impl Pool {
 
 impl Drop for Pool {
     fn drop(&mut self) {
-        // One of its own threads may drop it.
+        // The pool may be dropped by one of its own threads.
         if let Some(runtime) = self.0.take() {
             runtime.shutdown_background();
         }
@@ -59,7 +60,8 @@ pub(crate) struct Pools {
     pub(super) invalidations: Pool,
     pub(super) recalls: Pool,
     pub(super) freeing: Pool,
-    /// The *helpers* run all work that a request waits for: getting a loan, timers, own calls and their requests.
+    /// The *helpers* run all work that a request waits for: acquiring a loan, timers, the daemon's system calls on its
+    /// own mount, and the FUSE requests that those calls cause.
     pub(super) helpers: Pool,
 }
 

@@ -95,7 +95,7 @@ impl Task {
     /// This lists all range locks on the servers, which is expensive if there are many.
     ///
     /// # Errors
-    /// [`IoError::Lock`] if a server does not answer; [`Error::Invalid`].
+    /// [`IoError::Lock`] if a server does not reply; [`Error::Invalid`].
     pub fn range_in_the_way(
         &self,
         inode: u64,

@@ -104,7 +104,8 @@ fn keep_record(
 ) -> Result<Record, String> {
     let Some(unconfirmed) = unconfirmed else {
         let record = Record::keep(client, name, Writer::Process)?;
-        // Without a count, a free lock is the only proof that the node's writes have ended.
+        // Without a count of unconfirmed writes, a free lock on the record is the only proof that the node's writes
+        // have ended.
         match record.with_file(KeptOpen::new).transpose() {
             Ok(kept) => std::mem::forget(kept),
             Err(error) => {
@@ -145,7 +146,7 @@ pub(super) fn end(
                 "a failed write may still reach the disk, so the session needs its fence or a reboot of this host"
             );
         }
-        // A session that still lives has repeated its failed writes with success, and has released its locks.
+        // A session that is still alive has successfully retried its failed writes, and has released its locks.
         return runtime.block_on(client.clone().close());
     }
     own.record.iter().for_each(Record::end);

@@ -18,7 +18,8 @@ use crate::filesystem::volume::Volume;
 
 const PREFIX: &str = "device blocks ";
 
-/// How long the other nodes have to measure again. A node that is joining or leaving needs a moment, too.
+/// How long the other nodes have to measure their devices again. A node that is joining or leaving also needs some
+/// time.
 const ANSWER_MAX: Duration = Duration::from_secs(5);
 /// The interval between two checks of the other nodes.
 const CHECK_EVERY: Duration = Duration::from_millis(100);
@@ -100,7 +101,7 @@ async fn find_obstacle(volume: &Lockspace, blocks: u64) -> anyhow::Result<Option
             Some(&size) if size < blocks => {
                 let flags = RequestFlags::NOQUEUE | RequestFlags::NOQUEUEBAST;
                 let (nodes, name) = (client.lockspace(&nodes).await?, format!("{PREFIX}{size}"));
-                // The try is meant to fail: its blocking callback makes the holders measure again.
+                // The trylock is meant to fail. Its blocking callback makes the holders measure their devices again.
                 drop(nodes.request(name, Mode::Ex, flags, Owner(0)).await);
                 obstacle = Some(Obstacle::Small(node.name));
             }

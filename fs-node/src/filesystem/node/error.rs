@@ -50,7 +50,7 @@ pub enum NodeError {
 }
 
 impl NodeError {
-    /// Explains why a lockspace cannot be opened, with the missing right if a server has named one.
+    /// Explains why a lockspace cannot be opened. Includes the missing permission if a server has named one.
     pub(super) fn opening(client: &Client, error: LockError) -> Self {
         client.denial().map_or(Self::Lockspace(error), Self::from)
     }

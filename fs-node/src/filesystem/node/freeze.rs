@@ -38,8 +38,8 @@ pub const LIMIT: &str = dlm_admin::nodes::FREEZE_LIMIT;
 
 /// How long a step waits before the node checks whether the freeze is over.
 const PATIENCE: Duration = Duration::from_millis(250);
-/// How long a node waits for the removals under way. One may need a directory that is locked by a blocked call on
-/// another node.
+/// How long a node waits for removals that are in progress. A removal may need a directory that is locked by a blocked
+/// call on another node.
 const REMOVALS_WAIT_MAX: Duration = Duration::from_secs(2);
 
 /// The steps that all nodes take in a freeze, in this order.
@@ -82,7 +82,7 @@ impl Step {
 /// The locks that make a freezer wait for this node.
 pub(super) struct StepLocks {
     nodes: Lockspace,
-    /// The locks of the steps that the node has yet to take, in reverse order.
+    /// The locks of the steps that the node has yet to perform, in reverse order.
     guards: Vec<Guard>,
 }
 
@@ -207,8 +207,8 @@ struct Member<'a> {
 }
 
 impl Member<'_> {
-    /// Waits for a freeze, and goes through it. Returns false if the node is leaving. The steps wait for glocks and the
-    /// device, so they run outside the runtime.
+    /// Waits for a freeze, and performs its steps. Returns false if the node is leaving. The steps wait for glocks and
+    /// the device, so they run outside the runtime.
     fn take_part(&mut self, runtime: &Runtime) -> Result<bool, LockError> {
         let nodes = self.step_locks.nodes.clone();
         let request = pin!(nodes.lock(Step::Gather.resource(), Mode::Pr));
@@ -236,8 +236,8 @@ impl Member<'_> {
         })
     }
 
-    /// Takes the first step when it is asked for, and waits for the second or the freeze's end. Returns false if the
-    /// node is leaving.
+    /// Performs the first step when a freezer asks for it, and then waits for the second step or for the end of the
+    /// freeze. Returns false if the node is leaving.
     async fn gather(&mut self, thawing: &mut ThawRequest<'_>) -> Result<bool, LockError> {
         tokio::select! {
             biased;
@@ -245,7 +245,8 @@ impl Member<'_> {
             asked = self.step_locks.asked() => asked?,
         }
         // Request the first lock again before unlocking it, so that a second freezer queues behind this node. Otherwise
-        // that freezer could find the locks that the node released for the first one, and count those steps as done.
+        // the second freezer could get the locks that the node released for the first freezer, and count those steps as
+        // done.
         thawing.granted = poll_once(thawing.request.as_mut()).await;
         if thawing.granted.is_none() {
             self.step_locks.guards.pop();
@@ -259,7 +260,7 @@ impl Member<'_> {
         Ok(true)
     }
 
-    /// Takes each step after the first when it is asked for. Returns when the freeze is over, or has failed.
+    /// Performs each remaining step when the freezer asks for it. Returns when the freeze is over, or has failed.
     fn take_steps(
         &mut self,
         runtime: &Runtime,
@@ -299,7 +300,7 @@ impl Member<'_> {
         let publish = || filesystem.publish_statfs(Owner(0), self.journal, PATIENCE);
         match step {
             Step::Gather => Ok(true),
-            // A large file takes long, and nothing is blocked yet.
+            // Freeing a large file takes a long time, and no operation is blocked yet.
             Step::Save if filesystem.orphans.awaited.wait_for_marked() => Ok(false),
             Step::Save => {
                 if let Some(kernel) = filesystem.retirement.kernel() {

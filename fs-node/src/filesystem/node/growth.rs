@@ -37,7 +37,7 @@ impl Node {
     /// Adds space or a journal, while all nodes keep working. The change is durable when this returns.
     ///
     /// # Errors
-    /// [`GrowthError`]. The volume stays sound, and may have gained a part of the space.
+    /// [`GrowthError`]. The volume stays consistent, and may have gained a part of the space.
     pub fn grow(&self, growth: Growth) -> Result<Grown, GrowthError> {
         let glocks = &self.inner.filesystem.glocks;
         let owner = glocks.task("growth");

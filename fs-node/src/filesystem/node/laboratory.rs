@@ -13,7 +13,8 @@ use crate::filesystem::locked;
 
 const DROP_WAIT_MAX: Duration = Duration::from_secs(2);
 
-/// Makes demotions skip their write-back, which loses data. It proves that a workload's checks find that.
+/// Makes demotions skip their write-back, which loses data. This injected bug shows that a workload's checks detect the
+/// loss.
 pub fn skip_write_backs(node: &Node) {
     let cache = &node.inner.filesystem.cache;
     cache.skips_write_backs.store(true, Ordering::Relaxed);

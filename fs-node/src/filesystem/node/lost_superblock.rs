@@ -18,8 +18,8 @@ use crate::filesystem::volume::{Uncached, Volume};
 const SECTOR_BYTES: usize = 512;
 const CHUNK_BYTES: u64 = 1 << 20;
 
-/// The search ends after this many bytes without metadata. The journals before the root have no such gap, so the root
-/// cannot lie beyond one.
+/// The search ends after this many consecutive bytes without metadata. The journals before the root directory contain
+/// no such gap, so the root cannot come after a gap.
 const GAP_BYTES_MAX: u64 = 64 << 20;
 
 /// Returns the device with a superblock in memory, or `None` if it has no root directory either.

@@ -222,7 +222,7 @@ impl Newcomer<'_> {
         )))
     }
 
-    /// Bids for the volume as the lockspace's first node, which holds the lock in EX.
+    /// Bids for the volume as the lockspace's first node, which holds the ownership lock in EX.
     fn begin(
         &self,
         nodes: &Lockspace,
@@ -271,7 +271,8 @@ impl Newcomer<'_> {
             is_vouched_for: false,
         };
         let ask = |former: &Owner| {
-            // In the same lockspace there is no need to ask: the former nodes' locks block this node until their fence.
+            // Former nodes of the same lockspace need no check, because their locks block this node until they are
+            // fenced.
             if (&former.servers, &former.lockspace) == (&owner.servers, &owner.lockspace) {
                 return Ok(());
             }
@@ -390,8 +391,8 @@ impl Member {
         }
     }
 
-    /// Runs `work` on a thread that may block, and returns whether it has succeeded. If a heartbeat fails here, the
-    /// node's next write to the volume writes one first, if the last heartbeat is too old by then.
+    /// Runs `work` on a thread that may block, and returns whether it succeeded. If a heartbeat fails here, and the
+    /// last heartbeat is too old at the node's next write to the volume, the node writes a heartbeat before that write.
     async fn on_device(&self, work: fn(&VolumeOwnership, &dyn Store) -> io::Result<()>) -> bool {
         let (ownership, volume) = (Arc::clone(&self.ownership), Arc::clone(&self.volume));
         let done = spawn_blocking(move || work(&ownership, volume.device())).await;

@@ -114,7 +114,7 @@ pub(crate) struct Inner {
     usage: Usage,
     faults: PageFaultHandler,
     mounted: Mounted,
-    /// Is locked while the journal's mark of the generation is written.
+    /// This mutex is held while the journal's generation mark is written.
     has_journal: Mutex<bool>,
     /// `None` without a cluster.
     membership: Option<Membership>,
@@ -180,7 +180,7 @@ impl Node {
         self.inner.client.lease()
     }
 
-    /// Returns whether the session lives, but so little is left of its lease that no write may begin.
+    /// Returns whether the session is alive, but so little is left of its lease that no write may begin.
     #[must_use]
     pub fn is_paused(&self) -> bool {
         self.lease().is_ok_and(|lease| !has_time_for_a_write(lease))

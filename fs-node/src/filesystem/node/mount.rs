@@ -1,15 +1,16 @@
 //! Mounts a volume on this node: takes a journal, and replays all dirty journals that have no owner.
 //!
-//! A journal belongs to the node that holds its glock in EX. A mounting node takes the first free one, and replays it
-//! if it is dirty. After the whole cluster went down, the first node replays the others too. One glock serializes all
-//! mounts. When a node opens the lockspace, the cluster may assign it replays, which it runs before it takes any lock
-//! ([`super::recover`]).
+//! A journal belongs to the node that holds its glock in EX. A mounting node takes the first free journal, and replays
+//! it if it is dirty. After the whole cluster went down, the first node also replays the other journals. One glock
+//! serializes all mounts. When a node opens the lockspace, the cluster may assign it replays, which it runs before it
+//! takes any lock ([`super::recover`]).
 //!
 //! A dead node may leave files that are unlinked but not freed, and another node must search for them. A clean journal
-//! does not prove that this has happened, because a tool or a kernel may have replayed it without a search. So a second
-//! mark, *settled*, says that a journal needs no search ([`journal::Head::is_settled`]). A mounting node that finds a
-//! journal without this mark takes over the search, and marks that journal settled. Its own journal becomes settled
-//! only if the node unmounts after finishing the search, so a crash passes the duty on.
+//! does not prove that this search has happened, because a tool or a kernel may have replayed the journal without a
+//! search. So a second mark, *settled*, says that a journal needs no search ([`journal::Head::is_settled`]). A mounting
+//! node that finds a journal without this mark takes over the search, and marks that journal settled. The node's own
+//! journal becomes settled only if the node unmounts after finishing the search. If the node crashes first, another
+//! node therefore takes over the search.
 
 use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 use std::time::{Duration, Instant};
@@ -260,7 +261,7 @@ fn has_unpublished(volume: &Volume, files: &JournalFiles, quotas: QuotaMode) -> 
 }
 
 /// Marks these journals as settled, so that later mounts need not search for their last owners' unlinked inodes. The
-/// caller has claimed its own journal, and still holds the glock that keeps other nodes from taking these.
+/// caller has claimed its own journal, and still holds the glock that prevents other nodes from taking these journals.
 fn mark_settled(volume: &Volume, journals: &[Clean]) {
     for Clean { journal, head, .. } in journals {
         let (address, block) = head.settled(journal, now()).block(journal);

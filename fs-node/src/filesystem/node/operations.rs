@@ -1,6 +1,6 @@
 //! A task's operations on names and inodes: a filesystem's system calls, by inode number.
 //!
-//! There are no permission checks: a task has root's rights.
+//! There are no permission checks, because a task has root's permissions.
 
 use std::ops::Range;
 

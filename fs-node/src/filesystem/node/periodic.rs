@@ -14,7 +14,7 @@ use crate::filesystem::vfs::{Filesystem, VitalThread};
 
 /// How often each thread checks for due work, such as a journal that is filling up.
 const CHECK_EVERY: Duration = Duration::from_secs(1);
-/// A mount saves its changes once it has made none for a whole such interval, because FUSE does not pass `sync` on.
+/// A mount flushes its changes once it has made no change for one such interval, because FUSE does not forward `sync`.
 const QUIET: Duration = Duration::from_millis(50);
 /// The journal is committed at every fifth check. This bounds the work that a crash loses if tasks do not sync.
 const CHECKS_PER_COMMIT: u32 = 5;
@@ -23,8 +23,8 @@ const CHECKS_PER_WRITE_BACK: u32 = 30;
 /// How often the node adds its changes to the volume's statfs counts (the *numbers*). gfs2's mount option
 /// `statfs_quantum` allows 30 s, which leaves time to retry.
 const NUMBERS_EVERY: Duration = Duration::from_secs(20);
-/// How long the publisher waits for a glock. Programs queue behind this wait, which a silent or dead node would
-/// prolong until it is fenced.
+/// How long the publisher waits for a glock. Programs queue behind this wait. Without a limit, an unresponsive or dead
+/// node would prolong the wait until it is fenced.
 const GLOCK_WAIT_MAX: Duration = Duration::from_millis(250);
 /// How often cached modification times are written: as often as dirty pages.
 const TIMES_EVERY: Duration = Duration::from_secs(30);
@@ -34,7 +34,7 @@ const QUOTAS_EVERY: Duration = Duration::from_secs(60);
 const AGEING_EVERY: Duration = Duration::from_secs(10);
 /// The age at which a glock in UN is released. It caches nothing, but takes memory here and on its master.
 const AGE_MAX_UNLOCKED: u32 = 6;
-/// The same for any other glock, whose cached blocks and pages go with it.
+/// The age at which any other glock is released, together with its cached blocks and pages.
 const AGE_MAX_CACHED: u32 = 90;
 /// The maximum number of idle glocks that are released at once, so that programs do not queue behind them.
 const RELEASED_MAX: usize = 4096;
@@ -147,8 +147,8 @@ fn publish(filesystem: &Filesystem, journal: usize, stopped: &Receiver<()>) {
     }
 }
 
-/// Releases glocks that have been idle for long, except those of open files: programs read and map their cached pages
-/// without a holder.
+/// Releases glocks that have been idle for a long time. The glocks of open files are kept, because programs read and
+/// map their cached pages without a holder.
 fn release_idle(filesystem: &Filesystem) {
     let old = filesystem.glocks.age_unused(|state, age| match state {
         State::Un => age > AGE_MAX_UNLOCKED,

@@ -200,13 +200,14 @@ async fn report(lockspace: &Lockspace, dead: SessionId) -> Result<(), LockError>
 
 /// The result of the search for a dead session's journal.
 enum Searched {
-    /// It has one, and so many needed a replay.
+    /// The session has a journal. The value is the number of journals that needed a replay.
     Found(u64),
-    /// It has none. These are the heads of all journals.
+    /// The session has no journal. These are the heads of all journals.
     Missing(Vec<Head>),
 }
 
-/// Replays the journal of the session `dead`, and shows the progress to the leader. If that fails, it stays dirty.
+/// Replays the journal of the session `dead`, and reports the progress to the leader. If the replay fails, the journal
+/// stays dirty.
 fn replay_of(
     volume: &Volume,
     lockspace: &Lockspace,
@@ -259,8 +260,9 @@ pub(super) fn has_dirty_journal(volume: &Volume) -> Result<bool, VolumeError> {
     Ok(is_dirty)
 }
 
-/// Finds the journals, and checks the index of resource groups. An invalid index is accepted while a journal is dirty,
-/// unless it exceeds the device: a node may be growing the volume, or have died doing so, and left it half written.
+/// Finds the journals, and checks the index of resource groups. While a journal is dirty, an invalid index is accepted
+/// unless it exceeds the device. The index may be half written, because a node may be growing the volume, or may have
+/// died while doing so.
 pub(super) fn check_before_replay(volume: &Volume) -> Result<(), VolumeError> {
     let index_read = volume.read_index_unlocked();
     if let Err(error) = index_read
@@ -366,7 +368,7 @@ pub(super) fn replay_owed(
     let runtime = Handle::current();
     let mut replayed = 0;
     for _ in lockspace.replays() {
-        // Each replay is also queued as an order, which must be consumed.
+        // Each replay is also queued as a `replay_wanted` notification, which must be consumed.
         let order = runtime.block_on(lockspace.replay_wanted())?;
         let fenced = runtime.block_on(cancel.or_within(FENCING_MAX, fence(volume, order.dead)))?;
         fenced.map_err(VolumeError::Write)?;

@@ -42,7 +42,7 @@ const ANSWER_WAIT_MAX: Duration = Duration::from_millis(500);
 #[derive(Debug)]
 pub struct FailedStart {
     pub error: NodeError,
-    /// Whether an outage has cost the node its session, so that another start may succeed.
+    /// Whether the node has lost its session in an outage, so that another start may succeed.
     pub is_expired: bool,
 }
 
@@ -101,11 +101,11 @@ impl Node {
         Self::try_start(config, Some((sharing, terms)), cancel).map_err(|failed| failed.error)
     }
 
-    /// Works like [`Self::start_on_terms`] if `for_mount` is given, and otherwise like [`Self::start_unless`]. But without a
-    /// userfaultfd, the latter then has mappings that must not be used through their raw addresses.
+    /// Works like [`Self::start_on_terms`] if `for_mount` is given, and otherwise like [`Self::start_unless`]. In the
+    /// second case, if no userfaultfd is available, the node's mappings must not be used through their raw addresses.
     ///
     /// # Errors
-    /// As those, and whether the session has expired.
+    /// The errors of those two functions, together with whether the session has expired.
     #[doc(hidden)]
     pub fn try_start(
         config: NodeConfig,
@@ -142,8 +142,9 @@ impl Node {
         };
         let membership = (sharing == Sharing::Cluster).then(|| {
             let _entered = runtime.enter();
-            // `join` repeats this check, and only that one is free of races. But by then the cluster may have ordered
-            // the node to replay a journal, so that it cannot leave cleanly. This early check usually avoids that.
+            // `join` repeats this check, and only that second check is free of races. But by then the cluster may have
+            // assigned the node a journal replay, so that the node cannot leave cleanly. This early check usually
+            // avoids that.
             check_no_offline_writer(&config, &volume, &client, cancel)?;
             let disk = exclusion::disk_with_reservations(&config.volume, volume.device(), &usage)?;
             Membership::enter(&config, &volume, disk, &retirement, cancel)
@@ -238,7 +239,7 @@ async fn connect(
     Ok(cancel.or_within(ANSWER_WAIT_MAX, connecting).await??)
 }
 
-/// Warns if only the lease keeps a dead node's writes from a block device, which other machines may share.
+/// Warns if only the lease prevents a dead node from writing to a block device, which other hosts may share.
 async fn warn_if_unfenced(config: &NodeConfig) {
     let is_device = config
         .volume
@@ -260,7 +261,7 @@ async fn warn_if_unfenced(config: &NodeConfig) {
     }
 }
 
-/// Checks that no command on another machine writes the volume.
+/// Checks that no command on another host is writing to the volume.
 fn check_no_offline_writer(
     config: &NodeConfig,
     volume: &Volume,

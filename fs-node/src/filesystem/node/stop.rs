@@ -29,14 +29,14 @@ const PAUSE_MAX: Duration = Duration::from_secs(5);
 const GOODBYE_MAX: Duration = Duration::from_secs(3);
 
 impl Node {
-    /// Writes back, releases all glocks and leaves the cluster with a clean journal. Drop tasks and mappings first: a
-    /// remaining mapping becomes inaccessible.
+    /// Writes back, releases all glocks and leaves the cluster with a clean journal. Drop tasks and mappings first,
+    /// because a remaining mapping becomes inaccessible.
     ///
-    /// If the lock servers are unreachable, this returns within a lease and 10 s, and another node replays the journal.
-    /// It also ends a node that has lost its session, so that this process can start another.
+    /// If the lock servers are unreachable, this returns within a lease plus 10 s, and another node replays the
+    /// journal. It also stops a node that has lost its session, so that this process can start another node.
     ///
     /// # Errors
-    /// If changes could not be flushed. If the device fails, the session ends without a goodbye, and another node
+    /// If changes could not be flushed. If the device fails, the session is not closed cleanly, and another node
     /// replays the journal.
     pub fn stop(self) -> Result<(), NodeError> {
         let inner = &*self.inner;
@@ -143,7 +143,7 @@ impl Inner {
     }
 
     /// Aborts all waits of [`Self::leave`] if the servers are unreachable. Returns whether it did so before `left`
-    /// reported the end.
+    /// signalled completion.
     fn cut_short(&self, left: &Receiver<()>, is_saved: &AtomicBool) -> bool {
         if self.sharing != Sharing::Cluster {
             return false;

@@ -19,7 +19,7 @@ use crate::filesystem::stop_points::stop_point;
 const PREAD: u16 = 0;
 const PWRITE: u16 = 1;
 
-/// What the kernel is to do. Only a [`super::Pass`] makes one.
+/// The description of one transfer for the kernel. Only an `IoPermit` creates one.
 #[derive(Clone, Copy)]
 pub(crate) struct Submission {
     pub(super) descriptor: RawFd,
@@ -68,7 +68,7 @@ struct Event {
 }
 
 impl<T> Aio<T> {
-    /// Makes a queue for `depth` transfers, which takes as many of the machine's `fs.aio-max-nr`.
+    /// Creates a queue for `depth` transfers, which count against the host's limit `fs.aio-max-nr`.
     pub(crate) fn new(depth: usize) -> io::Result<Self> {
         let mut context: libc::c_ulong = 0;
         // SAFETY: the kernel only writes the context.
@@ -87,9 +87,9 @@ impl<T> Aio<T> {
         slots.free.len() == slots.owners.len()
     }
 
-    /// Starts transfers with one call. Returns the owners of those for which nothing was sent, because the queue is
-    /// full or the kernel has refused. The call blocks if the device's own queue is full, or if the filesystem of an
-    /// image has to wait.
+    /// Starts transfers with one system call. Returns the owners of the transfers that were not submitted, because the
+    /// queue is full or the kernel has refused them. The call blocks if the device's own queue is full, or if the
+    /// filesystem that contains an image file has to wait.
     pub(crate) fn submit(&self, batch: Vec<T>, submission_of: fn(&T) -> Submission) -> Vec<T> {
         let (mut requests, mut refused) = (Vec::with_capacity(batch.len()), Vec::new());
         let mut slots = locked(&self.slots);

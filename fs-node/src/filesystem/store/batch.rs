@@ -11,10 +11,10 @@ use std::time::Duration;
 use super::{Aio, GuardedDevice, IoPermit, RawBuf, Store};
 use crate::filesystem::locked;
 
-/// How many transfers of one batch the device has at once.
+/// The maximum number of transfers of one batch that are in flight at once.
 pub(crate) const BATCH_DEPTH_MAX: usize = 64;
 
-/// How many batches run at once. A further one does its transfers one by one.
+/// The maximum number of concurrent batches. Any further batch runs its transfers one at a time.
 const BATCHES_MAX: usize = 16;
 
 /// A transfer's offset on the device, and its memory.
@@ -48,7 +48,7 @@ fn take_queue() -> Option<Queue> {
     queues.unused.pop()
 }
 
-/// Transfers all parts whole, in any order. `device` lies beneath `store`. No two writes may overlap.
+/// Transfers all parts completely, in any order. `device` is the device that `store` wraps. No two writes may overlap.
 pub(crate) fn transfer_all(
     store: &dyn Store,
     device: Option<&Arc<GuardedDevice>>,
@@ -91,7 +91,8 @@ pub(crate) fn transfer_all(
     }
 }
 
-/// Takes parts from the front until one gets no permit or fails, and waits for them. Returns those that have failed.
+/// Submits parts from the front of the list until a part gets no permit or fails, and waits for them. Returns the parts
+/// that have failed.
 fn run(
     queue: &Queue,
     parts: &mut &[Part],

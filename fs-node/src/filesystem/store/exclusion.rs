@@ -1,11 +1,13 @@
-//! Keeps a node from mounting while `mkfs`, `replay` or `quotacheck` writes the volume.
+//! Prevents a node from mounting while `mkfs`, `replay` or `quotacheck` writes to the volume.
 //!
-//! On one machine, nodes and commands put a mark on the volume, a [`Usage`], which the other processes respect. Across
-//! machines, they look for each other's sessions at the lock servers. The command joins under [`writer_name`] and then
-//! looks for nodes. A node opens the volume's lockspace and then looks for that name. So at least one sees the other.
+//! On one host, nodes and commands put a mark on the volume, a [`Usage`], which the other processes respect. Across
+//! hosts, they look for each other's sessions at the lock servers. The command joins under [`writer_name`] and then
+//! looks for nodes. A node opens the volume's lockspace and then looks for that name. So at least one of the two sees
+//! the other.
 //!
 //! The command cannot simply take a cluster lock. In the volume's lockspace, dead nodes keep their locks, and the
-//! cluster would order the command to replay their journals. In any other lockspace, a node may lack the access rights.
+//! cluster would assign the replay of their journals to the command. A node may lack the permission to use any other
+//! lockspace.
 
 use std::io;
 use std::path::Path;
@@ -26,13 +28,13 @@ pub fn writer_name(superblock: &Superblock) -> String {
     format!("offline-{}", Uuid(superblock.uuid))
 }
 
-/// Marks the volume as mounted for commands on this machine. Fails if one of them is writing it.
+/// Marks the volume as mounted, for commands on this host. Fails if such a command is writing to the volume.
 pub(crate) fn mark_mounted(path: &Path) -> Result<Usage, VolumeError> {
     Usage::begin(path, Use::Mount).map_err(|source| refused(path, source))
 }
 
-/// Returns the volume's disk if it is set to use persistent reservations. A reservation key belongs to a machine,
-/// so the node must then be this machine's only node. An earlier node counts until its last write has ended, because
+/// Returns the volume's disk if it is set to use persistent reservations. A reservation key belongs to a host, so the
+/// node must then be this host's only node. An earlier node counts as running until its last write has ended, because
 /// the new key would let that write through.
 pub(crate) fn disk_with_reservations(
     path: &Path,
@@ -49,14 +51,14 @@ pub(crate) fn disk_with_reservations(
     Ok(disk)
 }
 
-/// Keeps all other nodes and commands of this machine off the volume. Fails if one of them uses it.
+/// Excludes all other nodes and commands on this host from the volume. Fails if one of them is using the volume.
 pub(crate) fn mark_exclusive(path: &Path, writes: bool) -> Result<Usage, VolumeError> {
     Usage::begin_alone(path, writes).map_err(|source| refused(path, source))
 }
 
-/// Checks that no command on another machine is writing the volume. A node should call this twice. Only a check after
-/// it has opened the volume's lockspace is conclusive. But by then the cluster may have ordered the node to replay a
-/// journal, so that it cannot leave cleanly. A check before opening the lockspace usually avoids that.
+/// Checks that no command on another host is writing to the volume. A node should call this twice. Only a check after
+/// it has opened the volume's lockspace is conclusive. But by then the cluster may have assigned the node a journal
+/// replay, so that the node cannot leave cleanly. A check before opening the lockspace usually avoids that.
 pub(crate) async fn check_no_offline_writer(
     path: &Path,
     superblock: &Superblock,

@@ -48,8 +48,8 @@ pub struct FaultyStore {
 }
 
 impl FaultyStore {
-    /// Wraps `store`, with no fault active. If `GLOCKWORK_UNFLUSHED` names a directory, records there what a power cut
-    /// could undo.
+    /// Wraps `store`, with no fault active. If `GLOCKWORK_UNFLUSHED` names a directory, records in that directory the
+    /// writes that a power failure could undo.
     #[must_use]
     pub fn new(store: Arc<dyn Store>) -> Self {
         Self {

@@ -192,7 +192,7 @@ impl DeviceFile {
     fn transfer(&self, offset: u64, bufs: &[RawBuf], call: Call) -> io::Result<usize> {
         let mut done = 0;
         let wanted: usize = bufs.iter().map(|buf| buf.len).sum();
-        // A short count must not hide a failed write that may still arrive, or that is to be repeated.
+        // A short count must not hide a failed write that may still reach the disk, or that has to be retried.
         let must_report = |error: &io::Error| {
             matches!(call, Call::Write) && (may_arrive(error) || is_full(error))
         };
@@ -269,8 +269,8 @@ impl Store for DeviceFile {
 
     fn flush(&self) -> io::Result<()> {
         self.file.sync_data().map_err(|error| {
-            // A filesystem reports a failed write-back once, so a second flush would succeed without the data.
-            // A full device may be an image in such a filesystem.
+            // A filesystem reports a failed write-back only once, so a second flush would succeed although the data is
+            // lost. A device that is full may be backed by an image file in such a filesystem.
             match is_full(&error) || is_path_error(&error) && !self.is_block_device() {
                 true => io::Error::other(error),
                 false => error,

@@ -147,7 +147,7 @@ impl GuardedDevice {
 
     /// Runs `write`, which changes the device from byte `offset` on, if the node is allowed to write.
     fn guard_write<T>(&self, offset: u64, write: impl Fn() -> io::Result<T>) -> io::Result<T> {
-        // A late heartbeat harms no data, and at worst keeps another cluster off the volume.
+        // A heartbeat that arrives late harms no data. At worst it prevents another cluster from using the volume.
         let Some(unconfirmed) = self.unconfirmed.as_ref().filter(|_| offset != BEAT_OFFSET) else {
             return self.write_if_allowed(offset, write);
         };
@@ -168,8 +168,8 @@ impl GuardedDevice {
         result
     }
 
-    /// Returns whether a driver has reported a path's failure, after which multipath repeats a write too. A timeout, or
-    /// a network filesystem's error, only says that the kernel has stopped waiting.
+    /// Returns whether a driver has reported a path failure, after which multipath would also retry a write. In
+    /// contrast, a timeout or a network filesystem's error only means that the kernel has stopped waiting.
     fn may_repeat(&self, error: &io::Error) -> bool {
         match error.raw_os_error() {
             Some(libc::ENOLINK) => true,

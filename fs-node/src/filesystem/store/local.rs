@@ -1,15 +1,17 @@
-//! Recognises a *local image*, the only storage on which no write arrives after it has failed, or after its process
-//! has ended. It is a file on tmpfs or on ext4 on a virtio or PCI NVMe disk, or a loop device over one.
+//! Recognises a *local image*, which is the only storage on which a write cannot reach the disk after it has failed, or
+//! after its process has ended. A local image is a file on tmpfs, a file on ext4 on a virtio or PCI NVMe disk, or a
+//! loop device over such a file.
 //!
-//! In Linux 6.1:
+//! This relies on the following behaviour of Linux 6.1:
 //!
-//! - A direct write to ext4 or to a block device waits for its requests, and no signal ends that wait
-//!   (`fs/iomap/direct-io.c`, `block/fops.c`). On NFS, SIGKILL ends it (`fs/nfs/direct.c`).
-//! - A write that was submitted with AIO outlasts its call, but not its process ([`glockwork_volume::KeptOpen`]).
-//! - The drivers of loop and virtio disks have no timeout. That of PCI NVMe disables the controller before it gives a
-//!   request up (`nvme_timeout`). NBD gives up a request that it has already sent (`nbd_xmit_timeout`).
+//! - A direct write to ext4 or to a block device waits for its requests, and no signal interrupts the wait
+//!   (`fs/iomap/direct-io.c`, `block/fops.c`). On NFS, SIGKILL interrupts it (`fs/nfs/direct.c`).
+//! - A write that was submitted with AIO outlives its system call, but not its process
+//!   ([`glockwork_volume::KeptOpen`]).
+//! - The loop and virtio drivers have no timeout. The PCI NVMe driver disables the controller before it abandons a
+//!   request (`nvme_timeout`). NBD abandons a request that it has already sent (`nbd_xmit_timeout`).
 //!
-//! A volume directly on a virtio disk does not count, because hypervisors share such a disk over a network.
+//! A volume directly on a virtio disk does not qualify, because hypervisors share such a disk over a network.
 
 use std::fs::{self, File};
 use std::os::fd::AsRawFd;
@@ -30,7 +32,8 @@ pub(super) fn is_local_image(file: &File) -> bool {
     })
 }
 
-/// Returns the device number of the filesystem that has the file, or the file behind this loop device.
+/// Returns the device number of the filesystem that contains the file, or that contains this loop device's backing
+/// file.
 fn filesystem_of_image(file: &File) -> Option<u64> {
     let meta = file.metadata().ok()?;
     if !meta.file_type().is_block_device() || major(meta.rdev()) != LOOP_MAJOR {
@@ -55,7 +58,7 @@ fn is_ext4_on_own_disk(number: &str) -> Option<bool> {
     let transport = fs::read(disk.join("device/transport"));
     let is_own = driver.is_ok_and(|driver| driver.ends_with("virtio_blk"))
         || transport.is_ok_and(|transport| transport == b"pcie\n");
-    // A program on this machine may serve a virtio disk too (VDUSE).
+    // A virtio disk may also be served by a program on this host (VDUSE).
     Some(is_ext4 && is_own && !disk.starts_with("/sys/devices/virtual"))
 }
 

@@ -95,7 +95,8 @@ pub trait Store: Send + Sync + std::fmt::Debug {
         Err(io::Error::from_raw_os_error(libc::EOPNOTSUPP))
     }
 
-    /// Has the device write `len` zeros at `offset`, without sending them if it can. They are as durable as a write.
+    /// Makes the device write `len` zeros at `offset`, if possible without transferring them. They are as durable as a
+    /// write.
     ///
     /// # Errors
     /// EOPNOTSUPP if the caller has to write the zeros.
@@ -103,7 +104,8 @@ pub trait Store: Send + Sync + std::fmt::Debug {
         Err(io::Error::from_raw_os_error(libc::EOPNOTSUPP))
     }
 
-    /// Returns whether the node may make this transfer right now on the device that lies beneath all wrappers.
+    /// Returns whether the node may currently bypass all wrappers, and make this transfer directly on the underlying
+    /// device.
     #[doc(hidden)]
     fn may_bypass(&self, _offset: u64, _len: usize, _writes: bool) -> bool {
         false

@@ -14,7 +14,7 @@ const BYTES_MAX: u64 = 1 << 30;
 pub(crate) struct Overlay {
     device: Arc<dyn Store>,
     block_bytes: u64,
-    /// A file, so that the kernel checks a reader's addresses as it does for the device.
+    /// The copies are kept in a file, so that the kernel checks a reader's addresses as it does for the device.
     copies: DeviceFile,
     /// The offset in `copies`, by block number.
     places: BTreeMap<u64, u64>,

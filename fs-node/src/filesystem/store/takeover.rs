@@ -27,7 +27,7 @@ use crate::filesystem::stop_points::stop_point;
 /// The lock that every node holds in PR, in the lockspace that a volume's nodes use to signal each other. A node
 /// responds to a blocking callback for it by writing a heartbeat and then converting the lock.
 pub(crate) const RESOURCE: &str = "tenure";
-/// The flags of a trylock that sends that callback.
+/// The flags of a trylock that triggers the blocking callback on `RESOURCE`.
 pub(crate) const ASKING: RequestFlags = RequestFlags::NOQUEUE.union(RequestFlags::NOQUEUEBAST);
 
 /// How many conversions prove a new heartbeat. A node's first conversion may follow a heartbeat from before the

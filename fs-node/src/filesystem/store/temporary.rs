@@ -11,7 +11,7 @@ use crate::filesystem::latencies::Latencies;
 /// The delay before a retry.
 const PAUSE: Duration = Duration::from_millis(250);
 
-/// How long a read, write or flush is repeated. Linux gives a SCSI command as long: six tries of 30 s.
+/// How long a read, write or flush is retried. Linux allows a SCSI command the same time: six attempts of 30 s.
 const REPEATING_MAX: Duration = Duration::from_secs(180);
 
 /// The errno values of the block layer's `blk_errors` that indicate a path failure or a lack of resources.

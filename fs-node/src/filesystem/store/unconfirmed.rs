@@ -37,7 +37,7 @@ pub(super) fn may_arrive(error: &io::Error) -> bool {
 #[derive(Default)]
 pub(crate) struct UnconfirmedWrites {
     private: AtomicU64,
-    /// The address of a mapped count, which replaces the private one.
+    /// The address of a counter in a mapped file, which replaces the private counter.
     shared: OnceLock<usize>,
 }
 

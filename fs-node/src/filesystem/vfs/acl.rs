@@ -15,7 +15,8 @@ use crate::filesystem::error::IoError;
 const ACCESS: &[u8] = b"posix_acl_access";
 const DEFAULT: &[u8] = b"posix_acl_default";
 
-/// As in `linux/posix_acl_xattr.h`, a list is this version and then entries: 16 bits of tag, 16 of rights, 32 of id.
+/// As in `linux/posix_acl_xattr.h`, an ACL consists of this version number followed by entries. Each entry has a 16-bit
+/// tag, 16 bits of permissions and a 32-bit id.
 const VERSION: [u8; 4] = 2_u32.to_le_bytes();
 const ENTRY_BYTES: usize = 8;
 const OWNER: u8 = 0x01;
@@ -28,7 +29,7 @@ const ENTRIES_MAX: usize = 300;
 
 struct Acl {
     bytes: Vec<u8>,
-    /// The positions of the rights that correspond to the mode's three octal digits, lowest digit first.
+    /// The positions of the permissions that correspond to the mode's three octal digits, lowest digit first.
     digits: [usize; 3],
 }
 
@@ -92,7 +93,7 @@ impl Acl {
     }
 }
 
-/// Restricts a new inode by its parent's default list or, if there is none, by `umask`.
+/// Restricts a new inode's permissions by its parent's default ACL or, if there is none, by `umask`.
 pub(super) fn inherit(
     transaction: &mut Transaction<'_>,
     parent: &Dinode,
@@ -118,7 +119,7 @@ pub(super) fn inherit(
     transaction.put_inode(new)
 }
 
-/// Adapts an inode's list to its new mode.
+/// Adapts an inode's ACL to its new mode.
 pub(super) fn follow_mode(
     transaction: &mut Transaction<'_>,
     dinode: &mut Dinode,
@@ -132,7 +133,7 @@ pub(super) fn follow_mode(
 }
 
 impl Filesystem {
-    /// Sets or removes the list with the full attribute name `name`. An access list also sets the mode.
+    /// Sets or removes the ACL with the full attribute name `name`. Setting an access ACL also sets the mode.
     pub(crate) fn set_acl(
         &self,
         owner: Owner,

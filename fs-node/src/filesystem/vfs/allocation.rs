@@ -16,7 +16,7 @@ use crate::filesystem::cache::CachedInode;
 use crate::filesystem::error::IoError;
 use crate::filesystem::volume::is_plain;
 
-/// A step does not end with fewer bytes left than this, so a small request is atomic.
+/// A step continues while fewer than this many bytes remain, so a small request is atomic.
 const REST_BYTES_MIN: u64 = 4 << 20;
 
 /// A request for zeroed blocks, and its progress.
@@ -24,16 +24,16 @@ pub(crate) struct Allocation {
     range: Range<u64>,
     /// Whether blocks past the end of the file stay there. Otherwise the file grows over them.
     keeps_size: bool,
-    /// Where the stage goes on.
+    /// The offset at which the current stage continues.
     at: u64,
     stage: Stage,
 }
 
 enum Stage {
-    /// Has found this many missing blocks.
+    /// Counting the missing blocks. The value is the number found so far.
     Counting(u64),
     Fitting(Room),
-    /// Has left the file with this size.
+    /// Allocating blocks. The value is the file's size after the last step.
     Allocating(u64),
 }
 
@@ -105,7 +105,7 @@ impl Filesystem {
         Ok(progress)
     }
 
-    /// Goes on counting the blocks that the range lacks.
+    /// Continues to count the blocks that the range lacks.
     fn count_missing(
         &self,
         dinode: &Dinode,
@@ -130,8 +130,8 @@ impl Filesystem {
         Ok(())
     }
 
-    /// Allocates as many blocks as one transaction takes and the device zeroes in a short time, which bounds how long
-    /// their resource group stays locked. Returns the changed inode.
+    /// Allocates as many blocks as fit into one transaction and as the device can zero in a short time. This bounds how
+    /// long their resource group stays locked. Returns the changed inode.
     fn allocate_piece(
         &self,
         owner: Owner,
@@ -143,7 +143,7 @@ impl Filesystem {
         let end = (work.range.end).min((at + 1).next_multiple_of(self.volume.piece_bytes()));
         let size = if work.keeps_size { 0 } else { end };
         if size > dinode.size {
-            // A store into a mapping of the last page may have left data beyond the end.
+            // A store into a mapping of the last page may have left data past EOF.
             cached.cut(dinode.size as usize);
             self.zero_tail(owner, cached, dinode, size)?;
             cached.clear_refusals();

@@ -54,7 +54,7 @@ impl Filesystem {
         let number = dinode.inum.address;
         self.change(owner, number, |transaction| {
             let mut dinode = inode(transaction, number)?;
-            // An append-only file loses them too, although no program may remove its attributes.
+            // An append-only file also loses its capabilities, although no program may remove its attributes.
             let append_only = dinode.flags & DinodeFlags::APPEND_ONLY;
             dinode.flags.remove(append_only);
             attribute::remove(transaction, &mut dinode, Security, CAPABILITY)?;

@@ -49,15 +49,16 @@ pub(crate) struct Change<'a> {
     full: BTreeSet<usize>,
     /// Blocks whose former inode's glock is still held elsewhere.
     avoided: BTreeSet<u64>,
-    /// The block for a new inode, whose glocks the node has asked for already.
+    /// The block for a new inode, whose glocks the node has already requested.
     spare: Option<u64>,
-    /// Whether the operation now waits for groups instead of only trying them.
+    /// Whether the operation now waits for groups instead of using trylocks.
     patient: bool,
     /// Whether a search for space has already failed, and the journal was flushed to make freed blocks usable.
     is_last_search: bool,
     /// How many attempts have found no usable block in their groups.
     shortages: u32,
-    /// The blocks that are set aside for growing files, for as long as the operation can do without them.
+    /// The blocks that are reserved for growing files. The operation avoids them for as long as it can find other
+    /// blocks.
     windows: Option<Arc<Windows>>,
     outlook: Outlook,
     /// The quotas of the users and groups that gain or lose blocks.
@@ -74,7 +75,7 @@ struct Outlook {
     freed: u64,
     /// The state of the request that other nodes finish freeing their unlinked inodes.
     space_wait: SpaceWait,
-    /// How many groups the node knew when the operation began, or last caught up.
+    /// How many groups the node knew when the operation began, or when it last checked for new groups.
     groups_known: usize,
 }
 
@@ -279,7 +280,8 @@ impl<'a> Change<'a> {
             is_pending: &is_pending,
         };
         let mut transaction = Transaction::new(&**volume, space, now());
-        // A crash takes the group's counter back, and a handle of a file that it has lost must not fit the next one.
+        // A crash rolls the group's generation counter back. The file handle of a file that was lost in the crash must
+        // not match the next file that is created.
         transaction.skip_generations(RandomState::new().hash_one(()) as u32 >> 2);
         if let Some(spare) = self.spare {
             transaction.prefer_inode_block(spare);

@@ -99,7 +99,7 @@ impl Filesystem {
         let truncate = |transaction: &mut Transaction<'_>| {
             let mut dinode = inode(transaction, number)?;
             if size == dinode.size && !dinode.is_stuffed() {
-                // This frees the blocks that were allocated past the end.
+                // The flag causes the blocks that were allocated past EOF to be freed.
                 dinode.flags.insert(DinodeFlags::TRUNCATING);
             }
             Ok(file::truncate(transaction, &mut dinode, size)?.progress)
@@ -142,8 +142,8 @@ impl Filesystem {
             .map(drop)
     }
 
-    /// Finds the first byte of data, or of a hole, at or after `offset`. The end of the file counts as a hole. It gives the
-    /// glock up between its steps, and asks there whether its program `is_killed`.
+    /// Finds the first byte of data, or of a hole, at or after `offset`. EOF counts as a hole. Between its steps, the
+    /// search releases the glock and checks whether its program `is_killed`.
     pub(crate) fn seek(
         &self,
         owner: Owner,
@@ -221,7 +221,7 @@ impl Filesystem {
             self.overwrite_zeros(owner, number, range)?;
             return Ok(Progress::Done);
         }
-        // Each partial block is zeroed by itself, because one may be a hole and the other not.
+        // Each partial block is zeroed separately, because only one of the two may be a hole.
         self.overwrite_zeros(owner, number, range.start..first.min(range.end))?;
         self.overwrite_zeros(owner, number, last.min(range.end)..range.end)?;
         if first == last {

@@ -24,7 +24,7 @@ use crate::filesystem::volume::{Buffer, CachedOnly, Transfer, is_plain, now, seg
 
 /// The data of a write that has allocated blocks, in the write-behind queue.
 pub(crate) struct Queued {
-    /// `None` if no single transfer can take them now, so that the caller has to drain the queue.
+    /// `None` if no single transfer can write the data now, so that the caller has to drain the queue.
     pub(crate) transfer: Option<Transfer>,
 }
 
@@ -116,9 +116,9 @@ impl Filesystem {
     }
 
     /// Allocates the missing blocks of a write, and puts its data into the write-behind queue. Returns `None` if it has
-    /// not queued all of them.
+    /// not queued all of the data.
     ///
-    /// The allocation can wait, as for a resource group or for room in the journal.
+    /// The allocation may block, for example on a resource group or until the journal has room.
     pub(crate) fn try_allocating_write(
         &self,
         owner: Owner,
@@ -152,7 +152,8 @@ impl Filesystem {
         Some(Queued { transfer })
     }
 
-    /// Takes the glock of a regular file whose data lie in blocks of their own, and not in the node's page cache.
+    /// Takes the glock of a regular file whose data is stored in separate data blocks, and is not in the node's page
+    /// cache.
     fn try_hold(
         &self,
         owner: Owner,
@@ -199,8 +200,8 @@ fn is_ordinary(blocks: &dyn Blocks, dinode: &Dinode) -> Result<bool, Error> {
     Ok(!is_special && !has_capabilities(blocks, dinode)?)
 }
 
-/// Returns whether an overwrite sets the modification time, which needs EX. With only DF, it leaves a time alone that
-/// is at most a second off. `None` means that the write has to take EX.
+/// Returns whether an overwrite sets the modification time, which needs EX. With only DF, an overwrite leaves the time
+/// unchanged if it is at most a second out of date. `None` means that the write has to take EX.
 fn sets_time(holder: &Holder, dinode: &Dinode) -> Option<bool> {
     const SECOND: u32 = 1_000_000_000;
     let nanos =

@@ -17,7 +17,7 @@ use crate::filesystem::volume::Volume;
 /// How long the node assumes, after a failed trylock, that another node still holds the group.
 const REFUSAL_LASTS: Duration = Duration::from_secs(1);
 
-/// How many neighbouring groups a search takes in their order, before it spreads over the volume.
+/// How many neighbouring groups a search visits in order, before it spreads over the volume.
 pub(super) const NEIGHBOURS: usize = 8;
 
 /// The node's hints about the resource groups.
@@ -30,7 +30,7 @@ pub(crate) struct Groups {
     spares: Mutex<Spares>,
     /// The group at which this node starts its searches.
     home: usize,
-    /// The group at which the last search has ended that could use neither its goal nor `home`.
+    /// The group at which the last search ended, among the searches that could use neither their goal nor `home`.
     current: AtomicUsize,
     windows: Mutex<Arc<Windows>>,
     pub(super) damage: Damage,
@@ -129,8 +129,9 @@ impl Groups {
     }
 }
 
-/// Returns the numbers below `count`: the neighbours, and then the rest in ever finer steps. Free and unlocked groups lie
-/// in stretches, so the length of a search then depends on their share of the volume, and not on its size.
+/// Returns the numbers below `count`: first the neighbours, and then the rest with ever smaller strides. Free and
+/// unlocked groups occur in contiguous runs. With this order, the length of a search therefore depends on the share of
+/// such groups in the volume, and not on the volume's size.
 fn spread(count: usize) -> impl Iterator<Item = usize> {
     let span = count.saturating_sub(NEIGHBOURS).next_power_of_two().max(2);
     let far =

@@ -147,8 +147,8 @@ impl Filesystem {
             .inspect_err(|_| self.orphaned(journal))?;
         self.orphans.unnamed().remove(&journal.address);
         replaced.into_iter().for_each(|inum| self.orphaned(inum));
-        // Ask the other nodes to drop the glock of `rindex`, which puts them in doubt, so that they find the journal.
-        // A try is enough, because a mount and a replay always read the list of journals anew.
+        // Ask the other nodes to drop the glock of `rindex`, which puts them in doubt, so that they find the journal. A
+        // trylock is enough, because a mount and a replay always reread the list of journals.
         let request = self.index_request(owner, State::Ex, HolderFlags::TRY_1CB);
         drop(self.glocks.lock(request));
         Ok(())

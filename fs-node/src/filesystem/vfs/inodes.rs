@@ -92,8 +92,9 @@ impl Filesystem {
         ));
     }
 
-    /// Returns the trylock request for an access time update, unless the volume is frozen, on which a reader must not
-    /// block. The try fails if another node has the glock, because taking it would invalidate that node's cache.
+    /// Returns the trylock request for an access time update. Returns `None` if the volume is frozen, because a reader
+    /// must not block on a freeze. The trylock fails if another node has the glock, because taking the glock would
+    /// invalidate that node's cache.
     pub(crate) fn try_for_access(&self, owner: Owner, number: u64) -> Option<HolderRequest> {
         let request = glock_request(GlockName::inode(number), State::Ex, HolderFlags::TRY, owner);
         (!self.volume.barriers().removals.is_closed()).then_some(request)
@@ -117,8 +118,9 @@ impl Filesystem {
         }
     }
 
-    /// Returns the inode in block `number`, with its glock in SH, if it has a name and is no system file. The caller
-    /// holds no glock, and compares the inode's formal number (its generation) with that in the file handle.
+    /// Returns the inode in block `number`, with its glock in SH, if it has a name and is not a system file. The caller
+    /// holds no glock, and compares the inode's formal number (its generation) with the formal number in the file
+    /// handle.
     ///
     /// # Errors
     /// [`Error::NotFound`] for any other block, or a volume or lock error.
@@ -132,8 +134,8 @@ impl Filesystem {
         if self.is_system_file(number) {
             return Err(Error::NotFound.into());
         }
-        // Only the bitmap can tell an inode from file data that looks like one. Without the inode's glock the answer
-        // can go stale, but it avoids a glock request for each wrong number.
+        // Only the bitmap can distinguish an inode from file data that looks like an inode. Without the inode's glock
+        // the result can become stale, but this check avoids a glock request for each wrong number.
         self.check_linked(owner, number)?;
         let holder = self.hold(owner, number, State::Sh)?;
         self.check_linked(owner, number)?;

@@ -64,7 +64,7 @@ use crate::filesystem::volume::Volume;
 /// How long one *step* of a long operation keeps its file's glock. Other tasks and nodes get it between the steps.
 const STEP_TIME: Duration = Duration::from_millis(100);
 
-/// Repeats a transaction until its operation is done, or has had the time of one step.
+/// Repeats a transaction until its operation is done, or until the time for one step has elapsed.
 fn for_one_step(
     mut transaction: impl FnMut() -> Result<Progress, IoError>,
 ) -> Result<Progress, IoError> {

@@ -35,8 +35,8 @@ pub(crate) struct Moved {
     pub(crate) gone: Option<Inum>,
 }
 
-/// A *turn* (`Filesystem::directory_turn`) is the longest that a node keeps a directory's glock from other nodes for a
-/// series of changes. After each change, it waits `1 / PAUSES_PER_TURN` of a turn for the next change.
+/// A node keeps a directory's glock from other nodes for at most one time slice (`Filesystem::directory_turn`) during a
+/// series of changes. After each change, it waits `1 / PAUSES_PER_TURN` of a time slice for the next change.
 const PAUSES_PER_TURN: u32 = 5;
 
 /// Holds a directory's glock for a change. Moving the glock to another node costs a commit and a write-back, so the
@@ -92,7 +92,7 @@ impl Filesystem {
         }
     }
 
-    /// Works like [`Self::inode`], but asks the bitmap whether a missing inode was freed or is damaged. The caller
+    /// Works like [`Self::inode`], but checks in the bitmap whether a missing inode was freed or is damaged. The caller
     /// holds no resource group.
     pub(crate) fn inode_for(&self, owner: Owner, number: u64) -> Result<Dinode, IoError> {
         match self.inode(number) {

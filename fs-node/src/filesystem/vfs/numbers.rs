@@ -28,7 +28,7 @@ impl Filesystem {
         let _holder = self.hold(owner, all, State::Sh)?;
         let numbers = journal::numbers(&*self.volume, all);
         let sum = numbers.map_err(|error| self.log_damage(error))? + self.volume.log().local();
-        // This node may have freed what another has allocated and not yet published, or the reverse.
+        // This node may have freed blocks whose allocation another node has not published yet, or the reverse.
         Ok(StatfsChange {
             total: sum.total,
             free: sum.free.min(sum.total).max(0),
@@ -36,8 +36,8 @@ impl Filesystem {
         })
     }
 
-    /// Returns whether hardly any space is left. It reads the counts without their glock, for which a report must not
-    /// wait, and which others would have to fetch from this node.
+    /// Returns whether hardly any space is left. This reads the counts without their glock, because a status report
+    /// must not wait for the glock, and other nodes would then have to fetch the glock from this node.
     pub(crate) fn seems_full(&self) -> bool {
         let volume = &self.volume;
         let Ok(all) = journal::numbers(&Uncached::new(volume), volume.system().statfs) else {
@@ -92,7 +92,8 @@ impl Filesystem {
         let _own = self.hold(Owner(0), own, State::Ex)?;
         let left = journal::numbers(&*self.volume, own).map_err(|error| self.log_damage(error))?;
         if left != StatfsChange::default() {
-            // Any node may have this glock cached, and a wait for it ends a silent one.
+            // Any node may have this glock cached. If that node is unresponsive, waiting for the glock gets it declared
+            // dead.
             let _all = self.hold(Owner(0), all, State::Ex)?;
             self.change(Owner(0), all, |transaction| {
                 journal::publish(transaction, all, own, left)
@@ -116,7 +117,8 @@ impl Filesystem {
         Ok(())
     }
 
-    /// Writes the cached modification times until a glock does not come in time. Returns whether all are written.
+    /// Writes the cached modification times, and stops if a glock is not granted in time. Returns whether all times
+    /// were written.
     pub(crate) fn flush_times_within(
         &self,
         owner: Owner,

@@ -138,7 +138,7 @@ impl Objects for Hooks {
             .iter()
             .filter(|it| matches!(it.name.kind, GlockType::Inode | GlockType::Iopen));
         let mut files = Vec::from_iter(files);
-        // Every open file has a holder of its iopen glock, but no wait.
+        // Every open file has a holder of its iopen glock, but that holder is not involved in a wait.
         files.sort_by_key(|it| it.name.kind != GlockType::Inode);
         for number in files.iter().take(PATHS_MAX).map(|it| it.name.number) {
             if let Some(inode) = self.cache.cached(number)

@@ -55,7 +55,7 @@ impl Orphans {
 /// periodically. After the last use, this node frees that inode itself.
 fn evict_wanted(wanted: &Receiver<Option<u64>>, filesystem: &Weak<Filesystem>) {
     let mut used = BTreeSet::new();
-    // `next` returns this on a timeout. No inode is in block 0, so that number only triggers the recheck.
+    // `next` returns this value on a timeout. No inode is in block 0, so the value only triggers the recheck.
     let tick = Some(0);
     while let Some(Some(number)) = next(wanted, used.first().map(|_| USERS_CHECK_EVERY), tick) {
         let Some(filesystem) = filesystem.upgrade() else {
@@ -124,8 +124,9 @@ impl Filesystem {
         }
     }
 
-    /// Takes one step of that truncation and queues the next, unless the inode has been removed since, or no longer has
-    /// so many `blocks`. Then another task is at work, and help would only make the file move between the nodes.
+    /// Runs one step of an interrupted truncation, and queues the next step. Does nothing if the inode has been removed
+    /// since, or no longer has this many `blocks`. In that case another task is working on the inode, and helping it
+    /// would only make the file's glock bounce between the nodes.
     fn truncate_further(&self, owner: Owner, number: u64, blocks: u64) -> Result<(), IoError> {
         let _holder = self.hold(owner, number, State::Ex)?;
         if self.block_state(owner, number)? == BlockState::Dinode

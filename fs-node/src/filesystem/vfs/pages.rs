@@ -105,8 +105,8 @@ impl Filesystem {
     }
 }
 
-/// Allocates as many of the missing blocks of `bytes` as one transaction takes, sets the file's times, and extends it
-/// over these blocks, up to `size`.
+/// Allocates as many of the missing blocks of `bytes` as fit into one transaction, sets the file's times, and extends
+/// the file over these blocks, up to `size`.
 pub(super) fn extend(
     transaction: &mut Transaction<'_>,
     number: u64,
@@ -119,7 +119,7 @@ pub(super) fn extend(
     let allocate = |transaction: &mut Transaction<'_>, dinode: &mut Dinode| {
         file::allocate(transaction, dinode, blocks)
     };
-    // An unfinished truncation would free any new block that stays past the end.
+    // An unfinished truncation would free any new block that stays past EOF.
     let placed = match bytes.end <= size {
         true => beside_truncation(transaction, &mut dinode, bytes.end, allocate)?,
         false => allocate(transaction, &mut dinode)?,

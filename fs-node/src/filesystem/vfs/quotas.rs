@@ -125,7 +125,8 @@ impl Filesystem {
         }
     }
 
-    /// Publishes the quota changes if each of their glocks comes in time, and so is not at a silent node.
+    /// Publishes the quota changes if each of their glocks is granted in time, which shows that no unresponsive node
+    /// holds it.
     pub(crate) fn publish_quotas_within(
         &self,
         owner: Owner,

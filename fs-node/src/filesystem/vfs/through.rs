@@ -1,5 +1,6 @@
-//! File reads and writes that bypass the node's own page cache. They serve FUSE mounts, whose pages the kernel caches,
-//! and very large offsets, because the memory file behind the node's cache cannot be as long as a sparse file.
+//! File reads and writes that bypass the node's own page cache. FUSE mounts use them, because the kernel caches their
+//! pages. They are also used at very large offsets, because the in-memory file that backs the node's cache cannot be as
+//! long as a sparse file.
 
 use std::ops::Range;
 

@@ -14,7 +14,7 @@ use super::{Filesystem, for_one_step};
 use crate::filesystem::error::IoError;
 
 impl Filesystem {
-    /// Takes one step of the truncation that an open inode is in, if any.
+    /// Runs one step of an open inode's unfinished truncation, if there is one.
     pub(crate) fn resume_truncation(&self, owner: Owner, number: u64) -> Result<Progress, IoError> {
         let _holder = self.hold(owner, number, State::Ex)?;
         for_one_step(|| self.free_past_end(owner, number))
@@ -29,14 +29,15 @@ impl Filesystem {
             }
             let (size, times) = (dinode.size, (dinode.modified, dinode.changed));
             let progress = file::truncate(transaction, &mut dinode, size)?.progress;
-            // The contents changed with the first transaction.
+            // Keep the times, because the contents already changed in the truncation's first transaction.
             (dinode.modified, dinode.changed) = times;
             transaction.put_inode(&dinode).map(|()| progress)
         })
     }
 
-    /// Frees what an unfinished truncation has left before byte `end`. The caller holds EX, and cannot give that up
-    /// in between: the kernel would first have to drop the page that the writer has locked.
+    /// Frees the blocks that an unfinished truncation has left before byte `end`. The caller holds EX, and cannot
+    /// release the glock between transactions, because the kernel would first have to drop the page that the writer has
+    /// locked.
     pub(super) fn free_before(
         &self,
         owner: Owner,
@@ -66,8 +67,9 @@ impl Filesystem {
     }
 }
 
-/// Runs a `write` up to byte `end`, which extends the file over all that it allocates. If an old block is left before
-/// that end, `write` sees the flag, and asks for the whole truncation.
+/// Runs `write`, which writes up to byte `end` and extends the file over all blocks that it allocates. If the
+/// truncation has left no old block before `end`, the flag is hidden from `write`. Otherwise `write` sees the flag, and
+/// asks for the whole truncation to be finished first.
 pub(super) fn beside_truncation<T>(
     transaction: &mut Transaction<'_>,
     dinode: &mut Dinode,

@@ -1,5 +1,5 @@
 //! Writes to regular files. Stuffed data (stored in the inode's block) and journaled data go through the journal. Other
-//! data goes through the node's page cache, or past it to the device.
+//! data goes through the node's page cache, or directly to the device.
 
 use std::ops::Range;
 
@@ -162,7 +162,7 @@ impl Filesystem {
         let end = offset + data.len() as u64;
         self.free_before(owner, dinode, end)?;
         if offset > dinode.size {
-            // A store into a mapping of the last page may have left data beyond the end.
+            // A store into a mapping of the last page may have left data past EOF.
             cached.cut(dinode.size as usize);
             // Zero the gap between the old end and the write's first block. The write itself pads that block.
             let shift = self.block_shift();
@@ -174,7 +174,7 @@ impl Filesystem {
             false => self.write_through(owner, cached, offset, data)?,
         };
         if end > dinode.size {
-            // Mapped pages beyond the old end were set to fail on access. Let them fault again.
+            // Mapped pages past the old EOF were set to fail on access. Let them fault again.
             cached.clear_refusals();
         }
         Ok(written)

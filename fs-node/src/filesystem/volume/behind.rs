@@ -30,9 +30,9 @@ fn memory_max() -> usize {
     BUDGET.buffers() * 2 / 3 * BUFFER_BYTES
 }
 
-/// The maximum number of runs, all of which each write searches.
+/// The maximum number of runs. Each write searches all runs.
 const RUNS_MAX: usize = 256;
-/// Short runs are due once there are this many.
+/// Short runs are written once there are this many.
 const BATCH_RUNS_MIN: usize = 64;
 /// A batch takes no further run beyond this size, because a wait for one run lasts as long as its whole batch.
 const BATCH_BYTES_MAX: usize = 8 << 20;
@@ -46,7 +46,7 @@ const IDLE_MAX: Duration = Duration::from_secs(1);
 #[derive(Debug)]
 pub(super) struct WriteBehind {
     device: Arc<dyn Store>,
-    /// What lies beneath `device`.
+    /// The device that `device` wraps.
     guarded: Option<Arc<GuardedDevice>>,
     queue: Mutex<Queue>,
     due: Condvar,
@@ -61,13 +61,14 @@ pub(super) struct WriteBehind {
 
 #[derive(Debug, Default)]
 struct Queue {
-    /// The oldest comes first, and no two overlap.
+    /// The runs, oldest first. No two runs overlap.
     runs: Vec<Run>,
     claims: Vec<Run>,
     tickets: u64,
     writers: usize,
     idle: usize,
-    /// How many threads wait for `written`. Waking none would still cost each direct transfer a system call.
+    /// How many threads wait for `written`. Without this count, each direct transfer would make a system call even when
+    /// there is no thread to wake.
     waiting: usize,
     /// Why no further run is written. The runs stay, so that no read or commit exposes their blocks' old contents.
     failure: Option<String>,
@@ -134,7 +135,7 @@ impl Queue {
             .map_or(Ok(()), |why| Err(io::Error::other(why)))
     }
 
-    /// Returns a test for the runs that a background thread is to write.
+    /// Returns a predicate that selects the runs that a background thread should write.
     fn due(&self) -> impl Fn(&Run) -> bool + use<> {
         let old = &self.runs[..self.runs.len().saturating_sub(STAYING_MAX)];
         let waiting = old.iter().filter(|run| run.data.is_some());
@@ -283,7 +284,7 @@ impl WriteBehind {
         })
     }
 
-    /// Works like [`Self::try_claim`], but writes such runs first.
+    /// Works like [`Self::try_claim`], but first writes the overlapping runs.
     pub(super) fn claim(self: &Arc<Self>, under: GlockName, parts: &[Part]) -> io::Result<Claim> {
         loop {
             if let Some(claim) = self.try_claim(under, parts) {
@@ -301,7 +302,8 @@ impl WriteBehind {
         })
     }
 
-    /// Leaves the run that consists of these bytes to the caller, who writes it past all wrappers of the device.
+    /// Hands the run that consists of these bytes to the caller, which writes it directly, bypassing all wrappers of
+    /// the device.
     pub(super) fn take_run(self: &Arc<Self>, at: u64, len: usize) -> Option<TakenRun> {
         let mut queue = self.lock();
         queue.alive().ok()?;
@@ -427,7 +429,7 @@ impl WriteBehind {
         }
     }
 
-    /// Returns whether there is a write that no flush covers, not even one under way.
+    /// Returns whether there is a write that is covered neither by a finished flush nor by a flush in progress.
     pub(super) fn needs_flush(&self) -> bool {
         self.covering.load(Ordering::SeqCst) > self.flushes.load(Ordering::SeqCst)
     }
@@ -460,7 +462,8 @@ impl WriteBehind {
     }
 }
 
-/// Keeps the blocks of a direct transfer from being reused, and its file from going to another node.
+/// A claim prevents the blocks of a direct transfer from being reused, and the file's glock from moving to another
+/// node.
 pub(super) struct Claim {
     pub(super) queue: Arc<WriteBehind>,
     ticket: u64,
@@ -487,7 +490,7 @@ impl Drop for Claim {
     }
 }
 
-/// A run that its taker is writing. Unless that succeeds, it goes back into the queue.
+/// A run that the caller of `take_run` is writing. If the write does not succeed, the run goes back into the queue.
 pub(super) struct TakenRun {
     queue: Arc<WriteBehind>,
     ticket: u64,

@@ -25,7 +25,8 @@ struct Inner {
     uses: u64,
     /// The resource groups that passed the consistency check, and have lost no block from the cache since.
     checked: BTreeSet<GlockName>,
-    /// The free blocks of resource groups whose headers are not cached. A volume has more headers than would fit.
+    /// The free block counts of resource groups whose headers are not cached. A volume has more headers than fit into
+    /// the cache.
     free: BTreeMap<GlockName, u32>,
 }
 

@@ -15,7 +15,7 @@ pub(super) const SMALL_BUFFER_BYTES: usize = 64 << 10;
 /// The unused buffers of one size.
 struct Pool {
     bytes: usize,
-    /// How many this pool keeps for each that the budget allows of the large ones.
+    /// The pool keeps up to `factor` times as many buffers as the memory budget allows for large buffers.
     factor: usize,
     spare: Mutex<Vec<AlignedBuf>>,
 }
@@ -57,7 +57,7 @@ impl Buffer {
         buffer
     }
 
-    /// Returns the memory's place, which stays the same if the buffer is moved.
+    /// Returns the buffer's address and length, which do not change if the buffer is moved.
     pub(crate) fn raw(&self) -> RawBuf {
         RawBuf {
             addr: self.memory.as_ref().map_or(0, AlignedBuf::addr),

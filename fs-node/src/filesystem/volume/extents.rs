@@ -26,7 +26,7 @@ use crate::filesystem::locked;
 
 /// How many neighbouring leaves a miss reads at once. With the largest blocks, they take 128 KiB and map 64 MiB.
 const LEAVES_AHEAD: u64 = 32;
-/// The same for a request that reaches further than that.
+/// Replaces `LEAVES_AHEAD` for a request that covers more than that many leaves.
 const LEAVES_AHEAD_MAX: u64 = 128;
 
 #[derive(Debug, Default)]
@@ -80,7 +80,7 @@ impl Map {
         self.starting(inode, 0..at).next_back()
     }
 
-    /// Returns the extent from `at` on, or else the unknown blocks around it.
+    /// Returns the extent that begins at `at`, or else the range of uncached blocks around `at`.
     fn find(&self, inode: u64, at: u64) -> Result<Extent, Range<u64>> {
         let start = match self.last_before(inode, at + 1) {
             Some(extent) if at < extent.blocks.end => return Ok(rest_of(&extent, at)),
@@ -134,7 +134,7 @@ impl Map {
         self.put(inode, extent);
     }
 
-    /// Evicts extents in turn until at most `count` are left.
+    /// Evicts extents in round-robin order until at most `count` are left.
     fn shrink_to(&mut self, count: usize) {
         while self.extents.len() > count {
             self.hand = self
@@ -147,7 +147,7 @@ impl Map {
     }
 }
 
-/// Returns whether a file's map is worth caching, which one in the inode's own block is not.
+/// Returns whether a file's block map is worth caching. A map that fits into the inode's own block is not.
 const fn is_large(inode: &Dinode) -> bool {
     inode.height > 1 && is_plain(inode)
 }
@@ -184,13 +184,14 @@ impl Volume {
         let ahead = LEAVES_AHEAD * self.geometry().indirect_pointers() as u64;
         let leaves = match map.find(number, at) {
             Ok(extent) => return Some(extent),
-            // A file that moves between nodes may get only this request.
+            // Nothing is cached for this file. Do not read ahead, because a file that moves between nodes may get only
+            // this one request.
             Err(Range {
                 start: 0,
                 end: u64::MAX,
             }) => 1,
             Err(_) if count > ahead => LEAVES_AHEAD_MAX,
-            // What is read ahead would only push out other extents.
+            // The cache is almost full, so reading ahead would only evict other extents.
             Err(_) if map.extents.len() >= BUDGET.extents() / 8 * 7 => 1,
             Err(_) => LEAVES_AHEAD,
         };
@@ -201,7 +202,7 @@ impl Volume {
         self.learn(inode, at, leaves)
     }
 
-    /// Returns the extent from `at` on. If that is unknown, caches those of this many leaves around it.
+    /// Returns the extent that begins at `at`. If it is not cached, caches the extents of this many `leaves` around it.
     fn learn(&self, inode: &Dinode, at: u64, leaves: u64) -> Option<Extent> {
         let number = inode.inum.address;
         let known = locked(&self.extents.map).find(number, at);
@@ -236,7 +237,7 @@ impl Volume {
     /// Drops what is cached about these blocks of a file.
     pub(crate) fn forget_extents(&self, inode: u64, blocks: &Range<u64>) {
         let mut map = locked(&self.extents.map);
-        // A hole goes whole, or each write would split it again.
+        // Drop a hole entirely. Otherwise each write would split it again.
         if let Some(hole) = map.last_before(inode, blocks.end)
             && hole.address.is_none()
             && hole.blocks.end > blocks.start
@@ -248,8 +249,8 @@ impl Volume {
     }
 }
 
-/// A view of the volume that keeps the blocks that it reads ahead to itself. Only those with a hole enter the block
-/// cache, where an allocation will need them.
+/// A view of the volume that keeps its read-ahead blocks private. Only leaves that contain a hole enter the block
+/// cache, because an allocation will need them.
 struct Leaves<'a>(&'a Volume, RefCell<BTreeMap<u64, Block>>);
 
 impl Blocks for Leaves<'_> {

@@ -27,8 +27,9 @@ use crate::filesystem::store::write_blocks;
 /// A glock's release writes back all committed blocks if there are at most this many: 16 MiB at the largest block size.
 const WRITE_ALL_MAX: usize = 4096;
 
-/// How many blocks of its journal a node uses, however large that is: 128 MiB at the largest block size. If the node
-/// dies, all who need its locks wait until a survivor has read those and written them in place.
+/// How many blocks of its journal a node uses, regardless of the journal's size: 128 MiB at the largest block size. If
+/// the node dies, every node that needs its locks waits until a survivor has read these blocks and written them in
+/// place.
 const LIVE_BLOCKS_MAX: u32 = 1 << 15;
 
 /// This node's journal.

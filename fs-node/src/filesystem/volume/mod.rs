@@ -179,7 +179,8 @@ impl Volume {
             .or_else(|| self.log.get()?.latest(number))
     }
 
-    /// Reads those blocks at once that are not in memory. Ignores errors, which the later read of a single block reports.
+    /// Reads, in one batch, those of the blocks that are not in memory. Ignores errors, because a later read of the
+    /// single block reports them.
     fn read_missing(&self, blocks: impl Iterator<Item = (GlockName, u64)>) -> BTreeMap<u64, Block> {
         let missing = blocks.filter(|&(under, number)| {
             self.reaches(number) && self.in_memory(under, number).is_none()

@@ -1,4 +1,4 @@
-//! Reads and writes many blocks of a volume at once, past all caches. Consecutive blocks share a transfer.
+//! Reads and writes many blocks of a volume at once, bypassing all caches. Consecutive blocks share a transfer.
 
 use std::io;
 

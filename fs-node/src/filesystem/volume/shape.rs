@@ -127,8 +127,9 @@ impl Volume {
             self.set_index(known);
             return Ok(());
         }
-        // This also reads the master directory, whose glock the caller lacks. That is safe: the new groups come from
-        // another node, since this one knows its own, and that node has written its changes in place.
+        // This also reads the master directory, whose glock the caller does not hold. That is safe for the following
+        // reason. This node knows the groups that it has added itself, so any new groups come from another node, and
+        // that node has written its changes in place.
         let index = self.read_index(&Uncached::new(self))?;
         if !index.groups().starts_with(known.groups()) {
             return Err(IndexError::Entry(known.groups().len()).into());

@@ -1,5 +1,6 @@
-//! The transfers of direct I/O. No thread waits for those that a `try` function prepares: the caller submits them to the
-//! kernel. `holder` keeps the file's glock (cluster lock), under which the caller has found the blocks.
+//! The transfers of direct I/O. The functions whose names begin with `try` prepare an asynchronous transfer, which the
+//! caller submits to the kernel. `holder` keeps the file's glock (cluster lock), under which the caller has looked up
+//! the blocks.
 
 use std::io;
 
@@ -12,7 +13,7 @@ use super::buffer::Buffer;
 use super::data::{Segment, parts, parts_to_read};
 use crate::filesystem::store::{BarrierGuard, Direction, IoPermit, Part, RawBuf, Submission};
 
-/// One transfer, with all that has to last until its end.
+/// One transfer, with everything that must stay alive until the transfer has ended.
 pub(crate) struct Transfer {
     permit: IoPermit,
     kind: Kind,
@@ -31,7 +32,8 @@ enum Kind {
     Queued(TakenRun),
 }
 
-/// Drops the holder of a transfer that has a claim, if the claim is enough: only a demotion from EX waits for it.
+/// Drops the holder of a transfer that has a claim in the write-behind queue, if the claim is enough protection. Only a
+/// demotion from EX waits for claims, so a shared holder is kept.
 fn keep_if_shared(holder: Holder) -> Option<Holder> {
     (holder.cached_state() != State::Ex).then_some(holder)
 }
@@ -70,7 +72,7 @@ impl Volume {
         claim.transfer(parts, direction)
     }
 
-    /// Prepares a read from byte `at` of the device. Like the next two, it returns `None` instead of waiting.
+    /// Prepares a read from byte `at` of the device. Like the next two functions, it returns `None` instead of waiting.
     pub(crate) fn try_read(&self, holder: Holder, at: u64, buffer: RawBuf) -> Option<Transfer> {
         self.alive().ok()?;
         let claim = self.store.try_claim(holder.name(), &[(at, buffer)])?;

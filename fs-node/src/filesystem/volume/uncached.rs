@@ -15,7 +15,7 @@ use super::Volume;
 use crate::filesystem::budget::BUDGET;
 use crate::filesystem::store::VolumeError;
 
-/// A view that keeps the blocks that it has read ahead, so it must not outlive its one job.
+/// A view of the volume that keeps its read-ahead blocks, so it must be used for a single job only.
 pub(crate) struct Uncached<'a> {
     volume: &'a Volume,
     ahead: RefCell<HashMap<u64, Block>>,
@@ -86,7 +86,7 @@ impl Blocks for Uncached<'_> {
         }
         let mut missing = numbers.to_vec();
         missing.retain(|&number| self.volume.reaches(number) && !ahead.contains_key(&number));
-        // The read of each single block reports an error.
+        // Ignore errors here, because the later read of each single block reports them.
         let blocks = self.fetch(&missing).unwrap_or_default();
         ahead.extend(missing.into_iter().zip(blocks));
     }

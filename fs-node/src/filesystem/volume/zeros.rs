@@ -1,7 +1,8 @@
-//! Zeroes data blocks. The device does that by itself if it can, and otherwise gets the zeros as ordinary writes.
+//! Zeroes data blocks, with the device's zeroing command if it has one, and otherwise with ordinary writes.
 //!
-//! The lease is checked before each call to the device, but the kernel may go on sending zeros until the call returns.
-//! So a call gets only as many bytes, a *piece*, as the device has lately zeroed in a few milliseconds.
+//! The lease is checked before each call to the device, but the kernel may continue to send zeros until the call
+//! returns. So each call is limited to a *piece*, which is as many bytes as the device has recently zeroed in a few
+//! milliseconds.
 
 use std::io;
 use std::ops::Range;
@@ -14,12 +15,13 @@ use super::Volume;
 use super::buffer::BUFFER_BYTES;
 use crate::filesystem::store::Store;
 
-/// Fewer zeros are queued, because the caller then need not wait for them.
+/// A shorter range is zeroed through the write-behind queue, because the caller then need not wait for the device.
 pub(crate) const ZEROED_BYTES_MIN: u64 = 128 << 10;
 
 const PIECE_BYTES: Range<u64> = 1 << 20..64 << 20;
 
-/// The next piece is twice as long after a call that was faster than this, and half as long after one that was slower.
+/// The next piece is twice as long after a call that was faster than this range, and half as long after a call that was
+/// slower.
 const PIECE_TIME: Range<Duration> = Duration::from_millis(10)..Duration::from_millis(40);
 
 /// The length of the next piece.

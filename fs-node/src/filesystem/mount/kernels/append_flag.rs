@@ -1,15 +1,16 @@
-//! Finds the writes that have `RWF_APPEND`. FUSE hides that flag, and sends such a write with the kernel's cached size
-//! as its offset, where another node may have appended since. `/proc` shows the flag.
+//! Detects writes that have `RWF_APPEND`. FUSE hides the flag, and sends such a write with the kernel's cached file
+//! size as its offset, although another node may have appended at that offset since. The daemon therefore reads the
+//! flag from `/proc`.
 //!
-//! Asking there costs as much as a small write. So a plain sequential writer is asked once, and then only if the end of
-//! the file may have moved.
+//! Reading `/proc` costs as much as a small write. So the daemon inspects a plain sequential writer once, and after
+//! that only if EOF may have moved.
 
 use crate::filesystem::mount::callers::caller::Caller;
 use crate::filesystem::mount::callers::system_call::SystemCall;
 use crate::filesystem::mount::daemon::Daemon;
 
 impl Daemon {
-    /// Returns whether a write at `offset` has the flag. This may wait for the caller to fall asleep.
+    /// Returns whether a write at `offset` has the flag. This may wait until the calling thread sleeps in the kernel.
     pub(crate) fn has_append_flag(&self, caller: Caller, number: u64, offset: u64) -> bool {
         let Some(inode) = self.inodes.get(number).filter(|_| self.is_shared) else {
             return false;

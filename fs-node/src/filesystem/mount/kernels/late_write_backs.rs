@@ -1,4 +1,5 @@
-//! Waits for the write-backs that outlast an invalidation. An *own call* is the daemon's system call on its own mount.
+//! Waits for write-backs that are still in flight after an invalidation. An *own call* is a system call that the daemon
+//! makes on its own mount.
 
 use std::os::fd::BorrowedFd;
 use std::sync::Arc;
@@ -13,11 +14,13 @@ use crate::filesystem::mount::threads::poll_until;
 const FIRST_PROBE: Duration = Duration::from_millis(2);
 
 impl Daemon {
-    /// Waits for the write-backs that an invalidation has left running. Before Linux 6.16, a write-back uses a copy of
-    /// its page, so the kernel can drop the page without waiting for it. A probe takes the kernel's lock on the file
-    /// only if it finds a write-back. It can then hang, because the lock's holder may be waiting for this invalidation.
-    /// A later probe that finds no write-back needs no lock, so the daemon starts more probes until one of them ends.
-    /// A probe that is only slow gets no successor, which would make a busy machine slower still.
+    /// Waits for the write-backs that are still in flight after an invalidation.
+    ///
+    /// Before Linux 6.16, a write-back uses a copy of its page, so the kernel can drop the page without waiting for the
+    /// write-back. The daemon waits with a probe instead. A probe that finds a write-back takes the kernel's lock on
+    /// the file, and can then hang, because the lock's holder may be waiting for this invalidation. A later probe that
+    /// finds no write-back needs no lock, so the daemon starts more probes until one of them finishes. It starts no new
+    /// probe if the previous probe is only slow, because that would add load to a busy host.
     pub(crate) fn await_leftover_write_backs(self: &Arc<Self>, inode: &Inode) {
         let state = inode.state();
         let (bytes, may_be_dirty) = (state.file.size_max(), state.file.may_be_dirty());

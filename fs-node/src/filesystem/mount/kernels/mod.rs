@@ -27,7 +27,8 @@ pub(crate) struct Abilities {
     pub(crate) tries_reads_first: bool,
     /// Since Linux 6.16, an invalidation waits for write-backs that it has not started itself.
     pub(crate) awaits_write_backs: bool,
-    /// Since Linux 6.17, a write-back zeroes its page behind the file's end. 6.16 has the same version of FUSE.
+    /// Since Linux 6.17, a write-back zeroes the part of its page that lies past EOF. Linux 6.16 has the same FUSE
+    /// protocol version.
     pub(crate) zeroes_last_page: bool,
     /// Since Linux 6.18, the daemon can have unused inodes evicted.
     pub(crate) prunes: bool,

@@ -1,9 +1,10 @@
-//! Tells a program's `ftruncate` from a *rollback*: the truncation with which the kernel returns to its cached size
-//! after a direct write past that size has failed (`fuse_do_truncate`). The two requests are the same, but a rollback
-//! would undo another node's change of the size.
+//! Distinguishes a program's `ftruncate` from a *rollback*. After a direct write past the cached file size has failed,
+//! the kernel truncates the file back to that size (`fuse_do_truncate`). The two FUSE requests look identical, but
+//! executing a rollback would undo another node's change of the size.
 //!
-//! `/proc` shows the caller's system call. Without that, a request that may be a rollback fails with `EINTR`. The kernel
-//! ignores the error of a rollback, and a program can repeat its `ftruncate`.
+//! The daemon therefore looks up the caller's system call in `/proc`. If that information is unavailable, a request
+//! that may be a rollback fails with `EINTR`. The kernel ignores the error of a rollback, and a program can retry its
+//! `ftruncate`.
 
 use std::sync::Arc;
 
@@ -23,7 +24,7 @@ pub(crate) enum Origin {
 }
 
 impl Daemon {
-    /// Makes the answer to a direct write note its failure, which a rollback may follow.
+    /// Wraps the reply to a direct write so that it records a failure, because a rollback may follow.
     pub(crate) fn noting_failure(self: &Arc<Self>, number: u64, reply: Reply<u32>) -> Reply<u32> {
         let daemon = Arc::clone(self);
         Box::new(move |result| {
@@ -38,7 +39,8 @@ impl Daemon {
 }
 
 impl Call {
-    /// Finds the origin of a truncation to `size` through `handle`. This may wait for the caller to fall asleep.
+    /// Finds the origin of a truncation to `size` through `handle`. This may wait until the calling thread sleeps in
+    /// the kernel.
     pub(crate) fn origin(&self, handle: u64, size: u64) -> Origin {
         let mut state = self.inode.state();
         // The writer holds the kernel's inode lock until its rollback, so no other truncation comes between.

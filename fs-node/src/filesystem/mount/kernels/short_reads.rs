@@ -1,12 +1,13 @@
-//! Keeps io_uring from reading a file's last bytes again and again, through a handle that bypasses the kernel's cache.
+//! Prevents io_uring from reading a file's last bytes repeatedly through a handle that bypasses the page cache.
 //!
-//! io_uring first tries a read in the thread that submits it. If that is short, it asks for the rest. But without
-//! `FUSE_ASYNC_DIO`, the kernel does not advance the offset of such a read (`fuse_direct_read_iter`). So this
-//! *repetition* has the same offset, and the length that was missing. If the daemon fails it, io_uring returns the bytes
-//! that it has. The error is `EINTR`, so that a read that only looks like a repetition does not see a false end.
+//! io_uring first attempts a read in the submitting thread. If the read is short, io_uring asks for the rest. But
+//! without `FUSE_ASYNC_DIO`, the kernel does not advance the offset of such a read (`fuse_direct_read_iter`). So this
+//! *repetition* has the original offset, and the length that was missing. If the daemon fails the repetition, io_uring
+//! returns the bytes that it already has. The error is `EINTR`, so that a read that only looks like a repetition does
+//! not see a false EOF.
 //!
-//! The kernel splits a long read, whose repetition can then have any length. So the daemon answers `EAGAIN` until
-//! io_uring passes that read to a worker thread, which accepts a short result.
+//! The kernel splits a long read into several requests, so its repetition can have any length. The daemon therefore
+//! replies with `EAGAIN` until io_uring passes the read to a worker thread, which accepts a short result.
 
 use std::ops::Range;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -20,14 +21,16 @@ use crate::filesystem::volume::Buffer;
 /// The maximum number of repetitions that the daemon expects for one file. It then forgets the oldest.
 const REPETITIONS_MAX: usize = 4096;
 
-/// A request of this length may be the first part of a read: the kernel splits after 256 pages or pieces of memory.
+/// A request of this length may be the first part of a split read. The kernel splits a read after 256 pages or memory
+/// segments.
 const LONG_BYTES: u64 = 512 << 10;
 
-/// Whether a program has polled a file, as io_uring does before it tries a read without `O_NONBLOCK`. The kernel tells
-/// a mount only once, so this outlasts a rejoin.
+/// Whether a program has polled a file, as io_uring does before it attempts a read without `O_NONBLOCK`. The kernel
+/// reports this only once per mount, so the flag must survive a rejoin.
 static WAS_POLLED: AtomicBool = AtomicBool::new(false);
 
-/// A short read, whose rest io_uring may ask for: at the start of `got`, or on a sound kernel at its end.
+/// A short read, whose remainder io_uring may request. A kernel with the bug reads at the start of `got`, and a correct
+/// kernel reads at its end.
 pub(crate) struct Repetition {
     thread: u32,
     pub(crate) handle: u64,
@@ -86,12 +89,13 @@ impl Call {
         Ok(data)
     }
 
-    /// Returns whether this read is io_uring's first try, if `/proc` tells. That can come at the end of any system call.
+    /// Returns whether this read is io_uring's first attempt, if `/proc` shows that. A first attempt can run at the end
+    /// of any system call.
     fn is_first_try(&self) -> Option<bool> {
         let call = SystemCall::of(self.caller.thread()?)?;
         match call.number {
             _ if call.is_kernels => match proc_file(self.caller.pid, "comm")?.get(..7) {
-                // With `IOSQE_ASYNC`, a worker makes the first try too.
+                // With `IOSQE_ASYNC`, a worker also makes the first attempt.
                 Some("iou-wrk") => None,
                 name => Some(name == Some("iou-sqp")),
             },

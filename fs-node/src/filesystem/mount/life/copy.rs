@@ -10,10 +10,10 @@ use std::path::PathBuf;
 use fs_core::internal::mount_life::{Losses, Target};
 use serde::{Deserialize, Serialize};
 
-/// How many outdated lines the file may have beyond one for each target.
+/// How many outdated lines the file may have, in addition to one line for each target.
 const SPARE_LINES: usize = 4096;
 
-/// Whether a target is listed from here on.
+/// A line of the file: whether the target is added to the list or removed from it, and the target.
 #[derive(Serialize, Deserialize)]
 struct Line(bool, #[serde(with = "StoredTarget")] Target);
 
@@ -26,7 +26,7 @@ enum StoredTarget {
 
 pub(super) struct ListCopy {
     path: PathBuf,
-    /// The open file and its number of lines, unless it has to be written anew.
+    /// The open file and its number of lines. `None` if the file has to be rewritten.
     file: Option<(File, usize)>,
 }
 
@@ -44,7 +44,7 @@ impl ListCopy {
             match serde_json::from_slice(line) {
                 Ok(Line(true, target)) => _ = left.insert(target),
                 Ok(Line(false, target)) => _ = left.remove(&target),
-                // A line that was cut short belongs to a change that was not acknowledged.
+                // A truncated line belongs to a change that was not acknowledged.
                 Err(_) => {}
             }
         }

@@ -97,7 +97,7 @@ impl Daemon {
         }
     }
 
-    /// Reports a change to the state machine, and flushes all changes if listing the change is not enough.
+    /// Reports a change to the state machine, and flushes all changes if adding the change to the list is not enough.
     pub(crate) fn list_or_save(&self, change: Input) -> Result<(), Errno> {
         match self.life.step(change).is_empty() {
             true => Ok(()),
@@ -105,7 +105,8 @@ impl Daemon {
         }
     }
 
-    /// Notes a failed write-back. If the kernel `was_answered` with success already, keeps the error for `fsync`.
+    /// Records a failed write-back. If the daemon has already replied with success (`was_answered`), keeps the error
+    /// for `fsync`.
     pub(crate) fn note_lost(&self, number: u64, errno: Errno, was_answered: bool) {
         let Some(inode) = self.inodes.get(number) else {
             return;
@@ -118,7 +119,7 @@ impl Daemon {
 }
 
 impl Call {
-    /// Returns the path of `name` in this directory, or else of this inode.
+    /// Returns the path of `name` in this directory, or the path of this inode if `name` is `None`.
     fn path(&self, name: Option<&[u8]>) -> Option<String> {
         let (number, daemon) = (self.inode.number, &self.daemon);
         match name {
@@ -141,8 +142,8 @@ impl Call {
         }
     }
 
-    /// Forgets the loss of `name` in this directory, or else of this inode, because a program has emptied or replaced
-    /// the file.
+    /// Forgets the recorded loss of a file, because a program has emptied or replaced the file. The file is `name` in
+    /// this directory, or this inode if `name` is `None`.
     pub(crate) fn discard_loss(&self, name: Option<&[u8]>) {
         if self.daemon.life.ask(|it| it.losses().has_lost()) {
             let inode = name.is_none().then(|| self.inode.target());
@@ -171,7 +172,8 @@ impl Call {
         self.end_sync(handle, last, Some(Covers::Paths))
     }
 
-    /// Notes that a sync has flushed this inode and all else that it `covers`. Fails if an earlier loss is unreported.
+    /// Records that a sync has flushed this inode and everything else that it `covers`. Fails if an earlier loss has
+    /// not been reported yet.
     fn end_sync(&self, handle: u64, last: u64, covers: Option<Covers>) -> Result<(), Errno> {
         if !self.daemon.options.may_rejoin {
             return Ok(());

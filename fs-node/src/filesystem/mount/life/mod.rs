@@ -40,7 +40,7 @@ pub(crate) struct Life {
 
 struct State {
     machine: MountLife,
-    /// The requests in the machine's queue.
+    /// The requests in the state machine's queue.
     queued: HashMap<u64, Work>,
     copy: Option<ListCopy>,
 }
@@ -60,7 +60,7 @@ impl Life {
         }
     }
 
-    /// Steps the machine, and returns the outputs that are left to the caller.
+    /// Steps the state machine, and returns the outputs that the caller must execute.
     pub(crate) fn step(&self, input: Input) -> Vec<Output> {
         self.step_locked(&mut locked(&self.state), input)
     }
@@ -130,7 +130,7 @@ impl Life {
     pub(crate) fn cancel(&self, id: u64) {
         let mut state = locked(&self.state);
         self.step_locked(&mut state, Input::Cancelled(id));
-        // The end of a request takes another step.
+        // Dropping `work` ends the request, which steps the state machine again. So release the mutex first.
         let work = state.queued.remove(&id);
         drop(state);
         drop(work);

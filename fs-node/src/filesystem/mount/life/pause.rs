@@ -26,8 +26,8 @@ const PAUSE_POLL_INTERVAL: Duration = Duration::from_millis(100);
 const OWN_ID: u64 = 1 << 63;
 
 impl Daemon {
-    /// Runs `work` now, or once admission has reached the level that it `needs`. `work` must not block. With the
-    /// request's `id`, an early answer cancels it.
+    /// Runs `work` now, or once admission has reached the level that it `needs`. `work` must not block. If the
+    /// request's `id` is given, an early reply to the request cancels `work`.
     pub(crate) fn admit(
         self: &Arc<Self>,
         id: Option<u64>,
@@ -95,7 +95,7 @@ impl Daemon {
                     daemon.run_background_job(job, owner)
                 }),
                 Output::Refresh => self.spawn(&self.pools.recalls, |daemon, _| daemon.refresh()),
-                // These are for the caller of their step.
+                // These outputs are handled by the code that stepped the state machine.
                 Output::Proceed
                 | Output::SaveChange
                 | Output::SaveAll
@@ -125,13 +125,13 @@ impl Daemon {
             }
         }
         self.life.step(Input::Done(job));
-        // The next save does not wait for this, because after asynchronous direct writes it needs a lock server.
+        // The next flush does not wait for this call, which needs a lock server after asynchronous direct writes.
         if job == BackgroundJob::Save && self.filesystem.flush_times(owner).is_ok() {
             let _ = self.save_changes();
         }
     }
 
-    /// Describes the answered changes that are not durable, if there are any.
+    /// Describes the acknowledged changes that are not durable, if there are any.
     pub(crate) fn unsaved(&self) -> Option<String> {
         let count = self.life.ask(MountLife::early_write_backs);
         let stores = (count > 0).then(|| format!("{count} write-backs of mapped pages"));
@@ -139,7 +139,7 @@ impl Daemon {
         (!parts.is_empty()).then(|| parts.join(", and "))
     }
 
-    /// Waits while the files' machines are paused. Returns `EIO` if the mount has failed meanwhile.
+    /// Waits while the files' state machines are paused. Returns `EIO` if the mount has failed meanwhile.
     pub(crate) fn await_resume(&self) -> Result<(), Errno> {
         self.life.step(Input::Look);
         if !self.life.is_paused() {
@@ -159,7 +159,8 @@ impl Daemon {
         self.filesystem.volume.withdraw(why);
         stop_point("after-withdrawal");
         self.locks.close();
-        // The kernel drops a page only when its requests have ended. In a pause they wait until the session ends.
+        // The kernel drops a page only after the page's requests have finished. During a pause, those requests wait
+        // until the session ends.
         if self.life.pause_length().is_some() {
             self.filesystem.retirement.client.abandon(why);
         }
@@ -171,13 +172,15 @@ impl Daemon {
         self.filesystem.retirement.client.abandon(why);
     }
 
-    /// Steps every file's machine with `input` until none has pages. The daemon must be refusing new requests.
+    /// Steps every file's state machine with `input` until no file has cached pages. The daemon must be refusing new
+    /// requests.
     pub(crate) fn take_caches_back(self: &Arc<Self>, input: &file::Input<'_>) {
         let mut inodes = self.inodes.all();
         poll_until(|| {
             inodes.retain(|inode| {
                 self.step(inode, input.clone());
-                // Without a directory's attributes, the kernel has to ask the daemon before it uses a name there.
+                // Without a directory's attributes, the kernel has to ask the daemon before it uses a dentry in the
+                // directory.
                 self.revoke(inode);
                 !inode.state().file.is_idle()
             });

@@ -23,7 +23,7 @@ use crate::filesystem::mount::reply::{EIO, ENOENT, ESTALE, Errno};
 const UNREADABLE: &str = "an open file could not be read";
 
 impl Daemon {
-    /// Fails for a stale handle. Only those below `first_handle` are from before the rejoin.
+    /// Fails if the handle is stale. Only handles below `first_handle` were opened before the rejoin.
     pub(crate) fn check_handle(&self, number: u64, handle: u64) -> Result<(), Errno> {
         let is_stale = |inode: Arc<Inode>| !inode.state().has_pin_for(handle);
         match handle < self.first_handle && self.inodes.get(number).is_some_and(is_stale) {
@@ -41,7 +41,8 @@ impl Daemon {
         Some(format!("{program} to release its lost lock on {file}"))
     }
 
-    /// Returns why programs cannot go on in this failed and idle daemon's mount, if they cannot.
+    /// Returns the reason why programs cannot continue to use the mount, if there is one. The daemon has failed and is
+    /// idle.
     pub(crate) fn loss(&self) -> Option<&'static str> {
         let mut open = self.inodes.all();
         open.retain(|inode| inode.state().file.is_open());
@@ -53,7 +54,7 @@ impl Daemon {
         })
     }
 
-    /// Takes over the inodes of the failed and idle daemon before it, which meanwhile still records the closing of
+    /// Takes over the inodes of the previous daemon, which has failed and is idle, but still records the closing of
     /// files. Fails if an open file cannot be read.
     pub(crate) fn adopt_inodes(self: &Arc<Self>) -> io::Result<()> {
         let owner = self.filesystem.glocks.task("rejoin");
@@ -73,7 +74,7 @@ impl Daemon {
             let mut state = inode.state();
             match pin {
                 Ok(pin) => state.busy().pins.fill(pin),
-                // The next inode in this block has another generation, so the kernel gives it pages of its own.
+                // The next inode in this block has another generation, so the kernel gives it a separate page cache.
                 Err(ESTALE | ENOENT) => {
                     state.busy().first_handle = self.first_handle;
                     state.drop_all_pins();

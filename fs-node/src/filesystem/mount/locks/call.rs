@@ -1,5 +1,6 @@
-//! Runs one fcntl(2) or flock(2) request of a mount. The requests of one owner (process or open file) in one file take
-//! *turns*. A request that waits for a lock is *displaced* by a new one: it gives up its turn and retries later.
+//! Runs one fcntl(2) or flock(2) request of a mount. A mutex serializes the requests of one owner (a process or an open
+//! file) on one file. A request that waits for a lock is *displaced* by a new request: it releases the mutex and
+//! retries later.
 
 use std::ops::Range;
 use std::sync::{Arc, Mutex, MutexGuard};
@@ -13,8 +14,9 @@ use crate::filesystem::advisory::{Caller, Change, END, IfHeld, LockKind};
 use crate::filesystem::error::IoError;
 use crate::filesystem::locked;
 
-/// How many locks a mount's programs may hold at the lock servers: an eighth of a session's default limit, so the rest
-/// remains for the filesystem. Locking a whole file takes one, and the byte ranges of an SQLite reader take about 40.
+/// How many locks a mount's programs may hold at the lock servers. This is an eighth of a session's default limit, so
+/// that the rest remains for the filesystem. Locking a whole file takes one lock, and the byte ranges of an SQLite
+/// reader take about 40.
 const MOUNT_LOCKS_MAX: usize = 1 << 17;
 
 /// How many times `F_GETLK` looks for a range's holder, which may change meanwhile or be unknown in a recovery.

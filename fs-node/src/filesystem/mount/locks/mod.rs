@@ -27,7 +27,8 @@ use crate::filesystem::advisory::{END, IfHeld, LockKind};
 use crate::filesystem::error::IoError;
 use crate::filesystem::locked;
 
-/// The limit on blocking requests. Each takes one of the session's operations in flight, which inode locks need too.
+/// The limit on blocking requests. Each counts toward the session's limit of in-flight operations, which it shares with
+/// the inode locks.
 const LOCK_WAITS_MAX: usize = 4096;
 
 /// How often a delayed result checks whether the node has its lease again (`life/pause.rs`).
@@ -107,7 +108,8 @@ impl FileLocks {
         }
     }
 
-    /// Drops the ranges of a process that closes any descriptor of the file. As in Linux, its waits go on.
+    /// Drops the range locks of a process that closes any descriptor of the file. As in Linux, the process's blocked
+    /// requests keep waiting.
     pub(super) fn flush(&self, inode: u64, owner: u64, done: Reply<()>) {
         let who = LockOwner::Fcntl(owner);
         self.life.step(Input::Unlocked {
@@ -122,8 +124,8 @@ impl FileLocks {
         self.spawn(inode, call.unlock(0..END), done);
     }
 
-    /// Drops the locks that are left at an open file's last close: its own, and those that a process was granted
-    /// after it had closed the descriptor.
+    /// Drops the locks that remain at an open file's last close: the open file's own locks, and any locks that a
+    /// process was granted after it had closed the descriptor.
     pub(super) fn release(&self, inode: u64, handle: u64) {
         self.life.step(Input::Closed { inode, handle });
         let holders = self.table.owners().holding_through(inode, handle);
@@ -205,7 +207,7 @@ impl FileLocks {
                 _ = closed.wait_for(|&closed| closed) => Err(EIO),
                 result = work => result.map_err(errno),
             };
-            // A grant is worth nothing unless the node's lease is valid.
+            // A grant cannot be relied on unless the node's lease is valid.
             while result.is_ok() && node.is_paused() {
                 sleep(PAUSE_POLL_INTERVAL).await;
             }
@@ -223,7 +225,7 @@ impl FileLocks {
 
 fn errno(error: IoError) -> Errno {
     match error {
-        // A limit or a refusal of the lock manager. The program learns no reason.
+        // The lock manager has hit a limit or refused the request. The program is not told the reason.
         IoError::Lock(why) => {
             tracing::warn!(why, "a program's lock fails with ENOLCK");
             Errno(libc::ENOLCK)

@@ -1,6 +1,8 @@
-//! Tracks the *owners* of the mount's file locks: processes and open files. The requests of one owner in one file take
-//! *turns* at changing its locks. A request that waits for another owner's lock must not hold up its owner's other
-//! threads. So a new request *displaces* it: the waiting request gives up its turn, and retries afterwards.
+//! Tracks the *owners* of the mount's file locks, which are processes and open files.
+//!
+//! A mutex (`Turns`) serializes the requests of one owner on one file. But a request that waits for another owner's
+//! lock must not block its own owner's other threads. So a new request *displaces* the waiting request, which releases
+//! the mutex and retries afterwards.
 
 use std::collections::{BTreeMap, HashMap};
 use std::ops::Range;
@@ -18,15 +20,17 @@ use tokio::time::timeout;
 use crate::filesystem::advisory::{HeldFile, HeldRanges, LockKind};
 use crate::filesystem::error::IoError;
 
-/// If several threads of one owner wait in one file, one waits at the server, and the others retry this often.
+/// If several threads of one owner wait for locks on one file, one thread waits at the server, and the others retry at
+/// this interval.
 const TURN: Duration = Duration::from_millis(50);
 
-/// A conflicting lock: its kind, first and last byte, and its process, or 0 if that does not use this mount.
+/// A conflicting lock: its kind, its first and last byte, and its process id. The id is 0 if the process does not use
+/// this mount.
 pub(crate) type Conflict = (LockKind, u64, u64, u32);
 
-/// Returns an owner's number for the lock manager, which is the same in all files and above the numbers of the node's
-/// tasks. It has 53 bits, so that no JSON parser rounds it. It names the owner in the lock graph and in the search for
-/// deadlocks; mutual exclusion does not depend on it.
+/// Returns an owner's number for the lock manager. The number is the same in all files, and is higher than the numbers
+/// of the node's tasks. It has 53 bits, so that no JSON parser rounds it. It identifies the owner in the lock graph and
+/// in deadlock detection. Mutual exclusion does not depend on it.
 pub(super) const fn number_of(owner: LockOwner) -> Owner {
     const FIRST: u64 = FIRST_PROGRAM.0;
     let (LockOwner::Fcntl(number) | LockOwner::Flock(number)) = owner;
@@ -73,7 +77,7 @@ impl Held {
     }
 }
 
-/// Gives one request at a time access to an owner's locks in a file.
+/// A mutex that gives one request at a time access to an owner's locks in a file.
 #[derive(Default)]
 pub(super) struct Turns {
     held: Mutex<Held>,
@@ -81,7 +85,8 @@ pub(super) struct Turns {
 }
 
 impl Turns {
-    /// Waits for a turn, and displaces its holder: if `patient`, only after `TURN`, so two waiters do not swap nonstop.
+    /// Takes the mutex, and displaces its holder. If `patient`, first waits for `TURN`, so that two waiting requests do
+    /// not displace each other continuously.
     pub(super) async fn take(&self, mut patient: bool) -> MutexGuard<'_, Held> {
         if let Ok(held) = self.held.try_lock() {
             return held;
@@ -98,7 +103,8 @@ impl Turns {
     }
 }
 
-/// An owner in a file, with a copy of its state after the last turn, which can be read without waiting.
+/// An owner in a file, with a copy of the owner's state from the last time that its mutex was released. The copy can be
+/// read without waiting.
 #[derive(Default)]
 struct Entry {
     turns: Arc<Turns>,
@@ -114,8 +120,8 @@ struct Entry {
 #[derive(Default)]
 struct File {
     entries: BTreeMap<LockOwner, Entry>,
-    /// Each unlock after a close(2) holds a receiver of this channel. New locks wait until no receiver is left,
-    /// because close(2) returns before its unlock, and a try right after it must not fail.
+    /// Each unlock after a close(2) holds a receiver of this channel. New locks wait until no receiver is left, because
+    /// close(2) returns before its unlock has finished, and a trylock right after the close must not fail.
     releases: watch::Sender<()>,
 }
 
@@ -124,7 +130,7 @@ struct File {
 pub(super) struct Owners(HashMap<u64, File>);
 
 impl Owners {
-    /// Counts a request until [`Self::leave`]. Returns the owner's turns and the file's releases.
+    /// Counts a request until [`Self::leave`]. Returns the owner's mutex and the file's `releases` channel.
     pub(super) fn enter(&mut self, inode: u64, who: LockOwner) -> (Arc<Turns>, watch::Sender<()>) {
         let file = self.0.entry(inode).or_default();
         let entry = file.entries.entry(who).or_default();
@@ -161,7 +167,7 @@ impl Owners {
         all(true).chain(all(false)).take(most).collect()
     }
 
-    /// Copies an owner's locks into its entry at the end of a turn.
+    /// Copies an owner's locks into its entry, when a request has finished using the owner's mutex.
     pub(super) fn note(&mut self, inode: u64, who: LockOwner, held: &Held) {
         if let Some(entry) = self.entry(inode, who) {
             entry.handle = (held.locks() > 0).then_some(held.handle);

@@ -24,13 +24,15 @@ use crate::filesystem::mount::callers::own_calls::NO_NAME;
 use crate::filesystem::mount::daemon::Daemon;
 use crate::filesystem::mount::threads::POLL_INTERVAL;
 
-/// How long the kernel may cache a name of a shared volume. A search waits that long if a sweep cannot drop the name.
+/// How long the kernel may cache a dentry of a shared volume. A search waits this long if a sweep cannot drop the
+/// dentry.
 pub(crate) const NAME_LIFETIME: Duration = Duration::from_secs(2);
 
 /// The kernel counts a lifetime in ticks of up to 10 ms, and rounds up at both ends.
 const ROUNDING: Duration = Duration::from_millis(30);
 
-/// A lookup this soon after a directory's change is not cached, since the next change is likely to remove that name.
+/// A lookup this soon after a change of the directory is not cached, because the next change is likely to remove the
+/// name.
 const BUSY: Duration = Duration::from_millis(10);
 
 const PAUSE_MAX: Duration = Duration::from_millis(50);
@@ -58,7 +60,7 @@ impl Daemon {
         locked(&self.inodes.names.machine)
     }
 
-    /// Steps the machine, if other nodes can change names. The caller has no inode's state locked.
+    /// Steps the state machine, if other nodes can change names. The caller must not have any inode's state locked.
     pub(crate) fn step_names(self: &Arc<Self>, input: Input<'_>) {
         if self.is_shared {
             let mut outputs = Vec::new();
@@ -67,7 +69,8 @@ impl Daemon {
         }
     }
 
-    /// Calls `waiter` once the machine lets a request on `directory` go on, or fails it. `waiter` must not block.
+    /// Calls `waiter` once the state machine lets a request on `directory` proceed, or fails the request. `waiter` must
+    /// not block.
     pub(crate) fn await_names(
         self: &Arc<Self>,
         (directory, need): (u64, Need),
@@ -105,7 +108,7 @@ impl Daemon {
         let call = self.call(Caller::default(), number);
         let read = call.and_then(|call| call.for_task(owner).read_dinode());
         if self.check_serving().is_err() {
-            // Drop no name: it may be valid again after a rejoin, and dropping it would detach a mount on it.
+            // Drop no dentry. It may be valid again after a rejoin, and dropping it would detach a mount on it.
             self.step_names(Input::Checked(number, Vec::new()));
             return self.step_names(Input::Revoked(number));
         }
@@ -119,7 +122,7 @@ impl Daemon {
         self.step_names(Input::Checked(number, stale.collect()));
     }
 
-    /// Carries out [`Output::Sweep`] on another thread, and tells the machine if that thread blocks on a lock.
+    /// Executes [`Output::Sweep`] on another thread, and tells the state machine if that thread blocks on a lock.
     fn sweep(self: &Arc<Self>, number: u64, names: Vec<Name>) {
         let (sender, events) = channel();
         self.spawn(&self.pools.helpers, move |daemon, _| {
@@ -146,8 +149,8 @@ impl Daemon {
         self.step_names(Input::Swept(number));
     }
 
-    /// Asks `/proc` which callers have *applied* their last answer (woken up and updated the dentry). A caller's next
-    /// request would prove that too, but it may never send one.
+    /// Checks in `/proc` which callers have *applied* their last reply, which means that they have woken up and updated
+    /// the dentry. A caller's next request would prove that too, but the caller may never send another request.
     pub(crate) fn confirm_applied(self: &Arc<Self>) {
         let unapplied = self.names().unapplied();
         for asker in unapplied.into_iter().filter(|it| has_applied(it.thread)) {
@@ -157,7 +160,8 @@ impl Daemon {
 }
 
 impl Call {
-    /// Records a found name, and returns its cache lifetime. The caller holds the directory's glock, and answers next.
+    /// Records a name that a lookup has found, and returns the dentry's timeout. The caller holds the directory's
+    /// glock, and replies next.
     pub(super) fn note_found(&self, name: &[u8], inum: Inum, is_in_doubt: bool) -> Duration {
         let (daemon, state) = (&self.daemon, self.inode.state());
         let is_busy = state.changed_at.is_some_and(|at| at.elapsed() < BUSY);

@@ -1,7 +1,8 @@
-//! Serves the FUSE requests that look up, create, link, remove, rename and list names, and FORGET. On a shared volume,
-//! `directories.rs` decides how long the kernel may cache a name. If another node has moved an inode, a lookup may get
-//! an *alias inode*: the inode's attributes under a single-use number, which the kernel takes for another inode
-//! (`moved.rs` says why). A *pin* keeps all nodes from freeing an inode.
+//! Serves FORGET, and the FUSE requests that look up, create, link, remove, rename and list names.
+//!
+//! On a shared volume, `directories.rs` decides how long the kernel may cache a dentry. If another node has moved an
+//! inode, a lookup may get an *alias inode*, which has the inode's attributes under a single-use number, so that the
+//! kernel treats it as a different inode. `moved.rs` explains why. A *pin* prevents all nodes from freeing an inode.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -23,14 +24,15 @@ use crate::filesystem::mount::callers::caller::Caller;
 use crate::filesystem::mount::daemon::Daemon;
 use crate::filesystem::mount::reply::{ESTALE, Errno};
 
-/// The timeout of cached names and attributes. The daemon invalidates them explicitly, so it only has to be long.
+/// The timeout of cached dentries and attributes. The daemon invalidates them explicitly, so it only has to be long.
 pub(crate) const CACHED: Duration = Duration::from_secs(24 * 60 * 60);
 
 pub(crate) struct Entry {
     /// `None` if the directory has no such name.
     pub(crate) dinode: Option<Dinode>,
     pub(crate) name_lifetime: Duration,
-    /// False on a shared volume: an invalidation that overtook this answer would find no inode, and would be lost.
+    /// False on a shared volume, because an invalidation that overtook this reply would find no inode, and would be
+    /// lost.
     pub(crate) may_cache_attributes: bool,
     /// Whether the inode is the root, which FUSE knows by a fixed number instead of its block address.
     pub(crate) is_root: bool,
@@ -38,8 +40,9 @@ pub(crate) struct Entry {
     pub(crate) pin: Option<Arc<CachedInode>>,
 }
 
-/// A lookup releases the directory while it waits for an inode's glock, so that a busy file blocks no other name. If it
-/// has lost the directory in this many such waits, it keeps it, because it might never get both otherwise.
+/// A lookup releases the directory's glock while it waits for an inode's glock, so that a busy file blocks no other
+/// name. After the lookup has lost the directory's glock in this many waits, it keeps that glock while it waits.
+/// Otherwise it might never get both glocks.
 const WAITS_APART_MAX: u32 = 3;
 
 /// A lookup's hold on the inode that it has found, with a pin if other nodes are changing the directory.
@@ -116,7 +119,8 @@ impl Call {
         }
     }
 
-    /// Reads this directory. Its glock comes first in the lock order, so if that needs a wait, `child` is released.
+    /// Reads this directory. The directory's glock comes first in the lock order, so `child` is released if taking the
+    /// glock requires a wait.
     fn read_after_child(&self, child: &mut Option<Child>) -> Result<(Holder, Dinode), Errno> {
         let try_parent = |_| self.daemon.try_attributes(self.owner, self.inode.number);
         if let Some(holder) = child.as_ref().and_then(try_parent) {
@@ -126,7 +130,7 @@ impl Call {
         self.read_dinode()
     }
 
-    /// Makes the answer that gives the kernel an inode. The caller holds its glock and the directory's.
+    /// Builds the reply that gives the kernel an inode. The caller holds the glocks of the inode and of the directory.
     fn entry_for(
         &self,
         name: &[u8],
@@ -203,7 +207,7 @@ impl Call {
         self.note_named(name)?;
         target.inode.state().is_nameless = false;
         if number != node {
-            // The kernel has locked only the alias inode, so the answer must not set the inode's size.
+            // The kernel has locked only the alias inode, so the reply must not set the inode's size.
             self.daemon.drop_attributes(number);
             return Ok(self.alias_inode(name, target.read_any()?.1));
         }
@@ -281,7 +285,7 @@ impl Call {
         Ok(())
     }
 
-    /// Lists up to `names_max` names from `cookie` on. An empty list is the end.
+    /// Lists up to `names_max` names, starting at `cookie`. An empty list marks the end of the directory.
     pub(crate) fn list(&self, mut cookie: u64, names_max: usize) -> Result<Vec<Listed>, Errno> {
         let filesystem = self.filesystem();
         let (holder, dinode) = self.read_dinode()?;
@@ -306,7 +310,7 @@ impl Call {
 }
 
 impl Daemon {
-    /// Makes an answer whose name the kernel may cache only if there are no other nodes.
+    /// Builds a reply whose dentry the kernel may cache only if there are no other nodes.
     pub(crate) fn entry(&self, dinode: Option<Dinode>) -> Entry {
         let is_root = dinode.as_ref().map(|it| it.inum.address) == Some(self.filesystem.root());
         Entry {
@@ -348,7 +352,7 @@ impl Daemon {
         if !is_known {
             locked(&self.name_work.to_free).push(inum);
         }
-        // Waiting here keeps removals from outrunning the freeing.
+        // Waiting here prevents programs from removing files faster than the node frees them.
         self.free_forgotten();
     }
 
@@ -393,7 +397,7 @@ impl Daemon {
         }
     }
 
-    /// Forgets what the kernel still knew at the unmount, for which it sends no requests.
+    /// Forgets the inodes that the kernel still knew at the unmount. The kernel sends no FORGET for them.
     pub(crate) fn forget_all(self: &Arc<Self>) {
         self.inodes.end_lingering_now();
         for inode in self.inodes.all() {

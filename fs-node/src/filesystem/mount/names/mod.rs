@@ -14,7 +14,8 @@ use fs_core::gfs2::disk::Inum;
 
 use self::scans::Scans;
 
-/// The work that belongs to one node. What the kernel caches outlasts a rejoin, and is with the inodes.
+/// The directory work that belongs to one node. The record of what the kernel caches must survive a rejoin, so it is
+/// stored with the inodes instead.
 pub(crate) struct NameWork {
     scans: Scans,
     /// Unlinked inodes that the kernel has forgotten, for the pool `freeing` to free.

@@ -80,7 +80,7 @@ pub(super) enum Lookup {
 pub(super) enum Obstacle {
     /// The inode is in doubt in this directory.
     Doubt(u64),
-    /// The doubt lasts, and the lookup may or may not belong to a rename.
+    /// The inode is still in doubt, and the lookup may or may not belong to a rename.
     UnknownCall,
     /// The kernel may have the directory under another parent.
     OldParent,
@@ -89,7 +89,7 @@ pub(super) enum Obstacle {
 /// A request that fails because it is about an alias inode.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Refused {
-    /// The kernel's audit ignores a failed GETXATTR, and the call goes on with its locks.
+    /// The kernel's audit subsystem ignores a failed GETXATTR, and the system call continues with its locks held.
     Attribute,
     OpenDirectory,
     Other,
@@ -100,7 +100,8 @@ pub(crate) enum Refused {
 pub(super) struct Waited {
     swept: Vec<u64>,
     probe: Probe,
-    /// Whether the lookup provably belongs to no rename. `None` unless a doubt has outlasted its sweep.
+    /// Whether the lookup provably does not belong to a rename. `None` unless the inode is still in doubt after its
+    /// sweep.
     pub(super) is_outside_rename: Option<bool>,
 }
 
@@ -149,7 +150,8 @@ impl Daemon {
         });
     }
 
-    /// Finds out whether a change has a directory locked in the kernel. `Untried` means that the daemon cannot open it.
+    /// Tests whether a modifying call holds the kernel's lock on a directory. `Untried` means that the daemon cannot
+    /// open the directory.
     fn probe(self: &Arc<Self>, address: u64) -> Probe {
         let Some(formal) = self.inodes.get(address).map(|it| it.state().formal) else {
             return Probe::Untried;
@@ -185,7 +187,8 @@ impl Call {
         }
     }
 
-    /// Chooses the answer to a lookup that found `dinode`. The caller holds its cluster lock and the directory's.
+    /// Chooses the reply to a lookup that found `dinode`. The caller holds the cluster locks of the inode and of the
+    /// directory.
     pub(super) fn way_to(&self, name: &[u8], dinode: &Dinode, waited: &Waited) -> Lookup {
         let (daemon, number) = (&self.daemon, dinode.inum.address);
         let known = daemon.inodes.get(number).filter(|_| daemon.is_shared);
@@ -269,7 +272,7 @@ impl Call {
         let parent = self.inode.state().parent_of(alias_inode).ok_or(ESTALE)?;
         let dinode = match self.read_dinode() {
             Ok((_, dinode)) => self.daemon.with_times(dinode),
-            // Another node has removed the directory. A rename goes on, and finds out what the name is now.
+            // Another node has removed the directory. A rename continues, and finds out what the name refers to now.
             Err(ENOENT) => self.attributes_after_removal().ok_or(ESTALE)?,
             Err(_) => return Err(ESTALE),
         };

@@ -20,14 +20,14 @@ const CREDIT_PER_NAME: usize = 4;
 /// The credit that a thread needs before a prefetch begins, and the maximum credit.
 const AHEAD_MIN: usize = 16;
 const AHEAD_MAX: usize = 256;
-/// After this many removals in a row, a thread is taken to remove the rest too.
+/// After this many removals in a row, the daemon assumes that the thread will also remove the remaining files.
 const REMOVALS_MIN: u32 = 4;
 /// The maximum number of tracked threads. One more makes the daemon forget all scans.
 const SCANS_MAX: usize = 256;
 
 pub(super) struct Scans {
     threads: Mutex<HashMap<u32, Scan>>,
-    /// The task in whose name the glocks are requested.
+    /// The task that requests the glocks.
     task: Owner,
 }
 
@@ -35,10 +35,11 @@ pub(super) struct Scans {
 struct Scan {
     /// How many files, and how many directories, may be fetched.
     credits: [usize; 2],
-    /// The last inode that the thread has used. `missed` is the last one that has caused a prefetch.
+    /// The last inode that the thread has used. `missed` is the last inode that has caused a prefetch.
     last: u64,
     missed: u64,
-    /// Whether the last file that the thread used still exists. If it goes on to another, `removals` restarts at 0.
+    /// Whether the last file that the thread used still exists. If so, `removals` restarts at 0 when the thread moves
+    /// on to another file.
     is_last_kept: bool,
     removals: u32,
 }
@@ -98,8 +99,8 @@ impl Call {
         })
     }
 
-    /// Prefetches the inode under `name`, and the next ones of its sort: directories, or all others. The caller holds
-    /// no glock. Errors are left to the requests that need those inodes.
+    /// Prefetches the inode under `name`, and the following inodes of the same kind (directories or non-directories).
+    /// The caller holds no glock. Errors are ignored here, and are left to the requests that need those inodes.
     pub(super) fn prefetch_from(&self, name: &[u8], found: Found) {
         let (filesystem, is_directory) = (self.filesystem(), found.kind == FileType::Directory);
         let (state, credit) = self.with_scan(|scan| {

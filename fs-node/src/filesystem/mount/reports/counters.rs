@@ -15,7 +15,7 @@ pub struct MountCounters {
     /// Requests of the kernel, by their FUSE names.
     pub requests: Vec<(&'static str, u64)>,
     /// What the daemon made the kernel drop: `pages`, `repair` (pages outdated by a write), `attributes`, `size` or
-    /// `names`.
+    /// `names` (dentries).
     pub invalidations: Vec<(&'static str, u64)>,
     /// Waits and their total time: for the `glock` of a file's pages, and for the kernel's `invalidation` of them.
     pub waits: Vec<(&'static str, u64, Duration)>,

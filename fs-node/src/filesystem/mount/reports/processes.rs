@@ -1,5 +1,6 @@
-//! Tells the lock servers which processes have the mount's file locks, and which children those wait for, so that the
-//! lock graph shows their deadlocks. All of it is a hint from `/proc`, which is read only when a server asks.
+//! Tells the lock servers which processes hold the mount's file locks, and which child processes they wait for, so that
+//! the lock graph can show deadlocks among them. This information is only a hint. It comes from `/proc`, which is read
+//! only when a server asks.
 
 use std::collections::{HashMap, HashSet};
 use std::fs;
@@ -50,14 +51,14 @@ pub(crate) fn describe(
 /// What one description has read from `/proc`, so that it reads nothing twice.
 #[derive(Default)]
 struct Search {
-    /// The first processes that wait for a lock.
+    /// Up to `RELATIVES_MAX` of the processes that wait for a lock.
     waiters: Vec<u32>,
     /// Each process that has asked for a lock, with that lock's inode.
     asked: HashSet<(u32, u64)>,
     processes: HashMap<u32, Known>,
     open_files: HashMap<u32, Vec<u64>>,
     ancestors: HashSet<u32>,
-    /// The heirs that are known only to have the file open.
+    /// The processes that `heir` has chosen only because they have the file open.
     guessed: HashSet<u32>,
 }
 
@@ -90,8 +91,9 @@ impl Search {
             .contains(&inode)
     }
 
-    /// Finds the process in which a lock outlives the one that took it, as after a shell's `flock 9`. That is the file's
-    /// opener, or else perhaps a process that has the file open and waits for another one.
+    /// Finds the process that keeps a lock after the process that took the lock has exited, as after a shell's `flock
+    /// 9`. This *heir* is the file's opener. Failing that, it may be a process that has the file open and waits for
+    /// another process.
     fn heir(&mut self, inode: u64, opener: Option<u32>) -> Option<u32> {
         if let Some(opener) = opener.and_then(process_of)
             && self.has_open(opener, inode)
@@ -160,7 +162,7 @@ fn is_dlm(status: &Status) -> bool {
     )
 }
 
-/// Lists the numbers in a directory of a process.
+/// Lists the numeric entries of one of a process's directories in `/proc`.
 fn numbers(process: u32, directory: &str) -> Vec<u32> {
     let entries = fs::read_dir(format!("/proc/{process}/{directory}"))
         .into_iter()
@@ -213,9 +215,9 @@ fn state(process: u32) -> Option<Process> {
         && threads
             .iter()
             .any(|&it| sleeps_in(it, &["do_wait", "kernel_wait"]));
-    // A child that runs beside its parent shares the open files, and so can unlock them.
+    // A child that runs concurrently with its parent shares the open files, and so can unlock them.
     let is_single = threads.len() == 1 && children.len() == usize::from(awaits);
-    // A shell waits for its youngest child, and the end of a pipeline for the beginning.
+    // A shell waits for its youngest child, and the last process of a pipeline waits for the earlier processes.
     let works = |&id: &u32| {
         process_of(id).is_some() && !(sleeps_in(id, &["pipe_read"]) && children_of(id).is_empty())
     };

@@ -1,5 +1,6 @@
-//! Explains a mount's slow calls: lists the unanswered FUSE requests with what each waits for, and passes each answered
-//! one to the *followers* of the log. Neither needs a glock, the disk or the kernel, so both work on a mount that hangs.
+//! Explains a mount's slow calls in two ways. A listing shows the pending FUSE requests, and what each waits for. A log
+//! passes each completed request to its subscribers, which are called *followers*. Neither needs a glock, the disk or
+//! the kernel, so both work on a mount that hangs.
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::mpsc::{Receiver, SyncSender, TrySendError, sync_channel};
@@ -32,7 +33,7 @@ pub(crate) struct Subject {
     pub(crate) name: Option<Box<[u8]>>,
 }
 
-/// A request, in its user's terms.
+/// A request, as it is shown to the user.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct Asked {
@@ -51,7 +52,7 @@ pub struct Answered {
     /// 0 for a success.
     pub errno: i32,
     pub took_us: u64,
-    /// How many requests the follower has missed since the last that it got.
+    /// How many requests the follower has missed since the last request that it received.
     pub missed: u64,
 }
 
@@ -80,13 +81,14 @@ pub enum Wait {
     Kernel {
         to: String,
     },
-    /// The daemon has seen no other wait, and the disk has a request of this age, perhaps for another file.
+    /// The daemon has seen no other wait, and the disk has a pending request of this age, possibly for another file.
     Disk {
         age_us: u64,
     },
 }
 
-/// The daemon's own wait for the kernel. Another node may be waiting behind it, without any request here.
+/// A call in which the daemon itself waits for the kernel. The call may block another node, even if this node has no
+/// pending request.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct KernelCall {
@@ -104,7 +106,7 @@ pub struct Listing {
     pub kernel_calls: Vec<KernelCall>,
 }
 
-/// Gets each answered request, until it is dropped.
+/// Receives each completed request, until it is dropped.
 #[derive(Debug)]
 pub struct Follower {
     answers: Receiver<Answered>,
@@ -122,12 +124,12 @@ impl Follower {
     }
 }
 
-/// The state of both, which outlasts a rejoin.
+/// The state of the listing and of the log. It survives a rejoin.
 #[derive(Default)]
 pub(crate) struct RequestLog {
     followers: Mutex<Vec<(SyncSender<Answered>, Arc<AtomicU64>)>>,
     has_followers: AtomicBool,
-    /// The beginning, inode and purpose of each wait for the kernel.
+    /// The start time, inode and purpose of each wait for the kernel.
     kernel_calls: Mutex<Vec<(Instant, u64, &'static str)>>,
 }
 
@@ -144,7 +146,7 @@ impl RequestLog {
         self.has_followers.load(Ordering::Relaxed) || tracing::enabled!(Level::TRACE)
     }
 
-    /// Logs an answer, without waiting for any follower.
+    /// Logs a reply, without waiting for any follower.
     pub(crate) fn add(&self, asked: Asked, error: Option<Errno>, took: Duration) {
         let (errno, took_us) = (error.map_or(0, |it| it.0), took.as_micros() as u64);
         tracing::trace!(
@@ -274,7 +276,8 @@ impl Daemon {
         }
     }
 
-    /// Returns what can hold up any request. Threads share their commits, so a wait for the disk has no single owner.
+    /// Returns a node-wide wait, which can delay any request. Threads share their commits, so a wait for the disk
+    /// belongs to no single request.
     fn wait_of_node(&self) -> Option<Wait> {
         let volume = &self.filesystem.volume;
         if volume.barriers().removals.is_closed() {

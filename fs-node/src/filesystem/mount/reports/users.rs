@@ -30,7 +30,8 @@ pub(crate) type Link = (u64, Box<[u8]>);
 pub(crate) struct Users {
     /// For each of the daemon's tasks, the thread whose FUSE request it is serving (from `begin` to `end`).
     tasks: Mutex<HashMap<Owner, Served>>,
-    /// The files that last went to another node or got a file lock. Most descriptions find no task at a busy file.
+    /// The files that were most recently handed to another node or given a file lock. They are kept because a
+    /// description usually finds no task using even a busy file.
     recent: Mutex<VecDeque<u64>>,
 }
 
@@ -46,7 +47,7 @@ struct Served {
 #[derive(Clone, Copy)]
 pub(crate) enum Purpose {
     Request(u64),
-    /// The requests that wait in this inode's machine.
+    /// The requests that wait in this inode's state machine.
     File(u64),
     /// A program's write to this inode. Unlike a write-back, it may fail once its thread is killed.
     Write(u64),

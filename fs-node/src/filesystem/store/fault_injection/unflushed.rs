@@ -1,10 +1,10 @@
 //! An undo log of the writes since the device's last flush. A test kills all nodes and undoes some of the writes, to
-//! simulate a power cut on a disk with a volatile cache.
+//! simulate a power failure on a disk with a volatile cache.
 //!
 //! The nodes of a volume share a directory. Its file `flushes` grows by a byte with each flush, because a flush by any
 //! node empties the disk's whole cache. Each node has a file `writes.*` with an entry for each write: four
-//! little-endian numbers of 64 bits, and then the old bytes. The numbers are the length of `flushes`, the time in
-//! nanoseconds, the offset on the device, and the count of the bytes.
+//! little-endian 64-bit numbers, followed by the old bytes. The numbers are the length of `flushes`, the time in
+//! nanoseconds, the offset on the device, and the number of bytes.
 
 use std::fs::File;
 use std::io::{self, Write};

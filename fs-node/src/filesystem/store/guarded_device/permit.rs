@@ -92,8 +92,9 @@ impl IoPermit {
         }
     }
 
-    /// Takes the transfer's result, and returns whether that counts. If not, the caller repeats the transfer with an
-    /// ordinary call, which waits for the lease, retries, or fails. It still holds the glock for this call.
+    /// Takes the transfer's result, and returns whether the result is valid. If not, the caller repeats the transfer
+    /// with an ordinary call, which waits for the lease, retries, or fails. The caller still holds the glock during
+    /// this call.
     pub(crate) fn end(mut self, result: &io::Result<usize>) -> bool {
         let device = &self.device;
         if let (Some(write), Err(error)) = (&mut self.write, result)

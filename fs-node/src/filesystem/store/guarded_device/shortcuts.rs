@@ -1,8 +1,10 @@
-//! Uses a device's *shortcuts*, zeroing and discarding, only after they have worked in a trial. Some storage announces
-//! one and then fails it, and some reports success without zeroing anything.
+//! Tests a device's zeroing and discard commands (its *shortcuts*) before using them. Some storage advertises such a
+//! command and then fails it, and some reports success without zeroing anything.
 //!
-//! The trial has a sector of its own. A command that fails there may arrive late without harm, so the node can go on.
-//! This file and the device's import each other, because a trial passes the same checks as any write.
+//! The test, called a *trial*, uses a dedicated sector. If a trial's command fails but reaches the disk later, it does
+//! no harm, so the node can continue.
+//!
+//! This file and `guarded_device.rs` import each other, because a trial passes the same checks as any write.
 
 use std::io;
 use std::sync::Mutex;
@@ -17,7 +19,7 @@ use crate::filesystem::store::{AlignedBuf, RawBuf, Store, read_block};
 /// Neither gfs2 nor any of our records uses this sector.
 const TRIAL_OFFSET: u64 = SEAL_OFFSET + 2 * SECTOR_BYTES as u64;
 
-/// Another node's trial can spoil one of ours.
+/// A trial is repeated, because another node's concurrent trial can make it fail.
 const TRIALS_MAX: usize = 3;
 
 #[derive(Clone, Copy, Debug)]

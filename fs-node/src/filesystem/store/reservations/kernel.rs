@@ -51,7 +51,7 @@ struct ScsiRequest {
 #[derive(Default)]
 pub(super) struct ScsiResult {
     pub(super) status: u8,
-    /// Not 0 if the adapter or the transport has lost the command or its answer.
+    /// Nonzero if the adapter or the transport has lost the command or its response.
     pub(super) host_status: u16,
     pub(super) sense: [u8; 32],
     /// How many bytes at the end of the buffer were not transferred.

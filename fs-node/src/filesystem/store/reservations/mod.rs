@@ -19,7 +19,7 @@ use self::setting::Setting;
 pub use self::setting::{is_set, repair, repair_in_passing, set};
 use super::Store;
 
-/// Returns the disk of a volume that is set to use reservations, and checks that it answers.
+/// Returns the disk of a volume that is set to use reservations, and checks that the disk responds.
 pub(crate) fn disk_of(path: &Path, device: &dyn Store) -> io::Result<Option<SharedDisk>> {
     let find = || {
         let disk = SharedDisk::find(path)?;

@@ -16,7 +16,7 @@ const ACQUIRE: u8 = 0x11;
 const RELEASE: u8 = 0x15;
 /// The reservation type that nodes use: "Write Exclusive - All Registrants".
 const ALL_REGISTRANTS: u8 = 5;
-/// Asks that keys outlast a power cut.
+/// Requests that keys persist through a power loss.
 const PERSIST: u32 = 3 << 30;
 
 /// The parts of a status: its code with its type, the type alone, and "do not retry".
@@ -97,8 +97,8 @@ fn decode(data: &[u8], (entry_bytes, key_at, host_at): Form) -> io::Result<State
     if entries.len() < count {
         return Err(io::Error::other("the device has more than 2,047 keys"));
     }
-    // A report may list a host's one registration for each of its controllers. `Mending` would take the copies for
-    // older registrations, and miss a fence. Controllers with the ID 0 do not share a host.
+    // A report may list a host's single registration once for each of its controllers. `Mending` would mistake the
+    // duplicates for older registrations, and fail to notice a fence. Controllers with the ID 0 do not share a host.
     let mut hosts = HashSet::new();
     let keys = entries
         .filter(|entry| {
@@ -204,7 +204,7 @@ mod tests {
                 .push((opcode, words, data.to_vec()));
             let next = self.answers.borrow_mut().pop_front();
             let (status, answer) = next.expect("the script has another answer");
-            // A disk cuts its answer off at the requested length.
+            // A disk truncates its response to the requested length.
             let bytes = answer.len().min(data.len());
             data[..bytes].copy_from_slice(&answer[..bytes]);
             Ok(status)

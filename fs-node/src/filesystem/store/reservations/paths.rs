@@ -1,5 +1,5 @@
-//! Finds this machine's paths to a shared disk, and sends persistent reservation commands over them. Commands go to
-//! each path directly, because a multipath map fails a call if one path is down.
+//! Finds this host's paths to a shared disk, and sends persistent reservation commands over them. Commands go to each
+//! path directly, because a multipath map fails a call if one path is down.
 
 use std::fs::{self, File};
 use std::io;
@@ -78,7 +78,7 @@ impl SharedDisk {
         let (mut paths, mut error, mut may_return) = (Vec::new(), None, false);
         for entry in fs::read_dir(self.sysfs.join("slaves"))? {
             let entry = entry?;
-            // A call on a path that is reconnecting would wait for that.
+            // A command on a path that is reconnecting would block until the path has reconnected.
             let state = text(&entry.path(), "device/state");
             let is_down = state.is_some_and(|state| state != "running" && state != "live");
             if is_down || !entry.path().exists() {
@@ -112,10 +112,10 @@ impl Paths {
         self.has_failed_to_preempt.load(Ordering::Relaxed)
     }
 
-    /// Returns whether the keys that are registered now would outlast a power cut.
+    /// Returns whether the currently registered keys would persist through a power loss.
     ///
     /// # Errors
-    /// If no path answers.
+    /// If no path responds.
     pub fn keeps_keys(&self) -> io::Result<bool> {
         let ask = |path: &OpenPath| match path.namespace {
             Some(namespace) => nvme::keeps_keys(&path.file, namespace),
@@ -141,7 +141,7 @@ impl OpenPath {
             error if is_temporary(&error) => error,
             error => failed(error.to_string()),
         })?;
-        // In a container, the name may be another disk's.
+        // In a container, the device name may refer to another disk.
         if sysfs_of(file.metadata()?.rdev()).canonicalize().ok() != Some(sysfs.canonicalize()?) {
             return Err(failed("the name refers to a different device".into()));
         }

@@ -43,7 +43,7 @@ const ASK_AGAIN_AFTER: Duration = Duration::from_millis(100);
 /// How many times a refused write is retried. Each time, another path may have appeared.
 const REPEATS_MAX: usize = 8;
 
-/// A node's right to write to its disk.
+/// A node's registration with its disk, which allows the node to write.
 pub(crate) struct Registration {
     disk: SharedDisk,
     ownership: u64,
@@ -53,7 +53,7 @@ pub(crate) struct Registration {
     /// Each write holds this lock shared. `mend`, which registers the key on a new path to the disk, holds it
     /// exclusively.
     writing: RwLock<Repairs>,
-    /// Each submitted write has a clone, and `mend` waits until none has.
+    /// Each asynchronous write holds a clone, and `mend` waits until all clones have been dropped.
     submitted: KeyGuard,
     /// Schedules the periodic checks that the reservation still exists. It is set once the reservation protects the
     /// node, and `Watch` counts time from that `Instant`.
@@ -64,21 +64,22 @@ pub(crate) struct Registration {
 
 #[derive(Default)]
 struct Repairs {
-    /// No write begins while there is one.
+    /// The repair in progress. No write begins while a repair is unfinished.
     unfinished: Option<Repair>,
     finished: u64,
 }
 
-/// The steps of a `mend`. All but the first are only for a disk that has refused a path with the key.
+/// The steps of a repair (`mend`). All steps but the first are needed only if the disk has refused a path that has the
+/// key.
 enum Repair {
     Adding(Mending),
-    /// With the keys from before.
+    /// Registering the key again. The state holds the keys from before this step.
     RegisteringAnew(State),
-    /// Until a keepalive from after this boot time has renewed the lease.
+    /// Waiting until the lease has been renewed by a keepalive from after this `CLOCK_BOOTTIME` value.
     AwaitingRenewal(Duration),
 }
 
-/// Keeps a node from registering its key on a new path, while a write is under way for which no thread waits.
+/// Prevents the node from registering its key on a new path while an asynchronous write is in flight.
 #[derive(Clone, Default)]
 pub(crate) struct KeyGuard(Arc<()>);
 
@@ -169,7 +170,7 @@ impl Registration {
         let attempt = async || {
             let paths = self.disk.paths()?;
             let result = call(&paths).map_err(to_error);
-            // The next attempt may find the key gone, and cannot see whether its writes have ended.
+            // The next attempt may find that the key is gone, but cannot tell whether the key's writes have ended.
             if result.as_ref().is_err_and(is_temporary) && paths.has_failed_to_preempt() {
                 sleep(COMMAND_MAX).await;
             }
@@ -298,7 +299,8 @@ impl Registration {
         self.lost().map_or_else(refused, io::Error::other)
     }
 
-    /// Allows a write that the caller repeats with [`Self::write`] if it fails, unless that would have to wait.
+    /// Allows a write without blocking, or returns `None`. If the write fails, the caller retries it with
+    /// [`Self::write`].
     pub(crate) fn try_write(&self) -> Option<KeyGuard> {
         if let Some((origin, watch)) = self.watch.get() {
             let now_us = origin.elapsed().as_micros() as u64;
@@ -310,8 +312,9 @@ impl Registration {
         (repairs.unfinished.is_none() && self.lost().is_none()).then(|| self.submitted.clone())
     }
 
-    /// Registers the key on paths that lack it. Returns only temporary errors; any other error ends the right to write.
-    /// If a write was refused, `refused_after` counts the repairs that had finished before it.
+    /// Registers the key on paths that lack it. Returns only temporary errors. After any other error, the node may no
+    /// longer write. If a write was refused, `refused_after` is the number of repairs that had finished before that
+    /// write.
     fn mend(&self, refused_after: Option<u64>) -> io::Result<()> {
         let mut repairs = self.writing.write().unwrap_or_else(PoisonError::into_inner);
         while Arc::strong_count(&self.submitted.0) > 1 {
@@ -361,7 +364,7 @@ impl Registration {
         }
     }
 
-    /// Returns why the node has lost the right to write, if it has.
+    /// Returns why the node may no longer write, if that is the case.
     pub(crate) fn lost(&self) -> Option<&str> {
         self.lost.get().map(String::as_str)
     }

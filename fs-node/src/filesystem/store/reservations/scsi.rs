@@ -31,11 +31,12 @@ const ILLEGAL_REQUEST: u8 = 5;
 const UNIT_ATTENTION: u8 = 6;
 const ABORTED_COMMAND: u8 = 0xb;
 
-/// Additional sense codes. A port that has yet to take the disk over can answer with `UNIT_NOT_SUPPORTED`.
+/// Additional sense codes. A port that has yet to take over the disk can respond with `UNIT_NOT_SUPPORTED`.
 const UNIT_NOT_SUPPORTED: u8 = 0x25;
 const NO_MEDIUM: u8 = 0x3a;
 
-/// The host statuses that `scsi/scsi_status.h` calls permanent. All others blame the adapter or the transport.
+/// The host statuses that `scsi/scsi_status.h` calls permanent. All others indicate a problem in the adapter or the
+/// transport.
 const HOST_FAILURES: RangeInclusive<u16> = 0x10..=0x13;
 
 /// The size of the buffer for a report. It has room for 2,047 keys.
@@ -79,7 +80,8 @@ pub(super) fn send(disk: &impl Transport, call: Call) -> io::Result<bool> {
     };
     let mut data = [0; 24];
     data[..16].copy_from_slice([own.0, other.0].map(u64::to_be_bytes).as_flattened());
-    // APTPL keeps the reservation through a power cut. A disk that forgot it would let fenced machines write.
+    // APTPL preserves the reservation through a power loss. A disk that lost its reservation would let fenced hosts
+    // write.
     data[20] = matches!(call, Call::Register { .. }).into();
     let command = [
         RESERVE_OUT,
@@ -109,7 +111,7 @@ fn report(disk: &impl Transport, action: u8) -> io::Result<Vec<u8>> {
     let bytes = u32::from_be_bytes([data[4], data[5], data[6], data[7]]);
     let body = data[8..].get(..bytes as usize).map(Vec::from);
     let body = body.ok_or_else(|| io::Error::other("the device has more than 2,047 keys"))?;
-    // A key that is cut off would count as removed, and its node as fenced.
+    // A key that is missing from a truncated report would count as removed, and its node as fenced.
     if 8 + body.len() + result.residue > data.len() {
         return Err(temporary(
             "the device's reservation report is incomplete; check the paths to the device",
@@ -189,7 +191,7 @@ mod tests {
     /// A command block, the content of its buffer, and whether the disk is to fill that buffer.
     type Command = ([u8; 10], Vec<u8>, bool);
 
-    /// A disk that gives prepared answers, and records the commands.
+    /// A disk that returns prepared responses, and records the commands.
     struct ScriptedDisk {
         answers: RefCell<VecDeque<(ScsiResult, Vec<u8>)>>,
         commands: RefCell<Vec<Command>>,
@@ -216,7 +218,7 @@ mod tests {
                 .push((*command, data.to_vec(), reads));
             let next = self.answers.borrow_mut().pop_front();
             let (result, answer) = next.expect("the script has another answer");
-            // A disk cuts its answer off at the allocation length.
+            // A disk truncates its response to the allocation length.
             let bytes = answer.len().min(data.len());
             data[..bytes].copy_from_slice(&answer[..bytes]);
             let residue = data.len() - bytes;
@@ -239,7 +241,7 @@ mod tests {
         (result(status, 0, sense), Vec::new())
     }
 
-    /// Prepares a disk that answers READ KEYS and then READ RESERVATION.
+    /// Prepares a disk that responds to READ KEYS and then to READ RESERVATION.
     fn reporting(keys: Vec<u8>, reservation: Vec<u8>) -> ScriptedDisk {
         ScriptedDisk::new([keys, reservation].map(|data| (result(0, 0, &[]), data)))
     }
@@ -249,13 +251,13 @@ mod tests {
         [&[0, 0, 0, 9][..], &length[..], body].concat()
     }
 
-    /// Builds an answer to READ RESERVATION: the holder's key, five unused bytes, SCOPE and TYPE, and two more.
+    /// Builds a response to READ RESERVATION: the holder's key, five unused bytes, SCOPE and TYPE, and two more bytes.
     fn reserved(scope_and_type: u8) -> Vec<u8> {
         let descriptor = [OWN_BYTES, [0, 0, 0, 0, 0, scope_and_type, 0, 0]];
         with_header([0, 0, 0, 0x10], &descriptor.concat())
     }
 
-    /// Builds an answer without keys or without a reservation.
+    /// Builds a response without keys or without a reservation.
     fn empty() -> Vec<u8> {
         with_header([0; 4], &[])
     }

@@ -1,7 +1,11 @@
-//! Reads and writes the setting that makes a volume's nodes fence by SCSI or NVMe persistent reservations. The volume
-//! stores it as three [`Marks`]. The *setting* itself is a sector before the superblock. `fsck.gfs2` can erase that
-//! area, so there is a *copy* in the block of the system inode `inum`. The *seal* is another sector in that area: if it
-//! is missing, the setting may have been erased, and the copy counts.
+//! Reads and writes the setting that makes a volume's nodes fence by SCSI or NVMe persistent reservations.
+//!
+//! The setting is stored before the superblock, but `fsck.gfs2` can erase that area. So the volume has three [`Marks`]:
+//!
+//! - The *setting* itself is a sector before the superblock.
+//! - A *copy* is in the block of the system inode `inum`.
+//! - The *seal* is another sector before the superblock. If the seal is missing, the setting may have been erased, and
+//!   the copy applies.
 
 use std::io;
 use std::path::Path;
@@ -28,8 +32,8 @@ impl Setting {
     pub(super) fn read(path: &Path, device: &dyn Store) -> io::Result<Self> {
         let has =
             |offset, text: &[u8]| ownership::read(device, offset).map(|it| it.starts_with(text));
-        // Read the seal first. Another machine may be repairing the marks, and writes the seal after the setting. In
-        // the other order, we could see a seal without the setting, which means off.
+        // Read the seal first. Another host may be repairing the marks, and writes the seal after the setting. In the
+        // other order, we could see a seal without the setting, which means that reservations are off.
         let (seal, setting) = (has(SEAL_OFFSET, SEAL)?, has(SETTING_OFFSET, SETTING_ON)?);
         let volume = match Device::find(path, Access::Read) {
             Err(VolumeError::Io { source, .. }) => return Err(source),
@@ -79,7 +83,7 @@ impl Setting {
         if !self.marks.seal {
             put(SEAL_OFFSET, SEAL)?;
         }
-        // A larger write would include other inodes, which another machine may be changing.
+        // A larger write would include other inodes, which another host may be changing.
         if let Some((number, block)) = &self.home
             && self.marks.copy != on
             && block.len() >= device.alignment()
@@ -126,7 +130,7 @@ pub fn repair(path: &Path, device: &dyn Store) -> io::Result<()> {
 /// Works like [`repair`] for a program that otherwise only reads. It opens the volume for writing only if it has to.
 ///
 /// # Errors
-/// If this user or this machine may not write, or another program is writing.
+/// If this user or this host may not write, or another program is writing.
 pub fn repair_in_passing(path: &Path) -> io::Result<()> {
     if !Setting::of_path(path)?.needs_repair() {
         return Ok(());
@@ -147,7 +151,8 @@ fn find_home(volume: &Device) -> Result<Option<(u64, Block)>, gfs2::Error> {
     Ok(Some((number, block)))
 }
 
-/// Returns whether nodes have reserved the disk. Most devices and users cannot ask that, so an error means no.
+/// Returns whether nodes have reserved the disk. Most devices do not support this query and most users may not send it,
+/// so an error counts as false.
 fn is_reserved(path: &Path) -> bool {
     let paths = SharedDisk::find(path).and_then(|disk| disk.paths());
     paths.is_ok_and(|paths| reservations::state(&paths).is_ok_and(|state| state.is_ours()))

@@ -16,18 +16,19 @@ use crate::filesystem::glock_request;
 use crate::filesystem::vfs::groups::NEIGHBOURS;
 use crate::filesystem::volume::GROUPS_AT_ONCE;
 
-/// How many groups an operation tries in vain before it waits for one.
+/// How many trylocks of groups may fail before an operation waits for a group.
 const REFUSALS_MAX: usize = 24;
 
-/// After this many groups whose free blocks were of no use, an operation commits the frees and ignores the windows.
+/// After this many groups whose free blocks were unusable, an operation commits the pending frees, and ignores the
+/// *windows* (the blocks that are reserved for growing files).
 const SHORTAGES_MAX: u32 = 8;
 
-/// The passes of a search for space, from the cheapest on.
+/// The passes of a search for space, cheapest first.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Pass {
     /// Trylocks the groups that are likely to have room.
     Try,
-    /// Waits for them.
+    /// Waits for the groups that are likely to have room.
     Wait,
     /// Reads the headers of the groups that were full, without their glocks.
     Look,
@@ -54,7 +55,7 @@ impl Change<'_> {
         filesystem.lock_glock(self.owner, name, State::Ex, flags)
     }
 
-    /// Goes on after an attempt that has found no usable block in the held groups.
+    /// Continues after an attempt that has found no usable block in the held groups.
     pub(super) fn find_more_space(&mut self) -> Result<(), IoError> {
         self.full.extend(self.source.take());
         self.full.extend(self.held.keys());
@@ -73,7 +74,7 @@ impl Change<'_> {
         if !self.patient && self.search(Pass::Try)? {
             return Ok(());
         }
-        // Another file's window is better than a wait.
+        // Using the blocks that are reserved for another file is better than waiting.
         if self.windows.take().is_some() {
             self.full.clear();
             return self.find_space();
@@ -87,7 +88,7 @@ impl Change<'_> {
         self.last_resort()
     }
 
-    /// Runs one pass, and returns whether that has found the source of new blocks.
+    /// Runs one pass of the search, and returns whether it has found a group to allocate from.
     fn search(&mut self, pass: Pass) -> Result<bool, IoError> {
         let (groups, volume) = (&self.filesystem.groups, &self.filesystem.volume);
         let near = volume.index().group_of(self.goal);
@@ -141,9 +142,9 @@ impl Change<'_> {
         }
     }
 
-    /// Locks a group, or returns false if a try has failed. A try does not ask another node to release the goal's group,
-    /// unless that is this node's *home* group: two nodes that add files to one directory would keep taking it from each
-    /// other.
+    /// Locks a group, or returns false if a trylock has failed. A trylock does not ask another node to release the
+    /// goal's group, unless it is this node's *home* group. Otherwise, two nodes that add files to one directory would
+    /// keep taking the group from each other.
     fn hold_for(&mut self, pass: Pass, group: usize, near: Option<usize>) -> Result<bool, IoError> {
         if pass != Pass::Try {
             self.take(group)?;
@@ -155,8 +156,8 @@ impl Change<'_> {
         Ok(self.held.contains_key(&group))
     }
 
-    /// Asks for these groups in SH with one round trip, holds none, and returns for each whether it was granted. No other
-    /// node then has an unwritten change to it.
+    /// Requests these groups in SH with one round trip, keeps no holder, and returns for each group whether it was
+    /// granted. No other node has unwritten changes to a granted group.
     pub(super) fn fetch(&mut self, groups: &[usize], flags: HolderFlags) -> Vec<bool> {
         self.held.clear();
         self.source = None;
@@ -168,11 +169,11 @@ impl Change<'_> {
             .fetch(&Vec::from_iter(groups.iter().map(request)), Duration::MAX)
     }
 
-    /// Works like [`Self::fetch`], and waits for all.
+    /// Works like [`Self::fetch`], but waits for all groups.
     pub(super) fn fetch_all(&mut self, groups: &[usize]) -> Result<(), IoError> {
         for (&group, is_granted) in groups.iter().zip(self.fetch(groups, HolderFlags::empty())) {
             if !is_granted {
-                // Only a single request tells its error.
+                // `fetch` does not report errors, so repeat the request on its own.
                 self.lock(group, HolderFlags::empty())?;
             }
         }
@@ -182,7 +183,7 @@ impl Change<'_> {
     /// Counts the free blocks of groups without any lock message, and updates the hints.
     pub(super) fn survey(&self, groups: &[usize]) -> Vec<Option<u32>> {
         let (filesystem, index) = (self.filesystem, self.filesystem.volume.index());
-        // A holder of a group in EX would be in the way of this node's allocations.
+        // Holding a group that is cached in EX would block this node's allocations.
         let hold = |&group: &usize| {
             let name =
                 Some(index.glock(group)).filter(|&it| filesystem.glocks.cached(it) == State::Sh)?;
@@ -222,14 +223,14 @@ impl Change<'_> {
     }
 
     /// Prepares another search after all groups were found full. Looks for newly added groups, or else flushes the
-    /// journal, because freed blocks can be reused only once committed. Fails with `NoSpace` if this is at least the
-    /// second search, and no blocks are uncommitted or about to be freed.
+    /// journal, because freed blocks can be reused only after they are committed. Fails with `NoSpace` if this is at
+    /// least the second search, and no blocks are uncommitted or about to be freed.
     pub(super) fn last_resort(&mut self) -> Result<(), IoError> {
         if self.finds_new_groups()? {
             return Ok(());
         }
         let volume = &self.filesystem.volume;
-        // Another thread's flush may have ended during the first search, so there is always a second.
+        // Another thread's flush may have finished during the first search, so there is always a second search.
         let was_last = std::mem::replace(&mut self.is_last_search, true);
         if was_last && !volume.log().has_pending() && !self.await_freeing()? {
             // A group that is unusable because of damage may have had room.

@@ -1,5 +1,6 @@
-//! Finds out whether the volume has room for a preallocation, or gets it from removed files or from a growth. `statfs`
-//! cannot tell, because it lacks other nodes' latest changes. The count reserves nothing.
+//! Checks whether the volume has room for a preallocation, by counting the free blocks of its resource groups. `statfs`
+//! is not accurate enough, because it lacks other nodes' latest changes. If there is too little room, the check waits
+//! for removed files to be freed, or looks for newly added groups. The count reserves nothing.
 
 use std::mem::take;
 
@@ -12,17 +13,19 @@ use crate::filesystem::vfs::orphans::SpaceWait;
 use crate::filesystem::vfs::{Filesystem, for_one_step};
 use crate::filesystem::volume::GROUPS_AT_ONCE;
 
-/// How many counts in a row may find no more than before. Other programs may go on removing files for ever.
+/// How many consecutive counts may find no more free blocks than an earlier count. A limit is needed, because other
+/// programs may keep removing files forever.
 const MISSES_MAX: u32 = 64;
 
-/// A count of free blocks, between its steps.
+/// The state of a count of free blocks, which is kept between its steps.
 pub(crate) struct Room {
     goal: u64,
     wanted: u64,
     found: u64,
     /// The resource groups that this count has not looked at.
     unseen: Box<dyn Iterator<Item = usize> + Send>,
-    /// Those that another task or node had, and those that seemed full. The count waits for them as a last resort.
+    /// The groups that another task or node held, and the groups that seemed full. The count waits for them as a last
+    /// resort.
     refused: Vec<usize>,
     full: Vec<usize>,
     next_batch: usize,
@@ -48,7 +51,7 @@ impl Filesystem {
         }
     }
 
-    /// Takes the next step of a count, which fails with `NoSpace` or is done once it has found enough.
+    /// Runs the next step of a count. The count is done once it has found enough blocks, or fails with `NoSpace`.
     pub(in crate::filesystem::vfs) fn check_room(
         &self,
         owner: Owner,
@@ -69,14 +72,14 @@ impl Filesystem {
 }
 
 impl Room {
-    /// Adds the free blocks of some groups. Returns false if none was left.
+    /// Adds the free blocks of the next batch of groups. Returns false if no group was left.
     fn count_batch(&mut self, change: &mut Change<'_>) -> Result<bool, IoError> {
         let (groups, index) = (&change.filesystem.groups, change.filesystem.volume.index());
         let each = index.end() / index.groups().len().max(1) as u64;
         let needed =
             ((self.wanted - self.found).div_ceil(each.max(1)) as usize).min(GROUPS_AT_ONCE);
         let mut batch = Vec::new();
-        // The batches grow for as long as they are not enough.
+        // The batches get larger until enough blocks are found.
         let count = needed.max(self.next_batch).min(GROUPS_AT_ONCE);
         self.next_batch = 2 * count;
         while batch.len() < count
@@ -127,7 +130,7 @@ impl Room {
             .sum::<u64>();
     }
 
-    /// Waits for more space after a count that has found too little, and begins the next.
+    /// Waits for more space after a count that has found too few blocks, and begins the next count.
     fn await_more(&mut self, change: &mut Change<'_>) -> Result<(), IoError> {
         let found = take(&mut self.found);
         self.misses += 1;

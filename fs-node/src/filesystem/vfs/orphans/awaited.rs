@@ -17,7 +17,8 @@ use crate::filesystem::{glock_request, locked};
 /// How long an allocation waits after the last unlink or freed block. An inode that takes longer is probably open.
 const PATIENCE: Duration = Duration::from_secs(3);
 
-/// How long an allocation waits for other nodes while no space comes. They may never stop unlinking, or be dead.
+/// How long an allocation waits for other nodes while no space becomes free. Those nodes may never stop unlinking, or
+/// may be dead.
 const ASKING_MAX: Duration = Duration::from_secs(10);
 /// The longest sleep between two searches for space while an allocation waits for other nodes.
 const ASKING_PAUSE_MAX: Duration = Duration::from_millis(250);
@@ -69,9 +70,10 @@ pub(crate) struct Awaited {
 struct State {
     /// The inodes that this node has unlinked, and neither freed nor left to other nodes.
     inodes: BTreeSet<u64>,
-    /// Those that were there at the last [`Awaited::mark`], and that no task of this node uses.
+    /// The inodes that were in `inodes` at the last [`Awaited::mark`], and that no task of this node uses.
     marked: BTreeSet<u64>,
-    /// Those that no node can have open, because this one is freeing them. A slow step is then no reason to give up.
+    /// The inodes that no node can have open, because this node is freeing them. A slow step is then no reason to stop
+    /// waiting.
     begun: BTreeSet<u64>,
     /// Whether an inode is being freed, which on a busy device may take longer than [`PATIENCE`].
     is_busy: bool,
@@ -84,7 +86,7 @@ struct State {
 }
 
 impl Awaited {
-    /// Notes an unlinked inode, and tells other nodes that space is coming. The caller holds no glock.
+    /// Records an unlinked inode, and tells other nodes that space will become free. The caller holds no glock.
     pub(crate) fn add(&self, number: u64, glocks: &Glocks) {
         let mut state = locked(&self.state);
         state.inodes.insert(number);
@@ -175,13 +177,13 @@ impl Awaited {
         self.changed.notify_all();
     }
 
-    /// Waits for the next step, if any is expected, and returns whether the freeing goes on.
+    /// Waits for the next step, if any is expected, and returns whether the freeing continues.
     pub(crate) fn wait_for_next(&self) -> bool {
         let mut seen = locked(&self.state).steps;
         self.wait(&mut seen) || !locked(&self.state).begun.is_empty()
     }
 
-    /// Waits for a step after the one `seen`, if any is expected, and returns whether there was one.
+    /// Waits for a step after step number `seen`, if any is expected, and returns whether such a step happened.
     pub(crate) fn wait(&self, seen: &mut u64) -> bool {
         let state = locked(&self.state);
         let left = state

@@ -1,6 +1,8 @@
-//! Finds unlinked inodes in the bitmaps, and makes a single attempt to free one. As in gfs2, each node that uses an
-//! inode holds its *iopen* glock (a cluster lock) in SH, so a node that gets that glock in EX may free the inode.
-//! Trying for it is housekeeping, and ends no silent node.
+//! Finds unlinked inodes in the bitmaps, and makes a single attempt to free an inode.
+//!
+//! As in gfs2, each node that uses an inode holds its *iopen* glock (a cluster lock) in SH, so a node that gets that
+//! glock in EX may free the inode. The trylock for the glock counts as housekeeping, so it does not get an unresponsive
+//! node declared dead.
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -22,15 +24,15 @@ use crate::filesystem::vfs::{Filesystem, for_one_step};
 
 /// The result of an attempt to free an inode.
 pub(super) enum Attempt {
-    /// This attempt has freed it, and its glock is still cached.
+    /// This attempt has freed the inode, whose glock is still cached.
     Freed,
-    /// It is too large for one step.
+    /// The inode is too large to free in one step.
     Begun(Freeing),
-    /// It was freed before.
+    /// The inode was already free.
     Done,
-    /// A task of this node uses it.
+    /// A task of this node uses the inode.
     UsedHere,
-    /// Another node has it open or cached, and has been asked to give it up.
+    /// Another node has the inode open or cached, and has been asked to release it.
     HeldElsewhere,
 }
 
@@ -38,7 +40,7 @@ pub(super) enum Attempt {
 pub(super) struct Freeing {
     pub(super) inum: Inum,
     goal: u64,
-    /// Its iopen glock in EX, so that no node opens what is left.
+    /// The inode's iopen glock in EX, so that no node opens the partly freed inode.
     _alone: Holder,
 }
 
@@ -122,8 +124,8 @@ impl Filesystem {
             return true;
         };
         let mut open = cached.iopen();
-        // The cache has one reference, and this function the other. A task that gets a third one from now on finds no
-        // holder, and asks for its own.
+        // The cache has one reference, and this function has the other. A task that gets a third reference from now on
+        // finds no holder, and requests its own holder.
         let is_idle = Arc::strong_count(&cached) <= 2 && cached.pending_time().is_none();
         if is_idle {
             *open = None;
@@ -181,7 +183,8 @@ impl Filesystem {
         }
     }
 
-    /// Frees blocks for the time of one step. Records the inode's end in its glock's value block, as gfs2 does.
+    /// Frees blocks for the duration of one step. Records the inode's deletion in its glock's value block, as gfs2
+    /// does.
     fn free_step(
         &self,
         owner: Owner,
@@ -239,7 +242,8 @@ impl Filesystem {
         self.check_group(at).map(|()| holder)
     }
 
-    /// Works like [`Self::hold_group`] for a scan of the volume, which leaves no glock cached that the node did not have.
+    /// Works like [`Self::hold_group`] for a scan of the volume. The glock stays cached only if the node had it cached
+    /// before.
     pub(crate) fn visit_group(&self, owner: Owner, at: usize) -> Result<Holder, IoError> {
         let name = self.volume.index().glock(at);
         let is_new = self.glocks.cached(name) == State::Un;

@@ -102,7 +102,8 @@ pub(super) enum Work {
     Closed(u64),
     /// Add a dead node's statfs and quota changes to the volume's totals, and search for its unlinked inodes.
     Inherit,
-    /// A crash or a kill has interrupted the truncation of this inode, which then had so many blocks.
+    /// A crash or a kill has interrupted the truncation of this inode. `blocks` is the inode's block count when this
+    /// job was queued.
     Truncate { number: u64, blocks: u64 },
     /// The wait for work has timed out, so a retry or the next step of a search is due.
     Timeout,

@@ -17,8 +17,8 @@ use crate::filesystem::stop_points::stop_point;
 use crate::filesystem::vfs::Filesystem;
 use crate::filesystem::volume::GROUPS_AT_ONCE;
 
-/// The pauses between attempts at an inode that other nodes hold; together about the 5 s that gfs2 waits. A node that
-/// holds it for longer has it open, and frees it after the last close.
+/// The delays between attempts to free an inode that other nodes hold. They add up to about the 5 s that gfs2 waits. A
+/// node that holds the inode for longer has it open, and frees it after the last close.
 const PAUSES_MS: [u64; 6] = [4, 16, 64, 256, 1024, 4096];
 
 /// How many of `PAUSES_MS` count as short. A node that is unmounting skips the longer ones.
@@ -33,10 +33,10 @@ const RETRIES_IN_A_ROW: usize = 2 * BACKLOG_MAX;
 const FREED_MAX: usize = 1024;
 const FREED_WAIT: Duration = Duration::from_millis(200);
 
-/// How long a node that unmounts goes on searching. It leaves the rest to the next node that mounts.
+/// How long an unmounting node continues to search. It leaves the rest of the search to the next node that mounts.
 const LAST_SEARCH_MAX: Duration = Duration::from_secs(10);
 
-/// How long it goes on freeing large files. `fs-node umount` waits for twice as long.
+/// How long an unmounting node continues to free large files. `fs-node umount` waits twice as long.
 const LAST_FREEING_MAX: Duration = Duration::from_secs(30);
 
 #[derive(Clone, Copy, Debug, Default)]
@@ -54,7 +54,7 @@ pub(super) struct Sweeper {
     orphans: BTreeMap<u64, (Instant, Orphan)>,
     /// The same inodes, by the time of their next attempt.
     due: BTreeSet<(Instant, u64)>,
-    /// Large inodes, of which the first gets one step between any two other jobs.
+    /// Large inodes. The sweeper runs one step of freeing the first of them between any two other jobs.
     large: VecDeque<Freeing>,
     /// Freed inodes whose glocks are still cached, each with the time to release it.
     freed: Vec<(Instant, u64)>,
@@ -109,7 +109,8 @@ impl Sweeper {
                 }
                 Work::Closed(number) => {
                     self.plan(number, Orphan::default(), Duration::ZERO);
-                    // Many may arrive at once, and queued unlinks should not wait for an attempt at each.
+                    // Many of these jobs may arrive at once, and queued unlinks should not have to wait for an attempt
+                    // on each inode.
                     continue;
                 }
                 Work::Inherit => on_duty(&filesystem, || self.inherit(&filesystem)),
@@ -191,14 +192,15 @@ impl Sweeper {
         if self.is_leaving || filesystem.glocks.housekeeper().is_some() {
             return self.attempt_all(filesystem, batch, || ());
         }
-        // A request in a recovering slot would end the silent nodes whose claims it awaits.
+        // Postpone the attempts. A recovering slot may be waiting for the claims of unresponsive nodes, and a request
+        // in that slot would get those nodes declared dead.
         for (number, orphan) in batch {
             self.plan(number, orphan, USERS_CHECK_EVERY);
         }
     }
 
-    /// Makes an attempt at each inode, and calls `done` after each. The inodes that this node has just unlinked share
-    /// one round trip to the lock server.
+    /// Attempts to free each inode, and calls `done` after each attempt. The inodes that this node has just unlinked
+    /// share one round trip to the lock server.
     fn attempt_all(&mut self, filesystem: &Filesystem, batch: Vec<(u64, Orphan)>, done: impl Fn()) {
         while self.large.len() >= BACKLOG_MAX {
             on_duty(filesystem, || self.free_large(filesystem));
@@ -251,7 +253,7 @@ impl Sweeper {
         self.conclude(filesystem, number, orphan, attempt);
     }
 
-    /// Takes the result of an attempt, and plans the next if the inode needs one.
+    /// Handles the result of an attempt, and schedules another attempt if the inode needs one.
     fn conclude(
         &mut self,
         filesystem: &Filesystem,
@@ -346,7 +348,7 @@ impl Sweeper {
         }
     }
 
-    /// Makes the last attempts at all remaining inodes, before the node unmounts.
+    /// Makes a last attempt to free all remaining inodes, before the node unmounts.
     fn leave(mut self, filesystem: &Filesystem) {
         self.inheritance.finish(filesystem);
         self.is_leaving = true;
