@@ -1,6 +1,6 @@
-//! Injects the faults of a scenario (a timed list of actions such as kill, partition and heal) while `dlm workload`
-//! runs, and undoes the remaining faults at the end. A member is a lock server or a filesystem node. A verb is
-//! the kind of an action.
+//! Injects the faults of a scenario while `dlm workload` runs, and undoes the remaining faults at the end. A scenario
+//! is a timed list of actions such as kill, partition and heal. Each action has a type (its `Verb`), and applies to
+//! members of the cluster, which are lock servers or filesystem nodes.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Display;
@@ -25,9 +25,9 @@ pub(crate) struct Actor {
     injector: Injector,
     /// The active faults: the member, and the verb that undoes the fault.
     active_faults: BTreeSet<(Member, &'static str)>,
-    /// The ends of each link with an active fault of its own, by the index of the action.
+    /// The two ends of each network link with an active single-link fault, keyed by the index of the action.
     active_links: BTreeMap<usize, [Member; 2]>,
-    /// How many of the scenario's actions have ended, and a sentence for each failure.
+    /// The number of scenario actions that have ended, and an error message for each failed action.
     ended: usize,
     failures: Vec<String>,
 }
@@ -44,7 +44,7 @@ impl Actor {
         }
     }
 
-    /// Performs each action at its time. It goes on after a failure, because later actions may undo faults.
+    /// Performs each action at its scheduled time. Continues after a failure, because later actions may undo faults.
     pub(crate) async fn run(&mut self, scenario: &Scenario) {
         let mut chosen: Vec<Vec<Member>> = Vec::new();
         for (number, action) in scenario.actions.iter().enumerate() {
@@ -78,7 +78,7 @@ impl Actor {
         }
     }
 
-    /// Returns a sentence for each action that has failed, and one for the faults of `due` that were not injected.
+    /// Returns a message for each failed action, and another message if some faults in `due` were not injected.
     pub(crate) fn shortfalls(&self, due: Option<&Scenario>) -> Vec<String> {
         let actions = due.iter().flat_map(|scenario| &scenario.actions);
         let is_fault = |action: &&Action| action.undoes.is_empty();
@@ -118,7 +118,8 @@ impl Actor {
         }
     }
 
-    /// Cuts or slows one link. Its event has no members, because the evaluation would excuse their failures.
+    /// Partitions or slows one network link. The recorded event lists no members, because the evaluation would treat
+    /// failures of the listed members as expected.
     async fn disturb_link(
         &mut self,
         number: usize,
@@ -134,8 +135,8 @@ impl Actor {
         Ok(())
     }
 
-    /// Heals the link that an action has disturbed, if any. Its event is a note, because a heal without members stands
-    /// for that of all.
+    /// Heals the link on which an action has injected a fault, if any. The event is recorded as a note, because a heal
+    /// event without members would mean that all members were healed.
     async fn heal_link(&mut self, number: usize) {
         let Some(link) = self.active_links.get(&number).cloned() else {
             return;
@@ -155,7 +156,7 @@ impl Actor {
             self.record(verb, members);
         }
         for member in members {
-            // Ask only if necessary: while the servers are cut off, each question takes its whole timeout.
+            // Query the servers only if necessary: while they are partitioned, each query takes its whole timeout.
             let mut before = None;
             if rolling {
                 before = self.session(member).await;
@@ -176,7 +177,7 @@ impl Actor {
             }
             if let Err(why) = done {
                 self.fail(verb, member, &why);
-                // With one member down, the next restart could cost the majority.
+                // With one member already down, the next restart could cause a loss of quorum.
                 if rolling {
                     return;
                 }
@@ -184,7 +185,8 @@ impl Actor {
         }
     }
 
-    /// Takes a member out of the event that was recorded for a failed action, so that the report does not claim it.
+    /// Removes a member from the event that was recorded for a failed action, so that the report does not claim that
+    /// the action was applied to the member.
     fn retract(&self, verb: Verb, member: &Member) {
         let events = &mut self.shared.state().events;
         let at = events.iter().rposition(|event| event.kind == verb.event());

@@ -23,8 +23,8 @@ use crate::injector::Control;
 /// The exit status that a shell reports after Ctrl-C.
 const EXIT_INTERRUPTED: u8 = 130;
 
-/// Checks that the caller has the access right to send commands to nodes. Returns the named lockspace, or else that of
-/// the only volume.
+/// Checks that the caller has permission to send node commands. Returns the named lockspace or, if no name is given,
+/// the lockspace of the only volume.
 async fn lockspace(servers: &Servers, named: Option<&String>) -> Result<String, WorkloadError> {
     rights::require(servers, Right::Orders, named.map_or("", String::as_str)).await?;
     match named {

@@ -49,9 +49,9 @@ pub(crate) struct Plan {
 /// The result of a run.
 pub(crate) struct Ended<R> {
     pub(crate) run: R,
-    /// Whether a signal has cut it short, so that the result is partial.
+    /// Whether a signal interrupted the run, so that the result is partial.
     pub(crate) interrupted: bool,
-    /// The lock graph of its deadlock, as SVG.
+    /// The lock graph of the run's deadlock, as SVG.
     pub(crate) picture: Option<String>,
 }
 
@@ -72,10 +72,10 @@ impl Plan {
         }
         shared.display.clear();
         let picture = shared.state().picture.take();
-        // Ctrl-C is the usual end of a deadlock that was kept.
+        // With `--keep-deadlock`, Ctrl-C is the normal way to end a deadlocked run.
         let interrupted = ended? && !(self.keeps_deadlock && picture.is_some());
         if interrupted || !verify(&shared).await {
-            // The errors that nodes have found stand, but the lack of any proves nothing.
+            // Errors that the nodes have found remain valid, but a count of zero errors proves nothing, so discard it.
             shared.state().checked.take_if(|found| found.count == 0);
         }
         let mut run = Run::of(shared.observations());
@@ -93,7 +93,8 @@ impl Plan {
         })
     }
 
-    /// Finds the nodes and checks the scenario against the cluster. A program in a mount has no policy.
+    /// Finds the nodes and checks the scenario against the cluster. A user's program that runs in a mount has no direct
+    /// I/O policy.
     pub(crate) async fn prepare(
         &self,
         has_policy: bool,
@@ -112,7 +113,7 @@ impl Plan {
             true => self.choose_policies(&config.nodes, &handles).await?,
             false => Vec::new(),
         };
-        // `block` comes first, and one node with it is enough for a deadlock.
+        // The policy `block` sorts first, and a single node with that policy is enough to cause a deadlock.
         config.policy = policies.iter().copied().min().unwrap_or(config.policy);
         let injector = Injector {
             control: self.control.clone(),
@@ -140,7 +141,7 @@ impl Plan {
         ))
     }
 
-    /// Returns each node's policy: that of the command line, or of the scenario, or else its own.
+    /// Returns each node's policy. The command line takes precedence, then the scenario, then the node's own setting.
     async fn choose_policies(
         &self,
         names: &[String],
@@ -246,7 +247,7 @@ impl Plan {
         Err(error.into())
     }
 
-    /// Follows the nodes and performs the scenario. Returns whether the run was interrupted.
+    /// Collects the nodes' progress reports and performs the scenario. Returns whether the run was interrupted.
     async fn supervise(
         &self,
         shared: &Arc<Shared>,
@@ -281,7 +282,8 @@ impl Plan {
     }
 }
 
-/// Waits for all the tasks, and fails as soon as one has panicked: a run that was not watched has no result.
+/// Waits for all the tasks. Fails as soon as a task has panicked, because a run that was not monitored has no valid
+/// result.
 async fn wait_for_tasks(tasks: &mut JoinSet<()>) -> Result<(), WorkloadError> {
     while let Some(ended) = tasks.join_next().await {
         ended.map_err(|error| WorkloadError::Action {
@@ -292,8 +294,8 @@ async fn wait_for_tasks(tasks: &mut JoinSet<()>) -> Result<(), WorkloadError> {
     Ok(())
 }
 
-/// Waits until no node works on this run, so that the next run finds them free. Tasks that a fault has blocked end only
-/// after it is undone.
+/// Waits until no node is working on this run, so that the nodes are free for the next run. Tasks that are blocked by
+/// an injected fault end only after the fault is undone.
 async fn wait_until_idle(shared: &Shared) {
     let run = shared.run;
     let mut ending = JoinSet::new();
@@ -311,7 +313,8 @@ async fn wait_until_idle(shared: &Shared) {
     let _ = timeout(END_MAX, wait_for_tasks(&mut ending)).await;
 }
 
-/// Has each node read what another one wrote. Returns whether there were reported writes, and all were read.
+/// Has each node read back the data that another node wrote. Returns true if writes were reported and all of them were
+/// read back.
 async fn verify(shared: &Arc<Shared>) -> bool {
     shared.display.set_progress("verifying the written data");
     let (handles, ledgers) = {

@@ -13,8 +13,8 @@ use crate::shared::{ANSWER_MAX, Shared};
 
 /// The interval between checks of the lock graph.
 const POLL_EVERY: Duration = Duration::from_millis(300);
-/// Only the direct I/O policy `Block` is expected to deadlock. Under any other, the graph is checked only after this
-/// long without a completed operation.
+/// Only the direct I/O policy `Block` is expected to deadlock. Under other policies, the lock graph is checked only
+/// after no operation has completed for this long.
 const SUSPICIOUS: Duration = Duration::from_secs(2);
 
 /// Waits for a deadlock, then tells all nodes to interrupt their tasks.
@@ -23,7 +23,8 @@ pub(crate) async fn watch(shared: Arc<Shared>, keeps: bool) {
     stop(&shared).await;
 }
 
-/// Waits for a deadlock, and records it. Never returns if the run `keeps` it standing.
+/// Waits for a deadlock, and records it. Never returns if `keeps` is set, which leaves the deadlock in place for
+/// inspection.
 pub(crate) async fn find(shared: &Shared, keeps: bool) {
     loop {
         sleep(POLL_EVERY).await;

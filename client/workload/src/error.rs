@@ -33,7 +33,7 @@ pub enum WorkloadError {
     /// A node refused or did not respond before the run started.
     #[error(transparent)]
     Node(#[from] NodeCallError),
-    /// The user's program did not start, or the run could not be watched.
+    /// The user's program did not start, or the run could not be monitored.
     #[error("{what} failed: {why}")]
     Action { what: String, why: String },
     /// A run cannot be saved or loaded.

@@ -1,9 +1,10 @@
-//! `dlm workload --exec`: runs the user's own program on all filesystem nodes while faults are injected, and starts it
-//! again on a node that comes back.
+//! `dlm workload --exec`: runs the user's own program on all filesystem nodes while faults are injected. If a node
+//! fails and then recovers, the program is restarted there.
 //!
-//! The control command (`--control`, a script that manages the cluster's containers or hosts) starts the program.
-//! The node itself executes nothing. If the user names a policy, `fs-node exec` makes the program a second node there,
-//! under the same name, so that the node's faults and its fence reach it too.
+//! The node itself executes nothing. The program is started by the control command (`--control`), a script that manages
+//! the cluster's containers or hosts. If the user specifies a direct I/O policy, the program runs under `fs-node exec`,
+//! and so becomes a second node on that host. Both nodes have the same name, so injected faults and fencing affect
+//! both.
 
 use std::pin::pin;
 use std::sync::Arc;
@@ -25,12 +26,14 @@ use crate::injector::Control;
 use crate::program::Program;
 use crate::shared::{ANSWER_MAX, Shared};
 
-/// How long programs may go on after the run's end. Covers a lease, a fence and a process start.
+/// How long programs may keep running after the end of the run. Allows time for a lease to expire, for fencing, and for
+/// a process to start.
 const GRACE: Duration = Duration::from_secs(30);
 /// How long a node must keep its session after its program has failed, before the failure is blamed on the program. A
 /// dying node returns EIO shortly before it exits.
 const SETTLE: Duration = Duration::from_secs(3);
-/// How long the start waits for all programs to join. One of them may never use the volume.
+/// How long to wait for all programs to join the cluster before the run starts. A timeout is needed because a program
+/// may never use the volume.
 const JOIN_MAX: Duration = Duration::from_secs(120);
 /// The polling interval for a node whose program has failed.
 const POLL_EVERY: Duration = Duration::from_millis(300);
@@ -163,7 +166,7 @@ fn check(plan: &Plan, has_policy: bool) -> Result<(), &'static str> {
     }
 }
 
-/// Waits until each node has at most its own session, so that the next run finds free journals and no old deadlock.
+/// Waits until only each node's own session is left, so that the next run finds free journals and no leftover deadlock.
 async fn await_departure(shared: &Shared) {
     let is_calm = |cluster: inspect::ClusterStatus| {
         let sessions = |name: &String| {
@@ -212,7 +215,7 @@ impl Runner {
         Program::start(&self.control, self.name(), &variables, &self.command).await
     }
 
-    /// Waits for the deadline, or for the order to stop.
+    /// Waits for the deadline, or for a request to stop.
     async fn deadline_or_stop(&self) {
         let length = Duration::from_secs(self.shared.config.seconds);
         let mut stopping = self.stopping.clone();

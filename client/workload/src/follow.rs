@@ -1,6 +1,6 @@
 //! Collects one filesystem node's progress reports during a run of `dlm workload`, until the node reports its result.
-//! If the node loses its session and restarts, the workload is resumed on it. A life is the part of the run that one
-//! session of the node performs.
+//! If the node loses its session and restarts, the workload is resumed on it. The part of the run that one session
+//! performs is recorded as one *life* of the node.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -11,16 +11,17 @@ use tokio::time::{sleep, timeout};
 
 use crate::shared::Shared;
 
-/// How long to wait for a missing node after the run's end. Covers a lease, a fence and a process start.
+/// How long to wait for a missing node after the end of the run. Allows time for a lease to expire, for fencing, and
+/// for a process to start.
 const GRACE: Duration = Duration::from_secs(25);
-/// After this long without a report a node counts as missing. It normally sends ten per second.
+/// A node counts as missing after this long without a report. A node normally sends ten reports per second.
 const SILENCE_MAX: Duration = Duration::from_secs(2);
 /// The polling interval for a missing node.
 const POLL_EVERY: Duration = Duration::from_millis(200);
 /// The minimum running time of a node that returns late.
 const LAST_PART_US: u64 = 500_000;
 
-/// Follows a started node until it finishes or fails to return in time.
+/// Collects a started node's reports until the node finishes, or goes missing and does not return in time.
 pub(crate) async fn follow(shared: Arc<Shared>, index: usize) {
     let follower = Follower { shared, index };
     follower.begin_life();
@@ -39,7 +40,7 @@ struct Follower {
 }
 
 impl Follower {
-    /// Records the start of a new life.
+    /// Records the start of a new life: the part of the run that one session of the node performs.
     fn begin_life(&self) {
         let life = Life::new(self.shared.now_us());
         self.with_lives(|lives| lives.push(life));
@@ -133,7 +134,7 @@ impl Follower {
         }
     }
 
-    /// Records the loss of the current life, once.
+    /// Records that the node has lost its current session. Each loss is recorded only once.
     fn record_loss(&self, at_us: u64, why: &str) {
         let was_open = self.with_life(|life| {
             let open = life.is_open();

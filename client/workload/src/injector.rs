@@ -1,6 +1,6 @@
-//! Injects one fault of a `dlm workload` scenario into a member of the cluster (a lock server or a filesystem node),
-//! either through the member's own fault injection or through the user's `--control` command. A verb is the kind of
-//! fault or of its repair, such as kill or heal.
+//! Injects one fault of a `dlm workload` scenario into a member of the cluster (a lock server or a filesystem node). It
+//! uses either the member's built-in fault injection or the user's `--control` command. A `Verb` names the fault or its
+//! repair, such as kill or heal.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::process::Stdio;
@@ -71,7 +71,7 @@ pub(crate) struct Injector {
     pub(crate) control: Option<Control>,
     /// The endpoint of each server, by its ID.
     pub(crate) servers: BTreeMap<u64, Servers>,
-    /// The members whose links the servers were asked to cut or slow.
+    /// The members whose network links the servers were asked to partition or slow down.
     pub(crate) gated: BTreeSet<Who>,
 }
 
@@ -115,8 +115,9 @@ impl Injector {
             }
             (Verb::Heal, Some(control)) => {
                 control.run("heal", who).await?;
-                // Also remove faults injected through the servers. This fails harmlessly if they do not allow
-                // injection. Each server that is still cut off costs a timeout, so do not ask without need.
+                // Also remove faults that were injected through the servers. This fails harmlessly if the servers do
+                // not allow fault injection. Each server that is still partitioned costs a timeout, so make the request
+                // only if necessary.
                 if self.gated.remove(who) {
                     let _ = self.heal(self.links(who)?).await;
                 }
@@ -142,7 +143,8 @@ impl Injector {
         }
     }
 
-    /// Cuts, slows or heals one link. The servers do that, because a control command takes only whole members.
+    /// Partitions, slows or heals one network link. This is done by the servers, because a control command can only act
+    /// on a whole member.
     pub(crate) async fn act_on_link(
         &self,
         verb: Verb,
@@ -220,8 +222,8 @@ impl Injector {
         })
     }
 
-    /// Returns the servers at the ends of a link. Each is called directly, because the others cannot forward to a
-    /// server that is cut off.
+    /// Returns the servers at the ends of a link. Each server is called directly, because other servers cannot forward
+    /// a request to a partitioned server.
     fn ends(&self, from: &Member, to: &Member) -> impl Iterator<Item = &Servers> {
         let number = |member: &Member| match member {
             Member::Server(server) => Some(server.0),

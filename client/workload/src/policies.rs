@@ -25,8 +25,8 @@ impl FromStr for Choice {
     }
 }
 
-/// Returns what `choices` say for each of `nodes`. A choice without a name is for all nodes, and several such are for
-/// one node each.
+/// Returns the policy that `choices` select for each of `nodes`. A single choice without a node name applies to all
+/// nodes. If there are several unnamed choices, each applies to one node.
 pub(crate) fn assign(
     choices: &[Choice],
     nodes: &[String],

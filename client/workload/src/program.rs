@@ -11,11 +11,15 @@ use tokio::time::timeout;
 
 use crate::injector::{CONTROL_MAX, Control};
 
-/// The shell script around the program. A container engine passes on no signals, so the script kills its process
-/// group when its input closes, and after the program. It reports the start and the exit status itself, because the
-/// control command's status does not tell a failed program from a failed engine.
-/// Under a policy, the program first gets time to leave the cluster, or its host would be fenced. At its
-/// first attempt, it waits in its first use of the volume for a line of input, if its `fs-node` is new enough.
+/// The shell script that wraps the user's program.
+///
+/// A container engine does not forward signals, so the script kills its process group when its standard input closes,
+/// and also after the program exits. The script reports the program's start and exit status itself, because the control
+/// command's exit status does not distinguish a failed program from a failed container engine.
+///
+/// If the program runs under a policy, it is a node. It is then given time to leave the cluster before it is killed,
+/// because its host would otherwise be fenced. On its first attempt, such a program also waits for a line of input when
+/// it first uses the volume, if its `fs-node` is new enough to support this.
 const SUPERVISOR: &str = r#"exec 3<&0 </dev/null
 (trap '' TERM; while read -r _ <&3; do kill -s CONT 0; done
     [ -z "$GLOCKWORK_POLICY" ] || { kill 0; sleep 20; }; kill -s KILL 0) >/dev/null 2>&1 &
@@ -44,7 +48,7 @@ pub(crate) struct Program {
     messages: Lines<BufReader<Take<ChildStderr>>>,
 }
 
-/// The end of a program's output.
+/// The last part of a program's output.
 struct Output {
     pipe: ChildStdout,
     tail: VecDeque<u8>,
@@ -57,7 +61,7 @@ impl Output {
         while !self.has_joined && self.read().await {}
     }
 
-    /// Reads on, and returns false at the end.
+    /// Reads more output. Returns false at EOF.
     async fn read(&mut self) -> bool {
         let mut piece = [0; 4096];
         let bytes = self.pipe.read(&mut piece).await.unwrap_or(0);
@@ -121,17 +125,17 @@ impl Program {
         Err(last)
     }
 
-    /// Waits until the program is a node, or has ended.
+    /// Waits until the program has joined the cluster as a node, or has exited.
     pub(crate) async fn joined(&mut self) {
         self.output.joined().await;
     }
 
-    /// Lets the program go on, and collects its output and exit status. Kills the program if `stop` completes first.
+    /// Lets the program continue, and collects its output and exit status. Kills the program if `stop` completes first.
     pub(crate) async fn finish(mut self, stop: impl Future<Output = ()>) -> Attempt {
         let mut attempt = Attempt::default();
         let read = async {
             self.output.joined().await;
-            // A program that has ended takes no input.
+            // Ignore errors: a program that has already exited accepts no input.
             let _ = self.input.write_all(b"\n").await;
             while self.output.read().await {}
         };

@@ -35,7 +35,7 @@ pub(crate) struct State {
     pub(crate) nodes: Vec<NodeSeen>,
     /// The handle and session of each node's latest known process.
     pub(crate) handles: Vec<(NodeHandle, u64)>,
-    /// The file contents that each node reports having written.
+    /// The expected file contents, according to the writes that each node has reported.
     pub(crate) ledgers: BTreeMap<usize, Vec<Ledger>>,
     pub(crate) events: Vec<Event>,
     pub(crate) deadlock: Option<Deadlock>,
@@ -106,7 +106,7 @@ impl Shared {
         Vec::from_iter(used.map(Policy::name)).join("+")
     }
 
-    /// Begins the run's time, once all nodes are ready. Their preparation would otherwise count as a pause.
+    /// Starts the run's clock. Call it once all nodes are ready, or their preparation time would count as a pause.
     pub(crate) fn start_clock(&self) {
         self.state().last_progress = *self.start.get_or_init(Instant::now);
     }

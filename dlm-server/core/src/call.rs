@@ -1,5 +1,6 @@
-//! The calls by which clients and operators read or change the lock servers' Raft-replicated state, and their answers.
-//! Any server accepts them. A slot is a shard of the lock table; the slot map names the master server of each.
+//! The RPCs by which clients and operators read or change the lock servers' Raft-replicated state, and their replies.
+//! Any server accepts these calls. A slot is a shard of the lock table, and the slot map lists the master server of
+//! each slot.
 
 use alloc::vec::Vec;
 
@@ -59,9 +60,10 @@ pub enum Call {
     Evict { session: SessionId },
     /// An operator confirms that a dead session has stopped all activity.
     FenceConfirmed { session: SessionId },
-    /// Adds a server. The call completes when the server is a learner; it gets a vote once it has the log, and slots
-    /// once it runs. Refused with [`CommandRefusal::OtherStorage`] if the member with that id has different storage,
-    /// and with [`CommandRefusal::Leaving`] while it is being removed.
+    /// Adds a server. The call completes when the server is a Raft learner. The server becomes a voter once it has
+    /// caught up with the log, and is assigned slots once it is running. Refused with [`CommandRefusal::OtherStorage`]
+    /// if the member with that id has different storage, and with [`CommandRefusal::Leaving`] while that member is
+    /// being removed.
     AddServer {
         /// Must not be 0.
         server: ServerId,

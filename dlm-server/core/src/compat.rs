@@ -18,7 +18,7 @@ use crate::table::sweep::Scope;
 const SPARE_EVENTS_MAX: usize = 64;
 
 impl LockTable {
-    /// Takes one input and appends the outputs to `out`. `now` never goes back.
+    /// Handles one input and appends the outputs to `out`. `now` must never decrease.
     pub fn step(&mut self, now: Tick, input: Input, out: &mut Vec<Output>) {
         self.run(now, out, |table, out| match input {
             Input::SessionStarted { session } => table.add_session(session),
@@ -88,7 +88,7 @@ impl LockTable {
 }
 
 impl SlotMaster {
-    /// Takes one input and appends the outputs to `out`. `now` never goes back.
+    /// Handles one input and appends the outputs to `out`. `now` must never decrease.
     pub fn step(&mut self, now: Tick, input: SlotInput, out: &mut Vec<SlotOutput>) {
         self.finish(now, out);
         let mut outputs = MasterOutputs::default();

@@ -60,8 +60,8 @@ pub struct LockView {
     pub requested: Option<Mode>,
     /// When it entered its queue.
     pub since: Tick,
-    /// A number that changes whenever the lock starts to wait or is granted: two views of the same
-    /// wait, or of the same grant, have the same one.
+    /// A number that changes whenever the lock starts to wait or is granted. Two views of the same wait, or of the same
+    /// grant, have equal serials.
     pub serial: u64,
     pub flags: RequestFlags,
 }
@@ -79,7 +79,8 @@ pub struct ResourceView {
 pub enum Role {
     /// Held for an operation on the object itself, such as a direct I/O's target.
     Operation,
-    /// Held because pages under it are pinned for an I/O in flight: a pin is a lock.
+    /// Held because pages that the glock protects are pinned for an I/O in flight. Pinning a page counts as holding a
+    /// lock.
     Pin,
     /// Held or wanted to serve a page fault.
     Fault,
@@ -135,8 +136,8 @@ pub struct Task {
 pub enum Reason {
     /// The other task holds the resource in a conflicting mode.
     Holds,
-    /// The other task is ahead in a queue that is served in order. Or it holds the glock and so delays a pending
-    /// demotion, which is ahead of the waiter.
+    /// The other task is ahead in a FIFO queue. Alternatively, the other task holds the glock and so delays a pending
+    /// demotion, which must complete before the waiter is served.
     Queued,
 }
 
@@ -170,8 +171,8 @@ pub struct Edge {
 pub struct Graph {
     /// All edges, ordered by waiter, resource, holder.
     pub edges: Vec<Edge>,
-    /// Cycles found, each as indexes into `edges` in the order of the cycle: the holder of each is the
-    /// waiter of the next, and the last one's holder is the first one's waiter.
+    /// The cycles that were found. Each cycle is a list of indexes into `edges`, in order: the holder of each edge is
+    /// the waiter of the next edge, and the holder of the last edge is the waiter of the first.
     pub cycles: Vec<Vec<usize>>,
 }
 
@@ -206,8 +207,8 @@ impl Edge {
     }
 }
 
-/// Builds like [`build_at`] if the time of the views is unknown. For sessions without a report, waiting times run up to
-/// the latest change in the views, so they may be too short but never too long.
+/// Works like [`build_at`], for when the time of the views is unknown. For sessions without a report, waiting times are
+/// measured up to the latest change in the views, so they may be too short but never too long.
 #[must_use]
 pub fn build(resources: &[ResourceView], reports: &[NodeReport]) -> Graph {
     let times = resources

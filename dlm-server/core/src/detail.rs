@@ -132,7 +132,7 @@ impl LockTable {
         all
     }
 
-    /// Counts each lockspace's contents by walking all locks. Omits lockspaces without locks.
+    /// Counts each lockspace's contents by scanning all locks. Omits lockspaces without locks.
     #[must_use]
     pub fn lockspace_counts(&self) -> BTreeMap<LockspaceId, LockspaceCounts> {
         let mut all = BTreeMap::new();

@@ -11,7 +11,7 @@ bitflags! {
     /// unlock may carry `CANCEL`, `VALBLK`, `IVVALBLK` and `FORCEUNLOCK` only.
     #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
     pub struct RequestFlags: u32 {
-        /// Fail instead of waiting: the answer is `TryFailed`.
+        /// Makes the operation a trylock: it fails with `TryFailed` instead of waiting.
         const NOQUEUE = 0x1;
         /// On an unlock: cancel the pending request or conversion instead.
         const CANCEL = 0x2;
@@ -33,11 +33,11 @@ bitflags! {
         const NODLCKBLK = 0x200;
         /// Grants a new NL lock regardless of the queues.
         const EXPEDITE = 0x400;
-        /// With `NOQUEUE`: a failure sends a blocking callback to the holders in the way.
+        /// With `NOQUEUE`: a failure sends a blocking callback to the conflicting holders.
         const NOQUEUEBAST = 0x800;
         /// The lock joins the front of its queue instead of the back.
         const HEADQUE = 0x1000;
-        /// The lock may be granted out of turn.
+        /// The lock may be granted out of queue order.
         const NOORDER = 0x2000;
         /// Adopts the session's orphan with this name and mode instead of creating a lock.
         const ORPHAN = 0x4000;
@@ -59,8 +59,8 @@ impl RequestFlags {
         .union(Self::IVVALBLK)
         .union(Self::FORCEUNLOCK);
 
-    /// With `NOQUEUE`: the server delays the trylock while only absent sessions block it. fs/dlm has no such flag,
-    /// and the server removes it before the operation reaches a lock table.
+    /// With `NOQUEUE`: the server delays the trylock while it is blocked only by sessions that may be dead. fs/dlm has
+    /// no such flag, and the server removes it before the operation reaches a lock table.
     #[doc(hidden)]
     pub const PATIENT: Self = Self::from_bits_retain(0x100_0000);
 

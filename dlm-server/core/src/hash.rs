@@ -1,8 +1,8 @@
 //! The seeded hash function of the lock table's indexes.
 //!
-//! Clients choose names and lock ids. A secret seed keeps them from choosing many that collide in an index. The
-//! function is a folded multiplication, as in wyhash. It is not cryptographic, but its collisions cannot be predicted
-//! without the seed. Nothing iterates an index, so no behaviour depends on the seed.
+//! Clients choose resource names and lock ids, so they could flood an index with colliding keys. A secret seed prevents
+//! this. The function is a folded multiplication, as in wyhash. It is not cryptographic, but its collisions cannot be
+//! predicted without the seed. No code iterates over an index, so no behaviour depends on the seed.
 
 /// Two arbitrary odd numbers with about as many ones as zeros.
 const FACTORS: [u64; 2] = [0x9e37_79b9_7f4a_7c15, 0xa076_1d64_78bd_642f];

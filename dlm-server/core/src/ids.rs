@@ -96,12 +96,12 @@ impl LockspaceBase {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct SessionId(pub u64);
 
-/// A lock, numbered by its client. Unique within its session; `(SessionId, LockId)` is unique in a
-/// server. The client chooses it, so that a request can be cancelled before it was answered.
+/// A lock's id, unique within its session. `(SessionId, LockId)` is unique in a server. The client chooses the id, so
+/// that it can cancel a request before it has received a reply.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct LockId(pub u64);
 
-/// An operation, numbered by its client. Every operation is answered once, under this number.
+/// An operation's id, chosen by its client. Every operation gets exactly one reply, which carries this id.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct OpId(pub u64);
 
@@ -110,8 +110,8 @@ pub struct OpId(pub u64);
 pub struct Owner(pub u64);
 
 impl Owner {
-    /// The owner for work that can be deferred. Its requests never cause an unresponsive session to be declared dead,
-    /// so it must not wait long for a lock.
+    /// The owner for background work that can be deferred. Its requests never cause an unresponsive session to be
+    /// declared dead, so such work must not wait long for a lock.
     #[doc(hidden)]
     pub const HOUSEKEEPING: Self = Self((1 << 53) - 1);
 }

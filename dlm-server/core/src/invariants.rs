@@ -1,16 +1,16 @@
-//! The invariants of a lock table, which hold between any two steps.
+//! The invariants of a lock table, which hold before and after each input is handled (each *step*).
 //!
-//! A *step* handles one input. A lock is *out of turn* if its flags exempt it from FIFO order. A resource is *closed*,
-//! and defers grants, while a dead session may have unknown locks on it. Tokens are fencing tokens.
+//! A lock is *out of order* if its flags exempt it from FIFO order. A resource is *closed*, and defers grants, while a
+//! dead session may have unknown locks on it. Tokens are fencing tokens.
 //!
 //! | name | statement | who relies on it |
 //! |---|---|---|
 //! | compatible-grants | the modes held by any two locks of a resource are compatible | all clients |
 //! | no-lost-waiter | the next lock in line is not grantable, unless (a) it has `HEADQUE`, (b) it has an alternative mode and was demoted or may be deadlocked, (c) it is an orphan adopted while converting, or (d) the resource is closed | clients, which ask once and wait |
 //! | blockers-called | a granted lock that blocks a queued one got a callback since its grant, unless it was granted with `NOORDER` or the queue has a conversion that may deadlock | glocks, which release only on request |
-//! | no-conversion-deadlock | no conversion is blocked by a later one, unless one is out of turn or chose to wait | clients, which would wait forever |
+//! | no-conversion-deadlock | no conversion is blocked by a later one, unless one is out of order or chose to wait | clients, which would wait forever |
 //! | value-in-shape | a value has its lockspace's length; a value is kept for a lock only while it converts | code that copies it into a buffer |
-//! | queues-in-order | locks queue in arrival order, with `HEADQUE` first; out-of-turn locks are exempt | fairness |
+//! | queues-in-order | locks queue in arrival order, with `HEADQUE` first; out-of-order locks are exempt | fairness |
 //! | queues-in-shape | a lock is in `lock.queue` exactly once, with modes that fit it | all code of `resource/` |
 //! | tokens-grow | no lock has a token above its resource's, no resource above the table's; locks held in PR, or in CW, share one | storage that checks tokens |
 //! | counts-agree | every stored count is correct; no resource is empty | the grant rule, which reads only counts |
@@ -18,15 +18,16 @@
 //! | session-owns-its-locks | each lock is in its session's list, and each entry is such a lock | the end of a session, which must leave nothing |
 //! | within-limits | no count is above its limit | the server's memory |
 //!
-//! The first invariant comes from the mode matrix ([`Mode::compatible`](crate::Mode::compatible)). The rest come from
-//! fs/dlm's recorded behaviour, except for those on tokens, counts, sessions and limits, which are Glockwork's own.
+//! The first invariant comes from the mode matrix ([`Mode::compatible`](crate::Mode::compatible)). The invariants on
+//! tokens, counts, sessions and limits are Glockwork's own. The rest come from fs/dlm's recorded behaviour.
 //!
-//! Two further properties concern histories, and the model test (`tests/against_model`) checks them. A token is larger
-//! than those of all earlier conflicting grants. After a writer is lost or invalidates a value, the value is invalid
-//! until the next store.
+//! Two further properties concern sequences of operations, and the model test (`tests/against_model`) checks them.
+//! First, a grant's token is larger than the tokens of all earlier conflicting grants. Second, after a writer is lost
+//! or invalidates a value, the value is invalid until the next store.
 //!
 //! Every step runs the constant-time checks on the resource that it touched: compatible-grants, no-lost-waiter, and
-//! that its token is not above the table's. Debug builds check that resource fully; tests check the whole table.
+//! that the resource's token is not above the table's. Debug builds check that resource fully, and tests check the
+//! whole table.
 
 mod resource;
 #[cfg(test)]
@@ -42,7 +43,7 @@ use crate::table::LockTable;
 use crate::violation::{Checked, violated};
 use resource::broken;
 
-/// Checks all invariants and returns the first violation. Walks all locks, and compares each with the six modes.
+/// Checks all invariants and returns the first violation. Scans all locks, and compares each with the six modes.
 pub fn check(table: &LockTable) -> Checked {
     for (place, _) in table.resources.iter() {
         check_resource(table, place)?;

@@ -18,8 +18,8 @@ pub struct Limits {
 /// locks with their resources take a few hundred megabytes on the server.
 pub const LOCKS_PER_SESSION_MAX_DEFAULT: usize = 1 << 20;
 
-/// A node queues once on a resource, however many of its tasks wait. So only programs make a queue longer than the
-/// number of nodes, and beyond some ten thousand waiters the wait is too long to be useful.
+/// A node queues one lock on a resource, however many of its tasks wait. Only other programs can therefore make a queue
+/// longer than the number of nodes. Beyond about ten thousand waiters, the wait is too long to be useful.
 pub const QUEUE_LENGTH_MAX_DEFAULT: usize = 1 << 14;
 
 /// Room for four full sessions without a resource in common, in about a gigabyte.
@@ -37,11 +37,12 @@ const _: () = assert!(QUEUE_LENGTH_MAX_DEFAULT < u32::MAX as usize);
 /// million grants a second for twelve days.
 pub const TOKEN_COUNT_BITS: u32 = 40;
 
-/// With fewer tokens left, the master asks for a new epoch. At a million grants a second they last 19 hours.
+/// If fewer tokens than this are left, the master asks for a new epoch. At a million grants a second, this many tokens
+/// last 19 hours.
 pub const TOKENS_LEFT_MIN: u64 = 1 << 36;
 
-/// With fewer tokens left, the master accepts no operation. The reserve covers the largest single operation: removing
-/// all locks of a session, each of which lets a full queue be granted.
+/// If fewer tokens than this are left, the master accepts no operation. The reserve covers the largest single
+/// operation: removing all locks of a session, where each removal may allow a full queue of waiters to be granted.
 pub const TOKENS_RESERVED: u64 = 1 << 35;
 
 const _: () = assert!(

@@ -1,13 +1,16 @@
-//! The messages on the stream between a client's session and a lock server. Resources are hashed to *slots*. Each slot
-//! is served by one server, its *master*, and gets a higher *epoch* whenever it moves. If a master is lost, the
-//! sessions *claim* their locks at the new one, which rebuilds the table from that.
+//! The messages on the stream between a client's session and a lock server.
 //!
-//! A session *numbers* its messages to each server process 1, 2, 3 and so on, without gaps and across streams. The
-//! server accepts each once and in order: it drops a duplicate, and ends the stream at a gap. An *operation* that is
-//! resent to another master keeps its [`OpId`] but gets a new number.
+//! Resources are hashed to *slots*. Each slot is served by one server, its *master*, and gets a higher *epoch* whenever
+//! it moves. If a master is lost, the sessions report (*claim*) their locks to the new master, which rebuilds the table
+//! from these claims.
 //!
-//! *Events* are numbered likewise by the server, which keeps each until it is acknowledged and sends it
-//! again on the next stream.
+//! Streams can break, so messages in both directions have sequence numbers. A session numbers its messages to each
+//! server process 1, 2, 3 and so on, without gaps, and continues the sequence on a new stream. The server accepts each
+//! message once and in order: it drops a duplicate, and ends the stream if there is a gap. An operation that is resent
+//! to another master keeps its [`OpId`], but gets a new sequence number.
+//!
+//! The server numbers its *events* in the same way. It keeps each event until the session acknowledges it, and resends
+//! unacknowledged events on the next stream.
 
 use alloc::boxed::Box;
 use alloc::vec::Vec;
@@ -45,7 +48,7 @@ pub struct Hello {
     pub session: SessionId,
     /// Proves that the caller is this session.
     pub nonce: u128,
-    /// Grows with each stream of the session. A newer stream ends the older one.
+    /// Increases with each stream that the session opens. Opening a newer stream ends the older stream.
     pub generation: u64,
     /// The server process that the client was last connected to, if any.
     pub incarnation: Option<Incarnation>,
@@ -87,8 +90,8 @@ pub enum ToServer {
         /// Whether this is the last batch.
         done: bool,
     },
-    /// The decoder's placeholder for an operation with an invalid field; no client sends it. It consumes its
-    /// number, and is answered by a [`Done`] with the refusal.
+    /// The decoder's placeholder for an operation with an invalid field. No client sends it. It consumes its sequence
+    /// number, and the reply is a [`Done`] with the refusal.
     Unreadable {
         /// The sequence number at this server process.
         number: u64,
@@ -130,7 +133,8 @@ pub enum OperationKind {
         flags: RequestFlags,
         /// The value to store.
         value: Option<ValueBlock>,
-        /// The client does not wait for the reply, so the server may delay it and send it with the next one.
+        /// The client does not wait for the reply, so the server may delay the reply and send it together with the next
+        /// reply.
         quiet: bool,
     },
     /// Ends a waiting request or conversion.
@@ -218,7 +222,7 @@ pub enum FromServer {
     Refused { why: StreamRefusal },
 }
 
-/// The answer to [`Hello`].
+/// The reply to [`Hello`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Welcome {
     /// The negotiated protocol version.
@@ -234,16 +238,16 @@ pub struct Welcome {
 /// Something that happened to a session's locks.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Event {
-    /// The answer to an operation.
+    /// The reply to an operation.
     Done(Done),
     /// The operation waits.
     Queued {
         op: OpId,
         lock: LockId,
-        /// Its position on the resource.
+        /// Its position in the resource's queue.
         serial: u64,
     },
-    /// A blocking callback: the lock is in the way of another.
+    /// A blocking callback: the lock blocks another lock's request.
     Blocking {
         lock: LockId,
         /// The mode that the other lock wants.
@@ -253,7 +257,7 @@ pub enum Event {
     Orphaned { lock: LockId, owner: Owner },
     /// An operator has purged this orphan.
     OrphanPurged { lock: LockId },
-    /// The answer to an operation on many locks.
+    /// The reply to an operation on many locks.
     Purged {
         op: OpId,
         /// How many locks were removed.
@@ -261,7 +265,7 @@ pub enum Event {
     },
     /// The server does not master the slot in the epoch that was named. Nothing was done.
     NotMaster {
-        /// `None` if this answers claims.
+        /// `None` if this is the reply to a batch of claims.
         op: Option<OpId>,
         slot: SlotId,
         /// The slot's epoch as far as the server knows.
@@ -271,7 +275,7 @@ pub enum Event {
     ClaimsTaken { slot: SlotId, epoch: Epoch },
 }
 
-/// The answer to an operation, with the same meaning as [`Output::Done`](crate::Output::Done).
+/// The reply to an operation, with the same meaning as [`Output::Done`](crate::Output::Done).
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Done {
     pub op: OpId,

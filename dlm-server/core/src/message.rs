@@ -24,15 +24,15 @@ pub enum Input {
     /// resources that it held in PW or EX may be half written, and become invalid.
     SessionEnded { session: SessionId },
     /// A process of the session has ended (fs/dlm: the file descriptor was closed). The table removes that owner's
-    /// locks in creation order, answers their pending operations, and grants waiters after each removal. Locks with
+    /// locks in creation order, replies to their pending operations, and grants waiters after each removal. Locks with
     /// `PERSISTENT` stay as orphans ([`Output::Orphaned`]) in the mode they hold. Removing a PW or EX lock invalidates
-    /// the value. Answered by [`Output::Purged`].
+    /// the value. The reply is [`Output::Purged`].
     OwnerEnded {
         session: SessionId,
         op: OpId,
         owner: Owner,
     },
-    /// Removes a session's orphans in a lockspace, as in [`Input::OwnerEnded`]. Answered by [`Output::Purged`].
+    /// Removes a session's orphans in a lockspace, as in [`Input::OwnerEnded`]. The reply is [`Output::Purged`].
     PurgeOrphans {
         session: SessionId,
         op: OpId,
@@ -59,7 +59,7 @@ pub enum Input {
         lockspace: LockspaceId,
     },
     /// The session leaves a lockspace. Its locks there are removed as in [`Input::OwnerEnded`], but including orphans
-    /// and `PERSISTENT` locks. Answered by [`Output::Purged`].
+    /// and `PERSISTENT` locks. The reply is [`Output::Purged`].
     LeaveLockspace {
         session: SessionId,
         op: OpId,
@@ -113,7 +113,7 @@ pub enum Input {
 /// An event with its session. For the order see [`Outputs::events`](crate::outputs::Outputs::events).
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Output {
-    /// The answer to an operation.
+    /// The reply to an operation.
     Done {
         session: SessionId,
         op: OpId,
@@ -131,7 +131,7 @@ pub enum Output {
         /// to find the newest copy.
         value_sequence: u64,
     },
-    /// A request or conversion waits; its answer comes later.
+    /// A request or conversion was queued. Its reply comes later.
     Queued {
         session: SessionId,
         op: OpId,
@@ -139,7 +139,7 @@ pub enum Output {
         /// Its queue position. A waiter with a smaller serial on the same resource came earlier.
         serial: u64,
     },
-    /// A blocking callback: the lock is in the way of another.
+    /// A blocking callback: the lock blocks another lock's request.
     Blocking {
         session: SessionId,
         lock: LockId,
@@ -153,7 +153,7 @@ pub enum Output {
         lock: LockId,
         owner: Owner,
     },
-    /// The answer to an operation that removes many locks.
+    /// The reply to an operation that removes many locks.
     Purged {
         session: SessionId,
         op: OpId,

@@ -15,14 +15,14 @@ pub struct Operation {
 /// The operation's content, in the types of the client-server protocol (`link.rs`).
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Action {
-    /// Answered by exactly one [`Event::Done`](crate::link::Event::Done).
+    /// The reply is exactly one [`Event::Done`](crate::link::Event::Done).
     Single(OperationKind),
-    /// Answered by exactly one [`Event::Purged`](crate::link::Event::Purged).
+    /// The reply is exactly one [`Event::Purged`](crate::link::Event::Purged).
     Bulk(BulkOperation),
 }
 
 impl Operation {
-    /// Returns the request or conversion if it must fail instead of waiting.
+    /// Returns the request or conversion if it is a trylock, which must fail instead of waiting.
     #[must_use]
     pub const fn as_try(&self) -> Option<&OperationKind> {
         match &self.action {

@@ -13,11 +13,11 @@ use crate::status::Status;
 pub struct Outputs {
     /// Each session must get its events in this order:
     ///
-    /// 1. the reply to the operation, or [`Event::Queued`]. A cancel or unlock that ends another
-    ///    operation answers the ended operation first. If a conversion gave up its mode (`CONVDEADLK`),
-    ///    its reply follows the grants of the conversions that it thereby unblocked;
-    /// 2. the resulting grants: conversions, then new locks, each in queue order;
-    /// 3. blocking callbacks, to the most recently granted lock first.
+    /// 1. The reply to the operation, or [`Event::Queued`]. If a cancel or unlock ends another operation, the reply to
+    ///    the ended operation comes first. If a conversion gave up its mode (`CONVDEADLK`), its reply follows the
+    ///    grants of the conversions that it thereby unblocked.
+    /// 2. The resulting grants: conversions, then new locks, each in queue order.
+    /// 3. Blocking callbacks, to the most recently granted lock first.
     ///
     /// A bulk operation repeats this for each lock, and [`Event::Purged`] comes last.
     pub events: Vec<(SessionId, Event)>,
@@ -46,7 +46,7 @@ pub enum Change {
         token: Token,
         /// The previous mode, if this is a conversion that did not wait. Otherwise its [`Change::Queued`] has it.
         from: Option<HeldSince>,
-        /// The lock fell back to NL on the way (`CONVDEADLK`).
+        /// The lock was demoted to NL before it was granted (`CONVDEADLK`).
         demoted: bool,
     },
     Queued {
@@ -64,7 +64,8 @@ pub enum Change {
     Blocking {
         wanted: Mode,
     },
-    /// A bulk removal (*sweep*) took the lock with its session, task or lockspace, or purged it. No event reports this.
+    /// A bulk removal (*sweep*) removed the lock, because its session or task ended, its session left the lockspace, or
+    /// it was purged as an orphan. No event reports this.
     Swept {
         /// How many locks the same sweep removed before this one.
         number: usize,

@@ -1,6 +1,8 @@
-//! The messages between the lock servers of a cluster, which share a Raft log. Resources are hashed to *slots*. One
-//! server, the *master*, has a slot's lock table, and each assignment to a master is a new *epoch*. In a planned move
-//! the table is sent as an *image*. An *incarnation* is one run of a server.
+//! The messages between the lock servers of a cluster, which share a Raft log.
+//!
+//! Resources are hashed to *slots*. One server, the *master*, has a slot's lock table, and each assignment to a master
+//! starts a new *epoch*. In a planned move, the old master sends a copy of the table (an *image*) to the new master. An
+//! *incarnation* is one run of a server's process.
 
 use alloc::vec::Vec;
 
@@ -30,11 +32,11 @@ pub enum PeerMessage {
     },
     /// To the leader: a client's call, forwarded by the server that received it.
     Relay {
-        /// Echoed in the answer.
+        /// Echoed in the reply.
         call: CallId,
         asked: Call,
     },
-    /// The answer to a relayed call.
+    /// The reply to a relayed call.
     Relayed {
         call: CallId,
         answer: CallAnswer,
@@ -95,8 +97,8 @@ impl Proposal {
     }
 }
 
-/// A slot's reply cache, on its way to the slot's next master. "Ledger" means reply cache, which keeps a resent
-/// operation from being applied twice.
+/// A slot's reply cache, as it is sent to the slot's next master. The reply cache keeps a resent operation from being
+/// applied twice.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct HandedLedger {
     /// Only sessions that have entries.
@@ -107,7 +109,7 @@ pub struct HandedLedger {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct HandedSession {
     pub session: SessionId,
-    /// Answered operations and their replies.
+    /// Completed operations and their replies.
     pub answered: Vec<(OpId, Event)>,
     /// Operations that wait in the table, each with its lock and queue position.
     pub waiting: Vec<(OpId, LockId, u64)>,

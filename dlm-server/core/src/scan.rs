@@ -1,7 +1,8 @@
-//! Reads a lock table in bounded parts, so that listings do not stall the server. The table may change between parts.
+//! Reads a lock table in parts of bounded size, so that listings do not stall the server. The table may change between
+//! parts.
 //!
-//! A lock or resource keeps its slab index ("place") for life, so a pass over all places visits it exactly once if it
-//! exists throughout the pass.
+//! A lock or resource keeps its slab index (its *place*) for as long as it exists. A scan of all places therefore
+//! visits it exactly once, provided that it exists throughout the scan.
 
 use alloc::vec::Vec;
 use core::num::NonZeroU32;
@@ -74,13 +75,13 @@ fn values_at<K: Key, T>(slab: &Slab<K, T>, places: Range<usize>) -> impl Iterato
 }
 
 impl LockTable {
-    /// Counts the places that a pass has to visit, free ones included.
+    /// Returns the number of slab entries that a scan has to visit, including free entries.
     #[must_use]
     pub fn places(&self) -> usize {
         self.resources.places().max(self.locks.places())
     }
 
-    /// Visits the resources in some places.
+    /// Iterates over the resources in a range of slab indexes.
     pub fn resources_at(&self, places: Range<usize>) -> impl Iterator<Item = ResourceHead<'_>> {
         values_at(&self.resources, places).map(|resource| ResourceHead {
             lockspace: resource.lockspace,
@@ -89,7 +90,7 @@ impl LockTable {
         })
     }
 
-    /// Visits the locks in some places.
+    /// Iterates over the locks in a range of slab indexes.
     pub fn locks_at(&self, places: Range<usize>) -> impl Iterator<Item = LockHead> {
         values_at(&self.locks, places).map(|lock| LockHead {
             session: lock.session,

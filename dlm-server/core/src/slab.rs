@@ -109,7 +109,7 @@ impl<K: Key, T> Slab<K, T> {
 
     /// Puts `value` in a free place.
     ///
-    /// Panics at 2^32 values, which no machine has the memory for.
+    /// Panics at 2^32 values, but no host has enough memory to reach that limit.
     pub(crate) fn insert(&mut self, value: T) -> K {
         self.len += 1;
         *self.touched.0.get_mut() += 1;
@@ -169,7 +169,7 @@ impl<K: Key, T> Slab<K, T> {
             .inspect(|_| self.touch())
     }
 
-    /// Returns the next key in use after `key`, or the first for `None`, so that a walk can pause and resume.
+    /// Returns the next key in use after `key`, or the first key for `None`, so that a scan can pause and resume.
     pub(crate) fn after(&self, key: Option<K>) -> Option<K> {
         self.touch();
         let numbers = key.map_or(1, |key| key.place().get() + 1)..=self.used as u32;

@@ -20,7 +20,7 @@ pub enum Status {
     Unlocked,
     /// The cancel found nothing waiting, because the operation was already granted or refused (0). Nothing changed.
     NothingToCancel,
-    /// The cancel ended a waiting request or conversion, which was answered [`Status::Cancelled`].
+    /// The cancel ended a waiting request or conversion, which received the reply [`Status::Cancelled`].
     CancelDone,
     /// The request adopted an orphan: a lock that outlived its owner. It keeps its old id, which the reply carries.
     Adopted,

@@ -63,10 +63,10 @@ pub struct LockTable {
     pub(crate) closed: BTreeSet<LockspaceId>,
     /// The recently freed resources whose value block was invalid.
     remnants: Remnants,
-    /// Blocking callbacks that were too many to send at once. They go before all background jobs.
+    /// Blocking callbacks that were too many to send at once. They take priority over all background jobs.
     callbacks: VecDeque<Callbacks>,
     background: VecDeque<BackgroundJob>,
-    /// Saves [`LockTable::step`] an allocation. Empty between steps.
+    /// A reusable buffer that avoids an allocation in [`LockTable::step`]. Empty between steps.
     pub(crate) spare_events: Vec<(SessionId, Event)>,
 }
 
@@ -121,7 +121,7 @@ impl LockTable {
         }
     }
 
-    /// Applies or refuses an operation. `now` never goes back.
+    /// Applies or refuses an operation. `now` must never decrease.
     ///
     /// Work on many locks is only started. Call [`LockTable::finish`] before the next operation, or use a
     /// [`SlotMaster`](crate::recovery::SlotMaster), which does that work in bounded pieces.
@@ -341,7 +341,7 @@ impl LockTable {
         Some((lock.granted?, lock.token, sequence))
     }
 
-    /// Answers and traces an operation that changes nothing.
+    /// Replies to an operation that changes nothing, and traces it.
     #[cold]
     pub(crate) fn fail(
         &self,
@@ -410,7 +410,8 @@ impl LockTable {
         result
     }
 
-    /// Checks a resource, unless callbacks are pending. Restores the work counter, so that it is as in a release build.
+    /// Checks all invariants of a resource, unless callbacks are pending. Restores the work counter afterwards, so that
+    /// it has the same value as in a release build.
     #[cfg(debug_assertions)]
     fn check_in_full(&self, place: ResourceKey) {
         let touched = self.locks.touched.get();

@@ -84,7 +84,7 @@ impl LockTable {
         Some(self.locks[key].marks.contains(LockFlags::ORPHAN))
     }
 
-    /// Counts a session's locks by walking them. Returns `None` for an unknown session.
+    /// Counts a session's locks by scanning them. Returns `None` for an unknown session.
     #[must_use]
     pub fn session_counts(&self, session: SessionId) -> Option<SessionCounts> {
         let session = self.sessions.get(&session)?;

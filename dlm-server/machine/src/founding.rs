@@ -1,25 +1,30 @@
 //! Bootstrap (*founding*): how lock servers with empty disks become one Raft cluster.
 //!
-//! Each new server generates and persists a storage identity (`Draft` in `dlm-server`). It then repeatedly
-//! exchanges introductions with every server in its peer list. An introduction lists the identities that its sender
-//! knows. [`Founder`] receives the introductions and decides. There is no leader: once a server knows all identities,
-//! and all peers have reported the same ones, it creates its Raft storage with those servers as the first members. The
-//! cluster id is a digest of the identities ([`cluster_of`]), so servers that agree on them create the same cluster,
-//! regardless of timing.
+//! New servers must agree on the cluster's first members before there is any leader. Each new server generates and
+//! persists a storage identity (`Draft` in `dlm-server`). It then repeatedly exchanges introductions with every server
+//! in its peer list. An introduction lists the identities that its sender knows. [`Founder`] receives the introductions
+//! and decides what to do next. Once a server knows all identities, and all peers have reported the same identities, it
+//! creates its Raft storage with those servers as the first members. The cluster id is a digest of the identities
+//! ([`cluster_of`]), so servers that agree on the identities create the same cluster, regardless of timing.
 //!
-//! # Why there are not two clusters
+//! # Why this cannot create two clusters
 //!
-//! Servers with the same peer list could compute different cluster ids only if the disk of one, X, is wiped during the
-//! founding, so that X has an old and a new identity. No server founds with the new identity before all others have
-//! reported it. A server that reports it has not founded with the old one, or it would answer as a member. Nor will it
-//! do so later: it rejects an identity that was replaced, and if it restarts and forgets that, no process is left to
-//! send it the old one. So if a cluster with the new identity exists, one with the old identity existed at most on X's
-//! wiped disk.
+//! Servers with the same peer list could compute different cluster ids only if the disk of one server, X, is wiped
+//! during bootstrap, so that X has an old and a new identity. Suppose that a cluster is created with the new identity:
 //!
-//! For this to hold, the caller must process an introduction ([`Founder::hear`]) before answering it, and must answer
-//! as a member ([`Introduction::of_member`]) as soon as it has a storage.
+//! 1. No server creates that cluster before all other servers have reported the new identity.
+//! 2. A server that reports the new identity has not created a cluster with the old identity, or it would reply as a
+//!    member instead.
+//! 3. That server will not use the old identity later either, because it rejects an identity that has been replaced. If
+//!    it restarts and forgets about the replacement, no process is left that could send it the old identity.
 //!
-//! Servers with different peer lists detect that in each other's introductions, and refuse to found.
+//! A cluster with the old identity can therefore have existed only on X's wiped disk.
+//!
+//! For this to hold, the caller must process an introduction ([`Founder::hear`]) before replying to it, and must reply
+//! as a member ([`Introduction::of_member`]) as soon as its storage exists.
+//!
+//! Servers with different peer lists detect the difference in each other's introductions, and refuse to create a
+//! cluster.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -55,8 +60,8 @@ pub struct Introduction {
     pub identity: ServerIdentity,
     /// The cluster that its storage belongs to, if it has one yet.
     pub cluster: Option<ClusterId>,
-    /// The recipient's standing in the sender's cluster: a member, a member with another storage, or no member. `None`
-    /// if the sender has no cluster or does not know its members yet.
+    /// The recipient's status in the sender's cluster: a member, a member that is known with different storage, or not
+    /// a member. `None` if the sender has no cluster or does not know its members yet.
     pub you: Option<Standing>,
     /// The servers that the sender wants to found a cluster with, itself included. `None` if it is not founding.
     pub founders: Option<Founders>,
@@ -208,8 +213,8 @@ impl Founder {
     /// Records an introduction, unless its sender is not a peer. `asked` is the server whose address was dialled, or
     /// `None` if the sender made the call.
     ///
-    /// Fails if the wrong server answered, or if the sender has this server's number, another peer list or a replaced
-    /// identity.
+    /// Fails if the wrong server replied, or if the sender has this server's number, a different peer list or an
+    /// identity that has been replaced.
     pub fn hear(
         &mut self,
         asked: Option<ServerId>,
@@ -324,8 +329,8 @@ impl Founder {
         }
     }
 
-    /// Returns this server's standing in the cluster, and the peer that reported it. `Member` takes precedence, because
-    /// a membership change reaches some peers later than others.
+    /// Returns this server's membership status in the cluster, and the peer that reported it. `Member` takes
+    /// precedence, because a membership change reaches some peers later than others.
     fn standing(&self) -> Option<(Standing, ServerId)> {
         let peers = self.introduced.iter();
         peers

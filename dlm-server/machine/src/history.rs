@@ -28,7 +28,8 @@ pub use resources::{OfResource, Remembered};
 
 use crate::limits::{EVENTS_MAX, EVENTS_SHOWN_MAX, WAITS_TIMED_MAX};
 
-/// If no reader follows the events, the ring is shortened once it is longer than this, so that the copy is rare.
+/// If there is no watcher, the ring buffer is truncated once it is longer than this. Truncation copies entries, so it
+/// should be rare.
 const UNWATCHED_MAX: usize = 4 * EVENTS_SHOWN_MAX;
 
 #[doc(hidden)]
@@ -107,11 +108,12 @@ impl LockHistory {
         self.watching.clone()
     }
 
-    /// Cuts the ring back to the events that the status web page shows at first, unless there is a watcher. A full
-    /// ring fills most of a CPU's cache. The resources keep their events.
+    /// Unless there is a watcher, truncates the ring buffer to the events that the status web page shows initially. A
+    /// full ring buffer would fill most of a CPU's cache. The per-resource histories keep their events.
     pub(crate) fn drop_unwatched(&mut self) {
         if self.last.len() > UNWATCHED_MAX && Arc::strong_count(&self.watching.0) == 1 {
-            // Draining the front would move the ring through its whole buffer, and so out of the cache.
+            // Draining the front would make the ring buffer cycle through its whole allocation, and so leave the CPU
+            // cache.
             let dropped = self.last.len() - EVENTS_SHOWN_MAX;
             for at in 0..EVENTS_SHOWN_MAX {
                 self.last.swap(at, dropped + at);

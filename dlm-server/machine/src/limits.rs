@@ -12,8 +12,9 @@ pub const STREAMS_MAX: usize = 2 * dlm_core::cluster::limits::SESSIONS_MAX;
 /// Further frames stay in the sockets, and flow control slows their senders down.
 pub const FRAMES_QUEUED_MAX: usize = 64;
 
-/// The most messages queued for one client; one more ends its stream. That loses nothing, because events are kept until
-/// they are acknowledged. The server stops reading from the client long before this limit.
+/// The maximum number of messages queued for one client. Exceeding it ends the client's stream. No event is lost,
+/// because events are kept until they are acknowledged. The server stops reading from the client long before this
+/// limit.
 pub const OUTPUTS_QUEUED_MAX: usize = 1 << 18;
 
 /// The maximum number of concurrent small inspection requests ("looks"): lock counts, a resource's history, and short
@@ -49,8 +50,8 @@ pub const PATTERN_BYTES_MAX: usize = 512;
 /// How long a client may take to send its hello.
 pub const HELLO_WAIT_MAX: Duration = Duration::from_secs(5);
 
-/// How long a session may take to report its local holders. It answers from memory, so a node that needs longer is
-/// stopped or cut off.
+/// How long a session may take to report its local holders. A node replies from memory, so a node that needs longer has
+/// been stopped or partitioned.
 pub const REPORT_WAIT_MAX: Duration = Duration::from_millis(500);
 
 /// How long a lock waits before the leader searches for a deadlock, in lockspaces with deadlock breaking. Most waits
@@ -61,15 +62,15 @@ pub const WAIT_SEARCHED_AFTER: Duration = Duration::from_millis(100);
 /// server's time. The pause is capped at 10 s.
 pub const SEARCH_PAUSE_FACTOR: u32 = 20;
 
-/// The time between the two snapshots that confirm a cycle. A real deadlock persists. A false one, whose parts were
-/// seen at different moments, is gone after a few round trips.
+/// The time between the two snapshots that confirm a cycle. A real deadlock persists. A false positive, whose edges
+/// were seen at different moments, disappears after a few round trips.
 pub const SECOND_LOOK_AFTER: Duration = Duration::from_millis(50);
 
 /// The maximum size of a reply that carries a graph.
 pub const GRAPH_BYTES_MAX: usize = glockwork_proto::limits::GRAPH_REPLY_BYTES_MAX;
 
-/// How often an idle connection is probed, and how long the answer may take. A client that vanished without closing its
-/// connection is detected within the sum of both.
+/// How often an idle connection is probed, and how long the reply may take. A client that vanished without closing its
+/// connection is detected within the sum of both durations.
 pub const PROBE_INTERVAL: Duration = Duration::from_secs(10);
 /// See [`PROBE_INTERVAL`].
 pub const PROBE_WAIT_MAX: Duration = Duration::from_secs(10);
@@ -77,8 +78,8 @@ pub const PROBE_WAIT_MAX: Duration = Duration::from_secs(10);
 /// How long the clients' connections may take to close when the server stops.
 pub const STOP_WAIT_MAX: Duration = Duration::from_secs(2);
 
-/// The most recent events that a server keeps, over all its resources. Watchers read them twenty times a second, which
-/// is enough for eighty thousand events a second.
+/// The maximum number of recent events that a server keeps, over all its resources. Watchers read them twenty times a
+/// second, so this is enough for eighty thousand events a second.
 pub const EVENTS_MAX: usize = 4096;
 
 /// The number of recent events that the web page shows. A server keeps these even without a watcher.

@@ -1,9 +1,12 @@
-//! The commands in the lock servers' Raft log, and their replies. A slot is a shard of the lock table, with one master
-//! server; its epoch grows whenever it gets a new master. An incarnation is one run of a server's process. A claim is a
-//! client's report of its locks, from which a new master rebuilds a lost table.
+//! The commands in the lock servers' Raft log, and their replies.
 //!
-//! Only the leader proposes commands. Each names the state that it was based on (an incarnation, an epoch, a session),
-//! so that a stale command from a deposed leader is refused and changes nothing.
+//! Only the leader proposes commands, but a leader may have been deposed without knowing it. Each command therefore
+//! names the state that it was based on, so that a stale command is refused and changes nothing. That state is a
+//! session, an incarnation (one run of a server's process), or the epoch of a slot. A slot is a shard of the lock
+//! table, and its epoch increases whenever it gets a new master server.
+//!
+//! If a master is lost, the new master rebuilds the slot's table from claims, which are the clients' reports of their
+//! locks.
 
 use alloc::vec::Vec;
 use core::fmt;
@@ -27,20 +30,21 @@ pub enum Command {
         peer_endpoint: Endpoint,
         role: Role,
     },
-    /// Removes a member. If its process is still running, that counts as lost.
+    /// Removes a member. If its process is still running, the process is declared lost.
     ServerRemoved { server: ServerId },
-    /// A server's process started, with no lock tables. Answered by [`Reply::Started`]. The same nonce means the same
-    /// process. Any earlier process is lost, because two processes cannot have one server's storage open.
+    /// A server's process has started, with no lock tables. The reply is [`Reply::Started`]. A repeated command with
+    /// the same nonce refers to the same process. Any earlier process of the server is declared lost, because two
+    /// processes cannot have one server's storage open.
     ServerStarted(ServerStarted),
     /// A server process's lease has certainly expired, so its slots move.
     ServerLost { incarnation: Incarnation },
-    /// A client joins. Answered by [`Reply::Joined`]. Idempotent for the same nonce.
+    /// A client joins. The reply is [`Reply::Joined`]. Idempotent for the same nonce.
     Join(Join),
     /// Ends a session that has released all its locks.
     Goodbye { session: SessionId },
     /// Declares a session dead: its lease has certainly expired, or it was evicted.
     Expire { session: SessionId, why: Death },
-    /// How the fence of a dead session ended.
+    /// Records the result of fencing a dead session.
     FenceResult {
         session: SessionId,
         outcome: FenceOutcome,
@@ -50,7 +54,7 @@ pub enum Command {
     /// A replay failed or timed out. The assigned session is declared dead, and is fenced before the replay is
     /// reassigned.
     ReplayerFailed(NamedReplay),
-    /// Opens a lockspace for a session, creating it if necessary. Answered by [`Reply::LockspaceOpened`]. Idempotent.
+    /// Opens a lockspace for a session, creating it if necessary. The reply is [`Reply::LockspaceOpened`]. Idempotent.
     OpenLockspace {
         session: SessionId,
         name: Name,
@@ -77,7 +81,8 @@ pub enum Command {
         slots: Vec<(SlotId, Epoch)>,
     },
     /// Rebuilds a slot from the clients' claims, because its master is unreachable or its table did not arrive. This is
-    /// safe even if the old master still runs: a client that has claimed in the new epoch ignores the old one.
+    /// safe even if the old master is still running: a client that has sent its claims in the new epoch ignores the old
+    /// master.
     RecoverSlot {
         slot: SlotId,
         /// The slot's epoch when the recovery was decided.
@@ -88,9 +93,10 @@ pub enum Command {
     /// A slot is running out of fencing tokens in this epoch. Its master keeps the table and continues in the next
     /// epoch.
     SlotEpochExhausted { slot: SlotId, epoch: Epoch },
-    /// Recovers from the permanent loss of a majority, and thus of entries that this log never had. Every server
-    /// process is lost, every session dies, and all ids and epochs jump far beyond any that may have been used. The
-    /// operator must ensure that no other server has been running for the longest lease of any session.
+    /// Recovers from the permanent loss of a majority of the servers, which may have committed entries that this log
+    /// never received. Every server process is declared lost, every session is declared dead, and all ids and epochs
+    /// jump far beyond any that may have been used. The operator must ensure that all other servers have been stopped
+    /// for at least the longest lease of any session.
     ForceNewEpochs,
 }
 

@@ -1,9 +1,9 @@
-//! The part of the lock servers' replicated state that remembers which sessions an operator has evicted. A client that
-//! was disconnected at the time can so learn of its eviction, and does not rejoin. A session is identified by the nonce
-//! that it joined with.
+//! The part of the lock servers' replicated state that remembers which sessions an operator has evicted. This lets a
+//! client that was disconnected at the time learn of its eviction, so that it does not rejoin. A session is identified
+//! by the nonce that it joined with.
 //!
-//! Servers of earlier versions remember nothing, so this list may differ between replicas. No other part of the state
-//! may depend on it.
+//! Servers of earlier versions do not record evictions, so this list may differ between replicas. No other part of the
+//! state may depend on it.
 
 use alloc::vec::Vec;
 
@@ -15,7 +15,7 @@ use super::sessions::Death;
 use crate::ids::{LogIndex, SessionId};
 
 impl ClusterState {
-    /// Returns whether the session that joined with this nonce is among the last that were evicted.
+    /// Returns whether the session that joined with this nonce is among the most recently evicted sessions.
     #[must_use]
     pub fn was_evicted(&self, nonce: u128) -> bool {
         self.evicted.contains(&nonce)

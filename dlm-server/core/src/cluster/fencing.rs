@@ -1,12 +1,14 @@
-//! The steps from a client session's death to the release of its locks, in the lock servers' replicated state. A replay
-//! is the recovery of a dead node's filesystem journal by another node.
+//! The steps from a client session's death to the release of its locks, in the lock servers' replicated state.
 //!
-//! The order is dead, fenced, replayed, purged. Each step is a log entry, so that a new leader can continue its
-//! predecessor's work. [`ClusterState::fences_wanted`] and [`ClusterState::replays_wanted`] list the unfinished work.
+//! A dead session may still be writing, and its filesystem journal may need recovery, so its locks cannot be released
+//! immediately. The session is first declared dead, then it is fenced, then another node replays its journal, and
+//! finally it is purged (removed together with its locks). Each step is a log entry, so that a new leader can continue
+//! its predecessor's work. [`ClusterState::fences_wanted`] and [`ClusterState::replays_wanted`] list the unfinished
+//! work.
 //!
-//! A replay is assigned to a session that has the lockspace open. If that session dies first, it keeps the
+//! A replay is assigned to a session that has the lockspace open. If that session dies before it finishes, it keeps the
 //! assignment until it is fenced itself, because until then it may still write. If no live session has the lockspace
-//! open, the next one to open it gets the assignment before it takes a lock there. **An assignment lasts until its
+//! open, the next session that opens it gets the assignment before taking a lock there. **An assignment lasts until its
 //! session reports completion or dies**: it is never taken from a live session.
 
 use alloc::collections::{BTreeMap, BTreeSet, BinaryHeap};
@@ -123,7 +125,7 @@ impl ClusterState {
             })
     }
 
-    /// Lists the assigned replays as orders, each with its recipient.
+    /// Lists a replay command for each assigned replay, with the session that is to receive the command.
     pub fn replay_orders(&self) -> impl Iterator<Item = (SessionId, ReplayOrder)> {
         self.replays_wanted().filter_map(|replay| {
             let name = self.sessions.get(&replay.dead)?.name.clone();
@@ -173,8 +175,8 @@ impl ClusterState {
         Ok(Reply::Done)
     }
 
-    /// Marks a dead session as fenced. Purges it from lockspaces that need no replay, assigns its journals to
-    /// survivors, and reassigns the replays that it owed.
+    /// Marks a dead session as fenced. Purges it from lockspaces that need no replay, assigns its journals to surviving
+    /// sessions, and reassigns the replays that were assigned to it.
     pub(super) fn fenced(&mut self, session: SessionId, fenced: Fenced, effects: &mut Vec<Effect>) {
         self.indexes.dead.remove(&session);
         let open: Vec<LockspaceId> = self.lockspaces_of(session).collect();
@@ -298,8 +300,8 @@ impl ClusterState {
     }
 }
 
-/// The live sessions of each lockspace, and how many replays each owes. One log entry may assign thousands of journals;
-/// with this cache it scans each lockspace only once.
+/// The live sessions of each lockspace, and the number of replays assigned to each session. One log entry may assign
+/// thousands of journals. With this cache, each lockspace is scanned only once per entry.
 #[derive(Default)]
 struct Survivors {
     /// Ordered by the session's replay count at insertion, which may have grown since.
@@ -311,8 +313,8 @@ impl Survivors {
     /// Chooses the lockspace's live session with the fewest replays. The oldest wins a tie.
     fn choose(&mut self, state: &ClusterState, lockspace: LockspaceId) -> Option<SessionId> {
         let queue = self.queues.entry(lockspace).or_insert_with(|| {
-            // The members, the assignments and the sessions are all ordered by session id, so one pass over each is
-            // enough.
+            // The members, the assignments and the sessions are all ordered by session id, so each list needs to be
+            // scanned only once.
             let mut members = state.lockspaces[&lockspace].sessions.iter().peekable();
             let mut assigned = state.indexes.assigned.iter().map(|&(by, ..)| by).peekable();
             let sessions = state.sessions.iter();

@@ -34,7 +34,7 @@ use crate::ids::{GENERATION_MAX, LockspaceBase, LockspaceId, SessionId};
 use crate::slot::{SLOTS, SlotId};
 use crate::violation::{Checked, violated};
 
-/// Checks all invariants and returns the first violation. Costs a few passes over the whole state.
+/// Checks all invariants and returns the first violation. Scans the whole state a few times.
 pub fn check(state: &ClusterState) -> Checked {
     within_limits(state)?;
     one_master_that_runs(state)?;

@@ -19,8 +19,8 @@ use super::timing::Timing;
 use crate::ids::{Incarnation, ServerId, SessionId};
 
 /// The shortest lease that is assumed for a session whose lease is unknown: three times the lease that the largest
-/// cluster needs. A dead session blocks others this long, so assuming the settings' maximum of an hour would stall
-/// clusters that changed no setting.
+/// cluster needs. A dead session blocks other sessions for this long. Assuming the maximum setting of one hour instead
+/// would stall clusters in which no setting was changed.
 pub const ASSUMED_LEASE_US_MIN: u64 = 60_000_000;
 
 /// The length of a session's lease.
@@ -31,10 +31,10 @@ pub struct SessionLease {
     pub is_assumed: bool,
 }
 
-/// The leases with which a server process runs.
+/// The lease lengths that a server process is configured with.
 ///
-/// They travel in the upper bits of the process's nonce, because that is the only part of an announcement that older
-/// leaders and their snapshots pass on without understanding it.
+/// They are encoded in the upper bits of the process's nonce. The nonce is the only part of a `ServerStarted` entry
+/// that leaders of older versions, and their snapshots, preserve without interpreting it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct LeaseSettings {
     /// The lease of the sessions that the process admits.
@@ -45,13 +45,14 @@ pub struct LeaseSettings {
     pub are_inherited: bool,
 }
 
-/// From the lowest bit, a nonce has its random part, both leases in milliseconds, `are_inherited`, and [`MARK`].
+/// The layout of a nonce, from the lowest bit: the random part, both leases in milliseconds, `are_inherited`, and
+/// [`MARK`].
 const RANDOM_BITS: u32 = 48;
 const LEASE_BITS: u32 = 24;
 const LEASE_MS_MAX: u128 = (1 << LEASE_BITS) - 1;
 const INHERITED_AT: u32 = RANDOM_BITS + 2 * LEASE_BITS;
 
-/// The 31 bits that tell such a nonce from an older server's random one.
+/// A 31-bit magic number that distinguishes a nonce with lease settings from an older server's fully random nonce.
 const MARK: u128 = 0x4c65_6173;
 
 impl LeaseSettings {
@@ -75,7 +76,7 @@ impl LeaseSettings {
             | (random & ((1 << RANDOM_BITS) - 1))
     }
 
-    /// Reads a process's nonce. Returns `None` for that of an older server.
+    /// Decodes the lease settings from a process's nonce. Returns `None` for the nonce of an older server.
     #[must_use]
     pub fn in_nonce(nonce: u128) -> Option<Self> {
         let us = |at: u32| ((nonce >> at) & LEASE_MS_MAX) as u64 * 1000;
@@ -88,8 +89,8 @@ impl LeaseSettings {
 }
 
 impl ClusterState {
-    /// Returns a session's lease. The caller's own `timing` matters only if no lease is stored, which is the case for a
-    /// session of an older server until a server of this version has started.
+    /// Returns a session's lease. The caller's own `timing` is used only if no lease is stored. That is the case for a
+    /// session that an older server admitted, until a server of this version has started.
     #[must_use]
     pub fn lease_of(&self, session: SessionId, timing: &Timing) -> SessionLease {
         self.stored_lease(session)
@@ -132,7 +133,8 @@ impl ClusterState {
         &self.pausable
     }
 
-    /// Records that a session can pause, after its entry or a snapshot. Ignores an unknown session.
+    /// Records that a session can pause. Call it after applying the session's log entry or restoring a snapshot.
+    /// Ignores an unknown session.
     #[doc(hidden)]
     pub fn allow_pause(&mut self, session: SessionId) {
         if self.sessions.contains_key(&session) {
@@ -147,7 +149,7 @@ impl ClusterState {
     }
 
     /// Restores the [`lease_readers`](Self::lease_readers) after [`from_parts`](Self::from_parts). An older server's
-    /// snapshot lists none, but the running ones can be recognized by their nonces.
+    /// snapshot lists no lease readers, but those that are running can be recognized by their nonces.
     pub fn restore_lease_readers(&mut self, stored: impl IntoIterator<Item = ServerId>) {
         let running = self.servers.iter().filter_map(|(&server, known)| {
             LeaseSettings::in_nonce(known.process()?.nonce).map(|_| server)

@@ -29,12 +29,13 @@ pub const ENDED_LOCKSPACES_MAX: usize = LOCKSPACES_MAX;
 /// ([`CommandRefusal::LockspacesOfSession`](super::CommandRefusal::LockspacesOfSession)).
 pub const LOCKSPACES_OF_SESSION_MAX: usize = 64;
 
-/// The maximum number of concurrent planned slot moves ([`CommandRefusal::Moves`](super::CommandRefusal::Moves)). It is
-/// small because a slot's requests wait while it moves, and above one because each move takes two log rounds.
+/// The maximum number of concurrent planned slot moves ([`CommandRefusal::Moves`](super::CommandRefusal::Moves)). The
+/// limit is small because a slot's requests wait while the slot moves. It is greater than 1 because each move takes two
+/// rounds of log replication.
 pub const MOVES_MAX: usize = 8;
 
-/// The last epoch, since a token has 24 bits for it. A slot that moves every second reaches it after half a year. A
-/// slot that moves only on server failures never does.
+/// The highest possible epoch, because a fencing token has 24 bits for the epoch. A slot that moves every second
+/// reaches this limit after half a year. A slot that moves only on server failures never reaches it.
 pub const EPOCH_MAX: Epoch = Epoch((1 << 24) - 1);
 
 /// How much [`Command::ForceNewEpochs`](super::Command::ForceNewEpochs) adds to every epoch. That command recovers from
@@ -42,11 +43,12 @@ pub const EPOCH_MAX: Epoch = Epoch((1 << 24) - 1);
 /// four thousand such steps.
 pub const FORCED_EPOCHS: u32 = 1 << 12;
 
-/// How much that command adds to the next session id, for the same reason.
+/// How much `ForceNewEpochs` adds to the next session id, to skip any ids that the lost log entries issued.
 pub const FORCED_SESSIONS: u64 = 1 << 32;
 
-/// How much that command adds to the next generation of every lockspace base, for the same reason. (A lockspace id
-/// consists of a base, which stays with the name, and a generation.) 20 bits allow 256 such steps.
+/// How much `ForceNewEpochs` adds to the next generation of every lockspace base, to skip any generations that the lost
+/// log entries issued. (A lockspace id consists of a base, which stays with the name, and a generation.) 20 bits allow
+/// 256 such steps.
 pub const FORCED_GENERATIONS: u32 = 1 << 12;
 
 // Every server can have a slot.

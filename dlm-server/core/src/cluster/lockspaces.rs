@@ -16,10 +16,10 @@ use crate::message::LockspaceOptions;
 pub struct ClusterOptions {
     /// The options for the lock table.
     pub locks: LockspaceOptions,
-    /// Whether a dead session's locks are released only after the fence command succeeds or an operator or the client
-    /// confirms that the session has stopped, even if no command is configured. If this is false and there is no
-    /// command, lease expiry is the only fence. That is enough for clients that check fencing tokens, or write nothing
-    /// that others read.
+    /// If true, a dead session's locks are released only after the fence command succeeds, or after an operator or the
+    /// client confirms that the session has stopped. This applies even if no fence command is configured. If false and
+    /// there is no fence command, lease expiry is the only fence. Lease expiry is enough for clients that check fencing
+    /// tokens, or that write nothing that other clients read.
     pub fenced: bool,
     /// Whether a dead session's locks are released only after another session has replayed its journal.
     pub replayed: bool,

@@ -103,7 +103,8 @@ pub struct ClusterState {
     lease_readers: BTreeSet<ServerId>,
     /// The sessions that pause at the end of their lease, instead of ending.
     pausable: BTreeSet<SessionId>,
-    /// The nonces of the last evicted sessions, oldest first. Unlike ids, they do not recur in another cluster.
+    /// The nonces of the most recently evicted sessions, oldest first. Unlike session ids, nonces do not recur in
+    /// another cluster.
     evicted: VecDeque<u128>,
     lockspaces: BTreeMap<LockspaceId, Lockspace>,
     slots: Vec<Slot>,

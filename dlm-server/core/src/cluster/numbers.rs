@@ -21,7 +21,7 @@ use crate::ids::{GENERATION_MAX, LockspaceBase, LockspaceId, LogIndex};
 /// The lockspace ids issued so far, and the names of ended lockspaces.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct LockspaceNumbers {
-    /// The base at which the search for a new name's base starts: the successor of the last one allocated.
+    /// Where the search for a free base for a new name starts: just after the last base that was allocated.
     pub base_next: LockspaceBase,
     /// The first generation of a base that was never used.
     pub generation_first: u32,

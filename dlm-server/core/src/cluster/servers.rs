@@ -83,9 +83,9 @@ impl ClusterState {
         })
     }
 
-    /// Returns the newest version that all servers support, which is the newest that a command may require. A server
-    /// that supports only older ones is refused from then on. Before any server has started this is 1, the version of
-    /// the commands that announce a server.
+    /// Returns the newest protocol version that all servers support. No command may require a newer version. A server
+    /// that supports only older versions is refused from then on. Before any server has started, this is 1, the version
+    /// of the commands that announce a server.
     #[must_use]
     pub fn version(&self) -> u32 {
         self.versions().map_or(1, |versions| versions.max)

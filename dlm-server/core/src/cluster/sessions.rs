@@ -1,5 +1,6 @@
-//! The client sessions in the lock servers' replicated state: how they join, end and die. `fencing` handles them after
-//! their death. To attest is for a rejoining client to confirm that its earlier session has stopped all activity.
+//! The client sessions in the lock servers' replicated state: how they join, leave and are declared dead. The module
+//! `fencing` handles dead sessions. A client that rejoins can *attest* that its earlier session has stopped all
+//! activity, so that the earlier session needs no fence.
 
 use alloc::vec::Vec;
 use core::fmt;
@@ -62,7 +63,7 @@ pub enum Death {
     Evicted,
     /// It did not report ("claim") its locks in time to a server that was rebuilding a lost part of the lock table.
     NotReasserted,
-    /// It did not answer blocking callbacks in time.
+    /// It did not respond to blocking callbacks in time.
     NotAnswering,
     /// It sent an invalid claim, or one that conflicts with a newer grant.
     Contradicted,

@@ -163,8 +163,8 @@ impl ClusterState {
             .collect()
     }
 
-    /// Picks the next move: from a leaving server, or else the one with the most slots, to the one with the fewest.
-    /// Skips a source that has no served slot.
+    /// Picks the next slot to move. The source is a leaving server, or else the server with the most slots. The
+    /// destination is the server with the fewest slots. Skips a source that has no served slot.
     fn next_move(&self, slots: &[Slot]) -> Option<(SlotId, Master)> {
         let mut loads = self.loads(slots);
         let &(to, least) = loads.iter().min_by_key(|(_, count)| *count)?;
@@ -330,7 +330,7 @@ impl ClusterState {
         Ok(Reply::Done)
     }
 
-    /// Records that the process `by` now serves these slots. Ignores those that have another master or epoch by now.
+    /// Records that the process `by` now serves these slots. Ignores slots whose master or epoch has changed meanwhile.
     pub(super) fn serving(
         &mut self,
         by: Incarnation,

@@ -54,8 +54,9 @@ use crate::ids::Tick;
 /// synchronization may slew a clock by 1/2000.
 pub const DRIFT_ONE_IN: u64 = 1000;
 
-/// The assumed cost of a round: a round trip with a synchronous write at the far end. That write takes well under 1 ms
-/// on an idle disk, but 10 ms was measured on a busy one. The sums are then too small by that much per round.
+/// The assumed duration of a replication round: a network round trip plus a synchronous write on the remote server. The
+/// write takes well under 1 ms on an idle disk, but 10 ms was measured on a busy disk. With a busy disk, the failover
+/// times above are too small by that amount per round.
 pub const ROUND_US: u64 = 10_000;
 
 /// The assumed time for clients to learn of a slot's new master, connect to it and send their claims.
@@ -81,7 +82,7 @@ pub struct Timing {
     pub server_renewal_us: u64,
     /// How long before its lease expires a server stops serving. It checks the time once per tick.
     pub server_margin_us: u64,
-    /// How long a new session lives without another keepalive. It keeps that lease for life.
+    /// How long a new session stays alive without another keepalive. The session keeps this lease length until it ends.
     pub session_lease_us: u64,
     /// How often a session sends a keepalive.
     pub keepalive_us: u64,
@@ -91,20 +92,22 @@ pub struct Timing {
     /// How long a live session may take to send its claims for a recovering slot before it is evicted. A session that
     /// was paused for less than its lease meets this deadline.
     pub reassert_us_max: u64,
-    /// How long a session may leave a blocking callback unanswered. `None` means forever, since a holder may work for
-    /// as long as it likes.
+    /// How long a session may take to respond to a blocking callback. `None` means no limit, since a lock's holder may
+    /// work for as long as it likes.
     pub callback_us_max: Option<u64>,
-    /// How long a table may be on its way to another server before the slot is recovered from clients.
+    /// How long the transfer of a slot's table to another server may take before the slot is rebuilt from the clients'
+    /// claims instead.
     pub handover_us_max: u64,
-    /// How long a replay may take before the assigned session is fenced. The lease detects a dead session; this detects
-    /// a live one that is stuck. The largest filesystem journals are a gigabyte, which takes minutes on a slow disk.
-    /// Too short a limit would fence one survivor after another, each leaving another journal.
+    /// How long a journal replay may take before the assigned session is fenced. The lease detects a dead session,
+    /// whereas this timeout detects a live session that is stuck. The largest filesystem journals are a gigabyte, which
+    /// takes minutes on a slow disk. If the timeout were too short, the survivors would be fenced one after another,
+    /// and each would leave another journal to replay.
     pub replay_us_max: u64,
-    /// How long the fence command may take. Power-cycling a machine takes up to a minute.
+    /// How long the fence command may take. Power-cycling a host takes up to a minute.
     pub fence_us_max: u64,
-    /// How long after a failed fence the next one begins.
+    /// The delay before a failed fence is retried.
     pub fence_retry_us: u64,
-    /// How long a client waits for an answer to a call before it asks another server.
+    /// How long a client waits for the reply to a call before it asks another server.
     pub call_us_max: u64,
     /// The initial delay before a client reconnects a broken stream.
     pub reconnect_us_min: u64,
@@ -176,7 +179,8 @@ impl Timing {
     /// Returns the longest time that a follower's slots go unserved after it is killed.
     #[must_use]
     pub const fn failover_us(&self) -> u64 {
-        // The last renewal's round, the lease, the tick that sees it, the round of the log, the clients.
+        // The sum of: the round for the last renewal, the lease, the tick that notices its expiry, one round of log
+        // replication, and the clients' claims.
         ROUND_US + self.server_lease_us + self.tick_us + ROUND_US + REASSERT_US
     }
 
@@ -270,7 +274,7 @@ const fn held_us(lease_us: u64, margin_us: u64) -> u64 {
 const _: () = assert!(Timing::DEFAULT.check().is_ok());
 const _: () = assert!(Timing::DEFAULT.failover_us() <= FAILOVER_US_MAX / 2);
 const _: () = assert!(Timing::DEFAULT.failover_of_leader_us() <= FAILOVER_US_MAX);
-// The holder stops strictly before the leader goes on, even if both count from the same moment.
+// The lease holder stops strictly before the leader continues without it, even if both count from the same moment.
 const _: () = {
     let timing = Timing::DEFAULT;
     let zero = Tick(0);
@@ -288,7 +292,7 @@ mod tests {
         assert_eq!(Timing::DEFAULT.failover_of_leader_us(), 1_000_000);
     }
 
-    /// The leader's clock runs faster by the whole drift, and no message takes any time.
+    /// Assumes the worst case: the leader's clock runs faster by the maximum drift, and messages take no time.
     #[test]
     fn a_holder_stops_first_however_clocks_drift() {
         let timing = Timing::DEFAULT;

@@ -46,7 +46,8 @@ struct Adjacency {
 
 impl Adjacency {
     fn new(edges: &[Edge], usable: impl Fn(&Edge) -> bool) -> Self {
-        // Owner 0 stands for a whole session. Its edge to itself proves nothing: the ends may be two different tasks.
+        // Owner 0 represents a whole session. An edge from that owner to itself does not prove a deadlock, because the
+        // waiter and the holder may be two different tasks.
         let is_vague = |edge: &Edge| edge.waiter == edge.holder && edge.waiter.owner == Owner(0);
         let usable: Vec<(usize, &Edge)> = edges
             .iter()

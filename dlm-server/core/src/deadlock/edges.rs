@@ -35,9 +35,9 @@ use crate::ids::{SessionId, Tick};
 use crate::mode::Mode;
 use crate::resource::queue::ModeSet;
 
-/// The maximum number of edges from one waiter to those ahead of it in the queue; the nearest are kept. With an edge
-/// for every pair, a queue of 1,000 would have half a million. No cycle is lost, because each waiter keeps the edge to
-/// its nearest predecessor, which has edges to its own predecessors.
+/// The maximum number of edges from one waiter to the waiters ahead of it in the queue. The edges to the nearest
+/// waiters are kept. With an edge for every pair, a queue of 1,000 waiters would have half a million edges. No cycle is
+/// lost, because each waiter keeps the edge to its nearest predecessor, which has edges to its own predecessors.
 pub const QUEUED_EDGES_PER_WAIT_MAX: usize = 8;
 
 /// Returns the edges, ordered by waiter, resource, holder and reason, and whether `max` was enough for all.

@@ -26,7 +26,8 @@ pub(super) struct Reported<'a> {
     pub(super) sessions: BTreeSet<SessionId>,
     pub(super) queues: BTreeMap<(LockspaceId, &'a ResourceName), ByNode<'a>>,
     /// The daemon `dlm agent` holds locks for other programs, and gives each `Hold` call an owner number of its own.
-    /// Owners are one task if their names are equal and contain `TASK_MARK`. This maps each of them to the first.
+    /// Owners count as one task if their names are equal and contain `TASK_MARK`. This maps each such owner to the
+    /// first owner with its name.
     pub(super) firsts: BTreeMap<Task, Owner>,
 }
 

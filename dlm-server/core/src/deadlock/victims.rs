@@ -13,14 +13,14 @@ pub struct Victim {
     pub serial: u64,
 }
 
-/// Chooses the lock in a cycle that has waited at the server for the shortest time. It has the least to lose,
-/// and in a long queue it is not the next in turn.
+/// Chooses the lock in a cycle that has waited at the server for the shortest time. That lock has the least to lose,
+/// and in a long queue it is not the next to be granted.
 ///
-/// A lock with [`NODLCKWT`](RequestFlags::NODLCKWT) is exempt. Returns `None` if all locks are exempt, or if
-/// every task waits for another task of its own node: the server cannot end such a wait.
+/// A lock with [`NODLCKWT`](RequestFlags::NODLCKWT) is exempt. Returns `None` if all locks are exempt, or if every task
+/// waits for another task of its own node: the server cannot end such a wait.
 ///
-/// `resources` is the view that the graph was built from. The cycle should be a confirmed one
-/// ([`confirm`](super::confirm)): a phantom cycle must not end a wait.
+/// `resources` is the view that the graph was built from. The cycle should be confirmed first
+/// ([`confirm`](super::confirm)), because a false positive must not make a request fail.
 #[must_use]
 pub fn victim(resources: &[ResourceView], graph: &Graph, cycle: &[usize]) -> Option<Victim> {
     let edges = cycle.iter().filter_map(|&edge| graph.edges.get(edge));

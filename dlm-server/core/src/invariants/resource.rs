@@ -1,6 +1,6 @@
 //! Checks the lock table's invariants for one resource: its queues, counts, value block and fencing tokens. Each check
-//! is named after its invariant, and `invariants.rs` states them all. A lock is *out of turn* if its flags exempt it
-//! from FIFO order. `told` is the mode of its last blocking callback, or NL if it had none.
+//! is named after its invariant, and `invariants.rs` states them all. The mark `OUT_OF_TURN` means that a lock's flags
+//! exempt it from FIFO order. The field `told` is the mode of a lock's last blocking callback, or NL if it had none.
 
 use alloc::format;
 use alloc::vec::Vec;
@@ -46,7 +46,7 @@ pub(super) fn broken(
     violated(property, detail)
 }
 
-/// Checks the same as [`compatible_grants`], using only the counts.
+/// Checks the same invariant as [`compatible_grants`], using only the counts.
 fn compatible_counts(resource: &Resource) -> Checked {
     let excluded = |&mode: &Mode| resource.held.of(mode) > 0 && !resource.admits(mode, Some(mode));
     match Mode::ALL.into_iter().find(excluded) {
@@ -81,9 +81,12 @@ fn no_lost_waiter(table: &LockTable, resource: &Resource) -> Checked {
         return Ok(());
     };
     let lock = &table.locks[key];
-    // These locks may be grantable and still wait for the next change on the resource: one that reached the head by
-    // HEADQUE; one that was adopted while queued, and so has new flags; and one that could get its alternative mode, if
-    // it was demoted or is deadlocked with a later conversion that chose to wait.
+    // In three cases, a lock may be grantable and still wait for the next change on the resource:
+    //
+    // 1. It reached the head of the queue through `HEADQUE`.
+    // 2. It was adopted while queued, and so has new flags.
+    // 3. It could get its alternative mode, and it was demoted or is deadlocked with a later conversion that chose to
+    //    wait.
     let came_first = lock.flags.contains(RequestFlags::HEADQUE);
     let came_first = came_first || lock.marks.contains(LockFlags::ADOPTED);
     let demoted = lock.status.contains(StatusFlags::DEMOTED);

@@ -1,26 +1,26 @@
 //! A claim: a client's record of one lock. If the lock's master (the server that had it in memory) is lost, the new
 //! master rebuilds the lock table from the clients' claims.
 //!
-//! A client claims its locks in request order. If an operation is unanswered, the client cannot know whether the lost
-//! master applied it, and so whether another client has since been granted a conflicting lock. So it claims only the
-//! mode that it holds either way:
+//! A client claims its locks in request order. If an operation is still pending (it was sent, but has no reply yet),
+//! the client cannot know whether the lost master applied it, and so whether another client has since been granted a
+//! conflicting lock. The client therefore claims only the mode that it holds in both cases:
 //!
-//! | sent and not answered | the claim |
+//! | pending operation | the claim |
 //! |---|---|
 //! | a request | [`ClaimedState::Waiting`] |
-//! | a conversion up | [`ClaimedState::Converting`] that holds the old mode |
-//! | a request with `NOQUEUE` | none; it is sent again |
-//! | a conversion up with `NOQUEUE` | [`ClaimedState::Granted`] in the [`surely_held`] mode; it is sent again |
-//! | a request with `ORPHAN` | none; it is sent again |
-//! | a conversion down | [`ClaimedState::Granted`] in the new mode, with the operation |
+//! | an up-conversion | [`ClaimedState::Converting`] that holds the old mode |
+//! | a request with `NOQUEUE` | none; the request is resent |
+//! | an up-conversion with `NOQUEUE` | [`ClaimedState::Granted`] in the [`surely_held`] mode; the conversion is resent |
+//! | a request with `ORPHAN` | none; the request is resent |
+//! | a down-conversion | [`ClaimedState::Granted`] in the new mode, with the operation |
 //! | an unlock | [`ClaimedState::Unlocked`] |
 //! | a conversion from PR to CW or back | [`ClaimedState::Converting`] that holds CR |
-//! | a conversion up with `CONVDEADLK` | [`ClaimedState::Converting`] that holds NL |
-//! | a conversion up from PW with `ALTPR`, `ALTCW` | [`ClaimedState::Converting`] that holds that mode |
-//! | a cancel | as if it had not been sent; it is sent again |
+//! | an up-conversion with `CONVDEADLK` | [`ClaimedState::Converting`] that holds NL |
+//! | an up-conversion from PW with `ALTPR`, `ALTCW` | [`ClaimedState::Converting`] that holds the alternative mode |
+//! | a cancel | as if the cancel had not been sent; the cancel is resent |
 //!
-//! A waiting operation that only got its queue position ([`Output::Queued`](crate::Output::Queued)) counts as
-//! unanswered, and its claim carries the position. The new master answers every operation that a claim names.
+//! A waiting operation that has only received its queue position ([`Output::Queued`](crate::Output::Queued)) counts as
+//! pending, and its claim carries the position. The new master replies to every operation that a claim names.
 
 use crate::flags::RequestFlags;
 use crate::ids::{LockId, LockspaceId, OpId, Owner, ResourceName, Token};
@@ -48,8 +48,8 @@ pub struct Claim {
     pub orphan: bool,
     /// Whether any operation on it carried `VALBLK`.
     pub uses_values: bool,
-    /// The sequence number of the resource's value block, which grows with each change: the number in the last reply,
-    /// plus one if an unanswered operation stores or invalidates the value.
+    /// The sequence number of the resource's value block, which increases with each change. This is the number in the
+    /// last reply, plus one if a pending operation stores or invalidates the value.
     pub value_sequence: u64,
     /// The value that was last read or stored through this lock.
     pub value: Option<KnownValue>,
@@ -68,7 +68,7 @@ pub enum ClaimedState {
     /// It is held.
     Granted {
         mode: Mode,
-        /// The down-conversion to this mode, if it is unanswered.
+        /// The down-conversion to this mode, if it has no reply yet.
         unanswered: Option<OpId>,
     },
     /// It is held and wants another mode.
@@ -91,7 +91,7 @@ pub enum ClaimedState {
         /// Its queue position, if the client received one.
         serial: Option<u64>,
     },
-    /// The client sent an unlock that is unanswered.
+    /// The client has sent an unlock, and has no reply yet.
     Unlocked {
         /// The unlock.
         op: OpId,
@@ -100,12 +100,13 @@ pub enum ClaimedState {
     },
 }
 
-/// Returns the mode that a lock certainly holds during an unanswered conversion from `held` to `wanted`. That is the
-/// strongest mode covered by `held` and by every mode that may have been granted, so `held` itself if all of those are
-/// stronger. It is NL if the lock may have been demoted.
+/// Returns the mode that a lock certainly holds while a conversion from `held` to `wanted` is pending. This is the
+/// strongest mode that is covered both by `held` and by every mode that may have been granted. If all modes that may
+/// have been granted are stronger than `held`, the result is `held`. If the lock may have been demoted, the result is
+/// NL.
 ///
-/// A down-conversion ([`Mode::is_down_to`]) does not use this, and is claimed in its new mode. A conversion with
-/// `NOQUEUE` claims the returned mode too, and is resent.
+/// A down-conversion ([`Mode::is_down_to`]) does not use this function, and is claimed in its new mode. A conversion
+/// with `NOQUEUE` claims the returned mode too, and is resent.
 #[must_use]
 pub fn surely_held(held: Mode, wanted: Mode, flags: RequestFlags) -> Mode {
     if flags.contains(RequestFlags::CONVDEADLK) {
@@ -139,8 +140,8 @@ impl Claim {
         }
     }
 
-    /// Returns whether the claimed mode is the one in the last reply, so that the token was issued for it. If not, an
-    /// unanswered conversion has weakened the claim, and the token belongs to the earlier, stronger mode.
+    /// Returns whether the claimed mode equals the mode in the last reply, so that the token was issued for the claimed
+    /// mode. If not, a pending conversion has weakened the claim, and the token belongs to the earlier, stronger mode.
     pub(super) fn is_sure(&self) -> bool {
         self.granted == self.held()
     }

@@ -136,7 +136,7 @@ impl Claims {
     }
 }
 
-/// Returns whether both claims hold the same shareable mode, with nothing unanswered, and agree in token and value.
+/// Returns whether both claims hold the same shareable mode, have no pending operation, and agree in token and value.
 fn are_twins(one: &Claim, other: &Claim) -> bool {
     let ClaimedState::Granted {
         mode,

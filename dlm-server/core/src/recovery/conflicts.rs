@@ -110,7 +110,8 @@ impl Bounds<'_> {
         if before >= self.limits.locks_per_session_max {
             return Err(ClaimError::TooMany);
         }
-        // The new epoch issues tokens and queue positions above this number, so no earlier master can have.
+        // The new epoch issues tokens and queue positions above this number, so no earlier master can have issued any
+        // that are higher.
         let new = base(self.epoch);
         if let Some(held) = claim.held() {
             let weaker = claim.granted.is_some_and(|mode| mode.is_down_to(held));

@@ -164,7 +164,7 @@ impl Image {
         })
     }
 
-    /// Walks from the beginning of a piece to the end of the table.
+    /// Iterates from the beginning of a piece to the end of the table.
     fn items(&self, table: &LockTable, piece: usize) -> impl Iterator<Item = Item> {
         successors(self.firsts[piece], move |&item| self.after(table, item))
     }

@@ -241,7 +241,7 @@ impl SlotMaster {
         self.opening.is_none()
     }
 
-    /// Returns whether the master can accept this operation now, because pending work cannot change the answer.
+    /// Returns whether the master can accept this operation now, because pending work cannot change the reply.
     #[must_use]
     pub fn admits(&self, operation: &Operation) -> bool {
         !self.is_busy() || (self.opening.is_none() && self.table.admits(operation))
@@ -256,8 +256,8 @@ impl SlotMaster {
         }
     }
 
-    /// Takes one input, and leaves work on many locks to [`SlotMaster::resume`]. `now` never goes back.
-    /// While the master is busy, the caller must hold back every input that it does not admit.
+    /// Handles one input, and leaves work on many locks to [`SlotMaster::resume`]. `now` must never decrease. While the
+    /// master is busy, the caller must hold back every input that the master does not admit.
     pub fn start(&mut self, now: Tick, input: SlotInput, out: &mut MasterOutputs) {
         match input {
             SlotInput::Claims {
@@ -355,8 +355,8 @@ impl SlotMaster {
         }
     }
 
-    /// Marks a session as dead. Complete claims stay until it is purged; with incomplete ones, its locks count
-    /// as unknown.
+    /// Marks a session as dead. If it has sent all its claims, they are kept until the session is purged. If its claims
+    /// are incomplete, its locks count as unknown.
     fn died(&mut self, session: SessionId) {
         let Some(member) = self.members.get_mut(&session) else {
             return;
@@ -567,8 +567,9 @@ impl SlotMaster {
         self.fail_try(operation, &mut out.table).is_some()
     }
 
-    /// Fails a `NOQUEUE` operation that would have to wait for the slot. Returns `None` for any other operation, and
-    /// for the conversion of a lock that the master does not know yet, because the reply must name the lock's mode.
+    /// Fails a trylock (a `NOQUEUE` operation) that would have to wait until the slot is served. Returns `None` for any
+    /// other operation. Also returns `None` for the conversion of a lock that the master does not know yet, because the
+    /// reply must state the lock's mode.
     fn fail_try(&self, operation: &Operation, out: &mut Outputs) -> Option<()> {
         let Operation { session, op, .. } = *operation;
         let kind = operation.as_try()?;
@@ -604,7 +605,7 @@ impl SlotMaster {
         }
     }
 
-    /// Asks, once for each, for the eviction of the sessions that have not sent their claims in time.
+    /// Requests the eviction of sessions that have not sent their claims in time. Each session is reported only once.
     fn clock(&mut self, now: Tick, out: &mut Vec<SlotOutput>) {
         let MasterPhase::Recovering(recovering) = &mut self.phase else {
             return;
@@ -624,7 +625,7 @@ impl SlotMaster {
         if !matches!(self.phase, MasterPhase::Serving) {
             return;
         }
-        // These were never applied. The clients resend them to the next master.
+        // These queued operations were never applied. The clients resend them to the next master.
         while let Some(Operation { session, op, .. }) = self.operations.pop() {
             let (op, epoch) = (Some(op), self.epoch);
             out.push(SlotOutput::NotMaster { session, op, epoch });

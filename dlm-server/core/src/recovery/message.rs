@@ -77,8 +77,8 @@ pub enum SlotInput {
         lock: LockId,
         serial: u64,
     },
-    /// An operator's [`Input::PurgeOrphans`], answered under [`OpId`] 0. It is ignored if the slot is not
-    /// served, or if the session is dead: a dead session's locks stay until it is purged.
+    /// An operator's [`Input::PurgeOrphans`]. The reply has [`OpId`] 0. It is ignored if the slot is not served, or if
+    /// the session is dead, because a dead session's locks stay until the session is purged.
     PurgeOrphans {
         session: SessionId,
         lockspace: LockspaceId,
@@ -114,7 +114,7 @@ pub enum SlotInput {
     },
     /// Time has passed.
     Clock,
-    /// The slot moves to another master as planned: this one stops for good.
+    /// A planned move to another master begins. This master stops permanently.
     Leave {
         /// The sessions' stream state, passed on to the next master unread.
         streams: Vec<StreamPart>,
@@ -148,7 +148,7 @@ pub enum SlotOutput {
     /// The input names another epoch, or this master has stopped serving.
     NotMaster {
         session: SessionId,
-        /// `None` if this answers claims.
+        /// `None` if this is the reply to a batch of claims.
         op: Option<OpId>,
         /// This master's epoch.
         epoch: Epoch,
@@ -165,7 +165,7 @@ pub enum SlotOutput {
     },
     /// The slot is served from now on.
     Serving,
-    /// The epoch is running out of fencing tokens, so the slot needs a new one. Reported once.
+    /// The epoch is running out of fencing tokens, so the slot needs a new epoch. Reported once.
     TokensLow,
     /// A piece of the image, for the next master.
     Image(ImageChunk),

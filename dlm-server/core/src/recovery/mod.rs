@@ -1,10 +1,18 @@
 //! Recovers, serves and hands over the lock table of one slot. A slot is a shard of the resources, its master is the
 //! server that serves it, and each assignment to a master is a new epoch.
 //!
-//! | file | what |
+//! A slot's lock table exists only in its master's memory. If the master is lost, the cluster assigns a new master
+//! under a higher epoch, and every existing session reports (*claims*) its held and waiting locks in the slot. The slot
+//! is served again once all sessions have sent their claims or been declared dead. If a session dies before sending its
+//! claims, the only record of its locks is lost. The slot then defers grants in that session's lockspaces until the
+//! cluster has removed the session.
+//!
+//! A planned move loses nothing: the old master stops and sends its table.
+//!
+//! | file | contents |
 //! |---|---|
 //! | `claim.rs` | a client's claim to one lock |
-//! | `claims.rs` | the claims that a slot has taken |
+//! | `claims.rs` | the claims that a master has received |
 //! | `message.rs` | a master's inputs and outputs |
 //! | `master.rs` | the master: its phases, and its sessions |
 //! | `queue.rs` | operations that arrive before the slot is served |
@@ -12,13 +20,6 @@
 //! | `values.rs` | recovering a value block |
 //! | `rebuild.rs` | rebuilding a table from claims |
 //! | `image.rs` | transferring a table to another master |
-//!
-//! Only a slot's master has its lock table, in memory. If the master is lost, the cluster assigns a new one under a
-//! higher epoch, and every existing session claims its held and waiting locks in the slot. The slot is served again
-//! once all have answered or been declared dead. If a session dies without answering, the only record of its locks is
-//! lost, so this slot defers grants in the session's lockspaces until the cluster has removed the session.
-//!
-//! A planned move loses nothing: the old master stops and sends its table.
 
 mod claim;
 mod claims;

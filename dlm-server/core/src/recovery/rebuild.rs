@@ -239,11 +239,12 @@ impl Rebuild<'_> {
         self.table.restore_lock(place, lock, unstored, first)
     }
 
-    /// Restores the fencing tokens of a resource and its holders. If a conversion is unanswered, the lock may claim a
-    /// weaker mode than the one for which its token was issued. Such a lock gets another token. If the conversion was a
-    /// down-conversion, it is answered here, with that token.
+    /// Restores the fencing tokens of a resource and its holders. If a conversion is pending, the lock may claim a
+    /// weaker mode than its token was issued for. Such a lock gets another token. If the conversion was a
+    /// down-conversion, its reply is sent here, with that token.
     ///
-    /// All PR or CW holders must share one token (`shared`), and weaker locks may reuse it. So PR and CW come first.
+    /// All PR or CW holders must share one token (`shared`), and weaker locks may reuse it. PR and CW locks are
+    /// therefore handled first.
     fn restore_tokens(&mut self, place: ResourceKey, claims: &[ClaimRef<'_>]) {
         let mut later = Vec::new();
         let (mut top, mut shared) = (Token(0), None);
@@ -277,7 +278,7 @@ impl Rebuild<'_> {
         self.table.restore_token(place, shared, top);
     }
 
-    /// Answers each unanswered unlock, and the waiting operation that it ended, if any.
+    /// Replies to each pending unlock, and to the waiting operation that the unlock ended, if any.
     fn answer_unlocks(&mut self, place: ResourceKey, claims: &[ClaimRef<'_>]) {
         let value_sequence = self.table.resources[place].value_sequence();
         for &(session, claim) in claims {
@@ -353,8 +354,8 @@ fn status_of(claim: &Claim, held: Mode) -> StatusFlags {
 }
 
 /// Returns the waiters that keep their claimed queue position, in order. Omits waiters beyond the queue limit. Also
-/// omits a conversion whose held mode blocks an earlier conversion: each would wait for the other, unless flags let
-/// conversions overtake. The caller submits the omitted ones again, so that the usual checks apply to them.
+/// omits a conversion whose held mode blocks an earlier conversion, because the two would wait for each other unless
+/// flags let conversions overtake. The caller resubmits the omitted waiters, so that the usual checks apply to them.
 fn positioned_waiters<'a>(claims: &[ClaimRef<'a>], queue_length_max: usize) -> Vec<ClaimRef<'a>> {
     let mut waiting: Vec<ClaimRef<'a>> = claims
         .iter()

@@ -1,14 +1,17 @@
-//! Recovers a resource's lock value block after the server that had it is lost. The sources are the claims: the
-//! clients' records of their locks, with any copy of the value and its sequence number, which grows with each store.
+//! Recovers a resource's lock value block after the server that stored it is lost. The value is recovered from the
+//! claims, which are the clients' records of their locks. A claim includes the client's copy of the value, if any, and
+//! the value's sequence number, which increases with each store.
 //!
-//! A lock above CR excludes all other writers, so the value cannot have changed since that lock's last reply. The
-//! sequence number in that reply is therefore current, and so is any copy with that number. Without such a lock, a
-//! writer may have come and gone, so the newest copy is kept but marked invalid (fs/dlm's `recover_lvb`). If there is
-//! no copy, the value is zeros and invalid. So a value is never lost silently.
+//! A lock in a mode above CR excludes all other writers, so the value cannot have changed since that lock's last reply.
+//! The sequence number in that reply is therefore current, and so is any copy with that number. Without such a lock, a
+//! writer may have changed the value and then unlocked, so the newest copy is kept but marked invalid (as in fs/dlm's
+//! `recover_lvb`). If there is no copy, the value is set to zeros and marked invalid. A value is therefore never lost
+//! without being marked invalid.
 //!
-//! A lock with an unanswered unlock is a special case. If it was the resource's last lock, the resource may have been
-//! freed and recreated, which restarts the sequence numbers. The number in its claim then cannot be compared with the
-//! others. So that claim has no part in deciding validity, and its copy is used only for a value marked invalid.
+//! A lock with a pending unlock is a special case. If it was the resource's last lock, the resource may have been freed
+//! and recreated, which restarts the sequence numbers. The number in that lock's claim then cannot be compared with the
+//! other claims. The claim is therefore ignored when deciding whether the value is valid, and its copy is used only for
+//! a value that is marked invalid.
 
 use super::claim::{Claim, ClaimedState, KnownValue};
 use crate::mode::Mode;
@@ -54,8 +57,8 @@ fn padded(known: &KnownValue, length: ValueLength) -> ValueBlock {
         .unwrap_or_else(|| claimed.clone())
 }
 
-/// Returns whether the claim's sequence number is certainly the current one. The lock must be above CR, so that no
-/// other lock can have stored a value. The claim must also count the lock's own stores. It does so for an unanswered
+/// Returns whether the claim's sequence number is certainly current. The lock's mode must be above CR, so that no other
+/// lock can have stored a value. The number must also include the lock's own stores. It does for a pending
 /// down-conversion, but not for a conversion that may have been granted in a weaker mode (`ALTPR`, `ALTCW`).
 fn keeps_writers_out(claim: &&Claim) -> bool {
     let counts_own_store = matches!(

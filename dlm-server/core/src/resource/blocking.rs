@@ -1,13 +1,14 @@
-//! Blocking callbacks to the holders that are in a request's way.
+//! Sends blocking callbacks to the holders that block a request.
 //!
-//! A lock remembers the mode of its last callback since its grant (`told`), and gets none for that mode or a lower one
-//! again. PR and CW exclude each other and neither is weaker, so they have their own rule: a holder of one gets
-//! a callback for the other every time, until it has had one for EX. Both rules, and the moments at which they
-//! apply, are fs/dlm's (`modes_require_bast`, `lock_requires_bast`).
+//! To avoid repeated callbacks, a lock remembers the mode of its last callback since its grant (`told`), and gets no
+//! further callback for that mode or a lower mode. PR and CW are an exception, because they conflict with each other
+//! and neither is weaker. A PR holder gets a callback for CW every time, and vice versa, until it has had a callback
+//! for EX. Both rules, and the points at which they apply, are taken from fs/dlm (`modes_require_bast`,
+//! `lock_requires_bast`).
 //!
-//! A bulk removal of locks, as at a session's end, applies the rules many times. It skips a callback that repeats the
-//! previous one, or that is weaker than a previous one above PR. fs/dlm merges undelivered callbacks in the same way
-//! (`dlm_add_lkb_callback`).
+//! A bulk removal of locks, such as at the end of a session, applies the rules many times. It skips a callback that
+//! repeats the previous callback, or that is weaker than a previous callback for a mode above PR. fs/dlm merges
+//! undelivered callbacks in the same way (`dlm_add_lkb_callback`).
 
 use super::pending::Blocked;
 use super::{LockFlags, LockKey, Resource, ResourceKey, Step};
@@ -27,7 +28,7 @@ pub(crate) struct Callbacks {
     requester: Option<LockKey>,
     /// The mode to send, by the lock's held mode and the mode of its last callback.
     callback_for: [[Option<Mode>; Mode::ALL.len()]; Mode::ALL.len()],
-    /// Callbacks go to the newest holder first. Those with a serial up to this one are still to be visited.
+    /// Callbacks go to the newest holder first. Holders whose serial is at most this value have not been visited yet.
     newest: u64,
 }
 
@@ -40,7 +41,7 @@ impl Resource {
         });
     }
 
-    /// Sends callbacks to granted and converting locks, for a failed try with `NOQUEUEBAST`.
+    /// Sends callbacks to granted and converting locks, for a failed trylock with `NOQUEUEBAST`.
     pub(super) fn notify_all(
         &mut self,
         step: &mut Step<'_>,
@@ -165,7 +166,7 @@ impl Resource {
     }
 }
 
-/// Returns whether a holder whose last callback was `told` needs one for `wanted`.
+/// Returns whether a holder whose last callback was for `told` needs another callback for `wanted`.
 fn needs_callback(held: Mode, told: Mode, wanted: Mode) -> bool {
     if matches!((held, wanted), (Mode::Pr, Mode::Cw) | (Mode::Cw, Mode::Pr)) {
         return told < Mode::Ex;

@@ -32,7 +32,7 @@ pub(crate) struct Conversion {
 }
 
 impl Resource {
-    /// Converts a granted lock, or queues the conversion, or answers that it failed.
+    /// Converts a granted lock, queues the conversion, or replies that the conversion failed.
     ///
     /// # Errors
     /// [`Refusal::QueueLength`] if it must wait and the queue is full.

@@ -42,7 +42,7 @@ pub(crate) struct Offer {
 pub(super) enum Admission {
     Grant(Offer),
     Queue,
-    /// It may not queue (`NOQUEUE`).
+    /// It is a trylock (`NOQUEUE`) that cannot be granted now.
     TryFailed,
     /// It would deadlock with a queued conversion.
     Deadlock,
@@ -208,10 +208,11 @@ impl Resource {
     /// Returns the fencing token for granting `wanted` to an unqueued lock that held `own`. `counter` is the table's
     /// last token.
     ///
-    /// A grant's token is larger than that of every earlier conflicting grant. Compatible grants may share a token, and
-    /// locks held together in PR or in CW always do: if two nodes write under CW, storage must not take either for a
-    /// late writer. So after a resource's first grant, only two cases need a new token: a conflicting mode was granted
-    /// under the current token, or a conversion changes which modes other locks can get.
+    /// A grant's token is larger than the token of every earlier conflicting grant. Compatible grants may share a
+    /// token. Locks that are held together in PR or in CW always share one, because if two nodes write under CW, the
+    /// storage must not reject either node as a stale writer. After a resource's first grant, a new token is therefore
+    /// needed in only two cases: a conflicting mode was granted under the current token, or a conversion changes which
+    /// modes other locks can get.
     fn next_token(&mut self, own: Option<Mode>, wanted: Mode, counter: &mut u64) -> Token {
         let others = self.held.modes();
         let affects_others = own.is_some_and(|own| {

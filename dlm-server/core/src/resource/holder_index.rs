@@ -20,8 +20,8 @@ const INDEXED_MIN: usize = if cfg!(debug_assertions) { 2 } else { 64 };
 pub(crate) struct HolderIndex {
     /// The overflow of the resource's own count of holders for each mode, which stops at [`FEW_MAX`].
     overflow: ModeCounts,
-    /// The granted locks by held mode, then by the mode of their last callback, then by `serial`. The serial grows with
-    /// each grant, and the lock with the highest is first in the granted queue.
+    /// The granted locks by held mode, then by the mode of their last callback, then by `serial`. The serial increases
+    /// with each grant, and the lock with the highest serial is first in the granted queue.
     told: [[BTreeMap<u64, LockKey>; Mode::ALL.len()]; Mode::ALL.len()],
 }
 
@@ -110,7 +110,7 @@ impl Resource {
         }
     }
 
-    /// Counts one holder of `mode` less.
+    /// Decrements the count of holders in `mode`.
     #[inline]
     pub(super) fn uncount_holder(&mut self, mode: Mode) {
         match self.holder_index_mut() {
@@ -216,7 +216,7 @@ mod tests {
             step(&mut table, 0, request(1, lock, "r", Mode::Cr, none));
         }
         let called = step(&mut table, 0, request(1, HOLDERS, "r", Mode::Ex, none));
-        // One output is the request's own `Queued`.
+        // One of the outputs is not a callback, but the request's own `Queued` event.
         assert_eq!(called.len() as u64, HOLDERS + 1);
         let (_, resource) = table.resources.iter().next().expect("the resource");
         assert_eq!(resource.held.of(Mode::Cr), FEW_MAX);

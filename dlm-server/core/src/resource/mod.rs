@@ -107,7 +107,7 @@ pub(crate) struct Lock {
     pub(crate) op: OpId,
     /// When it entered its queue.
     pub(crate) since: Tick,
-    /// Its number in the table-wide order of queue entries. It is renewed whenever `since` is.
+    /// The lock's position in the table-wide order in which locks entered their queues. Updated together with `since`.
     pub(crate) serial: u64,
     /// The token of its last grant, zero before the first.
     pub(crate) token: Token,
@@ -134,7 +134,7 @@ pub(crate) struct Lock {
     pub(crate) marks: LockFlags,
 }
 
-// Part of the budget of 200 bytes per held lock, which includes its resource and its share of the indexes.
+// The memory budget is 200 bytes per held lock, including its resource and its share of the indexes.
 const _: () = assert!(size_of::<Lock>() <= 88);
 
 impl Lock {
@@ -228,7 +228,7 @@ pub(crate) struct Step<'a> {
 }
 
 impl Step<'_> {
-    /// Answers `op` with the lock's current state.
+    /// Replies to `op` with the lock's current state.
     #[inline]
     pub(crate) fn answer(&mut self, key: LockKey, op: OpId, status: Status, value_sequence: u64) {
         self.send(key, self.locks[key].done(op, status, value_sequence));

@@ -112,7 +112,8 @@ impl Resource {
         })
     }
 
-    /// Finds the first conversion that blocks an earlier one. Returns `None` if any conversion is out of turn.
+    /// Finds the first conversion that blocks an earlier conversion. Returns `None` if any conversion has flags that
+    /// break FIFO order.
     fn deadlocked_converting(&self, step: &Step<'_>) -> Option<LockKey> {
         if self.converting().out_of_turn > 0 {
             return None;
@@ -156,9 +157,9 @@ impl Resource {
         blocked.add_all(self.waiting());
     }
 
-    /// Finds the first grantable new request. fs/dlm grants during a single pass over the queue. Searching from the
-    /// front each time gives the same result, because a grant never unblocks an earlier request. Among `NOORDER`
-    /// requests for the same modes, only the first needs checking.
+    /// Finds the first grantable new request. fs/dlm grants during a single scan of the queue. Searching from the front
+    /// each time gives the same result, because a grant never unblocks an earlier request. Among `NOORDER` requests for
+    /// the same modes, only the first needs checking.
     fn next_waiting(&self, step: &Step<'_>) -> Option<(LockKey, Offer)> {
         let queues = self.queues.as_deref()?;
         let head = queues.waiting.list.head()?;
@@ -222,7 +223,8 @@ impl Resource {
         self.grant(step, key, offer, value, None);
     }
 
-    /// Walks the conversions until none can be granted. As in fs/dlm, the `cw` flag carries over from earlier walks.
+    /// Scans the conversions repeatedly until none can be granted. As in fs/dlm, the `cw` flag carries over from
+    /// earlier scans.
     fn grant_converting_out_of_turn(&mut self, step: &mut Step<'_>) -> Blocked {
         let mut cw = false;
         let mut again_after_demotion = true;
@@ -321,7 +323,8 @@ impl Scan {
             .map_or(QueuedOutcome::Wait, QueuedOutcome::Grant)
     }
 
-    /// Returns whether a conversion blocks an earlier one, or it and a later one block each other.
+    /// Returns whether a conversion blocks an earlier conversion, or whether it and a later conversion block each
+    /// other.
     fn is_deadlocked(&self, held: Mode, wanted: Mode) -> bool {
         let each_other =
             |behind: Mode| !behind.compatible(wanted) && !self.behind[behind as usize].admit(held);

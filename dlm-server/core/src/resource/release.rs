@@ -35,8 +35,8 @@ impl Lock {
 }
 
 impl Resource {
-    /// Cancels the lock's wait on behalf of `op`. Returns whether the lock is gone: a lock that was never granted
-    /// goes, while a converting lock keeps its mode.
+    /// Cancels the lock's wait on behalf of `op`. Returns whether the lock is gone. A lock that was never granted is
+    /// removed, whereas a converting lock keeps its mode.
     pub(crate) fn cancel(
         &mut self,
         step: &mut Step<'_>,
@@ -61,7 +61,7 @@ impl Resource {
         gone
     }
 
-    /// Dequeues the lock and answers its operation. Returns whether the lock is gone.
+    /// Dequeues the lock and replies to its operation. Returns whether the lock is gone.
     fn stop_waiting(&mut self, step: &mut Step<'_>, key: LockKey, status: Status) -> bool {
         let lock = &step.locks[key];
         let (op, gone) = (lock.op, lock.granted.is_none());
@@ -75,7 +75,7 @@ impl Resource {
         gone
     }
 
-    /// Puts a lock that still has a mode back among the granted ones, and grants other waiters.
+    /// Puts a lock that still holds a mode back into the granted queue, and grants other waiters.
     fn finish_wait(&mut self, step: &mut Step<'_>, key: LockKey, gone: bool) {
         if !gone {
             self.enqueue(step, key);
@@ -122,7 +122,7 @@ impl Resource {
         }
     }
 
-    /// Dequeues the lock, clears its mode and answers its waiting operation, if any.
+    /// Dequeues the lock, clears its mode and replies to its waiting operation, if any.
     fn remove(&mut self, step: &mut Step<'_>, key: LockKey, value: Option<ValueBlock>) {
         let waits = step.locks[key].queue != Queue::Granted;
         self.release_value(&step.locks[key], value);

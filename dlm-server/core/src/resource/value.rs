@@ -107,8 +107,8 @@ impl Resource {
 }
 
 impl Step<'_> {
-    /// Saves the value that came with a queued conversion from PW or EX, because the later grant may store it. Such a
-    /// conversion waits only for a stronger mode, but may be granted a weaker one through `ALTPR` or `ALTCW`.
+    /// Keeps the value that came with a queued conversion from PW or EX, because the later grant may store it. Such a
+    /// conversion waits only for a stronger mode, but may be granted a weaker mode through `ALTPR` or `ALTCW`.
     pub(super) fn keep_value(&mut self, key: LockKey, given: Option<ValueBlock>) {
         if let (true, Some(value)) = (self.locks[key].granted >= Some(Mode::Pw), given) {
             self.unstored.insert(key, value);

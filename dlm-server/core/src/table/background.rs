@@ -160,8 +160,9 @@ impl LockTable {
         }
     }
 
-    /// Does one step of closing or opening a lockspace, and returns false if none was left. The first pass visits every
-    /// resource. The second handles those with waiters, which opening may grant.
+    /// Does one step of closing or opening a lockspace, and returns false if no step was left. The first phase visits
+    /// every resource. The second phase handles the resources with waiters, because opening may allow those waiters to
+    /// be granted.
     fn close_next(&mut self, now: Tick, set: &mut SetClosed, out: &mut Outputs) -> bool {
         if let Some(place) = self.resources.after(set.visited) {
             set.visited = Some(place);

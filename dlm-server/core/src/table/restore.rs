@@ -34,7 +34,7 @@ impl LockTable {
         table
     }
 
-    /// Returns how many tokens this table may give out before they would be those of the next epoch.
+    /// Returns how many tokens this table can still issue before it reaches the token range of the next epoch.
     #[must_use]
     pub const fn tokens_left(&self) -> u64 {
         let count_max = (1 << TOKEN_COUNT_BITS) - 1;
@@ -129,7 +129,7 @@ impl LockTable {
         }
     }
 
-    /// Gives a lock `token` or a new one, and answers its pending down-conversion, if any.
+    /// Gives a lock `token` or a new token, and replies to its pending down-conversion, if any.
     ///
     /// `answer` has that conversion's id, and the sequence number of the value that it stored. If the lock still
     /// excludes writers, the reply has the resource's sequence number. Otherwise another lock may have stored a value

@@ -1,6 +1,6 @@
-//! Bulk removal of locks from the lock table, as when a session or one of its tasks ends. A *sweep* walks a session's
-//! locks and removes some or all of them, one at a time, so that it can be interrupted. A held `PERSISTENT` lock
-//! outlives its task (its *owner*) as an *orphan*.
+//! Bulk removal of locks from the lock table, such as when a session or one of its tasks ends. A *sweep* scans a
+//! session's locks and removes some or all of them. It handles one lock at a time, so that it can be interrupted. A
+//! held `PERSISTENT` lock is not removed when its task (its *owner*) ends, but becomes an *orphan*.
 
 use alloc::collections::{BTreeMap, VecDeque};
 use alloc::vec::Vec;
@@ -33,9 +33,9 @@ pub(crate) enum Scope {
 pub(crate) struct Sweep {
     session: SessionId,
     scope: Scope,
-    /// The operation to answer at the end, if any.
+    /// The operation to reply to when the sweep ends, if any.
     op: Option<OpId>,
-    /// The next lock. `None` before the walk has begun, and `Some(None)` after the last lock.
+    /// The next lock. `None` before the scan has begun, and `Some(None)` after the last lock.
     next: Option<Option<LockKey>>,
     removed: u32,
     /// The last blocking callback that this sweep sent to each lock, to avoid repeats.
@@ -87,7 +87,7 @@ impl LockTable {
         self.locks.touch();
         let oldest = || self.sessions.get(&sweep.session)?.oldest;
         if let Some(key) = sweep.next.unwrap_or_else(oldest) {
-            // A new orphan goes to the end of the list, and is out of the scope when the walk meets it again.
+            // A new orphan moves to the end of the list. When the scan reaches it again, it is no longer in the scope.
             sweep.next = Some(self.locks[key].newer);
             if self.is_in_scope(sweep.scope, key) {
                 self.remove_or_orphan(now, sweep, key, out);

@@ -1,5 +1,5 @@
-//! The errors and reasons to wait of a lock server with an empty disk that founds (bootstraps) or joins a Raft cluster.
-//! Such servers introduce themselves to their peers, each with the random identity of its data directory.
+//! The reasons why a lock server with an empty disk fails to found (bootstrap) or join a Raft cluster, or has to wait.
+//! Such a server introduces itself to its peers with the random identity of its data directory.
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -25,16 +25,16 @@ pub enum FoundingError {
     /// A joining server has no peers.
     #[error("--join needs the address of a server of the cluster; give one or more with --peer")]
     NobodyToJoin,
-    /// Another server answers at an address.
+    /// A peer's address belongs to a different server than expected.
     #[error(
         "the address of server {} belongs to server {}; check the --peer addresses, and the --id of that server", asked.0, says.0
     )]
     WrongServer {
         asked: ServerId,
-        /// The server that answered.
+        /// The server that replied.
         says: ServerId,
     },
-    /// Another server has this one's number.
+    /// Another server has the same number as this server.
     #[error("another server was started as server {} too; give each its own --id", server.0)]
     SameNumber { server: ServerId },
     /// The servers were not given the same list.

@@ -1,5 +1,5 @@
-//! The ages of sessions, as the lock servers' leader counts them. A fence command that kills a dead session's process
-//! needs the age, to tell that process from a later one of the same name.
+//! Tracks the ages of sessions at the lock servers' leader. A fence command that kills a dead session's process needs
+//! the session's age, to distinguish that process from a later process with the same name.
 
 use std::collections::BTreeMap;
 
@@ -9,9 +9,9 @@ use dlm_core::{SessionId, Tick};
 /// The times that a fence command is given about a dead session.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct SessionAge {
-    /// A lower bound on the time since the session joined. A younger process is not the session's.
+    /// A lower bound on the time since the session joined. A younger process cannot belong to the session.
     pub at_least_us: u64,
-    /// An upper bound on the time that the client may still believe in its lease.
+    /// An upper bound on how much longer the client may consider its lease valid.
     pub lease_left_us: u64,
 }
 
@@ -57,8 +57,8 @@ impl Ages {
                 }
             };
             let lease = state.lease_of(session, timing);
-            // The lease expired at an earlier leader, so the session is at least one lease old. A leader of an older
-            // version may have used a shorter lease than the assumed one.
+            // The lease expired under an earlier leader, so the session is at least one lease old. If the lease length
+            // is only assumed, a leader of an older version may have used a shorter lease.
             let before_us = match ran_out {
                 Some(true) if !lease.is_assumed => lease.us,
                 _ => 0,

@@ -24,7 +24,7 @@ use super::masters::{Cause, Mastered, Work};
 use super::message::Output;
 use super::per_slot::Key;
 
-/// A step starts no more work after this much of [`ServerMachine::work_done`]: about a millisecond.
+/// A step starts no more work after this many units of [`ServerMachine::work_done`], which take about a millisecond.
 pub const STEP_WORK: u64 = 2048;
 
 /// Freeing this many locks with their table counts as one unit of work.
@@ -33,15 +33,15 @@ const FREED_PER_UNIT: u64 = 8;
 /// Pending work that belongs to no single master.
 #[derive(Debug, Default)]
 pub(super) struct Backlog {
-    /// Events that some master has not handled yet. `discarded` counts the earlier ones.
+    /// Events that some master has not handled yet. `discarded` counts the earlier events, which are no longer stored.
     events: VecDeque<SlotInput>,
     discarded: usize,
     /// Masters whose memory has to be freed.
     dropped: Vec<SlotMaster>,
     /// Whether any work may be pending. If false, none is.
     pub(super) any: bool,
-    /// Where each of the two round robins of `catch_up` stopped: the last master that ran among those with queued work
-    /// (index 0), and among all (index 1).
+    /// Where each of the two round-robin loops of `catch_up` stopped. Index 0 is the last master that ran in the loop
+    /// over masters with queued work, and index 1 is the last master that ran in the loop over all masters.
     cursors: [Option<Key>; 2],
     /// See [`ServerMachine::work_done`].
     done: u64,

@@ -1,8 +1,8 @@
 //! Handles clients' calls to the cluster of lock servers: joining, keepalives, opening lockspaces, administration, and
-//! fetching the slot map, which says which server masters each slot (a shard of the resources).
+//! fetching the slot map. The slot map lists the master server of each slot (a shard of the resources).
 //!
-//! The leader appends most calls to the Raft log and answers when they are applied. Other servers redirect to the
-//! leader. They relay keepalives to it, because a client may be unable to reach the leader.
+//! The leader appends most calls to the Raft log, and replies when they are applied. Other servers redirect the client
+//! to the leader. They relay keepalives instead, because a client may be unable to reach the leader.
 
 use dlm_core::Tick;
 use dlm_core::call::{Call, CallAnswer, CallId};
@@ -16,7 +16,7 @@ use super::coordinator::Renewal;
 use super::message::{Output, PeerMessage};
 use crate::members::ServerIdentity;
 
-/// The recipient of an answer.
+/// The recipient of a reply.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum ReplyTo {
     /// A client that called here.
@@ -47,7 +47,7 @@ impl ServerMachine {
     /// Handles a call from a client, or one that another server has relayed.
     pub(super) fn call(&mut self, from: ReplyTo, asked: Call, out: &mut Vec<Output>) {
         if asked == Call::Map {
-            // If the disk lags, this server's map does not show where its own slots have gone.
+            // If this server's disk is lagging, its map may not show where its own slots have been moved.
             if self.replica.disk_lags() && self.coordinator.is_none() {
                 return self.redirect_or_relay(from, asked, out);
             }
@@ -104,10 +104,11 @@ impl ServerMachine {
     /// Returns the refusal for a call that does not come from the session that it names. A session proves its identity
     /// with the secret nonce with which it joined.
     ///
-    /// Any server can refuse a wrong nonce. But a session may be unknown only because this server is behind the log. A
-    /// client learns its session id only after some leader has applied the join, so a leader that has applied all
-    /// entries of earlier leaders knows every session, and may refuse an unknown one. Until then it tells the client to
-    /// retry. A keepalive passes here, and is checked after a quorum has confirmed that this server still leads.
+    /// Any server can refuse a wrong nonce. An unknown session is harder to handle, because this server may merely be
+    /// lagging behind the log. A client learns its session id only after some leader has applied the join. A leader
+    /// that has applied all entries of earlier leaders therefore knows every session, and may refuse an unknown
+    /// session. Until then, the server tells the client to retry. A keepalive is not refused here, but is checked after
+    /// a quorum has confirmed that this server is still the leader.
     fn authenticate(&self, asked: &Call) -> Option<CallAnswer> {
         let (session, nonce) = asked.says_to_be()?;
         match self.state.sessions().get(&session) {
@@ -138,7 +139,7 @@ impl ServerMachine {
         self.answer(from, CallAnswer::NotLeader(endpoint), out);
     }
 
-    /// Passes the leader's answer on to the client.
+    /// Forwards the leader's reply to the client.
     pub(super) fn relay_answered(
         &mut self,
         relay: CallId,
@@ -178,7 +179,7 @@ impl ServerMachine {
         }
     }
 
-    /// Answers the caller whose proposal was applied.
+    /// Replies to the caller whose proposal was applied.
     pub(super) fn applied_for(&mut self, to: ReplyTo, reply: Reply, out: &mut Vec<Output>) {
         let answer = match reply {
             Reply::Joined {
@@ -240,9 +241,9 @@ impl ServerMachine {
         }
     }
 
-    /// Returns the log index that a session's copy of the slot map must have reached to be current: that of the map's
-    /// last change, or of the session's join if that is later. The index of the last entry would be correct too, but
-    /// then every entry, such as another session's join, would make all sessions fetch the map.
+    /// Returns the log index that a session's copy of the slot map must have reached to be current. This is the index
+    /// of the map's last change, or of the session's join if that is later. The index of the last entry would be
+    /// correct too, but then every entry, such as another session's join, would make all sessions fetch the map.
     fn map_index(&self, session: SessionId) -> LogIndex {
         match (&self.coordinator, self.state.sessions().get(&session)) {
             (Some(coordinator), Some(known)) => coordinator.map_index.max(known.joined),
@@ -264,7 +265,7 @@ impl ServerMachine {
         its.map(|(_, order)| order.clone()).collect()
     }
 
-    /// Rejects a renewal. A server gets no reply: it learns from the log that it is lost.
+    /// Rejects a renewal. A server gets no reply, because it learns from the log that it was declared lost.
     pub(super) fn deny(&mut self, renewal: Renewal<ReplyTo>, out: &mut Vec<Output>) {
         if let Renewal::Session {
             session,

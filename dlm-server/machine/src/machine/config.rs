@@ -37,7 +37,7 @@ pub const HELD_BACK_MAX: usize = EVENTS_KEPT_MAX;
 /// unacknowledged replies, and some from earlier moves.
 pub const ANSWERED_MAX: usize = 2 * EVENTS_KEPT_MAX;
 
-/// The most calls of clients that wait at this server for the leader's answer: a few for each session.
+/// The maximum number of client calls that wait at this server for the leader's reply: a few for each session.
 pub const CALLS_MAX: usize = 1 << 14;
 
 /// The time after which a request to another server is repeated.

@@ -42,20 +42,23 @@ const PROPOSE_AGAIN_US: u64 = 500_000;
 /// leases only as this many ticks plus one.
 const SLEEP_TICKS_MAX: u64 = 5;
 
-/// The same limit for a leader that is the only server, and so sends no heartbeats.
+/// Like `SLEEP_TICKS_MAX`, for a leader that is the only server and so sends no heartbeats.
 const SLEEP_TICKS_ALONE_MAX: u64 = 21;
 
-/// The maximum number of sessions that the leader declares dead in one tick, and of those that it declares fenced.
-/// Every server applies a tick's entries in one step, which has to stay short if thousands die at once.
+/// The maximum number of sessions that the leader declares dead in one tick, and also the maximum that it declares
+/// fenced. Every server applies a tick's entries in one step, which must stay short even if thousands of sessions die
+/// at once.
 const DEATHS_PER_TICK_MAX: usize = 32;
 
-/// How many fence commands the leader starts in a tick: starting one holds its thread for a millisecond or so.
+/// The maximum number of fence commands that the leader starts in one tick. Starting a command blocks the leader's
+/// thread for about a millisecond.
 const FENCES_PER_TICK_MAX: usize = 2;
 
-/// How many fence commands run at once. Each takes a process and some open files; the others wait for their turn.
+/// The maximum number of fence commands that run at once, because each needs a process and some open files. Further
+/// commands wait.
 const FENCES_MAX: usize = 128;
 
-/// A renewal that waits for its round.
+/// A lease renewal that waits for a quorum round.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Renewal<R> {
     /// The nonce is not checked until the round is over.
@@ -76,7 +79,7 @@ pub(super) enum Duty<R> {
     /// Start a quorum round with this id.
     Round(Context),
     Acknowledge(Renewal<R>),
-    /// The session is dead, or the server is lost.
+    /// Reject the renewal, because the session is dead or the server is lost.
     Deny(Renewal<R>),
     /// Append this command to the log.
     Propose(Command),
@@ -84,13 +87,13 @@ pub(super) enum Duty<R> {
     Fence(SessionId, SessionAge),
 }
 
-/// The leader's half of a server, for as long as it leads.
+/// The state that a server keeps only while it is the leader.
 #[derive(Debug)]
 pub(super) struct Coordinator<R> {
     timing: Timing,
     /// The last reading of the clock.
     last_reading: Option<Tick>,
-    /// The longest sleep that the leader may plan after `last_reading`. A longer gap means that it was held up.
+    /// The longest sleep that the leader may plan after `last_reading`. A longer gap means that the leader was stalled.
     sleep_us_max: u64,
     /// The counted time at `last_reading`. It starts at 0 with the election.
     counted: Tick,
@@ -101,7 +104,8 @@ pub(super) struct Coordinator<R> {
     servers: BTreeMap<Incarnation, Tick>,
     /// The renewal period of the running server with the shortest lease.
     renewal_us: u64,
-    /// The previous leader and its lease, until it asks for a renewal.
+    /// The previous leader, which is suspected to have failed, and the length of its lease. Cleared when it asks for a
+    /// renewal.
     suspect: Option<(Incarnation, u64)>,
     /// The end of each session's lease.
     sessions: BTreeMap<SessionId, Tick>,
@@ -129,7 +133,8 @@ pub(super) struct Coordinator<R> {
     fencing: BTreeSet<SessionId>,
     /// Sessions whose fence succeeded but is not in the log yet, so that the command runs only once.
     fenced: BTreeSet<SessionId>,
-    /// For each dead session, when its fence command may run (again) or, if none is used, when its lease is over.
+    /// For each dead session, when its fence command may run or be retried. If no fence command is used, when the
+    /// session's lease expires.
     fence_after: BTreeMap<SessionId, Tick>,
     /// The deadline of each replay, by dead session, lockspace and replaying session.
     replays: BTreeMap<(SessionId, LockspaceId, SessionId), Tick>,
@@ -139,7 +144,7 @@ pub(super) struct Coordinator<R> {
     arrivals: BTreeMap<(SlotId, Epoch), Tick>,
     /// The log index at which the state was last scanned.
     scanned: Option<LogIndex>,
-    /// Whether the last scan found no fence, replay or move, so that none is needed until the next entry.
+    /// Whether the last scan found no fence, replay or move, so that no further scan is needed until the next entry.
     is_idle: bool,
 }
 
@@ -201,8 +206,9 @@ impl<R: Copy> Coordinator<R> {
         }
     }
 
-    /// Gives the previous leader only the rest of its lease. It has begun no round for `quiet_us`, and so cannot have
-    /// renewed its own lease in that time. It gets at least a heartbeat's time to show that it lives.
+    /// Gives the previous leader only the rest of its lease. It has started no quorum round for `quiet_us`, and so
+    /// cannot have renewed its own lease in that time. It gets at least one heartbeat interval to show that it is
+    /// alive.
     pub(super) fn suspect(
         &mut self,
         incarnation: Incarnation,
@@ -216,7 +222,8 @@ impl<R: Copy> Coordinator<R> {
         self.suspect = Some((incarnation, lease_us));
     }
 
-    /// Returns the length of a server process's lease. An older version announces none, and gets this server's.
+    /// Returns the length of a server process's lease. A server of an older version does not announce its lease, so
+    /// this server's setting is used instead.
     fn server_lease_us(&self, incarnation: Incarnation, state: &ClusterState) -> u64 {
         let announced_us = state.server_lease_us(incarnation);
         announced_us.unwrap_or(self.timing.server_lease_us)
@@ -229,12 +236,13 @@ impl<R: Copy> Coordinator<R> {
         };
         let now = self.counted_time(now);
         let before = self.renewed_at.insert(incarnation, now);
-        // Start a round early for a server's first renewal, or if its previous one still waits for a round. Do so too
-        // if some server's lease is shorter than the default: it could expire before the next heartbeat.
+        // Start a round early for a server's first renewal, or if its previous renewal is still waiting for a round.
+        // Also start early if some server's lease is shorter than the default, because that lease could expire before
+        // the next heartbeat.
         self.round_wanted |= before.is_none_or(|before| before > self.round_began)
             || self.renewal_us < Timing::DEFAULT.server_renewal_us;
-        // The previous leader has shown that it lives, so it gets a full lease now. Waiting for the round could take
-        // too long, because a new leader's first round waits for the disks.
+        // The previous leader has shown that it is alive, so it gets a full lease now. Waiting for the quorum round
+        // could take too long, because a new leader's first round waits for disk writes.
         if let Some((_, lease_us)) = self.suspect.take_if(|(one, _)| *one == incarnation)
             && !self.ran_out(self.counted, &renewal)
         {
@@ -242,13 +250,13 @@ impl<R: Copy> Coordinator<R> {
         }
     }
 
-    /// Lets the next tick start a round, if any renewal waits for one.
+    /// Makes the next tick start a quorum round, if any renewal is waiting.
     pub(super) const fn hurry(&mut self) {
         self.round_wanted = true;
     }
 
-    /// Returns until when the leader may sleep: at most until the first lease ends. Returns `None` if a duty is
-    /// pending.
+    /// Returns the time until which the leader may sleep, which is no later than the first lease expiry. Returns `None`
+    /// if the leader has pending work.
     pub(super) fn idle_until(&self, state: &ClusterState) -> Option<Tick> {
         let is_idle = self.is_idle
             && self.scanned == Some(state.applied())
@@ -260,7 +268,8 @@ impl<R: Copy> Coordinator<R> {
         Some(last_reading.plus(self.sleep_us_max.min(first.since(self.counted) + 1)))
     }
 
-    /// Allows longer sleeps if the server is alone, but never so long that one gap could end its own lease.
+    /// Allows longer sleeps if this is the only server, but never so long that a single sleep could let its own lease
+    /// expire.
     pub(super) fn set_alone(&mut self, is_alone: bool) {
         let usual_us = SLEEP_TICKS_MAX * self.timing.tick_us;
         let alone_us = SLEEP_TICKS_ALONE_MAX * self.timing.tick_us;
@@ -268,7 +277,7 @@ impl<R: Copy> Coordinator<R> {
         self.sleep_us_max = if is_alone { alone_us } else { usual_us };
     }
 
-    /// Returns how many renewals wait for an answer.
+    /// Returns how many renewals are waiting for a reply.
     pub(super) fn waiting(&self) -> usize {
         let rounds = self.rounds.values().map(Vec::len);
         self.arrived.len() + rounds.sum::<usize>()
@@ -288,7 +297,7 @@ impl<R: Copy> Coordinator<R> {
         sessions.map(move |(&session, until)| (session, until.since(now)))
     }
 
-    /// Counts a session's lease as over, also if it is dead and the lease is its fence.
+    /// Treats a session's lease as expired. This also applies to a dead session that is fenced by lease expiry.
     pub(super) fn end_lease(&mut self, now: Tick, session: SessionId) {
         let now = self.counted_time(now);
         let end = match self.sessions.get_mut(&session) {
@@ -299,7 +308,7 @@ impl<R: Copy> Coordinator<R> {
         self.sessions_safe_until = self.sessions_safe_until.min(now);
     }
 
-    /// Returns the renewals that a deposed leader leaves unanswered.
+    /// Returns the renewals that are still waiting for a reply when this leader is deposed.
     pub(super) fn abandoned(self) -> impl Iterator<Item = Renewal<R>> {
         self.rounds.into_values().flatten().chain(self.arrived)
     }
@@ -312,7 +321,8 @@ impl<R: Copy> Coordinator<R> {
         }
     }
 
-    /// Answers the renewals of a round, which proved that this server led when the round began.
+    /// Replies to the renewals of a finished quorum round. The round proves that this server was the leader when the
+    /// round began.
     pub(super) fn round_over(
         &mut self,
         now: Tick,
@@ -339,7 +349,8 @@ impl<R: Copy> Coordinator<R> {
                 }
                 Renewal::Server { incarnation, .. } => {
                     state.server_of(incarnation).is_some() && {
-                        // The server counts from when it sent the renewal, which is earlier still.
+                        // The server counts its lease from when it sent the renewal, which is even earlier than the
+                        // renewal's arrival.
                         let renewed_at = self.renewed_at.get(&incarnation).copied().unwrap_or(now);
                         let renewed = renewed_at.plus(self.server_lease_us(incarnation, state));
                         let until = self.servers.entry(incarnation).or_default();
@@ -356,9 +367,10 @@ impl<R: Copy> Coordinator<R> {
         }
     }
 
-    /// Returns whether the lease has expired by this leader's count. **An expired lease is never renewed**: the
-    /// entry that ends it may be in the log already, and applying it gives the locks or slots away. Until then
-    /// the renewal gets no reply. The exception is an unresponsive session whose death is not decided yet.
+    /// Returns whether the lease has expired according to this leader. **An expired lease is never renewed**, because
+    /// the entry that ends it may already be in the log, and applying that entry gives the locks or slots away. Until
+    /// then, the renewal gets no reply. The exception is an unresponsive session that the leader has not yet decided to
+    /// declare dead.
     fn ran_out(&self, now: Tick, renewal: &Renewal<R>) -> bool {
         let until = match renewal {
             Renewal::Session { session, .. } if self.unresponsive.may_return(*session) => None,
@@ -515,12 +527,12 @@ impl<R: Copy> Coordinator<R> {
         }
     }
 
-    /// Advances the fences of dead sessions, and returns whether there are any.
+    /// Advances the fencing of dead sessions, and returns whether any session still needs a fence.
     ///
-    /// A session that had a lockspace open is fenced by the command. Without a command, the end of its lease is
-    /// the fence, unless the lockspace demands more: then an operator must confirm. A session whose lease
-    /// expired has already stopped by its own clock. An evicted one may still hold a lease from any leader, so a
-    /// full lease must pass.
+    /// A session that had a lockspace open is fenced by the fence command. If no command is configured, lease expiry
+    /// serves as the fence, unless the lockspace requires real fencing, in which case an operator must confirm the
+    /// fence. A session whose lease expired has already stopped by its own clock. An evicted session may still hold a
+    /// lease from any leader, so the leader must wait for a full lease.
     fn fence(&mut self, now: Tick, state: &ClusterState, duties: &mut Vec<Duty<R>>) -> bool {
         let wanted: Vec<(SessionId, FenceNeed)> = self.fence_rule.wanted(state).collect();
         let is_wanted = |id: &SessionId| wanted.binary_search_by_key(id, |one| one.0).is_ok();
@@ -557,8 +569,9 @@ impl<R: Copy> Coordinator<R> {
         for (session, by) in done.into_iter().take(DEATHS_PER_TICK_MAX) {
             self.propose_fenced(now, session, by, duties);
         }
-        // Start the fence that has waited longest first, so that failing fences hold up no others. Break ties in the
-        // order of death, so that a new leader begins with the fence that may have switched off its predecessor.
+        // Start the fence that has waited longest first, so that failing fences do not starve other fences. Break ties
+        // in the order in which the sessions died, so that a new leader begins with the fence that may have powered off
+        // the previous leader.
         due.sort_unstable();
         let room = FENCES_PER_TICK_MAX.min(FENCES_MAX - self.fencing.len());
         for (.., session) in due.into_iter().take(room) {
@@ -583,7 +596,8 @@ impl<R: Copy> Coordinator<R> {
         self.propose(now, Purpose::Fenced(session), fenced, duties);
     }
 
-    /// Gives all replays of the session `by` their whole time again, if one has advanced. It does them one by one.
+    /// Restarts the timeouts of all replays assigned to the session `by`, if one of those replays has made progress. A
+    /// session replays journals one at a time, so its other replays cannot make progress meanwhile.
     pub(super) fn note_progress(&mut self, dead: SessionId, by: SessionId, bytes: [u64; 2]) {
         let is_ordered = self.replays.keys().any(|it| (it.0, it.2) == (dead, by));
         if is_ordered && self.progress.insert((dead, by), bytes) != Some(bytes) {
@@ -623,8 +637,8 @@ impl<R: Copy> Coordinator<R> {
         any
     }
 
-    /// Begins the moves that are due, and gives up those whose table does not arrive. Returns whether there are
-    /// any.
+    /// Starts the slot moves that are due, and abandons moves whose table does not arrive in time. Returns whether any
+    /// move is due or in progress.
     fn move_slots(&mut self, now: Tick, state: &ClusterState, duties: &mut Vec<Duty<R>>) -> bool {
         let moving = state.slots().filter(|(_, slot)| slot.is_moving());
         let moving: BTreeSet<_> = moving.map(|(id, slot)| (id, slot.epoch)).collect();
@@ -639,7 +653,8 @@ impl<R: Copy> Coordinator<R> {
                 self.propose(now, Purpose::Slot(slot), recover, duties);
             }
         }
-        // A new master copies the state, so with thousands of sessions one move a tick is enough for a step.
+        // A new master copies the cluster state. With thousands of sessions, one move per tick is as much work as a
+        // step should do.
         let full = duties.len() + SESSIONS_MAX / state.sessions().len().max(1);
         for (slot, epoch, to) in due {
             if duties.len() == full {

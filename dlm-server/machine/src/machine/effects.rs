@@ -82,9 +82,10 @@ impl ServerMachine {
             Effect::FenceFailed { session, failures } => {
                 self.log_if_running(Notice::FenceFailed { session, failures }, out);
             }
-            // A survivor must replay a dead session's journal. This server may be behind the log, so the replay may be
-            // over and the locks granted again; another replay would then destroy newer writes. So only ask the
-            // survivor for a keepalive. It gets the order in the reply, from a leader that a quorum has just confirmed.
+            // A survivor must replay a dead session's journal. This server may be lagging behind the log, so the replay
+            // may already be finished and the locks granted again. A second replay would then destroy newer writes.
+            // Therefore, only ask the survivor to send a keepalive. The survivor gets the replay command in the reply,
+            // from a leader that a quorum has just confirmed.
             Effect::ReplayWanted(Replay { by: Some(by), .. }) => {
                 self.streams
                     .send_unacknowledged(by, FromServer::KeepAliveWanted, out);
@@ -143,7 +144,7 @@ impl ServerMachine {
         self.proposals.hurry();
     }
 
-    /// Drops a slot's tables of earlier epochs, all but the one that is about to be handed over.
+    /// Drops a slot's tables of earlier epochs, except for a table that is about to be handed over.
     fn drop_earlier(
         &mut self,
         slot: SlotId,

@@ -1,9 +1,10 @@
-//! Lets a server treat further lockspaces as `fenced`, so that the end of a lease never releases their locks.
+//! Lets a server treat additional lockspaces as if they had the option `fenced`, so that lease expiry alone never
+//! releases a dead session's locks in them.
 
 use dlm_core::SessionId;
 use dlm_core::cluster::{ClusterOptions, ClusterState, FenceNeed};
 
-/// Picks those lockspaces by their options.
+/// A predicate on a lockspace's options that selects the lockspaces to treat as `fenced`.
 #[derive(Clone, Copy, Debug)]
 pub struct FenceRule(pub fn(&ClusterOptions) -> bool);
 

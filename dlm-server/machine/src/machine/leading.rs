@@ -52,8 +52,8 @@ impl ServerMachine {
         }
     }
 
-    /// Makes the coordinator after an election win. The previous leader may be dead, so it gets only the rest of its
-    /// lease.
+    /// Creates the coordinator after this server has won an election. The previous leader may be dead, so it gets only
+    /// the rest of its lease.
     fn new_coordinator(&self) -> Coordinator<ReplyTo> {
         let mut coordinator = Coordinator::new(self.config.timing, self.config.fence_command);
         let silent = self.last_leader.filter(|&last| last != self.config.server);
@@ -75,7 +75,8 @@ impl ServerMachine {
         coordinator
     }
 
-    /// Sets how long a session that nobody needs may stay unresponsive. Call it before the first step.
+    /// Sets how long a session may stay unresponsive while no other session needs its locks. Call it before the first
+    /// step.
     #[doc(hidden)]
     pub const fn limit_silence(&mut self, us_max: u64) {
         self.silence_us_max = us_max;
@@ -84,21 +85,24 @@ impl ServerMachine {
         }
     }
 
-    /// Gives the sessions their grace if this server leads after a *general outage*: it has known no leader for so
-    /// long that sessions pause, or since its start. A server that alone was away finds a leader, or hears of that
-    /// one from a voter (`replica/witness.rs`).
+    /// Gives the sessions a grace period if this server is the leader after a cluster-wide outage.
+    ///
+    /// A server suspects such an outage if it has known no leader since it started, or for so long that sessions pause.
+    /// If only this server was disconnected, it either finds the existing leader, or learns from a voter that the
+    /// cluster had a leader (`replica/witness.rs`).
     pub(super) fn note_outage(&mut self) {
         let (now, timing) = (self.now, &self.config.timing);
         let outage_at = |led_at: Tick| led_at.plus(timing.session_lease_us * 3 / 5);
         if self.leader.is_some() && Some(now) > self.led_at.replace(now).map(outage_at) {
             self.outage_ended = Some(now);
         }
-        // A candidate that was away has also missed any graces that are still running.
+        // A candidate that was disconnected has also missed any grace periods that are still running. So this server
+        // does not act as a witness during a grace period.
         let is_witness = self.outage_ended.is_none() && self.needs.graces(now).next().is_none();
         let until = self.led_at.filter(|_| is_witness).map(outage_at);
         self.replica.witness_until(until.unwrap_or_default());
         let Some(coordinator) = &mut self.coordinator else {
-            // After all servers were stopped, the leader that this one remembers may be gone.
+            // If all servers were stopped, the leader that this server remembers may no longer exist.
             self.outage_ended
                 .take_if(|at| now.since(*at) > 2 * timing.election_us());
             return;
@@ -118,8 +122,8 @@ impl ServerMachine {
         }
     }
 
-    /// Returns the question that is due about unresponsive sessions, and the other servers whose
-    /// [`inquire`](Self::inquire) is to get it. Call it after each tick.
+    /// Returns the next query about unresponsive sessions, if a query is due, and the other servers to which it must be
+    /// sent. Those servers handle it in [`inquire`](Self::inquire). Call this after each tick.
     #[doc(hidden)]
     pub fn take_inquiry(&mut self) -> Option<(Inquiry, Vec<ServerId>)> {
         let (coordinator, us) = (self.coordinator.as_mut()?, self.config.server);
@@ -148,8 +152,9 @@ impl ServerMachine {
         })
     }
 
-    /// Ends the leases of the sessions with this name, if this server leads, and returns whether it does. **Only for
-    /// tests**, because the holders do not learn of it. A release build does nothing, and returns false.
+    /// Expires the leases of the sessions with this name if this server is the leader, and returns whether it is the
+    /// leader. **Only for tests**, because the lease holders are not told. A release build does nothing, and returns
+    /// false.
     #[doc(hidden)]
     pub fn end_leases_of(&mut self, now: Tick, name: &str) -> bool {
         let Some(coordinator) = self.coordinator.as_mut().filter(|_| cfg!(debug_assertions)) else {
@@ -204,7 +209,7 @@ impl ServerMachine {
         }
     }
 
-    /// Answers the renewals of a finished quorum round.
+    /// Replies to the renewals of a finished quorum round.
     pub(super) fn round_over(&mut self, context: Context, out: &mut Vec<Output>) {
         let mut duties = Vec::new();
         if let Some(coordinator) = &mut self.coordinator {
@@ -285,7 +290,8 @@ impl ServerMachine {
 
     /// Returns the lease for a session that joins now. The join's log entry records that lease, but servers of an older
     /// version ignore the record and apply their default. If such a server became the leader, it would give the locks
-    /// away while the client still trusts them. So **a lease exceeds the default only if no member is that old**.
+    /// away while the client still relies on them. So **a lease exceeds the default only if no member runs an older
+    /// version**.
     fn new_lease_us(&self) -> u64 {
         let default_us = self.config.timing.session_lease_us;
         if self.terms.lease_us > default_us && self.all_read_leases() {

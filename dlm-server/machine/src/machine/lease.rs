@@ -9,14 +9,15 @@
 use dlm_core::Tick;
 use dlm_core::cluster::Timing;
 
-/// The shortest time without the lease that counts as an outage. A shorter gap is an election or a busy moment, which
-/// clients hardly notice.
+/// The shortest time without a valid lease that counts as an outage. A shorter gap is caused by an election or by a
+/// brief overload, and clients hardly notice it.
 const OUTAGE_US_MIN: u64 = 1_000_000;
 
-/// How long a lease may lapse between renewals in all. A late leader has handed over by then.
+/// How much time without a valid lease may accumulate between renewals before the lease counts as unreliable. If a slow
+/// leader is the cause, it has transferred the leadership by then.
 const LAPSED_US_MAX: u64 = 2_500_000;
 
-/// The share of the time with a lease that makes up for lapses.
+/// Time with a valid lease reduces the accumulated time without one, at a rate of `1 / FORGIVEN_ONE_IN`.
 const FORGIVEN_ONE_IN: u64 = 2;
 
 #[derive(Debug)]
@@ -24,12 +25,12 @@ pub(super) struct Lease {
     timing: Timing,
     /// The expiry time, or `None` before the first acknowledged renewal.
     until: Option<Tick>,
-    /// The lease does not hold before this time, even if it is renewed.
+    /// The lease is not valid before this time, even if it is renewed.
     pub(super) from: Tick,
     pub(super) renew_at: Tick,
     /// When the lease began, or came back after an outage.
     pub(super) steady_since: Tick,
-    /// Whether the lease held at the last call of [`Lease::ran_out`].
+    /// Whether the lease was valid at the last call of [`Lease::ran_out`].
     held: bool,
     renewed_at: Tick,
     lapsed_us: u64,
@@ -54,7 +55,7 @@ impl Lease {
             .is_some_and(|until| (self.from..until).contains(&now))
     }
 
-    /// Returns the remaining time, or `None` if the lease does not hold.
+    /// Returns the remaining time, or `None` if the lease is not valid.
     pub(super) fn left_us(&self, now: Tick) -> Option<u64> {
         let until = self.until.filter(|_| self.holds(now))?;
         Some(until.since(now))
@@ -66,7 +67,7 @@ impl Lease {
         std::mem::replace(&mut self.held, holds) && !holds
     }
 
-    /// Returns whether to send a renewal now. While the lease does not hold, a renewal is due at every tick.
+    /// Returns whether to send a renewal now. While the lease is not valid, a renewal is due at every tick.
     pub(super) fn due(&mut self, now: Tick) -> bool {
         if now < self.renew_at {
             return false;
@@ -80,7 +81,8 @@ impl Lease {
         true
     }
 
-    /// Makes a renewal due with this heartbeat if it would be due before the next, so that both share a frame.
+    /// If a renewal would become due before the next Raft heartbeat, makes it due now, so that it shares a network
+    /// frame with the current heartbeat's traffic.
     pub(super) fn heartbeat(&mut self, now: Tick) {
         if self.renew_at < now.plus(self.timing.heartbeat_us) {
             self.renew_at = self.renew_at.min(now);
@@ -100,7 +102,8 @@ impl Lease {
         {
             self.steady_since = sent;
         }
-        // One long gap is an outage or a slow disk, which other servers have suffered too.
+        // Cap the effect of a single long gap. Such a gap is caused by an outage or a slow disk, which also affected
+        // other servers.
         let passed_us = now.since(self.renewed_at).min(LAPSED_US_MAX / 10);
         let lapsed_us = now.since(self.until.unwrap_or(sent)).min(passed_us);
         let forgiven_us = (passed_us - lapsed_us) / FORGIVEN_ONE_IN;
@@ -111,8 +114,8 @@ impl Lease {
         self.until = self.until.max(Some(self.timing.server_stops(sent)));
     }
 
-    /// Returns whether the lease keeps lapsing although this leader renews it. The leader counts from a renewal's
-    /// arrival, so it cannot see that.
+    /// Returns whether the lease keeps expiring although the current leader renews it. The leader cannot detect this,
+    /// because it counts the lease from the arrival of each renewal.
     pub(super) const fn lapses(&self) -> bool {
         self.lapsed_us >= LAPSED_US_MAX
     }

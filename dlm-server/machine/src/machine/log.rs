@@ -90,7 +90,7 @@ impl ServerMachine {
     /// Replaces the state with a snapshot. The lock tables have missed the events before the snapshot, so an announced
     /// process drops them and starts a new incarnation.
     fn restore(&mut self, index: LogIndex, bytes: &[u8], out: &mut Vec<Output>) {
-        // The snapshot at startup is not worth a log line.
+        // Do not log the snapshot that is restored at startup.
         let was_behind = self.state.applied() > LogIndex(0);
         self.state = if bytes.is_empty() {
             ClusterState::new()
@@ -158,7 +158,7 @@ impl ServerMachine {
         self.history.lost();
         self.streams.drop_all(out);
         self.lease.lose();
-        // Adding an odd number never repeats a nonce, and each is as random as the first.
+        // Repeatedly adding an odd number never repeats a nonce, and each nonce is as random as the first.
         let increment = (u128::from(self.config.seed) << 64) | 1;
         self.nonce = self.nonce.wrapping_add(increment);
         self.proposals.forget();

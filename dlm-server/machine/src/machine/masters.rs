@@ -45,12 +45,12 @@ use crate::history;
 #[derive(Debug, Default)]
 pub(super) struct Masters {
     pub(super) all: PerSlot<Mastered>,
-    /// Masters that may not serve yet, and so need ticks for their timeouts.
+    /// Masters that may not be serving yet, and so need ticks for their timeouts.
     starting: BTreeSet<Key>,
     pub(super) waiting: Waiting,
     pub(super) trylocks: Trylocks,
-    /// The bulk operations in progress, which remove locks in all slots, such as those of an owner that has ended. Each
-    /// has the masters that have not answered, and the number of locks removed so far.
+    /// The bulk operations in progress. A bulk operation removes locks in all slots, such as the locks of an owner that
+    /// has ended. Each entry has the masters that have not replied yet, and the number of locks removed so far.
     bulk: BTreeMap<(SessionId, OpId), (BTreeSet<Key>, u32)>,
     /// Operators' purges that some master has not finished.
     pub(super) purges: BTreeMap<OrderId, Purge>,
@@ -71,7 +71,7 @@ pub(super) struct Mastered {
     /// Set once the master has stopped, to send its table to the next master.
     pub(super) departure: Option<Departure>,
     pub(super) run_queue: RunQueue,
-    /// The sessions whose claims have an operation that the end of the recovery will answer.
+    /// The sessions whose claims include a pending operation, which gets its reply at the end of the recovery.
     pub(super) unanswered: BTreeSet<SessionId>,
     /// The operator's purge in progress, and the session that it concerns.
     pub(super) purge: Option<(OrderId, SessionId)>,
@@ -151,8 +151,9 @@ impl ServerMachine {
     }
 
     /// Returns the failure for a trylock (a `NOQUEUE` operation) that arrives while the server has no lease. Returns
-    /// `None` if the trylock has to wait after all: a previous master may have granted it already, so that a failure
-    /// would be untrue, or the reply needs the lock's current mode and the table does not have it.
+    /// `None` if the trylock has to wait instead, which happens in two cases. A previous master may already have
+    /// granted it, so that reporting a failure would be wrong. Or the reply needs the lock's current mode, and the
+    /// table does not have it.
     fn try_fails(&self, key: Key, operation: &Operation) -> Option<Done> {
         let Operation { session, op, .. } = *operation;
         let kind = operation.as_try()?;
@@ -207,7 +208,8 @@ impl ServerMachine {
             PhaseName::Serving | PhaseName::Leaving | PhaseName::Broken => false,
         };
         // A master learns of a session on its first use (`introduce`). These two bulk operations go to all masters, and
-        // have the same answer for an unknown session, so they need not make every master keep a record of it.
+        // their reply is the same whether or not the master knows the session. Skip the introduction, so that not every
+        // master has to keep a record of the session.
         let broadcast = matches!(
             operation.action,
             Action::Bulk(BulkOperation::OwnerEnded { .. } | BulkOperation::PurgeOrphans { .. })
@@ -344,7 +346,8 @@ impl ServerMachine {
                     self.proposals.hurry();
                 }
                 SlotOutput::Serving => {
-                    // **Once its table is recovered or has arrived, a master proposes to log that it serves.**
+                    // **Once its table is recovered or has arrived, a master proposes a log entry that marks the slot
+                    // as served.**
                     self.proposals.hurry();
                     self.record_service(key);
                     self.release_served(key);
@@ -449,7 +452,7 @@ impl ServerMachine {
         }
     }
 
-    /// Counts one master's answer to a bulk operation. After the last answer, sends the total to the session.
+    /// Counts one master's reply to a bulk operation. After the last reply, sends the total to the session.
     fn purged(
         &mut self,
         key: Key,
@@ -471,8 +474,8 @@ impl ServerMachine {
         }
     }
 
-    /// Returns how long a session may take to claim. It may be away for its whole lease, and then needs a keepalive to
-    /// learn of the recovery.
+    /// Returns how long a session may take to send its claims. A session may be disconnected for its whole lease, and
+    /// then needs a keepalive to learn of the recovery.
     pub(super) fn reassert_us_max(&self) -> u64 {
         let timing = &self.config.timing;
         let lease_us = self.state.longest_lease_us(timing);
@@ -480,8 +483,7 @@ impl ServerMachine {
     }
 
     /// Lets the recovering masters evict the sessions that have not claimed their locks in time. While this server had
-    /// no lease, the sessions may have been unable to reach it, so **after such an outage they get all their time
-    /// again**.
+    /// no lease, the sessions may have been unable to reach it, so **their timeout restarts after such an outage**.
     pub(super) fn evict_late_claimers(&mut self, out: &mut Vec<Output>) {
         let recovering = self.masters.starting_in(PhaseName::Recovering);
         if recovering.is_empty()
@@ -491,7 +493,8 @@ impl ServerMachine {
             return;
         }
         for key in recovering {
-            // A session whose claims are queued here is not late, and the leader decides about an unresponsive one.
+            // A session whose claims are queued on this server is not late. If a session is unresponsive, the leader
+            // decides whether it is dead.
             let is_excused = |it: &Mastered| self.needs.excuses(&it.master);
             if self.is_idle(key) && !self.masters.all.get(&key).is_some_and(is_excused) {
                 self.step_master(key, SlotInput::Clock, out);
@@ -533,14 +536,14 @@ impl ServerMachine {
         self.apply_slot_outputs(key, out);
     }
 
-    /// Drops a master and answers the work that waits for it.
+    /// Drops a master, and replies to the work that is waiting for it.
     pub(super) fn drop_master(&mut self, key: Key, out: &mut Vec<Output>) {
         let Some(mastered) = self.masters.all.remove(&key) else {
             return;
         };
         self.masters.tokens_low.remove(&key);
         self.history.left(key.0);
-        // Without a master, all work is answered with `NotMaster`.
+        // Without a master, all work gets the reply `NotMaster`.
         for work in self.unblock(WaitReason::Service, key) {
             self.do_work(key, work, out);
         }

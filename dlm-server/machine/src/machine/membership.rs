@@ -1,25 +1,27 @@
 //! Adds servers to the cluster of lock servers, and removes them. The Raft leader does this in steps.
 //!
-//! Two lists define the cluster: Raft's members, which decide what is committed, and the replicated state's servers,
-//! which have addresses and slots (shards of the resources). An operator's call changes one list and leaves no other
-//! record. The next step follows from both lists, so any leader can continue the work of a lost one. A server's
-//! *announcement* is the message by which its process tells the leader that it has started, and at which address.
+//! Two lists define the cluster. Raft's member list determines the quorum. The server list in the replicated state has
+//! each server's addresses and slots (shards of the resources). An operator's call changes one list and leaves no other
+//! record. The next step can be derived from the two lists alone, so a new leader can continue the work of a lost
+//! leader. A server's *announcement* is the message by which its process tells the leader that it has started, and at
+//! which address.
 //!
 //! | role in Raft's members | role in the state | next step |
 //! |---|---|---|
-//! | none | none | on `AddServer`, the leader makes it a Raft learner |
-//! | learner | none | on `AddServer` or its own announcement, it gets [`Role::Learner`] and its address is stored |
-//! | learner | [`Role::Learner`] | once it runs and has the log, the leader promotes it |
-//! | voter | [`Role::Learner`] | it gets [`Role::Voter`] |
-//! | either | [`Role::Leaving`] | it hands over the lead and its slots, if it has them; then the leader removes it |
-//! | none | any | the leader drops it from the state |
+//! | none | none | on `AddServer`, the leader makes the server a Raft learner |
+//! | learner | none | on `AddServer` or its own announcement, the server gets [`Role::Learner`] and its address is stored |
+//! | learner | [`Role::Learner`] | once the server is running and has caught up with the log, the leader promotes it |
+//! | voter | [`Role::Learner`] | the server gets [`Role::Voter`] |
+//! | either | [`Role::Leaving`] | the server transfers the leadership and its slots, if it has them; then the leader removes it |
+//! | none | any | the leader drops the server from the state |
 //!
-//! A new server must join Raft's members before the state, or the last row would drop it from the state again.
+//! A new server must be added to Raft's members before it is added to the state, or the last row would drop it from the
+//! state again.
 //!
-//! **A removal must leave a running majority.** Checking that when the call arrives would not be enough, because a
-//! voter may fail a moment later. So the call is not refused: it succeeds once the server is marked as leaving. The
-//! leader checks just before the removal itself. If too few of the remaining voters run, it waits until a server
-//! returns or is added. A removal also waits if no other server can take the slots.
+//! **A removal must leave a running majority.** Checking this when the call arrives would not be enough, because a
+//! voter may fail a moment later. The call is therefore not refused, and succeeds once the server is marked as leaving.
+//! The leader checks just before the removal itself. If too few of the remaining voters are running, the leader waits
+//! until a server returns or is added. A removal also waits if no other server can take the slots.
 
 use dlm_core::ServerId;
 use dlm_core::call::CallAnswer;
@@ -31,8 +33,9 @@ use super::message::{Notice, Output};
 use crate::members::{ChangeRefusal, MemberChange, Members, ServerIdentity};
 use crate::replica::{Context, Dropped, Event};
 
-/// The most log entries that a server may lack when the leader logs its announcement or gives it a vote. A server can
-/// catch up on so few without a snapshot. If it got slots earlier, they would be unserved until it had caught up.
+/// The maximum number of log entries by which a server may lag when the leader logs its announcement or promotes it to
+/// voter. A server can catch up on so few entries without a snapshot. If it got slots earlier, they would be unserved
+/// until it had caught up.
 pub(super) const LAG_MAX: u64 = 8;
 
 /// A caller's request that waits for a change of Raft's members.
@@ -69,7 +72,8 @@ pub(super) struct LeaderView<'a, L> {
 }
 
 impl<L: Fn(ServerId) -> Option<u64>> LeaderView<'_, L> {
-    /// Returns the next steps. At most one changes Raft's members, because those change one at a time.
+    /// Returns the next steps. At most one step changes Raft's members, because Raft allows only one membership change
+    /// at a time.
     pub(super) fn due(&self) -> Vec<Step> {
         let mut steps: Vec<Step> = self.state_updates().map(Step::Propose).collect();
         let change = self.promotion().or_else(|| self.removal());
@@ -80,8 +84,8 @@ impl<L: Fn(ServerId) -> Option<u64>> LeaderView<'_, L> {
         steps
     }
 
-    /// Copies changed roles and removals from Raft's members to the state. New servers are not copied: only the
-    /// call and the server itself know its address.
+    /// Copies changed roles and removals from Raft's members to the state. New servers are not copied, because a new
+    /// server's address is known only to the `AddServer` call and to the server itself.
     fn state_updates(&self) -> impl Iterator<Item = Command> {
         let servers = self.state.servers().iter();
         servers.filter_map(|(&server, known)| {
@@ -98,7 +102,8 @@ impl<L: Fn(ServerId) -> Option<u64>> LeaderView<'_, L> {
         })
     }
 
-    /// Picks a learner that runs and has the log. A stopped one would count against the majority.
+    /// Picks a learner that is running and has caught up with the log. A stopped learner is not promoted, because it
+    /// would count towards the quorum size without being able to vote.
     fn promotion(&self) -> Option<MemberChange> {
         let is_running = |server: &ServerId| {
             let known = self.state.servers().get(server);
@@ -329,7 +334,8 @@ impl ServerMachine {
         }
     }
 
-    /// Updates whether this server is a member. One that has never seen the members may still become one.
+    /// Updates whether this server is a member. A server that has never received the member list may still become a
+    /// member.
     fn update_own_membership(&mut self, members: &Members, out: &mut Vec<Output>) {
         if members.is_empty() {
             return;
@@ -343,8 +349,8 @@ impl ServerMachine {
         }
     }
 
-    /// Logs another server's report that this one is no member. That server may be behind, so nothing else
-    /// follows.
+    /// Logs another server's report that this server is not a member. No further action is taken, because the reporting
+    /// server may be lagging behind the log.
     pub(super) fn not_a_member(&mut self, said_by: ServerId, out: &mut Vec<Output>) {
         if self.member == Some(true) {
             self.member = Some(false);

@@ -1,6 +1,8 @@
-//! The inputs and outputs of a lock server's state machine, and the notices that it logs. A *slot* is a shard of the
-//! resources, and its *epoch* rises whenever the slot is reassigned. An *order* is a request from an operator or from
-//! the deadlock search. An *incarnation* is the number under which the cluster knows a server process.
+//! The inputs and outputs of a lock server's state machine, and the notices that it logs.
+//!
+//! A *slot* is a shard of the resources, and its *epoch* increases whenever the slot is reassigned. An *incarnation* is
+//! the number under which the cluster knows a server process. Names that contain `Order` refer to an administrative
+//! request, which comes from an operator or from the deadlock search.
 
 use dlm_core::call::{Call, CallAnswer, CallId};
 use dlm_core::cluster::{Death, Endpoint, FenceOutcome, Name};
@@ -29,13 +31,13 @@ pub enum Input {
         from: ServerId,
         message: Box<PeerMessage>,
     },
-    /// A client's call. Answered by [`Output::Answer`], or not at all while there is no quorum.
+    /// A client's call. The reply is [`Output::Answer`]. There is no reply while the cluster has no quorum.
     Call {
-        /// Comes back with the answer.
+        /// Echoed in the reply.
         call: CallId,
         asked: Call,
     },
-    /// A client opened a stream. Answered by a welcome, or by the stream's end.
+    /// A client opened a stream. The server either replies with a welcome message or ends the stream.
     StreamOpened { stream: StreamId, hello: Hello },
     /// A message came over a stream.
     StreamMessage { stream: StreamId, message: ToServer },
@@ -50,20 +52,20 @@ pub enum Input {
     },
     /// Another server of the same cluster reports that no member has this server's number and storage identity.
     NotAMember { said_by: ServerId },
-    /// The deadlock search chose a victim, whose lock is in this slot in this epoch. Answered at once by
-    /// [`Output::Ordered`].
+    /// The deadlock search chose a victim, whose lock is in this slot in this epoch. The server replies immediately
+    /// with [`Output::Ordered`].
     EndWait {
-        /// Comes back with the answer.
+        /// Echoed in the reply.
         order: OrderId,
         slot: SlotId,
         /// The epoch in which the wait was seen.
         epoch: Epoch,
         victim: Victim,
     },
-    /// An operator purges a session's orphans in all slots that are served here. Answered by [`Output::Ordered`] when
-    /// they are gone.
+    /// An operator purges a session's orphans in all slots that this server serves. The server replies with
+    /// [`Output::Ordered`] when the orphans are gone.
     PurgeOrphans {
-        /// Comes back with the answer.
+        /// Echoed in the reply.
         order: OrderId,
         session: SessionId,
         lockspace: LockspaceId,
@@ -77,14 +79,14 @@ pub enum Input {
 pub enum Output {
     /// As [`Action::Persist`](crate::replica::Action::Persist).
     Persist(Box<Write>),
-    /// Send this to that server. It may be lost, or come late or twice.
+    /// Send a message to another server. The message may be lost, delayed or duplicated.
     Send {
         to: ServerId,
         message: Box<PeerMessage>,
     },
-    /// The answer to a call.
+    /// The reply to a call.
     Answer { call: CallId, answer: CallAnswer },
-    /// Send this over a stream. It may be lost with the stream.
+    /// Send a message over a stream. The message may be lost if the stream breaks.
     StreamSend {
         stream: StreamId,
         message: FromServer,
@@ -109,11 +111,11 @@ pub enum Output {
 // Above 128 bytes, moves become `memcpy` calls.
 const _: () = assert!(size_of::<Input>() <= 128 && size_of::<Output>() <= 128);
 
-/// Identifies an order in progress. The caller assigns it.
+/// Identifies an administrative request in progress. The caller assigns the id.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct OrderId(pub u64);
 
-/// The result of an order: of `Input::EndWait` or `Input::PurgeOrphans`.
+/// The result of an administrative request (`Input::EndWait` or `Input::PurgeOrphans`).
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Ordered {
     WaitEnded,
@@ -128,7 +130,7 @@ pub enum Ordered {
     Refused(OrderRefusal),
 }
 
-/// Why an order was not carried out.
+/// Why an administrative request was refused.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Error)]
 pub enum OrderRefusal {
     #[error("the server currently has no lease and may not serve locks; try again in a second")]
@@ -163,7 +165,7 @@ pub enum Notice {
     Leads {
         term: u64,
     },
-    /// This server's lease ran out: it serves nothing until it is renewed.
+    /// This server's lease has expired. The server serves nothing until the lease is renewed.
     LeaseRanOut,
     /// The state was restored from a snapshot.
     Restored {
@@ -193,7 +195,8 @@ pub enum Notice {
     },
     /// This server is no longer a member. It serves nothing and can be shut down.
     Removed {
-        /// The server that reported it, which may be behind. `None` if it comes from the log.
+        /// The server that reported the removal, which may be lagging behind the log. `None` if this server learned of
+        /// the removal from its own log.
         said_by: Option<ServerId>,
     },
     /// A message from another server was rejected.
