@@ -1,9 +1,11 @@
-//! Keeps the kernel's cached names (dentries) of one directory correct, under a FUSE mount that other nodes share. This
-//! is part of the released API, but no mount uses it: see [`crate::kernel_names`].
+//! Keeps the kernel's dentries for one directory coherent, in a FUSE mount whose volume is shared with other nodes.
+//! This module is part of the released API, but no mount uses it: see [`crate::kernel_names`].
 //!
-//! The kernel uses a cached name without a request. So the node keeps the directory's cluster lock (its glock) until
-//! each name has timed out, or the daemon has expired it. That is a *loan*, and a *recall* asks for its end. This is a
-//! pure state machine, and its *driver* is a FUSE daemon.
+//! The kernel uses a cached dentry without sending a request, so it would not notice another node's change. The node
+//! therefore keeps the directory's glock (cluster lock) until each dentry has timed out, or the daemon has expired it.
+//! Keeping the glock in this way is a *loan*, and a *recall* is a request to end the loan.
+//!
+//! This is a pure state machine. Its *driver*, which supplies the inputs and executes the outputs, is a FUSE daemon.
 
 use alloc::collections::BTreeSet;
 use alloc::vec::Vec;
@@ -11,7 +13,7 @@ use core::mem::take;
 
 use glock_core::Tick;
 
-/// The maximum number of cached names in a directory. A recall takes a system call for each.
+/// The maximum number of dentries in a directory. A recall takes one system call per dentry.
 pub const NAMES_MAX: usize = 16_384;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -19,7 +21,8 @@ pub enum Input {
     /// A reply is about to let the kernel cache this name. The driver has asked [`NameCache::may_cache`], and holds the
     /// glock.
     Cached(Vec<u8>),
-    /// A rename into or out of this directory begins. If it brings a cached name here, the driver holds the glock.
+    /// A rename into or out of this directory begins. If it moves a dentry into this directory, the driver holds the
+    /// glock.
     Renaming(Option<Vec<u8>>),
     /// The driver is about to reply to that rename. A later [`Output::Confirm`] waits for this reply too.
     Renamed,
@@ -39,14 +42,14 @@ pub enum Input {
 pub enum Output {
     /// Begin or end the loan, before the next step.
     Lend(bool),
-    /// Wait until the kernel has applied all replies sent so far that contain a name, in any directory. A name's
-    /// timeout starts only when the thread that asked applies the reply, which can be at any later time.
+    /// Wait until the kernel has applied all replies sent so far that contain a name, in any directory. A dentry's
+    /// timeout starts only when the requesting thread applies the reply, which can be arbitrarily late.
     Confirm,
     /// Expire these names, on a thread that serves no request.
     Expire(u32, BTreeSet<Vec<u8>>),
 }
 
-/// The state of one directory's names in the kernel.
+/// The state of one directory's dentries in the kernel.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct NameCache {
     /// The longest time in microseconds for which the kernel keeps a name after applying the reply.
@@ -54,7 +57,7 @@ pub struct NameCache {
     can_expire: bool,
     is_lent: bool,
     is_recalled: bool,
-    /// The cached names, except those that are being expired.
+    /// The names that have a dentry, except for those that are being expired.
     names: BTreeSet<Vec<u8>>,
     renames: u32,
     has_new_answers: bool,
@@ -76,7 +79,7 @@ impl NameCache {
         }
     }
 
-    /// Returns whether the kernel may have a name of this directory.
+    /// Returns whether the kernel may have a dentry in this directory.
     #[must_use]
     pub const fn is_lent(&self) -> bool {
         self.is_lent
@@ -87,7 +90,7 @@ impl NameCache {
         self.is_recalled
     }
 
-    /// Returns whether the kernel may have this name.
+    /// Returns whether the kernel may have a dentry for this name.
     #[must_use]
     pub fn may_have(&self, name: &[u8]) -> bool {
         self.is_expiring || self.names.contains(name)
@@ -128,7 +131,7 @@ impl NameCache {
         debug_assert!(self.is_lent || self.names.is_empty());
     }
 
-    /// Moves the time that the machine has stored, so that a model checker can compare states from different times.
+    /// Shifts the stored timestamp, so that a model checker can compare states from different times.
     pub fn rebase(&mut self, shift: impl Fn(Tick) -> Tick) {
         self.ends_at = shift(self.ends_at);
     }

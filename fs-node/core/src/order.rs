@@ -9,7 +9,7 @@ use core::fmt;
 
 /// A regular inode's position in the lock order: by volume, then by inode number.
 ///
-/// bcachefs orders by the address of the mapping, which means nothing on another machine. A cluster needs a key that is
+/// bcachefs orders by the address of the mapping, which means nothing on another host. A cluster needs a key that is
 /// the same on every node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Key {

@@ -1,7 +1,8 @@
-//! Has the node leave the cluster before the process ends or is replaced.
+//! Makes the node leave the cluster cleanly before the process exits or calls exec.
 //!
-//! A thread, the *watcher*, reads the connection to the supervisor. If that closes, the node leaves and ends the process.
-//! A node that has left sends its counts, so the supervisor also knows of one that has crashed.
+//! A thread, the *watcher*, reads the connection to the supervisor (the process `fs-node exec`). If the connection
+//! closes, the node leaves and terminates the process. A node sends its I/O counters to the supervisor after it has
+//! left, so missing counters tell the supervisor that a node has crashed.
 
 use std::cell::Cell;
 use std::ffi::c_int;
@@ -22,19 +23,20 @@ use crate::process::{
 use crate::{pins, signals};
 
 const WATCH_EVERY: Duration = Duration::from_millis(100);
-/// After this many looks at a deferred signal, the calls are interrupted, since they may be in a deadlock.
+/// Once the watcher has seen a deferred signal this many times, it interrupts the program's calls, because they may be
+/// deadlocked.
 const DEFERRED_LOOKS_MAX: u32 = 10;
 
 /// Completes when the supervisor says that the program may use the volume.
 pub(crate) static MAY_START: Once = Once::new();
 /// Counts the node's threads, from just after their start until just before their end.
 pub(crate) static NODE_THREADS: Mutex<usize> = Mutex::new(0);
-/// Each of the program's calls holds this for reading.
+/// Each of the program's calls holds this lock for reading.
 static CALLS: RwLock<()> = RwLock::new(());
-/// Is held while the node's waits are interrupted.
+/// Held while the node's waits are being interrupted.
 static INTERRUPTING: Mutex<()> = Mutex::new(());
 static IS_LEAVING: AtomicBool = AtomicBool::new(false);
-/// Whether the process goes on although its node has left.
+/// Whether the process keeps running although its node has left.
 static GOES_ON: AtomicBool = AtomicBool::new(false);
 static STOPPED: Once = Once::new();
 static SIGNAL: AtomicI32 = AtomicI32::new(libc::SIGTERM);
@@ -69,7 +71,7 @@ pub(crate) fn count(outcome: &Outcome) {
     }
 }
 
-/// Runs a call. If the node leaves, holds the thread until the process ends.
+/// Runs a call. If the node is leaving, blocks the thread until the process ends.
 pub(crate) fn unless_leaving<T>(call: impl FnOnce() -> Result<T, Errno>) -> Result<T, Errno> {
     let stays = || !IS_LEAVING.load(Ordering::SeqCst);
     let running = CALLS.read();
@@ -84,13 +86,14 @@ pub(crate) fn unless_leaving<T>(call: impl FnOnce() -> Result<T, Errno>) -> Resu
 }
 
 pub(crate) fn start_watcher() -> io::Result<()> {
-    // Opened later, it could take a number that the program has just freed for its own file.
+    // If this file were opened later, it could take a descriptor number that the program has just freed for its own
+    // use.
     let status = fs::File::open("/proc/self/status")?;
     let watcher = thread::Builder::new().name("supervisor".into());
     watcher.spawn(move || watch(&status))?;
     for signal in signals::ENDING {
         if signals::handler(signal) == libc::SIG_DFL {
-            // SAFETY: the handler makes only calls that are safe in one.
+            // SAFETY: the handler makes only async-signal-safe calls.
             unsafe { libc::signal(signal, own_handler()) };
         }
     }
@@ -103,7 +106,8 @@ fn own_handler() -> libc::sighandler_t {
 
 /// Returns whether the process ends if it sends itself this signal.
 pub(crate) fn is_fatal(signal: c_int) -> bool {
-    // The default action is back only if the program has restored it. Otherwise, a blocked signal is for `sigwait`.
+    // The signal has its default action only if the program has restored that action. Otherwise, a blocked signal is
+    // meant for `sigwait`.
     signals::ENDING.contains(&signal)
         && match signals::handler(signal) {
             libc::SIG_DFL => true,
@@ -124,7 +128,8 @@ extern "C" fn on_signal(signal: c_int) {
     };
     SIGNAL.store(signal, Ordering::SeqCst);
     let _ = supervisor.shutdown(Shutdown::Read);
-    // The program expects no EPIPE. Another signal may have struck in `malloc`, which the node needs.
+    // After SIGPIPE, block this thread, because the program does not expect EPIPE. After any other signal the handler
+    // must return: it may have interrupted `malloc`, which the node needs.
     if signal == libc::SIGPIPE {
         await_exit();
     }
@@ -176,7 +181,7 @@ fn watch(status: &fs::File) {
     }
 }
 
-/// Reads the process's status. If only the node's threads are left, exits as the last thread would have.
+/// Reads the process's status. If only the node's threads are left, exits as the program's last thread would have.
 fn check_status(status: &fs::File) {
     static EXITED: Once = Once::new();
     let (mut bytes, ours) = ([0; 8192], locked(&NODE_THREADS));
@@ -189,7 +194,7 @@ fn check_status(status: &fs::File) {
     if field("VmPin:").is_some_and(|kib| kib != "0") {
         pins::warn_of_lasting_pins();
     }
-    // The first thread stays as a zombie, and is counted.
+    // The main thread remains as a zombie, and is included in the thread count.
     if field("State:") == Some("Z") && field("Threads:") == Some(&(*ours + 1).to_string()) {
         EXITED.call_once(|| {
             thread::spawn(|| {
@@ -209,7 +214,8 @@ pub(crate) extern "C" fn leave() {
     }
 }
 
-/// Leaves the cluster before a call that the node would not survive. If that returns, the process goes on without one.
+/// Leaves the cluster before a call that the node would not survive. If the call returns, the process continues without
+/// a node.
 pub(crate) fn leave_before<T>(call: impl FnOnce() -> T) -> T {
     leave();
     let result = call();
@@ -233,10 +239,11 @@ fn stop() {
         node.interrupt(false);
         // Other threads may still use the mappings that the node now revokes.
         for signal in [libc::SIGSEGV, libc::SIGBUS] {
-            // SAFETY: the handler makes only calls that are safe in one.
+            // SAFETY: the handler makes only async-signal-safe calls.
             unsafe { libc::signal(signal, on_fault as *const () as libc::sighandler_t) };
         }
-        // The node closes the connection for its goodbye only later, when the program may have closed all low numbers.
+        // Keep the connection on which the node announces its departure off the low descriptor numbers. The node closes
+        // that connection only later, when the program may have closed all low descriptors.
         let _spared = spare_descriptors_below(supervisor.as_raw_fd());
         if let Err(error) = node.clone().stop() {
             fail(error);
@@ -255,7 +262,7 @@ fn final_counts(node: &Node) -> Vec<u64> {
     counts
 }
 
-/// Takes every free number below `limit`.
+/// Occupies every free descriptor number below `limit`.
 fn spare_descriptors_below(limit: RawFd) -> Vec<fs::File> {
     iter::from_fn(|| fs::File::open("/dev/null").ok())
         .take_while(|file| file.as_raw_fd() < limit)
@@ -267,7 +274,7 @@ extern "C" fn on_fault(signal: c_int) {
     die_of(signal);
 }
 
-/// Holds a thread of the program while another ends the process. Returns if none does.
+/// Blocks a thread of the program while another thread is ending the process. Returns if no thread is doing so.
 fn await_exit() {
     while !IS_ENDING.get() && !goes_on() {
         thread::sleep(WATCH_EVERY);

@@ -1,7 +1,8 @@
 //! The program's open files on the volume.
 //!
-//! Each has a *placeholder*: an `O_PATH` descriptor of a socket of its own. The kernel fails all I/O on that with
-//! `EBADF`, and cannot open it again. The socket's inode identifies the file, so `dup` needs no hook.
+//! A call that bypasses this library must not access the wrong data. So the program's descriptor for each file is a
+//! *placeholder*: an `O_PATH` descriptor of a dedicated socket. The kernel fails all I/O on a placeholder with `EBADF`,
+//! and cannot reopen it. The socket's inode identifies the file, so `dup` needs no hook.
 
 use std::collections::BTreeMap;
 use std::ffi::{CString, c_int};
@@ -17,7 +18,8 @@ use libc::{EBADF, EINVAL, ENOTSUP, O_APPEND, O_DIRECT, O_RDONLY, O_WRONLY};
 use crate::ending;
 use crate::process::{self, Errno, in_node, locked, require};
 
-/// Also bounds the files whose last descriptor went without `close`, as by `dup2`.
+/// The limit on open files. It also bounds the files whose last descriptor was closed without `close`, such as by
+/// `dup2`.
 const FILES_MAX: usize = 4096;
 
 /// From `linux/magic.h`.
@@ -62,14 +64,14 @@ pub(crate) fn add(inode: u64, open: Option<Open>, flags: c_int) -> Result<c_int,
 
 /// Returns the inode of a placeholder. Takes no lock, so signal handlers can use other descriptors.
 pub(crate) fn placeholder(fd: c_int) -> Option<u64> {
-    // SAFETY: zeros are valid in both structures, and the kernel writes only into those.
+    // SAFETY: zeros are valid in both structures, and the kernel writes only into these structures.
     unsafe {
         let mut stat: libc::stat = mem::zeroed();
         let is_path = fd >= 0
             && libc::syscall(libc::SYS_fcntl, fd, libc::F_GETFL).max(0) as c_int & libc::O_PATH
                 != 0;
         let is_open = is_path && libc::syscall(libc::SYS_fstat, fd, &raw mut stat) == 0;
-        // A socket's name in a directory has the same type, but another filesystem.
+        // A socket file in a directory has the same file type, but belongs to a different filesystem.
         let mut filesystem: libc::statfs = mem::zeroed();
         let is_known = is_open && libc::syscall(libc::SYS_fstatfs, fd, &raw mut filesystem) == 0;
         (is_known && filesystem.f_type == SOCKFS_MAGIC).then_some(stat.st_ino)

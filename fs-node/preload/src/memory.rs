@@ -20,7 +20,7 @@ fn overlaps(mapping: &Mapping, addr: usize, len: usize) -> bool {
     mapping.addr() < addr.saturating_add(len.max(1)) && addr < mapping.addr() + mapping.len()
 }
 
-/// Returns whether the program is calling, on a range that has a page of the volume.
+/// Returns whether the caller is the program (and not the node), and the range contains a mapped page of the volume.
 pub(crate) fn is_mapped(addr: usize, len: usize) -> bool {
     process::may_have_files()
         && !process::is_forked()

@@ -18,7 +18,7 @@ use crate::process::{
 };
 use crate::{ending, pins};
 
-/// The node opens the volume above this many descriptors, because programs pick low numbers for `dup2`.
+/// The node's descriptors for the volume get numbers above this value, because programs pick low numbers for `dup2`.
 const DESCRIPTORS_SPARED: usize = 64;
 
 thread_local! {
@@ -36,7 +36,7 @@ pub(crate) fn serve<T>(call: impl Fn(&Node, &Task) -> Result<T, Errno>) -> Resul
         ending::MAY_START.wait();
     }
     let run = || {
-        // A thread's variables are gone while its exit handlers run.
+        // Thread-local variables are no longer available while a thread's exit handlers run.
         let ran = TASK.try_with(|task| call(node, task.get_or_init(|| new_task(node))));
         ran.unwrap_or_else(|_| call(node, &new_task(node)))
     };
@@ -96,7 +96,7 @@ fn start() -> Result<(Node, UnixStream), Box<dyn Error>> {
         on_withdraw: OnWithdraw::new(|why| fail(why)),
     })?;
     fs_node::internal::set_hold_rule(&node, rule);
-    // If the supervisor is gone, the watcher finds that out.
+    // If the supervisor has exited, the watcher thread detects that.
     let _ = writeln!(&supervisor, "joined");
     ending::start_watcher()?;
     Ok((node, supervisor))

@@ -32,7 +32,7 @@ pub(crate) fn is_below_placeholder(base: c_int, path: &CStr) -> bool {
     !path.to_bytes().starts_with(b"/") && files::placeholder(base).is_some()
 }
 
-/// Fails as for any file that is no link. [`stat`] refuses a link.
+/// Fails with the error for a file that is not a symbolic link. If the file is a link, [`stat`] refuses it.
 pub(crate) fn read_link(task: &Task, path: &Path) -> Result<isize, Errno> {
     stat(task, find(task, path)?).and(Err(Errno(libc::EINVAL)))
 }
@@ -43,7 +43,7 @@ pub(crate) fn find(task: &Task, path: &Path) -> Result<u64, Errno> {
         .try_fold(task.root(), |at, name| task.look_up(at, name.as_bytes()))?)
 }
 
-/// Returns a path's directory and last name. The root has none, and gives `errno`.
+/// Returns a path's parent directory and last component. Fails with `errno` for the root, which has neither.
 fn split<'a>(task: &Task, path: &'a Path, errno: c_int) -> Result<(u64, &'a [u8]), Errno> {
     let (parent, name) = path.parent().zip(path.file_name()).ok_or(Errno(errno))?;
     Ok((find(task, parent)?, name.as_bytes()))
@@ -56,7 +56,7 @@ pub(crate) fn create(
     mode: u32,
 ) -> Result<c_int, Errno> {
     let (parent, name) = split(task, path, libc::EEXIST)?;
-    // umask(2) would change the mask under other threads.
+    // Reading the mask with umask(2) would briefly change it for other threads too.
     let status = fs::read_to_string("/proc/thread-self/status")?;
     let mask = status
         .lines()

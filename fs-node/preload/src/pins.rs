@@ -1,8 +1,9 @@
-//! Keeps the kernel's own direct reads away from the volume's mappings.
+//! Prevents the kernel's direct reads of other files from using a mapping of the volume as their buffer.
 //!
-//! Such a read pins its pages, and the device fills them later. The node cannot see a pin, and may write the page back
-//! and drop it meanwhile, which loses the data. A buffered read faults like any store. So once the program has a shared,
-//! writable mapping, its other files lose `O_DIRECT`. That also covers AIO, io_uring and raw system calls.
+//! Such a read pins the buffer's pages, and the device fills them later. The node cannot see the pin, and may write a
+//! page back and drop it meanwhile, which loses the data. A buffered read is safe, because it causes a page fault like
+//! any store. So once the program has a shared, writable mapping, the library clears `O_DIRECT` on the program's other
+//! files. This also covers AIO, io_uring and raw system calls.
 
 use std::ffi::c_int;
 use std::os::unix::fs::{FileTypeExt, MetadataExt};
@@ -13,7 +14,7 @@ use std::{fs, io};
 
 use crate::process::{in_node, is_forked, say};
 
-/// The device and the inode of the volume, whose descriptors the node needs as they are.
+/// The device and inode numbers of the volume. The node's descriptors for the volume must keep their flags.
 static VOLUME: OnceLock<(u64, u64)> = OnceLock::new();
 static HAS_MAPPED: AtomicBool = AtomicBool::new(false);
 
@@ -50,7 +51,7 @@ fn make_buffered(fd: c_int, spared: Option<&(u64, u64)>) {
         return;
     }
     in_node(|| {
-        // For a pipe, the flag means something else.
+        // For a pipe, `O_DIRECT` has a different meaning.
         let pins =
             |it: fs::Metadata| !it.file_type().is_fifo() && spared != Some(&(it.dev(), it.ino()));
         if fs::metadata(format!("/proc/thread-self/fd/{fd}")).is_ok_and(pins) {
@@ -66,7 +67,7 @@ fn make_buffered(fd: c_int, spared: Option<&(u64, u64)>) {
     });
 }
 
-/// Warns once that the process has pinned memory for good, if that may be in a mapping.
+/// Warns once that the process has long-term pins on memory, if that memory may be in a mapping of the volume.
 pub(crate) fn warn_of_lasting_pins() {
     static SAID: Once = Once::new();
     if HAS_MAPPED.load(Ordering::SeqCst) {

@@ -1,4 +1,4 @@
-//! The process's settings and its node, and what tells the node's calls from the program's.
+//! The process's settings and its node, and the flag that distinguishes the node's libc calls from the program's.
 
 use std::cell::Cell;
 use std::collections::BTreeMap;
@@ -15,7 +15,8 @@ use fs_node::{IoError, Node};
 
 use crate::signals;
 
-/// The number of the process that loaded the library, and the variables of `fs-node exec`, the *supervisor*.
+/// The id of the process that loaded the library, and the environment variables set by `fs-node exec`, the
+/// *supervisor*.
 static LOADED: OnceLock<(u32, BTreeMap<String, OsString>)> = OnceLock::new();
 /// The node, and its connection to the supervisor.
 pub(crate) static STARTED: OnceLock<(Node, UnixStream)> = OnceLock::new();
@@ -93,7 +94,8 @@ pub(crate) fn in_node_with_signals<T>(work: impl FnOnce() -> T) -> T {
 
 pub(crate) fn say(text: impl Display) {
     let line = format!("fs-node: {text}\n");
-    // SAFETY: the kernel reads the line. This takes no lock, which a forked child could find taken.
+    // SAFETY: the kernel only reads the line. The call takes no lock, because a forked child could inherit a lock that
+    // is held.
     unsafe {
         libc::syscall(
             libc::SYS_write,

@@ -1,5 +1,5 @@
-//! Signal masks. As in a system call, a program's handler runs only after the node has served its thread. The handler
-//! can then use the volume or end the process.
+//! Defers the program's signal handlers with signal masks. As with a system call, a handler runs only after the node
+//! has finished the thread's call. The handler can then safely use the volume or end the process.
 
 use std::ffi::c_int;
 use std::sync::atomic::{AtomicU64, Ordering};

@@ -26,7 +26,7 @@ use crate::commands::host::directory;
 use crate::commands::service::recorded::generation_on;
 use crate::commands::{config, mount_arguments, offline};
 
-/// How often a unit looks for a disk that is missing.
+/// How often a systemd unit checks for a disk that is missing.
 const LOOK_EVERY: Duration = Duration::from_secs(1);
 
 fn this_host() -> Store {
@@ -71,14 +71,15 @@ fn run(work: impl Future<Output = Result<String>>) -> Result<ExitCode> {
         .enable_all()
         .build()?;
     let report = runtime.block_on(work).map_err(|error| anyhow!("{error:#}"));
-    // Dropping the runtime would wait for a name server that does not answer.
+    // Dropping the runtime would wait for a DNS server that does not respond.
     runtime.shutdown_background();
     // A write error is ignored, because the work is done.
     let _ = io::stdout().write_all(report?.as_bytes());
     Ok(ExitCode::SUCCESS)
 }
 
-/// Waits until a unit's instance can start. If its first start failed, the boot would go on without the mount.
+/// Waits until an instance of the mount's systemd unit can start. If the first start failed, the boot would continue
+/// without the mount.
 pub(crate) fn prepare(instance: Option<&str>) -> Result<ExitCode> {
     let (store, mut said) = (this_host(), String::new());
     let Some(instance) = instance else {
@@ -158,7 +159,7 @@ impl Storage for Gfs2 {
     }
 }
 
-/// Checks the lists of `-o` as the mount will, so that a mistake is a usage error now.
+/// Validates the `-o` lists in the same way as the mount will, so that a mistake is reported now, as a usage error.
 pub(crate) fn check_options(lists: &[String]) -> Result<(), String> {
     let list = &*lists.join(",");
     if list.contains(|each: char| !each.is_ascii_graphic() || "\"'\\$`".contains(each)) {

@@ -737,7 +737,7 @@ pub(crate) fn misspelt_variables(set: &[String]) -> Vec<(&str, String)> {
         .map(String::as_str)
         .filter(|name| !known.contains(name));
     let pairs = unknown.filter_map(|name| {
-        // Each start does this for the whole environment, and the lengths rule most pairs out.
+        // This runs for the whole environment at every start, so first rule out most pairs by their lengths.
         let is_near = |known: &&&str| {
             name.len().abs_diff(known.len()) <= 1
                 && strsim::osa_distance(&name.to_uppercase(), known) <= 1

@@ -19,7 +19,7 @@ const DEMO_VOLUME_BYTES_MAX: u64 = 8 << 30;
 /// The demo's minimum default number of files. With fewer, the buffers of one vectored I/O could not span three files
 /// of other nodes.
 const FILES_DEFAULT_MIN: usize = 6;
-/// Flags that do not fit together.
+/// An invalid combination of flags.
 #[derive(Clone, Debug, thiserror::Error)]
 pub(crate) enum ConfigError {
     /// A node would have nothing to do I/O on.
@@ -190,7 +190,7 @@ pub(crate) fn service(mut node: NodeConfig, args: &NodeArgs) -> Result<ServiceCo
     })
 }
 
-/// Reads the certificates. Returns `None` for plain text.
+/// Reads the certificates. Returns `None` if TLS is off.
 pub(crate) fn tls(args: &TlsArgs) -> Result<Option<Tls>, ConfigError> {
     let identity = args.tls_cert.as_deref().zip(args.tls_key.as_deref());
     let read = args.tls_ca.as_deref().map(|ca| Tls::read(ca, identity));

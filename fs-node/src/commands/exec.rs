@@ -1,8 +1,10 @@
-//! `fs-node exec`: runs a program with the library of `fs-node/preload/`, which makes it a node.
+//! `fs-node exec`: runs a program with the `LD_PRELOAD` library from `fs-node/preload/`, which makes the program a
+//! node.
 //!
-//! The settings travel in variables. Each process that becomes a node connects to this one, sends a line when it has
-//! joined, and another with its counts when it has left. Closing the connection tells it to leave, even in a deadlock.
-//! With `--await-start`, a node that has joined serves its program only after it has got a byte.
+//! The settings are passed in environment variables. Each process that becomes a node connects to this process. It
+//! sends one line when it has joined the cluster, and another line with its I/O counters when it has left. Closing the
+//! connection tells a node to leave, even if it is deadlocked. With `--await-start`, a node that has joined serves its
+//! program only after it has received a byte on the connection.
 
 use std::ffi::{OsStr, OsString};
 use std::os::unix::fs::FileExt;
@@ -32,7 +34,7 @@ use crate::laboratory::demo::process::interruption;
 const LIBRARY: &str = "libglockwork_preload.so";
 /// How long a program may take to end by itself after a signal.
 const GRACE: Duration = Duration::from_secs(2);
-/// How long a node may take to leave. Without its servers, it takes a lease and 10 s.
+/// How long a node may take to leave. If the lock servers are unreachable, leaving takes one lease plus 10 s.
 const LEAVE_MAX: Duration = Duration::from_secs(30);
 /// The line for which `dlm workload` waits.
 const JOINED: &str = "fs-node: ready to start";
@@ -40,12 +42,12 @@ const REPORT_BYTES_MAX: u64 = 256;
 
 /// How a process that has used the volume ended.
 enum Ending {
-    /// It has printed the reason.
+    /// The process could not join, and has printed the reason.
     NotJoined,
     Crashed,
-    /// With its I/Os under the policy, retries, lock cycles, the most cycles in one I/O, fallbacks, bounced I/Os and
-    /// buffered ones, then the retries and milliseconds of its longest series of retries without progress. An older
-    /// library lacks the last two or four.
+    /// The node has left, and has sent these counters: I/Os under the policy, retries, lock cycles, the most cycles in
+    /// one I/O, fallbacks, bounced I/Os and buffered I/Os, then the retries and milliseconds of its longest series of
+    /// retries without progress. An older library omits the last two or four counters.
     Left(Vec<u64>),
 }
 
@@ -59,7 +61,7 @@ pub(crate) async fn exec(args: &ExecArgs, log: &str) -> anyhow::Result<ExitCode>
          does not exist"
     );
     Device::open(&args.volume, Access::Read)?;
-    // Page protection cannot stand in, because the program's system calls would not fault.
+    // Page protection cannot replace userfaultfd here, because the program's system calls would not fault.
     fs_node::userfaultfd_available()?;
     let socket = format!("glockwork-exec-{:016x}", dlm_locks::internal::draw()?.seed);
     let listener = UnixListener::bind(format!("\0{socket}"))?;
@@ -160,7 +162,8 @@ async fn follow(
     ending.unwrap_or(Ending::NotJoined)
 }
 
-/// Prints the nodes' counts, in lines that `dlm workload` reads. Fails if a node has crashed and `code` hides that.
+/// Prints the nodes' counters, in lines that `dlm workload` reads. Fails if a node has crashed and the exit code `code`
+/// does not show that.
 fn report(args: &ExecArgs, endings: &[Ending], code: u8) -> anyhow::Result<()> {
     let column = |at: usize| {
         endings.iter().filter_map(move |ending| match ending {

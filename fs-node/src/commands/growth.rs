@@ -1,5 +1,5 @@
 //! `fs-node grow` and `fs-node add-journals`, which add space or journals to a volume. If the volume is mounted on this
-//! machine, the mount's daemon does the work. Otherwise the command runs a node itself, as `mount --alone` does.
+//! host, the mount's daemon does the work. Otherwise the command runs a node itself, as `mount --alone` does.
 
 use std::io::{Write, stdout};
 use std::path::{Path, PathBuf};

@@ -71,10 +71,10 @@ pub(crate) fn mount(
             cluster.no_cluster_check |= cluster.endpoints.is_none();
             offline::warn_if_used(volume, &cluster);
         }
-        // A daemon runs on for a while after its unmount. With persistent reservations (SCSI or NVMe), a machine can
-        // have only one node of the volume at a time, so wait for such daemons to end.
+        // A daemon keeps running for a while after its unmount. With persistent reservations (SCSI or NVMe), a host can
+        // have only one node of the volume at a time, so wait for such daemons to exit.
         _ if reservations::is_set(volume).unwrap_or(false) => daemons::await_unmounted(volume),
-        // Without reservations, cluster nodes can share a machine, so wait only if the volume has another kind of user.
+        // Without reservations, cluster nodes can share a host, so wait only if the volume has another kind of user.
         _ if matches!(Usage::find(volume), Ok(None | Some(Use::Mount))) => {}
         _ => daemons::await_unmounted(volume),
     }
@@ -131,7 +131,8 @@ pub(crate) fn umount(args: &UmountArgs) -> anyhow::Result<ExitCode> {
         flags.set(UnmountFlags::DETACH, args.lazy);
         flags.set(UnmountFlags::FORCE, args.force);
         directory::unmount(&at, flags)?;
-        // Before Linux 6.5, a mount that has replaced a failed one lies on top of it. A live daemon clears that.
+        // Before Linux 6.5, a replacement mount is stacked on top of the failed mount. A live daemon removes the failed
+        // mount itself.
         if daemon.is_none()
             && directory::mounted_on(&at).is_some_and(|below| daemons::is_dead(&at, &below))
         {

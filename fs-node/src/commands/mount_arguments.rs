@@ -128,7 +128,7 @@ fn flag_for_gfs2(option: &str) -> Option<Result<Option<String>, String>> {
                 "{option} is not supported: a mount commits its changes every 5 s; leave it out, or use sync"
             )),
         },
-        // These only tune the kernel's gfs2. No file depends on them.
+        // These options only tune the kernel's gfs2, and do not affect any file.
         ("rgrplvb" | "norgrplvb" | "discard", "") => Ok(None),
         ("statfs_quantum" | "statfs_percent" | "quota_quantum", number)
             if number.parse::<u32>().is_ok() =>

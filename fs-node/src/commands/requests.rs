@@ -23,7 +23,7 @@ pub(crate) fn requests(args: &RequestsArgs) -> anyhow::Result<ExitCode> {
     let mut stream = &daemon.connect().map_err(|error| anyhow!("{shown}: cannot reach its daemon: {error}; the daemon must have finished mounting, have the same version as \
          this command, and run in this network namespace"))?;
     stream.set_read_timeout(Some(DAEMON_WAIT_MAX))?;
-    // If the daemon has turned the command away, the read says so.
+    // If the daemon has rejected the connection, the following read reports that.
     let _ = stream.write_all(&[if args.follow { FOLLOW } else { LIST }]);
     let mut lines = BufReader::new(stream).lines();
     let first = match lines.next() {
@@ -57,7 +57,8 @@ pub(crate) fn requests(args: &RequestsArgs) -> anyhow::Result<ExitCode> {
     Ok(ExitCode::SUCCESS)
 }
 
-/// Finds the daemon of the mount that has this path. Resolving a path within a mount can hang, so that comes last.
+/// Finds the daemon of the mount that contains this path. Resolving a path within a mount can hang, so the path is
+/// resolved only as a last resort.
 fn find(given: &Path) -> anyhow::Result<Daemon> {
     let of_mount = |at: &Path| {
         let identity = directory::mounted_on(at)?;
@@ -70,7 +71,7 @@ fn find(given: &Path) -> anyhow::Result<Daemon> {
         return Ok(daemon);
     }
     let resolved = directory::resolve(given)?;
-    // An unmount may be what hangs.
+    // The mount may already be detached, because the operation that hangs may be an unmount.
     let detached = || Daemon::all().find(|it| it.has(Field::Directory, &resolved));
     resolved.ancestors().find_map(of_mount).or_else(detached).ok_or_else(|| anyhow!("{}: no mount daemon is visible there; run this as root, on a mount that findmnt -t fuse.glockwork lists", given.display()))
 }
@@ -157,7 +158,7 @@ fn seconds(us: u64) -> String {
     format!("{}.{:06} s", us / 1_000_000, us % 1_000_000)
 }
 
-/// Keeps a name from forging a line, or from steering the terminal.
+/// Escapes a name, so that it can neither forge an output line nor send control sequences to the terminal.
 fn escaped(text: &str) -> String {
     let escape = |it: char| match it.is_control() {
         true => it.escape_default().to_string(),

@@ -1,13 +1,14 @@
-//! One budget of memory, from which a node derives the limits of its caches.
+//! The memory budget from which a node derives the limits of its caches.
 //!
-//! The budget is the lowest limit of the process's cgroups, and at most the machine's memory. The caches get about half
-//! of it. The rest is for threads, requests under way, and the gaps in the allocator's memory.
+//! The budget is the lowest memory limit of the process's cgroups, and at most the host's memory. The caches get about
+//! half of it. The rest is for threads, requests in flight, and the allocator's fragmentation.
 
 use std::fs;
 use std::path::Path;
 use std::sync::LazyLock;
 
-/// From this budget on, the caches have their full sizes. Below the minimum, smaller ones would save little.
+/// With at least this budget, the caches have their full sizes. Shrinking them below the minimum budget would save
+/// little memory.
 const FULL_BYTES: u64 = 2 << 30;
 const BYTES_MIN: u64 = 64 << 20;
 
@@ -37,7 +38,7 @@ impl Budget {
                 ),
                 _ => continue,
             };
-            // A parent's limit holds too, and a container may see its own group at the root.
+            // A parent cgroup's limit applies too, and a container may see its own cgroup as the root.
             for group in Path::new(group.trim_start_matches('/')).ancestors() {
                 let texts = files
                     .iter()
@@ -77,13 +78,13 @@ impl Budget {
         self.share_of(1 << 20)
     }
 
-    /// Returns how many arenas the allocator may have: one for each 256 MiB, or `None` for as many as it likes.
+    /// Returns how many arenas the allocator may have: one per 256 MiB, or `None` for no limit.
     #[cfg(target_env = "gnu")]
     pub(super) fn arenas(self) -> Option<i32> {
         (self.bytes < FULL_BYTES).then(|| self.share_of(8).max(1) as i32)
     }
 
-    /// Returns how many bytes a mount's requests of one kind may have under way: a sixteenth of the budget.
+    /// Returns how many bytes a mount's requests of one kind may have in flight: a sixteenth of the budget.
     pub(super) const fn request_bytes(self) -> usize {
         (self.bytes / 16) as usize
     }

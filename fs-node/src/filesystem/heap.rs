@@ -1,9 +1,11 @@
 //! Keeps glibc's allocator from holding on to memory that the node has freed.
 
 /// Limits the allocator's arenas if memory is short, unless the user has chosen a limit. Memory that is freed in one
-/// arena is of no use to the threads of another, so a cache that several threads fill in turn takes its size in each.
+/// arena cannot be reused by the threads of another arena. So a cache that several threads fill one after another can
+/// occupy its full size in every arena.
 ///
-/// This holds for the whole process, so it is the program's job. Call it before the first thread starts.
+/// The limit applies to the whole process, so the program must set it, and not the library. Call this before the first
+/// thread starts.
 pub fn limit_arenas() {
     #[cfg(target_env = "gnu")]
     if let Some(count) = super::budget::BUDGET.arenas()

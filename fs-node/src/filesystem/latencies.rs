@@ -1,4 +1,4 @@
-//! Histograms of how long requests take, by their kinds.
+//! Latency histograms, one for each kind of request.
 
 use std::time::Duration;
 

@@ -110,7 +110,7 @@ impl MountedFile {
         }
     }
 
-    /// Returns whether the machine knows the file's attributes, so that a job need not read them.
+    /// Returns whether the state machine knows the file's attributes, so that a job need not read them.
     #[must_use]
     pub fn is_current(&self) -> bool {
         match &self.0 {
@@ -119,7 +119,7 @@ impl MountedFile {
         }
     }
 
-    /// Returns the attributes that the daemon last read, with this node's changes since.
+    /// Returns the attributes that the daemon last read, updated with this node's later changes.
     #[must_use]
     pub fn last_seen(&self) -> Attributes {
         match &self.0 {
@@ -128,7 +128,7 @@ impl MountedFile {
         }
     }
 
-    /// Returns whether the kernel's size may be `size`.
+    /// Returns whether the kernel's cached size may be `size`.
     #[must_use]
     pub fn may_have_size(&self, size: u64) -> bool {
         match &self.0 {
@@ -151,7 +151,7 @@ impl MountedFile {
             .is_some_and(|it| it.size.current() == Some(offset))
     }
 
-    /// Returns the upper bound of the kernel's size.
+    /// Returns the upper bound of the kernel's cached size.
     #[must_use]
     pub fn size_max(&self) -> u64 {
         match &self.0 {
@@ -168,14 +168,14 @@ impl MountedFile {
         }
     }
 
-    /// Returns whether there is no loan, and the machine expects no input.
+    /// Returns whether there is no loan, and the state machine expects no input.
     #[must_use]
     pub fn is_idle(&self) -> bool {
         let is_idle = |it: &Active| it.jobs.is_empty() && it.pages.is_idle() && it.size.is_idle();
         self.loan() == State::Un && self.active().is_none_or(is_idle)
     }
 
-    /// Returns whether this id is still in use, which it can be after its answer.
+    /// Returns whether this job id is still in use. An id can stay in use after the job's reply.
     #[must_use]
     pub fn has_job(&self, id: u64) -> bool {
         self.awaits_writer(id) || self.active().is_some_and(|it| it.find(id).is_ok())
@@ -208,20 +208,20 @@ impl MountedFile {
         self.active().is_some_and(Active::may_be_dirty)
     }
 
-    /// Returns whether such a page may lie in a hole of the stored file.
+    /// Returns whether a page that was changed through a mapping may lie in a hole of the file on the volume.
     #[must_use]
     pub fn may_have_dirty_holes(&self) -> bool {
         self.loan() == State::Ex && self.active().is_some_and(|it| it.history.has_read)
     }
 
-    /// Returns whether a `stat` should take a [`Request::Loan`], so that the `read` after it finds the same file.
+    /// Returns whether a `stat` should take a [`Request::Loan`], so that the following `read` finds the file unchanged.
     #[must_use]
     pub fn expects_read(&self) -> bool {
         let only_reads = |it: &Active| it.handles > 0 && !it.pages.has_writers();
         self.active().is_some_and(only_reads) && !self.is_current()
     }
 
-    /// Returns whether a write-back has arrived and is not yet applied.
+    /// Returns whether a write-back has arrived and has not been written to the volume yet.
     #[must_use]
     pub fn is_saving(&self) -> bool {
         self.active().is_some_and(|it| it.pages.is_saving())
@@ -245,13 +245,14 @@ impl MountedFile {
         matches!(self.active().map(|it| it.append), Some(Append::Between(part, _)) if part == id)
     }
 
-    /// Returns a thread that may yet undo an own call with the answer to its change.
+    /// Returns a thread that has changed the file's attributes, and that may still undo an own call's correction by
+    /// applying the reply to that change.
     #[must_use]
     pub fn changer(&self) -> Thread {
         self.active()?.size.changer()
     }
 
-    /// Moves the stored times that belong to one timer, so that a model can compare states from different times.
+    /// Shifts the stored timestamps of one timer, so that a model can compare states from different times.
     pub fn rebase(&mut self, timer: Timer, shift: impl Fn(Tick) -> Tick) {
         match (&mut self.0, timer) {
             (Form::Active(file), Timer::Pages) => file.pages.rebase(shift),

@@ -1,5 +1,8 @@
-//! Queues a mounted file's jobs under the rules for its cached pages ([`crate::kernel_cache`]), and follows what those
-//! rules decide: when a job is served, and when the loan begins and ends. `mod.rs` defines the terms.
+//! Connects a mounted file's requests (*jobs*) to the state machine that keeps the kernel's cached pages coherent
+//! ([`crate::kernel_cache`]).
+//!
+//! That state machine decides when a job is served, and when the loan begins and ends. This file queues the jobs there,
+//! and acts on its decisions. `mod.rs` defines the terms.
 
 use alloc::vec::Vec;
 use core::mem::replace;
@@ -27,7 +30,8 @@ impl Step<'_> {
             return self.out.push(Output::Answer(id, Err(refusal)));
         }
         if let Request::Write(write) = &mut request {
-            // FUSE hides the flag `RWF_NOAPPEND`. But a write is no append if its offset cannot be the kernel's size.
+            // FUSE does not pass on the flag `RWF_NOAPPEND`. However, a write cannot be an append unless its offset may
+            // equal the kernel's cached size.
             write.appends &= self.file.size.may_append_at(write.bytes.start);
         }
         if self.now.zeroing != Zeroing::Never {
@@ -77,8 +81,9 @@ impl Step<'_> {
         }
     }
 
-    /// Returns whether a write-back may come from before another node had the file. One whose pages a waiting write has
-    /// filled does not: programs can dirty those without a loan. Around a pause, any overlap with that write counts.
+    /// Returns whether a write-back may contain data from before another node had the file's glock. A write-back does
+    /// not count as late if a waiting write has filled its pages, because programs can dirty such pages without a loan.
+    /// Around a pause, any overlap with the waiting write is enough for this exception.
     fn is_late(&self, bytes: &Range<u64>, follows_pause: bool) -> bool {
         let writes = self.file.jobs.iter().filter_map(Job::write);
         let mut copied = writes
@@ -97,7 +102,7 @@ impl Step<'_> {
         self.step_pages(Input::Arrived(pages::Request { id, kind, bytes }));
     }
 
-    /// Asks for a loan that no recall ends until this id is served.
+    /// Requests a loan that cannot be recalled until the job with this id has been served.
     pub(super) fn hold_loan(&mut self, id: u64) {
         self.step_pages(Input::Arrived(pages::Request::keep(id)));
     }
@@ -165,9 +170,9 @@ impl Step<'_> {
     fn lend(&mut self, loan: State) {
         self.file.passes = 0;
         match loan {
-            // The kernel has dropped all pages, and so those that reads have filled.
+            // The kernel has dropped all pages, including the pages that reads have filled.
             State::Un => self.file.history.has_read = false,
-            // No other node has the file now, so a write-back no longer comes too late.
+            // No other node has the glock now, so a write-back no longer counts as late.
             State::Ex => self.file.history.is_revoked = false,
             State::Sh | State::Df => {}
         }
@@ -183,7 +188,7 @@ impl Step<'_> {
         }
     }
 
-    /// Gives a job to a thread, or ends it if it only had to wait for its turn.
+    /// Passes a job to a thread, or completes the job if it only had to wait in the queue.
     fn serve(&mut self, id: u64, is_suspect: bool, patches: Vec<Patch>) {
         let job = self.file.job(id);
         job.is_suspect |= is_suspect;
@@ -197,7 +202,8 @@ impl Step<'_> {
                 return self.answer(id, Ok(()));
             }
             Request::Read(bytes) => self.note_fill(&bytes),
-            // The kernel may later raise its size to this end, even if another node has truncated the file by then.
+            // The kernel may later raise its cached size to the end of this write, even if another node has truncated
+            // the file by then.
             Request::DirectWrite(bytes) => self.step_size(size::Input::DirectBegun(bytes.end)),
             _ => {}
         }
@@ -245,7 +251,7 @@ impl Step<'_> {
         self.step_pages(Input::Invalidated(purpose));
     }
 
-    /// Returns the stage of the write that an invalidation repairs, unless that write has its answer.
+    /// Returns the stage of the write that an invalidation repairs, unless that write already has its reply.
     fn stage_of_repaired(&mut self, purpose: Purpose) -> Option<&mut Stage> {
         let Purpose::Repair(id) = purpose else {
             return None;

@@ -1,32 +1,34 @@
-//! Applies a FUSE write or write-back to the stored file, and finds where the kernel's cached pages differ afterwards.
+//! Applies a FUSE write or write-back to the file on the volume, and finds the ranges in which the kernel's cached
+//! pages differ from the volume afterwards.
 //!
-//! Each such place gets a [`Patch`] with the stale and the right bytes. The file's state machine has those pages
-//! dropped, and until then corrects their write-backs with the patch.
+//! Each such range gets a [`Patch`], which has both the stale and the correct bytes. The file's state machine
+//! invalidates the affected pages. If the kernel writes such a page back first, the patch corrects the data of that
+//! write-back.
 
 use alloc::vec::Vec;
 use core::ops::Range;
 
 use crate::kernel_cache::Patch;
 
-/// The stored file. The node keeps its cluster lock while a plan is applied.
+/// The file on the volume. The node keeps the file's glock while a plan is applied.
 pub trait Contents {
     type Error;
     /// The error for the rest of an append, if another node has changed the file's end since the previous part.
     const TORN: Self::Error;
 
     fn size(&mut self) -> Result<u64, Self::Error>;
-    /// Reads those of the bytes that lie within the file.
+    /// Reads the part of `bytes` that lies before EOF.
     fn read(&mut self, bytes: Range<u64>) -> Result<Vec<u8>, Self::Error>;
-    /// Writes at an offset or else at the end, and returns the range that was written.
+    /// Writes at `offset`, or at EOF if that is `None`. Returns the range that was written.
     fn write(&mut self, offset: Option<u64>, data: &[u8]) -> Result<Range<u64>, Self::Error>;
 }
 
 /// How to apply one request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Plan {
-    /// Where the kernel has placed the bytes.
+    /// The offset at which the kernel has placed the data.
     pub(super) offset: u64,
-    /// Whether a cached page may lack them.
+    /// Whether a cached page may lack the written data.
     pub(super) may_be_missed: bool,
     pub(super) action: Action,
 }
@@ -35,19 +37,22 @@ pub struct Plan {
 pub(super) enum Action {
     Overwrite,
     Append {
-        /// Whether the kernel has a copy at `offset`, which is wrong if another node has moved the end.
+        /// Whether the kernel has cached the data at `offset`. That copy is misplaced if another node has changed the
+        /// file's size.
         is_cached: bool,
         /// The size that the file must have, because the previous part of the same `write(2)` ended there.
         follows: Option<u64>,
     },
-    /// The kernel has zeroed its page from the end of the bytes to `zeroed_to`, where another node may have appended.
+    /// The kernel has zeroed its cached page from the end of the data up to `zeroed_to`, but another node may have
+    /// appended there.
     WriteBack {
         zeroed_to: u64,
     },
 }
 
 impl Plan {
-    /// Writes `data`, and returns where it has landed. The added `patches` count even after an error.
+    /// Writes `data`, and returns the range that was written. The entries added to `patches` are valid even after an
+    /// error.
     pub fn apply<C: Contents>(
         self,
         data: &[u8],

@@ -11,7 +11,7 @@ use super::state::{Job, Stage};
 use super::step::Step;
 use crate::kernel_size::{self as size, Attributes, Call, Input, Need, Outcome, Thread, Verdict};
 
-/// The id under which the file itself asks for the right size, in [`Step::lower_size`].
+/// The id for a size correction that no job has requested ([`Step::lower_size`]).
 const FILE: u64 = u64::MAX;
 
 impl Step<'_> {
@@ -31,7 +31,7 @@ impl Step<'_> {
         }
     }
 
-    /// Makes the kernel discard a lookup's attributes, unless its cached size and permissions are the same.
+    /// Makes the kernel discard the attributes in a lookup's reply, unless they match its cached size and permissions.
     pub(super) fn looked_up(&mut self, thread: Thread, seen: Seen) {
         self.see(Some(seen));
         self.step_size(Input::Heard(thread));
@@ -83,7 +83,7 @@ impl Step<'_> {
         self.step_size(wait);
     }
 
-    /// Starts to correct a size that is too large, before any request needs that.
+    /// Starts to correct a cached size that is too large, before any request needs the correction.
     pub(super) fn lower_size(&mut self) {
         self.step_size(Input::Wait(FILE, None, Need::Answer));
     }
@@ -108,18 +108,20 @@ impl Step<'_> {
         match (&job.stage, &job.request) {
             (Stage::Withdrawn, _) => drop(self.file.remove(id)),
             (&Stage::AwaitsRaise(ends), _) => self.answer_append(id, ends),
-            // The lock is granted by now and the read needs no size, so only later calls report a failed correction.
+            // The file lock is already granted, and a read does not need the size. So a failed correction is reported
+            // only by later system calls.
             (Stage::AwaitsCuts, _) | (_, Request::Size(Use::Read)) => self.answer(id, Ok(())),
             (_, Request::Size(Use::Lock)) => self.await_size(id, Stage::AwaitsCuts, Need::Grant),
             (_, Request::Size(Use::Open)) => self.answer(id, result),
-            // Without a handle there is no write that a cut could zero, so the answer itself may set the size.
+            // With no open handle, there is no write whose data a truncation of the page cache could zero. So this
+            // reply itself may set the size.
             (_, Request::Size(Use::Attributes))
                 if result == Err(Refusal::Unreachable) && is_unused =>
             {
                 self.step_size(Input::Assumed);
                 self.answer(id, Ok(()));
             }
-            // The attributes may be outdated by now, so they are only for the program.
+            // The attributes may be outdated by now, so the program gets them but the kernel must not cache them.
             (_, Request::Size(Use::Attributes)) => {
                 self.out.push(Output::DropAttributes);
                 self.answer(id, result);
@@ -132,7 +134,7 @@ impl Step<'_> {
         }
     }
 
-    /// Notes the attributes with which the daemon can answer its own call.
+    /// Records the attributes with which the daemon can reply to its own call.
     pub(super) fn offer_correction(&mut self, id: u64, call: Call, seen: Seen) {
         self.see(Some(seen));
         self.file.job(id).stage = Stage::Asked(seen.attributes);
@@ -151,7 +153,7 @@ impl Step<'_> {
     }
 
     pub(super) fn end_call(&mut self, call: Call, end: CallEnd) {
-        // A call ends without its answer if the connection to the kernel breaks.
+        // An own call ends without a reply if the FUSE connection breaks.
         self.answer_call(call, Err(Refusal::Failed));
         let sent = |job: &Job| match job.stage {
             Stage::Answered(sent) if job.request == Request::Correction(call) => {
@@ -166,8 +168,8 @@ impl Step<'_> {
     }
 }
 
-/// Decides whether the kernel has applied the attributes that were `sent`. The call's own result cannot tell, because
-/// some kernels report their cached size in place of an answer that they discard.
+/// Decides whether the kernel has applied the attributes that were `sent`. The system call's result does not show that,
+/// because some kernels return their cached size when they discard a reply.
 fn outcome_of(end: CallEnd, sent: Option<Attributes>) -> Outcome {
     match (end, sent) {
         (CallEnd::Applied, _) => Outcome::Applied,

@@ -1,4 +1,4 @@
-//! What the state machine for one file of a FUSE mount remembers, and its invariants. `mod.rs` defines the terms.
+//! The data of the state machine for one file of a FUSE mount, and its invariants. `mod.rs` defines the terms.
 
 use alloc::collections::VecDeque;
 use alloc::vec::Vec;
@@ -33,48 +33,49 @@ impl Job {
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(super) enum Stage {
-    /// Waits for the rules for pages: for a loan, a recall or an overlapping job.
+    /// Waits in the state machine for the cached pages: for a loan, a recall or an overlapping job.
     Queued,
-    /// Waits likewise, and will then fail.
+    /// Waits like `Queued`, and will then fail.
     Doomed(Refusal),
-    /// Waits for the kernel's size.
+    /// Waits until the kernel's cached size is correct.
     AwaitsSize,
-    /// Has failed during that wait, which is still running.
+    /// Has failed while it waited for the size. The wait itself is still in progress.
     Withdrawn,
-    /// A file lock has the size, and waits until no cut can fail a write.
+    /// The size is correct for a file lock request, which now waits until no truncation of the page cache can make a
+    /// write fail.
     AwaitsCuts,
-    /// A thread of the daemon has the job.
+    /// A thread of the daemon is executing the job.
     Serving,
-    /// A part of an append has landed, and waits until the loan is held for the next part.
+    /// A part of an append has been written, and waits until the loan is held for the next part.
     AwaitsHold(Ends, Vec<Patch>),
-    /// A write is over, and its answer is due.
+    /// A write has finished, and its reply is due.
     Written(Landing),
-    /// A write is over, and its repair is running.
+    /// A write has finished, and its repair is running.
     Repairing(Landing),
-    /// A misplaced append is repaired, and waits until the kernel's size covers the other node's data.
+    /// A misplaced append has been repaired, and waits until the kernel's cached size includes the other node's data.
     AwaitsRaise(Ends),
-    /// A correction has read these attributes, and waits until it may answer with them.
+    /// A size correction has read these attributes, and waits until it may reply with them.
     Asked(Attributes),
-    /// It has its answer, and keeps the loan until its call ends.
+    /// A size correction has replied with these attributes, and keeps the loan until its own call returns.
     Answered(Attributes),
 }
 
-/// The end of a write as the kernel sees it, and in the file.
+/// The end offset of a write, both as the kernel sees it and in the file on the volume.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub(super) struct Ends {
     pub(super) kernel: u64,
     pub(super) file: u64,
 }
 
-/// What has become of a write.
+/// Where a write's data was written.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub(super) enum Landing {
     Refused(Refusal),
-    /// It has landed at the kernel's offset, or has failed on the volume.
+    /// The data was written at the kernel's offset, or the write failed on the volume.
     Plain,
-    /// It is an append that has landed elsewhere, because another node had moved the end.
+    /// An append was written at a different offset, because another node had changed the file's size.
     Misplaced(Ends),
-    /// It is an append of which another part may follow.
+    /// A part of an append was written, and another part may follow.
     Partial(Ends),
 }
 
@@ -83,20 +84,21 @@ pub(super) enum Landing {
 pub(super) enum Append {
     None,
     Writing(u64),
-    /// That part is answered, and the loan is held for the next one.
+    /// The latest part has its reply, and the loan is held for the next part.
     Between(u64, Ends),
     /// The loan is no longer held, although the writer is still in its system call.
     Overdue(u64, Ends),
 }
 
-/// The raises of the kernel's size that a writer may have missed after it took that size (`zeroed_by` in
+/// The increases of the kernel's cached size that a writer may have missed after it read that size (`zeroed_by` in
 /// `transfers.rs`).
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub(super) struct Raises {
-    /// The bounds of the sizes before them.
+    /// The bounds of the cached size before these increases.
     pub(super) least: u64,
     pub(super) most: u64,
-    /// Whether a read has begun, before or after them. Only then can the kernel have real data for the writer to zero.
+    /// Whether a read has begun, before or after the increases. Only then can the kernel have cached real data that the
+    /// writer could zero.
     pub(super) has_read: bool,
 }
 
@@ -127,15 +129,17 @@ pub(super) struct Active {
     pub(super) history: History,
     /// Sorted by id.
     pub(super) jobs: VecDeque<Job>,
-    /// The handles, including those that are being opened, and the open ones that allow a writable shared mapping.
+    /// The number of handles, including handles that are being opened. The next field counts the open handles that
+    /// allow a writable shared mapping.
     pub(super) handles: u32,
     pub(super) mappers: u32,
     pub(super) append: Append,
-    /// The write whose cached pages may lack its bytes, and are not yet dropped. The kernel sends one at a time.
+    /// The write whose data may be missing from cached pages that have not been dropped yet. The kernel sends only one
+    /// such write at a time.
     pub(super) undropped_write: Option<u64>,
-    /// The raises since the last cached write, while a handle can write.
+    /// The increases of the cached size since the last cached write, while a handle is open for writing.
     pub(super) raises: Option<Raises>,
-    /// How many passes of the present recall have taken time.
+    /// How many invalidation passes of the current recall did not complete immediately.
     pub(super) passes: u32,
 }
 
@@ -157,7 +161,7 @@ impl Resting {
 }
 
 impl Active {
-    /// Returns the small form of this state, if that loses nothing.
+    /// Returns the compact form of this state, if the conversion loses no information.
     pub(super) fn rest(&self, now: &Moment) -> Option<Resting> {
         if self.handles > 0 || !self.jobs.is_empty() {
             return None;
@@ -193,13 +197,14 @@ impl Active {
         self.mappers > 0 && self.pages.loan() == State::Ex
     }
 
-    /// Returns whether only the kernel's small size hides cached pages that lack a write's bytes.
+    /// Returns whether cached pages lack a write's data, and are unreadable only because they lie past the kernel's
+    /// cached size.
     pub(super) const fn hides_pages(&self) -> bool {
         matches!(self.append, Append::Writing(_) | Append::Between(..))
             || self.undropped_write.is_some()
     }
 
-    /// Notes a raise of the kernel's size, which lay within `bounds`.
+    /// Records an increase of the kernel's cached size. The arguments are the bounds of the previous size.
     pub(super) fn note_raise(&mut self, (least, most): (u64, u64)) {
         if self.pages.has_writers() {
             let raises = self.raises.get_or_insert(Raises {

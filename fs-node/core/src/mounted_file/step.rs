@@ -39,7 +39,7 @@ impl<'a> Step<'a> {
         }
     }
 
-    /// Follows the inner machines' outputs until they have no more.
+    /// Processes the outputs of the inner state machines until none is left.
     pub(super) fn finish(mut self) {
         while let Some(output) = self.pending.pop_front() {
             match output {
@@ -47,15 +47,16 @@ impl<'a> Step<'a> {
                 Inner::Size(output) => self.follow_size(output),
             }
         }
-        // The machine for sizes must not raise the size while a cached page lacks bytes beyond it. If it is busy, it
-        // hears of such pages with its next input, for which it has a timer. An idle one has no outputs.
+        // The state machine for the size must not raise the size while a cached page lacks data past that size. If that
+        // state machine is busy, it learns of such pages with its next input, which a timer guarantees. If it is idle,
+        // it produces no outputs here.
         if self.file.size.is_idle() {
             self.report_hidden_pages();
         }
         self.file.check();
     }
 
-    /// Ends a job.
+    /// Completes a job, and sends its reply.
     pub(super) fn answer(&mut self, id: u64, result: Result<(), Refusal>) {
         self.file.remove(id);
         self.out.push(Output::Answer(id, result));
@@ -68,7 +69,8 @@ impl<'a> Step<'a> {
         self.pending.extend(outputs.into_iter().map(Inner::Pages));
     }
 
-    /// Lets the machine for pages act on the time, or on a change that was made through one of its methods.
+    /// Steps the state machine for the pages, so that it acts on the elapsed time or on a change made through one of
+    /// its methods.
     pub(super) fn wake_pages(&mut self) {
         self.step_pages(pages::Input::Timer);
     }

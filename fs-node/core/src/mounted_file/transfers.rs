@@ -45,8 +45,8 @@ use crate::kernel_cache::{self as pages, Patch};
 use crate::kernel_size::{self as size, Need, Thread};
 
 impl Step<'_> {
-    /// Gives work to the thread that has taken up a job, unless the job has to wait or fail. That thread has `seen`
-    /// the file's attributes on the volume. For a write it has `data`, and has compared them with the writer's memory.
+    /// Gives work to the thread that executes a job, unless the job has to wait or fail. `seen` has the attributes that
+    /// the thread has read from the volume. For a write, the thread has compared `data` with the writer's memory.
     /// [`Refusal::Retry`] reaches the program as `EINTR`.
     pub(super) fn ready(&mut self, id: u64, seen: Option<Seen>, data: &[u8], exposed: Exposed) {
         match self.file.job(id).request.clone() {
@@ -80,7 +80,8 @@ impl Step<'_> {
                 }
             }
             Request::WriteBack { bytes, .. } => {
-                // The kernel may have zeroed the rest of this page, if it still caches it. The plan then restores that.
+                // The kernel may have zeroed the rest of this page, if it still caches the page. The plan then restores
+                // the zeroed data.
                 let zeroed_to = match self.file.history.last_page.is_absent(bytes.end) {
                     true => bytes.end,
                     false => bytes.end.next_multiple_of(PAGE),
@@ -91,7 +92,7 @@ impl Step<'_> {
                     action: Action::WriteBack { zeroed_to },
                 }));
             }
-            // The daemon has made this request itself, so that its answer can cut the kernel's size.
+            // The daemon has caused this request itself, so that the reply can lower the kernel's cached size.
             Request::Correction(call) => {
                 self.offer_correction(id, call, seen.expect("a correction reads the attributes"));
             }
@@ -99,21 +100,24 @@ impl Step<'_> {
         }
     }
 
-    /// Returns what a write needs of the kernel's size. A write past the cache needs nothing, unless there was a cut.
+    /// Returns what a write requires of the kernel's cached size. A write that bypasses the page cache requires
+    /// nothing, unless the page cache has been truncated.
     fn need_of(&self, write: &Write, data: &[u8]) -> Option<Need> {
         let (cuts, Range { start, end }) = (self.file.size.cuts(), write.bytes.clone());
         if write.route != Route::Cached {
             return cuts.map(|_| Need::Change);
         }
-        // `cuts` has the lowest and the highest size to which the kernel may have been cut while it had this write's
-        // bytes. A zero from there to the end of the page may be the program's or the cut's, and nothing tells which.
+        // `cuts` has the lowest and the highest size to which the page cache may have been truncated while it held this
+        // write's data. A zero between there and the end of the page may come from the program or from the truncation,
+        // and the two cases cannot be distinguished.
         let index = |at: u64| (at.clamp(start, end) - start) as usize;
         let cleared = cuts.map(|(first, last)| index(first)..index(last.next_multiple_of(PAGE)));
         let has_zeros = cleared.is_some_and(|part| data[part].contains(&0));
         Some(Need::Write { end, has_zeros })
     }
 
-    /// Returns whether the kernel's size lets a job go on. If not, refuses the job, or lets it wait with the loan kept.
+    /// Returns whether the kernel's cached size allows a job to proceed. If not, either fails the job, or makes it wait
+    /// while the loan is kept.
     fn admit(&mut self, id: u64, need: Need) -> bool {
         let thread = self.file.job(id).thread;
         match self
@@ -133,19 +137,20 @@ impl Step<'_> {
         false
     }
 
-    /// Fails a job whose turn has come.
+    /// Fails a job that has left the queue.
     pub(super) fn refuse(&mut self, id: u64, refusal: Refusal) {
         let Some(write) = self.file.job(id).write() else {
             self.answer(id, Err(refusal));
             return self.step_pages(pages::Input::Served(id));
         };
-        // An error makes the kernel discard the write's pages, even if dirty, so have them written back first.
+        // An error makes the kernel discard the write's pages even if they are dirty, so make it write them back first.
         let patches = Vec::from([Patch::dropping(write.bytes.clone())]);
         self.file.end_append(id);
         self.repair(id, Landing::Refused(refusal), patches);
     }
 
-    /// Lets a write go to the volume. Its plan says whether a cached page may miss its bytes, and so needs a patch.
+    /// Allows a write to access the volume. The write's plan says whether a cached page may lack the data, and so needs
+    /// a patch.
     fn begin_write(&mut self, id: u64, write: &Write) {
         let (file, is_cached) = (&mut *self.file, write.route == Route::Cached);
         let Job {
@@ -159,12 +164,12 @@ impl Step<'_> {
         file.undropped_write = (file.history.had_pages && may_lack).then_some(id);
         self.out.push(Output::Apply(Plan {
             offset: write.bytes.start,
-            // `is_suspect` means that the machine for pages knows of cached pages that may lack these bytes.
+            // `is_suspect` means that the state machine for the pages knows of cached pages that may lack this data.
             may_be_missed: is_suspect
                 || file.size.cuts().is_some()
                 || write.route == Route::Uncached,
             action: match write.appends {
-                // If this is the second part of an append, `follows` is the size that the first has left.
+                // If this is the second part of an append, `follows` is the file's size after the first part.
                 true => Action::Append { is_cached, follows },
                 false => Action::Overwrite,
             },
@@ -172,7 +177,7 @@ impl Step<'_> {
         self.step_size(size::Input::Changing);
     }
 
-    /// Notes the size that the kernel will derive from a write, and has the pages dropped that may be wrong now.
+    /// Records the size that the kernel will derive from a write, and invalidates the pages that may now be wrong.
     pub(super) fn written(
         &mut self,
         id: u64,
@@ -212,17 +217,20 @@ impl Step<'_> {
             self.file.end_append(id);
             self.repair(id, Landing::Plain, patches);
         } else {
-            // This append has landed at the file's real end, and not where the kernel has cached its bytes.
+            // This append was written at the file's real EOF, which is not where the kernel has cached its data.
             self.repair(id, Landing::Misplaced(ends), patches);
         }
     }
 
     /// Returns patches that make the kernel drop the pages that it may have zeroed for this write.
     ///
-    /// If a write begins past the kernel's size, the kernel first zeroes the gap in its pages. While it waits for a
-    /// page that a read has locked, or is starved, the daemon may raise the size, so the kernel then zeroes real data.
+    /// If a write begins past the cached size, the kernel first zeroes the gap in its page cache. Meanwhile the writer
+    /// may wait for a page that a read has locked, or for a CPU. If the daemon raises the size in that time, the kernel
+    /// zeroes real data.
+    ///
     /// The patches cannot restore that data in a write-back, because the zeros look like a program's stores through a
-    /// mapping. That race is in docs/mount-semantics.md. The gap began between the `least` and the `most` old size.
+    /// mapping. docs/mount-semantics.md describes this race. The gap began at the old size, which lies between `least`
+    /// and `most`.
     fn zeroed_by(&mut self, write: &Write) -> Vec<Patch> {
         let raises = self.file.raises.take_if(|_| write.route == Route::Cached);
         let start = write.bytes.start;
@@ -237,15 +245,16 @@ impl Step<'_> {
         partial.map(Patch::dropping).collect()
     }
 
-    /// Returns a patch that makes the kernel drop the pages that this write has filled, if its size may be too large.
-    /// A read of those pages would send no request, and so would not correct the size.
+    /// Returns a patch that makes the kernel drop the pages that this write has filled, if the cached size may be too
+    /// large. A read of those pages would send no request, and so would not correct the size.
     fn filled_by(&self, write: &Write) -> Option<Patch> {
         let pages = write.bytes.start.next_multiple_of(PAGE)..write.bytes.end / PAGE * PAGE;
         let has_filled = write.route == Route::Cached && !pages.is_empty();
         (has_filled && self.file.size.may_be_too_large()).then(|| Patch::dropping(pages))
     }
 
-    /// Has the cached pages under `patches` dropped, if there are any. [`Self::answer_write`] follows.
+    /// Invalidates the cached pages that `patches` cover, if there are any. [`Self::answer_write`] is called
+    /// afterwards.
     pub(super) fn repair(&mut self, id: u64, landing: Landing, patches: Vec<Patch>) {
         self.file.job(id).stage = Stage::Written(landing);
         self.step_pages(pages::Input::Written { id, patches });
@@ -284,8 +293,8 @@ impl Step<'_> {
         }
     }
 
-    /// Returns whether a write-back seems to have zeroed a write's bytes for good: they are all zeros, and the daemon
-    /// could not restore them from the writer's memory (`last_page.rs`).
+    /// Returns whether a write-back seems to have zeroed a write's data irrecoverably: the data is all zeros, and the
+    /// daemon could not restore it from the writer's memory (`last_page.rs`).
     fn has_lost_bytes(&mut self, id: u64, exposed: Exposed) -> bool {
         let thread = self.file.job(id).thread;
         let page = &mut self.file.history.last_page;
@@ -308,12 +317,13 @@ impl Step<'_> {
     /// Notes that a read is about to fill pages.
     pub(super) fn note_fill(&mut self, bytes: &Range<u64>) {
         let page = &mut self.file.history.last_page;
-        // The kernel reads only what it lacks, so the page in which it may have zeroed a write's bytes is gone.
+        // The kernel reads only pages that are not cached. So it has dropped the page in which it may have zeroed a
+        // write's data.
         let is_read = |exposed: Range<u64>| bytes.contains(&(exposed.start / PAGE * PAGE));
         (self.file.undropped_write).take_if(|id| page.exposed_by(*id).is_some_and(is_read));
         if page.note_fill(bytes) {
-            // No glock was revoked. But like another node's write, the last one may be missing from the kernel's size,
-            // and this input makes the read wait until the daemon has raised that.
+            // No glock was revoked. However, the kernel's cached size may not include the last write, just as after
+            // another node's write. This input makes the read wait until the daemon has raised the size.
             self.step_size(size::Input::Revoked);
         }
     }

@@ -107,8 +107,8 @@ impl Access {
         }
     }
 
-    /// Checks whether two owners' accesses to one block conflict. If both hold only parts, the locks on those parts
-    /// decide.
+    /// Checks whether two owners' accesses to one block conflict. If both owners hold only parts of the block, there is
+    /// no conflict at this level, and the locks on those parts decide.
     #[must_use]
     pub const fn excludes(self, other: Self) -> bool {
         clash(self.as_whole(), other.as_whole())
@@ -116,8 +116,9 @@ impl Access {
             || clash(self.in_parts(), other.as_whole())
     }
 
-    /// Returns the weakest access that excludes everything that either excludes. An owner holds it while changing from
-    /// one to the other, since it must keep the first until it has the second.
+    /// Returns the weakest access that conflicts with everything that `self` or `other` conflicts with. An owner holds
+    /// this access while it changes from one to the other, because it must keep the old access until it has the new
+    /// access.
     #[must_use]
     pub fn and(self, other: Self) -> Self {
         let covers_both = |access: Self| {

@@ -32,7 +32,8 @@ use core::fmt;
 
 pub use self::setting::{COPY_AT, Marks, SEAL, SEAL_OFFSET, SETTING_OFFSET, SETTING_ON};
 
-/// How many times [`remove`] tries. A node being fenced may be in `mend`, which registers its key again briefly.
+/// The number of attempts in [`remove`]. A node that is being fenced may be in `mend`, which briefly registers its key
+/// again.
 const ROUNDS: usize = 3;
 
 /// A registered key.
@@ -63,7 +64,8 @@ pub enum Reservation {
     /// Every path may write, with or without a key.
     #[default]
     None,
-    /// "Write exclusive, all registrants". Unlike the others, it does not end with the key that made it.
+    /// "Write exclusive, all registrants". Unlike the other types, this reservation does not end when the key that made
+    /// it is removed.
     AllRegistrants,
     /// A type that another program has made.
     Other,
@@ -72,7 +74,7 @@ pub enum Reservation {
 /// The keys and the reservation that a disk reports.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct State {
-    /// One for each registered path, so a key may repeat.
+    /// One entry for each registered path, so a key may repeat.
     pub keys: Vec<Key>,
     pub reservation: Reservation,
 }
@@ -80,7 +82,7 @@ pub struct State {
 /// A request to the disk. The path through which it is sent must have the key `own`, or the disk reports a *conflict*.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Call {
-    /// Changes the path's key. Either may be [`Key::NONE`].
+    /// Changes the path's key. Both `own` and `new` may be [`Key::NONE`].
     Register { own: Key, new: Key },
     /// Makes the reservation [`Reservation::AllRegistrants`].
     Reserve { own: Key },
@@ -109,7 +111,7 @@ pub trait Disk {
 pub enum Failure<E> {
     /// The call failed with an I/O error, and no path completed it.
     Disk(E),
-    /// The reservation is another program's.
+    /// Another program has made the reservation.
     Foreign,
     /// The caller's key is gone.
     Fenced,
@@ -166,13 +168,13 @@ pub fn keys_here<D: Disk>(disk: &D) -> Outcome<Vec<Key>, D> {
     Ok(keys)
 }
 
-/// Gives each path that works the key `own`. It replaces only the keys in `former`, whose processes must have ended.
+/// Registers the key `own` on each working path. Replaces only the keys in `former`, whose processes must have ended.
 pub fn register<D: Disk>(disk: &D, own: Key, former: &[Key]) -> Outcome<(), D> {
     if state(disk)?.reservation == Reservation::Other {
         return Err(Failure::Foreign);
     }
     let on_path = |path| {
-        // All paths of an NVMe host share one key. A survivor may remove a former key at any moment.
+        // All paths of an NVMe host share one key. A surviving node may remove a former key at any moment.
         for &old in [own].iter().chain(former).chain(&[Key::NONE]) {
             if disk.send(path, Call::Register { own: old, new: own })? {
                 return Ok(true);
@@ -222,7 +224,7 @@ pub fn remove<D: Disk>(disk: &D, own: Key, victims: &[Key]) -> Outcome<(), D> {
             Some(_) => round += 1,
         }
         for victim in left.into_iter().filter(|&key| key != Key::NONE) {
-            // A conflict means that either key is gone. The next round shows which.
+            // A conflict means that one of the two keys is gone. The next iteration shows which.
             send(disk, Call::PreemptAndAbort { own, victim }).map_err(Failure::Disk)?;
         }
     }
@@ -246,9 +248,10 @@ pub fn mend<D: Disk>(disk: &D, own: Key) -> Outcome<(), D> {
 
 /// A [`mend`] that can be retried after [`Failure::Disk`].
 ///
-/// A fence may remove the node's key just before the node registers it on a new path, which would undo the fence. To
-/// detect that, the node counts its new registrations: if the disk shows more than those, an older one has survived, so
-/// there was no fence. A retry must keep the count, or it would take the first attempt's registrations for older ones.
+/// A fence may remove the node's key just before the node registers the key on a new path, which would undo the fence.
+/// To detect this race, the node counts its new registrations. If the disk shows more registrations than that count, an
+/// older registration has survived, so there was no fence. A retry must keep the count, or it would mistake the first
+/// attempt's registrations for older registrations.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Mending {
     /// The number of registrations added, including calls that failed but may have taken effect.
@@ -263,7 +266,7 @@ impl Mending {
         self.added == 0
     }
 
-    /// Makes one attempt. No write may begin until one has succeeded.
+    /// Makes one attempt. No write may begin until an attempt has succeeded.
     pub fn run<D: Disk>(&mut self, disk: &D, own: Key) -> Outcome<(), D> {
         check(disk, own)?;
         let (none, new) = (Key::NONE, own);
@@ -283,15 +286,17 @@ impl Mending {
     }
 }
 
-/// Takes `own` from each path and registers it again. Linux's target needs that: it refuses all writes of an initiator
-/// once any registration of that name is removed, as that of an earlier login. `before` is from before the first attempt.
+/// Unregisters `own` from each path, and registers it again. Linux's SCSI target needs this: it rejects all writes of
+/// an initiator once any registration with that initiator's name is removed, such as the registration of an earlier
+/// login. `before` is the disk's state before the first attempt.
 ///
-/// A survivor that looks in between finds nothing to remove. So **no write may begin until the leader has renewed the
-/// session afterwards**. Another cluster would remove all keys, which this notices.
+/// A surviving node that tries to fence this node between the two steps finds no key to remove. So **no write may begin
+/// until the leader has renewed the session afterwards**. Another cluster would remove all keys, which this function
+/// detects.
 #[doc(hidden)]
 pub fn register_anew<D: Disk>(disk: &D, own: Key, before: &State) -> Outcome<(), D> {
     before.protects(own)?;
-    // The reservation would end with its only key.
+    // The reservation would end if its only key were unregistered.
     let paths = if before.keys.len() > 1 {
         disk.paths()
     } else {
@@ -348,9 +353,9 @@ impl Watch {
 
     /// Runs `check` if it is due, and fails if the node must never write again.
     ///
-    /// If the disk does not answer, the write may proceed, and the next write checks again. All paths of a multipath
-    /// map can be down for a while, which should not stop the node. It is safe because another node replays this node's
-    /// journal only after the disk has confirmed the fence.
+    /// If the disk does not respond, the write may proceed, and the next write checks again. All paths of a multipath
+    /// map can be down for a while, which should not stop the node. This is safe because another node replays this
+    /// node's journal only after the disk has confirmed the fence.
     pub fn before_write<E>(
         &mut self,
         now_us: u64,

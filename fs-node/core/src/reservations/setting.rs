@@ -35,8 +35,8 @@ pub struct Marks {
 }
 
 impl Marks {
-    /// Returns whether the volume uses reservations. `is_reserved` asks the disk, which is the only evidence left if
-    /// the setting was erased before it had a copy.
+    /// Returns whether the volume uses reservations. `is_reserved` queries the disk's reservation, which is the only
+    /// evidence left if the setting was erased before a copy was made.
     pub fn is_on(self, is_reserved: impl FnOnce() -> bool) -> bool {
         self.setting || !self.seal && (self.copy || is_reserved())
     }

@@ -12,7 +12,7 @@ use crc::{CRC_32_ISCSI, Crc};
 
 use crate::gfs2::disk::SUPERBLOCK_OFFSET;
 
-/// The size of a read or write. Only the first 512 bytes are used, which no device tears.
+/// The size of a read or write. Only the first 512 bytes are used, because every device writes that much atomically.
 pub const SECTOR_BYTES: usize = 4096;
 /// The byte offset of the [`Owner`].
 pub const OWNER_OFFSET: u64 = SUPERBLOCK_OFFSET - 2 * SECTOR_BYTES as u64;
@@ -24,19 +24,20 @@ pub const SLOW_OFFSET: u64 = SUPERBLOCK_OFFSET - 4 * SECTOR_BYTES as u64;
 const CRC: Crc<u32> = Crc::<u32>::new(&CRC_32_ISCSI);
 const MAGIC: &[u8; 16] = b"Glockwork owner1";
 const CHECKSUM_AT: usize = 508;
-/// The offset and size of each text.
+/// The offset and size of each text field.
 const TEXTS: [(usize, usize); 4] = [(40, 256), (296, 64), (360, 64), (424, 64)];
 /// One day. The limit keeps a damaged record from overflowing a bidder's sums.
 const LEASE_US_MAX: u64 = 86_400_000_000;
 
-/// The cluster that has the volume mounted, or had it when its nodes crashed. The last node to leave erases this.
+/// The cluster that has the volume mounted, or had it mounted when its nodes crashed. The last node to leave erases
+/// this record.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Owner {
     /// The random id of this period of ownership.
     pub tenure: u64,
     /// How long a heartbeat lets a node write, in microseconds.
     pub lease_us: u64,
-    /// Whether the nodes need a fence, so that missing heartbeats do not prove them dead.
+    /// Whether the nodes require fencing. If so, missing heartbeats do not prove that the nodes are dead.
     pub fenced: bool,
     /// The lock servers' addresses, as the first node was given them.
     pub servers: String,

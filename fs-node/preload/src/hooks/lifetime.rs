@@ -13,7 +13,7 @@ use crate::process::{self, IN_NODE, in_node, locked, say};
 use crate::{files, signals};
 
 type Start = unsafe extern "C-unwind" fn(usize) -> usize;
-/// Texts up to a null pointer.
+/// A null-terminated array of C strings.
 type List = *const Name;
 
 unsafe extern "C" {
@@ -49,7 +49,7 @@ hooks! {
     [raise] (signal: c_int) -> c_int = leave_if(ending::is_fatal(signal), original);
     [kill] (to: c_int, signal: c_int) -> c_int = leave_if(to == libc::getpid() && ending::is_fatal(signal), original);
 
-    // Programs try one path after another, and may go on if there is none.
+    // Programs try one path after another, and may keep running if none of the paths exists.
     [execv, execve] (path: Name, arguments: List, variables: List) -> c_int =
         leave_if(is_program(AT_FDCWD, path), original);
     [execvp, execvpe] (name: Name, arguments: List, variables: List) -> c_int = leave_if(is_command(name), original);
@@ -58,8 +58,9 @@ hooks! {
     [fexecve] (fd: c_int, arguments: List, variables: List) -> c_int = leave_if(fd >= 0, original);
 }
 
-/// Defines functions that pass all arguments but the first as a list. Stable Rust cannot take a variable number. Most
-/// are on the stack already, so these put the others right below them.
+/// Defines variadic functions that pass all arguments but the first as an array. Stable Rust cannot define a variadic
+/// function. Most of the arguments are on the stack already, so these functions store the register arguments directly
+/// below them.
 macro_rules! listed {
     ($($name:ident => $target:ident),+) => {$(
         #[unsafe(naked)]
@@ -86,7 +87,7 @@ macro_rules! listed {
 listed!(execl => execv, execlp => execvp, execle => exec_with_variables);
 
 unsafe extern "C" fn exec_with_variables(path: Name, arguments: List) -> c_int {
-    // SAFETY: the caller of `execle` ends the arguments with a null pointer, and the variables follow.
+    // SAFETY: the caller of `execle` ends the arguments with a null pointer, and the environment follows.
     unsafe {
         let count = (0..)
             .take_while(|&at| !(*arguments.add(at)).is_null())
@@ -141,7 +142,7 @@ unsafe extern "C" fn pthread_create(
     }
 }
 
-/// Runs a thread of the node, which takes none of the program's signals.
+/// Runs a thread of the node, which receives none of the program's signals.
 unsafe extern "C-unwind" fn start_in_node(boxed: usize) -> usize {
     IN_NODE.set(true);
     signals::block_except(&[libc::SIGSEGV, libc::SIGBUS]);

@@ -1,8 +1,8 @@
 //! The functions that replace libc's. Each hook either handles its call, or passes it on to the libc function of the
 //! same name.
 //!
-//! Their pointers are valid as far as libc's own manual demands. On x86-64 and arm64, an optional argument arrives like
-//! a declared one, and a pointer like an integer.
+//! A hook may assume that its pointer arguments are as valid as libc's manual requires. On x86-64 and arm64, a variadic
+//! argument is passed like a declared argument, and a pointer is passed like an integer.
 
 use std::ffi::{CStr, c_char, c_void};
 use std::ptr;
@@ -10,23 +10,23 @@ use std::sync::atomic::{AtomicBool, AtomicPtr, Ordering};
 
 use crate::process::{self, Errno, IN_NODE, say};
 
-/// The result of a call, or `None` if it is libc's.
+/// The result of a call, or `None` if libc must handle the call.
 type Served<T> = Option<Result<T, Errno>>;
 type Name = *const c_char;
 
-/// Defines functions from lines such as `[open, open64] (arguments) -> type = served;`. The head names the result for an
-/// error, and a closure with which `served` can call libc's function.
+/// Defines functions from lines such as `[open, open64] (arguments) -> type = served;`. The macro's first arguments
+/// name the return value for an error, and a closure with which `served` can call libc's function.
 macro_rules! hooks {
     (error = $error:expr, original = $original:ident; $([$($name:ident),+] $arguments:tt -> $result:ty = $served:expr;)+) => {
         $($(hooks!(@one $error, $original, $name $arguments -> $result = $served);)+)+
     };
     (@one $error:expr, $original:ident, $name:ident ($($argument:ident: $kind:ty),*) -> $result:ty = $served:expr) => {
-        // A thread that is cancelled in libc's function unwinds through this one.
+        // A thread that is cancelled in libc's function unwinds through this hook.
         #[unsafe(no_mangle)]
         unsafe extern "C-unwind" fn $name($($argument: $kind),*) -> $result {
             static HOOK: super::Hook = super::Hook::new(concat!(stringify!($name), "\0"));
             type Original = unsafe extern "C-unwind" fn($($kind),*) -> $result;
-            // SAFETY: the caller keeps the contract of libc's function, whose type this one has.
+            // SAFETY: the caller keeps the contract of libc's function, which has the same type as this hook.
             unsafe {
                 let errno = *libc::__errno_location();
                 let $original = || {
@@ -70,7 +70,8 @@ impl Hook {
 
     /// Finds the function that the hook replaces. Returns null if there is none.
     fn original(&self) -> *mut c_void {
-        /// A function that glibc keeps only for old programs has no default version, but one of these.
+        /// A function that glibc keeps only for old programs has no default symbol version. It has one of these
+        /// versions instead.
         const VERSIONS: [&CStr; 3] = [c"GLIBC_2.2.5", c"GLIBC_2.4", c"GLIBC_2.17"];
         if self.original.load(Ordering::Relaxed).is_null() {
             let name = self.name.as_ptr().cast();
@@ -90,7 +91,7 @@ impl Hook {
         self.original.load(Ordering::Relaxed)
     }
 
-    /// Names the call at its first refusal, and returns the error's number.
+    /// Prints the call's name the first time that the call is refused, and returns the error number.
     fn explained(&self, Errno(errno): Errno) -> i32 {
         if errno == libc::ENOTSUP && !self.is_explained.swap(true, Ordering::Relaxed) {
             let name = self.name.trim_end_matches('\0');
@@ -111,7 +112,7 @@ fn refuse_if<T>(condition: bool) -> Served<T> {
     condition.then_some(Err(Errno(libc::ENOTSUP)))
 }
 
-/// Reads a path of the program's. A null pointer counts as an empty one.
+/// Reads a path that the program has passed. A null pointer counts as an empty path.
 unsafe fn text<'a>(path: Name) -> &'a CStr {
     if path.is_null() {
         c""

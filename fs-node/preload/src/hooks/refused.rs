@@ -1,6 +1,7 @@
-//! The calls that the node lacks. The kernel would fail them too, but with an error that misleads.
+//! The calls that the node does not support. The kernel would fail them too, but with a misleading error.
 //!
-//! Functions share a line if their paths and descriptors are in the same places. A line has the most arguments of any.
+//! Functions share a line if they take their paths and descriptors in the same positions. Each line declares as many
+//! arguments as the longest of its functions.
 
 use std::ffi::c_int;
 use std::slice;
@@ -32,7 +33,7 @@ hooks! {
     [fchdir, fchmod, fchown, futimens, futimes, fpathconf, fstatfs, fstatfs64, fstatvfs, fstatvfs64, getdents64,
         flock, lockf, lockf64, syncfs, sync_file_range, readahead, fgetxattr, fsetxattr, flistxattr, fremovexattr]
         (fd: c_int, b: usize, c: usize, d: usize, e: usize) -> isize = refuse_if(is_open(fd));
-    // Terminals' requests, whose type is 'T', are how programs ask what kind of file they have.
+    // Programs use the terminal ioctls, whose type is 'T', to find out what kind of file they have.
     [ioctl] (fd: c_int, request: usize, value: usize) -> isize = refuse_if((request >> 8) as u8 != b'T' && is_open(fd));
     [sendfile, sendfile64] (to: c_int, from: c_int, c: usize, d: usize) -> isize =
         refuse_if(is_open(from) || is_open(to));
@@ -43,7 +44,8 @@ hooks! {
     [aio_fsync, aio_fsync64] (kind: c_int, request: Option<&aiocb>) -> isize = refuse_if(is_for_us(&request));
     [lio_listio, lio_listio64] (mode: c_int, list: *const Option<&aiocb>, count: c_int, event: usize) -> isize =
         refuse_if(count > 0 && slice::from_raw_parts(list, count as usize).iter().any(is_for_us));
-    // A stream writes without passing a hook, as after a shell's redirection. Its failure comes here at the latest.
+    // A stdio stream writes without going through a hook, for example after a shell's redirection. The failure shows up
+    // in `fflush` at the latest.
     [fflush] (stream: *mut libc::FILE) -> c_int = {
         let is_lost = !stream.is_null() && is_open(libc::fileno(stream));
         let result = original();
@@ -59,8 +61,8 @@ hooks! {
     [fdopen, fdopendir] (fd: c_int, mode: usize) -> usize = refuse_if(is_open(fd));
 }
 
-/// Replaces libaio's function, which is the bare system call with a negative error. A plug-in's libaio could not be
-/// found from here.
+/// Replaces libaio's function, which only makes the system call and returns a negative error. The original cannot be
+/// called instead, because a libaio that a plug-in has loaded is not visible from here.
 #[unsafe(no_mangle)]
 unsafe extern "C" fn io_submit(
     context: usize,
@@ -68,7 +70,7 @@ unsafe extern "C" fn io_submit(
     list: *const Option<&libc::iocb>,
 ) -> c_int {
     static HOOK: Hook = Hook::new("io_submit\0");
-    // SAFETY: the kernel checks the arguments, and has read the first request if it complains of its descriptor.
+    // SAFETY: the kernel checks the arguments. If it rejects the first request's descriptor, it has read that request.
     unsafe {
         let submitted = libc::syscall(libc::SYS_io_submit, context, count, list) as c_int;
         match *libc::__errno_location() {

@@ -106,7 +106,7 @@ hooks! {
     [ftruncate, ftruncate64] (fd: c_int, size: i64) -> c_int = on_file(fd, |_, task, file| file.truncate(task, size));
     [fallocate, fallocate64] (fd: c_int, mode: c_int, at: i64, len: i64) -> c_int =
         on_file(fd, |_, task, file| file.allocate(task, mode, at, len));
-    // These two return the error itself.
+    // These two functions return the error number instead of setting `errno`.
     [posix_fallocate, posix_fallocate64] (fd: c_int, at: i64, len: i64) -> c_int =
         on_file(fd, |_, task, file| file.allocate(task, 0, at, len)).map(|done| done.or_else(|it| Ok(it.0)));
     [posix_fadvise, posix_fadvise64] (fd: c_int, at: i64, len: i64, advice: c_int) -> c_int =
@@ -148,7 +148,7 @@ unsafe fn on_path<T>(
 
 fn on_file<T>(fd: c_int, call: impl Fn(&Node, &Task, &File) -> Result<T, Errno>) -> Served<T> {
     let placeholder = files::placeholder(fd)?;
-    // A descriptor that has come through an exec belongs to another node.
+    // A descriptor that was inherited across an exec belongs to another node.
     let is_own = require(process::may_have_files(), ENOTSUP);
     Some(is_own.and_then(|()| serve(|node, task| call(node, task, &*files::get(placeholder)?))))
 }
@@ -161,9 +161,10 @@ fn close_placeholder(fd: c_int) -> Served<c_int> {
     Some(Ok(0))
 }
 
-/// Has the node leave if the program closes descriptors that it has not opened, as many do before an exec.
+/// Makes the node leave if the program closes descriptors that it has not opened, as many programs do before an exec.
 fn close_all(first: u32, last: u32) -> Served<c_int> {
-    /// The node opens fewer descriptors than this at its start, and the connection first.
+    /// The node opens fewer descriptors than this at startup, and the first of them is the connection to the
+    /// supervisor.
     const COUNT: u32 = 64;
     let ours = STARTED.get()?.1.as_raw_fd() as u32;
     if !((first..=last).contains(&ours)
@@ -172,7 +173,7 @@ fn close_all(first: u32, last: u32) -> Served<c_int> {
     {
         return None;
     }
-    // The node's idle threads still poll theirs, so those stay until the exec.
+    // The node's idle threads still poll their descriptors, so these stay open until the exec.
     let parts = [
         (0, ours - 1, 0),
         (ours, ours + COUNT - 1, libc::CLOSE_RANGE_CLOEXEC),
@@ -180,7 +181,7 @@ fn close_all(first: u32, last: u32) -> Served<c_int> {
     ];
     ending::leave_before(|| {
         for (from, to, flags) in parts {
-            // SAFETY: the program gives these descriptors up. An empty part only fails.
+            // SAFETY: the program gives these descriptors up. For an empty range, the call just fails.
             unsafe { libc::syscall(libc::SYS_close_range, first.max(from), last.min(to), flags) };
         }
     });

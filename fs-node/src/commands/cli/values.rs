@@ -9,14 +9,14 @@ use crate::laboratory::workload::layout::{IO_PAGES_MAX, PAGE_BYTES};
 
 pub(super) fn seconds_or_forever(text: &str) -> Result<u32, &'static str> {
     match text {
-        // That is 136 years.
+        // `u32::MAX` seconds are 136 years.
         "forever" => Ok(u32::MAX),
         _ => seconds(0..=u32::MAX)(text)
             .map_err(|_| "give whole seconds, written like 10, 10s or 2m, or forever"),
     }
 }
 
-/// Checks that others can connect to `text`.
+/// Checks that `text` is an address to which other hosts can connect.
 pub(super) fn endpoint(text: &str) -> Result<String, &'static str> {
     match Servers::parse(text) {
         Ok(_) if !text.contains(',') => Ok(text.to_owned()),

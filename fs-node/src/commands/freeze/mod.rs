@@ -41,16 +41,16 @@ use crate::commands::cli::{FreezeArgs, FrozenArgs};
 use crate::commands::host::background::Caller;
 use crate::commands::{EXIT_INTERRUPTED, config};
 
-/// The *freezer*, the session of `fs-node freeze`, holds this lock in EX. `thaw` asks for it, and reads from its value
-/// whether the freeze has held.
+/// The *freezer*, the session of `fs-node freeze`, holds this lock in EX. `thaw` requests the lock, and reads from its
+/// value block whether the volume has stayed frozen.
 const FREEZER: &str = "freezer";
-/// The value of that lock if the volume has stayed frozen until the thaw.
+/// The content of the freezer lock's value block if the volume has stayed frozen until the thaw.
 const HELD: [u8; 1] = [1];
 
 /// How long the freezer waits for the servers once the freeze is over, or has failed.
 const SERVER_WAIT_MAX: Duration = Duration::from_secs(5);
 
-/// The advice that ends the message of a broken freeze.
+/// The advice at the end of the error message for a freeze that ended early.
 const COPY_WARNING: &str = "do not trust a copy that was taken during this freeze";
 
 /// A session with the lock servers of a volume.
@@ -65,7 +65,7 @@ struct Session {
 enum End {
     /// The user's command has ended.
     Done(ExitStatus),
-    /// `fs-node thaw` asks for it.
+    /// `fs-node thaw` has requested the end.
     Thaw,
     Signal,
     Failed(anyhow::Error),
@@ -81,7 +81,7 @@ struct StopConditions {
 /// Freezes the volume, and runs the user's command, or lets the foreground process exit and waits for `thaw`.
 pub(crate) async fn freeze(args: &FreezeArgs, caller: Option<Caller>) -> anyhow::Result<ExitCode> {
     let lockspace = lockspace_of(&args.frozen)?;
-    // The background process leaves the caller's directory.
+    // Use an absolute path, because the background process changes its working directory.
     let before = Marks::read(&std::path::absolute(&args.frozen.volume)?)?;
     ensure!(
         !before
@@ -192,7 +192,7 @@ async fn hold(
     Ok(end)
 }
 
-/// Ends a freeze, and fails unless it has held until now.
+/// Ends a freeze. Fails unless the volume has stayed frozen until now.
 pub(crate) async fn thaw(args: &FrozenArgs) -> anyhow::Result<ExitCode> {
     let session = Session::join(args, lockspace_of(args)?).await?;
     let request = async {
@@ -264,13 +264,14 @@ impl Session {
         }
     }
 
-    /// Tries the freezer's lock. A host that has died, or whose lock server has, does not make this fail.
+    /// Requests the freezer's lock with a trylock. The request does not fail merely because a host or its lock server
+    /// has died.
     async fn try_freezer(&self, mode: Mode) -> Result<Guard, LockError> {
         let flags = RequestFlags::NOQUEUE | RequestFlags::PATIENT;
         self.nodes.request(FREEZER, mode, flags, Owner(0)).await
     }
 
-    /// Makes all nodes take all steps, and returns the freezer's lock. `next` is the step under way.
+    /// Makes all nodes complete all steps, and returns the freezer's lock. `next` is the step in progress.
     async fn freeze(
         &self,
         seconds: u32,
@@ -300,7 +301,7 @@ impl Session {
         Ok(freezer)
     }
 
-    /// Names the nodes that have not taken a step.
+    /// Names the nodes that have not completed a step.
     async fn explain_delay(&self, step: Step, seconds: u32) -> anyhow::Error {
         let is_step =
             |one: &inspect::Resource| one.object.name.as_bytes() == step.resource().as_bytes();

@@ -23,8 +23,8 @@ const SYSLOG_WAIT_MAX: Duration = Duration::from_millis(100);
 pub(crate) struct Caller(PipeWriter);
 
 impl Caller {
-    /// Continues in a child process, while this one waits until the child calls `release` or ends, and then exits. Call
-    /// it before the program starts a thread or opens a file.
+    /// Forks, and returns in the child. The parent waits until the child calls `release` or ends, and then exits. Call
+    /// this before the program starts a thread or opens a file.
     pub(crate) fn fork() -> anyhow::Result<Self> {
         kernel::close_inherited();
         let (mut reader, writer) = io::pipe()?;

@@ -1,10 +1,11 @@
-//! Finds this machine's mount daemons, and waits for them: umount(2) returns before a daemon has closed its journal.
+//! Finds this host's mount daemons, and waits for them to exit. Waiting is necessary because umount(2) returns before a
+//! daemon has closed its journal.
 //!
 //! Each daemon describes itself in a *record*, a memfd that other processes find through /proc ([`here`]). The daemon
 //! holds a flock on the record until it exits, so a process that gets this lock knows that the daemon has ended.
 //!
 //! The daemon appends four fields, each followed by a zero byte: the volume, the directory, the mount's identity, and
-//! its final error or nothing. Readers find a field by counting zero bytes, so only the last one may change. The
+//! its final error or nothing. Readers find a field by counting zero bytes, so only the last field may change. The
 //! *state*, a line about the mount's current problem, therefore has a second memfd.
 
 use std::fs::File;
@@ -32,7 +33,8 @@ use super::{directory, sentinel};
 const RECORD_NAME: &str = "glockwork-mount";
 const RECORD_BYTES_MAX: usize = 32 << 10;
 
-/// How long to wait for a daemon's end. It never ends while a lazy unmount or a mount namespace keeps the mount.
+/// How long to wait for a daemon to exit. A daemon does not exit while a lazy unmount or a mount namespace keeps its
+/// mount alive.
 pub(crate) const WAIT_MAX: Duration = Duration::from_secs(60);
 /// How long to wait before telling the user about the wait.
 const QUIET_MAX: Duration = Duration::from_secs(2);
@@ -88,7 +90,7 @@ impl Record {
         let _ = self.state.write_all_at(&bytes, 0);
     }
 
-    /// Publishes the identity of the mount, or of one that has replaced it.
+    /// Publishes the identity of the mount, or of a new mount that has replaced it.
     pub(crate) fn mounted(mut self, identity: &str) {
         let _ = self.fields.seek(SeekFrom::Start(self.identity_at));
         self.append(identity);
@@ -105,7 +107,8 @@ impl Record {
     }
 }
 
-/// Names a socket after its daemon's record. It is abstract, so it needs no directory, and ends with the daemon.
+/// Derives a socket's address from its daemon's record. The address is in the abstract namespace, so it needs no
+/// directory, and disappears with the daemon.
 fn socket_of(record: &File) -> io::Result<SocketAddr> {
     SocketAddr::from_abstract_name(format!("{RECORD_NAME}-{}", record.metadata()?.ino()))
 }
@@ -219,8 +222,8 @@ pub(crate) fn vacate(at: &Path) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Returns whether the mount's daemon has ended. Sends a request only if the daemon is not visible, because one that is
-/// stopped or hangs would never answer.
+/// Returns whether the mount's daemon has ended. Sends a FUSE request only if the daemon's process is not visible,
+/// because a daemon that is stopped or hangs would never reply.
 pub(crate) fn is_dead(at: &Path, identity: &str) -> bool {
     let since = Instant::now();
     loop {
@@ -229,7 +232,7 @@ pub(crate) fn is_dead(at: &Path, identity: &str) -> bool {
                 return daemon.is_killed;
             }
             Some(_) => sleep(10 * POLL_INTERVAL),
-            // The kernel may answer stat from its cache.
+            // Do not use stat, because the kernel may serve it from its cache.
             None => {
                 return matches!(
                     rustix::fs::statfs(at),
@@ -240,7 +243,8 @@ pub(crate) fn is_dead(at: &Path, identity: &str) -> bool {
     }
 }
 
-/// Returns the user at the other end. rustix cannot, if that process is outside this one's PID namespace.
+/// Returns the peer's user id. rustix cannot be used, because it fails if the peer is outside this process's PID
+/// namespace.
 pub(crate) fn peer_uid(stream: &UnixStream) -> io::Result<u32> {
     Ok(getsockopt(stream.as_raw_fd(), PeerCredentials)?.uid())
 }

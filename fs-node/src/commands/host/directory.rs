@@ -59,16 +59,16 @@ fn topmost(directory: &Path) -> Option<Entry> {
     entries.rfind(|entry| entry.directory == escaped)
 }
 
-/// Returns a directory's path as the mount table has it, also if the mount there does not answer.
+/// Returns a directory's path as it appears in the mount table, even if the mount on that directory does not respond.
 pub(crate) fn resolve(directory: &Path) -> anyhow::Result<PathBuf> {
-    // A trailing slash would make the C library look inside.
+    // A trailing slash would make the C library access the mount itself.
     let plain = path::absolute(directory).map(|path| path.components().collect::<PathBuf>());
     let resolved = plain.and_then(fs::canonicalize);
     let shown = directory.display();
     resolved.map_err(|error| anyhow!("{shown}: {error}; name a directory that exists"))
 }
 
-/// Unmounts, through fusermount3 if this process lacks the right.
+/// Unmounts a directory. Uses fusermount3 if this process lacks the permission.
 pub(crate) fn unmount(directory: &Path, flags: UnmountFlags) -> anyhow::Result<()> {
     let unmounted = rustix::mount::unmount(directory, flags | UnmountFlags::NOFOLLOW);
     let unmounted = unmounted.or_else(|errno| match errno {

@@ -1,5 +1,5 @@
-//! Guards a mount's daemon against the host: the OOM killer, FUSE request timeouts, and being stopped with a systemd
-//! unit.
+//! Protects a mount's daemon from hazards on its host: the OOM killer, FUSE request timeouts, and being stopped
+//! together with a systemd unit.
 
 use std::fs;
 
@@ -18,7 +18,8 @@ pub(crate) fn guard(is_background: bool) -> Vec<String> {
                 .into(),
         );
     }
-    // Linux 6.15 and later fix a connection's timeout when it begins. With both set, the shorter one applies.
+    // Linux 6.15 and later set a FUSE connection's timeout when the connection is created. If both settings are
+    // present, the shorter timeout applies.
     for name in ["max_request_timeout", "default_request_timeout"] {
         if let Some(seconds @ 1..) = number(&format!("/proc/sys/fs/fuse/{name}")) {
             warnings.push(format!(

@@ -1,5 +1,6 @@
-//! Answers the resource agent's questions about a mount (`deploy/ocf/mount`). A mount can live on in another mount
-//! namespace after its unmount, so the queries start from the daemon and not from this process's mount table.
+//! Handles the Pacemaker resource agent's queries about a mount (`deploy/ocf/mount`). After an unmount, a mount can
+//! still exist in another mount namespace. The queries therefore start from the daemon, and not from this process's
+//! mount table.
 
 use std::fs;
 use std::io::{Write, stdout};
@@ -21,7 +22,8 @@ pub(crate) enum Question {
     Users,
 }
 
-/// Answers for the resolved directory `at`. Only [`Question::Health`] sends a request, which might never return.
+/// Runs a query for the resolved directory `at`. Only [`Question::Health`] sends a FUSE request, which might never
+/// return.
 pub(crate) fn answer(question: Question, at: &Path) -> anyhow::Result<ExitCode> {
     let processes = match question {
         Question::Health => {
@@ -41,7 +43,7 @@ fn id_of(process: &Path) -> Option<u32> {
     process.iter().nth(2)?.to_str()?.parse().ok()
 }
 
-/// Leaves out a container's own daemon, whose directory only has the same name.
+/// Lists the daemons for a directory. Omits a container's own daemon, whose directory merely has the same path.
 fn daemons(at: &Path) -> Vec<Daemon> {
     let namespace = |process: &Path| fs::read_link(process.join("ns/mnt")).ok();
     let (ours, mounted) = (namespace("/proc/self".as_ref()), directory::mounted_on(at));
@@ -57,7 +59,7 @@ fn daemons(at: &Path) -> Vec<Daemon> {
 fn users(at: &Path) -> Vec<PathBuf> {
     let daemons = daemons(at);
     let mut processes = Vec::from_iter(entries("/proc".as_ref()).filter(|it| id_of(it).is_some()));
-    // Once no namespace has the mount, its device number may be another filesystem's.
+    // Once the mount is gone from all namespaces, its device number may belong to another filesystem.
     let exists = |identity: &String| {
         let mut mounts = processes.iter().flat_map(|it| directory::table(it));
         mounts.any(|it| it.identity.as_ref() == Some(identity))
@@ -77,7 +79,8 @@ fn users(at: &Path) -> Vec<PathBuf> {
     processes
 }
 
-/// Compares device numbers, since a path may be a container's own. The major number of a FUSE mount is 0.
+/// Returns whether a process uses the mount. Compares device numbers, because a path can have a different meaning
+/// inside a container. The major number of a FUSE mount is 0.
 fn uses(process: &Path, minor: u32) -> bool {
     let is_on_mount = |link: PathBuf| {
         let found = statx(CWD, link, AtFlags::STATX_DONT_SYNC, StatxFlags::empty());

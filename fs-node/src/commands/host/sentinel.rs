@@ -1,8 +1,8 @@
 //! The *sentinel*: a helper process that aborts a mount's FUSE connection when the mount's daemon ends.
 //!
-//! The kernel does that itself when the daemon's last thread is gone. But a thread that invalidates a page waits for
-//! that page's request, and no signal ends the wait. If the daemon is killed then, nobody answers the request, and both
-//! the thread and the mount would hang for ever.
+//! The kernel aborts the connection itself once the daemon's last thread has exited. However, a thread that invalidates
+//! a page waits uninterruptibly for the pending request on that page. If the daemon is killed during that wait, the
+//! request never gets a reply, and both the thread and the mount would hang forever.
 
 use std::fs::File;
 use std::io;
@@ -39,8 +39,8 @@ pub(crate) fn run() -> io::Result<()> {
     Ok(())
 }
 
-/// Opens the file that aborts a mount's connection if it is written. It does not keep the mount busy, and never
-/// reaches a later connection with the same number.
+/// Opens the file that aborts a mount's connection when it is written to. The open file does not keep the mount busy,
+/// and never affects a later connection with the same number.
 pub(super) fn abort_file(identity: &str) -> io::Result<File> {
     let minor = identity.split([':', ' ']).nth(1).unwrap_or_default();
     let (name, flags) = (format!("{minor}/abort"), OFlags::WRONLY | OFlags::CLOEXEC);

@@ -1,7 +1,7 @@
-//! Asks the lock servers whether other machines use a volume, before a command such as `mkfs` or `replay` touches it.
+//! Asks the lock servers whether other hosts use a volume, before a command such as `mkfs` or `replay` accesses it.
 //!
 //! A command that writes also *reserves* the volume: it opens a session with a special *writer* name, and no node
-//! mounts while that session lives. `store/exclusion.rs` is the nodes' side of this.
+//! mounts the volume while that session exists. `store/exclusion.rs` implements the nodes' side.
 
 use std::collections::BTreeMap;
 use std::fmt::Display;
@@ -119,7 +119,7 @@ impl UserQuery {
         let permit = Some(timer.permit()?);
         let (watched, path) = (client.clone(), self.path);
         let watch = self.runtime.spawn(async move {
-            // Exit with a reason before the timer kills the process without one.
+            // Exit with an error message, before the timer kills the process without a message.
             while !timer.is_ending() {
                 sleep(LEASE_POLL).await;
             }
@@ -148,7 +148,7 @@ impl UserQuery {
             .runtime
             .block_on(Client::connect(ConnectOptions { servers, name }));
         let client = client.map_err(|error| self.query_error(&error.into()))?;
-        // If this fails, a silent node counts as a user below.
+        // If this fails, an unresponsive node counts as a user below.
         let _ = self.runtime.block_on(self.end_silent_nodes(&client));
         let Some(users) = self
             .runtime
@@ -168,7 +168,8 @@ impl UserQuery {
         Err(path_error(&self.path, format!("{who}; {advice}")))
     }
 
-    /// Waits for the name of each silent node of the volume, so that the cluster has a reason to fence it.
+    /// Requests the lock on the name of each unresponsive node of the volume. The waiting request gives the cluster a
+    /// reason to fence that node.
     async fn end_silent_nodes(&self, client: &Client) -> anyhow::Result<()> {
         for node in inspect::cluster(&self.servers).await?.sessions {
             if node.is_silent() && node.lockspaces.contains(&self.lockspace) {
@@ -293,8 +294,8 @@ fn owned_journals(device: &Device) -> BTreeMap<u64, u64> {
 }
 
 impl Reservation {
-    /// Lets the command finish after one signal, and ends it at the second. The session must not end before the writes
-    /// do, and an abandoned session gets fenced.
+    /// Lets the command finish after the first signal, and terminates it at the second signal. The session must not end
+    /// before the writes have ended, and an abandoned session would be fenced.
     pub(super) fn defer_first_signal(&self) -> io::Result<()> {
         let _entered = self.runtime.enter();
         for kind in [

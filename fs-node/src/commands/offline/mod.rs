@@ -148,8 +148,8 @@ fn reserve(path: &Path, cluster: &ClusterArgs) -> anyhow::Result<Option<Reservat
     Ok(reserved)
 }
 
-/// Checks that the volume is unused, and reserves it so that no other machine mounts it. This machine's nodes are kept
-/// out later, when the calling command opens the volume. That step also reports a path that cannot be opened.
+/// Checks that the volume is unused, and reserves it so that no other host mounts it. This host's nodes are excluded
+/// later, when the calling command opens the volume. That step also reports a path that cannot be opened.
 fn keep_nodes_out(path: &Path, cluster: &ClusterArgs) -> anyhow::Result<Option<Reservation>> {
     refuse_if_used_here(path)?;
     let reserved = reserve_in_cluster(path, cluster, false)?;
@@ -159,7 +159,7 @@ fn keep_nodes_out(path: &Path, cluster: &ClusterArgs) -> anyhow::Result<Option<R
     Ok(reserved)
 }
 
-/// Fails if a node or another command on this machine still uses the volume after a short wait.
+/// Fails if a node or another command on this host still uses the volume after a short wait.
 fn refuse_if_used_here(path: &Path) -> anyhow::Result<()> {
     await_unmounted(path);
     if let Ok(Some(_)) = Usage::find(path) {

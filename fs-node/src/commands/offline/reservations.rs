@@ -1,7 +1,7 @@
 //! `fs-node reservations`, which shows or changes the fencing of a volume by SCSI or NVMe persistent reservations.
 //!
-//! A reserved disk takes writes only from machines with a registered *key*, so this file also gets a key for other
-//! commands that write an unmounted volume. The *setting* is a flag on the volume that makes nodes use reservations.
+//! A reserved disk accepts writes only from hosts with a registered *key*, so this file also registers a key for other
+//! commands that write to an unmounted volume. The *setting* is a flag on the volume that makes nodes use reservations.
 
 use std::io::{self, Write};
 use std::path::Path;
@@ -20,8 +20,8 @@ use super::cluster::{path_error, warn};
 pub(super) fn show(path: &Path, out: &mut impl Write) -> io::Result<()> {
     let setting = if is_set(path)? { "on" } else { "off" };
     writeln!(out, "setting      {setting}")?;
-    // The volume stores the setting in several places, because `fsck.gfs2` erases the only one that earlier versions of
-    // fs-node read. Restore any missing one now, since the user may run either program next.
+    // The volume stores the setting in several places, because `fsck.gfs2` erases the only place that earlier versions
+    // of fs-node read. Restore any missing copy now, because the user may run either program next.
     if let Err(error) = repair_in_passing(path) {
         let why = "fsck.gfs2 or an earlier version may miss the setting until the next mount, because a missing \
                    copy of the setting cannot be restored";
@@ -58,7 +58,7 @@ pub(super) fn show(path: &Path, out: &mut impl Write) -> io::Result<()> {
     Ok(())
 }
 
-/// Gives this machine the only key, and sets the volume to use reservations.
+/// Gives this host the only key, and sets the volume to use reservations.
 pub(super) fn turn_on(path: &Path) -> io::Result<()> {
     try_on(path).map_err(add_advice)
 }
@@ -75,7 +75,8 @@ pub(super) fn try_on(path: &Path) -> io::Result<()> {
         .map_err(to_error)
         .and_then(|()| check_keys_persist(&paths));
     if taken.as_ref().is_err_and(is_unsupported) && !was_on {
-        // The setting stays off, so other machines will register no keys. Remove ours, or it would block their writes.
+        // The setting stays off, so other hosts will register no keys. Remove our key, or the reservation would block
+        // their writes.
         reservations::unregister(&paths, own);
     }
     taken?;
@@ -100,7 +101,7 @@ pub(super) fn clear(path: &Path) -> io::Result<()> {
     drop_keys(path).map_err(add_advice)
 }
 
-/// Fences all other machines if the volume uses reservations. The volume must have no live node.
+/// Fences all other hosts if the volume uses reservations. The volume must have no live node.
 pub(super) fn take_if_on(path: &Path) -> io::Result<()> {
     // The command itself reports a device that cannot be read.
     if !is_set(path).unwrap_or(false) {

@@ -107,8 +107,8 @@ impl Failed<'_> {
         let mut reported = None;
         if self.mounted.mount.may_rejoin() {
             self.report_until(reported.insert("it has rejoined the cluster".to_owned()));
-            // A node that is cut off may see an eviction as a plain expiry. If the servers cannot tell which it was, do
-            // not rejoin.
+            // To a node in a network partition, an eviction may look like an ordinary expiry. If the servers cannot
+            // tell which of the two happened, do not rejoin.
             if was_evicted(self.node.client()).await != Some(false) {
                 return self.give_up().await;
             }
@@ -214,18 +214,19 @@ impl Failed<'_> {
         pending().await
     }
 
-    /// Opens a session that reports the failure, and returns only on an error. If that session is lost too, no other is
-    /// opened, because the cluster fences each lost session.
+    /// Opens a session that reports the failure, and returns only on an error. If that session is lost too, no further
+    /// session is opened, because the cluster fences each lost session.
     async fn announce(&self, reporter: &mut Option<Client>) -> anyhow::Result<()> {
         let (servers, name) = (
             self.config.node.servers.clone(),
             self.config.node.name.clone(),
         );
-        // Until the fence is over, operators and fence agents must find only the old session under the name.
+        // Until the fence has completed, the node's name must refer only to the old session, for operators and for
+        // fence agents.
         let mut sessions = inspect::cluster(&servers).await?.sessions.into_iter();
         let old = sessions.find(|one| one.name == name && one.session == self.node.session().0);
         if old.as_ref().is_some_and(|old| old.is_silent()) {
-            // The question shows the leader that the session will not come back.
+            // This query also tells the leader that the session will not reconnect.
             was_evicted(self.node.client()).await;
         }
         ensure!(

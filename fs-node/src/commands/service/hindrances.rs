@@ -1,4 +1,5 @@
-//! Tells the cluster what keeps a running mount's programs from working, for the verdict of `dlm status`.
+//! Reports to the cluster the problems that block a running mount's programs. `dlm status` includes them in its health
+//! status.
 
 use std::convert::Infallible;
 use std::future::pending;
@@ -16,7 +17,7 @@ use crate::commands::host::directory::mounted_on;
 
 const LOOK_EVERY: Duration = Duration::from_secs(2);
 
-/// A request of this age is reported. A server's failover takes less.
+/// A request is reported once it has been pending for this long. A lock server's failover takes less time.
 const UNANSWERED_MAX: Duration = Duration::from_secs(10);
 
 /// Keeps the report up to date until it is dropped.

@@ -51,7 +51,7 @@ impl Http {
         self.addr
     }
 
-    /// Answers requests until the future is dropped. A mount that joins again gets another `node`.
+    /// Serves requests until the future is dropped. `node` changes when a mount rejoins the cluster.
     pub(super) async fn serve(
         self,
         node: Receiver<Node>,

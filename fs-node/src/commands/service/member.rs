@@ -49,7 +49,7 @@ pub(crate) struct ServiceConfig {
     pub(crate) advertise: Option<String>,
     /// The address for metrics and health, if any.
     pub(crate) http_listen: Option<SocketAddr>,
-    /// `None` means plain text.
+    /// `None` means that TLS is off.
     pub(crate) tls: Option<Tls>,
     pub(crate) mount: Option<MountConfig>,
     pub(crate) hold_rule: HoldRule,
@@ -167,8 +167,8 @@ async fn explain_wait(config: &ServiceConfig) -> Infallible {
     pending().await
 }
 
-/// Starts the node. While `may_retry`, it tries again if no lock server answers, its session expires, no journal is
-/// free, or the disk is failing over or still has the reservation key of this machine's former node.
+/// Starts the node. While `may_retry` returns true, retries if no lock server responds, the session expires, no journal
+/// is free, or the disk is failing over or still has the reservation key of this host's former node.
 async fn start(
     config: &ServiceConfig,
     cancel: &Cancel,
@@ -181,7 +181,7 @@ async fn start(
     let dedicated = mount.filter(|mount| mount.is_dedicated);
     let dedicated = dedicated.map(|mount| (mount.sharing, mount.terms));
     loop {
-        // Each attempt opens the device anew, and its name may have gone to another disk.
+        // Each attempt reopens the device, and the device's name may refer to another disk by now.
         if let Some(uuid) = mount.and_then(|mount| mount.uuid) {
             let device = config.node.volume.clone();
             spawn_blocking(move || check_uuid(&device, uuid)).await??;
@@ -288,7 +288,7 @@ async fn join(
     };
     let client = member.node.client().clone();
     let left = member.leave().await;
-    // A dead session has nothing to leave.
+    // A dead session does not need to leave the cluster.
     match is_expired(&client) {
         true if may_retry() => Ok(None),
         true => Err(error),
@@ -327,8 +327,9 @@ async fn announce(
         };
         match announced {
             Ok(presence) => return Ok(presence),
-            // The error advises another name. That is useless if the name's holder is dead and awaits its fence,
-            // because its other locks block this node too. So keep waiting, or report the fence instead.
+            // The error suggests choosing another name. That advice is useless if the name's holder is dead and awaits
+            // its fence, because the holder's other locks block this node too. So keep waiting, or report the fence
+            // instead.
             Err(taken @ NodeError::Claimed(_)) => {
                 match awaited_fence(&config.node, |one| one.name == *name).await {
                     Some(_) if may_retry() => {}
@@ -345,7 +346,7 @@ async fn announce(
 /// Waits until a start that was cancelled has left the cluster.
 async fn give_up(joining: impl Future<Output = anyhow::Result<Member>>) -> anyhow::Result<()> {
     let leaving = async {
-        // The start may have been past its last wait.
+        // The start may have succeeded anyway, if it was cancelled after its last wait.
         if let Ok(member) = joining.await {
             member.leave().await?;
         }

@@ -33,7 +33,8 @@ pub(crate) struct MountConfig {
     pub(crate) sharing: Sharing,
     /// The only volume to accept on the device.
     pub(crate) uuid: Option<Uuid>,
-    /// Set if the cluster's record decides on the disk: the directory as `fs-node add` got it, and its claim or 0.
+    /// Set if the disk must match the cluster's record of the volume. Has the directory as it was given to `fs-node
+    /// add`, and the claim from `fs-node add --replace` or 0.
     pub(crate) recorded: Option<(PathBuf, u64)>,
     /// The lease to ask for, and how long programs wait after it has run out. Applies only if `is_dedicated`.
     pub(crate) terms: Terms,
@@ -46,7 +47,7 @@ pub(crate) struct MountConfig {
     /// For `--alone`: a guard that keeps the cluster's nodes from mounting. It is dropped once this node has claimed a
     /// journal, because from then on the journal's header keeps them out.
     pub(crate) reservation: Option<Box<dyn Send>>,
-    /// Publishes the mount's state to other commands on this machine, such as `fs-node umount`.
+    /// Publishes the mount's state to other commands on this host, such as `fs-node umount`.
     pub(crate) record: Record,
     pub(crate) sentinel: Mutex<Option<Child>>,
 }
@@ -111,7 +112,8 @@ impl MountConfig {
             None => notify("READY=1"),
         }
         Stderr::line(format_args!("fs-node: {volume} is mounted on {at}"));
-        // Only the log gets this: no setting ends it, so the caller would see it at every mount.
+        // This warning goes only to the log. No setting can disable it, so the user would otherwise see it at every
+        // mount.
         if mount.kernel_zeroes_appends() {
             Stderr::line(
                 "fs-node: warning: Linux 6.17 and later can zero the appends of a program that also changes the file \
@@ -152,7 +154,7 @@ impl Mounted {
         let (directory, options) = (config.directory.clone(), config.options.clone());
         spawn_blocking(move || {
             drop(reservation);
-            // Joining may have taken long enough for another mount to get there.
+            // Joining may have taken so long that another mount is now on the directory.
             vacate(&directory)?;
             let mount = Mount::start(&node, &directory, &options).map_err(|error| {
                 let error = error.to_string().trim().replace('\n', "; ");
@@ -176,7 +178,8 @@ impl Mounted {
         .await?
     }
 
-    /// Lets a new node serve the failed mount. If a new mount had to replace that, returns why.
+    /// Lets a new node serve the failed mount. If the failed mount had to be replaced by a new mount, returns the
+    /// reason.
     pub(super) async fn hand_over(&self, node: &Node) -> anyhow::Result<Option<&'static str>> {
         let announced = announce(node, &self.directory).await?;
         let (mount, node) = (self.mount.clone(), node.clone());
@@ -188,7 +191,7 @@ impl Mounted {
         Ok(loss)
     }
 
-    /// Waits until the mount is gone and its last request is answered.
+    /// Waits until the mount is gone and its last request has a reply.
     pub(super) async fn unmounted(&self) -> anyhow::Result<()> {
         let mut drained = self.drained.clone();
         let result = drained.wait_for(Option::is_some).await?.clone();
@@ -206,7 +209,7 @@ impl Mounted {
         self.unmounted().await
     }
 
-    /// Makes the mount answer requests with EIO, because its node has ended.
+    /// Makes the mount fail requests with EIO, because its node has ended.
     pub(super) async fn fail(&self, why: &str) {
         let (mount, why) = (self.mount.clone(), why.to_owned());
         let _ = timeout(DETACHING_MAX, spawn_blocking(move || mount.lose(&why))).await;

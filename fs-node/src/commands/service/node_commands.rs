@@ -66,8 +66,8 @@ impl CommandHandler {
         }
     }
 
-    /// Fails if quotas are off on this node, because the other nodes' counts then miss its changes. Also fails if the
-    /// command would hang, so that no threads pile up behind it.
+    /// Fails if quotas are off on this node, because the other nodes' usage counts then miss its changes. Also fails if
+    /// the command would hang, so that blocked threads do not accumulate.
     fn check_quotas(&self) -> Result<(), OrderError> {
         if self.node.quota_mode() == QuotaMode::Off {
             return Err(OrderError::NoQuotas);

@@ -1,5 +1,8 @@
-//! Keeps a mount of `fs-node add` to the cluster's record of its volume: checks the disk before the node starts, and
-//! raises its generation when the node has joined, while it writes, and when it leaves.
+//! Ensures that a mount from `fs-node add` uses the disk that the cluster has recorded, and not another volume or an
+//! old copy.
+//!
+//! The disk is checked against the cluster's record before the node starts. The volume's *generation*, a counter that
+//! reveals an old copy, is raised when the node has joined, while it writes, and when it leaves.
 
 use std::io;
 use std::path::Path;
@@ -16,10 +19,11 @@ use glockwork_volume::{Access, Device};
 use tokio::task::{JoinSet, spawn_blocking};
 use tokio::time::{sleep, timeout};
 
-/// The shortest time between two raises for writes. Each costs two entries in the servers' log, and a flush.
+/// The minimum interval at which writes raise the generation. Each increase costs two entries in the servers' log, and
+/// a flush.
 const RAISE_EVERY: Duration = Duration::from_secs(10);
 const LOOK_EVERY: Duration = Duration::from_millis(250);
-/// A node must also leave without its servers.
+/// The timeout for the final increase, because a node must be able to leave even if its lock servers are unreachable.
 const LAST_RAISE_MAX: Duration = Duration::from_secs(2);
 
 pub(crate) fn generation_on(path: &Path, id: u64) -> io::Result<u64> {
@@ -30,7 +34,7 @@ pub(crate) fn generation_on(path: &Path, id: u64) -> io::Result<u64> {
         .map_err(io::Error::other)
 }
 
-/// Checks a node's disk, and gives the node the volume's fence.
+/// Checks a node's disk, and configures the node with the volume's fencing method.
 pub(super) async fn check(
     config: &mut NodeConfig,
     directory: &Path,
@@ -82,7 +86,7 @@ impl Recorded {
             .await
     }
 
-    /// Raises after changes, and at once after a freeze, which is when copies are made.
+    /// Raises the generation after changes, and immediately after a freeze, because copies are made during a freeze.
     async fn follow(self: Arc<Self>, mut is_raised: bool) {
         let counts = || {
             (
@@ -112,8 +116,8 @@ pub(super) struct Raiser {
 }
 
 impl Raiser {
-    /// Makes the first raise. It must come before the mount serves a program, because another disk may have been
-    /// mounted since the check.
+    /// Raises the generation for the first time. This must happen before the mount serves a program, because another
+    /// disk may have been mounted since the check.
     pub(super) async fn start(recorded: &Arc<Recorded>) -> Result<Self, RecordError> {
         let is_raised = recorded.raise().await?;
         if !is_raised {

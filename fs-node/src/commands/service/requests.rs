@@ -1,6 +1,8 @@
-//! Answers `fs-node requests` on the daemon's local socket. It has its own threads, since all others may hang.
+//! Serves `fs-node requests` on the daemon's local socket. This module has its own threads, because all other threads
+//! may hang.
 //!
-//! The command sends one byte. The daemon answers with lines of JSON, and with empty lines while it has nothing to say.
+//! The command sends one byte. The daemon replies with lines of JSON, and with empty lines while it has nothing to
+//! report.
 
 use std::io::{self, BufWriter, Read, Write};
 use std::os::unix::net::{UnixListener, UnixStream};
@@ -28,7 +30,7 @@ pub(crate) const REQUEST_READERS_MAX: usize = 8;
 /// How long a listing waits for the servers to name the holders of locks.
 const HOLDERS_WAIT_MAX: Duration = Duration::from_secs(3);
 
-/// How often a quiet log checks that its reader is still there.
+/// How often `--follow` checks that its reader is still connected, while no request completes.
 const QUIET_MAX: Duration = Duration::from_secs(1);
 
 /// Serves root and the daemon's own user, until the process ends.
@@ -98,7 +100,7 @@ fn list(mount: &Mount, mut to: impl Write) -> io::Result<()> {
     to.flush()
 }
 
-/// Asks the servers who waits for whom.
+/// Queries the lock servers for the edges of the wait-for graph.
 fn edges_of(node: &Node) -> Option<Vec<Edge>> {
     (node.sharing() == Sharing::Cluster).then_some(())?;
     let mut query = GraphQuery::default();
@@ -110,7 +112,7 @@ fn edges_of(node: &Node) -> Option<Vec<Edge>> {
     let servers = node.client().servers();
     let answer =
         runtime.block_on(async { timeout(HOLDERS_WAIT_MAX, graph_part(servers, &query)).await });
-    // A lookup of a server's name may still hang.
+    // A DNS lookup of a server's name may still hang.
     runtime.shutdown_background();
     Some(answer.ok()?.ok()?.0.edges)
 }

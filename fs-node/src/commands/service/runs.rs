@@ -1,8 +1,8 @@
-//! Runs the direct-I/O test workload that `dlm workload` orders from a node. A node has one at a time: prepared,
-//! running or ended.
+//! Runs the direct I/O test workload that `dlm workload` requests from a node. A node has one workload at a time, which
+//! is prepared, running or ended.
 //!
-//! A *run* is one execution of a workload, and has a number. The *crew* is this node's tasks in it. A task's *ledger*
-//! records what its part of the files must contain, so that another node can verify it.
+//! A *run* is one execution of a workload, and has a number. In the names here, `crew` means this node's tasks in a
+//! run. A task's `ledger` is the expected state of its part of the files, which another node can verify.
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::thread;
@@ -249,7 +249,7 @@ impl Runs {
         }
     }
 
-    /// Checks the volume against the ledgers of other nodes' tasks.
+    /// Checks the volume against the expected state that other nodes' tasks have recorded.
     pub(super) fn verify(
         &self,
         run: u64,
@@ -328,8 +328,8 @@ fn failed(error: NodeError) -> OrderError {
 fn workload_result(mut result: CrewResult, progress: &Progress) -> WorkloadResult {
     let series = result.longest_series;
     if series.is_livelock() {
-        // The run's report must not call a node healthy whose I/O could have retried for ever. This error comes first,
-        // because the report quotes only the first.
+        // The run's report must not show a node as healthy if its I/O could have retried forever. This error comes
+        // first, because the report quotes only the first error.
         let mut errors = Errors::default();
         errors.note(|| format!("livelock: {series}."));
         errors.merge(&result.tally.io_errors);

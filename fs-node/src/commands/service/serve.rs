@@ -1,6 +1,8 @@
-//! Runs the daemon behind `fs-node run` and `fs-node mount` from startup to shutdown. It joins the cluster, mounts the
-//! volume if asked to, and serves *orders*: gRPC requests for its status, workloads and quotas. A *node* is one cluster
-//! session with its locks and journal. If the node fails, a mount may *rejoin* the cluster with a new one.
+//! Runs the daemon of `fs-node run` and `fs-node mount` from startup to shutdown. The daemon joins the cluster, mounts
+//! the volume if asked to, and serves *node commands*: gRPC requests for its status, workloads and quotas.
+//!
+//! A *node* is one cluster session with its locks and journal. If the node fails, a mount may *rejoin* the cluster with
+//! a new node.
 
 use std::net::SocketAddr;
 use std::pin::pin;
@@ -36,7 +38,7 @@ const STOPPING_MAX: Duration = Duration::from_secs(5);
 /// The pause between two attempts to listen again.
 const RETRY: Duration = Duration::from_millis(500);
 
-/// Joins the cluster and takes orders until SIGINT, SIGTERM, an unmount or the end of the session.
+/// Joins the cluster and serves node commands until SIGINT, SIGTERM, an unmount or the end of the session.
 pub(crate) fn serve(mut config: ServiceConfig) -> anyhow::Result<ExitCode> {
     watch::end_on_panic();
     let record = config.mount.as_ref().map(|mount| mount.record);
@@ -76,7 +78,7 @@ async fn until_end(config: &mut ServiceConfig) -> anyhow::Result<ExitCode> {
     // Do this also without TLS, so that SIGHUP does not end the node.
     tokio::spawn(Tls::renew_on_hangup(config.tls.as_ref())?);
     let listener = match &config.mount {
-        // Without lock servers, no client could find the node, and the node could not check a caller's rights.
+        // Without lock servers, no client could find the node, and the node could not check a caller's permissions.
         Some(mount) if mount.sharing != Sharing::Cluster => None,
         _ => Some(NodeService::bind(config.listen).await?),
     };
@@ -151,8 +153,8 @@ struct Service<'a> {
 }
 
 impl Service<'_> {
-    /// Serves orders until a signal or an unmount, and then ends the workload, the mount and the node. If the node
-    /// fails, a mount of `fs-node mount` stays in place and may rejoin, which starts the loop's next round.
+    /// Serves node commands until a signal or an unmount, and then stops the workload, the mount and the node. If the
+    /// node fails, a mount of `fs-node mount` stays in place and may rejoin, which starts the loop's next iteration.
     async fn work(
         &self,
         mut member: Member,
@@ -164,8 +166,8 @@ impl Service<'_> {
             let node = member.node.clone();
             let runs = Runs::new(node.clone(), mount.cloned());
             let orders = self.take_orders(listener.take(), &node, runs.clone());
-            // `ending` serves the orders, and keeps running after a failure: the cluster lists a failed node until it
-            // is fenced, so clients may still ask for its status.
+            // `ending` serves the node commands, and keeps running after a failure. The cluster lists a failed node
+            // until it is fenced, so clients may still ask for its status.
             let mut ending = pin!(async {
                 tokio::select! {
                     _ = &mut stop_signal => Ok(()),
@@ -201,7 +203,7 @@ impl Service<'_> {
         self.config.mount.iter().any(|mount| mount.is_dedicated)
     }
 
-    /// Serves a node's orders. Without a `listener`, it listens on the previous node's address.
+    /// Serves node commands. Without a `listener`, it listens on the previous node's address.
     async fn take_orders(
         &self,
         listener: Option<NodeService>,
@@ -239,8 +241,8 @@ impl Service<'_> {
         }
     }
 
-    /// Returns the daemon's result after its node has failed, which makes its cached data stale. That is an error,
-    /// unless the daemon is `fs-node mount` and has saved all changes.
+    /// Returns the daemon's result after its node has failed, which makes its cached data stale. The result is an
+    /// error, unless the daemon is `fs-node mount` and has flushed all changes.
     async fn after_loss(&self, member: Option<Member>, why: &str) -> anyhow::Result<()> {
         let Some(mounted) = self.mounted.filter(|_| self.is_dedicated()) else {
             return Err(anyhow!(
@@ -248,7 +250,7 @@ impl Service<'_> {
             ));
         };
         if let Some(member) = member {
-            // This records that the node has stopped writing, so that its machine needs no fence after a restart.
+            // This records that the node has stopped writing, so that its host needs no fence after a restart.
             let _ = timeout(STOPPING_MAX, member.leave()).await;
         }
         if mounted.mount.has_left_whole() {
@@ -273,7 +275,8 @@ async fn listen_again(listen: SocketAddr) -> NodeService {
     }
 }
 
-/// Catches SIGINT and SIGTERM from now on. The future gives the exit code of a start that the signal cuts short.
+/// Catches SIGINT and SIGTERM from now on. The future returns the exit code to use if the signal interrupts the
+/// startup.
 fn stop_signal() -> std::io::Result<impl Future<Output = ExitCode>> {
     let mut interrupt = signal(SignalKind::interrupt())?;
     let mut terminate = signal(SignalKind::terminate())?;

@@ -1,4 +1,4 @@
-//! Caches how full the volume is, so that a status request is answered even while the volume or another node hangs.
+//! Caches how full the volume is, so that a status request gets a reply even while the volume or another node hangs.
 
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
 use std::thread;

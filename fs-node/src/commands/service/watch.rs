@@ -65,7 +65,7 @@ fn injected_fault(node: &Node) -> Option<String> {
     }
 }
 
-/// Shows each hang and each injected fault of the disk to the cluster, until the session ends.
+/// Reports each disk hang and each injected disk fault to the cluster, until the session ends.
 pub(super) async fn announce_disk_hangs(node: Node) {
     let why = format!("the disk {} hangs", node.disk_wait().0.display());
     let (mut announced, mut shown_fault) = (None, None);

@@ -1,13 +1,18 @@
-//! Takes and releases the cluster locks behind one owner's fcntl(2) range locks in one file. A *block* is a node in the
-//! tree of byte ranges, with a lock of its own, and a *cover* is the set of blocks that an owner's ranges need
-//! ([`fs_core::ranges`]). A file's *serialization lock* keeps owners from seeing each other's unfinished attempts.
-//! Under a *delegation*, the node holds the whole file shared, and grants shared ranges without their block locks.
+//! Takes and releases the cluster locks that implement one owner's fcntl(2) range locks in one file.
 //!
-//! A change acquires before it releases, so the owner never loses a range that it keeps. It tries all missing locks at
-//! once, and releases them if any is refused. **An owner never waits while it holds provisional locks** (those of an
-//! unfinished change), since these would block others needlessly and cause false deadlocks. Instead it waits for one
-//! refused lock, releases it, and tries them all again. If it kept that lock, two owners could refuse each other
-//! forever. Only a try that waits for the fate of an absent holder keeps them, and that wait has a limit.
+//! A *block* is a node in the tree of byte ranges, and has a lock of its own. A *cover* is the set of blocks that an
+//! owner's ranges need ([`fs_core::ranges`]). A file's *serialization lock* keeps owners from seeing each other's
+//! unfinished attempts. Under a *delegation*, the node holds a shared lock on the whole file, and grants shared ranges
+//! without their block locks.
+//!
+//! A change acquires its new locks before it releases the old locks, so the owner never loses a range that it keeps.
+//! The change sends trylocks for all missing locks at once, and releases those locks again if any trylock fails.
+//!
+//! **An owner never waits while it holds provisional locks** (the locks of an unfinished change), because they would
+//! block other owners needlessly and cause false deadlocks. Instead, the owner waits for one of the refused locks,
+//! releases it, and repeats all trylocks. If the owner kept that lock, two owners could make each other fail forever.
+//! There is one exception: the provisional locks are kept while a trylock waits for an unresponsive holder to reconnect
+//! or be fenced. That wait has a time limit.
 //!
 //! Requests overtake waiters (`NOORDER`), as in the kernel: only a granted lock blocks them.
 
@@ -93,7 +98,8 @@ impl Blocks {
         Ok(())
     }
 
-    /// Tries all missing locks, for an answer that goes to the program. Returns the first that was refused.
+    /// Sends trylocks for all missing locks, when the result is final and goes to the program. Returns the first lock
+    /// that was refused.
     pub(super) async fn try_finally(
         &mut self,
         asker: &Asker<'_>,
@@ -129,7 +135,8 @@ impl Blocks {
         Ok(())
     }
 
-    /// Returns to a block's old mode after a wait that was given up, because the conversion may have been granted first.
+    /// Restores a block's old mode after a cancelled wait, because the conversion may have been granted before the
+    /// cancellation.
     async fn abandon(&mut self, block: Block) -> Result<(), LockError> {
         match (self.cover.get(&block), self.guards.get_mut(&block)) {
             (Some(&had), Some(guard)) => guard.convert(mode(had)).await,

@@ -1,4 +1,4 @@
-//! The owner behind a request for an advisory file lock, and the events that cut its waits for the lock servers short.
+//! The owner that requests an advisory file lock, and the events that interrupt its waits for the lock servers.
 
 use std::time::Duration;
 
@@ -8,8 +8,8 @@ use tokio::time::sleep;
 
 use crate::filesystem::error::IoError;
 
-/// How long a request that waits for no holder ignores interrupts. It lasts this long only during a recovery. If
-/// interrupts ended it earlier, frequent signals could keep a program from locking a free range.
+/// How long a request ignores interrupts if it is not waiting for a lock's holder. Such a request takes this long only
+/// during a recovery. If interrupts ended it earlier, frequent signals could keep a program from locking a free range.
 pub(super) const GRACE: Duration = Duration::from_millis(500);
 
 #[derive(Clone, Copy)]
@@ -22,12 +22,12 @@ pub(crate) struct Caller<'a> {
     pub(crate) displaced: Option<&'a Notify>,
     /// Tells whether the owner may hold a byte-range lock in any file. If not, it cannot be part of a deadlock.
     pub(crate) may_hold: &'a (dyn Fn() -> bool + Sync),
-    /// Whether a try waits for the fate of a holder that may be dead.
+    /// Whether a trylock waits until an unresponsive holder has reconnected or has been fenced.
     pub(crate) is_patient: bool,
 }
 
 impl Caller<'_> {
-    /// Returns the flag to add to the try whose failure is the caller's answer.
+    /// Returns the flag to add to the final trylock, whose failure is reported to the caller.
     pub(super) const fn patience(&self) -> RequestFlags {
         match self.is_patient {
             true => RequestFlags::PATIENT,
@@ -35,7 +35,7 @@ impl Caller<'_> {
         }
     }
 
-    /// Waits for the lock servers' answer to `asking`. An interrupt ends the wait, but not before `grace` has passed.
+    /// Waits for the lock servers' reply to `asking`. An interrupt ends the wait, but not before `grace` has passed.
     pub(super) async fn unless_interrupted<T>(
         &self,
         grace: Duration,

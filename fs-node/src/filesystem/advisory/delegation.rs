@@ -37,13 +37,14 @@ use crate::filesystem::locked;
 /// The owner of a delegation's own locks. No task or program has this number.
 pub(super) const DELEGATE: Owner = Owner(0);
 
-/// How many shared locks in a row earn a delegation. Ending a delegation costs a writer three round trips.
+/// The number of consecutive shared locks after which a node requests a delegation. Ending a delegation costs a writer
+/// three round trips.
 const STREAK_MIN: u32 = 16;
 
 /// The lifetime of a delegation. It is limited so that the lock graph shows long-term holders and idle nodes hold none.
 const DELEGATION_TIME_MAX: Duration = Duration::from_secs(1);
 
-/// The maximum number of files that have a delegation or are earning one.
+/// The maximum number of files that have a delegation, or whose shared locks are being counted towards a delegation.
 const DELEGATIONS_MAX: usize = 1024;
 
 /// The pause before a retry if publishing has hit a limit of the lock manager.
@@ -204,7 +205,7 @@ async fn hold(locks: Arc<RangeLocks>, inode: u64, [mut serialization, mut whole]
             sleep(PUBLISH_PAUSE).await;
         }
     }
-    // The serialization lock's next holder must not find the whole file locked.
+    // Release the lock on the whole file first, so that the serialization lock's next holder does not conflict with it.
     let _ = whole.unlock().await;
     let _ = serialization.unlock().await;
 }

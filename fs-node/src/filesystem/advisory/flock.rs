@@ -14,7 +14,7 @@ use crate::filesystem::glock_request;
 use crate::filesystem::vfs::Filesystem;
 
 /// The delay before each retry of a non-blocking request, in milliseconds, as in gfs2's `do_flock`. Another node may
-/// have the glock cached but unused, and the first try sends it a callback.
+/// have the glock cached but unused, and the first trylock sends that node a callback.
 pub(super) const TRIES_AFTER_MS: [u64; 3] = [1, 2, 4];
 
 /// A lock on a file as a whole. Dropping it unlocks.

@@ -52,8 +52,8 @@ impl RangeLocks {
         asker.serialize(Mode::Ex).await.map(drop)
     }
 
-    /// Finds the first lock of another owner that conflicts with the requested range. It misses those that a node has
-    /// granted by itself since the last `HeldRanges::probe` or [`Self::end_delegations`].
+    /// Finds the first lock of another owner that conflicts with the requested range. The search misses locks that a
+    /// node has granted under a delegation since the last `HeldRanges::probe` or [`Self::end_delegations`].
     pub(crate) async fn in_the_way(
         &self,
         inode: u64,
@@ -152,7 +152,7 @@ impl RangeLocks {
         let mut claims = Vec::new();
         let note = |claim: Claim, _| {
             // A serialization lock makes a request for several blocks atomic. Its holder waits for no other owner, so
-            // it is in no deadlock.
+            // it cannot be part of a deadlock.
             if !claim.name.ends_with(SERIALIZATION_SUFFIX.as_bytes()) {
                 claims.push(claim);
             }

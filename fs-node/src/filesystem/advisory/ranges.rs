@@ -22,8 +22,8 @@ pub(super) const TRY: RequestFlags = RequestFlags::NOQUEUE.union(RequestFlags::N
 /// granted in queue order, so it would report false deadlocks. `NODLCKWT` turns it off; `listing.rs` checks instead.
 pub(super) const WAIT: RequestFlags = RequestFlags::NOORDER.union(RequestFlags::NODLCKWT);
 
-/// The limit on concurrent trylocks and unlocks. Further ones wait, so that they never fill the session's queue, which
-/// the glocks need too.
+/// The limit on concurrent trylocks and unlocks. Further operations wait, so that they never fill the session's queue,
+/// which the glocks need too.
 const RANGE_OPERATIONS_MAX: usize = 4096;
 
 /// Ends the resource name of a file's serialization lock ([`Asker::serialize`]). Nodes of all versions must use the
@@ -61,7 +61,8 @@ impl RangeLocks {
         Self {
             client: client.clone(),
             name: format!("{volume}.ranges"),
-            // These locks need not wait for a journal's replay: the glocks of the data do that.
+            // These locks need not wait for a journal's replay, because the glocks that protect the data already wait
+            // for it.
             options: ClusterOptions {
                 fenced,
                 ..ClusterOptions::default()
@@ -130,7 +131,8 @@ impl Asker<'_> {
     /// it holds this lock, so the lock is free again after a few round trips.
     pub(super) async fn serialize(&self, mode: Mode) -> Result<Guard, IoError> {
         let name = format!("{:x}{SERIALIZATION_SUFFIX}", self.inode);
-        // If other threads of the owners wait for ranges, the lock manager may see a cycle that ends by itself.
+        // If other threads of the owners wait for ranges, the lock manager may see a wait-for cycle that is not a
+        // deadlock, because it resolves by itself.
         let flags = RequestFlags::NODLCKWT;
         let asking = self.lockspace.request(name, mode, flags, self.caller.owner);
         match self.interruptible {

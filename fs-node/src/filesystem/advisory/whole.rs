@@ -44,7 +44,7 @@ impl HeldFile {
         }
         let name = glock_of(inode).resource();
         let ask = |flags| volume.request(name.as_bytes(), mode, flags, caller.owner);
-        // A blocking request tries first too, so that a signal cannot keep it from taking a free lock.
+        // Even a blocking request starts with a trylock, so that a signal cannot keep it from taking a free lock.
         let mut tried = ask(TRY | RequestFlags::NOQUEUEBAST).await;
         if if_held == IfHeld::Wait && matches!(tried, Err(LockError::TryFailed)) {
             self.0 = Some(caller.wait(ask(WAIT)).await?);

@@ -22,7 +22,8 @@ const WINDOW_BYTES: usize = 1 << 46;
 /// The number of windows that fit into a file. It is twice the default limit on a process's mappings.
 const WINDOWS: usize = isize::MAX as usize / WINDOW_BYTES;
 
-/// The cache leaves this many descriptors, and half of the rest, to connections and the embedding program.
+/// The cache leaves this many descriptors, plus half of the remaining descriptors, for connections and the embedding
+/// program.
 const FILES_KEPT: u64 = 64;
 
 static OWN_FILES: AtomicU64 = AtomicU64::new(0);

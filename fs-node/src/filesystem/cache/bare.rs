@@ -1,4 +1,4 @@
-//! Page faults without a filesystem behind them: the baseline for benchmarks of the node's own faults.
+//! A page fault handler without a filesystem, which is the baseline for benchmarks of the node's page faults.
 
 use std::io::{self, PipeReader, PipeWriter};
 use std::sync::Arc;

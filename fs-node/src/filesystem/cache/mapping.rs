@@ -31,7 +31,7 @@ pub(crate) struct Vma {
     first_page: usize,
     share: Share,
     protection: Protection,
-    /// Set if page protection stands in for userfaultfd.
+    /// Set if page protection is used instead of userfaultfd.
     pager: Option<Weak<dyn Pager>>,
 }
 
@@ -82,7 +82,7 @@ impl Vma {
         self.pager.is_some()
     }
 
-    /// Makes an access within the page at `offset`, and serves its faults unless userfaultfd does.
+    /// Performs an access within the page at `offset`. Without userfaultfd, also serves the resulting faults.
     fn touch<T>(
         &self,
         offset: usize,
@@ -141,7 +141,7 @@ impl Vma {
             return self.memory.close_pages(addr, len);
         }
         match uffd.protect(addr, len, true) {
-            // A barred page splits the kernel's VMA, and an old kernel cannot write-protect across VMAs.
+            // A page with `PROT_NONE` splits the kernel's VMA, and an old kernel cannot write-protect across VMAs.
             Err(error) if error.raw_os_error() == Some(libc::ENOENT) => (addr..addr + len)
                 .step_by(PAGE_BYTES)
                 .try_for_each(|page| uffd.protect(page, PAGE_BYTES, true)),

@@ -316,7 +316,7 @@ impl UserMemory {
         unsafe { libc::mprotect(addr as *mut _, PAGE_BYTES, wanted) == 0 }
     }
 
-    /// Allows loads from the page at `addr` and, if `stores`, all that the mapping allows.
+    /// Allows loads from the page at `addr`. If `stores` is set, allows every access that the mapping allows.
     pub(crate) fn open_page(&self, addr: usize, stores: bool) -> io::Result<()> {
         let access = locked(&self.access);
         if *access == libc::PROT_NONE {
@@ -331,8 +331,8 @@ impl UserMemory {
         self.protect(addr, len, libc::PROT_NONE)
     }
 
-    /// Sets the `PROT_` flags of a range. Each run of equal pages counts against `vm.max_map_count`. If that is reached,
-    /// this closes all other pages, which joins them again.
+    /// Sets the `PROT_` flags of a range. Each run of pages with equal flags counts against `vm.max_map_count`. If that
+    /// limit is reached, this makes all other pages inaccessible, so that the kernel merges their VMAs again.
     fn protect(&self, addr: usize, len: usize, access: i32) -> io::Result<()> {
         assert!(self.addr <= addr && addr + len <= self.addr + self.len);
         // SAFETY: in the mapping, of which no Rust reference exists.

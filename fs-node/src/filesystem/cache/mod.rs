@@ -37,7 +37,8 @@ use crate::filesystem::volume::Volume;
 /// The limit on cached inodes. Each has a mapped memory file, and a process may have only 65,530 mappings.
 const INODES_MAX: usize = 8192;
 
-/// Reads and writes beyond this offset bypass the cache, whose view of a file takes address space for every byte.
+/// Reads and writes beyond this offset bypass the cache, because the cache's mapping of a file needs address space for
+/// every byte.
 pub(crate) const CACHED_BYTES_MAX: u64 = 1 << 40;
 
 /// Counts of cache events since the node started.
@@ -57,7 +58,7 @@ pub(crate) struct CacheCounters {
 pub(crate) struct Cache {
     pub(crate) volume: Arc<Volume>,
     pub(crate) uffd: Arc<Userfaultfd>,
-    /// Set if page protection stands in for userfaultfd.
+    /// Set if page protection is used instead of userfaultfd.
     pub(crate) pager: OnceLock<Weak<dyn Pager>>,
     /// See [`crate::internal::skip_write_backs`].
     pub(crate) skips_write_backs: AtomicBool,
@@ -68,7 +69,7 @@ pub(crate) struct Cache {
     resident: Arc<AtomicUsize>,
     pages_max: usize,
     /// The inode count that triggers a reclaim. It exceeds [`INODES_MAX`] while many inodes cannot be evicted, so that
-    /// not every operation tries in vain.
+    /// not every operation attempts a futile reclaim.
     inodes_max: AtomicUsize,
     /// Counts uses, to tell which inode was used least recently.
     clock: AtomicU64,

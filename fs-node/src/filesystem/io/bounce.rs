@@ -28,7 +28,7 @@ pub(super) const CHUNK_BYTES: usize = 256 << 10;
 static SPARE: Mutex<Vec<Arc<Memory>>> = Mutex::new(Vec::new());
 const SPARE_MAX: usize = 16;
 
-/// A buffer of the node that stands in for pieces of user memory.
+/// A buffer of the node that is used in place of pieces of user memory.
 pub(super) struct Bounce {
     pub(super) memory: Arc<Memory>,
     /// Whether it returns to the pool when dropped.
@@ -58,8 +58,8 @@ impl Bounce {
         })
     }
 
-    /// Copies `pieces` of user memory into this buffer, one after the other from offset `to`. Returns the bytes copied,
-    /// which are fewer than the pieces have if a page is unavailable.
+    /// Copies `pieces` of user memory into this buffer, consecutively from offset `to`. Returns the number of bytes
+    /// copied, which is short if a page is unavailable.
     ///
     /// # Errors
     /// If the first page cannot be locked or read.
@@ -89,8 +89,8 @@ impl Bounce {
         })
     }
 
-    /// Copies from the start of this buffer to `pieces` of user memory, one after the other. Returns the bytes copied,
-    /// which are fewer than the pieces have if a page is unavailable.
+    /// Copies from the start of this buffer to consecutive `pieces` of user memory. Returns the number of bytes copied,
+    /// which is short if a page is unavailable.
     ///
     /// # Errors
     /// If the first page cannot be locked or read.
@@ -150,7 +150,8 @@ fn for_each_piece(
 }
 
 /// Locks and reads the page of `pieces[0]` as a page fault would, if it lies in a shared mapping. `holder` is the glock
-/// from the previous piece. It stays held only if this piece needs the same glock, so the task never waits under it.
+/// from the previous piece. That glock stays held only if this piece needs it too, so the task never waits for one
+/// glock while it holds another.
 fn prepare_first(
     task: &IoContext<'_>,
     pieces: &[Piece],

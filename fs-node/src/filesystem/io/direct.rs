@@ -136,8 +136,8 @@ fn update_time_like_gfs2(
     Ok(())
 }
 
-/// Returns the bytes to transfer: the buffers' length, or less if a read reaches the end of the file. The size is valid
-/// in any glock state but UN. So this accepts the state that the node already has, because a change to DF drops pages.
+/// Returns the bytes to transfer: the buffers' length, or less if a read reaches EOF. The size is valid in any glock
+/// state but UN. So this accepts the state that the node already has, because a change to DF would drop cached pages.
 fn length(
     task: &IoContext<'_>,
     direction: Direction,

@@ -58,13 +58,14 @@ pub struct Outcome {
     pub buffered: bool,
 }
 
-/// The way that the data of a direct I/O took. If its parts took several, the last in this list counts.
+/// The path that the data of a direct I/O took. If parts of the I/O took different paths, the path that comes last in
+/// this list is reported.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Route {
     /// Straight between the buffer and the volume.
     Direct,
-    /// Through bounce memory, because the buffer is a private mapping, or one of the same file.
+    /// Through bounce memory, because the buffer is a private mapping, or a mapping of the I/O's own file.
     Bounced,
     /// Through bounce memory or the page cache, because the policy gave up.
     Fallback,

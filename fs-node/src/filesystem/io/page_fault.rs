@@ -72,7 +72,7 @@ impl PageFaultHandler {
         })
     }
 
-    /// Lets page protection stand in, if the node has no userfaultfd.
+    /// Falls back to page protection if the node has no userfaultfd.
     pub(crate) fn allow_page_protection(&self) {
         let cache = &self.shared.filesystem.cache;
         if !cache.uffd.is_open() {
@@ -275,7 +275,7 @@ impl Pager for Shared {
     fn fault(&self, vma: &Vma, addr: usize, write: bool) -> Result<(), BusError> {
         let cache = &self.filesystem.cache;
         cache.counters.faults.fetch_add(1, Ordering::Relaxed);
-        // Afterwards, this could take the very page that the thread is about to use.
+        // Reclaim before the fault is served. Afterwards, reclaim could evict the page that the thread is about to use.
         cache.reclaim(vma.inode());
         let (protected, thread) = (false, thread_number());
         self.resolve(

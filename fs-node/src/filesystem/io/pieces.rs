@@ -60,8 +60,8 @@ impl Piece {
     }
 }
 
-/// Cuts the first `total` bytes of `bufs` into pieces. Pieces in private mappings are bounced, because their pages may
-/// be private copies that the cache does not have.
+/// Splits the first `total` bytes of `bufs` into pieces. Pieces in private mappings are bounced, because their pages
+/// may be private copies that the cache does not have.
 pub(super) fn cut(cache: &Cache, bufs: &[UserBuf], total: usize) -> Vec<Piece> {
     let mut pieces = Vec::new();
     let mut at = 0;

@@ -18,7 +18,7 @@ pub const LIVELOCK_TIME: Duration = Duration::from_secs(1);
 /// The fewest retries in a livelock. A write that ends in our bounded fallback needs two, however slow the link is.
 pub const LIVELOCK_RETRIES: u64 = 3;
 
-/// The retries of one I/O between which it transferred no byte.
+/// A series of consecutive retries of one I/O, during which the I/O transferred no data.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct RetrySeries {
     pub retries: u64,

@@ -1,5 +1,5 @@
-//! One FUSE request about one inode, with the steps that most requests share. A *pin* keeps all nodes from freeing an
-//! inode.
+//! A FUSE request for one inode, and the steps that most requests share. A *pin* is a reference that keeps all nodes
+//! from freeing an inode.
 
 use std::cell::Cell;
 use std::sync::Arc;
@@ -91,7 +91,7 @@ impl Call {
         Ok(self.daemon.call(self.caller, number)?.for_task(self.owner))
     }
 
-    /// Returns the same request for an inode that its answer gives to the kernel.
+    /// Returns this request for another inode, which the request's reply makes known to the kernel.
     pub(super) fn remember(&self, dinode: &Dinode) -> Self {
         let inode = self.daemon.inodes.remember(dinode.inum);
         self.daemon.call_on(self.caller, inode).for_task(self.owner)
@@ -129,7 +129,7 @@ impl Call {
     fn read_any_under(&self, holder: Holder) -> Result<(Holder, Dinode), Errno> {
         let number = self.inode.number;
         let read = match self.filesystem().inode(number) {
-            // Only the bitmap tells a freed inode from a damaged one.
+            // Only the allocation bitmap distinguishes a freed inode from a damaged inode.
             Err(IoError::Filesystem(Error::NotFound)) => {
                 self.filesystem().inode_for(self.owner, number)
             }
@@ -193,7 +193,7 @@ impl Call {
         Ok(self.filesystem().sync_changes(self.inode.number)?)
     }
 
-    /// Runs an operation that changes the inode, and returns once that may be acknowledged.
+    /// Runs an operation that changes the inode, and returns once the change may be acknowledged.
     pub(super) fn change<T>(
         &self,
         operation: impl FnOnce(&Filesystem, Owner, u64) -> Result<T, IoError>,

@@ -32,7 +32,8 @@ use crate::filesystem::locked;
 use crate::filesystem::node::{Node, Sharing};
 use crate::filesystem::vfs::Filesystem;
 
-/// The daemon that serves the kernel. A new one replaces it if the mount rejoins the cluster (`life/rejoin.rs`).
+/// The daemon that currently serves the kernel. A new daemon replaces it if the mount rejoins the cluster
+/// (`life/rejoin.rs`).
 pub(crate) type Current = Arc<Mutex<Arc<Daemon>>>;
 
 pub(crate) struct Daemon {
@@ -56,7 +57,7 @@ pub(crate) struct Daemon {
     /// File handles below this number were opened before the last rejoin.
     pub(super) first_handle: u64,
     started: Instant,
-    /// Unused lock owner ids. Each job borrows one, which makes it a *task* of its own for the glocks.
+    /// Unused lock owner ids. Each job borrows an id, so that the glock layer treats the job as a separate *task*.
     idle_owners: Mutex<Vec<Owner>>,
     busy: AtomicUsize,
     last_id: AtomicU64,
@@ -101,7 +102,7 @@ impl Daemon {
         })
     }
 
-    /// Makes a daemon for a new node, with this one's connection to the kernel and its inodes.
+    /// Creates a daemon for a new node, which takes over this daemon's FUSE connection and inodes.
     pub(super) fn successor(&self, node: &Node) -> io::Result<Self> {
         Ok(Self {
             inodes: Arc::clone(&self.inodes),
@@ -112,7 +113,7 @@ impl Daemon {
         })
     }
 
-    /// Makes a daemon for a new node and a mount that replaces this one's.
+    /// Creates a daemon for a new node, and for a new mount that replaces this daemon's mount.
     pub(super) fn for_new_mount(&self, node: &Node) -> io::Result<Self> {
         Ok(Self {
             counters: Arc::clone(&self.counters),
@@ -170,7 +171,7 @@ impl Daemon {
         })
     }
 
-    /// Runs `work` as a task of its own for the glocks.
+    /// Runs `work` as a separate task of the glock layer.
     pub(super) fn as_task<T>(&self, work: impl FnOnce(Owner) -> T) -> T {
         let idle = locked(&self.idle_owners).pop();
         let owner = idle.unwrap_or_else(|| self.filesystem.glocks.task("mount"));
@@ -180,13 +181,13 @@ impl Daemon {
         result
     }
 
-    /// Takes an inode's glock in SH. Accepts DF too, because no attribute changes under that either.
+    /// Takes an inode's glock in SH. Also accepts DF, because no attribute can change under DF either.
     pub(super) fn hold_attributes(&self, owner: Owner, number: u64) -> Result<Holder, Errno> {
         let held = (self.filesystem).hold_with(owner, number, State::Sh, HolderFlags::ANY);
         held.map_err(|_| EIO)
     }
 
-    /// Works like [`Self::hold_attributes`] if that needs no wait.
+    /// Works like [`Self::hold_attributes`], but returns `None` instead of waiting.
     pub(super) fn try_attributes(&self, owner: Owner, number: u64) -> Option<Holder> {
         let flags = HolderFlags::ANY | HolderFlags::NOBLOCK;
         (self.filesystem.hold_with(owner, number, State::Sh, flags)).ok()

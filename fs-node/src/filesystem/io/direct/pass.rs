@@ -47,7 +47,7 @@ pub(super) enum Exit {
     Stopped,
 }
 
-/// The next step of the walk over the buffer.
+/// The next step of the scan over the buffer.
 enum Flow {
     /// Continue with the next piece.
     Go,
@@ -198,7 +198,7 @@ impl<'a> Pass<'a> {
         copied.map(drop)
     }
 
-    /// Locks the target, then walks the buffer and submits it in chunks.
+    /// Locks the target, then scans the buffer and submits it in chunks.
     fn locked(&mut self) -> Result<Exit, IoError> {
         let start = self.done;
         if let Flow::Exit(exit) = self.drive(Event::Begin)? {
@@ -367,7 +367,7 @@ impl<'a> Pass<'a> {
         }
     }
 
-    /// Feeds `event` to the lock set and carries out its actions, until none needs an answer.
+    /// Feeds `event` to the lock set and executes its actions, until no action produces a further event.
     fn drive(&mut self, event: Event) -> Result<Flow, IoError> {
         let mut next = Some(event);
         let mut flow = Flow::Go;
@@ -461,8 +461,9 @@ impl<'a> Pass<'a> {
         Ok(fits)
     }
 
-    /// Takes a glock. The rules for holding a buffer's glock are here, so that they are the same for all policies: it
-    /// gets the minimum hold time, and if the task has let go of everything to wait for it, the node's turn begins.
+    /// Takes a glock. The rules for holding a buffer's glock are here, so that they are the same for all policies. The
+    /// glock gets the minimum hold time. If the task has released all its locks to wait for this glock, the node's time
+    /// slice begins.
     fn take(&self, lock: InodeLock, flags: HolderFlags) -> Result<Holder, GlockError> {
         let role = match lock.state {
             State::Df => Role::Operation,

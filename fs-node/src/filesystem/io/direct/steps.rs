@@ -1,4 +1,5 @@
-//! Logs the steps of a direct I/O. `RUST_LOG=fs_node::direct_io=debug` shows them, and the demo tells its story from them.
+//! Logs the steps of a direct I/O. `RUST_LOG=fs_node::direct_io=debug` shows them, and the demo builds its timeline
+//! from them.
 
 use dlm_locks::State;
 

@@ -71,7 +71,7 @@ impl Caller {
     /// Returns whether the kernel would certainly let the caller open this file for reading and writing.
     pub(crate) fn may_open(self, directory: &Dinode, file: &Dinode) -> bool {
         let owns = self.uid == Some(file.uid);
-        // An access list is an extended attribute, and changes nothing for the owner.
+        // An ACL is stored as an extended attribute, and does not affect the owner's permissions.
         let allows = match owns {
             true => file.mode & 0o600 == 0o600,
             false if file.attributes != 0 => false,
@@ -102,8 +102,9 @@ pub(crate) fn is_running(thread: u32) -> bool {
     state_of(thread) == Some('R')
 }
 
-/// Returns whether a thread is known to have *applied* the daemon's last answer: woken up and updated the kernel's
-/// caches. That is certain if the thread has ended or sleeps interruptibly, since it never sleeps so in between.
+/// Returns whether a thread is known to have *applied* the daemon's last reply, which means that it has woken up and
+/// updated the kernel's caches. This is certain if the thread has exited or sleeps interruptibly, because it never
+/// sleeps interruptibly between a reply and that update.
 pub(crate) fn has_applied(thread: u32) -> bool {
     state_of(thread).map_or_else(|| has_ended(thread), |state| !"RD".contains(state))
 }
@@ -178,7 +179,7 @@ impl Status {
     }
 
     pub(crate) fn has_fatal_signal(&self) -> bool {
-        /// Every signal that ends a process without a dump sets the bit of SIGKILL.
+        /// Every signal that terminates a process without a core dump sets the pending bit of SIGKILL.
         const KILL: u64 = 1 << (libc::SIGKILL - 1);
         let pending = self
             .field("SigPnd")

@@ -1,4 +1,5 @@
-//! The threads behind FUSE requests: those of programs, as far as `/proc` shows them, and the daemon's own.
+//! The threads that send FUSE requests: the threads of programs, as far as `/proc` shows them, and the daemon's own
+//! threads.
 
 pub(super) mod caller;
 pub(super) mod own_calls;

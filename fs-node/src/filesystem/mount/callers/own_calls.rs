@@ -1,9 +1,11 @@
-//! Makes *own calls*: system calls of the daemon on its own mount, for effects that no FUSE notification has. The
-//! daemon recognizes their requests by the thread id, and serves them according to the call's [`Purpose`].
+//! Makes *own calls*, which are system calls by the daemon on its own mount. They achieve effects that no FUSE
+//! notification has. The daemon recognizes the resulting requests by their thread id, and serves them according to the
+//! call's [`Purpose`].
 //!
-//! Each call runs on a new thread with its own descriptor table. If it shared the daemon's, a killed daemon would never
-//! close `/dev/fuse`, and the thread would wait for its answer for ever. The requests that open the call's file are
-//! answered without a glock (cluster lock), because the daemon may hold one that another node is waiting for.
+//! Each call runs on a new thread with its own descriptor table. If the thread shared the daemon's table, a killed
+//! daemon would never close `/dev/fuse`, and the thread would wait for its reply forever. The requests that open the
+//! call's file are served without taking a glock (cluster lock), because the daemon may hold a glock that another node
+//! is waiting for.
 
 use std::collections::HashMap;
 use std::os::fd::{AsFd, AsRawFd, BorrowedFd, FromRawFd, OwnedFd};
@@ -87,7 +89,7 @@ impl Places {
         locked(&self.0)
     }
 
-    /// Steps the machine with an input that has no outputs.
+    /// Steps the state machine with an input that has no outputs.
     pub(crate) fn note(&self, input: Input<Arc<OwnCall>>) {
         self.lock().step(input, &mut Vec::new());
     }
@@ -175,8 +177,9 @@ impl Daemon {
         result
     }
 
-    /// Returns an inode's last known attributes, to answer an own call without a glock. They may be stale, so it makes
-    /// the kernel discard them, except for the root's: the kernel would then deny all access to the mount.
+    /// Returns an inode's last known attributes, so that an own call gets its reply without a glock. The attributes may
+    /// be stale, so this makes the kernel discard them. The root is an exception, because the kernel would then deny
+    /// all access to the mount.
     pub(crate) fn last_attributes(&self, number: u64) -> Option<Dinode> {
         let sent = last_attributes_of(&*self.inodes.get(number)?);
         if number != self.filesystem.root() {
@@ -185,7 +188,8 @@ impl Daemon {
         sent
     }
 
-    /// Answers a lookup by [`open_by_name`]: of `OWN_NAME`, or of "INODE THREAD" in it. Returns `None` for any other.
+    /// Serves a lookup by [`open_by_name`], which is either for `OWN_NAME` or for "INODE THREAD" in that directory.
+    /// Returns `None` for any other lookup.
     pub(crate) fn look_up_own(&self, caller: Caller, directory: u64, name: &[u8]) -> Option<Entry> {
         let (call, root) = (self.own_calls.of(caller)?, self.filesystem.root());
         if (directory, name) == (root, &OWN_NAME) {
@@ -202,7 +206,8 @@ impl Daemon {
             let (number, _thread) = str::from_utf8(name).ok()?.split_once(' ')?;
             let number = number.parse().ok()?;
             let is_first = call.last_found.swap(number, Ordering::SeqCst) != number;
-            // Never answer with a directory: the kernel would move its only dentry into the daemon's directory.
+            // Never reply with a directory: the kernel would move that directory's only dentry into the daemon's
+            // fictitious directory.
             let file = self
                 .last_attributes(number)
                 .filter(|it| is_first && !it.is_directory());
@@ -216,7 +221,7 @@ impl Daemon {
     }
 }
 
-/// Returns the attributes that were last sent. Those of a file have only what the kernel needs in order to open it.
+/// Returns the attributes that were last sent. For a file, they contain only what the kernel needs in order to open it.
 fn last_attributes_of(inode: &Inode) -> Option<Dinode> {
     let (inum, state) = (inode.inum(), inode.state());
     let kernel_size::Attributes {
@@ -238,7 +243,8 @@ fn last_attributes_of(inode: &Inode) -> Option<Dinode> {
     }
 }
 
-/// Gives this thread an empty descriptor table. It blocks all signals first, since their handlers use the old one.
+/// Gives this thread an empty descriptor table. Blocks all signals first, because their handlers use descriptors of the
+/// old table.
 pub(crate) fn leave_descriptors() -> io::Result<()> {
     // SAFETY: the set is filled before it is read. The thread owns no descriptor, and closes only copies.
     let status = unsafe {
@@ -257,7 +263,7 @@ pub(crate) fn leave_descriptors() -> io::Result<()> {
 
 /// Opens an inode that the kernel has cached. It uses the inode's number, because the inode's names may have changed.
 fn open(root: BorrowedFd<'_>, inum: Inum, flags: OFlags) -> io::Result<OwnedFd> {
-    /// FUSE's type of handle: the node's number in two halves, and its generation.
+    /// FUSE's file handle type, which has the FUSE node id in two halves, and the generation.
     const INO64_GEN: u32 = 0x81;
     if inum.address == statx(root, "", CACHED_ONLY, StatxFlags::INO)?.stx_ino {
         return Ok(openat(root, ".", flags, Mode::empty())?);
@@ -282,7 +288,8 @@ fn open_by_name(root: BorrowedFd<'_>, inum: Inum, flags: OFlags) -> io::Result<O
     let name = format!("{} {}", inum.address, OwnThread::current().id);
     let open = |flags| openat(&directory, &name, flags | OFlags::NOFOLLOW, Mode::empty());
     let file = open(flags);
-    // The daemon answers a second lookup with no inode. The kernel drops the name, which would pin a removed file.
+    // The daemon replies to a second lookup with no inode. The kernel then drops the dentry, which would otherwise pin
+    // a removed file.
     let _ = open(OFlags::PATH);
     Ok(file?)
 }
@@ -329,8 +336,8 @@ fn look_up_nothing(directory: BorrowedFd<'_>) {
     let _ = openat(directory, name, OFlags::PATH, Mode::empty());
 }
 
-/// Looks up a moved directory until the kernel has moved its dentry. Repeats if the count `renames` changed meanwhile,
-/// as a rename may undo the move.
+/// Looks up a moved directory until the kernel has moved its dentry. Repeats the lookup if the counter `renames` has
+/// changed meanwhile, because a rename may undo the move.
 pub(crate) fn look_up(
     root: BorrowedFd<'_>,
     directory: Inum,
@@ -354,15 +361,15 @@ pub(crate) fn look_up(
     }
 }
 
-/// Waits until no write-back of a file's first `bytes` is under way, by a direct read into a null buffer. The kernel
-/// waits for the write-backs before it fails on the buffer, and locks the file only if there is a write-back.
+/// Waits until no write-back of a file's first `bytes` is in flight, by making a direct read into a null buffer. The
+/// kernel waits for the write-backs before it fails on the buffer, and locks the file only if there is a write-back.
 pub(crate) fn await_write_backs(root: BorrowedFd<'_>, inum: Inum, bytes: u64) -> io::Result<()> {
     let file = open(root, inum, OFlags::RDONLY)?;
     for offset in (0..bytes).step_by(PROBE_BYTES as usize) {
         let (fd, len) = (file.as_raw_fd(), PROBE_BYTES.min(bytes - offset) as usize);
         // SAFETY: nothing is mapped at address 0, so the read fails before it stores a byte.
         let read = || unsafe { libc::pread(fd, ptr::null_mut(), len, offset.cast_signed()) };
-        // The error of an earlier write-back comes first, and only once. A failed mount keeps answering `EIO`.
+        // The error of an earlier write-back is reported first, and only once. A failed mount keeps returning `EIO`.
         let mut has_seen_eio = false;
         while let Err(error) = checked(read() as libc::c_long) {
             match error.raw_os_error() {

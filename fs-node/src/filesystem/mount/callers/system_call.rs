@@ -1,5 +1,5 @@
-//! Asks `/proc` in which system call a program's thread waits for the daemon, and with which buffers. That needs the
-//! right to trace the program, so every user of this file also has a way to do without.
+//! Reads from `/proc` in which system call a program's thread is waiting for the daemon, and which buffers the call
+//! uses. This requires permission to trace the program, so every caller must also work without this information.
 
 use std::fs::File;
 use std::ops::Range;
@@ -26,7 +26,8 @@ pub(crate) struct SystemCall {
     thread: u32,
     pub(crate) number: libc::c_long,
     arguments: [u64; 6],
-    /// Whether the thread runs only in the kernel, as io_uring's do. It then shows a call of the thread that made it.
+    /// Whether the thread runs only in the kernel, like an io_uring worker. `/proc` then shows a system call of the
+    /// thread that created it.
     pub(crate) is_kernels: bool,
 }
 

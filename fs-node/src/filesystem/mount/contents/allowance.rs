@@ -1,8 +1,11 @@
-//! Limits the memory of a FUSE mount's reads and writes under way. Each takes a *share* of an *allowance*.
+//! Limits the memory that a FUSE mount's reads and writes use while they are in flight. Each request takes a *share* of
+//! a memory budget, the *allowance*.
 //!
-//! A read waits for its share before it gets a buffer. A write brings its data along, so the daemon can only leave the
-//! next requests in the kernel for a while. A file without a share always gets one, so that the requests for a file that
-//! another node holds stop no others.
+//! A read waits for its share before it gets a buffer. A write arrives together with its data, so the daemon can only
+//! throttle it, by leaving the following requests in the kernel's queue for a while.
+//!
+//! A file that has no share always gets a share. Otherwise, requests that wait for a file that another node holds could
+//! block the requests for all other files.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::mpsc::channel;
@@ -13,10 +16,12 @@ use crate::filesystem::budget::BUDGET;
 use crate::filesystem::locked;
 use crate::filesystem::mount::reply::Reply;
 
-/// How long a write of 1 MiB keeps the next request waiting at most. The writes under way may depend on that request.
+/// The longest time for which a write of 1 MiB delays the next request. The delay is limited because the writes in
+/// flight may depend on that request.
 const THROTTLE_MAX: Duration = Duration::from_millis(250);
 
-/// Each kind has its own, because the answer to a direct read can wait for a page that a cached read has locked.
+/// Each kind of request has its own allowance, because the reply to a direct read can wait for a page that a cached
+/// read has locked.
 #[derive(Default)]
 pub(super) struct Allowances {
     pub(super) direct_reads: Arc<Allowance>,
@@ -111,7 +116,8 @@ impl Allowance {
         self.grant(&mut state, file, bytes)
     }
 
-    /// Throttles nothing during an invalidation, whose write-backs lie behind the other requests in the kernel's queue.
+    /// Disables throttling during an invalidation, because the invalidation's write-backs are queued after the other
+    /// requests in the kernel.
     pub(super) fn lifted(&self, invalidate: impl FnOnce()) {
         let mut state = locked(&self.state);
         state.lifts += 1;
@@ -146,7 +152,7 @@ pub(crate) struct Share {
 }
 
 impl Share {
-    /// Keeps the share until a request has its answer.
+    /// Keeps the share until a request has its reply.
     pub(crate) fn until<T: 'static>(self, reply: Reply<T>) -> Reply<T> {
         Box::new(move |result| {
             reply(result);

@@ -47,7 +47,7 @@ impl Daemon {
 /// A SETATTR request.
 pub(crate) struct Change {
     pub(crate) set: SetAttributes,
-    /// Whether it sets a time other than the present.
+    /// Whether it sets a timestamp to a value other than the current time.
     pub(crate) names_a_time: bool,
     pub(crate) drops_privileges: bool,
     pub(crate) handle: Option<u64>,
@@ -58,7 +58,7 @@ enum Progress {
     Read(Holder, Dinode, bool),
     /// Another node has freed the inode, and these were its last attributes.
     Removed(Dinode),
-    /// The kernel may have stale names of this directory.
+    /// The kernel may have stale dentries in this directory.
     NeedsNames,
 }
 
@@ -87,7 +87,8 @@ impl Call {
         reply(result);
     }
 
-    /// Answers with attributes that were read under `holder`, once the kernel's size and permissions agree with them.
+    /// Replies with attributes that were read under `holder`, once the kernel's cached size and permissions agree with
+    /// them.
     fn send_attributes(
         &self,
         holder: Holder,
@@ -118,7 +119,8 @@ impl Call {
         reply(Ok((dinode, may_cache && !has_fetches)));
     }
 
-    /// Reads the attributes. `has_searched` means that the names which were stale at the request's arrival are gone.
+    /// Reads the attributes. `has_searched` means that the dentries which were stale at the request's arrival have been
+    /// dropped.
     fn read_attributes(&self, has_searched: bool) -> Result<Progress, Errno> {
         let (daemon, number) = (&self.daemon, self.inode.number);
         self.await_fetches();
@@ -163,7 +165,8 @@ impl Call {
         self.daemon.wait_for(&Request::Loan, &[self.inode.number])
     }
 
-    /// The kernel caches the attributes in a change's answer even after an invalidation, so this also tells `sizes.rs`.
+    /// Returns the attributes for the reply to a change. The kernel caches them even after an invalidation, so this
+    /// also informs `sizes.rs`.
     pub(crate) fn attributes_after_change(&self) -> Result<Dinode, Errno> {
         let (_holder, dinode) = self.read_any()?;
         let dinode = self.daemon.with_times(dinode);
@@ -174,7 +177,8 @@ impl Call {
     /// Applies a SETATTR, and returns the changed inode.
     pub(crate) fn set_attributes(&self, change: &Change) -> Result<Dinode, Errno> {
         self.change(|filesystem, owner, number| {
-            // The kernel does not know the inode's flags. An append-only file's times may only be set to the present.
+            // The kernel does not know the inode's flags. An append-only file's timestamps may only be set to the
+            // current time.
             let flags = || filesystem.attributes(owner, number).map(|it| it.flags);
             if change.names_a_time && flags()?.contains(DinodeFlags::APPEND_ONLY) {
                 return Err(Error::NotPermitted.into());
@@ -186,19 +190,19 @@ impl Call {
         })
     }
 
-    /// Returns the answer to a SETATTR that has been applied. The kernel applies these attributes even after an
+    /// Returns the reply to a SETATTR that has been applied. The kernel applies these attributes even after an
     /// invalidation, so on a shared volume it must not cache them.
     pub(crate) fn answer_change(&self, change: &Change) -> Result<(Dinode, bool), Errno> {
         change.handle.map_or(Ok(()), |it| self.sync_for(it))?;
         Ok((self.attributes_after_change()?, !self.daemon.is_shared))
     }
 
-    /// Clears the set-ID bits for a request whose answer has no attributes.
+    /// Clears the setuid and setgid bits for a request whose reply has no attributes.
     pub(super) fn drop_privileges(&self) -> Result<(), Errno> {
         let has_changed = self.change(|filesystem, owner, number| {
             let has_changed = filesystem.drop_privileges(owner, number)?;
             let Dinode { mode, gid, .. } = filesystem.attributes(owner, number)?;
-            // Only the group's members keep the bit on a file that the group cannot run.
+            // If the file is not group-executable, the setgid bit is kept only if the caller is a member of the group.
             if mode & libc::S_ISGID == 0 || self.caller.is_in(gid) != Some(false) {
                 return Ok(has_changed);
             }
@@ -246,7 +250,8 @@ impl Call {
                 let keeps_setgid = match self.caller.is_in(dinode.gid) {
                     _ if self.caller.is_root() || !may_lose_setgid => true,
                     Some(is_member) => is_member,
-                    // The kernel knows the membership, but fuser hides it. A directory's bit grants no privilege.
+                    // The kernel knows whether the caller is in the group, but fuser does not pass that on. A
+                    // directory's setgid bit grants no privilege, so keeping it is safe.
                     None if dinode.is_directory() => true,
                     None => return Err(Error::NotPermitted.into()),
                 };
@@ -272,7 +277,7 @@ impl Call {
             _ if command == libc::FS_IOC_SETFLAGS as u32 => {
                 let flags = u32::from_ne_bytes(*input.first_chunk().ok_or(Errno(libc::EINVAL))?);
                 self.change(|fs, owner, number| fs.set_flags(owner, number, flags))?;
-                // A crash must not take the flag from a file whose writers rely on it.
+                // Make the sync flag durable, because the file's writers rely on it even after a crash.
                 if flags & IFlags::SYNC.bits() != 0 {
                     self.sync_changes()?;
                 }

@@ -1,18 +1,20 @@
-//! Keeps an uncached read (`direct.rs`) from losing its bytes if its buffer is a shared mapping of the volume.
+//! Keeps an uncached read (`direct.rs`) from losing its data if its buffer is a shared mapping of a file on the volume.
 //!
 //! The kernel pins the buffer's pages in memory before it sends the request. If another node then wants the mapped
-//! file, the daemon *recalls* (invalidates) those pages, and the answer goes into pages that belong to no file:
+//! file, the daemon *recalls* (invalidates) those pages. The reply's data would then go into pages that no longer
+//! belong to any file:
 //!
 //! ```text
 //! reader                 kernel                          daemon
 //! pins a page of F       marks it dirty
 //!                        writes it back, drops it   ◄──  recalls F
-//! sends its request ───────────────────────────────────► must not answer with data
+//! sends its request ───────────────────────────────────► must not reply with data
 //! ```
 //!
-//! A pinned page is dirty, so it is not dropped without a write-back. The kernel numbers its requests in order, and a
-//! thread pins a buffer after it has sent its previous request. So a read is safe unless a file has lost pages that
-//! were written back since that request. An unsafe read fails, unless `/proc` shows that its buffer is elsewhere.
+//! The daemon detects this race as follows. A pinned page is dirty, so the kernel does not drop it without a
+//! write-back. The kernel numbers its requests in order, and a thread pins a buffer only after it has sent its previous
+//! request. So a read is safe unless some file has lost pages that were written back after the thread's previous
+//! request. An unsafe read fails, unless `/proc` shows that its buffer lies elsewhere.
 
 use std::collections::HashMap;
 use std::ops::Range;
@@ -38,7 +40,7 @@ const READERS_MAX: usize = 4096;
 pub(super) struct Buffers {
     /// The id of each thread's last uncached read.
     readers: Mutex<HashMap<u32, u64>>,
-    /// Read-locked while the kernel copies an answer, so that no invalidation begins meanwhile.
+    /// Read-locked while the kernel copies a reply's data, so that no invalidation begins meanwhile.
     copying: RwLock<()>,
 }
 
@@ -47,17 +49,19 @@ pub(super) struct Buffers {
 pub(crate) struct DirtyPages {
     last_written_back: u64,
     last_dropped: u64,
-    /// How many invalidations of the file's pages are under way.
+    /// How many invalidations of the file's pages are in progress.
     dropping: u32,
-    /// Threads whose read was answered into pages that a write-back had cleaned, each with the time of the answer. An
-    /// invalidation waits until they have marked those pages dirty again, or it would drop the data just read.
+    /// Threads whose read has put data into pages that a write-back had marked clean, each with the time of the reply.
+    /// An invalidation waits until these threads have marked the pages dirty again, or it would drop the data that was
+    /// just read.
     readers: Vec<(Caller, Instant)>,
 }
 
 /// The data of a read, and the function that sends them.
 type Answer = (Buffer, Reply<Buffer>);
 
-/// Why a read's buffer may belong to no file: an invalidation is under way, or one has dropped dirty pages.
+/// Why a read's buffer may no longer belong to a file: an invalidation is in progress, or an invalidation has dropped
+/// dirty pages.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Danger {
     Dropping,
@@ -70,7 +74,7 @@ impl DirtyPages {
         dropped.or_else(|| (self.dropping > 0).then_some(Danger::Dropping))
     }
 
-    /// Returns whether no invalidation is running, and the next one need not wait.
+    /// Returns whether no invalidation is running, and a new invalidation would not have to wait.
     pub(crate) const fn is_idle(&self) -> bool {
         self.dropping == 0 && self.readers.is_empty()
     }
@@ -118,7 +122,7 @@ impl Call {
         last.map_or(opened, |last| last.max(opened))
     }
 
-    /// Answers an uncached read of `bytes` with `data` if its buffer is safe, and otherwise with `EINVAL`.
+    /// Replies to an uncached read of `bytes` with `data` if its buffer is safe, and otherwise with `EINVAL`.
     pub(super) fn fill_buffer(
         &self,
         (bytes, before_pin): (Range<u64>, u64),
@@ -139,7 +143,7 @@ impl Call {
         }
     }
 
-    /// Answers with `data` if the buffer is safe wherever it lies, and otherwise returns the arguments.
+    /// Replies with `data` if the buffer is safe regardless of where it lies. Otherwise returns the arguments.
     pub(super) fn fill_buffer_at_once(
         &self,
         before_pin: u64,
@@ -149,7 +153,8 @@ impl Call {
         (self.fill_if_safe(None, before_pin, (data, reply))).map_err(|(_, answer)| answer)
     }
 
-    /// Gives the answer unless one of the `mapped` files, by default any that can be mapped, endangers the buffer.
+    /// Sends the reply, unless the buffer could be in dropped pages of one of the `mapped` files. By default, all files
+    /// that can be mapped are considered.
     fn fill_if_safe(
         &self,
         mapped: Option<&[u64]>,
@@ -202,7 +207,7 @@ impl Call {
     }
 
     /// Asks `/proc` which files of the volume may be mapped at the read's buffer. A helper thread does that, because it
-    /// needs kernel locks that the program may hold while it waits for this answer.
+    /// needs kernel locks that the program may hold while it waits for this reply.
     fn files_under_buffer(&self, bytes: Range<u64>) -> Option<Vec<u64>> {
         let (daemon, (done, files)) = (&self.daemon, channel());
         let (thread, number) = (self.caller.thread()?, self.inode.number);

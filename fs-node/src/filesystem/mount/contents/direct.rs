@@ -47,8 +47,8 @@ pub(crate) struct DirectWrite {
     pub(crate) reply: Reply<u32>,
 }
 
-/// The job of a direct write in its file's machine. It ends when it is dropped, so that no error leaves the write's
-/// pages blocked.
+/// The job of a direct write in its file's state machine. The job ends when this value is dropped, so that no error
+/// path leaves the write's pages blocked.
 pub(super) struct WriteJob(pub(crate) Call, pub(crate) u64);
 
 impl Drop for WriteJob {
@@ -105,7 +105,8 @@ impl DirectRead {
         daemon.submit(caller, inode.number, request, job);
     }
 
-    /// Returns whether the read would miss dirty mapped pages, as before Linux 6.6. Dropping them has them written back.
+    /// Returns whether the read would miss the data in dirty mapped pages, as happens before Linux 6.6. Dropping those
+    /// pages makes the kernel write them back.
     fn must_drop_pages(&self) -> bool {
         bypasses_cache(self.handle.0) && !self.call.daemon.abilities().maps_any_handle
     }
@@ -137,7 +138,7 @@ impl DirectRead {
         }
     }
 
-    /// Answers after a transfer that has filled `data`, unless that has to wait.
+    /// Replies after a transfer has filled `data`, unless the reply has to wait.
     pub(super) fn answer(self, data: Buffer) {
         let Self {
             call,
@@ -198,7 +199,7 @@ impl DirectWrite {
         daemon.submit(self.call.caller, number, request, Job::DirectWrite(self));
     }
 
-    /// Goes on once the machine serves the write as the job `id`.
+    /// Continues once the state machine has allowed the write to run as the job `id`.
     pub(crate) fn submit(self, id: u64) {
         let (daemon, job) = (
             Arc::clone(&self.call.daemon),
@@ -210,7 +211,8 @@ impl DirectWrite {
             return self.serve_on_thread(job);
         };
         let (filesystem, offset) = (&daemon.filesystem, self.offset);
-        // Both shortcuts decline a file with a setuid or setgid bit, which only the thread takes away.
+        // Both fast paths decline a file with a setuid or setgid bit, because only the slow path on a thread clears
+        // those bits.
         if let Some(io) = filesystem.try_overwrite(&file, offset, &self.data) {
             return submitter.submit(io, Submitted::Overwrite(self, job));
         }
@@ -224,7 +226,7 @@ impl DirectWrite {
         }
     }
 
-    /// Answers after a transfer that has written all data, unless that has to wait.
+    /// Replies after a transfer has written all data, unless the reply has to wait.
     pub(super) fn answer(self, job: WriteJob) {
         let count = self.data.len() as u32;
         if !self.call.daemon.try_acknowledge(&self.call.inode) {
@@ -235,7 +237,7 @@ impl DirectWrite {
         (self.reply)(Ok(count));
     }
 
-    /// Answers once the device has the data, which are in the write-behind queue.
+    /// Replies once the data in the write-behind queue has reached the device.
     pub(super) fn drain_on_thread(self, job: WriteJob) {
         self.end_on_thread(job, |Self { call, data, .. }| {
             let drained = (call.filesystem().volume).drain(GlockName::inode(call.inode.number));
@@ -263,7 +265,7 @@ impl DirectWrite {
         });
     }
 
-    /// Runs `work`, which returns the count of written bytes, and answers once those may be acknowledged.
+    /// Runs `work`, which returns the number of bytes written, and replies once the write may be acknowledged.
     fn end_on_thread(
         mut self,
         job: WriteJob,

@@ -36,7 +36,8 @@ const HANDLE_BITS: u32 = 6;
 pub(crate) struct Directory(pub(crate) u64);
 
 impl Call {
-    /// Opens the file with the flags of `open(2)`, and answers with a handle once the kernel has its size.
+    /// Opens the file with the flags of `open(2)`, and replies with a handle once the kernel has the file's correct
+    /// size.
     pub(crate) fn open(&self, flags: i32, reply: Reply<u64>) {
         if !can_write(flags) {
             self.prepare_access();
@@ -87,7 +88,8 @@ impl Call {
         let mut handle = self.daemon.new_handle();
         handle |= u64::from(can_write(flags)) * WRITES;
         handle |= u64::from(self.daemon.bypasses_cache(flags)) * BYPASSES_CACHE;
-        // A read-only handle stays cached, because only then does the kernel ask for the size before it reports EOF.
+        // A read-only handle keeps using the page cache, because only then does the kernel ask for the size before it
+        // reports EOF.
         if self.daemon.options.async_direct_io && flags & libc::O_DIRECT != 0 && can_write(flags) {
             handle |= BYPASSES_CACHE | WRITES_AT_ONCE;
         }
@@ -142,7 +144,7 @@ impl Call {
         }
     }
 
-    /// Returns the function that answers a create once this file is open.
+    /// Returns the function that replies to a CREATE once this file is open.
     fn answer_with(&self, entry: Entry, reply: Reply<(Entry, u64)>) -> Reply<u64> {
         let (daemon, number) = (Arc::clone(&self.daemon), self.inode.number);
         Box::new(move |result| {
@@ -153,10 +155,11 @@ impl Call {
         })
     }
 
-    /// Opens the file that another node has made since the kernel's lookup.
+    /// Opens a file that another node has created since the kernel's lookup.
     ///
     /// The kernel assumes that the file is new, so it checks no permission and truncates nothing. Unless the mode bits
-    /// clearly allow the open, the answer is `ESTALE`, which makes the kernel repeat the lookup and check for itself.
+    /// clearly allow the open, the reply is `ESTALE`, which makes the kernel repeat the lookup and do the checks
+    /// itself.
     fn open_existing(
         &self,
         name: &[u8],
@@ -177,7 +180,8 @@ impl Call {
             self.daemon.forget(number, 1);
             return reply(Err(Errno(libc::EISDIR)));
         }
-        // Refuse an open file too: the kernel would set its size from this answer, unlocked, and cut off cached pages.
+        // Also refuse a file that is already open. The kernel would set its size from this reply without the inode
+        // lock, and would truncate cached pages.
         let is_unused =
             matches!(self.for_inode(number), Ok(it) if !it.inode.state().file.is_open());
         let may_open = |(_, parent)| self.caller.may_open(&parent, dinode);
@@ -209,7 +213,7 @@ impl Call {
         if !truncates {
             return open(Ok(()));
         }
-        // The kernel sends no SETATTR for a file that it takes for new.
+        // The kernel sends no SETATTR for a file that it believes to be new.
         let change = Change {
             set: SetAttributes {
                 size: Some(0),
@@ -241,7 +245,7 @@ impl Call {
         }
     }
 
-    /// Works like [`Self::make`], and passes this directory's flag of `chattr +S` on, as ext4 and XFS do.
+    /// Works like [`Self::make`], and lets the child inherit this directory's `chattr +S` flag, as ext4 and XFS do.
     pub(crate) fn make_child(
         &self,
         name: Option<&[u8]>,
@@ -296,7 +300,7 @@ impl Call {
 }
 
 impl Daemon {
-    /// Returns a handle above all earlier ones.
+    /// Returns a handle that is greater than all earlier handles.
     pub(crate) fn new_handle(&self) -> u64 {
         self.new_id() << HANDLE_BITS
     }
@@ -345,8 +349,9 @@ const fn access_of(handle: u64) -> Access {
     }
 }
 
-/// Returns whether a write must be durable before its answer. The kernel sends an FSYNC after a synchronous write, but
-/// not if the handle bypasses its cache. It puts `RWF_SYNC`, `RWF_DSYNC` and the mount's `sync` into `flags`.
+/// Returns whether a write must be durable before its reply. The kernel sends an FSYNC after a synchronous write, but
+/// not if the handle bypasses the page cache. The kernel puts `RWF_SYNC`, `RWF_DSYNC` and the mount's `sync` into
+/// `flags`.
 pub(crate) const fn must_sync(handle: u64, flags: i32) -> bool {
     bypasses_cache(handle) && asks_for_sync(flags)
 }

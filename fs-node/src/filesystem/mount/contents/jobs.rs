@@ -1,5 +1,5 @@
-//! What the daemon keeps of a FUSE request while that waits in its file's state machine (`machine.rs`), and how the
-//! machine's answer becomes the kernel's.
+//! Stores a FUSE request while it waits in its file's state machine (`machine.rs`), and converts the state machine's
+//! result into the reply to the kernel.
 
 use std::ops::Range;
 use std::sync::Once;
@@ -20,9 +20,9 @@ use crate::filesystem::vfs::WriteKind;
 pub(crate) const REFUSED: Errno = Errno(libc::EAGAIN);
 
 pub(crate) enum Job {
-    /// Needs only the machine's answer. The reply must not block.
+    /// Needs only the state machine's result. The reply function must not block.
     Wait(Reply<()>),
-    /// Truncates or allocates. The function does that work as the given task, and answers.
+    /// Truncates or allocates. The function does that work as the given task, and replies.
     Resize(Reply<Owner>),
     Read(Range<u64>, DataReply),
     Write(Write, Reply<u32>),
@@ -91,7 +91,7 @@ pub(crate) struct Write {
     pub(crate) kind: WriteKind,
     /// Whether the kernel has copied the bytes into its pages.
     pub(crate) cached: bool,
-    /// Whether the handle has `O_APPEND`, or the call `RWF_APPEND`.
+    /// Whether the handle has `O_APPEND`, or the system call has `RWF_APPEND`.
     pub(crate) append: bool,
     pub(crate) drops_privileges: bool,
 }
@@ -101,7 +101,7 @@ impl Write {
         self.offset..self.offset + self.data.len() as u64
     }
 
-    /// Describes the write to its file's machine.
+    /// Describes the write for its file's state machine.
     pub(crate) fn request(&self, daemon: &Daemon) -> Request {
         let (bytes, appends) = (self.bytes(), self.append);
         let route = match self.kind {

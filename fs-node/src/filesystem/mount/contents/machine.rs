@@ -24,7 +24,8 @@ use crate::filesystem::mount::reply::{EIO, Errno};
 use crate::filesystem::mount::reports::users;
 use crate::filesystem::vfs::WriteKind;
 
-/// Whether some file has had [`Output::ZeroingProven`]. That is a fact about the kernel, so it outlasts a rejoin.
+/// Whether any file's state machine has produced [`Output::ZeroingProven`]. This is a fact about the kernel, so it
+/// stays valid after a rejoin.
 static IS_ZEROING_PROVEN: AtomicBool = AtomicBool::new(false);
 
 /// A file's locked state, with the outputs of its steps so far.
@@ -37,7 +38,8 @@ pub(crate) struct Steps<'a> {
 }
 
 impl Steps<'_> {
-    /// Steps the machine. Returns the [`Output::Proceed`] or [`Output::Apply`] that it has for the calling thread.
+    /// Steps the state machine. Returns the [`Output::Proceed`] or [`Output::Apply`] that is meant for the calling
+    /// thread.
     pub(crate) fn step(&mut self, input: Input<'_>) -> Option<Output> {
         (self.state.file).step(&self.daemon.moment(), input, &mut self.outputs);
         let is_own = |it: &Output| matches!(it, Output::Proceed | Output::Apply(_));
@@ -45,7 +47,7 @@ impl Steps<'_> {
         Some(self.outputs.remove(at))
     }
 
-    /// Keeps a job until an output names it.
+    /// Stores a job until an output refers to it.
     pub(super) fn keep(&mut self, id: u64, job: Job) {
         self.state.busy().jobs.insert(id, job);
     }
@@ -58,7 +60,8 @@ impl Steps<'_> {
             mut state,
             outputs,
         } = self;
-        // These must take effect in the machine's order, and so before another thread can step it.
+        // These outputs must take effect in the state machine's order, so execute them before another thread can step
+        // it.
         for output in &outputs {
             match *output {
                 Output::Lend(loan) => daemon
@@ -117,7 +120,7 @@ impl Daemon {
         steps.act();
     }
 
-    /// Hands a job to its file's machine.
+    /// Passes a job to its file's state machine.
     pub(crate) fn submit(
         self: &Arc<Self>,
         caller: Caller,
@@ -125,11 +128,12 @@ impl Daemon {
         request: Request,
         job: Job,
     ) {
-        // Only an inode in the table may get a loan, because a recall finds no other.
+        // Only an inode in the table may get a loan, because a recall could not find any other inode.
         let Some(inode) = self.inodes.get(number) else {
             return job.fail(EIO);
         };
-        // `abandon` finds these jobs by their requests, each of which has only one of them.
+        // Derive the job's id from the FUSE request's id, so that `abandon` can find the job. Each request has only one
+        // such job.
         let id = match request {
             Request::Read(_) | Request::Write(_) | Request::Resize if caller.request != 0 => {
                 job_of(caller.request)
@@ -151,7 +155,7 @@ impl Daemon {
         steps.act();
     }
 
-    /// Makes the same request for each of these files, and waits for all answers. The caller must hold no glock.
+    /// Makes the same request for each of these files, and waits for all results. The caller must hold no glock.
     pub(crate) fn wait_for(
         self: &Arc<Self>,
         request: &Request,
@@ -168,12 +172,13 @@ impl Daemon {
         answers.into_iter().collect()
     }
 
-    /// Reports that a request is about to fail because of a pause. The machine drops its job unless that has begun.
+    /// Reports that a request is about to fail because of a pause. The state machine drops the request's job, unless
+    /// the job has begun.
     pub(crate) fn abandon(self: &Arc<Self>, inode: &Arc<Inode>, request: u64) {
         self.step(inode, Input::Abandoned(job_of(request)));
     }
 
-    /// Starts a helper that waits for the kernel `to` do something with a file.
+    /// Starts a helper thread that waits for the kernel to do something with a file. `to` describes the operation.
     fn ask_kernel(
         self: &Arc<Self>,
         inode: Arc<Inode>,
@@ -237,18 +242,18 @@ impl Daemon {
                 })
             }
             Output::ZeroingProven => IS_ZEROING_PROVEN.store(true, Ordering::SeqCst),
-            // tokio's timers count whole milliseconds, which is longer than most of these.
+            // tokio's timers have a resolution of one millisecond, which is longer than most of these timeouts.
             Output::ArmTimer(timer, at) => self.spawn(helpers, move |daemon, _| {
                 sleep(Duration::from_micros(at.since(daemon.now())));
                 daemon.step(&inode, Input::Timer(timer));
             }),
-            // `Steps` has dealt with these.
+            // `Steps` has already handled these outputs.
             Output::Lend(_) | Output::Proceed | Output::Apply(_) => {}
         }
     }
 }
 
-/// Returns the id of a request's job, which is above those of the daemon's own jobs.
+/// Returns the id of a request's job, which is greater than the ids of the daemon's own jobs.
 const fn job_of(request: u64) -> u64 {
     1 << 61 | request
 }

@@ -35,12 +35,13 @@ pub(crate) struct Contents {
     buffers: Buffers,
     allowances: Allowances,
     submitted: submitted::Queue,
-    /// Whether a write-back has arrived since the stores into mappings were last saved.
+    /// Whether a write-back has arrived since the changes made through mappings were last flushed.
     has_write_backs: AtomicBool,
 }
 
 impl Contents {
-    /// Takes the time for which the node keeps a file from other nodes, if there can be any.
+    /// `hold` is the time for which the node keeps a file's glock from other nodes, or `None` if there can be no other
+    /// nodes.
     pub(super) fn new(hold: Option<Duration>) -> Self {
         let hold = u64::try_from(hold.unwrap_or_default().as_micros()).unwrap_or(u64::MAX);
         Self {

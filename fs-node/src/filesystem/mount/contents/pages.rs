@@ -99,8 +99,9 @@ impl Daemon {
         });
     }
 
-    /// Queues for the kernel's lock on a file, which the thread of an append holds until it has sent its last part. The
-    /// request of that call tells the machine (`fuse/dispatch.rs`), so this only watches for a writer that is stuck.
+    /// Waits for the kernel's inode lock on a file, which an appending thread holds until it has sent its last part.
+    /// The FUSE request of this own call informs the state machine (`fuse/dispatch.rs`), so this function only has to
+    /// watch for a writer that is stuck.
     pub(super) fn await_writer(self: &Arc<Self>, inode: &Arc<Inode>, id: u64) {
         let (inum, since) = (inode.inum(), Instant::now());
         let lock = move |root: BorrowedFd<'_>| touch(root, inum);
@@ -113,8 +114,9 @@ impl Daemon {
         }
     }
 
-    /// Delays a write's answer until its repair has ended, or is blocked on the page that the writer has locked. The
-    /// state machine infers such a block from the elapsed time, but the repair's thread may only be waiting for a CPU.
+    /// Delays a write's reply until its repair has ended, or is blocked on the page that the writer has locked. The
+    /// state machine infers from the elapsed time that the repair is blocked, but the repair's thread may only be
+    /// waiting for a CPU.
     pub(super) fn await_repair(&self, inode: &Inode, id: u64) {
         let (mut asleep_at, mut stuck_at) = (None, None);
         loop {
@@ -173,7 +175,7 @@ impl Daemon {
             self.step_names(kernel_names::Input::Revoked(inode.number));
         }
         // Without other nodes, the kernel's caches stay valid until the mount stops serving. A needless notification
-        // would make the kernel discard the attributes in an answer that is under way.
+        // would make the kernel discard the attributes in a reply that is in flight.
         if self.check_serving().is_ok() && !(self.is_shared && has_attributes) {
             return;
         }

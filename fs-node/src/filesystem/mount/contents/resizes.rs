@@ -1,8 +1,8 @@
 //! Serves the FUSE requests that change a file's size or blocks: truncation, allocation and punching a hole.
 //!
-//! Those can take minutes, so they run in *steps*. Each step is a job of the file's state machine (`machine.rs`), which
-//! orders it with reads and writes, and lets another node have the file between two jobs. A *pin* keeps all nodes from
-//! freeing the inode meanwhile.
+//! These operations can take minutes, so they run in *steps*. Each step is a job of the file's state machine
+//! (`machine.rs`), which orders it with reads and writes, and lets another node take the file's glock between two jobs.
+//! A *pin* keeps all nodes from freeing the inode meanwhile.
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -20,7 +20,7 @@ use crate::filesystem::mount::kernels::rollbacks::Origin;
 use crate::filesystem::mount::reply::{Errno, Reply};
 use crate::filesystem::vfs::Allocation;
 
-/// Takes one step, and returns the request's answer if that was the last.
+/// Runs one step. After the last step, returns the request's result.
 type Step<T> = Box<dyn FnMut(&Call) -> Result<Option<T>, Errno> + Send>;
 
 impl Call {
@@ -99,8 +99,8 @@ impl Call {
         self.resize(Box::new(step), reply);
     }
 
-    /// Takes a step of an unfinished truncation that is in this request's way, and returns whether there was one. A
-    /// truncation to a `size` within the file simply takes its place.
+    /// Runs one step of an unfinished earlier truncation that blocks this request, and returns whether there was such a
+    /// truncation. A new truncation to a `size` within the file simply supersedes the earlier truncation.
     fn frees_earlier_truncation(&self, size: Option<u64>) -> Result<bool, Errno> {
         let dinode = self.read_any()?.1;
         if !dinode.flags.contains(DinodeFlags::TRUNCATING)
@@ -129,8 +129,8 @@ impl Call {
         }
     }
 
-    /// Queues the next step. A job submits its successor before it ends, so the machine always knows that the kernel is
-    /// in a resize, during which it sends no write-back.
+    /// Queues the next step. A job submits its successor before it ends, so the state machine always knows that the
+    /// kernel is in a resize, during which the kernel sends no write-back.
     fn submit_step<T: 'static>(
         self,
         caller: Caller,

@@ -42,8 +42,8 @@ const REACH_MAX: Duration = Duration::from_secs(10);
 const SHORTAGE_PAUSE: Duration = Duration::from_millis(10);
 
 impl InodeState {
-    /// Prepares attributes from the volume for the machine. The caller holds the cluster lock until it has stepped
-    /// that.
+    /// Converts attributes from the volume for the state machine. The caller holds the glock until it has stepped the
+    /// state machine with them.
     pub(crate) fn see(&mut self, dinode: &Dinode) -> Seen {
         let is_regular = dinode.file_type() == Some(FileType::Regular);
         let attributes = Attributes {
@@ -60,7 +60,7 @@ impl InodeState {
         }
     }
 
-    /// Notes that an answer carries these attributes to the kernel.
+    /// Records that a reply carries these attributes to the kernel.
     pub(super) fn note_sent(&mut self, dinode: &Dinode) {
         self.sent = Sent::of(dinode);
         if let Some(busy) = self.if_busy() {
@@ -81,7 +81,7 @@ impl Daemon {
     pub(super) fn make_call(self: &Arc<Self>, inode: &Arc<Inode>, call: size::Call) -> CallEnd {
         let (inum, since) = (inode.inum(), Instant::now());
         let changer = || inode.state().file.changer();
-        // A thread that waits for a CPU may yet apply an older answer, which would undo an unlocked call.
+        // A thread that waits for a CPU may still apply an older reply, which would undo an unlocked call.
         let is_starved = || changer().is_some_and(is_running);
         while call == size::Call::Unlocked && since.elapsed() < ASLEEP_MAX && is_starved() {
             sleep(POLL_INTERVAL);
@@ -92,14 +92,15 @@ impl Daemon {
         };
         let (own, result) = self.call_self(Purpose::CorrectSize(inum.address, call), work);
         let since = Instant::now();
-        // Give up only on an unlocked call without a request. `arrive` makes the daemon ignore a late one.
+        // Give up only on an unlocked call whose request has not arrived. `arrive` makes the daemon ignore the request
+        // if it arrives later.
         let waits_on =
             || call == size::Call::Locked || since.elapsed() < REACH_MAX || !own.arrive();
         loop {
             return match result.recv_timeout(ASLEEP_MAX / 4) {
                 Ok(Ok(_)) if call == size::Call::Locked => CallEnd::Applied,
                 Ok(Ok(Some(cached))) => CallEnd::Cached {
-                    // As in `see`, only a regular file has a size for the machine.
+                    // As in `see`, the state machine tracks the size of regular files only.
                     size: match u32::from(cached.stx_mode) & libc::S_IFMT {
                         libc::S_IFREG => cached.stx_size,
                         _ => 0,
@@ -126,7 +127,8 @@ impl Daemon {
         }
     }
 
-    /// Reads an inode if another node may have changed it. If the read fails, so does the request that needs the size.
+    /// Reads an inode if another node may have changed it. If the read fails, the request that needs the size fails
+    /// too.
     pub(super) fn read_if_outdated(&self, owner: Owner, inode: &Inode) -> Option<(Holder, Dinode)> {
         if inode.state().file.is_current() {
             return None;
@@ -159,8 +161,8 @@ impl Daemon {
         steps.act();
     }
 
-    /// Delays the answer to a file lock request until the kernel has the size that the lock's last owner left. The lock
-    /// is granted by then, so only later system calls can report that the correction has failed.
+    /// Delays the reply to a file lock request until the kernel has the size that the lock's previous owner left. The
+    /// lock is already granted by then, so only later system calls can report that the correction has failed.
     pub(crate) fn after_size(
         self: &Arc<Self>,
         (caller, number): (Caller, u64),
@@ -183,14 +185,14 @@ impl Daemon {
 }
 
 impl Call {
-    /// Hands an own call's FUSE request to the machine.
+    /// Passes an own call's FUSE request to the state machine.
     pub(crate) fn correct(self, call: size::Call, reply: Reply<(Dinode, bool)>) {
         let (daemon, number) = (Arc::clone(&self.daemon), self.inode.number);
         let job = Job::Correction(self, reply);
         daemon.submit(Caller::default(), number, Request::Correction(call), job);
     }
 
-    /// Reads the attributes for that request, and keeps them until the machine decides about the answer.
+    /// Reads the attributes for an own call's request, and keeps them until the state machine decides on the reply.
     pub(super) fn read_correction(
         &self,
         (inode, id): (&Arc<Inode>, u64),
@@ -212,8 +214,8 @@ impl Call {
         steps.act();
     }
 
-    /// Notes an answer whose attributes the kernel never discards, such as the answer to a truncation. The caller has
-    /// held the cluster lock since it read them, and the program's thread holds the kernel's inode lock.
+    /// Records a reply whose attributes the kernel never discards, such as the reply to a truncation. The caller has
+    /// held the glock since it read the attributes, and the program's thread holds the kernel's inode lock.
     pub(super) fn note_change_reply(&self, dinode: &Dinode) {
         let mut steps = self.daemon.steps(&self.inode);
         let seen = steps.state.see(dinode);
@@ -232,7 +234,8 @@ impl Call {
     }
 }
 
-/// Returns a "uid" or "gid" from `statx`, unless it is the one that stands for all ids outside the user namespace.
+/// Returns a "uid" or "gid" from `statx`, unless it is the overflow id, which stands for all ids outside the user
+/// namespace.
 fn known_id(kind: &str, shown: u32) -> Option<u32> {
     let text = fs::read_to_string(format!("/proc/sys/kernel/overflow{kind}")).unwrap_or_default();
     (shown != text.trim().parse().unwrap_or(65534)).then_some(shown)

@@ -33,7 +33,7 @@ use crate::filesystem::volume::{Buffer, Transfer};
 /// How long the reader may take for a submission, and how often the reaper checks that.
 const SUBMISSION_MAX: Duration = Duration::from_millis(5);
 
-/// The maximum number of transfers under way.
+/// The maximum number of transfers in flight.
 const DEPTH_MAX: usize = 256;
 
 /// A batch is submitted once it has this many transfers or bytes, so that the device works while the next one fills.
@@ -43,7 +43,7 @@ const BATCH_BYTES: usize = 256 << 10;
 /// How long an idle reaper waits before it exits, and how long a reaper may take for its replies before it is replaced.
 const REAPER_PATIENCE: Duration = Duration::from_millis(100);
 
-/// A request whose transfer is under way, with the memory that the device uses.
+/// A request whose transfer is in flight, with the memory that the device uses.
 pub(super) enum Submitted {
     Read(DirectRead, Buffer),
     Overwrite(DirectWrite, WriteJob),
@@ -82,9 +82,10 @@ pub(super) struct Queue {
 struct Threads {
     /// The threads that are in a submission, each with the time at which it began. Only the last can be the reader.
     submitting: Vec<(OwnThread, Instant)>,
-    /// The transfers that are prepared, and the thread and time of the last. No other thread may submit them. A timer
-    /// stops a write that would begin after the node has lost its locks (`store/lease_timer.rs`), but if the daemon is
-    /// a container's PID 1, that timer reaches only the thread that has prepared the write.
+    /// The prepared transfers, with the thread and the time of the last preparation. No other thread may submit them,
+    /// for this reason: a timer stops a write that would begin after the node has lost its locks
+    /// (`store/lease_timer.rs`). If the daemon is a container's PID 1, that timer reaches only the thread that has
+    /// prepared the write.
     batch: Vec<(Transfer, Submitted)>,
     batch_of: Option<(OwnThread, Instant)>,
     /// When the reaper last began to wait, or `None` if there is none.
@@ -114,8 +115,8 @@ impl Submitter<'_> {
 }
 
 impl Queue {
-    /// Lets the reaper end transfers that were never sent, so that their requests get threads, as after any transfer that
-    /// has moved too few bytes.
+    /// Makes the reaper complete transfers that were never submitted. Their requests then get threads, as after any
+    /// short transfer.
     fn give_up(&self, unsent: Vec<(Transfer, Submitted)>) {
         locked(&self.ended).extend(unsent.into_iter().map(|it| (it, Ok(0))));
     }
@@ -153,7 +154,7 @@ impl Daemon {
         }
     }
 
-    /// Submits this thread's batch, unless that has room and the thread is about to read another request.
+    /// Submits this thread's batch, unless the batch has room and the thread is about to read another request.
     pub(crate) fn submit_batch(self: &Arc<Self>) {
         let (Some(Some(transfers)), Some(thread)) =
             (self.contents.submitted.transfers.get(), this_thread())
@@ -200,7 +201,8 @@ impl Daemon {
         self.spawn_apart(move |daemon, _| daemon.reap(number));
     }
 
-    /// Runs the reaper. The daemon does not count as idle meanwhile, and so not while a transfer is under way.
+    /// Runs the reaper. The daemon does not count as idle while the reaper runs, and so is never idle while a transfer
+    /// is in flight.
     fn reap(&self, number: u64) {
         let queue = &self.contents.submitted;
         let Some(Some(transfers)) = queue.transfers.get() else {

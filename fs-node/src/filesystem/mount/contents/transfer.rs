@@ -21,7 +21,7 @@ use crate::filesystem::mount::reply::{DataReply, EIO, Errno};
 use crate::filesystem::vfs::{WriteKind, WritePosition};
 
 impl Daemon {
-    /// Serves a job, unless the machine takes it back. `patches` correct the bytes of a write-back.
+    /// Serves a job, unless the state machine postpones or fails it. `patches` correct the data of a write-back.
     pub(crate) fn serve(
         self: &Arc<Self>,
         owner: Owner,
@@ -71,8 +71,8 @@ impl Daemon {
         self.step(inode, Input::Served(id));
     }
 
-    /// Reads what the machine needs to decide about a job. Returns the job with its work, unless it has to wait or
-    /// fail.
+    /// Reads what the state machine needs in order to decide about a job. Returns the job with its work, unless it has
+    /// to wait or fail.
     fn ask_for_work(
         self: &Arc<Self>,
         owner: Owner,
@@ -130,7 +130,8 @@ impl Daemon {
         let read = self
             .filesystem
             .read_bytes(owner, file, bytes.start, len, |data| {
-                // A short read in the middle of a file looks like `tail -f` at its end, so the writer may have it back.
+                // A short read at a nonzero offset suggests that a reader such as `tail -f` has reached EOF, so the
+                // writer may have the glock back.
                 has_caught_up = bytes.start > 0 && data.len() < len;
                 // No data may reach the kernel while the mount is paused for lack of a lease.
                 answer(self.await_resume().map(|()| data));
@@ -144,7 +145,7 @@ impl Daemon {
     }
 }
 
-/// The stored file, as the target of one write.
+/// The file on the volume, as the target of one write.
 struct Target<'a> {
     daemon: &'a Daemon,
     owner: Owner,

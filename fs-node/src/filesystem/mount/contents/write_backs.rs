@@ -1,5 +1,6 @@
-//! Makes the kernel write back *stores*, the changes that programs make through `mmap`, and waits for that. On its own,
-//! the kernel may delay them for half a minute. An *own call* is the daemon's system call on its own mount.
+//! Makes the kernel write back *stores*, the changes that programs make through `mmap`, and waits for those
+//! write-backs. By itself, the kernel may delay them for half a minute. An *own call* is a system call by the daemon on
+//! its own mount.
 
 use std::os::fd::BorrowedFd;
 use std::sync::Arc;
@@ -23,8 +24,8 @@ impl Daemon {
             // `syncfs` only starts the write-backs. `fstatfs` queues behind them, so it returns once they have arrived.
             let start = |root: BorrowedFd<'_>| Ok(syncfs(root).and_then(|()| fstatfs(root))?);
             if !matches!(self.call_self(Purpose::Other, start).1.recv(), Ok(Ok(_))) {
-                // The own call failed, so have each file's pages dropped, which also writes them back. That needs no
-                // mount point, but empties the cache.
+                // The own call failed, so invalidate each file's pages, which also writes them back. This needs no
+                // mount point, but it empties the page cache.
                 let numbers = Vec::from_iter(files.iter().map(|it| it.number));
                 let _ = self.wait_for(&Request::Stores, &numbers);
             }

@@ -1,7 +1,8 @@
-//! Takes a decoded FUSE request ([`Arrival`]) to the thread that serves it, and builds the function that answers it.
+//! Passes a decoded FUSE request ([`Arrival`]) to the thread that serves it, and builds the function that sends its
+//! reply.
 //!
 //! While the node has no lease (a *pause*), requests wait until they are *admitted*. A request from an *own call* (a
-//! system call of the daemon on its own mount) does not wait (`callers/own_calls.rs`).
+//! system call by the daemon on its own mount) does not wait (`callers/own_calls.rs`).
 
 use std::cell::Cell;
 use std::sync::Arc;
@@ -40,11 +41,13 @@ pub(super) struct Arrival {
     refusal: Option<Errno>,
     /// How the request is classified if it is refused because it names an alias inode.
     pub(super) refused: Refused,
-    /// Its drop may put the thread to sleep until it is needed again. It is last, so that `daemon` is dropped first.
+    /// Dropping this field may put the thread to sleep until it is needed again. The field comes last, so that `daemon`
+    /// is dropped first.
     _handler: Handler,
 }
 
-/// Lasts for a request's handler. Dropping it submits the direct I/O that is due, before the thread may wait.
+/// A guard that lives as long as a request's handler. Dropping it submits the direct I/O that is due, before the thread
+/// may block.
 struct Handler {
     daemon: Arc<Daemon>,
     _guard: HandlerGuard,
@@ -134,14 +137,15 @@ impl Arrival {
         }
     }
 
-    /// Adds the name that the request has in its directory, for the reports.
+    /// Adds the file name that the request refers to, for the reports on requests.
     pub(super) fn about(self, name: &[u8]) -> Self {
         self.name.set(Some(name.into()));
         self
     }
 
-    /// Returns the function that answers the request. Also tells the name cache (`kernel_names`) that the calling
-    /// program's thread has sent a new request, which proves that the kernel has applied that thread's last answer.
+    /// Returns the function that sends the request's reply. Also tells the state machine for dentries (`kernel_names`)
+    /// that the calling program's thread has sent a new request, which proves that the kernel has applied that thread's
+    /// previous reply.
     pub(super) fn accept<T>(&self, reply: impl Answer<T>) -> Reply<T> {
         let Some(asker) = self.caller.asker() else {
             return self.accept_async(reply);
@@ -213,7 +217,7 @@ impl Arrival {
         self.queue(reply, |call, reply| call.spawn(|call| work(call, reply)));
     }
 
-    /// Works like [`Self::begin`], and answers with the result of `work`.
+    /// Works like [`Self::begin`], and replies with the result of `work`.
     pub(super) fn serve<T: 'static>(
         self,
         reply: impl Answer<T>,
@@ -264,7 +268,8 @@ impl Arrival {
         (self.daemon).admit(id, Admission::All, |daemon| submit(&daemon.locks, reply));
     }
 
-    /// Submits a lock or unlock once it is admitted. A lock's answer waits until the kernel has the file's size.
+    /// Submits a lock or unlock once it is admitted. The reply to a lock waits until the kernel has the file's correct
+    /// size.
     pub(super) fn set_lock(
         self,
         lock: LockRequest,

@@ -37,7 +37,7 @@ impl Connection {
         }
     }
 
-    /// Lists the unanswered requests, each with the time of its arrival.
+    /// Lists the requests that have no reply yet, each with the time of its arrival.
     pub(super) fn unanswered(&self) -> Vec<(Instant, Subject)> {
         self.waiters.unanswered()
     }

@@ -24,7 +24,7 @@ pub(crate) struct Kernel {
 }
 
 impl Kernel {
-    /// Drops a name, and detaches what is mounted on it. Waits for the kernel's lock on the directory.
+    /// Invalidates a dentry, and detaches whatever is mounted on it. Waits for the kernel's lock on the directory.
     pub(crate) fn drop_name(&self, directory: u64, name: &[u8]) {
         let name = OsStr::from_bytes(name);
         let _ = self.notifier.inval_entry(self.node(directory), name);
@@ -39,7 +39,7 @@ impl Kernel {
     pub(crate) fn drop_pages(&self, number: u64, pages: Range<u64>) {
         let byte = |page: u64| i64::try_from(page.saturating_mul(PAGE_BYTES as u64));
         if let Ok(start) = byte(pages.start) {
-            // A length of 0 reaches to the end.
+            // A length of 0 means up to EOF.
             let len = byte(pages.end).map_or(0, |end| end - start);
             let _ = self.notifier.inval_inode(self.node(number), start, len);
         }
@@ -62,7 +62,7 @@ impl Kernel {
         unsafe { libc::writev(self.readers.device.as_raw_fd(), parts.as_ptr(), 2) };
     }
 
-    /// Evicts those of these inodes that no program uses.
+    /// Asks the kernel to evict these inodes, if no program uses them.
     pub(crate) fn prune(&self, numbers: &[u64]) {
         const PRUNE: u32 = 9;
         let count = numbers.len() as u32;

@@ -48,7 +48,7 @@ pub(crate) struct Readers {
 
 #[derive(Default)]
 struct State {
-    /// How many threads have had a request. Until its first one, a thread reads even if it is not `reader`.
+    /// How many threads have received a request. Until its first request, a thread reads even if it is not `reader`.
     started: usize,
     reader: Option<OwnThread>,
     spares: usize,
@@ -58,14 +58,16 @@ struct State {
 struct Thread {
     readers: Arc<Readers>,
     id: OwnThread,
-    /// Whether its handler may still accept a `job`, which needs a spare. The job's pool is used if handover fails.
+    /// Whether the thread's handler may still accept a `job`, which requires a spare thread. If the handover to the
+    /// spare thread fails, the job runs in its pool.
     may_serve: bool,
     job: Option<(Job, Handle)>,
 }
 
 thread_local!(static THREAD: RefCell<Option<Thread>> = const { RefCell::new(None) });
 
-/// Lasts for a request's handler. Dropping it serves the request, and waits until this thread is to read again.
+/// A guard that lives as long as a request's handler. Dropping it serves the request, and then waits until this thread
+/// becomes the reader again.
 pub(super) struct HandlerGuard {
     is_first: bool,
 }
@@ -73,7 +75,7 @@ pub(super) struct HandlerGuard {
 impl Readers {
     pub(super) fn new(device: OwnedFd) -> io::Result<Self> {
         let epoll = epoll::create(CreateFlags::CLOEXEC)?;
-        // Until there is a reader, only this tells the spare threads that the connection has ended.
+        // Until there is a reader, only this epoll watch tells the spare threads that the connection has ended.
         epoll::add(&epoll, &device, EventData::new_u64(0), EventFlags::empty())?;
         Ok(Self {
             device,
@@ -180,8 +182,8 @@ pub(crate) fn has_job() -> bool {
     THREAD.with_borrow(|thread| thread.iter().any(|it| it.job.is_some()))
 }
 
-/// Makes this thread the reader again, if there is none. A job calls this just before it answers, so that the program's
-/// next request wakes no spare thread. The job must not block afterwards, because nobody else reads.
+/// Makes this thread the reader again, if there is no reader. A job calls this just before it replies, so that the
+/// program's next request wakes no spare thread. The job must not block afterwards, because no other thread reads.
 pub(crate) fn resume_reading() {
     THREAD.with_borrow(|thread| {
         thread

@@ -68,7 +68,7 @@ pub(super) fn attach(
     match attach(MoveMountFlags::MOVE_MOUNT_BENEATH) {
         Ok(()) => return Ok(detach()?),
         Err(Errno::INVAL) if cover.is_some() => detach()?,
-        // A forced unmount aborts the connection before it finds that the mount is busy.
+        // A forced unmount aborts the connection even if it then fails because the mount is busy.
         Err(Errno::INVAL) => match unmount(&old.at, UnmountFlags::FORCE) {
             Err(Errno::BUSY) => *cover = Some(old.clone()),
             other => other?,

@@ -56,8 +56,9 @@ use crate::filesystem::mount::reply::{ENOENT, Errno};
 use crate::filesystem::vfs::{SetAttributes, WriteKind};
 use crate::filesystem::volume::Buffer;
 
-/// Required features, all in Linux 6.1. `WRITEBACK_CACHE` is left out, as the kernel would ignore other nodes' sizes.
-/// `ASYNC_DIO` needs a mount option. Without it, `read` gives direct reads no data, which would then mean EOF.
+/// The required FUSE features, all of which Linux 6.1 has. `WRITEBACK_CACHE` is left out, because the kernel would
+/// ignore other nodes' size changes. `ASYNC_DIO` needs a mount option: without that option, `read` replies to direct
+/// reads with no data, which `ASYNC_DIO` would treat as EOF.
 const CAPABILITIES: InitFlags = InitFlags::FUSE_PARALLEL_DIROPS
     .union(InitFlags::FUSE_EXPLICIT_INVAL_DATA)
     .union(InitFlags::FUSE_HANDLE_KILLPRIV_V2)
@@ -168,7 +169,8 @@ impl fuser::Filesystem for Requests {
         if let Some(handle) = handle {
             req = req.on_handle(handle);
         }
-        // Only the kernel's write-back of its cached times has a change time. Ours are newer.
+        // A SETATTR has a ctime only if the kernel is writing back its cached timestamps. The daemon's timestamps are
+        // newer.
         let modified = modified.filter(|_| changed.is_none());
         let names_a_time = [accessed, modified]
             .iter()
@@ -385,9 +387,10 @@ impl fuser::Filesystem for Requests {
             });
         }
         if uncached.is_some() {
-            // The buffer may be pinned pages of another file. If another node takes that file, the data in them is lost.
-            // An empty answer makes the kernel unpin them, and repeat the read through its cache, with page faults. The
-            // reads above cannot be repeated so, and check their buffer instead (`contents/buffers.rs`).
+            // The buffer may consist of pinned pages of another file. If another node takes that file's glock, the data
+            // in those pages is lost. An empty reply makes the kernel unpin them, and repeat the read through the page
+            // cache, with page faults. The reads above cannot be repeated in this way, so they check their buffer
+            // instead (`contents/buffers.rs`).
             req.daemon.counters.requests.count("direct_read");
             return reply.data(&[]);
         }
@@ -542,7 +545,8 @@ impl fuser::Filesystem for Requests {
     fn opendir(&self, request: &Request, node: INodeNo, _: OpenFlags, reply: ReplyOpen) {
         let mut req = self.receive(request, "opendir", node);
         req.refused = Refused::OpenDirectory;
-        // A shared listing is not cached: the kernel fills that cache after the answer, and may miss an invalidation.
+        // On a shared volume, listings are not cached: the kernel fills that cache after the reply, and may miss an
+        // invalidation.
         match node {
             _ if !req.daemon.is_shared => reply.error(fuser::Errno::ENOSYS),
             INodeNo::ROOT => reply.answer(Ok(Directory(req.daemon.new_handle())), 0),
@@ -720,7 +724,7 @@ impl fuser::Filesystem for Requests {
     ) {
         // io_uring polls a file before it reads, so its reads are possible from now on.
         note_poll();
-        // The kernel then takes all files for ready, and never asks again.
+        // The kernel then treats all files as ready, and never asks again.
         reply.error(fuser::Errno::ENOSYS);
     }
 

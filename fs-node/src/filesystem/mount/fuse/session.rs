@@ -18,11 +18,12 @@ use crate::filesystem::locked;
 use crate::filesystem::mount::daemon::Current;
 use crate::filesystem::mount::options::MountOptions;
 
-/// The kernel's read-ahead. More suits the device, but a page fault rereads it all after another node used the file.
+/// The kernel's read-ahead size. A larger value would suit the device, but a page fault rereads the whole window after
+/// another node has used the file.
 const READ_AHEAD_KIB: &str = "512";
 
 pub(crate) struct Unmounter {
-    /// `None` for a mount that has replaced another, which fuser has not made.
+    /// `None` for a replacement mount, because fuser has not created it.
     session: Option<SessionUnmounter>,
     mount: MountPoint,
     /// A failed mount that lies beneath this one.
@@ -63,7 +64,8 @@ impl Unmounter {
 
     /// Removes the failed mount that the unmount has uncovered, if there is one.
     pub(crate) fn uncover(&mut self) {
-        // Its device number may have gone to a later mount, which would answer.
+        // The failed mount's device number may have been reused by a later mount. `fstatfs` would succeed on that
+        // mount.
         if let Some(cover) = self.cover.take()
             && let Ok(root) = cover.hold()
             && fstatfs(root).is_err()
@@ -90,7 +92,7 @@ impl Unmounter {
     }
 }
 
-/// Returns a path's device number. Asking for no field sends no request.
+/// Returns a path's device number. It asks `statx` for no fields, so that the kernel sends no FUSE request.
 fn device(from: impl AsFd, path: &Path) -> io::Result<(u32, u32)> {
     let flags = AtFlags::STATX_DONT_SYNC | AtFlags::EMPTY_PATH;
     let found = statx(from, path, flags, StatxFlags::empty())?;

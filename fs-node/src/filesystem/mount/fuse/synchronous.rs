@@ -1,7 +1,7 @@
-//! Reads the mount's options, and follows the option `sync`.
+//! Reads the mount's options, and tracks changes of the option `sync`.
 //!
-//! The kernel flags the writes of such a mount, but no other request, and it does not tell the daemon of a remount. So
-//! the daemon polls the mount table, which signals every change.
+//! On a mount with `sync`, the kernel marks writes as synchronous, but no other requests. The kernel also does not tell
+//! the daemon about a remount. So the daemon polls the mount table, which signals every change.
 
 use std::fs::{self, File};
 use std::io;
@@ -28,7 +28,8 @@ struct Known {
 }
 
 impl Known {
-    /// Reads the table if it is outdated, and returns whether to sync. In doubt that is so, which only costs time.
+    /// Reads the table if it is outdated, and returns whether to sync. In case of doubt it returns true, which only
+    /// costs time.
     fn refresh(&mut self, read: impl FnOnce() -> io::Result<Option<bool>>) -> bool {
         if self.is_outdated
             && let Ok(found) = read()
@@ -41,7 +42,7 @@ impl Known {
 }
 
 impl SyncOption {
-    /// Follows the mount with this device number. `is_set` holds until the table says otherwise.
+    /// Tracks the mount with this device number. `is_set` applies until the mount table says otherwise.
     pub(crate) fn new(device: (u32, u32), is_set: bool) -> Self {
         let table = File::open(TABLE).ok();
         let is_outdated = table.is_some();

@@ -31,14 +31,14 @@ use crate::filesystem::mount::reports::requests::{Asked, Subject};
 
 const EINTR: Errno = Errno(libc::EINTR);
 
-/// The kind of a request. It decides how to answer the request early.
+/// The kind of a request, which decides what an early reply to it looks like.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Effect {
     None,
     /// Fills pages. It may be read-ahead for a program that has already ended.
     Read,
     Change,
-    /// The kernel sends no write-back for the file until this request is answered.
+    /// The kernel sends no write-back for the file until this request has its reply.
     Truncation,
     /// Writes dirty mapped pages, of this length in bytes.
     WriteBack(u32),
@@ -46,7 +46,7 @@ pub(super) enum Effect {
 }
 
 impl Effect {
-    /// Returns what an early answer would leave undone, if that matters to later requests.
+    /// Returns the work that an early reply would leave undone, if that matters to later requests.
     const fn early(self) -> Option<Early> {
         match self {
             Self::WriteBack(_) => Some(Early::WriteBack),
@@ -57,10 +57,11 @@ impl Effect {
 }
 
 struct Waiter {
-    /// `None` after an early answer.
+    /// `None` after an early reply.
     reply: Option<Box<dyn Refuse>>,
     subject: Subject,
-    /// The request for the log, if that was on at its arrival. Its program may be gone after the answer.
+    /// The request's description for the request log, if logging was on when it arrived. It is collected early, because
+    /// the program may have exited after the reply.
     asked: Option<Box<Asked>>,
     effect: Effect,
     /// The largest size (`i_size`) that the kernel may have had for the file when the request was failed early.
@@ -69,7 +70,8 @@ struct Waiter {
 }
 
 impl Waiter {
-    /// Takes the reply for an answer with this error or none, unless it has been answered.
+    /// Takes the reply handle in order to reply with `error` or with success. Returns `None` if the request already has
+    /// its reply.
     fn take_reply(&mut self, daemon: &Daemon, error: Option<Errno>) -> Option<Box<dyn Refuse>> {
         let (reply, took) = (self.reply.take()?, self.since.elapsed());
         daemon.counters.latencies.add(self.subject.kind, took);
@@ -93,7 +95,7 @@ impl Waiters {
             .collect()
     }
 
-    /// Returns the age of the oldest unanswered request. A wait for another program's file lock does not count.
+    /// Returns the age of the oldest request without a reply. A wait for another program's file lock does not count.
     pub(crate) fn longest_wait(&self) -> Duration {
         let waiters = locked(&self.0);
         let waiting = waiters
@@ -106,7 +108,7 @@ impl Waiters {
     }
 }
 
-/// The right to answer a request with an `R`. Dropping it answers with EIO.
+/// A handle for replying to a request with an `R`. Dropping it replies with EIO.
 pub(super) struct Pending<R> {
     daemon: Arc<Daemon>,
     id: u64,
@@ -189,7 +191,8 @@ impl<R> Drop for Pending<R> {
 }
 
 impl Daemon {
-    /// Gives the early answers: to write-backs in a pause, and to requests that block an exit, unmount or invalidation.
+    /// Sends the early replies: to write-backs during a pause, and to requests that block an exit, an unmount or an
+    /// invalidation.
     pub(crate) fn end_waits(self: &Arc<Self>, lease: Lease) {
         let waiters = locked(&self.connection.waiters.0);
         let waiting = waiters.values().filter(|one| one.reply.is_some());
@@ -202,13 +205,15 @@ impl Daemon {
                     self.answer_write_back(caller.request, bytes);
                     continue;
                 }
-                // An error would make the kernel forget the write's pages, with other programs' stores into them.
+                // An error would make the kernel discard the write's pages, together with other programs' stores into
+                // them.
                 Effect::Change if self.has_stuck_pages(inode) => continue,
                 _ if caller.is_killed() => EINTR,
                 Effect::Read if has_ended(caller.pid) => EINTR,
                 // umount(8) first calls stat on the mount, and goes on if that fails.
                 Effect::None if inode == self.filesystem.root() && caller.is_unmounting() => EIO,
-                // A waiting truncation blocks write-backs, which leaves the pages from the first dirty one on readable.
+                // A waiting truncation blocks write-backs. The invalidation then stops at the first dirty page, so that
+                // page and all later pages stay readable.
                 Effect::Truncation if lease.left().is_zero() && self.has_stuck_pages(inode) => EIO,
                 _ => continue,
             };
@@ -223,7 +228,7 @@ impl Daemon {
             .is_some_and(|inode| inode.state().file.has_stuck_pages())
     }
 
-    /// Answers a request with an error now. It is cancelled unless it has already begun.
+    /// Fails a request now. The request is cancelled unless it has already begun.
     fn refuse_early(self: &Arc<Self>, caller: Caller, number: u64, errno: Errno) {
         let inode = self.inodes.get(number);
         let size_max = inode.as_ref().map_or(0, |it| it.state().file.size_max());
@@ -242,7 +247,7 @@ impl Daemon {
         }
     }
 
-    /// Takes the reply of an unanswered request, if the mount's machine lets it be answered early.
+    /// Takes the reply handle of a pending request, if the mount's state machine allows an early reply.
     fn take_early(&self, id: u64, error: Option<Errno>, size_max: u64) -> Option<Box<dyn Refuse>> {
         let mut waiters = locked(&self.connection.waiters.0);
         let waiter = waiters.get_mut(&id).filter(|it| it.reply.is_some())?;
