@@ -1,4 +1,4 @@
-//! Background tasks whose end is fatal to the server.
+//! Background tasks without which the server cannot run. If one of them exits, the server fails.
 
 use std::collections::HashMap;
 
@@ -7,7 +7,7 @@ use tracing::error;
 
 use crate::error::ServeError;
 
-/// Tasks that have to run as long as the server. They end when this is dropped.
+/// Tasks that have to run as long as the server. They end when this value is dropped.
 #[derive(Default)]
 pub(crate) struct Vital {
     tasks: JoinSet<()>,

@@ -1,4 +1,5 @@
-//! Fetches the data of the server's status web page through the clients' services, so it shows what `dlm` shows.
+//! Fetches the data for the lock server's status page. It uses the same services as clients do, so the page shows the
+//! same data as `dlm`.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -26,10 +27,10 @@ use crate::inspect::{InspectService, Look, cluster_status};
 use crate::limits::EVENTS_SHOWN_MAX;
 use crate::view::history::read;
 
-/// The time limit for the server's loop to answer a health check.
+/// The time limit for the server's loop to respond to a health check.
 const HEALTH_WAIT_MAX: Duration = Duration::from_secs(1);
 
-/// The time limit for listing the mounts, which must not hold the status up.
+/// The time limit for listing the mounts, so that a slow listing does not delay the status.
 const MOUNTS_WAIT_MAX: Duration = Duration::from_secs(2);
 
 /// Why a request, or one part of the page, failed.
@@ -210,8 +211,8 @@ impl<L: Look> PageData<L> {
     }
 }
 
-/// Shares one query among concurrent identical requests, so that many visitors cost the cluster as much as one.
-/// Holds the last query's start time, key and result.
+/// Shares one query among concurrent identical requests, so that many visitors cause no more load on the cluster than a
+/// single visitor. Holds the last query's start time, key and result.
 #[derive(Debug)]
 struct SharedQuery<Q, A>(Mutex<Option<(Instant, Q, A)>>);
 

@@ -13,7 +13,7 @@ use super::data::PageError;
 use super::tables::{Cell, paragraph, table};
 use crate::limits::EVENTS_SHOWN_MAX;
 
-/// An event with its time by this machine's clock.
+/// An event with its time according to this host's clock.
 #[derive(Clone, Debug)]
 pub(super) struct Dated {
     at: SystemTime,
@@ -21,7 +21,7 @@ pub(super) struct Dated {
 }
 
 impl Dated {
-    /// Dates an event that was just received.
+    /// Timestamps an event that was just received.
     pub(super) fn now(event: Event) -> Self {
         let at = date(&event, SystemTime::now());
         Self { at, event }
@@ -123,7 +123,8 @@ fn events_table<'a>(caption: &str, events: impl Iterator<Item = &'a Dated>) -> S
     )
 }
 
-/// Renders an event without its token: the page is public, and storage accepts a token as the right to write.
+/// Renders an event without its fencing token, because the page is public and storage accepts a token as permission to
+/// write.
 fn row(dated: &Dated) -> [Cell; 5] {
     let event = &dated.event;
     let resource = match object(event) {

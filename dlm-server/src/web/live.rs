@@ -38,7 +38,8 @@ const PAUSE_FACTOR: u32 = 4;
 /// How often an unchanged graph is resent to refresh its waiting times.
 const RESEND_AFTER: Duration = Duration::from_secs(5);
 
-/// How often the server says that it is alive, which also detects closed connections. `page.js` depends on it.
+/// How often the server sends a heartbeat event, which also detects closed connections. `page.js` depends on this
+/// interval.
 const HEARTBEAT_EVERY: Duration = Duration::from_secs(1);
 
 /// Sets how soon a browser reconnects, in milliseconds.
@@ -262,7 +263,7 @@ impl<L: Look> EventFeed<L> {
     }
 
     fn on_reply(&mut self, reply: wire::WatchReply) {
-        // Skip events from a newer server that this one cannot decode.
+        // Skip events from a newer server that this server cannot decode.
         let events = convert::events(reply.events).unwrap_or_default();
         events.into_iter().for_each(|event| self.recent.push(event));
         let missed = reply.missed.iter().map(|one| one.events);
@@ -274,8 +275,8 @@ impl<L: Look> EventFeed<L> {
 pub(super) async fn update<L: Look>(data: &PageData<L>, live: &Live) {
     loop {
         live.listener_added.notified().await;
-        // A poll can take long, so send heartbeats meanwhile. A frozen server keeps its connections open, and the page
-        // can detect it only by silence.
+        // A poll can take a long time, so send heartbeats meanwhile. A frozen server keeps its connections open, and
+        // the page can detect it only by the missing heartbeats.
         let heartbeats = async {
             while live.has_listeners() {
                 if data.health().await.is_ok() {

@@ -1,18 +1,18 @@
-//! The server's HTTP port: a page with the cluster's status and its lock graph, the same data as JSON, and the
-//! metrics. It is plain HTTP and read-only.
+//! The server's HTTP port: a page with the cluster's status and its lock graph, the same data as JSON, and the metrics.
+//! It is plain HTTP and read-only.
 //!
-//! | path | what |
+//! | path | content |
 //! |---|---|
 //! | `/` | the complete page, which its script then keeps up to date |
-//! | `/page.css`, `/page.js`, `/icon.svg` | its style, its script, its icon; there is nothing else to load |
-//! | `/graph.svg`, `/graph.json` | the lock graph, with `?lockspace=NAME` of one lockspace |
+//! | `/page.css`, `/page.js`, `/icon.svg` | the page's style sheet, script and icon; the page loads nothing else |
+//! | `/graph.svg`, `/graph.json` | the lock graph; `?lockspace=NAME` limits it to one lockspace |
 //! | `/status.json` | the cluster's part of `dlm status --json` |
-//! | `/history` | the page with a resource's history: `?lockspace=NAME&name=NAME`; that part alone with `&part` |
+//! | `/history` | the page with a resource's history (`?lockspace=NAME&name=NAME`); `&part` returns only the history |
 //! | `/events` | server-sent events: the parts of the page that changed |
-//! | `/health` | whether the server can grant: its loop answers, and it has its lease |
-//! | `/metrics` | for Prometheus |
+//! | `/health` | whether the server can grant locks: its loop responds, and it has its lease |
+//! | `/metrics` | metrics for Prometheus |
 //!
-//! | file | what |
+//! | file | purpose |
 //! |---|---|
 //! | `responder.rs` | connections and their limits |
 //! | `routes.rs` | the axum router, its handlers and the security headers |

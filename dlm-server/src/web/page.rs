@@ -13,7 +13,7 @@ use crate::inspect::Look;
 
 const PAGE: &str = include_str!("page.html");
 
-/// The limit on a table's rows. The JSON routes have the rest.
+/// The maximum number of rows in a table. The JSON routes return the remaining rows too.
 const ROWS_MAX: usize = 100;
 
 /// Renders the whole page around `history`, which is HTML.
@@ -216,7 +216,7 @@ pub(super) fn graph(fetched: GraphResult) -> String {
     html.push_str(
         "<figure role=\"img\" aria-label=\"the wait graph; the table below lists the same waits\">",
     );
-    // Among many waits, a deadlock would be too small to read, or off the screen.
+    // In a graph with many waits, a deadlock would be too small to read, or off the screen.
     let cycles_only = !graph.cycles.is_empty();
     let filter = GraphFilter {
         cycles_only,

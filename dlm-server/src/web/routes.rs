@@ -180,7 +180,7 @@ async fn events<L: Look>(
     method: Method,
     connection: Extension<Arc<Connection>>,
 ) -> Response {
-    // A HEAD request gets a closed queue, and takes no listener's place.
+    // A HEAD request gets a closed queue, and does not count against the limit on listeners.
     let queue = match method {
         Method::HEAD => Some(tokio::sync::mpsc::channel(1).1),
         _ => site.live.listen(&connection),
@@ -224,7 +224,7 @@ impl<'a> Query<'a> {
         let Some((_, value)) = values.next() else {
             return Vec::new();
         };
-        // A form writes a space as a plus.
+        // HTML forms encode a space as a plus sign.
         percent_decode_str(&value.replace('+', " ")).collect()
     }
 

@@ -78,13 +78,14 @@ use glock_core::Tick;
 
 use crate::gfs2::disk::Inum;
 
-/// The maximum number of cached names in a directory. A check looks each of them up.
+/// The maximum number of cached dentries in a directory. It is limited because a check looks each name up.
 pub const NAMES_MAX: usize = 16_384;
 
-/// If a directory has more finds than this, the machine starts a sweep, after which it can forget them.
+/// If a directory has more finds (recorded lookup results) than this, the state machine starts a sweep, after which it
+/// can forget them.
 const FINDS_MAX: usize = 4096;
 
-/// The maximum number of threads that may not have applied their last answer yet.
+/// The maximum number of threads that may not have applied their last reply yet.
 const UNAPPLIED_MAX: usize = 4096;
 
 pub type Name = Vec<u8>;
@@ -92,7 +93,7 @@ pub type Name = Vec<u8>;
 /// A directory, and a name in it.
 pub type Place<'a> = (u64, &'a [u8]);
 
-/// The thread that sent a request, and the request's id. Not every request names its thread.
+/// The thread that sent a request, and the request's id. Not every request carries a thread id.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct Asker {
     pub thread: u32,
@@ -102,25 +103,25 @@ pub struct Asker {
 /// What a waiting request is about to do.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Need {
-    /// Answers with the directory's attributes, after which the kernel uses its cached names.
+    /// The driver replies with the directory's attributes, after which the kernel uses the directory's cached dentries.
     Search,
-    /// Answers a lookup with an inode that is in doubt in this directory.
+    /// The driver replies to a lookup with an inode that is in doubt in this directory.
     Move,
 }
 
 /// The result with which a delayed request is released.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Verdict {
-    /// A search may go on. A lookup has to ask [`KernelNames::doubt`] again.
+    /// A search may proceed. For a lookup, the driver has to call [`KernelNames::doubt`] again.
     Go,
-    /// The kernel may still have a stale name.
+    /// The kernel may still have a stale dentry.
     Fail,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Input<'a> {
-    /// The driver is about to answer a lookup, and holds the directory's glock. If there is an asker, the answer has a
-    /// lifetime, and the driver has asked [`KernelNames::may_cache`].
+    /// The driver is about to reply to a lookup, and holds the directory's glock. If an `Asker` is given, the reply has
+    /// a lifetime, and the driver has checked [`KernelNames::may_cache`].
     Found(Place<'a>, Inum, Option<Asker>),
     /// A request has arrived whose thread holds the kernel's lock on this directory, in order to change it.
     Locked(u64),
@@ -134,11 +135,12 @@ pub enum Input<'a> {
         back: Option<u64>,
         asker: Option<Asker>,
     },
-    /// The driver has sent this request's answer.
+    /// The driver has sent the reply to this request.
     Sent(Asker),
-    /// This thread has sent another request, so it has applied its last answer.
+    /// This thread has sent another request, which proves that it has applied its last reply.
     Heard(u32),
-    /// The thread of this answer has been seen asleep, or has ended, since [`KernelNames::unapplied`] listed it.
+    /// The thread that got this reply has been seen sleeping, or has exited, since [`KernelNames::unapplied`] listed
+    /// the reply.
     Applied(Asker),
     /// Another node may change this directory from now on.
     Revoked(u64),
@@ -146,9 +148,10 @@ pub enum Input<'a> {
     Forgotten(u64),
     /// A request (first number) waits for a directory (second number). It gets one [`Output::Release`].
     Wait(u64, u64, Need),
-    /// Ends an [`Output::Check`], under the directory's glock. These names no longer refer to their inodes.
+    /// Completes an [`Output::Check`], under the directory's glock. The listed names no longer refer to their inodes.
     Checked(u64, Vec<Name>),
-    /// This directory's sweep is blocked on the kernel's lock. The driver repeats this input while it is.
+    /// This directory's sweep is blocked on the kernel's lock. The driver repeats this input for as long as the sweep
+    /// is blocked.
     Stuck(u64),
     Swept(u64),
     /// Time has passed.
@@ -157,11 +160,11 @@ pub enum Input<'a> {
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Output {
-    /// Drop this directory's attributes, before releasing its glock.
+    /// Invalidate this directory's cached attributes, before releasing its glock.
     DropAttributes(u64),
     /// Take this directory's glock, and look up all [`KernelNames::cached`] names.
     Check(u64),
-    /// Take the kernel's lock on this directory and drop these names, on a thread that serves no request.
+    /// Take the kernel's lock on this directory and drop these dentries, on a thread that serves no request.
     Sweep(u64, Vec<Name>),
     /// Let the request with this id stop waiting.
     Release(u64, Verdict),
@@ -182,7 +185,7 @@ impl Find {
     }
 }
 
-/// A request whose answer the driver delays.
+/// A request whose reply the driver delays.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 struct Waiter {
     id: u64,
@@ -196,11 +199,12 @@ struct Waiter {
 /// A running sweep.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 struct Sweep {
-    /// The names that it drops, each with its inode.
+    /// The names whose dentries the sweep drops, each with its inode.
     stale: Vec<(Name, u64)>,
-    /// The inodes whose doubts this sweep ends.
+    /// The inodes that are no longer in doubt once this sweep has finished.
     doubted: BTreeSet<u64>,
-    /// The finds from before this sweep. Its end discards them, but they become doubts if the glock is lost first.
+    /// The finds from before this sweep. They are discarded when the sweep finishes. If the node gives up the glock
+    /// before then, they are in doubt instead.
     finds: BTreeMap<u64, Find>,
     /// Whether the sweep began after this node last removed or renamed a name here. If so, the sweep's end proves that
     /// the kernel has applied that change, because the changing thread holds the directory's lock until then.
@@ -210,13 +214,14 @@ struct Sweep {
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 struct Directory {
-    /// The names that may have a lifetime in the kernel.
+    /// The names for which the kernel may have an unexpired dentry.
     cached: BTreeMap<Name, Inum>,
     /// The cached names that no longer refer to their inodes, each with the inode that the kernel still has for it.
     stale: Vec<(Name, u64)>,
-    /// The inodes whose names this node has just changed, until the kernel has applied that.
+    /// The inodes whose names this node has just changed. They stay listed until the kernel has applied the change.
     changed: Vec<u64>,
-    /// The inodes that a rename under way may have found here, by a lookup or under a name that has expired since.
+    /// The inodes that a rename in progress may have found in this directory, either by a lookup or through a dentry
+    /// that has since expired.
     finds: BTreeMap<u64, Find>,
     /// The inodes that have an entry in [`KernelNames::doubts`].
     doubted: BTreeSet<u64>,
@@ -237,11 +242,11 @@ impl Directory {
     }
 }
 
-/// How long the kernel may use the names of an inode.
+/// How long the kernel may use the dentries of an inode.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 struct Lifetime {
     ends_at: Tick,
-    /// The number of answers that may still start a later lifetime.
+    /// The number of replies that may not have been applied yet, and so may still extend the lifetime.
     unapplied: u32,
 }
 
@@ -260,14 +265,14 @@ struct RemovedName {
     stale: Vec<u64>,
 }
 
-/// What applying an answer does: it starts the lifetime of an inode's name, or changes these directories.
+/// What happens when a thread applies a reply: the lifetime of an inode's dentry starts, or these directories change.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 enum Effect {
     BeginsLifetime(u64),
     Changes([u64; 2]),
 }
 
-/// An answer that its thread may not have applied yet.
+/// A reply that its thread may not have applied yet.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 struct Unapplied {
     request: u64,
@@ -281,22 +286,24 @@ impl Unapplied {
     }
 }
 
-/// The driver's knowledge of all names in the kernel.
+/// The driver's knowledge of all dentries in the kernel.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct KernelNames {
-    /// The longest time in microseconds for which the kernel keeps a name after applying its answer.
+    /// The longest time in microseconds for which the kernel keeps a dentry after the reply was applied.
     lifetime: u64,
     directories: BTreeMap<u64, Directory>,
-    /// By inode. Without an entry, all its names have expired.
+    /// Indexed by inode. If an inode has no entry, all its dentries have expired.
     lifetimes: BTreeMap<u64, Lifetime>,
-    /// By inode and directory: the finds from before this node gave up that directory's glock.
+    /// The finds that are in doubt, indexed by inode and directory. They date from before this node gave up the
+    /// directory's glock.
     doubts: BTreeMap<(u64, u64), Find>,
-    /// By inode number (a block address), the generation ([`Inum::formal`]) that the kernel last got for it.
+    /// For each inode number (a block address), the generation ([`Inum::formal`]) that was last sent to the kernel.
     generations: BTreeMap<u64, u64>,
-    /// By inode, a Bloom filter of its former names: the places from which this node has renamed it. A lookup that
-    /// finds the inode in such a place gets no lifetime (see the table of rules). A false hit only loses caching.
+    /// For each inode, a Bloom filter of its former names: the places from which this node has renamed it. A lookup
+    /// that finds the inode in such a place is not cached (see the table of rules). A false positive only prevents
+    /// caching.
     former_places: BTreeMap<u64, u64>,
-    /// By thread, the last answer, if the thread may not have applied it yet.
+    /// For each thread, its last reply, if the thread may not have applied that reply yet.
     unapplied: BTreeMap<u32, Unapplied>,
 }
 
@@ -309,7 +316,7 @@ impl KernelNames {
         }
     }
 
-    /// Returns whether the driver may answer with a directory's attributes, and let the kernel cache them.
+    /// Returns whether the driver may reply with a directory's attributes, and let the kernel cache them.
     #[must_use]
     pub fn is_searchable(&self, directory: u64) -> bool {
         let is_clean = |dir: &Directory| {
@@ -319,7 +326,7 @@ impl KernelNames {
         self.directories.get(&directory).is_none_or(is_clean)
     }
 
-    /// Returns whether a lookup's answer may have a lifetime.
+    /// Returns whether the kernel may cache the reply to a lookup.
     #[must_use]
     pub fn may_cache(&self, place @ (directory, name): Place<'_>, inode: u64) -> bool {
         let has_room =
@@ -347,7 +354,7 @@ impl KernelNames {
         names.map(|(name, inum)| (name.clone(), *inum)).collect()
     }
 
-    /// Lists the answers that were sent, but that their threads may not have applied yet.
+    /// Lists the replies that were sent, but that their threads may not have applied yet.
     #[must_use]
     pub fn unapplied(&self) -> Vec<Asker> {
         let sent = self.unapplied.iter().filter(|(_, answer)| answer.is_sent);
@@ -415,7 +422,7 @@ impl KernelNames {
         self.advance(now, number, out);
     }
 
-    /// Moves every time that the machine has stored, so that a model checker can compare states from different times.
+    /// Shifts all stored timestamps, so that a model checker can compare states from different times.
     pub fn rebase(&mut self, shift: impl Fn(Tick) -> Tick) {
         let directories = self.directories.values_mut();
         let waiters = directories.flat_map(|dir| &mut dir.waiters);
@@ -436,7 +443,8 @@ impl KernelNames {
         asker: Option<Asker>,
         out: &mut Vec<Output>,
     ) -> u64 {
-        // No rename can have found an inode that is new to the kernel, even if its block has held another.
+        // No rename can have found an inode that is new to the kernel, even if the inode's block previously held a
+        // different inode.
         if self.generations.insert(inum.address, inum.formal) != Some(inum.formal) {
             let old = self
                 .doubts
@@ -455,7 +463,7 @@ impl KernelNames {
         number
     }
 
-    /// Records that the asker's thread has yet to apply an answer with this effect.
+    /// Records that the requesting thread has yet to apply a reply with this effect.
     fn add_unapplied(
         &mut self,
         now: Tick,
@@ -483,7 +491,7 @@ impl KernelNames {
         }
     }
 
-    /// Notes that a thread has applied its last answer.
+    /// Notes that a thread has applied its last reply.
     fn note_applied(&mut self, now: Tick, thread: u32, out: &mut Vec<Output>) {
         match self.unapplied.remove(&thread).map(|answer| answer.effect) {
             Some(Effect::BeginsLifetime(inode)) => {
@@ -505,13 +513,15 @@ impl KernelNames {
         }
     }
 
-    /// Notes that a new thread has the directory's lock. So earlier changes are applied, and earlier renames are over.
+    /// Notes that a new thread holds the kernel's lock on the directory. This proves that earlier changes have been
+    /// applied, and that earlier renames have finished.
     fn note_lock(&mut self, number: u64) -> u64 {
         let Some(directory) = self.directories.get_mut(&number) else {
             return number;
         };
         if !take(&mut directory.changed).is_empty() {
-            // Forget the earlier change's answer, or its thread's next request would mark the new change as applied.
+            // Forget the reply to the earlier change. Otherwise the next request of that reply's thread would mark the
+            // new change as applied.
             self.unapplied.retain(|_, answer| !answer.changes(number));
         }
         directory.finds.clear();
@@ -670,7 +680,7 @@ impl KernelNames {
         }
     }
 
-    /// Releases the waiters of a directory that can go on, and starts a check or sweep for the others.
+    /// Releases the waiters of a directory that can proceed, and starts a check or sweep for the others.
     fn advance(&mut self, now: Tick, number: u64, out: &mut Vec<Output>) {
         let Some(directory) = self.directories.get_mut(&number) else {
             return;

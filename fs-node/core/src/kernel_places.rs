@@ -49,7 +49,8 @@ pub struct Place {
     pub name_hash: u64,
 }
 
-/// Whether the driver has got the parent's lock during a lookup (`Free`), or a change holds or awaits it (`Taken`).
+/// The result of probing the kernel's lock on the parent during a lookup: the driver got the lock (`Free`), or a change
+/// to the parent holds the lock or waits for it (`Taken`).
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub enum Probe {
     #[default]
@@ -65,14 +66,14 @@ pub enum Answer {
     Itself,
     /// An alias inode, which has the directory's attributes but a different inode number.
     StandIn,
-    /// No answer yet: the lookup waits for a [`Probe`].
+    /// No reply yet: the lookup waits for a [`Probe`].
     Later,
 }
 
 /// The sender of a lookup. `C` is the driver's handle for a system call on its own mount.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Asker<C> {
-    /// A program's thread. The machine uses the `spare` handle if it starts a fetch.
+    /// A program's thread. The state machine uses the `spare` handle if it starts a fetch.
     Program { thread: u32, spare: C },
     /// The driver, whose call then counts as the fetch.
     Driver(C),
@@ -95,11 +96,12 @@ pub enum Input<C> {
         back: Option<u64>,
     },
     /// This thread's lookup of this directory may have failed. Either the driver has refused a request for the alias
-    /// inode, or the thread got the real inode after a `Free` probe. If the system call restarts, it holds no lock at
-    /// its next search.
+    /// inode, or the thread got the real inode after a `Free` probe. If the system call restarts, the thread holds no
+    /// lock at its next search.
     MayRestart(u64, u32),
-    /// This thread has sent a request about this directory itself, so its lookup has succeeded. Its next call still
-    /// waits for the fetch, or it might get an alias inode, for which the kernel would drop the directory's dentry.
+    /// This thread has sent a request about this directory itself, so its lookup has succeeded. The thread's next
+    /// system call still waits for the fetch. Otherwise that call might get an alias inode, and the kernel would then
+    /// drop the directory's dentry.
     Reached(u64, u32),
     /// One of the driver's calls has ended.
     Ended(C, Outcome),
@@ -110,11 +112,11 @@ pub enum Input<C> {
 /// How a fetch has ended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Outcome {
-    /// The kernel has accepted the last lookup, which gave it this inode.
+    /// The kernel has accepted the reply to the last lookup, which contained this inode.
     Found(u64),
-    /// The name was gone, or the kernel has kept refusing the move.
+    /// The name no longer existed, or the kernel kept refusing to move the dentry.
     Missed,
-    /// The driver cannot look up names there, for example without root.
+    /// The driver cannot look up names in that directory, for example because it does not run as root.
     Unable,
 }
 
@@ -122,17 +124,18 @@ pub enum Outcome {
 pub enum Output<C> {
     /// Start a fetch with this handle. It looks up the same name as the `Input::Found` of this step.
     Start(C),
-    /// The lookup depends on a fetch. Drop the parent's attributes, so that its next search sends a request.
+    /// The lookup depends on a fetch. Invalidate the parent's attributes, so that the next search of the parent sends a
+    /// request.
     Await,
 }
 
-/// What the machine knows about one directory's dentry.
+/// What the state machine knows about one directory's dentry.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 struct Dentry<C> {
     /// Where the dentry is, or where it will be once `fetch` has succeeded.
     place: Place,
     fetch: Option<Fetch<C>>,
-    /// Whether the next rename may move an alias inode, and leave the directory itself behind.
+    /// Whether the next rename may move an alias inode's dentry, and leave the directory's real dentry where it is.
     has_alias_inode: bool,
 }
 
@@ -141,8 +144,8 @@ struct Dentry<C> {
 struct Fetch<C> {
     call: C,
     outcome: Option<Outcome>,
-    /// Whether a program's lookup was answered with the real inode, which usually makes the kernel move the dentry. The
-    /// machine relies on that only if the fetch ends with `Outcome::Unable`.
+    /// Whether the reply to a program's lookup contained the real inode, which usually makes the kernel move the
+    /// dentry. The state machine relies on that move only if the fetch ends with `Outcome::Unable`.
     gave_real_inode: bool,
     /// Whether an earlier fetch of this directory was still running when this one started. Lookups of the earlier name
     /// can be unfinished for as long as that fetch runs, and could move the dentry back.
@@ -159,7 +162,7 @@ struct Waiter<C> {
     may_restart: bool,
 }
 
-/// The machine. In its methods, `number` is a directory's inode number.
+/// The state machine. In its methods, `number` is a directory's inode number.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct KernelPlaces<C> {
     directories: BTreeMap<u64, Dentry<C>>,
@@ -184,7 +187,7 @@ impl<C> Default for KernelPlaces<C> {
 }
 
 impl<C: Clone + PartialEq> KernelPlaces<C> {
-    /// Chooses the answer to a program's lookup that finds the directory `number` in `parent`.
+    /// Chooses the reply to a program's lookup that finds the directory `number` in `parent`.
     #[must_use]
     pub fn answer(&self, parent: u64, number: u64, probe: Probe) -> Answer {
         let is_there =
@@ -211,7 +214,8 @@ impl<C: Clone + PartialEq> KernelPlaces<C> {
         all.any(|waiter| thread.is_none_or(|thread| thread == waiter.thread))
     }
 
-    /// Returns whether a thread's search of `parent` may begin a second attempt. Such a search holds no lock.
+    /// Returns whether a thread's search of `parent` may be the start of a restarted system call. During such a search,
+    /// the thread holds no lock.
     #[must_use]
     pub fn may_restart(&self, parent: u64, thread: u32) -> bool {
         let mut all = self.waiters.iter();
@@ -277,7 +281,7 @@ impl<C: Clone + PartialEq> KernelPlaces<C> {
             .for_each(|it| it.may_restart = may_restart);
     }
 
-    /// Records a lookup. If the dentry may be elsewhere, starts a fetch or joins the one that runs for this place.
+    /// Records a lookup. If the dentry may be elsewhere, starts a fetch or joins the running fetch for this place.
     fn note_found(
         &mut self,
         (place, number): (Place, u64),
@@ -330,7 +334,7 @@ impl<C: Clone + PartialEq> KernelPlaces<C> {
         }
     }
 
-    /// Returns whether the kernel moves this known directory in a rename from `from`. If not, that rename is blind.
+    /// Returns whether a rename from `from` is known to move this directory's dentry. If not, the rename is blind.
     fn follows_rename(&mut self, number: u64, from: Place) -> bool {
         let Some(dentry) = self.directories.get_mut(&number) else {
             return false;
@@ -376,7 +380,7 @@ impl<C: Clone + PartialEq> KernelPlaces<C> {
         }
     }
 
-    /// Panics if the tables disagree, or if one has entries that nothing would remove.
+    /// Panics if the tables are inconsistent, or if a table has entries that would never be removed.
     pub fn check_invariants(&self) {
         for (place, number) in &self.by_place {
             assert_eq!(

@@ -82,14 +82,16 @@ use glock_core::Tick;
 
 pub use self::event::{Attributes, Call, Input, Need, Outcome, Output, Thread, Verdict};
 
-/// Delays in microseconds. They select how the size is corrected, and a wrong choice only costs time or a retry.
+/// Delays in microseconds. They select how the size is corrected. A bad choice only costs time or a retry.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct Timing {
     /// The shortest interval between two probes or calls.
     pub look: u64,
-    /// How long the inode lock's holder may make no progress, before the machine assumes that it waits for a request.
+    /// How long the inode lock's holder may make no progress, before the state machine assumes that the holder is
+    /// waiting for a delayed request.
     pub holder: u64,
-    /// How long a read waits while the kernel discards every answer, or while a cut waits for its page in vain.
+    /// How long a read waits while the kernel discards the size in every reply, or while a truncation of the page cache
+    /// is blocked on the read's page.
     pub extension: u64,
 }
 
@@ -107,19 +109,19 @@ impl Timing {
     };
 }
 
-/// The progress of a call: it is started, its request arrives (`Asked`), and the driver answers that request.
+/// The progress of a call: it is started, its request arrives (`Asked`), and the driver replies to that request.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 enum Stage {
     #[default]
     Idle,
     Started,
     Asked(Attributes),
-    /// The locked call waits for the raise that precedes its answer.
+    /// The locked call waits for the raise that must precede its reply.
     Raising(Attributes),
-    /// The locked call has had the inode lock, and gets an error.
+    /// The locked call has acquired the inode lock, and gets an error reply.
     Refused,
     Answered(Attributes),
-    /// The kernel has the answer's size, and may still be cutting.
+    /// The kernel has adopted the size in the reply, and may still be truncating the page cache.
     Applied,
 }
 
@@ -128,16 +130,18 @@ struct Waiter {
     id: u64,
     thread: Thread,
     need: Need,
-    /// The least size that the kernel must have.
+    /// The minimum cached size that this request needs.
     floor: u64,
 }
 
-/// The range of sizes at which unlocked calls have cut. They can zero writes until [`Call::Locked`] has the inode lock.
+/// The range of sizes to which unlocked calls have truncated the page cache. These truncations can zero the data of
+/// writes until [`Call::Locked`] has acquired the inode lock.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 struct Truncation {
     least: u64,
     most: u64,
-    /// The threads that waited for the end of the last cut. They were not writing, so their zeros are their own data.
+    /// The threads that waited for the last truncation to finish. They were not writing at the time, so any zeros in
+    /// their writes are real data.
     witnesses: BTreeSet<u32>,
 }
 
@@ -148,7 +152,7 @@ struct Change {
     was_too_large: bool,
 }
 
-/// The work on the kernel's size that requests wait for.
+/// The correction of the kernel's cached size, for which requests are waiting.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 struct Correction {
     waiters: Vec<Waiter>,
@@ -157,18 +161,19 @@ struct Correction {
     raise: Option<u64>,
     locked: Stage,
     unlocked: Stage,
-    /// Whether the locked call has failed, which leaves only the unlocked one.
+    /// Whether the locked call has failed, so that only the unlocked call can be used.
     cannot_lock: bool,
     was_discarded: bool,
-    /// Whether the unlocked call's cut waits for a page. Nothing else can set the size until its read goes on.
+    /// Whether the unlocked call's truncation of the page cache is blocked on a page. Nothing else can set the size
+    /// until the read of that page proceeds.
     is_cut_blocked: bool,
-    /// The highest end of the direct writes since a call's answer.
+    /// The highest end offset of the direct writes since the reply to a call.
     direct_end: u64,
-    /// Whether a direct write was under way during a cut, and may undo it.
+    /// Whether a direct write was in progress during a truncation of the page cache, and may undo the new size.
     awaits_direct: bool,
     cut: Option<Truncation>,
     is_probing: bool,
-    /// Whether the probe began after the last answer and raise. An earlier one proves nothing about them.
+    /// Whether the probe began after the last reply and the last raise. An earlier probe cannot show their effect.
     is_probe_new: bool,
     is_armed: bool,
 }
@@ -179,9 +184,10 @@ pub struct KernelSize {
     timing: Timing,
     /// The attributes last seen, with this node's changes since.
     file: Attributes,
-    /// Whether the node has kept the glock since then.
+    /// Whether the node has kept the glock since it read those attributes.
     is_current: bool,
-    /// The size that the kernel needs before reads and changes: what another node left, or less after a truncation.
+    /// The minimum cached size that reads and changes need. It is the file size that another node left, or less if the
+    /// file was truncated since.
     floor: u64,
     /// The lower and upper bound of the kernel's size.
     least: u64,
@@ -189,25 +195,26 @@ pub struct KernelSize {
     rights: [u32; 3],
     /// The lowest and highest size that the kernel may have had since the last change ended.
     recent: (u64, u64),
-    /// A writer that has its answer, and the size to which it will raise the kernel's size once it runs.
+    /// A writer that has received its reply, and the value to which it will raise the kernel's size when it next runs.
     coming: Option<(Thread, u64)>,
     /// The thread that will overwrite the kernel's size once it runs, and the new size.
     imposed: Option<(Thread, u64)>,
-    /// Whether a thread may still apply an answer with an outdated size, so that `least` and `most` cannot be trusted.
+    /// Whether a thread may still apply a reply with an outdated size, so that `least` and `most` cannot be trusted.
     is_contested: bool,
-    /// The last thread whose answer changes the size, until it is known to have applied that answer.
+    /// The last thread that got a reply which changes the size, until the thread is known to have applied that reply.
     changer: Thread,
     change: Option<Change>,
     direct_writes: u32,
     is_hidden: bool,
-    /// Whether [`Input::Overshot`] is still to come. Until then no answer counts as applied: the kernel discards it
-    /// during a cached append, and any append undoes it.
+    /// Whether [`Input::Overshot`] is still to come. Until then no reply counts as applied: the kernel discards a
+    /// reply's size during a cached append, and any append overwrites that size.
     will_overshoot: bool,
     work: Correction,
 }
 
 impl KernelSize {
-    /// Makes the machine of an inode that the kernel does not have. The first answer is [`Input::Assumed`].
+    /// Creates the state machine for an inode that the kernel does not have yet. The first reply with attributes is
+    /// reported as [`Input::Assumed`].
     #[must_use]
     pub fn new(timing: Timing) -> Self {
         Self {
@@ -216,7 +223,7 @@ impl KernelSize {
         }
     }
 
-    /// Returns whether a verdict needs no [`Input::Seen`] first.
+    /// Returns whether the recorded attributes are current, so that `verdict` needs no [`Input::Seen`] first.
     #[must_use]
     pub const fn is_current(&self) -> bool {
         self.is_current
@@ -232,13 +239,13 @@ impl KernelSize {
         self.is_hidden
     }
 
-    /// Returns whether an answer with the attributes last seen changes neither size nor permissions.
+    /// Returns whether a reply with the attributes last seen would change neither the cached size nor the permissions.
     #[must_use]
     pub fn is_exact(&self) -> bool {
         self.has_size() && self.rights == self.file.rights
     }
 
-    /// Returns whether the machine expects no input.
+    /// Returns whether the state machine expects no input.
     #[must_use]
     pub fn is_idle(&self) -> bool {
         let work = &self.work;
@@ -259,7 +266,7 @@ impl KernelSize {
         self.work.cut.as_ref().map(|cut| (cut.least, cut.most))
     }
 
-    /// Returns a thread that may yet undo a [`Call::Unlocked`] with the answer to its own change.
+    /// Returns a thread that may still undo a [`Call::Unlocked`] by applying the reply to its own change.
     #[must_use]
     pub const fn changer(&self) -> Thread {
         self.changer
@@ -359,7 +366,7 @@ impl KernelSize {
         );
     }
 
-    /// Moves the time that the machine has stored, so that a model checker can compare states from different times.
+    /// Shifts the stored timestamp, so that a model checker can compare states from different times.
     pub fn rebase(&mut self, shift: impl Fn(Tick) -> Tick) {
         self.work.since = self.work.since.map(shift);
     }
@@ -384,8 +391,9 @@ impl KernelSize {
         self.work.since.is_some_and(|at| at.plus(delay) <= now)
     }
 
-    /// Returns whether the locked call has failed or waited too long, so that the unlocked call has to cut. A locked
-    /// call that still waits runs afterwards. Once it has the inode lock, no write that the cut damaged is left.
+    /// Returns whether the locked call has failed or waited too long, so that the unlocked call has to truncate the
+    /// page cache. A locked call that is still waiting runs afterwards. Once the locked call has the inode lock, every
+    /// write that the truncation may have damaged has finished.
     fn is_lock_stuck(&self, now: Tick) -> bool {
         self.work.cannot_lock
             || self.work.locked == Stage::Started && self.has_waited(now, self.timing.holder)
@@ -412,7 +420,8 @@ impl KernelSize {
         }
     }
 
-    /// Decides whether the kernel's size is right enough for a request's need. `None` means that it has to wait.
+    /// Decides whether the kernel's cached size is accurate enough for a request. `None` means that the request has to
+    /// wait.
     fn decide(&self, now: Tick, waiter: &Waiter) -> Option<Verdict> {
         let is_raised = self.least >= waiter.floor;
         let may_change = (is_raised || self.is_hidden) && self.work.raise.is_none();
@@ -440,7 +449,7 @@ impl KernelSize {
             Need::Write { end, has_zeros } => match &self.work.cut {
                 Some(cut) if end > cut.least => {
                     let is_witness = waiter.thread.is_some_and(|it| cut.witnesses.contains(&it));
-                    // The cut may be waiting for the write's last page.
+                    // The truncation of the page cache may be waiting for the write's last page.
                     let is_stuck = self.is_cutting() && self.has_waited(now, self.timing.holder);
                     if has_zeros && !is_witness || is_stuck {
                         return Some(Verdict::Retry);
@@ -487,7 +496,7 @@ impl KernelSize {
         (self.least, self.most) = (self.least.min(size), self.most.max(size));
     }
 
-    /// Notes an answer that will overwrite the kernel's size and permissions as soon as `thread` runs.
+    /// Notes a reply that will overwrite the kernel's size and permissions as soon as `thread` runs.
     fn impose(&mut self, thread: Thread) {
         let size = self.file.size;
         self.widen(size);
@@ -496,12 +505,12 @@ impl KernelSize {
             self.most = size;
         }
         (self.rights, self.recent, self.coming) = (self.file.rights, (size, size), None);
-        // A raise under way may take effect before the answer or after it.
+        // A raise in progress may take effect either before or after the reply.
         self.is_contested = self.work.raise.is_some_and(|raise| raise != size);
         (self.imposed, self.changer) = ((!self.is_contested).then_some((thread, size)), thread);
     }
 
-    /// Notes that a thread has applied its last answer, so the size that it was going to set is now the kernel's.
+    /// Notes that a thread has applied its last reply, so the kernel now has the size that the thread was going to set.
     fn confirm(&mut self, thread: Thread) {
         let is_it = |it: &mut (Thread, u64)| thread.is_some() && it.0 == thread;
         if let Some((_, size)) = self.imposed.take_if(is_it) {
@@ -513,8 +522,8 @@ impl KernelSize {
         self.changer.take_if(|it| Some(*it) == thread);
     }
 
-    /// Notes that every earlier holder of the inode lock has applied its answer. The new holder's request may be the
-    /// next part of a write, which sets the size only at its end.
+    /// Notes that every earlier holder of the inode lock has applied its reply. The new holder's request may be the
+    /// next part of a write, and a write sets the size only after its last part.
     fn note_lock(&mut self) {
         if let Stage::Answered(attributes) = self.work.locked {
             self.work.locked = Stage::Applied;
@@ -536,7 +545,7 @@ impl KernelSize {
         let coming = self.coming.map_or(kernel_end, |it| kernel_end.max(it.1));
         (self.coming, self.changer) = (Some((thread, coming)), thread);
         self.recent = (self.recent.0.max(kernel_end.min(self.file.size)), self.most);
-        // The append has landed after another node's data, which the kernel's size does not cover.
+        // The append was written after another node's data, which the kernel's size does not cover.
         if kernel_end < file_end {
             self.floor = self.file.size;
         }
@@ -568,12 +577,13 @@ impl KernelSize {
         if !self.work.is_probe_new {
             return;
         }
-        // If the probe failed, assume after a long wait that the raise has set the size and waits for the last page.
+        // If the probe failed, assume after a long wait that the raise has set the size and is blocked on the last
+        // page.
         let guess = (self.has_waited(now, self.timing.extension)).then_some(u64::MAX);
         if let (Some(raise), Some(size)) = (self.work.raise, size.or(guess)) {
             self.note_raise(raise, size);
         }
-        // An answer with a smaller size may have overwritten the raise, so that no probe will ever show it.
+        // A reply with a smaller size may have overwritten the raised size, in which case no probe will ever show it.
         let is_outdated = |raise: &mut u64| guess.is_some() && *raise > self.file.size;
         self.work.raise.take_if(is_outdated);
         for call in [Call::Locked, Call::Unlocked] {
@@ -615,7 +625,7 @@ impl KernelSize {
         }
     }
 
-    /// Answers the calls whose requests have arrived, or refuses them if an answer would be unsafe now.
+    /// Replies to the calls whose requests have arrived, or fails them if a reply with attributes would be unsafe now.
     fn answer_calls(&mut self, now: Tick, out: &mut Vec<Output>) {
         if let Stage::Asked(attributes) = self.work.unlocked {
             let (cuts, is_lock_stuck) = (!self.has_size(), self.is_lock_stuck(now));
@@ -706,7 +716,7 @@ impl KernelSize {
         let stages = [self.work.locked, self.work.unlocked];
         let is_answered = stages.iter().any(|it| matches!(it, Stage::Answered(_)));
         let may_raise = !is_answered && !self.is_hidden && !self.is_contested;
-        // The answer to a change under way could undo the raise.
+        // The reply to a change in progress could undo the raise.
         if self.least < floor && may_raise && self.work.raise.is_none() && self.change.is_none() {
             self.raise(self.file.size, out);
         }

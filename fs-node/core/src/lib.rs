@@ -46,7 +46,8 @@ pub mod fault {
     pub use crate::direct_io::{InodeLock as Held, LockSet as Record, *};
 }
 
-/// What our own packages share beyond the released interface. It may change in any version.
+/// Items that Glockwork's own packages share, and that are not part of the released interface. They may change in any
+/// version.
 #[doc(hidden)]
 pub mod internal {
     pub use crate::direct_io::buffered_write::{BufferedStep, BufferedWrite};

@@ -1,8 +1,9 @@
 //! Limits for direct I/O whose buffer is a mapping of another file, each with its reason.
 //!
-//! A page fault on that buffer needs a second cluster lock, which can deadlock. `try-cycle` and `nofault` are two
-//! policies against that. `try-cycle` only tries the second lock, and on failure unlocks and relocks in order (a *lock
-//! cycle*). `nofault` disables faults during the I/O, and faults in a *window* of the buffer between attempts.
+//! A page fault on that buffer needs a second cluster lock, and waiting for it can deadlock. `try-cycle` and `nofault`
+//! are two policies that avoid the deadlock. `try-cycle` uses a trylock for the second lock, and on failure unlocks and
+//! relocks in order (a *lock cycle*). `nofault` disables page faults during the I/O, and faults in a *window* of the
+//! buffer between attempts.
 
 /// Bytes in a page of the cache.
 pub const PAGE_BYTES: usize = 4096;
@@ -16,8 +17,9 @@ pub const TRY_CYCLE_ROUNDS_MAX: u32 = 32;
 /// gfs2 has no bound here, so a read into a mapping of the same range that it reads never returns.
 pub const NOFAULT_READ_ROUNDS_MAX: u32 = 16;
 
-/// The size in bytes of the first window that `nofault` faults in. gfs2 uses what the dirty throttle still allows,
-/// between eight pages and 1 MiB. Linux allows a new task 32 pages (`nr_dirtied_pause`), and direct I/O uses none up.
+/// The size in bytes of the first window that `nofault` faults in. gfs2 uses the number of pages that the task may
+/// still dirty before it is throttled, between eight pages and 1 MiB. Linux allows a new task 32 pages
+/// (`nr_dirtied_pause`), and direct I/O does not reduce that allowance.
 pub const NOFAULT_WINDOW_BYTES: usize = 32 * PAGE_BYTES;
 
 const _: () = assert!(NOFAULT_WINDOW_BYTES <= 1 << 20);

@@ -1,8 +1,9 @@
 //! The inputs and outputs of a [`LockSet`](super::LockSet), which tracks the cluster locks of one direct I/O.
 //!
 //! The I/O holds the glock (gfs2's cached cluster lock) of its file, the *target*, in DF, the state for direct I/O. It
-//! walks its buffer page by page; a page that is mapped from another file needs that file's glock too. A *cycle* drops
-//! locks and retakes them in lock order, to avoid deadlock. The *driver* is the caller that carries out the actions.
+//! scans its buffer page by page. A page that is mapped from another file needs that file's glock too. To avoid a
+//! deadlock, the I/O may do a *lock cycle*: it releases locks and takes them again in lock order. The *driver* is the
+//! caller that executes the actions.
 
 use glock_core::{HolderFlags, State};
 
@@ -65,7 +66,8 @@ pub struct InodeLock {
 }
 
 impl InodeLock {
-    /// Returns the flags for its holder. Only the target is taken in DF, and every other glock for the buffer.
+    /// Returns the flags for this lock's holder. Only the target is taken in DF. Every other glock is taken for a page
+    /// of the buffer.
     #[must_use]
     pub const fn flags(self) -> HolderFlags {
         match self.state {
@@ -75,7 +77,7 @@ impl InodeLock {
     }
 }
 
-/// Why the I/O leaves the direct path for another.
+/// Why the I/O falls back from direct I/O to another method.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Why {
     /// The buffer lies in a mapping of the target itself.
@@ -94,7 +96,7 @@ pub enum Why {
 pub enum Event {
     /// The I/O starts.
     Begin,
-    /// The walk over the buffer reached a page of `mapping`.
+    /// The scan of the buffer reached a page of `mapping`.
     Page {
         /// The inode that the page belongs to.
         mapping: Key,
@@ -102,8 +104,8 @@ pub enum Event {
         /// Whether the page is in the cache now, with that access, under the glock's cached state.
         resident: bool,
     },
-    /// [`Action::Revalidate`] found that the I/O writes into a hole or beyond the end, which needs EX. The driver skips
-    /// the remaining actions and sends this event instead of their answer.
+    /// [`Action::Revalidate`] found that the I/O writes into a hole or past EOF, which needs EX. The driver skips the
+    /// remaining actions, and sends this event instead of the response to them.
     NeedsExclusive,
     /// The requested lock is held.
     Granted,
@@ -113,36 +115,38 @@ pub enum Event {
     Submitted { bytes: usize },
     /// The driver faulted in `bytes` of the buffer: zero if the first page failed.
     Prefaulted { bytes: usize },
-    /// The walk reached its end or the limit of pins, and the driver submitted and unpinned the pages.
+    /// The scan reached the end of the buffer or the limit on pinned pages, and the driver submitted and unpinned the
+    /// pages.
     ChunkDone,
-    /// The I/O finished, failed or was interrupted: release everything. Allowed at any time, even instead of an answer.
+    /// The I/O finished, failed or was interrupted: release everything. Allowed at any time, even instead of a
+    /// response.
     End,
 }
 
 /// An instruction to the driver.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Action {
-    /// Wait for this lock. Answer: [`Event::Granted`].
+    /// Wait for this lock. Response: [`Event::Granted`].
     Lock(InodeLock),
-    /// Try this lock. Answer: [`Event::Granted`] or [`Event::Refused`].
+    /// Do a trylock on this lock. Response: [`Event::Granted`] or [`Event::Refused`].
     Try(InodeLock, Trial),
     /// Release this lock.
     Unlock {
         key: Key,
-        /// The lock is dropped for a cycle, so a pending demotion skips the minimum hold time.
+        /// The lock is released for a lock cycle, so a pending demotion skips the minimum hold time.
         cycle: bool,
     },
     /// Unpin all pages without submitting them, because their locks are about to be released.
     UnpinAll,
     /// The target's lock was just taken: check size and extents, write back and drop its cached pages in the range.
     Revalidate,
-    /// The lock for the page is held: fault it in and pin it, and go on to the next.
+    /// The lock for the page is held: fault the page in, pin it, and continue with the next page.
     Pin,
     /// Locks were released, so scan the buffer again from the first byte that was not submitted.
     Rewalk,
-    /// Submit the pinned pages, then unpin them. Answer: [`Event::Submitted`].
+    /// Submit the pinned pages, then unpin them. Response: [`Event::Submitted`].
     Submit,
-    /// With no lock held, fault in the buffer from the first byte that was not submitted. Answer:
+    /// With no lock held, fault in the buffer from the first byte that was not submitted. Response:
     /// [`Event::Prefaulted`].
     Prefault {
         /// The maximum number of bytes to fault in.
@@ -157,7 +161,7 @@ pub enum Action {
 /// The counters of one lock set.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub struct Stats {
-    /// Walks that were started again.
+    /// How often the scan of the buffer was restarted.
     pub retries: u32,
     /// Trylocks that failed at the cluster.
     pub trylock_failed: u32,

@@ -19,7 +19,7 @@ use super::{Policy, block, invariants, nofault, ordered, try_cycle};
 use crate::limits::{NOFAULT_READ_ROUNDS_MAX, TRY_CYCLE_ROUNDS_MAX};
 use crate::order::Key;
 
-/// The current page of the walk over the buffer.
+/// The current page in the scan of the buffer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub(super) struct Page {
     pub(super) mapping: Key,
@@ -41,18 +41,18 @@ impl Page {
 pub(super) enum IoPhase {
     /// [`Event::Begin`].
     Start,
-    /// The walk's next event.
+    /// The next event from the scan of the buffer.
     Walking,
     /// The grant of the first lock in `rest`. The locks are taken one at a time.
     Taking {
         rest: Vec<InodeLock>,
         then: AfterGrant,
     },
-    /// The answer to a trylock for this page.
+    /// The result of a trylock for this page.
     Trying { page: Page, trial: Trial },
     /// The result of submitting the pages pinned so far. Then `next` deals with `page`, which could not be pinned.
     Submitting { page: Page, next: AfterSubmit },
-    /// The answer to a fault-in with no lock held.
+    /// The result of a fault-in with no lock held.
     Prefaulting,
     /// No event: the lock set has released all its locks.
     Over,
@@ -61,13 +61,13 @@ pub(super) enum IoPhase {
 /// The next step once all locks of a [`IoPhase::Taking`] are held.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub(super) enum AfterGrant {
-    /// The target is held for the first time: the walk may begin.
+    /// The target is held for the first time: the scan of the buffer may begin.
     Begin,
     /// The current page may be pinned.
     Pin,
     /// The scan of the buffer starts again.
     Rewalk,
-    /// `try-cycle`: this lock was only waited for; release it and take the target back.
+    /// `try-cycle`: the task only had to wait until this lock was free. Release it, and lock the target again.
     ReleaseAndRetake(Key),
 }
 
@@ -76,7 +76,7 @@ pub(super) enum AfterGrant {
 pub(super) enum AfterSubmit {
     /// `try-cycle`: wait for the page's lock, in order.
     Wait,
-    /// `try-cycle`: cycle the locks.
+    /// `try-cycle`: do a lock cycle.
     Cycle,
     /// `nofault`: drop everything and fault in.
     FaultIn,
@@ -123,8 +123,8 @@ impl LockSet {
     }
 
     /// Sets the limit of rounds without progress for `try-cycle` and for reads under `nofault`. `None` removes the
-    /// limit, also for writes under `nofault`. This serves to study the policies as bcachefs and gfs2 implement them,
-    /// which have no limit or started without one.
+    /// limit, also for writes under `nofault`. This is for studying the policies as bcachefs and gfs2 implement them.
+    /// Those implementations have no limit, or originally had none.
     #[must_use]
     pub const fn with_rounds_max(mut self, rounds_max: Option<u32>) -> Self {
         self.rounds_max = rounds_max;
@@ -152,7 +152,8 @@ impl LockSet {
     /// Handles one event and appends the resulting actions to `out`.
     ///
     /// # Panics
-    /// If the event does not answer the last action, or an invariant is broken. Both are bugs; no input causes them.
+    /// If the event is not a valid response to the last action, or an invariant is broken. Both are bugs; no input
+    /// causes them.
     pub fn step(&mut self, event: Event, out: &mut Vec<Action>) {
         match (&self.phase, event) {
             (IoPhase::Over, Event::End) => {}

@@ -1,9 +1,10 @@
-//! A randomized test of which direct-I/O locking policies deadlock, against a minimal model of the cluster's locks.
+//! A randomized test that checks which direct-I/O locking policies deadlock, using a minimal model of the cluster's
+//! locks.
 //!
 //! A direct I/O locks its file (the target) and each file from which its buffer is mapped. A `LockSet` decides the
-//! order by its policy, and may *cycle*: drop locks and retake them in lock order.
+//! order by its policy, and may do a *lock cycle*: release locks and take them again in lock order.
 //!
-//! Every task is a node of its own with one I/O. A seed chooses files, buffers and the schedule.
+//! Each task runs one I/O on its own node. A seed chooses the files, the buffers and the schedule.
 
 use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
@@ -62,7 +63,7 @@ impl Locks {
         }
     }
 
-    /// Runs a trylock, and returns whether it succeeded. A local one also needs the state to be cached on the node.
+    /// Runs a trylock, and returns whether it succeeded. A local trylock also needs the state to be cached on the node.
     fn try_lock(&mut self, task: usize, held: InodeLock, trial: Trial) -> bool {
         let waited_for = self
             .queue
@@ -117,14 +118,14 @@ struct Task {
     at: usize,
     /// The number of pages submitted.
     done: usize,
-    /// The answer to the lock set's last action, if it is ready.
+    /// The response to the lock set's last action, if it is ready.
     next: Option<Event>,
     /// `Some` once the I/O has ended, with the reason if it left the direct path.
     outcome: Option<Option<Why>>,
 }
 
 impl Task {
-    /// Returns the next event for the lock set: a pending answer, the buffer's next page, or the end.
+    /// Returns the next event for the lock set: a pending response, the buffer's next page, or the end.
     fn event(&mut self, locks: &Locks, me: usize) -> Event {
         if let Some(event) = self.next.take() {
             return event;

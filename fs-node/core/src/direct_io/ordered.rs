@@ -41,9 +41,9 @@ pub(super) fn refused(set: &mut LockSet, page: Page, out: &mut Vec<Action>) {
     cycle(set, page.needed(), out);
 }
 
-/// Drops `wanted` and everything above it and takes them all again in order.
+/// Releases `wanted` and all locks above it, and takes them all again in order.
 ///
-/// Lower locks stay held, since the order allows a task to wait for a higher one.
+/// Lower locks stay held, since the lock order allows a task to wait for a higher lock.
 fn cycle(set: &mut LockSet, wanted: InodeLock, out: &mut Vec<Action>) {
     set.stats.lock_cycles += 1;
     set.unpin_all(out);

@@ -1,5 +1,5 @@
 //! The locking policies for a direct I/O whose buffer lies in mappings of other files. The I/O needs the cluster locks
-//! of those files while it holds that of its own file, the target, so it can deadlock with another node.
+//! of those files while it holds the lock of its own file, the target, so it can deadlock with another node.
 
 use core::fmt;
 use core::str::FromStr;
@@ -12,8 +12,8 @@ pub enum Policy {
     /// gfs2 since Linux 5.16: never take a page fault under the target's lock. At a missing page, drop the lock, fault
     /// in a part of the buffer, and try again. A write that makes no progress falls back to buffered I/O.
     Nofault,
-    /// As bcachefs does, and as proposed in May 2023: try a lock that is out of order. If that fails, drop the target,
-    /// wait for the other lock, release it at once, and retry.
+    /// As bcachefs does, and as proposed in May 2023: use a trylock for a lock that is out of order. If the trylock
+    /// fails, release the target, wait for the other lock, release that lock at once, and retry.
     TryCycle,
     /// Glockwork's policy: like `TryCycle`, but every lock is kept until the I/O ends, so that every retry makes
     /// progress and the number of retries is bounded.

@@ -1,17 +1,21 @@
-//! The direct-I/O policy `try-cycle`, after bcachefs. An I/O holds the cluster lock of its file, the target, and also
-//! needs the lock of each file from which its buffer is mapped. It only tries a lock that sorts below the target. If
-//! that fails, it *cycles*: it drops the target, waits for the other lock, releases that at once, and retries.
+//! The direct-I/O policy `try-cycle`, modelled on bcachefs.
 //!
-//! It differs from bcachefs in three ways. Locks are ordered by volume and inode number, not by address. A buffer page
-//! may be pinned only while its file's lock is held, so the I/O submits its pinned pages to the device before it waits
-//! for another lock. The number of cycles without progress is limited.
+//! An I/O holds the cluster lock of its file, the target, and also needs the lock of each file from which its buffer is
+//! mapped. Waiting for a lock that sorts below the target could deadlock, so the I/O uses a trylock for it. If the
+//! trylock fails, the I/O does a *lock cycle*: it releases the target, waits for the other lock, releases the other
+//! lock at once, and retries.
+//!
+//! This policy differs from bcachefs in three ways. Locks are ordered by volume and inode number, not by address. A
+//! buffer page may be pinned only while its file's lock is held, so the I/O submits its pinned pages to the device
+//! before it waits for another lock. The number of lock cycles without progress is limited.
 
 use alloc::vec::Vec;
 
 use super::action::{Action, Trial, Why};
 use super::lock_set::{AfterGrant, AfterSubmit, LockSet, Page};
 
-/// Handles the buffer's next page: pins it if its file's lock is held strongly enough, and tries that lock if not held.
+/// Handles the buffer's next page. Pins the page if its file's lock is held in a strong enough state, and uses a
+/// trylock if that lock is not held.
 pub(super) fn page(set: &mut LockSet, page: Page, out: &mut Vec<Action>) {
     let needed = page.needed();
     match set.held.get(&page.mapping).copied() {
@@ -23,8 +27,8 @@ pub(super) fn page(set: &mut LockSet, page: Page, out: &mut Vec<Action>) {
     }
 }
 
-/// Handles a failed trylock: submits the pinned pages, then waits if the lock sorts above the target, and otherwise
-/// cycles.
+/// Handles a failed trylock. Submits the pinned pages, and then waits for the lock if it sorts above the target.
+/// Otherwise does a lock cycle.
 pub(super) fn refused(set: &mut LockSet, page: Page, trial: Trial, out: &mut Vec<Action>) {
     let next = match trial {
         Trial::Local => AfterSubmit::Wait,
@@ -39,12 +43,12 @@ pub(super) fn wait(set: &mut LockSet, page: Page, out: &mut Vec<Action>) {
     if page.mapping > set.target {
         set.wait_for(alloc::vec![page.needed()], AfterGrant::Pin, out);
     } else {
-        // The lock was held in too weak a state and has been released. It is out of order, so only try it.
+        // The lock was held in too weak a state and has been released. It is out of order, so use a trylock.
         set.try_lock(page, Trial::OneCallback, out);
     }
 }
 
-/// Drops the target, waits until the other lock is free, and takes the target back.
+/// Releases the target, waits until the other lock is free, and locks the target again.
 pub(super) fn cycle(set: &mut LockSet, page: Page, out: &mut Vec<Action>) {
     if set.out_of_rounds() {
         set.fall_back(Why::OutOfRounds, out);

@@ -5,7 +5,7 @@ use core::fmt;
 
 use super::disk::BlockKind;
 
-/// Why an operation failed. It changed nothing.
+/// Why an operation failed. A failed operation has changed nothing.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Error {
     /// A block cannot be read. The implementation of `Blocks` has the cause.
@@ -55,8 +55,8 @@ pub enum Error {
 pub enum Need {
     /// The glock of the resource group with this index, in EX.
     Group(usize),
-    /// The glock of the inode in this block, in EX. The directory entry to be changed refers to this inode, not to the
-    /// one that the caller locked.
+    /// The glock of the inode in this block, in EX. The directory entry to be changed refers to this inode, and not to
+    /// the inode that the caller locked.
     Inode(u64),
     /// A crash interrupted the truncation of the inode in this block. Finish it first, by calling
     /// [`super::file::truncate`] with the inode's size.

@@ -1,10 +1,12 @@
-//! A volume's *generation* on its disk: a number by which the cluster tells the disk from its older copies.
+//! Stores a volume's *generation* on its disk. The cluster uses this number to distinguish the disk from older copies
+//! of the disk.
 //!
-//! Each journal has a *mark* with a generation and the id of the cluster's record, and the highest under an id counts.
-//! Only a journal's node writes its mark, so no lock is needed, and no late write lowers the generation.
+//! Each journal has a *mark*, which holds a generation and the id of the cluster's record for the volume. The volume's
+//! generation is the highest generation among the marks with that id. Only the node that owns a journal writes the
+//! journal's mark. So no lock is needed, and a delayed write cannot lower the volume's generation.
 //!
-//! A mark lies in the unused bytes of the journal's inode `inum_range`. No kernel or node changes that inode, and
-//! `fsck.gfs2` keeps it, whereas it erases all before the superblock.
+//! A mark is stored in unused bytes of the journal's `inum_range` inode, because no kernel or node changes that inode,
+//! and `fsck.gfs2` preserves it. The space before the superblock is unsuitable, because `fsck.gfs2` erases it.
 
 use alloc::format;
 
@@ -13,7 +15,7 @@ use glock_core::GlockName;
 use super::disk::Dinode;
 use super::{Block, Blocks, Error, directory, inode};
 
-/// The place of the id in `di_reserved`. The generation follows. Both are big-endian.
+/// The byte offset of the id, which lies in `di_reserved`. The generation follows the id. Both are big-endian.
 const MARK_AT: usize = 216;
 
 /// The marks of a volume.
@@ -23,14 +25,14 @@ pub struct Marks<'a> {
 }
 
 impl<'a> Marks<'a> {
-    /// Finds the marks below the master directory. `blocks` must have no cache from before.
+    /// Finds the marks, starting from the master directory. `blocks` must not return previously cached blocks.
     pub fn find(blocks: &'a dyn Blocks, master: u64) -> Result<Self, Error> {
         let entry = directory::look_up(blocks, &inode(blocks, master)?, b"per_node")?;
         let per_node = inode(blocks, entry.ok_or(Error::NotFound)?.inum.address)?;
         Ok(Self { blocks, per_node })
     }
 
-    /// Returns the generation under `id`, or 0.
+    /// Returns the highest generation among the marks with this `id`, or 0 if there is no such mark.
     pub fn generation(&self, id: u64) -> Result<u64, Error> {
         let (mut highest, mut journal) = (0, 0);
         while let Some((_, block)) = self.block(journal)? {
@@ -40,10 +42,11 @@ impl<'a> Marks<'a> {
         Ok(highest)
     }
 
-    /// Returns the number and the new content of the block that gives a journal's mark at least this generation.
+    /// Builds the block that raises a journal's mark to at least `generation`. Returns the block's number and its new
+    /// contents.
     pub fn raised(&self, journal: usize, id: u64, generation: u64) -> Result<(u64, Block), Error> {
         let (number, block) = self.block(journal)?.ok_or(Error::NotFound)?;
-        // A damaged entry could point at a file's data.
+        // Check that the block is an inode, because a damaged directory entry could point at a file's data.
         inode(self.blocks, number)?;
         let mark = [id, generation.max(generation_in(&block, id))].map(u64::to_be_bytes);
         let mut block = block.to_vec();

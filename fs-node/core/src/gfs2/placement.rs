@@ -1,17 +1,21 @@
-//! What a transaction and its node tell each other about the places of files' blocks.
+//! Allocation windows, which keep the blocks of concurrently growing files contiguous, and the information about block
+//! placement that a transaction exchanges with its node.
 //!
-//! Files that grow at the same time would take turns block by block. So a file whose new blocks could not follow its
-//! last ones gets a *window*: the next blocks, which the node's other files avoid. A window exists only in memory. Its
-//! blocks stay free on the volume, and an operation that is short of space ignores all windows.
+//! If several files grew at the same time, their blocks would be interleaved on the volume. So when a file's new blocks
+//! cannot directly follow its previous blocks, the file gets a *window*: a range after the new blocks that the node's
+//! other files avoid. This is similar to a block reservation in the kernel's gfs2.
+//!
+//! A window exists only in memory. Its blocks stay free on the volume, and an operation that is short of space ignores
+//! all windows.
 
 use alloc::vec::Vec;
 use core::ops::Range;
 
-/// A window is as long as its file, within these bounds: 128 KiB to 16 MiB of the largest blocks.
+/// A window is as long as its file, within these bounds. With the largest block size, they are 128 KiB and 16 MiB.
 const WINDOW_BLOCKS_MIN: u64 = 32;
 const WINDOW_BLOCKS_MAX: u64 = 4096;
 
-/// A further window replaces the oldest.
+/// The maximum number of windows. At this limit, a new window replaces the oldest.
 const WINDOWS_MAX: usize = 256;
 
 /// Data blocks of a file whose addresses a transaction may have changed.
@@ -22,10 +26,10 @@ pub struct Remap {
     pub(super) jump: Option<Jump>,
 }
 
-/// An allocation that does not continue its file's last one.
+/// An allocation that is not contiguous with its file's previous allocation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Jump {
-    /// The block of the volume behind the new ones.
+    /// The volume's first block after the newly allocated blocks.
     pub(super) next: u64,
     pub(super) file_blocks: u64,
 }
@@ -40,7 +44,7 @@ struct Window {
 /// A node's windows.
 #[derive(Clone, Debug, Default)]
 pub struct Windows {
-    /// In the volume's order. No two overlap.
+    /// Sorted by address. No two windows overlap.
     all: Vec<Window>,
     opened: u64,
 }
@@ -51,7 +55,7 @@ impl Windows {
         self.all.is_empty()
     }
 
-    /// Returns the windows after a change of a file, if they differ from these.
+    /// Returns the updated windows after a change to a file, or `None` if the windows stay the same.
     #[must_use]
     pub fn after(&self, remap: &Remap) -> Option<Self> {
         let is_own = |window: &Window| window.inode == remap.inode;

@@ -34,7 +34,7 @@ pub struct Transaction<'a> {
     pub(super) skipped_generations: u32,
     pub(super) remaps: Vec<Remap>,
     pub(super) windows: Option<&'a Windows>,
-    /// The file that was last given data blocks, and whose window may be used.
+    /// The file that most recently got data blocks. Allocations may use this file's window (`placement.rs`).
     pub(super) growing: Option<u64>,
 }
 
@@ -95,18 +95,18 @@ impl<'a> Transaction<'a> {
         }
     }
 
-    /// Puts the next new inode into this block if that can be allocated, whatever goal the operation has for it.
+    /// Allocates the next new inode in this block if possible, regardless of the operation's own allocation goal.
     pub const fn prefer_inode_block(&mut self, number: u64) {
         self.inode_goal = Some(number);
     }
 
-    /// Leaves this many generations of its resource group unused before each new inode.
+    /// Skips this many of the resource group's generation numbers before each new inode.
     #[doc(hidden)]
     pub const fn skip_generations(&mut self, count: u32) {
         self.skipped_generations = count;
     }
 
-    /// Allocates no block in another file's window.
+    /// Keeps the transaction from allocating blocks in the allocation windows of other files.
     #[doc(hidden)]
     pub const fn respect(&mut self, windows: &'a Windows) {
         self.windows = Some(windows);
@@ -227,7 +227,7 @@ impl Blocks for Transaction<'_> {
     }
 
     fn read_ahead(&self, numbers: &[u64], under: GlockName) {
-        // A new block has nothing worth caching on the volume.
+        // Skip the blocks that this transaction has changed: their contents on the volume are not worth caching.
         let is_unchanged = |number: &u64| {
             !self.changes.blocks.contains_key(number) && !self.changes.ordered.contains_key(number)
         };

@@ -2,11 +2,11 @@
 //! coherent with other nodes. Its *driver* is the FUSE daemon.
 //!
 //! The kernel uses cached pages without asking the driver. So while pages may be cached, the node keeps the file's
-//! *glock* (cluster lock), which is called the *loan*. If another node wants the file, a *recall* invalidates the pages
-//! and then ends the loan. Programs may refill pages meanwhile, so a recall can take several rounds, called *passes*.
+//! glock (cluster lock). This is called a *loan*. If another node wants the file, a *recall* invalidates the pages and
+//! then ends the loan. Programs may refill pages meanwhile, so a recall can take several rounds, called *passes*.
 //!
-//! A cached page can also lack the bytes of one of this node's own writes. Such a write is *suspect*, and a *repair*
-//! invalidates its pages. Until the repair ends, a *patch* replaces the stale bytes in any write-back of those pages.
+//! A cached page can also miss one of this node's own writes. Such a write is *suspect*, and a *repair* invalidates its
+//! pages. Until the repair ends, a *patch* replaces the stale bytes in any write-back of those pages.
 //!
 //! A *bypass* is direct I/O that runs while none of its pages is cached, and so needs no loan.
 
@@ -17,7 +17,7 @@ use glock_core::{State, Tick};
 
 use super::patch::Patch;
 
-/// A request of the kernel that can put pages into its cache, or that an invalidation can wait for.
+/// A FUSE request that can put pages into the page cache, or that can block an invalidation.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Request {
     pub id: u64,
@@ -27,7 +27,7 @@ pub struct Request {
 }
 
 impl Request {
-    /// Makes an empty read, by which the driver holds on to the loan: no recall begins until it sends `Served`.
+    /// Creates an empty read that pins the loan: no recall begins until the driver sends `Served` for this read.
     #[must_use]
     pub const fn keep(id: u64) -> Self {
         let (kind, bytes) = (Kind::Read, 0..0);
@@ -39,14 +39,14 @@ impl Request {
 pub enum Kind {
     /// Opens the file for writing. Once it is served, the handle counts as a writer until [`Input::Closed`].
     Open,
-    /// Truncates, allocates or punches a hole. The kernel may suspend write-back until the answer.
+    /// Truncates, allocates or punches a hole. The kernel may suspend write-back until it gets the reply.
     Resize,
-    /// Fills pages, which the kernel keeps locked until the answer.
+    /// Fills pages, which the kernel keeps locked until it gets the reply.
     Read,
     /// Comes from `write(2)`. If `cached`, the kernel has already copied the bytes into its pages, and may keep a
-    /// partial last page locked until the answer.
+    /// partial last page locked until it gets the reply.
     Write { cached: bool, append: bool },
-    /// Saves pages that were changed through a mapping.
+    /// Writes back pages that were changed through a memory mapping.
     WriteBack,
 }
 
@@ -54,30 +54,31 @@ pub enum Kind {
 pub enum Input {
     /// Requests must arrive in the order in which the kernel sent them.
     Arrived(Request),
-    /// The driver has got the glock for [`Output::Acquire`], and holds it until it has acted on this step's outputs.
+    /// The driver has acquired the glock for [`Output::Acquire`], and holds it until it has executed this step's
+    /// outputs.
     Granted,
     /// The driver did not get the glock.
     Refused,
-    /// The driver has answered a request other than a write, or has ended a bypass. For a write-back it may send
+    /// The driver has replied to a request other than a write, or has finished a bypass. For a write-back it may send
     /// `Written` instead.
     Served(u64),
-    /// The driver has applied a write, or failed to, and waits for [`Output::Answer`].
+    /// The driver has applied a write, or failed to, and waits for [`Output::Answer`] before it replies.
     Written {
         id: u64,
         /// One patch for each range in which a cached page may now be wrong:
         ///
         /// - the range of a suspect write;
-        /// - the range of an append, if the kernel has cached it at another offset than the one at which it landed;
-        /// - the rest of a page, if its write-back ended before the end of the file.
+        /// - the range of an append, if the kernel has cached the data at a different offset than where it was written;
+        /// - the rest of a page, if its write-back ended before EOF.
         patches: Vec<Patch>,
     },
-    /// The kernel has released a handle that can write.
+    /// The kernel has released a writable file handle.
     Closed,
     /// The glock has to change its state, usually for another node, so the loan must end.
     Recalled,
-    /// An invalidation has ended, and so have the write-backs of the dirty pages that it dropped. If the loan ended
-    /// before those write-backs, their data would be lost. Since Linux 6.16 the kernel waits for them, and before that
-    /// the driver has to.
+    /// An invalidation has finished, including the write-backs of the dirty pages that it dropped. If the loan ended
+    /// before those write-backs, their data would be lost. Since Linux 6.16 the kernel waits for the write-backs. On
+    /// older kernels, the driver has to wait for them.
     Invalidated(Purpose),
     /// The kernel has evicted the inode with all its pages.
     Evicted,
@@ -91,8 +92,8 @@ pub enum Input {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Purpose {
     Pass,
-    /// The repair of the write with this id. Ids from 2^63 on belong to no write: they name the invalidations that
-    /// empty the cache while the node's lease has run out.
+    /// The repair of the write with this id. Ids from 2^63 on do not belong to a write. They identify the invalidations
+    /// that empty the cache while the node's lease is expired.
     Repair(u64),
 }
 
@@ -102,7 +103,7 @@ pub enum Output {
     Acquire(State),
     /// Record the loan's new state with [`glock_core::Glock::lend`], before the next step. UN ends the loan.
     Lend(State),
-    /// Take the glock and serve a request. The loan ensures that no other node delays it.
+    /// Take the glock and serve a request. Because of the loan, no other node can delay the request.
     Serve {
         id: u64,
         /// Whether this is a suspect write. If so, read the bytes that it replaces, to make a [`Patch`].
@@ -110,7 +111,7 @@ pub enum Output {
         /// If the request is a write-back, apply these patches to its bytes before writing them.
         patches: Vec<Patch>,
     },
-    /// Answer a write that was applied.
+    /// Reply to a write that was applied.
     Answer(u64),
     /// Fail an unserved request with EIO. If it is a write-back, the changes in its pages are lost.
     Fail(u64),

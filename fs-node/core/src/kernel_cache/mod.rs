@@ -104,18 +104,19 @@ pub use self::patch::Patch;
 use self::pause::{Pause, is_sweep};
 use self::reach::{conflict, fills, locked, may_continue, reach};
 
-/// Delays in microseconds. They decide how soon a recall ends, and no delay can cause a deadlock.
+/// Delays in microseconds. They determine how soon a recall ends. No choice of delays can cause a deadlock.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct Timing {
-    /// The *hold time*: how long a loan lasts at least, so that programs get to use their pages.
+    /// The *hold time*: the minimum duration of a loan, so that programs have time to use their pages.
     pub hold: u64,
     /// How long a request stays parked if an invalidation may be waiting for it.
     pub stall: u64,
     /// How long any other request stays parked, in case it blocks the kernel in a way that we do not know of.
     pub stall_max: u64,
-    /// The gap between passes after a parked request was served, so that its program's next read is parked in time.
+    /// The delay before the next pass after a parked request was served. It lets the program's next read arrive, and be
+    /// parked, before the pass begins.
     pub settle: u64,
-    /// How long the answer to a write waits for its repair, if the writer may have one of the pages locked.
+    /// How long the reply to a write waits for the write's repair, if the writer may have one of the pages locked.
     pub repair: u64,
     /// How long a recall waits for the rest of an append that the kernel may have split at a page boundary.
     pub append: u64,
@@ -141,7 +142,7 @@ enum Stage {
     /// Will be served under this loan, after the requests that it overlaps.
     Admitted,
     Serving,
-    /// Waits until [`crate::kernel_size`] has corrected the kernel's size, and keeps the loan.
+    /// Waits until [`crate::kernel_size`] has corrected the kernel's cached size. The loan is kept meanwhile.
     Deferred,
 }
 
@@ -150,10 +151,10 @@ struct Invalidation {
     purpose: Purpose,
     pages: PageSet,
     since: Tick,
-    /// When the last write-back ended. This invalidation may have caused it.
+    /// When the last write-back ended. This invalidation may have caused that write-back.
     saved_at: Tick,
     patches: Vec<Patch>,
-    /// For a repair, the deadline for answering its write. `None` once that is answered.
+    /// For a repair, the deadline for the reply to its write. `None` once the reply has been sent.
     answer_at: Option<Tick>,
     is_draining: bool,
 }
@@ -198,18 +199,20 @@ pub struct KernelCache {
     slowness: u64,
     slowness_max: u64,
     writers: u32,
-    /// The unanswered requests, in the order of arrival.
+    /// The requests that have no reply yet, in order of arrival.
     requests: Vec<(Request, Stage)>,
     bypasses: Vec<Bypass>,
     /// Whether a bypass has run since the file last had no writer.
     had_bypass: bool,
     invalidations: Vec<Invalidation>,
-    /// The patches of finished repairs, for write-backs that had arrived by then and are not yet served.
+    /// The patches of finished repairs. They still apply to write-backs that arrived before the repair finished, and
+    /// that have not been served yet.
     late_patches: Vec<Patch>,
-    /// Pages that the kernel may have, apart from those of running invalidations.
+    /// The pages that the kernel may have cached, except those that a running invalidation covers.
     filled: PageSet,
-    /// The pages read since an invalidation, or `None` if none ran since the last write was answered. The kernel sends
-    /// one write of a file at a time, so only the next write can have had its pages dropped and refilled.
+    /// The pages that were read since an invalidation, or `None` if no invalidation has run since the last reply to a
+    /// write. The kernel sends one write of a file at a time, so only the next write can have had its pages dropped and
+    /// refilled.
     refilled: Option<PageSet>,
     /// The pages that may have been read since the kernel dropped them for the next direct write.
     read_lately: PageSet,
@@ -258,7 +261,8 @@ impl KernelCache {
         self.loan
     }
 
-    /// Returns whether the machine has no loan and expects no input. It still counts the open handles.
+    /// Returns whether the state machine has no loan and expects no input. An idle state machine still counts the open
+    /// handles.
     #[must_use]
     pub fn is_idle(&self) -> bool {
         self.loan == State::Un
@@ -274,22 +278,23 @@ impl KernelCache {
         self.writers > 0
     }
 
-    /// Returns whether a write-back has arrived and is not yet answered.
+    /// Returns whether a write-back has arrived and has no reply yet.
     #[must_use]
     pub fn is_saving(&self) -> bool {
         let mut requests = self.requests.iter();
         self.pause.is_saving() || requests.any(|(request, _)| request.kind == Kind::WriteBack)
     }
 
-    /// Returns whether a request is unanswered. Writes that await a repair, and a pause's backlog, do not count.
+    /// Returns whether any request still needs a reply. Writes that wait for a repair, and requests that a pause has
+    /// queued, do not count.
     #[must_use]
     pub const fn has_requests(&self) -> bool {
         !self.requests.is_empty()
     }
 
-    /// Adds a bypass through a writable handle. Any number may run at once, also on several nodes. The caller must then
-    /// step the machine with [`Input::Timer`]. The bypass gets one [`Output::Serve`], for which the driver may have to
-    /// wait for the glock, and ends with [`Input::Served`].
+    /// Adds a bypass through a writable handle. Any number of bypasses may run at once, also on several nodes. The
+    /// caller must then call `step` with [`Input::Timer`]. The bypass gets one [`Output::Serve`], for which the driver
+    /// may have to wait for the glock, and ends with [`Input::Served`].
     pub fn bypass(&mut self, id: u64, bytes: &Range<u64>) {
         self.had_bypass = true;
         self.refilled.get_or_insert_default();
@@ -300,13 +305,13 @@ impl KernelCache {
         });
     }
 
-    /// Takes a request out of service until [`Self::resume`], after which it gets another [`Output::Serve`]. Meanwhile
-    /// the loan stays, and only later changes wait for the request. The caller must then step the machine.
+    /// Suspends a request until [`Self::resume`], after which it gets another [`Output::Serve`]. Meanwhile the loan is
+    /// kept, and only later changes to the file wait for the request. The caller must then call `step`.
     pub fn defer(&mut self, id: u64) {
         self.restage(id, Stage::Serving, Stage::Deferred);
     }
 
-    /// Ends a [`Self::defer`], unless the request has failed meanwhile. The caller must then step the machine.
+    /// Ends a [`Self::defer`], unless the request has failed meanwhile. The caller must then call `step`.
     pub fn resume(&mut self, id: u64) {
         self.restage(id, Stage::Deferred, Stage::Admitted);
     }
@@ -318,29 +323,31 @@ impl KernelCache {
         }
     }
 
-    /// Makes an idle machine usable after [`Input::Lost`], when the node rejoins. It keeps its count of open handles.
+    /// Makes an idle state machine usable again after [`Input::Lost`], when the node rejoins. The count of open handles
+    /// is preserved.
     pub const fn revive(&mut self) {
         self.is_lost = false;
     }
 
-    /// Cuts the hold time of a loan in SH to a fifth, from now. Call it before the next step if a program has caught up
-    /// with a file's writer: it has nothing more to read, and the writer is waiting.
+    /// Shortens the hold time of a loan in SH to a fifth, counted from now. Call this before the next step if a reader
+    /// has caught up with the file's writer: the reader has nothing more to read, and the writer is waiting.
     pub fn shorten_hold(&mut self, now: Tick) {
         if self.loan == State::Sh {
             self.held_until = self.held_until.min(now.plus(self.timing.hold / 5));
         }
     }
 
-    /// Notes that this recall's pass `count` took `took` µs, and parks requests for twice that long. On a slow host a
-    /// pass outlasts [`Timing`], so parked reads would be served and refill pages during every pass.
+    /// Notes that pass number `count` of this recall took `took` µs, and parks requests for twice that long. On a slow
+    /// host, a pass takes longer than the delays in [`Timing`]. Without this back-off, parked reads would be served and
+    /// would refill pages during every pass.
     pub fn back_off(&mut self, count: u32, took: u64) {
         self.slowness_max = (2 * took).min(BACK_OFF_MAX);
         // The first passes often wait for a parked read, so longer parking would only slow them down.
         self.slowness = if count < 3 { 0 } else { self.slowness_max };
     }
 
-    /// Notes that an invalidation has dropped its pages and only waits for their write-backs, so that no locked page
-    /// can block it. In a pause, the caller must then step the machine.
+    /// Notes that an invalidation has dropped its pages and only waits for their write-backs, so a locked page can no
+    /// longer block it. During a pause, the caller must then call `step`.
     pub fn drain(&mut self, purpose: Purpose) {
         self.pause.note_dropped(purpose);
         for one in &mut self.invalidations {
@@ -387,7 +394,7 @@ impl KernelCache {
         self.serve_bypasses(out);
         let due = self.answer_overdue(now, out).min(self.recall(now, out));
         self.step_sweeps(now, out);
-        // The recall may just have found that the kernel has no page.
+        // The recall may just have found that the kernel has no pages cached.
         self.serve_bypasses(out);
         let was_kept = self.is_kept();
         let due = due.min(self.admit(now));
@@ -435,7 +442,7 @@ impl KernelCache {
         assert!(passes.count() <= 1, "passes run one at a time");
     }
 
-    /// Moves every time that the machine has stored, so that a model checker can compare states from different times.
+    /// Shifts all stored timestamps, so that a model checker can compare states from different times.
     pub fn rebase(&mut self, shift: impl Fn(Tick) -> Tick) {
         let own = [
             &mut self.held_until,
@@ -493,7 +500,7 @@ impl KernelCache {
         out.extend(failed.map(|(request, _)| Output::Fail(request.id)));
     }
 
-    /// Answers an applied write, or first repairs the pages that may lack it.
+    /// Replies to an applied write, or first repairs the cached pages that may lack the write's data.
     fn written(&mut self, now: Tick, id: u64, patches: Vec<Patch>, out: &mut Vec<Output>) {
         let Some(at) = self.requests.iter().position(|(one, _)| one.id == id) else {
             return;
@@ -502,7 +509,7 @@ impl KernelCache {
         let pages = self.pages_of_repair(&write, &patches);
         let answer_at = if write.kind == Kind::WriteBack {
             (self.invalidations.iter_mut()).for_each(|one| one.saved_at = now);
-            // The repair of a write-back waits for this answer.
+            // The repair of a write-back cannot finish before the write-back has this reply.
             out.push(Output::Answer(id));
             None
         } else {
@@ -534,7 +541,8 @@ impl KernelCache {
         for place in places.filter(|place| self.may_have(place)) {
             pages.add(place);
         }
-        // If the write's last page was not cached, the writer keeps it locked, so it would only stall the repair.
+        // If the write's last page was not cached, the writer keeps that page locked. Invalidating the page would only
+        // stall the repair.
         if !self.may_have(&locked(write)) {
             pages.remove(&locked(write));
         }
@@ -542,7 +550,8 @@ impl KernelCache {
         pages
     }
 
-    /// Returns whether any of `pages` may be cached, or wait in a write-back, which outlives its page before Linux 6.16.
+    /// Returns whether any of `pages` may be cached, or may be part of a pending write-back. Before Linux 6.16, a
+    /// write-back can still be pending after its page has been dropped.
     fn may_have(&self, pages: &Range<u64>) -> bool {
         let saves = |(request, _): &(Request, Stage)| {
             request.kind == Kind::WriteBack && overlap(&touched(&request.bytes), pages)
@@ -556,7 +565,7 @@ impl KernelCache {
 
     fn answer(&mut self, id: u64, out: &mut Vec<Output>) {
         let may_drop = self.had_bypass || !self.invalidations.is_empty();
-        // After a write that the driver failed early, the kernel has already copied the next one.
+        // If the driver has failed a write early, the kernel has already copied the next write into its pages.
         if !self.note_answer(id) {
             self.refilled = may_drop.then(PageSet::default);
         }
@@ -587,7 +596,7 @@ impl KernelCache {
         }
     }
 
-    /// Answers each write whose repair seems to be blocked by the writer. Returns the next deadline.
+    /// Replies to each write whose repair seems to be blocked by the writer. Returns the next deadline.
     fn answer_overdue(&mut self, now: Tick, out: &mut Vec<Output>) -> Tick {
         for at in 0..self.invalidations.len() {
             let repair = &mut self.invalidations[at];
@@ -628,7 +637,7 @@ impl KernelCache {
         }
     }
 
-    /// Serves each admitted request that overlaps none in service and none admitted before it.
+    /// Serves each admitted request that overlaps neither a request being served nor an earlier admitted request.
     fn serve(&mut self, out: &mut Vec<Output>) {
         for at in 0..self.requests.len() {
             let (request, Stage::Admitted) = self.requests[at].clone() else {
@@ -687,7 +696,8 @@ impl KernelCache {
             Kind::WriteBack => {
                 let pending = pending.filter(|patch| overlap(&patch.bytes(), &request.bytes));
                 patches.extend(pending.map(|patch| patch.clone()));
-                // A kernel that writes back before it unmaps keeps a page that was dirtied in between.
+                // Some kernels write a page back before they unmap it. If a program dirties the page in between, the
+                // page stays cached.
                 self.filled.add(pages);
             }
         }
@@ -699,8 +709,8 @@ impl KernelCache {
         }
     }
 
-    /// Asks for the glock state that the requests need. Lowers the loan to SH if no handle can write, so that other
-    /// nodes can read without a recall.
+    /// Requests the glock state that the pending requests need. Demotes the loan to SH if no handle can write, so that
+    /// other nodes can read without a recall.
     fn adjust_loan(&mut self, out: &mut Vec<Output>) {
         let mut needs = self.requests.iter().map(|(request, _)| self.needs(request));
         let needs_ex = needs.any(|state| state == State::Ex);
@@ -716,7 +726,7 @@ impl KernelCache {
         };
         if self.acquiring.is_none() {
             self.acquiring = Some(wanted);
-            // The node's own request for EX recalls a loan of SH, and should not wait out the hold time.
+            // The node's own request for EX recalls a loan in SH. That recall should not wait for the hold time to end.
             self.held_until = Tick(0);
             out.push(Output::Acquire(wanted));
         }

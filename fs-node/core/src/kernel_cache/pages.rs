@@ -6,10 +6,10 @@ use core::ops::Range;
 pub(super) const PAGE: u64 = crate::limits::PAGE_BYTES as u64;
 pub(super) const ALL: Range<u64> = 0..u64::MAX;
 
-/// Beyond this many runs, a set merges them into one. Extra pages only cost a needless invalidation.
+/// If a set has more ranges than this, it merges them into one. The extra pages only cause a needless invalidation.
 const RUNS_MAX: usize = 16;
 
-/// Disjoint runs of pages, in ascending order.
+/// Disjoint ranges of pages, in ascending order.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub(super) struct PageSet(pub(super) Vec<Range<u64>>);
 

@@ -11,13 +11,13 @@ use core::ops::Range;
 pub struct Patch {
     offset: u64,
     end: u64,
-    /// This and `fresh` are empty if the patch only has pages dropped.
+    /// `stale` and `fresh` are both empty if the patch only serves to invalidate pages.
     stale: Vec<u8>,
     fresh: Vec<u8>,
 }
 
 impl Patch {
-    /// Pads the shorter side with zeros, as the kernel pads a page at the end of a file.
+    /// Pads the shorter of `stale` and `fresh` with zeros, as the kernel pads a page at EOF.
     #[must_use]
     pub fn new(offset: u64, mut stale: Vec<u8>, mut fresh: Vec<u8>) -> Self {
         let len = stale.len().max(fresh.len());
@@ -31,7 +31,7 @@ impl Patch {
         }
     }
 
-    /// Makes a patch that changes no byte, and only has the pages of `bytes` invalidated.
+    /// Creates a patch that changes no byte, and only causes the pages of `bytes` to be invalidated.
     #[must_use]
     pub fn dropping(bytes: Range<u64>) -> Self {
         Self {
@@ -40,7 +40,8 @@ impl Patch {
         }
     }
 
-    /// Replaces the stale bytes in `data`, which begins at `offset`. Any other byte is a later store, and stays.
+    /// Replaces the stale bytes in `data`, which begins at `offset`. A byte that differs from its stale value comes
+    /// from a later store, and is kept.
     pub fn apply(&self, offset: u64, data: &mut [u8]) {
         for at in self.within(&(offset..offset + data.len() as u64)) {
             let byte = &mut data[(self.offset + at as u64 - offset) as usize];

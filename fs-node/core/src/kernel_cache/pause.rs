@@ -47,17 +47,19 @@ const FIRST_SWEEP: u64 = 1 << 63;
 pub(super) struct Pause {
     pub(super) is_on: bool,
     backlog: VecDeque<Request>,
-    /// The pages of the backlog's write-backs. These may lack the bytes of a write that was still being applied, and
-    /// would undo it. So `mod.rs` treats them as cached pages, and corrects their bytes before they reach the disk.
+    /// The pages of the write-backs in the backlog. These write-backs may lack the bytes of a write that was still
+    /// being applied, and would undo that write. So `mod.rs` treats their pages as cached, and corrects their bytes
+    /// before they reach the disk.
     unsaved: PageSet,
-    /// Unanswered requests that lock pages but are not in `KernelCache::requests`: those in the backlog, and applied
-    /// writes whose answer waits for an invalidation.
+    /// Requests that still keep pages locked but are not in `KernelCache::requests`. These are the requests in the
+    /// backlog, and applied writes whose reply waits for an invalidation.
     locking: Vec<Request>,
     /// The pages of the next sweep.
     unswept: PageSet,
-    /// The sweep that is dropping pages. The sweeps that it took over from may stay blocked until the pause ends.
+    /// The sweep that is currently dropping pages. The earlier sweeps that it has replaced may stay blocked until the
+    /// pause ends.
     sweep: Option<Purpose>,
-    /// The ids of requests that the daemon has failed early, but had already begun to carry out.
+    /// The ids of requests that the daemon has failed early, but had already begun to execute.
     abandoned: Vec<u64>,
     /// The ids of requests that the daemon has failed before it began them. The next step emits their `Output::Fail`.
     withdrawn: Vec<u64>,
@@ -127,8 +129,8 @@ impl KernelCache {
     }
 
     /// Notes that the daemon is about to fail a read, write or resize, because its program must not wait any longer.
-    /// The error unlocks the request's pages, so they can be swept. If the request has not begun, it is removed, or it
-    /// could be applied after a later write. The caller must then call `step`.
+    /// The error unlocks the request's pages, so a sweep can drop them. A request that has not begun is removed,
+    /// because it could otherwise be applied after a later write. The caller must then call `step`.
     pub fn abandon(&mut self, id: u64) {
         let is_it = |one: &Request| one.id == id && one.kind != Kind::WriteBack;
         let pause = &mut self.pause;
@@ -141,7 +143,7 @@ impl KernelCache {
             pause.withdrawn.push(id);
             pause.locking.retain(|one| one.id != id);
             if request.kind != Kind::Read {
-                // Its pages may have bytes that will never be written.
+                // The request's pages may contain bytes that will never be written.
                 pause.unswept.add(touched(&request.bytes));
             }
             pause.unswept.add(locked(&request));
@@ -175,8 +177,8 @@ impl KernelCache {
             out.extend(self.pause.backlog.drain(..).map(|one| Output::Fail(one.id)));
             self.pause = Pause::default();
         }
-        // The kernel may split an append in two, and the node keeps the lock for a while so that no other node appends
-        // in between. The second part may be in the backlog, so that wait restarts once the backlog is empty.
+        // The kernel may split an append in two, and the node keeps the glock for a while so that no other node appends
+        // in between. The second part may be in the backlog, so the waiting time restarts once the backlog is empty.
         if self.pause.holds_back() && now < self.appending_until {
             self.appending_until = NEVER;
         }

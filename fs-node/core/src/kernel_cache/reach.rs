@@ -10,7 +10,8 @@ pub(super) const CACHED_APPEND: Kind = Kind::Write {
     append: true,
 };
 
-/// Returns whether the kernel may have split an append here, as it does after a partial page that is not cached.
+/// Returns whether this write may be an append that continues in another request. The kernel splits a write after a
+/// partial page that is not cached.
 pub(super) fn may_continue(write: &Request) -> bool {
     write.kind == CACHED_APPEND
         && write.bytes.end.is_multiple_of(PAGE)
@@ -31,7 +32,7 @@ pub(super) fn fills(request: &Request) -> Range<u64> {
     }
 }
 
-/// Returns the pages that the kernel may keep locked until a request is answered.
+/// Returns the pages that the kernel may keep locked until it gets the reply to a request.
 pub(super) fn locked(request: &Request) -> Range<u64> {
     let pages = touched(&request.bytes);
     let last = pages.end.saturating_sub(1);

@@ -57,7 +57,7 @@ impl KernelCache {
     fn pages_of_pass(&mut self) -> PageSet {
         let mut pages = take(&mut self.filled);
         if !pages.is_empty() && !self.has_passed {
-            // The kernel can fill a page beyond the end of the file without asking.
+            // The kernel can fill a page past EOF without sending a request.
             pages.add(ALL);
             self.has_passed = true;
         }

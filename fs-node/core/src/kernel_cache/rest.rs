@@ -1,4 +1,5 @@
-//! A small form of [`KernelCache`], the state machine for a mounted file's cached pages, for a file that is not in use.
+//! A compact representation of [`KernelCache`], the state machine for a mounted file's cached pages. It saves memory
+//! while the file is not in use.
 
 use glock_core::{State, Tick};
 
@@ -24,7 +25,8 @@ impl Default for Rest {
 }
 
 impl KernelCache {
-    /// Returns what fits into the small form. The caller must check that [`Rest::wake`] restores the machine.
+    /// Returns the compact representation, which may omit some state. The caller must check that [`Rest::wake`]
+    /// restores the state machine exactly.
     pub(crate) fn rest(&self) -> Rest {
         let end = |pages: &PageSet| pages.0.first().map_or(0, |run| run.end as u32);
         Rest {

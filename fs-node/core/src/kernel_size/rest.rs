@@ -1,4 +1,5 @@
-//! A small form of [`KernelSize`], the state machine for a mounted file's cached size, for a file whose size is right.
+//! A compact representation of [`KernelSize`], the state machine for a mounted file's cached size. It saves memory
+//! while the cached size is correct.
 
 use super::{Attributes, KernelSize, Thread, Timing};
 
@@ -13,7 +14,8 @@ pub(crate) struct Rest {
 }
 
 impl KernelSize {
-    /// Returns what fits into the small form. The caller must check that [`Rest::wake`] restores the machine.
+    /// Returns the compact representation, which may omit some state. The caller must check that [`Rest::wake`]
+    /// restores the state machine exactly.
     pub(crate) const fn rest(&self) -> Rest {
         Rest {
             file: self.file,

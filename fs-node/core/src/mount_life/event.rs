@@ -1,4 +1,4 @@
-//! The inputs and outputs of the state machine for a FUSE mount's life. `mod.rs` defines the terms.
+//! The inputs and outputs of the state machine for a FUSE mount's life cycle. `mod.rs` defines the terms.
 
 use core::ops::Range;
 
@@ -7,7 +7,8 @@ use glock_core::Tick;
 use super::locks::{LockOwner, Taker};
 use super::losses::{Covers, Target};
 
-/// The time of a step, and the lease then. The daemon reads both while no other thread can take a step.
+/// The time of a step, and the state of the lease at that time. The daemon reads both while no other thread can run a
+/// step.
 #[derive(Clone, Copy, Debug)]
 pub struct Moment {
     pub time: Tick,
@@ -17,9 +18,10 @@ pub struct Moment {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Lease {
     Renewed,
-    /// Half of it has passed without a renewal.
+    /// Half of the lease has passed without a renewal.
     Unrenewed,
-    /// Too little is left for a write. The servers may renew it, or may have declared the session dead.
+    /// Too little of the lease is left for a write. The servers may still renew the lease, or may have declared the
+    /// session dead.
     Expired,
     /// The session is over.
     Ended,
@@ -29,37 +31,40 @@ pub enum Lease {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Admission {
     None,
-    /// All but those about file locks, which must not be released before a killed holder's last write has landed.
+    /// All requests except those for file locks. A file lock must not be released before its killed holder's last write
+    /// has been applied.
     AllButLocks,
     #[default]
     All,
 }
 
-/// A request that is answered before it is carried out.
+/// A request that gets its reply before it is executed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Early {
-    /// It gets a success, because the kernel drops no dirty page before that.
+    /// The reply reports success, because the kernel does not drop a dirty page before its write-back has succeeded.
     WriteBack,
-    /// It gets an error, because the kernel ends no killed program before that.
+    /// The reply reports an error, because a killed program cannot exit before its request has a reply.
     Change,
 }
 
-/// Work that needs a thread. Only one of each kind runs at a time.
+/// Background work that needs a thread. Only one job of each kind runs at a time.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum BackgroundJob {
-    /// Makes all changes durable, with the stores into mappings.
+    /// Flushes all changes, including stores into memory mappings.
     Save,
-    /// Makes the kernel drop all attributes. Without a directory's, it uses none of the names there.
+    /// Invalidates all attributes in the kernel. Without a directory's attributes, the kernel uses none of the dentries
+    /// in that directory.
     DropAttributes,
-    /// Writes a heartbeat ([`crate::tenure`]), which shows that the volume still belongs to this cluster.
+    /// Writes a disk heartbeat ([`crate::tenure`]), which shows that the volume still belongs to this cluster.
     Beat,
 }
 
 #[derive(Clone, Debug)]
 pub enum Input {
-    /// Only looks at the lease. The thread that reads a request may be the first to run after the process was stopped.
+    /// Only checks the lease. If the process was suspended, the thread that reads a request may be the first to run
+    /// afterwards.
     Look,
-    /// Comes at least every 100 ms in a pause, and otherwise before the lease can expire.
+    /// Arrives at least every 100 ms during a pause, and otherwise before the lease can expire.
     Tick {
         has_recent_heartbeat: bool,
     },
@@ -69,22 +74,23 @@ pub enum Input {
         id: u64,
         needs: Admission,
     },
-    /// Ends an [`Output::Admit`].
+    /// Completes an [`Output::Admit`].
     Admitted,
     /// Takes a request out of the queue.
     Cancelled(u64),
-    /// The kernel has got an answer, which it may cache.
+    /// The kernel has received a reply, which it may cache.
     Answered,
-    /// Asks whether a request may be answered early. After [`Output::Proceed`], an [`Input::CarriedOut`] must follow.
+    /// Asks whether a request may get its reply early. After [`Output::Proceed`], an [`Input::CarriedOut`] must follow.
     Impatient(Early),
     CarriedOut(Early),
 
     /// A program's change has been applied, and waits to be acknowledged.
     Changed(Target),
-    /// A change has been applied that need not be durable even without a renewal, such as a write-back.
+    /// A change has been applied that does not need an immediate flush even if the lease has not been renewed. A
+    /// write-back is such a change.
     Unsaved(Target),
     WriteBackFailed(Target),
-    /// A save has ended, which began when [`super::MountLife::last_change`] was `last`.
+    /// A flush has finished. It began when [`super::MountLife::last_change`] was `last`.
     Saved {
         last: u64,
         covers: Covers,
@@ -118,34 +124,34 @@ pub enum Input {
     Closing,
     /// The node has lost its session, or has withdrawn.
     Failed,
-    /// Each file's machine knows of that.
+    /// The failure has been reported to each file's state machine.
     FilesFailed,
     /// The mount must not rejoin: it was told to withdraw, or could not be replaced.
     Barred,
-    /// A new node could not take the open files over.
+    /// A new node could not take over the open files.
     AdoptionFailed,
 }
 
-/// The daemon carries out a step's outputs in order.
+/// The daemon executes a step's outputs in order.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Output {
-    /// Serve the request of this step's input now, or answer it early.
+    /// Serve the request of this step's input now, or reply to it early.
     Proceed,
     /// Make the change of this step's input durable before it is acknowledged.
     SaveChange,
-    /// Likewise for all changes, because the list is full.
+    /// Make all changes durable before this change is acknowledged, because the list of unflushed changes is full.
     SaveAll,
     /// Fail the `fsync` of this step's input.
     Report,
-    /// Bring this target up to date in the list's copy, before the next step.
+    /// Update this target in the local file that holds a copy of the list (`losses.rs`), before the next step.
     Copy(Target),
     /// Begin this queued request, and send [`Input::Admitted`].
     Admit(u64),
-    /// Let each file's machine see whether the mount is paused.
+    /// Let each file's state machine check whether the mount is paused.
     WakeFiles,
     Start(BackgroundJob),
     /// Make the kernel drop its caches.
     Refresh,
-    /// Fail the mount, because its unmount has waited too long for a pause.
+    /// Fail the mount, because its unmount has waited too long for a pause to end.
     GiveUp,
 }

@@ -15,7 +15,7 @@ pub enum LockOwner {
     Flock(u64),
 }
 
-/// The handle through which an owner took its last lock, and the process that did.
+/// The handle through which an owner took its last lock, and the process that took the lock.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub struct Taker {
     pub handle: u64,
@@ -32,7 +32,8 @@ struct Belief {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub(super) struct Believed {
     beliefs: BTreeMap<(u64, LockOwner), Belief>,
-    /// The inodes that had a lock when the session ended (`lose`), or got one later. `None` while the session lives.
+    /// The inodes that had a lock when the session ended (`lose`), or were locked later. `None` while the session is
+    /// alive.
     lost: Option<BTreeSet<u64>>,
 }
 
@@ -55,7 +56,7 @@ impl Believed {
         }
     }
 
-    /// Ends the locks that were taken through this handle.
+    /// Removes the locks that were taken through this handle.
     pub(super) fn release(&mut self, inode: u64, handle: u64) {
         let of_file = (inode, LockOwner::Fcntl(0))..=(inode, LockOwner::Flock(u64::MAX));
         let of_file = self.beliefs.range(of_file);
@@ -70,7 +71,7 @@ impl Believed {
         self.lost.get_or_insert_default().extend(files);
     }
 
-    /// Returns the inode and the taker of any one lock that is not released yet.
+    /// Returns the inode and the `Taker` of an arbitrary lock that has not been released yet.
     pub(super) fn any(&self) -> Option<(u64, Taker)> {
         let (&(inode, _), belief) = self.beliefs.first_key_value()?;
         Some((inode, belief.taker))

@@ -12,24 +12,25 @@ use alloc::sync::Arc;
 use alloc::vec::Vec;
 use core::mem::take;
 
-/// The limit on unsaved targets. At the limit, a change is saved before it is acknowledged.
+/// The maximum number of targets with unflushed changes. At this limit, a change is flushed before it is acknowledged.
 pub(super) const UNSAVED_MAX: usize = 1 << 16;
 
 /// The limit on lost targets that no `fsync` has reported.
 pub const LOSSES_MAX: usize = 1 << 20;
 
-/// The number of a change that has failed, and that no save covers.
+/// The sequence number of a change that has failed. No flush ever covers this number.
 const NEVER: u64 = u64::MAX;
 
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Target {
     /// An inode's block and generation.
     Inode(u64, u64),
-    /// A path that was given to a file. If that is lost, the path leads to another inode, or a later open creates one.
+    /// A path that was given to a file. If this change is lost, the path leads to a different inode, or a later open
+    /// creates a new inode.
     Path(String),
 }
 
-/// The targets whose changes a save has made durable.
+/// The targets whose changes a flush has made durable.
 #[derive(Clone, Debug)]
 pub enum Covers {
     All,
@@ -40,26 +41,26 @@ pub enum Covers {
 #[derive(Clone, Copy, Debug)]
 pub struct TooManyLosses;
 
-/// Who has been told of a loss.
+/// A process or handle to which a loss has been reported.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 enum Told {
-    /// One of the loss's suspects, or `None` for any other process.
+    /// One of the processes in `Lost::suspects`, or `None` for any other process.
     Process(Option<u32>),
     Handle(u64),
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 struct Lost {
-    /// The processes that ran at the time, any of which may have made the change.
+    /// The processes that were running when the loss was recorded. Any of them may have made the lost change.
     suspects: Arc<BTreeSet<u32>>,
     told: BTreeSet<Told>,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct Losses {
-    /// The number of the last change.
+    /// The sequence number of the last change.
     last: u64,
-    /// The number of each target's last change.
+    /// The sequence number of each target's last change.
     unsaved: BTreeMap<Target, u64>,
     lost: BTreeMap<Target, Lost>,
 }
@@ -108,7 +109,7 @@ impl Losses {
         all.filter(|target| self.is_listed(target))
     }
 
-    /// Notes a change, and returns whether it is the target's only unsaved one.
+    /// Notes a change, and returns whether it is the target's only unflushed change.
     pub(super) fn change(&mut self, target: &Target) -> bool {
         self.last += 1;
         if let Some(number) = self.unsaved.get_mut(target) {
@@ -119,12 +120,12 @@ impl Losses {
         true
     }
 
-    /// Notes a change that can no longer be saved.
+    /// Notes a change that can no longer be made durable.
     pub(super) fn fail(&mut self, target: Target) {
         self.unsaved.insert(target, NEVER);
     }
 
-    /// Notes that the changes up to number `last` are durable. Returns the targets that have no other.
+    /// Notes that the changes up to number `last` are durable. Returns the targets that have no unflushed changes left.
     pub(super) fn save(&mut self, last: u64, covers: &Covers) -> Vec<Target> {
         let covered = match covers {
             Covers::All => self.unsaved.range(..),
@@ -142,7 +143,7 @@ impl Losses {
         saved
     }
 
-    /// Counts all unsaved changes as lost.
+    /// Counts all unflushed changes as lost.
     pub(super) fn lose(&mut self, suspects: BTreeSet<u32>) -> Result<(), TooManyLosses> {
         if self.count() > LOSSES_MAX {
             self.lost.retain(|_, lost| lost.told.is_empty());
@@ -158,8 +159,9 @@ impl Losses {
         Ok(())
     }
 
-    /// Returns whether an `fsync` must fail. Each suspect is told once, and so is the first of all other processes,
-    /// which may be the `sync` of a suspect's script. A handle that has been told never succeeds again.
+    /// Returns whether an `fsync` must fail. The loss is reported once to each process that may have made the change.
+    /// It is also reported to the first other process, which may be a `sync` command that the writer's script runs.
+    /// Once a handle has got the error, every later `fsync` on that handle fails too.
     pub(super) fn tell(&mut self, target: &Target, handle: u64, process: Option<u32>) -> bool {
         let Some(lost) = self.lost.get_mut(target) else {
             return false;

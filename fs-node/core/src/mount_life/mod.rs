@@ -64,7 +64,7 @@ enum Phase {
     Failed,
 }
 
-/// Why a new mount has to replace a failed one, so that its programs see a crash.
+/// Why a failed mount has to be replaced by a new mount, which looks like a crash to its programs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Loss {
     Changes,
@@ -75,19 +75,19 @@ pub enum Loss {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct MountLife {
     phase: Phase,
-    /// Whether the mount was started with the right to rejoin. Only then does it track changes and locks.
+    /// Whether the mount was started with rejoining enabled. Only then does it track changes and locks.
     rejoins: bool,
     is_barred: bool,
     has_lost_files: bool,
     is_closing: bool,
-    /// Since when an unmount has been waiting for the pause.
+    /// The time at which an unmount began to wait for the pause to end.
     stuck_at: Option<Tick>,
     gate: Gate,
-    /// The requests that were answered early and have not been carried out, by [`Early`].
+    /// The number of requests that got an early reply and have not been executed yet, indexed by [`Early`].
     early: [usize; 2],
     /// Whether the kernel may have cached something since its caches were dropped.
     needs_drop: bool,
-    /// The background jobs under way, by [`BackgroundJob`].
+    /// Which background jobs are running, indexed by [`BackgroundJob`].
     background_jobs: [bool; 3],
     losses: Losses,
     locks: Believed,
@@ -97,7 +97,8 @@ pub struct MountLife {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 struct Gate {
     queue: VecDeque<(u64, Admission)>,
-    /// The level for new requests. It follows `goal` once the queue has no older ones of that level.
+    /// The admission level for new requests. It is set to `goal` once all queued requests of that level have been
+    /// admitted.
     level: Admission,
     goal: Admission,
     /// Whether an [`Output::Admit`] is under way.
@@ -177,7 +178,7 @@ impl MountLife {
                 self.losses.fail(target.clone());
                 out.push(Output::Copy(target));
             }
-            // The kernel or the file keeps any other error for `fsync`.
+            // Any other error is reported to `fsync` by the kernel or by the file's own state.
             Input::WriteBackFailed(_) => {}
             Input::Saved { last, covers } => out.extend(
                 self.losses
@@ -229,7 +230,7 @@ impl MountLife {
         if self.phase == Phase::Paused {
             self.tick_in_pause(now, has_recent_heartbeat, out);
         }
-        // Each tick saves again, because stores into mappings go on.
+        // Flush again on each tick, because programs keep storing into memory mappings.
         if now.lease == Lease::Unrenewed
             && matches!(self.phase, Phase::Saving | Phase::Resuming { .. })
         {
@@ -298,7 +299,7 @@ impl MountLife {
         }
     }
 
-    /// Returns whether the files' machines are paused.
+    /// Returns whether the files' state machines are paused.
     #[must_use]
     pub const fn is_paused(&self) -> bool {
         matches!(self.phase, Phase::Paused | Phase::Failing)
@@ -320,13 +321,13 @@ impl MountLife {
         self.has_failed() || self.is_closing
     }
 
-    /// Returns since when some requests have had to wait for admission, if they still do.
+    /// Returns the time at which requests began to be queued for admission, or `None` if all requests are admitted.
     #[must_use]
     pub const fn closed_at(&self) -> Option<Tick> {
         self.gate.closed_at
     }
 
-    /// Counts the write-backs that were acknowledged early, and are not applied.
+    /// Counts the write-backs that were acknowledged early, and have not been applied yet.
     #[must_use]
     pub const fn early_write_backs(&self) -> usize {
         self.early[Early::WriteBack as usize]
@@ -347,13 +348,14 @@ impl MountLife {
         self.rejoins && !self.is_barred
     }
 
-    /// Returns the inode and the taker of a lock that its program has to release before the mount rejoins.
+    /// Returns the inode and the `Taker` of a lock that its program has to release before the mount rejoins.
     #[must_use]
     pub fn lost_lock(&self) -> Option<(u64, Taker)> {
         self.locks.any()
     }
 
-    /// Chooses how a failed and idle mount with these open inodes rejoins: in place, unless there is a loss.
+    /// Decides how a failed and idle mount with these open inodes rejoins. It can rejoin in place if the result is
+    /// `None`. Otherwise it has to be replaced.
     #[must_use]
     pub fn loss(&self, open: &[u64]) -> Option<Loss> {
         if self.has_lost_files {
@@ -367,8 +369,8 @@ impl MountLife {
         }
     }
 
-    /// Takes over the list of a failed or killed predecessor, before the first request. What that had not saved is lost.
-    /// `suspects` are the processes that run now.
+    /// Takes over the list of changes from a failed or killed predecessor, before the first request. The changes that
+    /// the predecessor had not flushed count as lost. `suspects` are the processes that are running now.
     pub fn inherit(
         &mut self,
         losses: Losses,

@@ -1,18 +1,20 @@
 //! Keeps other nodes from appending in the middle of a *record*, the data of one write(2) on a FUSE mount, and corrects
-//! the kernel's size after an append. `mod.rs` defines the terms.
+//! the kernel's cached size after an append. `mod.rs` defines the terms.
 //!
-//! For a cached append, the kernel takes the offset from its cached file size, copies the record into its cache there,
-//! and sends it in parts. Another node could append in between. To avoid that, a handle that is opened with `O_APPEND`
-//! bypasses the cache, even for reads. But if `fcntl` sets `O_APPEND` later, the writes still use the cache. The
-//! machine then holds the loan, which keeps the file on this node, until the last part has arrived.
+//! For a cached append, the kernel takes the offset from its cached file size, copies the record into the page cache at
+//! that offset, and sends it in parts. Another node could append between two parts. To avoid that, a handle that is
+//! opened with `O_APPEND` bypasses the page cache, even for reads. But if `fcntl` sets `O_APPEND` later, the writes
+//! still use the page cache. The state machine then holds the loan, which keeps the file's glock on this node, until
+//! the last part has arrived.
 //!
-//! No request marks the last part, but the writer holds the kernel's inode lock until then. So the daemon queues for
-//! that lock. A long wait may be a deadlock: the writer may need a file that another node is holding for a stuck writer
-//! of its own. So the machine then releases the loan. If another node appends before the next part arrives, that part
-//! is refused, and the program sees a short write.
+//! No request is marked as the last part, but the writer holds the kernel's inode lock until it has sent all parts. So
+//! the daemon detects the end of the record by waiting for that lock. A long wait may be a deadlock: the writer may
+//! need a file that another node is holding for a blocked writer of its own. So after a long wait, the state machine
+//! releases the loan. If another node then appends before the next part arrives, that part is refused, and the program
+//! sees a short write.
 //!
-//! An append is *misplaced* if it lands at another offset than the kernel's, because another node had moved the end.
-//! The kernel then derives a wrong size from the answer.
+//! An append is *misplaced* if it is written at a different offset than the kernel chose, because another node had
+//! changed the file's size. The kernel then computes a wrong size from the reply.
 
 use alloc::vec::Vec;
 use core::mem::replace;
@@ -24,10 +26,11 @@ use super::step::Step;
 use crate::kernel_cache::{self as pages, Patch};
 use crate::kernel_size::{self as size, Need};
 
-/// The hold on the loan that follows a part has the id of that part's job, plus this bit.
+/// Between two parts of a record, an empty request holds the loan. Its id is the job id of the previous part, with this
+/// bit set.
 const HOLD: u64 = 1 << 62;
 
-/// Returns the job after which the loan is held, if `id` belongs to such a hold.
+/// If `id` belongs to a request that holds the loan between two parts, returns the job id of the previous part.
 pub(super) fn held_append(id: u64) -> Option<u64> {
     (id & HOLD != 0).then_some(id & !HOLD)
 }
@@ -37,7 +40,8 @@ impl Step<'_> {
         self.now.is_shared && write.appends && write.route == Route::Cached
     }
 
-    /// Notes a write that was just queued, and that therefore no longer needs the previous part's hold.
+    /// Notes a write that was just queued. The write now keeps the loan itself, so the hold after the previous part is
+    /// no longer needed.
     pub(super) fn continue_append(&mut self, id: u64, write: &Write) {
         if !self.is_cached_append(write) {
             if let Append::Overdue(..) = self.file.append {
@@ -60,7 +64,7 @@ impl Step<'_> {
         self.is_cached_append(write) && (1..PAGE).contains(&len) && ends.kernel.is_multiple_of(PAGE)
     }
 
-    /// Asks for the hold while the part itself still keeps the loan. [`Self::end_part`] follows.
+    /// Requests a hold on the loan while this part still keeps the loan itself. [`Self::end_part`] follows.
     pub(super) fn hold_for_next_part(&mut self, id: u64, ends: Ends, patches: Vec<Patch>) {
         self.file.job(id).stage = Stage::AwaitsHold(ends, patches);
         match self.now.has_stopped {
@@ -107,11 +111,13 @@ impl Step<'_> {
         self.step_pages(pages::Input::Served(id | HOLD));
     }
 
-    /// Corrects the size after a misplaced append, whose wrong copy has left the kernel's pages.
+    /// Corrects the kernel's size after a misplaced append, once the copy at the wrong offset has been dropped from the
+    /// page cache.
     pub(super) fn correct_misplaced(&mut self, id: u64, ends: Ends) {
         self.file.end_append(id);
         self.await_size(id, Stage::AwaitsRaise(ends), Need::Change);
-        // The answer cannot wait for this, because it undoes it. Without it, every further append would be misplaced.
+        // The reply cannot wait until the size has been lowered, because the reply itself would raise the size again.
+        // If the size were not lowered, every further append would be misplaced.
         if ends.kernel > ends.file {
             self.lower_size();
         }

@@ -9,7 +9,8 @@ use super::plan::Plan;
 use crate::kernel_cache::{self, Patch, Purpose};
 use crate::kernel_size::{self, Attributes, Call, Thread};
 
-/// The time of a step, and what holds for the whole mount then. No file stores a copy, so that an idle one is small.
+/// The time of a step, and the mount-wide state at that time. Files store no copy of this state, so that an idle file
+/// needs little memory.
 #[derive(Clone, Copy, Debug, Hash)]
 pub struct Moment {
     pub time: Tick,
@@ -18,18 +19,18 @@ pub struct Moment {
     /// Whether other nodes can change the volume.
     pub is_shared: bool,
     pub is_paused: bool,
-    /// Whether the mount has failed or is closing. It then still saves dirty pages, but fills none.
+    /// Whether the mount has failed or is closing. It then still writes back dirty pages, but fills no pages.
     pub has_stopped: bool,
     pub zeroing: Zeroing,
 }
 
-/// Whether the kernel's write-back of a file's last page zeroes the part behind the end (`last_page.rs`).
+/// Whether the kernel's write-back of a file's last page zeroes the part past EOF (`last_page.rs`).
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Zeroing {
     Never,
-    /// It does, but this kernel may protect a write's bytes by keeping their page locked.
+    /// The write-back zeroes that part, but this kernel may protect a write's bytes by keeping their page locked.
     Possible,
-    /// Some file has had [`Output::ZeroingProven`].
+    /// [`Output::ZeroingProven`] has occurred for at least one file.
     Proven,
 }
 
@@ -37,11 +38,11 @@ pub enum Zeroing {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct Seen {
     pub attributes: Attributes,
-    /// Whether the inode is new to the kernel, which then takes them as they are.
+    /// Whether the inode is new to the kernel, which then accepts the attributes unconditionally.
     pub is_first: bool,
 }
 
-/// What a handle allows. Each level includes the ones before it, as far as the machine is concerned.
+/// What a handle allows. For the state machine, each level includes the levels before it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Access {
     Read,
@@ -55,18 +56,18 @@ pub enum Access {
 pub struct Write {
     pub bytes: Range<u64>,
     pub route: Route,
-    /// Whether the bytes belong at the end of the file, wherever the kernel believes that to be.
+    /// Whether the bytes belong at the file's real EOF, regardless of the kernel's cached size.
     pub appends: bool,
 }
 
 /// What the kernel has done to its cached pages before it sends a write.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Route {
-    /// It has copied the bytes into them.
+    /// The kernel has copied the bytes into its pages.
     Cached,
-    /// It has dropped them, for `O_DIRECT`.
+    /// The kernel has dropped the pages, for `O_DIRECT`.
     Direct,
-    /// Nothing that the machine may rely on.
+    /// The state machine cannot assume anything about the pages.
     Uncached,
 }
 
@@ -74,23 +75,23 @@ pub enum Route {
 pub enum Request {
     /// Adds a handle, which lasts until [`Input::Closed`].
     Open(Access),
-    /// Fills pages, which the kernel keeps locked until the answer.
+    /// Fills pages, which the kernel keeps locked until it gets the reply.
     Read(Range<u64>),
     Write(Write),
-    /// Saves pages that were changed through a mapping.
+    /// Writes back pages that were changed through a memory mapping.
     WriteBack {
         bytes: Range<u64>,
-        /// Whether the mount is paused, or is still working off the requests of a pause.
+        /// Whether the mount is paused, or is still executing the requests that were queued during a pause.
         follows_pause: bool,
     },
     /// Truncates, allocates or punches a hole.
     Resize,
     /// Writes without a loan. Until it is served, the kernel caches no page of these bytes.
     DirectWrite(Range<u64>),
-    /// The request of the daemon's own call. It keeps the loan until [`Input::CallEnded`], because the kernel zeroes
-    /// all behind the answer's size, where another node could otherwise append.
+    /// The request that results from the daemon's own call. It keeps the loan until [`Input::CallEnded`], because the
+    /// kernel zeroes everything past the size in the reply. Without the loan, another node could append there.
     Correction(Call),
-    /// Waits until the kernel's size is right for this use.
+    /// Waits until the kernel's cached size is accurate enough for this use.
     Size(Use),
     /// Waits for a loan, which then lasts for its hold time.
     Loan,
@@ -103,12 +104,14 @@ pub enum Request {
 /// What follows a wait for the kernel's size.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Use {
-    /// An answer with attributes. The kernel may cache them after [`Output::Proceed`], but not after a wait.
+    /// A reply with attributes. The kernel may cache them after [`Output::Proceed`], but not after a wait.
     Attributes,
     Open,
-    /// The grant of a file lock. It also waits until no cut can fail a write under that lock.
+    /// The grant of a file lock. It also waits until no truncation of the page cache can make a write under that lock
+    /// fail.
     Lock,
-    /// A read past the cache. It needs no size itself, but the program's next calls do.
+    /// A read that bypasses the page cache. The read itself does not need the cached size, but the program's next
+    /// system calls do.
     Read,
 }
 
@@ -116,24 +119,24 @@ pub enum Use {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Exposed {
     Intact,
-    /// The kernel had zeroed some, and the daemon has restored them from the writer's memory.
+    /// The kernel had zeroed some of the bytes, and the daemon has restored them from the writer's memory.
     Restored,
-    /// All are zeros, and the daemon cannot see the writer's memory.
+    /// All the bytes are zeros, and the daemon cannot read the writer's memory.
     Blank,
 }
 
-/// How an own call has ended.
+/// The result of a system call that the daemon has made on its own mount.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum CallEnd {
-    /// The kernel has applied the answer, as it always does for [`Call::Locked`].
+    /// The kernel has applied the reply, as it always does for [`Call::Locked`].
     Applied,
-    /// The kernel now has these attributes. An id is `None` if the daemon's user namespace cannot show it.
+    /// The kernel now has these attributes. A user or group id is `None` if the daemon's user namespace cannot show it.
     Cached {
         size: u64,
         mode: u32,
         ids: [Option<u32>; 2],
     },
-    /// The call had no effect, but another one may.
+    /// The call had no effect, but a repeated call may succeed.
     Discarded,
     Failed,
 }
@@ -151,50 +154,55 @@ pub enum Input<'a> {
         id: u64,
         thread: Thread,
         request: Request,
-        /// For [`Request::Size`], the attributes, unless the machine's are current.
+        /// For [`Request::Size`], the file's attributes, unless the state machine already has current attributes.
         seen: Option<Seen>,
     },
-    /// A thread has taken up an [`Output::Serve`]. Unless this step gives it work, it leaves the job to later outputs.
+    /// A thread has picked up an [`Output::Serve`]. If this step gives the thread no work, the thread returns, and
+    /// later outputs continue the job.
     Ready {
         id: u64,
-        /// The attributes, unless the machine's are current. A correction always has them.
+        /// The file's attributes, unless the state machine already has current attributes. Always present for a
+        /// correction.
         seen: Option<Seen>,
         /// A write's bytes.
         data: &'a [u8],
         exposed: Exposed,
     },
-    /// Ends an [`Output::Apply`]. `landed` is `None` after an error.
+    /// Completes an [`Output::Apply`]. `landed` is `None` after an error.
     Written {
         id: u64,
         data: &'a [u8],
         landed: Option<Range<u64>>,
         patches: Vec<Patch>,
     },
-    /// The daemon has ended a read, a resize, a direct write or a failed correction, which it answers itself.
+    /// The daemon has finished a read, a resize, a direct write or a failed correction. The daemon replies to these
+    /// requests itself.
     Served(u64),
-    /// A read has reached the end of the file, so a writer on another node may have the file back sooner.
+    /// A read has reached EOF, so the glock can be returned sooner to a writer on another node.
     CaughtUp,
-    /// A resize is over, and the kernel will raise its size to at least this end. It is `None` after an error.
+    /// A resize has finished, and the kernel will raise its size to at least this offset. The offset is `None` after an
+    /// error.
     Resized(Thread, Option<u64>),
     /// The daemon is about to fail this job's request because of a pause. The job still ends as usual.
     Abandoned(u64),
-    /// A change took effect after its request was failed. The number is the upper bound of the kernel's size then.
+    /// A change took effect after its request was failed. The number is an upper bound for the kernel's size at that
+    /// time.
     Unanswered(u64),
     Closed(Access),
     /// This thread has called `fsync`.
     Synced(Thread),
 
-    /// The daemon answers the request that made the inode.
+    /// The daemon replies to the request that created the inode.
     Created(Seen),
-    /// The daemon answers a lookup.
+    /// The daemon replies to a lookup.
     LookedUp(Thread, Seen),
-    /// The daemon answers a change with attributes. The thread holds the inode lock, and the kernel never discards
-    /// them.
+    /// The daemon replies to a change with attributes. The thread holds the inode lock, and the kernel never discards
+    /// these attributes.
     Changed(Thread, Seen),
     /// The kernel has evicted the inode with all its pages.
     Evicted,
 
-    /// Ends an [`Output::Acquire`]. The daemon holds the glock until it has acted on this step's outputs.
+    /// Completes an [`Output::Acquire`]. The daemon holds the glock until it has executed this step's outputs.
     Granted,
     Denied,
     /// The glock has to change its state, usually for another node.
@@ -210,16 +218,17 @@ pub enum Input<'a> {
 
     /// An [`Output::Invalidate`] has dropped its pages, and may still wait for their write-backs.
     Dropped(Purpose),
-    /// Those have ended too. The number is the invalidation's duration in microseconds.
+    /// An invalidation has finished, including the write-backs of its pages. The number is the invalidation's duration
+    /// in microseconds.
     Invalidated(Purpose, u64),
-    /// Ends an [`Output::AwaitRepair`].
+    /// Completes an [`Output::AwaitRepair`].
     RepairAwaited(u64),
-    /// The call of an [`Output::AwaitWriter`] has got the inode lock, so the `write(2)` has ended.
+    /// The call of an [`Output::AwaitWriter`] has acquired the inode lock, so the `write(2)` has ended.
     WriterLeft(u64),
-    /// That call has waited so long that the writer may be in a deadlock.
+    /// The call of an `Output::AwaitWriter` has waited so long that the writer may be deadlocked.
     WriterOverdue(u64),
     Raised(u64),
-    /// Ends an [`Output::Probe`], with the kernel's size if the daemon could read it.
+    /// Completes an [`Output::Probe`], with the kernel's size if the daemon could read it.
     Probed(Option<u64>),
     /// The thread of [`Call::Unlocked`] sleeps in the kernel.
     CallBlocked,
@@ -228,7 +237,7 @@ pub enum Input<'a> {
 }
 
 impl Input<'_> {
-    /// Makes the [`Input::Ready`] of a job that is no write.
+    /// Creates the [`Input::Ready`] for a job other than a write.
     #[must_use]
     pub const fn ready(id: u64, seen: Option<Seen>) -> Self {
         Self::Ready {
@@ -249,11 +258,11 @@ pub enum Refusal {
     Retry,
     /// The daemon cannot reach the file through its own mount, and so cannot correct its size.
     Unreachable,
-    /// The write-back could undo the changes of another node, which has had the file since.
+    /// The write-back could undo the changes of another node, which has held the file's glock in the meantime.
     Late,
 }
 
-/// The daemon carries out a step's outputs in order.
+/// The daemon executes a step's outputs in order.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Output {
     /// Give the job a thread, which sends [`Input::Ready`]. A direct write just runs, and ends with [`Input::Served`].
@@ -262,11 +271,12 @@ pub enum Output {
         /// Corrections to a write-back's bytes.
         patches: Vec<Patch>,
     },
-    /// Read, resize or answer with attributes now. This is for the job of the step's input, and its thread.
+    /// Read, resize or reply with attributes now. This applies to the job of the step's input, and runs on that job's
+    /// thread.
     Proceed,
-    /// Write now, likewise.
+    /// Write now. Like `Proceed`, this applies to the job of the step's input, and runs on that job's thread.
     Apply(Plan),
-    /// Answer the job's request. For a write, `Ok` stands for the result of its [`Output::Apply`].
+    /// Reply to the job's request. For a write, `Ok` stands for the result of its [`Output::Apply`].
     Answer(u64, Result<(), Refusal>),
 
     Acquire(State),
@@ -275,19 +285,20 @@ pub enum Output {
 
     /// Invalidate these pages, on a thread that serves no request. A range that ends at `u64::MAX` has no upper bound.
     Invalidate(Purpose, Vec<Range<u64>>),
-    /// Wait until this write's repair has ended, or is blocked on the page that the writer has locked. The machine
-    /// suspects that from the elapsed time, but the repair's thread may only be waiting for a CPU.
+    /// Wait until this write's repair has finished, or is blocked on the page that the writer has locked. The elapsed
+    /// time suggests that the repair is blocked, but its thread may only be waiting for a CPU.
     AwaitRepair(u64),
-    /// Queue for the inode lock with an own call, to learn when the thread of this append leaves its `write(2)`.
+    /// Wait for the inode lock with a system call on the daemon's own mount, to learn when the thread of this append
+    /// returns from its `write(2)`.
     AwaitWriter(u64),
-    /// Make the kernel drop its cached attributes, and discard those in the answers under way.
+    /// Make the kernel drop its cached attributes, and discard the attributes in any replies that are in flight.
     DropAttributes,
     /// Raise the kernel's size with a notification, on a thread that serves no request.
     Raise(u64),
     /// Read the kernel's size without a request.
     Probe,
     Call(Call),
-    /// The kernel has zeroed a page during a write into it. That holds for all files.
+    /// The kernel has zeroed a page during a write into that page. This proves that it can do so for every file.
     ZeroingProven,
     ArmTimer(Timer, Tick),
 }

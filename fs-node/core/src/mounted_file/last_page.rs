@@ -1,15 +1,19 @@
-//! Keeps the write-back of a file's last page from turning a concurrent write beyond the end into zeros.
+//! Keeps the write-back of a file's last page from zeroing the data of a concurrent write past EOF.
 //!
-//! A cached write copies its bytes into the page, unlocks it, sends them from there, and raises the kernel's size only
-//! after the answer. Since Linux 6.17, each write-back zeroes its page beyond that size (`iomap_writeback_handle_eof`).
-//! So these bytes are *exposed* if a program has dirtied the page through a mapping. The daemon cannot prevent the
-//! write-back, because any program's `close`, `msync` or `sync` starts one too.
+//! A cached write copies its bytes into the page, unlocks the page, and sends the bytes from there. It raises the
+//! kernel's cached size only after the reply. Since Linux 6.17, each write-back zeroes its page past the cached size
+//! (`iomap_writeback_handle_eof`). So if a program has dirtied the page through a memory mapping, a write-back can zero
+//! the write's bytes. Such bytes are called *exposed*. The daemon cannot prevent the write-back, because any program's
+//! `close`, `msync` or `sync` can start it.
 //!
-//! | the kernel zeroes the bytes | so the daemon |
-//! |---|---|
-//! | before the daemon has read the request | takes them from the writer's memory, or else fails the write |
-//! | before the answer | drops the page first, as a write-back could get the new size and save the zeros |
-//! | before the writer has woken up | raises the size before another thread may read the page again |
+//! The daemon's remedy depends on when the kernel zeroes the bytes:
+//!
+//! - If it happens before the daemon has read the request, the request contains zeros. The daemon takes the bytes from
+//!   the writer's memory, or else fails the write.
+//! - If it happens before the reply, a later write-back could see the new size and write the zeros to the volume. So
+//!   the daemon drops the page before it replies.
+//! - It can also happen after the reply, but before the writer has woken up. So the daemon raises the cached size
+//!   before another thread may read the page again.
 
 use alloc::boxed::Box;
 use alloc::vec::Vec;
@@ -21,15 +25,16 @@ use crate::kernel_size::Thread;
 
 pub(super) const PAGE: u64 = crate::limits::PAGE_BYTES as u64;
 
-/// A later kernel may avoid the fault by keeping the page locked until the answer. Each drop then stalls its write. No
-/// version tells that, so a file's page is no longer dropped after this many stalls in a row, unless zeroing is proven.
+/// A future kernel may fix this bug by keeping the page locked until the reply. Each attempt to drop the page would
+/// then stall its write. The kernel's version does not reveal whether it has such a fix. So after this many consecutive
+/// stalls, a file's page is no longer dropped, unless the kernel has been seen to zero a write.
 const STALLS_MAX: u8 = 16;
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct LastPage {
-    /// The unanswered cached write. The kernel sends one at a time.
+    /// The cached write that has no reply yet. The kernel sends one at a time.
     write: Option<Box<Pending>>,
-    /// What a write-back has done since the last cached write.
+    /// The zeroing that a write-back has done since the last cached write.
     zeroed: Option<Box<Zeroed>>,
     /// An offset in a page that the kernel has not cached, or is dropping. A write keeps such a page locked, so no
     /// write-back can zero it.
@@ -97,8 +102,8 @@ impl LastPage {
         self.absent.is_some_and(|it| it / PAGE == offset / PAGE)
     }
 
-    /// Forgets the earlier write-backs' zeros, which cannot be in a write through the new handle. They may even belong
-    /// to a removed file that had the same inode number.
+    /// Forgets the zeroing by earlier write-backs, which cannot affect a write through the new handle. Those
+    /// write-backs may even belong to a removed file that had the same inode number.
     pub(super) fn note_first_open(&mut self) {
         self.zeroed = None;
     }
@@ -121,7 +126,7 @@ impl LastPage {
         self.writer.take().is_some() && self.had_write_back
     }
 
-    /// Notes the arrival of a write-back with this end. Returns whether it has zeroed a write's bytes.
+    /// Notes the arrival of a write-back that ends at offset `end`. Returns whether it has zeroed a write's bytes.
     pub(super) fn note_write_back(&mut self, end: u64) -> bool {
         self.had_write_back = true;
         if end.is_multiple_of(PAGE) {
@@ -147,7 +152,7 @@ impl LastPage {
         is_hit
     }
 
-    /// Notes the arrival of a cached write, and finds its exposed bytes. `size` is the kernel's.
+    /// Notes the arrival of a cached write, and finds its exposed bytes. `size` is the kernel's cached size.
     pub(super) fn note_write(
         &mut self,
         job: u64,
@@ -155,7 +160,8 @@ impl LastPage {
         size: u64,
         may_be_dirty: bool,
     ) {
-        // A write-back can still zero behind the present size, and one may have zeroed behind an earlier size.
+        // A future write-back can zero the page past the current size, and an earlier write-back may have zeroed a page
+        // past an earlier size.
         let cached = Some(size).filter(|_| may_be_dirty && !self.is_absent(size));
         let sizes = cached
             .into_iter()
@@ -179,7 +185,8 @@ impl LastPage {
         }
     }
 
-    /// Returns a patch that has the page of a write's exposed bytes dropped. All of `data` has landed in `bytes`.
+    /// Returns a patch that causes the page with a write's exposed bytes to be dropped. All of `data` has been written
+    /// to the range `bytes`.
     pub(super) fn drop_exposed(
         &mut self,
         job: u64,
@@ -190,17 +197,18 @@ impl LastPage {
         let Pending { size, exposed, .. } = self.pending(job)?.clone();
         let exposed = exposed.filter(|_| self.stalls < STALLS_MAX || zeroing == Zeroing::Proven);
         let drops_last = exposed.iter().any(|it| it.start / PAGE == bytes.end / PAGE);
-        // The page at the write's end is dropped now, or lay behind the old size and so was never cached.
+        // The page at the write's end is being dropped now, or lay past the old EOF and so was never cached.
         if drops_last || bytes.end / PAGE * PAGE >= size {
             self.absent = Some(bytes.end);
         }
         let Range { start, end } = exposed?;
         let fresh = &data[(start - bytes.start) as usize..(end - bytes.start) as usize];
-        // No stale bytes means zeros: if a write-back has those here, the daemon stores `fresh` instead.
+        // The empty stale bytes stand for zeros: if a write-back has zeros here, the daemon stores `fresh` instead.
         Some(Patch::new(start, Vec::new(), fresh.to_vec()))
     }
 
-    /// Notes that a write gets its answer. `is_stalled` means that the drop of its pages is waiting for that.
+    /// Notes that a write gets its reply. `is_stalled` means that the invalidation of its pages is blocked until this
+    /// reply.
     pub(super) fn note_answer(&mut self, job: u64, is_stalled: bool) {
         if let Some(write) = self.write.take_if(|it| it.job == job) {
             self.zeroed = None;

@@ -80,8 +80,8 @@ pub(super) fn find_room(
     Ok(None)
 }
 
-/// Prepares the space that [`find_room`] found, and returns its offset. A free record is taken whole, and a used one is
-/// split.
+/// Prepares the space that [`find_room`] found, and returns its offset. A free record is taken whole, and a record in
+/// use is split.
 pub(super) fn prepare_room(
     tx: &mut Transaction<'_>,
     inode: &mut Dinode,

@@ -10,8 +10,9 @@ use crate::gfs2::limits::TRANSACTION_BLOCKS_MAX;
 use crate::gfs2::{Error, Progress, Transaction};
 
 /// Frees the attribute blocks of an inode that is unlinked and no longer open. One call usually frees them all, but an
-/// inode can have a gigabyte of them, so it may take several transactions. Each frees from the end: the last attribute
-/// first, and a value's last block first. Between steps the inode is thus valid, with fewer and shorter attributes.
+/// inode can have a gigabyte of them, so it may take several transactions. Each transaction frees from the end: the
+/// last attribute first, and a value's last block first. Between steps the inode is thus valid, with fewer and shorter
+/// attributes.
 ///
 /// # Errors
 /// [`super::super::Need::Group`], for one resource group at a time; [`Error::Corrupt`], [`Error::Io`]. `inode` is then

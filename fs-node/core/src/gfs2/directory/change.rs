@@ -45,8 +45,8 @@ pub(in crate::gfs2) fn add(
     let mut changed = directory.clone();
     changed.entries = changed.entries.checked_add(1).ok_or(Error::TooLarge)?;
     let entry = entry_of(inode, name)?;
-    // This takes fewer than forty rounds. Each round that finds no room creates the hash table, adds a bit to the
-    // depth of the leaf or the table, or chains an empty leaf, in which any name fits.
+    // This takes fewer than forty iterations. Each iteration that finds no room creates the hash table, adds a bit to
+    // the depth of the leaf or the table, or chains an empty leaf, in which any name fits.
     let page = loop {
         match block_with_room(tx, &changed, entry.hash, name.len())? {
             Some(page) => break page,

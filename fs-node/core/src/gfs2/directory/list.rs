@@ -5,9 +5,9 @@
 //! bytes. A cookie holds the position at which a listing resumes, so it stays valid if entries are added or removed.
 //! The kernel's cookies are these positions too.
 //!
-//! If several names share a position, the kernel's cookie resumes at the first of them. That suits a program that
-//! removes what it lists, but one whose buffer cannot hold all those names would never see the rest. So in this case
-//! the upper half of our cookie holds a second hash, of the last name returned.
+//! If several names share a position, the kernel's cookie resumes at the first of them. That works for a program that
+//! removes the names that it lists. But if a program's buffer cannot hold all those names, the program would never see
+//! the rest. So in this case the upper half of our cookie holds a second hash, of the last name returned.
 
 use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
@@ -158,7 +158,7 @@ pub fn list_from(
 }
 
 /// Collects the first names at or after `cookie` from the block or chain of leaves that covers its position. Returns up
-/// to `room + 1` names: the extra one determines the cookie of the name before it.
+/// to `room + 1` names, because the extra name determines the cookie of the name before it.
 fn gather(
     blocks: &dyn Blocks,
     directory: &Dinode,

@@ -145,8 +145,8 @@ pub(super) fn each_block(
     }
     let mut next = leaf_at(blocks, directory, index_of(directory, hash))?;
     let mut from = own;
-    // Detect a cyclic chain with Brent's algorithm: remember the leaf at steps 1, 2, 4 and so on. The walk meets that
-    // leaf again once it is inside the cycle and the interval is at least as long as the cycle.
+    // Detect a cyclic chain with Brent's algorithm: remember the leaf at steps 1, 2, 4 and so on. The traversal reaches
+    // the remembered leaf again once that leaf is inside the cycle and the interval is at least as long as the cycle.
     let mut remembered = 0;
     for step in 1u64.. {
         if next == remembered {

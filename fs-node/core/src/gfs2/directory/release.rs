@@ -13,8 +13,9 @@ use crate::gfs2::disk::{BlockHeader, BlockKind, Dinode, DinodeFlags, FileType};
 use crate::gfs2::limits::TRANSACTION_BLOCKS_MAX;
 use crate::gfs2::{Blocks, Error, Progress, Transaction};
 
-/// The number of blocks that one step may still free. Freeing a block usually changes only the few that refer to it,
-/// such as its bitmap. Freeing a leaf that covers much of a large hash table also changes those blocks of the table.
+/// The number of blocks that one step may still free. Freeing a block usually changes only the few blocks that refer to
+/// it, such as its bitmap. Freeing a leaf that covers much of a large hash table also changes all blocks of the table
+/// that point to the leaf.
 struct Step {
     left: usize,
 }

@@ -98,7 +98,7 @@ bitflags! {
         const SYNC = 0x100;
         /// One of the filesystem's own files.
         const SYSTEM = 0x200;
-        /// The top of a tree whose directories are spread over the volume.
+        /// The top of a directory hierarchy. Its subdirectories are spread over the volume.
         const TOP_DIRECTORY = 0x400;
         /// A truncation is in progress. A node that finds this flag finishes it.
         const TRUNCATING = 0x2000_0000;

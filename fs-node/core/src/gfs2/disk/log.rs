@@ -40,10 +40,10 @@ bitflags! {
 /// older `gfs2-utils` wrote, the additional fields are 0.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct LogHeader {
-    /// One more than that of the header before it.
+    /// The sequence number, which is one more than the previous header's.
     pub sequence: u64,
-    /// The cluster session of the node that wrote it, by which a survivor identifies the journal's owner. It is stored
-    /// in an obsolete field of the metadata header, in which kernels and tools write 0.
+    /// The cluster session of the node that wrote the header. A surviving node uses it to identify the journal's owner.
+    /// It is stored in an obsolete field of the metadata header, in which kernels and tools write 0.
     pub session: u64,
     pub flags: LogFlags,
     /// The journal's block where replay begins.

@@ -47,7 +47,7 @@ pub enum SuperblockError {
     None,
     /// The format is not supported.
     Format {
-        /// The field.
+        /// The name of the superblock field.
         name: &'static str,
         value: u32,
     },

@@ -22,7 +22,7 @@ use crate::gfs2::{Blocks, Corrupt, Error, Transaction};
 pub struct Allocated {
     /// The new blocks, in file order.
     pub new: Vec<Extent>,
-    /// The requested range has no holes before this block of the file. If the range goes further, the caller commits
+    /// The requested range has no holes before this block of the file. If the range extends further, the caller commits
     /// and requests the rest.
     pub end: u64,
 }
@@ -112,7 +112,7 @@ impl Allocation<'_, '_> {
     /// Finds the first hole in `blocks`, and the volume address near which to allocate its data.
     fn next_hole(&self, blocks: Range<u64>) -> Result<Option<(Range<u64>, u64)>, Error> {
         let mut goal = self.inode.goal_data;
-        // Include the preceding block, whose address is the best goal.
+        // Include the preceding block, because its address is the best place to continue allocating.
         let from = blocks.start.saturating_sub(1);
         for extent in extents(self.tx, self.inode, from..blocks.end) {
             let extent = extent?;

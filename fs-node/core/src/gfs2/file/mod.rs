@@ -1,12 +1,12 @@
-//! Reads and changes a gfs2 inode's data. That is stored in the inode's own block (*stuffed*), or reached through a
-//! tree of pointers.
+//! Reads and changes a gfs2 inode's data. The data is either stored in the inode's own block (*stuffed*), or reached
+//! through a tree of pointers.
 //!
 //! The page cache writes ordinary file data, into blocks from [`allocate`]. [`write()`] is for journaled data and for
 //! unmounted volumes.
 //!
-//! An inode passed to these functions must equal the one stored in its block. They write it back on success, and leave
-//! it unchanged on failure. The caller checks permissions, and derives quota changes from the change in
-//! [`Dinode::blocks`].
+//! An inode passed to these functions must equal the inode that is stored in its block. The functions write the inode
+//! back on success, and leave it unchanged on failure. The caller checks permissions, and derives quota changes from
+//! the change in [`Dinode::blocks`].
 
 mod allocate;
 mod deallocate;
@@ -40,7 +40,7 @@ fn check_changeable(inode: &Dinode) -> Result<(), Error> {
     if inode.is_directory() {
         return Err(Error::IsDirectory);
     }
-    // An unfinished truncation has left blocks beyond the end.
+    // An unfinished truncation has left blocks past EOF.
     if inode.flags.contains(DinodeFlags::TRUNCATING) {
         Err(Error::Needs(Need::Truncation(inode.inum.address)))
     } else {

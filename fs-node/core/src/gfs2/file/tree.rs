@@ -13,7 +13,7 @@ use crate::gfs2::disk::fields::u64_at;
 use crate::gfs2::disk::{BlockHeader, BlockKind, Dinode};
 use crate::gfs2::{Block, Blocks, Corrupt, Error};
 
-/// How many indirect blocks a walk reads at once.
+/// How many indirect blocks a traversal reads at once.
 const AHEAD_BLOCKS_MAX: usize = 128;
 
 /// A block of pointers: the dinode or an indirect block.
@@ -50,7 +50,8 @@ impl Node {
         })
     }
 
-    /// Reads the indirect block behind pointer `index`, for a walk that ends before the file's data block `end`.
+    /// Reads the indirect block that pointer `index` refers to, for a traversal that ends before the file's data block
+    /// `end`.
     pub(super) fn child(
         &mut self,
         blocks: &dyn Blocks,
@@ -59,7 +60,8 @@ impl Node {
     ) -> Result<Self, Error> {
         let number = self.checked(blocks, self.pointer(index).unwrap_or(0))?;
         if index >= self.announced {
-            // With fixed borders, many short walks read the same batches as a long one.
+            // The read-ahead batches have fixed boundaries, so that many short traversals read the same batches as one
+            // long traversal.
             self.announced = (index + 1)
                 .next_multiple_of(AHEAD_BLOCKS_MAX)
                 .min(self.within(&(0..end)).end);
@@ -82,7 +84,7 @@ impl Node {
         })
     }
 
-    /// Fails unless one of this block's pointers leads into a resource group.
+    /// Checks that `pointer`, which comes from this block, leads into a resource group.
     pub(super) fn checked(&self, blocks: &dyn Blocks, pointer: u64) -> Result<u64, Error> {
         match blocks.contains(pointer) {
             true => Ok(pointer),

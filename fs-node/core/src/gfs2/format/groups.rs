@@ -76,8 +76,8 @@ impl GroupList<'_> {
     }
 }
 
-/// Lays out a volume's resource groups: first one for each journal, which needs `journal` blocks, and then the ordinary
-/// ones.
+/// Lays out a volume's resource groups: first one group for each journal, which needs `journal` blocks, and then the
+/// ordinary groups.
 pub(super) fn place(options: &Options, journal: u32) -> Result<Vec<Section>, FormatError> {
     let geometry = options.geometry;
     let Stripe { unit, width } = options.stripe.unwrap_or(Stripe { unit: 0, width: 0 });

@@ -13,8 +13,8 @@ use crate::gfs2::{Block, Blocks, Error, Image};
 /// The number of bytes that a disk writes atomically.
 const SECTOR: usize = 512;
 
-/// An in-memory disk with a volatile write cache. At a power cut, a seed decides the fate of each write since the last
-/// flush: it may be lost, reordered or torn.
+/// An in-memory disk with a volatile write cache. At a power failure, a seed decides what happens to each write since
+/// the last flush: it may be lost, reordered or torn.
 #[derive(Clone, Debug)]
 pub struct FragileDisk {
     state: RefCell<State>,
@@ -24,11 +24,11 @@ pub struct FragileDisk {
 struct State {
     /// The contents that reads see.
     visible: Image,
-    /// The contents that survive a power cut for certain.
+    /// The contents that are certain to survive a power failure.
     durable: Image,
     /// The writes since the last flush.
     written: Vec<(u64, Block)>,
-    /// The number of writes and flushes until the power cut, if one is scheduled.
+    /// The number of writes and flushes until the power failure, if one is scheduled.
     steps_left: Option<u64>,
 }
 
@@ -47,7 +47,8 @@ impl FragileDisk {
         }
     }
 
-    /// Cuts the power after `steps` more writes and flushes. Later ones fail with [`Error::Io`].
+    /// Schedules a power failure after `steps` more writes and flushes. Later writes and flushes fail with
+    /// [`Error::Io`].
     pub fn cut_after(&self, steps: u64) {
         self.state.borrow_mut().steps_left = Some(steps);
     }
@@ -65,7 +66,7 @@ impl FragileDisk {
         state.durable.write(number, block);
     }
 
-    /// Returns the contents after a power cut. `seed` decides which unflushed writes survive.
+    /// Returns the contents after a power failure. `seed` decides which unflushed writes survive.
     #[must_use]
     pub fn after_cut(&self, seed: u64) -> Image {
         let state = self.state.borrow();
@@ -75,7 +76,7 @@ impl FragileDisk {
         let odds = random.below(9);
         let mut written = state.written.clone();
         while !written.is_empty() {
-            // The disk's cache reorders writes, so an earlier one may overwrite a later one.
+            // The disk's cache reorders writes, so an earlier write may overwrite a later write.
             let any = random.below(written.len() as u64) as usize;
             let next = if random.below(4) == 0 { any } else { 0 };
             let (number, block) = written.remove(next);

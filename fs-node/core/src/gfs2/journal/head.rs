@@ -40,15 +40,15 @@ impl Head {
     }
 
     /// Returns whether the journal was never used, or has ended with [`Self::SETTLED`]. After any other header, a node
-    /// that died may have left removed files that nobody frees.
+    /// that died may have left unlinked files that no node has freed.
     #[must_use]
     pub fn is_settled(&self) -> bool {
         let is_new = self.flags == LogFlags::UNMOUNT | LogFlags::USERSPACE && self.local.is_none();
         is_new || self.flags.contains(LogFlags::UNMOUNT | Self::SETTLED)
     }
 
-    /// Builds the header that follows this clean one, once another node has taken over the freeing of removed files. It
-    /// still shows which session owned the journal, and whether it was replayed.
+    /// Builds the header that follows this clean header, once another node has taken over the freeing of unlinked
+    /// files. The new header still shows which session owned the journal, and whether the journal was replayed.
     #[must_use]
     pub fn settled(&self, journal: &Journal, now: Time) -> Self {
         let position = journal.after(self.position, 1);

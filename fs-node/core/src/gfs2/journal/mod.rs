@@ -55,7 +55,7 @@ pub trait Store: Blocks {
             .try_for_each(|(number, block)| self.write(*number, block.clone()))
     }
 
-    /// Waits until all earlier writes are durable, so that they survive a power cut.
+    /// Waits until all earlier writes are durable, so that they survive a power failure.
     ///
     /// # Errors
     /// If the device fails. It is then unknown which writes are durable.

@@ -21,7 +21,7 @@ use crate::gfs2::{Block, Blocks, Corrupt, Error, Flaw};
 /// How many blocks a recovery keeps in memory before it writes them.
 const BATCH_BLOCKS: usize = 2048;
 
-/// How many blocks the plan reads ahead after a short flush, of which many may follow.
+/// How many blocks the scan reads ahead after a short flush, because many more short flushes may follow.
 const AHEAD_BLOCKS: u32 = 64;
 
 /// The plan for a replay: the journal position of each block's newest unrevoked copy. The copies themselves are read
@@ -138,8 +138,8 @@ pub fn recover<S: Store>(
     now: Time,
     flags: LogFlags,
 ) -> Result<Head, S::Error> {
-    // The node may have died before it flushed its last header. Flush it now, or a power cut could lose the header but
-    // keep some of the replayed blocks.
+    // The node may have died before it flushed its last header. Flush the header now, or a power failure could lose it
+    // but keep some of the replayed blocks.
     store.flush()?;
     // In this order, the copies are read in one pass over the journal.
     let mut numbers = Vec::from_iter(replay.blocks());
@@ -276,7 +276,8 @@ impl Replay {
         let Some(local) = self.local.filter(|_| number == self.journal.files.statfs) else {
             return Ok(copied);
         };
-        // The node's statfs file has its unpublished changes as of the file's last write. The log header's are newer.
+        // The node's statfs file has its unpublished changes as of the file's last write. The counts in the log header
+        // are newer.
         let mut block = match copied {
             Some(block) => block,
             None => blocks.read(number, GlockName::inode(number))?,

@@ -13,14 +13,15 @@ use super::Journal;
 use crate::gfs2::disk::{BlockHeader, BlockKind, Descriptor, DescriptorKind, LogHeader};
 use crate::gfs2::{Blocks, Error};
 
-/// How many blocks a scan reads at first, and at most, with one request.
+/// The initial and the maximum number of blocks that a scan reads with one request.
 const STEP_BLOCKS_MIN: u32 = 4;
 const STEP_BLOCKS_MAX: u32 = 64;
 
-/// How many blocks behind the result are checked for a newer header, in case the disk has lost a write.
+/// How many blocks after the search result are checked for a newer header, in case the disk has lost a write.
 const CHECKED_BLOCKS: u32 = 64;
 
-/// How often the search goes on from such a header. A journal that is in use may always have one.
+/// How often the search restarts from such a newer header. A limit is needed because a journal that is in use may
+/// always have a newer header.
 const ROUNDS_MAX: usize = 4;
 
 pub(super) struct Search<'a> {
@@ -29,7 +30,8 @@ pub(super) struct Search<'a> {
 }
 
 impl Search<'_> {
-    /// Returns the newest intact header. If the journal is in use, that is no older than the newest at the start.
+    /// Returns the newest intact header. If the journal is in use, the result is at least as new as the newest header
+    /// was when the search began.
     pub(super) fn newest(&self) -> Result<Option<LogHeader>, Error> {
         let Some(mut newest) = self.first_header(0, self.journal.length())? else {
             return Ok(None);
@@ -45,7 +47,7 @@ impl Search<'_> {
     }
 
     fn bisect(&self, mut newest: LogHeader) -> Result<LogHeader, Error> {
-        // A newer header can only be in so many blocks behind `newest`.
+        // A newer header can only be within this many blocks after `newest`.
         let mut open = self.journal.length() - 1;
         while open > 0 {
             let skipped = open / 2;
@@ -79,8 +81,8 @@ impl Search<'_> {
         Ok(None)
     }
 
-    /// Returns the first header in `count` blocks from `start` on. It may miss one that an interrupted flush was about
-    /// to overwrite.
+    /// Returns the first header in the `count` blocks from `start` on. It may miss a header that an interrupted flush
+    /// was about to overwrite.
     fn first_header(&self, start: u32, count: u32) -> Result<Option<LogHeader>, Error> {
         let (mut nth, mut announced, mut step) = (0, 0, STEP_BLOCKS_MIN);
         while nth < count {
@@ -108,7 +110,8 @@ fn header_at(position: u32, block: &[u8]) -> Option<LogHeader> {
     LogHeader::decode(block).filter(|header| header.position == position)
 }
 
-/// Returns how many copies follow a block, if it is a descriptor. That has no checksum, so its two counts must agree.
+/// If the block is a descriptor, returns how many block copies follow it. A descriptor has no checksum, so it is
+/// trusted only if its two counts agree.
 fn copies_after(block: &[u8]) -> Option<u32> {
     BlockHeader::decode(block).filter(|it| it.kind == BlockKind::LogDescriptor as u32)?;
     let Descriptor {

@@ -16,10 +16,10 @@ pub fn parent_of(blocks: &dyn Blocks, number: u64) -> Result<u64, Error> {
 
 /// Checks whether directory `above` is `below` or one of its ancestors. `parent` takes a directory's glock in SH and
 /// calls [`parent_of`]. The caller holds the volume's rename glock, which stops directories from moving. It holds no
-/// inode glocks yet, because walking up goes against the lock order.
+/// inode glocks yet, because following parents goes against the lock order.
 ///
 /// # Errors
-/// Those of `parent`; [`Error::Corrupt`] if the parents form a cycle.
+/// The errors of `parent`; [`Error::Corrupt`] if the parents form a cycle.
 pub fn is_ancestor<E: From<Error>>(
     above: u64,
     below: u64,

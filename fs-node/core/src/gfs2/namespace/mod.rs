@@ -2,8 +2,8 @@
 //!
 //! The caller holds the glocks of all inodes involved in EX, and locks parents before children. A move to another
 //! directory takes the volume's rename glock first. A name may come to refer to another inode while the caller waits
-//! for a glock. So a [`Dentry`] records the inode that the caller locked. If the name now refers to another, the
-//! operation fails with [`super::Need::Inode`], which names the one to lock instead.
+//! for a glock. So a [`Dentry`] records the inode that the caller locked. If the name now refers to a different inode,
+//! the operation fails with [`super::Need::Inode`], which names the inode to lock instead.
 //!
 //! Errors and their precedence match Linux. The caller checks permissions (modes, owners, sticky directories); this
 //! module checks the inodes' flags.

@@ -28,8 +28,8 @@ pub struct Pending {
     duplicates: Vec<Duplicate>,
 }
 
-/// An entry for a user or group that already has one earlier in the file. As in the kernel (`gfs2_quota_init`), only
-/// the first entry counts.
+/// A second entry for a user or group that already has an entry earlier in the file. As in the kernel
+/// (`gfs2_quota_init`), only the first entry counts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Duplicate {
     pub id: QuotaId,
@@ -39,7 +39,7 @@ pub struct Duplicate {
 }
 
 impl Duplicate {
-    /// Describes it as damage to the volume.
+    /// Returns the error that reports the duplicate as damage to the volume.
     #[must_use]
     pub fn corrupt(&self) -> Corrupt {
         Corrupt::field(self.block, "qc_id", self.id.id.into())
@@ -53,7 +53,7 @@ struct ChangeSlot {
 }
 
 impl Pending {
-    /// How many duplicates one transaction may erase: each can lie in a block of its own.
+    /// How many duplicates one transaction may erase. The limit assumes that each duplicate lies in a different block.
     pub const ERASED_MAX: usize = TRANSACTION_BLOCKS_MAX / 2;
 
     /// Reads the file whose inode is `file`.

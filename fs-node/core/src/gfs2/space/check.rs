@@ -7,8 +7,9 @@ use crate::gfs2::{Blocks, Corrupt, Error};
 use super::{Bitmap, Index, Part};
 
 impl Index {
-    /// Checks that the header of group `at` is the group's own, and that its counts agree with the bitmap. The caller
-    /// holds the group's glock. This reads the whole bitmap, so call it once after the group was read from the disk.
+    /// Checks that the header of group `at` really belongs to that group, and that its counts agree with the bitmap.
+    /// The caller holds the group's glock. This reads the whole bitmap, so call it once after the group was read from
+    /// the disk.
     ///
     /// # Errors
     /// [`Error::Corrupt`]: blocks that the bitmap shows as free may be in use. [`Error::Io`].

@@ -111,7 +111,8 @@ impl Transaction<'_> {
         let count = (blocks.end - blocks.start) as u32;
         let mut header = self.group(at)?;
         header.free = header.free.saturating_add(count);
-        // The flag says that all the group's free blocks were discarded, and these were not.
+        // The flag says that all of the group's free blocks have been discarded, which is not true of the newly freed
+        // blocks.
         header.flags.remove(GroupFlags::TRIMMED);
         self.put_group(at, &header)?;
         self.changes.statfs.free += i64::from(count);

@@ -11,8 +11,8 @@ use crate::gfs2::{Block, Blocks, Error, Transaction};
 
 use super::{Bitmap, Part};
 
-/// A run of this many free blocks ends the search, even if the caller wants more. It is 1 MiB of the largest blocks,
-/// and a disk takes longer to read that much than to seek.
+/// A run of this many free blocks ends the search, even if the caller wants more. With the largest block size this is 1
+/// MiB, and a disk takes longer to read that much than to seek.
 const RUN_ENOUGH: u32 = 256;
 
 /// A cursor over a resource group's bitmap, which keeps one bitmap block loaded.
@@ -103,7 +103,8 @@ impl<'t, 'a> Search<'t, 'a> {
         self.tx.is_pending(number)
     }
 
-    /// Returns the first window of another file that ends after `offset`, or else an empty one at the group's end.
+    /// Returns the first allocation window of another file that ends after `offset`, or else an empty range at the
+    /// group's end.
     fn next_window(&self, offset: u32) -> Range<u32> {
         let IndexEntry {
             data_start,
@@ -144,8 +145,8 @@ impl<'t, 'a> Search<'t, 'a> {
         Ok(first..end)
     }
 
-    /// Returns the first run of at least `enough` free blocks that starts in `within`, or else the longest, which may
-    /// be empty. A run is cut off at `count` blocks.
+    /// Returns the first run of at least `enough` free blocks that starts in `within`, or else the longest run, which
+    /// may be empty. A run is limited to `count` blocks.
     fn longest_run(
         &mut self,
         within: Range<u32>,

@@ -87,7 +87,7 @@ pub(super) struct Flushing {
     pub(super) first: u32,
     /// The position in the journal at which a replay starts once this flush is durable.
     pub(super) tail: u32,
-    /// The sequence number of the oldest flush that a replay still reads once this one is durable.
+    /// The sequence number of the oldest flush that a replay still reads once this flush is durable.
     pub(super) oldest: u64,
 }
 

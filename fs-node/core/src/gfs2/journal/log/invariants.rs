@@ -19,7 +19,7 @@ use super::{Log, RESERVE};
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Violation(pub &'static str);
 
-/// Checks every invariant. This walks the log's whole state.
+/// Checks every invariant. This scans the log's whole state.
 ///
 /// # Errors
 /// The first invariant that does not hold.

@@ -39,7 +39,8 @@ pub use flush::Flush;
 pub use release::Release;
 pub use write_back::{Which, WriteBack};
 
-/// Journal blocks reserved for three log headers: one moves the tail, one marks the journal clean, one ends a replay.
+/// Journal blocks reserved for three log headers: one to move the tail, one to mark the journal clean, and one to end a
+/// replay.
 const RESERVE: u32 = 3;
 
 /// Limits the ordered data (file data that is written in place before the commit) that waits in memory for a flush.
@@ -120,13 +121,15 @@ pub struct Usage {
 }
 
 impl Usage {
-    /// Checks whether to flush even if no caller waits: at two fifths of the journal, as in the kernel.
+    /// Checks whether to flush even if no caller is waiting. As in the kernel, the threshold is two fifths of the
+    /// journal.
     #[must_use]
     pub const fn is_flush_due(&self) -> bool {
         self.batch as u64 * 5 >= self.length as u64 * 2
     }
 
-    /// Checks whether to write back even without a request: at four fifths of the journal, as in the kernel.
+    /// Checks whether to write back even without a request. As in the kernel, the threshold is four fifths of the
+    /// journal.
     #[must_use]
     pub const fn is_write_back_due(&self) -> bool {
         (self.used as u64 + self.batch as u64) * 5 >= self.length as u64 * 4

@@ -9,7 +9,8 @@ use glock_core::{GlockName, GlockType};
 use super::{Full, Log};
 use crate::gfs2::Changes;
 
-/// The next step before a glock may go to another node. The caller performs it and asks again.
+/// The next step before a glock may go to another node. The caller performs the step and then calls `before_release`
+/// again.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Release {
     /// Flush the journal: a change, free or revoke of one of the glock's blocks is not durable yet.
@@ -20,7 +21,7 @@ pub enum Release {
     /// Call [`Log::revoke_all_of`]. The journal still has copies of the glock's blocks, and a replay would restore them
     /// over the other node's writes.
     Revoke,
-    /// The glock may go.
+    /// The glock may be released.
     Ready,
 }
 
