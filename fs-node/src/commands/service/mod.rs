@@ -6,6 +6,8 @@
 //! | `serve.rs` | startup and shutdown |
 //! | `member.rs` | joins and leaves the cluster |
 //! | `mounted.rs` | the node's mount, if it has one |
+//! | `recorded.rs` | checks that the mount uses the disk that the cluster has recorded |
+//! | `hindrances.rs` | reports the problems that block the mount's programs |
 //! | `failed.rs` | a mount whose node has failed, and which may rejoin the cluster |
 //! | `node_commands.rs` | handles node commands |
 //! | `requests.rs` | the local socket that explains slow calls |
