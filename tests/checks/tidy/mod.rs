@@ -4,6 +4,7 @@ mod circles;
 mod documents;
 mod exhaustive;
 mod packages;
+mod quick;
 
 use std::fs;
 use std::path::Path;
