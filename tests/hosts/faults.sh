@@ -17,11 +17,11 @@ afflict() {
     # The units' filters would kill a process for the invalid call that strace puts in place of a failed one.
     local threads fault=${4/:error=/:syscall=getpid:error=}
     threads=$(on "$1" "grep -lx '$3' /proc/$(pid_of "$1" "$2")/task/*/comm | cut -d/ -f5 | paste -sd,")
-    on "$1" "rm -f /run/trace; systemd-run --quiet --collect --unit ailment --property KillSignal=KILL \
+    on "$1" "rm -f /run/trace; systemd-run --quiet --collect --unit injected-fault --property KillSignal=KILL \
         --property StandardError=file:/run/trace strace --attach $threads --trace '${4%%:*}' --inject '$fault'"
     await "$1" 'grep attached /run/trace'
 }
-cure() { on "$1" 'systemctl stop ailment 2>/dev/null || [ $? = 5 ]'; }
+end_fault() { on "$1" 'systemctl stop injected-fault 2>/dev/null || [ $? = 5 ]'; }
 
 disk_refuses() {
     local fault
@@ -32,7 +32,7 @@ disk_refuses() {
         held "$1"
         logs "$1" dlm-server "${fault#* }"
         exits_with_1 "$1" dlm-server
-        cure "$1"
+        end_fault "$1"
         await "$1" "dlm health $(address_of "$1")"
     done
 }
@@ -41,7 +41,7 @@ disk_lags() {
     afflict "$1" dlm-server disk fdatasync:delay_enter=3s
     held "$1" "$2"
     logs "$1" dlm-server 'does not keep up'
-    cure "$1"
+    end_fault "$1"
     logs "$1" dlm-server 'has caught up'
 }
 
@@ -51,7 +51,7 @@ most_disks_hang() {
     on "$1" 'if timeout --signal KILL 8 dlm lock free -- true; then false; fi'
     for host in "$1" three; do logs "$host" dlm-server 'has not responded for 4 s'; done
     on "$1" "flock /srv/data/$1 true; flock -n -E 9 /srv/data/image false || [ \$? = 9 ]"
-    for host in "$1" three; do cure "$host"; done
+    for host in "$1" three; do end_fault "$host"; done
 }
 
 disk_hangs() {
@@ -61,7 +61,7 @@ disk_hangs() {
     held "$1"
     logs "$1" dlm-server '/var/lib/glockwork.*has not responded for 300 s'
     # strace keeps a thread that it delays from ending.
-    cure "$1"
+    end_fault "$1"
     exits_with_1 "$1" dlm-server
 }
 
@@ -83,7 +83,7 @@ links_are_cut() {
 server_stalls() {
     afflict "$1" dlm-server dlm-server "$polls:delay_enter=1000s"
     logs "$1" dlm-server 'loop has stalled for 1. s'
-    cure "$1"
+    end_fault "$1"
     exits_with_1 "$1" dlm-server
 }
 
@@ -91,7 +91,7 @@ server_thread_fails() {
     afflict "$1" dlm-server dlm-server "$polls:error=EBADF"
     logs "$1" dlm-server panicked
     exits_with_1 "$1" dlm-server
-    cure "$1"
+    end_fault "$1"
 }
 
 # Votes reach the disks only after the next election has begun.
@@ -103,7 +103,7 @@ elections_time_out() {
     on "$2" 'systemctl stop dlm-server'
     await "$1" "(dlm status || :) | grep 'no leader; term' && ((\$($term) > $before + 3))"
     await three '! systemctl is-active lock'
-    for host in "$1" three; do cure "$host"; done
+    for host in "$1" three; do end_fault "$host"; done
     on "$2" 'systemctl start dlm-server'
     voters "$1" 3
     hold_lock
@@ -117,7 +117,7 @@ node_thread_fails() {
     on "$1" "systemd-run --quiet --collect --unit stalled sh -c 'echo $began >/srv/data/$1'"
     logs "$1" "$mount_unit" 'stalled: the node has been .* for 3. s'
     on "$1" "$health stalled"
-    cure "$1"
+    end_fault "$1"
     logs "$1" "$mount_unit" 'the stall is over'
     await "$1" "$health '200 OK' && ! systemctl is-active stalled"
     on "$1" "sync /srv/data/$1"
@@ -125,7 +125,7 @@ node_thread_fails() {
     afflict "$1" "$mount_unit" locks "$polls:error=EBADF"
     logs "$1" "$mount_unit" 'has panicked'
     exits_with_1 "$1" "$mount_unit"
-    cure "$1"
+    end_fault "$1"
     on "$2" "grep -x $began /srv/data/$1"
     await "$1" 'cat /srv/data/image'
 }
@@ -138,7 +138,7 @@ client_thread_fails() {
         await "$1" '[ -e /run/held ]'
         afflict "$1" other '.*' "$polls:$fault"
         on "$1" 'dlm lock other -- sh -c "! pgrep -fx \"sleep 2d\""'
-        cure "$1"
+        end_fault "$1"
         await "$1" '! systemctl is-active other'
     done
 }

@@ -87,7 +87,7 @@ host_with_several_sessions_dies() {
     local before
     on two 'fs-node mkfs -q -j 2 -J 8 -t test:second /root/second 128m; mkdir -p /mnt/second
         fs-node mount --fenced --lease 15 --name Two.example /root/second /mnt/second'
-    # If the host has rebooted in an earlier part, the command only says that it has vouched.
+    # If the host has rebooted in an earlier part, the command only says that it has attested.
     before=$(sessions)
     on one 'if said=$(dlm fence confirm two); then grep "nothing is left to confirm" <<<"$said"; fi'
     [ "$(sessions)" = "$before" ]

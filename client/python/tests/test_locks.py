@@ -172,7 +172,7 @@ def test_mistakes_are_named(cluster: Cluster) -> None:
 
 def test_a_limit_or_a_right_that_refuses_is_named(cluster: Cluster) -> None:
     containers = cluster.directory / "one/containers"
-    with pytest.raises(locks.LockError, match="libdlm's"):
+    with pytest.raises(locks.LockError, match="is used through libdlm"):
         take(lockspace="lvm_data", directory=containers)
     with contextlib.ExitStack() as stack, pytest.raises(locks.LockError, match="uses 16 lockspaces"):
         for number in range(17):

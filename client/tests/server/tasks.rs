@@ -31,7 +31,7 @@ async fn holders_are_notified_if_the_driver_stops() {
         within(lockspace.client().ended())
             .await
             .why
-            .contains("driver")
+            .contains("event loop")
     );
 }
 
