@@ -1,8 +1,8 @@
 //! Limits how many file descriptors incoming connections may use.
 //!
 //! A flood of connections could exhaust the limit on open files (`RLIMIT_NOFILE`), so that the process could no longer
-//! open its own files or connect to other servers. So each kind of connection has a quota, its [`Share`] of the limit.
-//! Within a share, `places.rs` also limits each [`Party`], which is a local user or a remote host.
+//! open its own files or connect to other servers. So each kind of connection has a quota, its `Share` of the limit.
+//! Within a share, `places.rs` also limits each `Party`, which is a local user or a remote host.
 //!
 //! A party that has reached its limit can still use three small overflow shares. Otherwise, the clients on a host could
 //! lock out the lock server or the monitoring system on that same host.
