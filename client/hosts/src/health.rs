@@ -25,6 +25,10 @@ use crate::member_list::{Host, MemberList, Membership, Mount, short_name};
 use crate::store::Store;
 use crate::volumes::guard_of;
 
+// The earlier names, so that code written for an older release compiles.
+#[doc(hidden)]
+pub use self::{HealthStatus as Verdict, assess as judge, assess_with as judge_with};
+
 /// Leaves time for one lost packet, which TCP retransmits after a second.
 const SERVICE_WAIT_MAX: Duration = Duration::from_millis(1500);
 

@@ -38,8 +38,7 @@ pub(crate) fn mount(
         true => Some("/run".into()),
         false => std::env::var_os("XDG_RUNTIME_DIR"),
     };
-    options.unsaved_directory =
-        runtime_directory.map(|it| Path::new(&it).join("glockwork-unsaved"));
+    options.unsaved_folder = runtime_directory.map(|it| Path::new(&it).join("glockwork-unsaved"));
     let seconds = |count: u32| Duration::from_secs(count.into());
     let mount = config.mount.insert(MountConfig {
         sharing: args.sharing(),

@@ -108,8 +108,7 @@ impl Mount {
     pub fn start(node: &Node, at: &Path, options: &MountOptions) -> io::Result<Self> {
         let daemon = Arc::new(Daemon::new(node, at, options)?);
         attach(&daemon)?;
-        if let Some(directory) = (options.unsaved_directory.as_ref()).filter(|_| options.may_rejoin)
-        {
+        if let Some(directory) = (options.unsaved_folder.as_ref()).filter(|_| options.may_rejoin) {
             daemon.inherit_losses(directory)?;
         }
         let first = Arc::new(Mutex::new(Arc::clone(&daemon)));

@@ -44,7 +44,7 @@ pub struct MountOptions {
     pub may_rejoin: bool,
     /// With `may_rejoin`, the directory in which the mount lists the files with unflushed changes, so that the next
     /// mount can report their loss if this process dies. The directory should be in memory, and empty after a boot.
-    pub unsaved_directory: Option<PathBuf>,
+    pub unsaved_folder: Option<PathBuf>,
 }
 
 impl Default for MountOptions {
@@ -64,7 +64,7 @@ impl Default for MountOptions {
             async_direct_io: false,
             hold: Duration::from_micros(Timing::DEFAULT.hold),
             may_rejoin: false,
-            unsaved_directory: None,
+            unsaved_folder: None,
         }
     }
 }
