@@ -25,8 +25,7 @@ use crate::member_list::{Host, MemberList, Membership, Mount, short_name};
 use crate::store::Store;
 use crate::volumes::guard_of;
 
-// The earlier names, so that code written for an older release compiles.
-#[doc(hidden)]
+/// The earlier names, so that code written for an older release compiles.
 pub use self::{HealthStatus as Verdict, assess as judge, assess_with as judge_with};
 
 /// Leaves time for one lost packet, which TCP retransmits after a second.
