@@ -146,7 +146,7 @@ async fn a_signal_stops_the_server_and_removes_the_volume() {
             .expect("fs-node starts");
         let mut said =
             BufReader::new(running.stderr.take().expect("standard error is piped")).lines();
-        read_until(&mut said, "turn").await;
+        read_until(&mut said, "round").await;
         assert_eq!(leftovers(&temporary).len(), 1, "the volume's directory");
         // The benchmark's only child is the lock server.
         assert_eq!(end_with_children(&mut running, 1, signal).await, Some(130));
@@ -155,7 +155,10 @@ async fn a_signal_stops_the_server_and_removes_the_volume() {
         while let Some(line) = said.next_line().await.expect("a line") {
             words.push(line);
         }
-        let complaints: Vec<_> = words.iter().filter(|line| !line.contains("turn")).collect();
+        let complaints: Vec<_> = words
+            .iter()
+            .filter(|line| !line.contains("round"))
+            .collect();
         assert!(complaints.is_empty(), "{complaints:?}");
     }
 }

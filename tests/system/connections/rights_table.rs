@@ -65,7 +65,7 @@ fn holders(right: &str, is_about_vol1: bool) -> (&'static [&'static str], &'stat
 fn table(column: usize) -> BTreeMap<String, &'static str> {
     let rows = MANUAL
         .lines()
-        .skip_while(|line| !line.starts_with("| permission |"));
+        .skip_while(|line| !line.starts_with("| permission | gRPC methods |"));
     let mut rights = BTreeMap::new();
     for row in rows.skip(2).take_while(|line| !line.is_empty()) {
         let cells: Vec<_> = row.split('|').skip(1).collect();
