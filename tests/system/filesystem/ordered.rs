@@ -29,9 +29,10 @@ fn crash_before_it_commits(take_away: fn(&Task, u64)) {
     for file in files {
         write_at(&task, file, 0, &mut [7; BYTES]);
     }
-    let empty = create("empty");
     let fault = |fault| victim.fail_store(fault, None).expect("faults are allowed");
     fault(StoreFault::Delay(DELAY));
+    // If this file existed before the delay, an earlier commit could leave nothing for the sync to write.
+    let empty = create("empty");
     scope(|threads| {
         threads.spawn(|| victim.task("commits").sync(empty).expect("durable"));
         until("the commit writes", || !victim.disk_wait().1.is_zero());
