@@ -269,7 +269,7 @@ fn alone_refuses_a_volume_that_a_cluster_may_have_mounted() {
         cp --sparse=always volume copy
         fails 1 'by elsewhere' fs-node mount --alone copy b
         fails 1 'no lock server responds' fs-node mount --alone --endpoints $silent copy b
-        fs-node mount --alone --no-cluster-check copy b 2>&1 | grep destroy
+        fs-node mount --alone --no-cluster-check copy b 2>&1 | grep corrupted
         fs-node umount b";
     script(&stage, &format!("silent={}{steps}", free_address()));
 }
