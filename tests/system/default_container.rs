@@ -79,7 +79,7 @@ fn the_demo_and_the_workloads_need_no_userfaultfd_and_find_a_lost_write() {
 
     let [out, errors] = image.run("glockwork", WORKLOADS, 0);
     assert_eq!(out.matches("The run was clean.").count(), 4, "{out}");
-    assert!(errors.contains("through page protection"), "{errors}");
+    assert!(errors.contains("with page protection"), "{errors}");
 
     for refused in ["exec /tmp/v -- cat /glockwork/x", "bench fault"] {
         let script = format!("fs-node mkfs -q -J 8 /tmp/v 64m; fs-node {refused}");
