@@ -131,7 +131,7 @@ no_leader() {
     hold_lock
 }
 
-silent_session() {
+unresponsive_session() {
     local session
     on "$1" 'rm -f /run/held; systemd-run --quiet --collect --unit other dlm lock other -- sh -c ">/run/held; sleep 1d"'
     await "$1" '[ -e /run/held ]'
@@ -265,7 +265,7 @@ while_held() {
 }
 
 recovery() {
-    while_held disk_fails server_misses_a_repair server_down no_leader silent_session connection_fails \
+    while_held disk_fails server_misses_a_repair server_down no_leader unresponsive_session connection_fails \
         replay_pending journal_is_missing most_lost host_lost
     step "most hosts are lost"
     most_hosts_lost
