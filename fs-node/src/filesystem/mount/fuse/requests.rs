@@ -537,9 +537,9 @@ impl fuser::Filesystem for Requests {
             .serve(reply, move |call| call.fsync_directory(handle.0));
     }
 
-    fn syncfs(&self, request: &Request, node: INodeNo, reply: ReplyEmpty) {
-        let req = self.receive(request, "syncfs", node);
-        req.serve(reply, |call| Ok(call.filesystem().sync_all()?));
+    fn syncfs(&self, _: &Request, _: INodeNo, reply: ReplyEmpty) {
+        // The kernel never asks again. If it did, a stopped daemon would block `sync` on the whole host.
+        reply.error(fuser::Errno::ENOSYS);
     }
 
     fn opendir(&self, request: &Request, node: INodeNo, _: OpenFlags, reply: ReplyOpen) {
