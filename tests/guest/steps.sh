@@ -93,7 +93,7 @@ a_volume_is_mounted_from_fstab() {
     udevadm trigger --settle /dev/vdc
     block mount.md fuse.glockwork >>/etc/fstab
     follow mount.md 'systemctl start'
-    findmnt --list --types fuse.glockwork /srv/data
+    findmnt --list --types fuse.glockwork,fuseblk.glockwork /srv/data
     echo hello >/srv/data/file
 }
 

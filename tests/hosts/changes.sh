@@ -24,7 +24,7 @@ swap_disks() {
     await "$1" 'journalctl --boot --unit glockwork-mount@srv-a | grep "waiting: no disk has the volume"'
     refused "$1" Read-only 'touch /srv/a/beneath'
     on "$1" 'mv /dev/late/b /dev/mapper'
-    await "$1" '[ -e /srv/a/of-a -a -e /srv/b/of-b ] && findmnt -t fuse.glockwork /srv/a | grep "mapper/b.*nosuid"'
+    await "$1" '[ -e /srv/a/of-a -a -e /srv/b/of-b ] && findmnt -t fuse.glockwork,fuseblk.glockwork /srv/a | grep "mapper/b.*nosuid"'
     at_each_boot "$1" :
 }
 

@@ -47,7 +47,7 @@ agent_answers() {
 
 agent_stops() {
     agent_answers stop 0 "${1:-}"
-    on three '! findmnt --list --types fuse.glockwork'
+    on three '! findmnt --list --types fuse.glockwork,fuseblk.glockwork'
     await three '! pgrep -f "^fs-node mount"'
 }
 

@@ -19,7 +19,8 @@ const PACKAGES: [(&str, &str, &str); 3] = [
     (
         "node",
         "fs-node",
-        "usr/sbin/mount.fuse.glockwork usr/sbin/umount.fuse.glockwork usr/share/man/man1/fs-node-mount.1.gz",
+        "usr/sbin/mount.fuse.glockwork usr/sbin/umount.fuse.glockwork usr/sbin/mount.fuseblk.glockwork \
+         usr/sbin/umount.fuseblk.glockwork usr/share/man/man1/fs-node-mount.1.gz",
     ),
     (
         "client",

@@ -14,7 +14,7 @@ clean_up() {
     # A second Ctrl-C would leave dead mounts behind.
     trap '' INT TERM HUP
     for name in "${!pids[@]}"; do kill -KILL -- "-${pids[$name]}" 2>/dev/null || true; done
-    { findmnt -rn -t fuse.glockwork -o TARGET | grep -F "$work/" | xargs -r umount -cfl; wait; } 2>/dev/null || true
+    { findmnt -rn -t fuse.glockwork,fuseblk.glockwork -o TARGET | grep -F "$work/" | xargs -r umount -cfl; wait; } 2>/dev/null || true
     if ((status == 0)); then rm -rf "$work"; else tail -n 5 "$work"/*.log; echo "FAILED: see $work" >&2; fi
 }
 trap clean_up EXIT

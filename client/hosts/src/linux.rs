@@ -12,6 +12,7 @@ use std::time::Duration;
 use dlm_admin::attestation::machine_ids;
 use dlm_admin::internal::signals::IgnoredSignals;
 use dlm_admin::machine;
+use dlm_admin::nodes::here;
 use dlm_admin::terminal::Stderr;
 use dlm_locks::Client;
 use rustix::fs::{IFlags, Mode, OFlags, ioctl_getflags, ioctl_setflags};
@@ -25,6 +26,8 @@ use crate::system::System;
 
 /// How often a slow start reports what it waits for.
 const EXPLAIN_EVERY: Duration = Duration::from_secs(5);
+/// The memory file in which each mount daemon describes itself (`fs-node/src/commands/host/daemons.rs`).
+const DAEMON_RECORD: &str = "glockwork-mount";
 
 pub struct Linux {
     /// The name that begins each warning.
@@ -108,13 +111,16 @@ impl System for Linux {
         let arguments = [
             "--json",
             "--list",
-            "--types=fuse.glockwork",
-            "--output=TARGET,SOURCE",
+            "--types=fuse.glockwork,fuseblk.glockwork",
+            "--output=TARGET,SOURCE,MAJ:MIN",
         ];
         let table: serde_json::Value = output("findmnt", &arguments).parse().ok()?;
         let mut mounts = table["filesystems"].as_array()?.iter();
         let found = mounts.rfind(|one| one["target"].as_str().map(Path::new) == Some(directory))?;
-        Some(found["source"].as_str()?.into())
+        let (number, source) = (found["maj:min"].as_str()?.trim(), found["source"].as_str()?);
+        // The source of a mount with the option `syncfs` is a loop device, so only its daemon knows the volume.
+        let volume = volume_of_daemon(&format!("{number} {source}"));
+        Some(volume.unwrap_or_else(|| source.into()))
     }
 
     fn is_busy(&self, directory: &Path) -> bool {
@@ -173,6 +179,17 @@ impl System for Linux {
     fn say(&self, line: &str) {
         Stderr::line(format_args!("{}: {line}", self.program));
     }
+}
+
+/// Returns the volume of the daemon that serves the mount with this device number and source.
+fn volume_of_daemon(identity: &str) -> Option<PathBuf> {
+    here::published(DAEMON_RECORD).find_map(|daemon| {
+        let record = io::read_to_string(daemon.file).ok()?;
+        let [volume, _directory, served, ..] = Vec::from_iter(record.split('\0'))[..] else {
+            return None;
+        };
+        (served == identity).then(|| volume.into())
+    })
 }
 
 fn last_log_line(unit: &str) -> String {

@@ -8,7 +8,7 @@ use crate::needs::has_program;
 /// The script that fakes the ids. It first unmounts the namespace's copies of other tests' FUSE mounts, which would
 /// keep their daemons from exiting.
 const DISGUISE: &str = r#"
-awk '$3 == "fuse.glockwork" { print $2 }' /proc/mounts | xargs -r umount -cl || true
+awk '$3 ~ /^fuse(blk)?\.glockwork$/ { print $2 }' /proc/mounts | xargs -r umount -cl || true
 mount -t tmpfs none /sys/class
 mkdir -p /sys/class/dmi/id
 cd /sys/class/dmi/id

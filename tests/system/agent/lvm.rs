@@ -17,7 +17,7 @@ use super::stage::{Agent, LONG_LEASE_MS, Stage, output, run, text};
 
 /// Gives the host its own `/run`, and the agent's files in place of configfs. It first unmounts the copies of other
 /// tests' mounts, which would keep their daemons from ending.
-const HOST: &str = "umount -acil -t fuse.glockwork || true
+const HOST: &str = "umount -acil -t fuse.glockwork,fuseblk.glockwork || true
     mount -t tmpfs run /run; mkdir -p /run/lvm /run/lock/lvm
     mount -t tmpfs kernel /sys/kernel; mkdir /sys/kernel/config
     mount --bind -o ro $GLOCKWORK_AGENT/configfs /sys/kernel/config; echo ready; exec sleep infinity";

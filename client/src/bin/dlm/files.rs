@@ -152,7 +152,10 @@ impl Selection {
 fn mounts_here() -> Vec<(String, PathBuf)> {
     let table = fs::read("/proc/self/mountinfo").unwrap_or_default();
     let mount = |line: &str| {
-        let mut fields = line.split_once(" - fuse.glockwork ")?.0.split(' ');
+        let (fields, _) = line
+            .split_once(" - fuse.glockwork ")
+            .or_else(|| line.split_once(" - fuseblk.glockwork "))?;
+        let mut fields = fields.split(' ');
         let (device, top) = (fields.nth(2)?, fields.nth(1)?);
         Some((
             device.into(),
