@@ -238,7 +238,8 @@ impl Filesystem {
         })
     }
 
-    /// Zeroes existing bytes of a file, leaving holes alone. The caller holds EX.
+    /// Zeroes existing bytes within one block of a file. Leaves a hole alone, because filling it would fail on a full
+    /// volume. The caller holds EX.
     fn overwrite_zeros(&self, owner: Owner, number: u64, range: Range<u64>) -> Result<(), IoError> {
         if range.start >= range.end {
             return Ok(());
@@ -246,6 +247,16 @@ impl Filesystem {
         let dinode = self.inode(number)?;
         if crate::filesystem::volume::is_plain(&dinode) {
             return self.write_zeros(owner, number, range);
+        }
+        if !dinode.is_stuffed() {
+            let block = file::extent(&*self.volume, &dinode, range.start >> self.block_shift(), 1);
+            if block
+                .map_err(|error| self.log_damage(error))?
+                .address
+                .is_none()
+            {
+                return Ok(());
+            }
         }
         let zeros = vec![0; (range.end - range.start) as usize];
         let cached = self.open_inode(number)?;
