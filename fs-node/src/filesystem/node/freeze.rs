@@ -301,7 +301,7 @@ impl Member<'_> {
         match step {
             Step::Gather => Ok(true),
             // Freeing a large file takes a long time, and no operation is blocked yet.
-            Step::Save if filesystem.orphans.awaited.wait_for_marked() => Ok(false),
+            Step::Save if filesystem.orphans.awaited.has_marked() => Ok(false),
             Step::Save => {
                 if let Some(kernel) = filesystem.retirement.kernel() {
                     kernel.save();
@@ -312,8 +312,9 @@ impl Member<'_> {
             Step::Free => {
                 if !barriers.removals.is_closed() {
                     barriers.removals.close(REMOVALS_WAIT_MAX);
+                    filesystem.orphans.awaited.mark();
                 }
-                Ok(!filesystem.orphans.awaited.wait_for_next())
+                Ok(!filesystem.orphans.awaited.has_marked())
             }
             Step::Count => Ok(barriers.counts.close(PATIENCE) && publish()?),
             Step::Stop => {

@@ -22,17 +22,21 @@ use fs_core::gfs2::space::IndexError;
 use tokio::runtime::{Handle, Runtime};
 use tokio::sync::Notify;
 use tokio::task::{JoinHandle, JoinSet, spawn_blocking};
-use tokio::time::sleep;
+use tokio::time::{sleep, timeout};
 
 use super::{Cancel, NodeError};
 use crate::filesystem::locked;
 use crate::filesystem::store::{VolumeError, lone_session};
-use crate::filesystem::vfs::{Filesystem, Retirement};
+use crate::filesystem::vfs::{Announcement, Filesystem, Retirement};
 use crate::filesystem::volume::{Traffic, Uncached, Volume, now};
 
 /// How long a node keeps trying to fence a dead node after its own start was cancelled. It does not give up at once,
 /// because a session with an assigned replay cannot close cleanly.
 const FENCING_MAX: Duration = Duration::from_secs(5);
+
+/// How long the announcement of a search may delay the report of a replay. The dead node may hold the glock that the
+/// announcement needs, and then only the report releases it.
+const ANNOUNCING_MAX: Duration = Duration::from_secs(1);
 
 const REPORT_AGAIN_AFTER: Duration = Duration::from_millis(100);
 const PROGRESS_EVERY: Duration = Duration::from_millis(500);
@@ -90,7 +94,7 @@ impl Recovery {
         let first = self.shared.filesystem.set(Arc::downgrade(filesystem));
         assert!(first.is_ok(), "a node mounts once");
         if found_unfinished || self.replayed() > 0 {
-            filesystem.after_replay();
+            filesystem.after_replay(Some(filesystem.announce_search()));
         }
     }
 
@@ -169,14 +173,23 @@ async fn wait(
             }
         };
         shared.replayed.fetch_add(journals, Ordering::Relaxed);
+        let search = announce_search(&shared).await;
         // If this session ends before it can report, the cluster reassigns the replay.
         if report(&lockspace, order.dead).await.is_err() {
             continue;
         }
         if let Some(filesystem) = shared.filesystem.get().and_then(Weak::upgrade) {
-            filesystem.after_replay();
+            filesystem.after_replay(search);
         }
     }
+}
+
+/// Announces the search for a dead node's unlinked files. That must precede the report of the replay, which releases
+/// the dead node's own announcements, or an allocation could fail in between.
+async fn announce_search(shared: &Shared) -> Option<Announcement> {
+    let filesystem = shared.filesystem.get()?.upgrade()?;
+    let announcing = spawn_blocking(move || filesystem.announce_search());
+    timeout(ANNOUNCING_MAX, announcing).await.ok()?.ok()
 }
 
 /// Removes the disk's key for the session `dead`, if the volume uses persistent reservations. Until then its

@@ -29,7 +29,7 @@ use fs_core::internal::{Remap, Windows};
 
 pub(super) use self::room::Room;
 use super::Filesystem;
-use super::orphans::SpaceWait;
+use super::orphans::{Scope, SpaceWait};
 use super::quotas::HeldQuota;
 use crate::filesystem::error::IoError;
 use crate::filesystem::locked;
@@ -61,6 +61,8 @@ pub(crate) struct Change<'a> {
     /// blocks.
     windows: Option<Arc<Windows>>,
     outlook: Outlook,
+    /// False if the caller holds a glock that the freeing of unlinked inodes needs.
+    may_await_freeing: bool,
     /// The quotas of the users and groups that gain or lose blocks.
     quotas: BTreeMap<QuotaId, HeldQuota>,
     /// Set if the operation *publishes* quota changes, which means that it adds them to the shared quota file: the
@@ -69,12 +71,9 @@ pub(crate) struct Change<'a> {
 }
 
 /// What an operation has seen of the sources of more space.
-#[derive(Clone, Copy)]
 struct Outlook {
-    /// The progress counter of the background freeing of unlinked inodes.
-    freed: u64,
-    /// The state of the request that other nodes finish freeing their unlinked inodes.
-    space_wait: SpaceWait,
+    /// The operation's waits for unlinked inodes to be freed.
+    waits: BTreeMap<Scope, SpaceWait>,
     /// How many groups the node knew when the operation began, or when it last checked for new groups.
     groups_known: usize,
 }
@@ -82,8 +81,7 @@ struct Outlook {
 impl Outlook {
     fn of(filesystem: &Filesystem) -> Self {
         Self {
-            freed: 0,
-            space_wait: SpaceWait::NotYet,
+            waits: BTreeMap::new(),
             groups_known: filesystem.volume.index().groups().len(),
         }
     }
@@ -164,6 +162,14 @@ impl<'a> Change<'a> {
         let gone = changes.iter().map(|(&id, &change)| (id, -change)).collect();
         Self {
             publishing: Some((pending, gone)),
+            ..Self::of_quota_file(filesystem, goal)
+        }
+    }
+
+    /// Creates a change to the quota file, for a caller that holds the glocks of that file and of its quotas.
+    pub(super) fn of_quota_file(filesystem: &'a Filesystem, goal: u64) -> Self {
+        Self {
+            may_await_freeing: false,
             ..Self::new(filesystem, Owner(0), goal)
         }
     }
@@ -183,6 +189,7 @@ impl<'a> Change<'a> {
             shortages: 0,
             windows: Some(filesystem.groups.windows()).filter(|it| !it.is_empty()),
             outlook: Outlook::of(filesystem),
+            may_await_freeing: true,
             quotas: BTreeMap::new(),
             publishing: None,
         }
@@ -346,21 +353,24 @@ impl<'a> Change<'a> {
         }
     }
 
-    /// Waits for the blocks of files that were just unlinked on any node, and returns whether another attempt is
+    /// Waits for the space in `scope` that any node is about to free, and returns whether another attempt is
     /// worthwhile.
-    fn await_freeing(&mut self) -> Result<bool, IoError> {
-        // The freeing needs the glocks of groups and quotas, so release them. An operation that publishes quotas does
-        // not wait at all: its caller holds further glocks that the freeing needs.
+    fn await_freeing(&mut self, scope: Scope) -> Result<bool, IoError> {
+        // The freeing needs the glocks of groups and quotas, so release them.
         self.held.clear();
         self.source = None;
         self.quotas.clear();
+        if !self.may_await_freeing {
+            return Ok(false);
+        }
         let filesystem = self.filesystem;
-        Ok(self.publishing.is_none()
-            && (filesystem.orphans.awaited.wait(&mut self.outlook.freed)
-                || self
-                    .outlook
-                    .space_wait
-                    .wait(&filesystem.glocks, self.owner)?))
+        filesystem.check_caller(self.owner)?;
+        let wait = self.outlook.waits.entry(scope).or_insert_with(|| {
+            filesystem.note_all_closed();
+            SpaceWait::new(scope)
+        });
+        let journals = filesystem.volume.system().journals.len();
+        Ok(wait.wait(&filesystem.glocks, journals, self.owner)?)
     }
 
     fn finish_truncation(&mut self, number: u64) -> Result<(), IoError> {

@@ -28,6 +28,8 @@ pub(crate) struct Groups {
     /// When a trylock for each group last failed because another node held it.
     refused: Mutex<BTreeMap<usize, Instant>>,
     spares: Mutex<Spares>,
+    /// The number of this node's journal.
+    journal: usize,
     /// The group at which this node starts its searches.
     home: usize,
     /// The group at which the last search ended, among the searches that could use neither their goal nor `home`.
@@ -54,11 +56,16 @@ impl Groups {
             full: Mutex::default(),
             refused: Mutex::default(),
             spares: Mutex::default(),
+            journal,
             home,
             current: home.into(),
             windows: Mutex::default(),
             damage: Damage::default(),
         }
+    }
+
+    pub(super) const fn journal(&self) -> usize {
+        self.journal
     }
 
     pub(super) fn spares(&self) -> MutexGuard<'_, Spares> {

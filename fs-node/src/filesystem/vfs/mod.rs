@@ -51,7 +51,7 @@ pub use self::growth::GrowthError;
 pub(crate) use self::inodes::needs_access_time;
 pub use self::objects::OnWithdraw;
 pub(crate) use self::objects::{Hooks, KernelCaches, Retirement};
-pub(crate) use self::orphans::Orphans;
+pub(crate) use self::orphans::{Announcement, Orphans};
 pub use self::quotas::QuotaMode;
 pub(crate) use self::quotas::Quotas;
 pub(crate) use self::vital::{Vital, VitalThread};

@@ -14,6 +14,7 @@ use fs_core::gfs2::disk::{BlockState, Dinode, FileType, Inum};
 use fs_core::gfs2::namespace::{self, Content, Dentry, New, RenameMode};
 use fs_core::gfs2::{Blocks, Corrupt, Error, Need, file, inode};
 
+use super::orphans::Scope;
 use super::{Filesystem, acl};
 use crate::filesystem::cache::CachedInode;
 use crate::filesystem::error::IoError;
@@ -242,7 +243,7 @@ impl Filesystem {
         changed: &dyn Fn(Option<u64>),
     ) -> Result<Option<Inum>, IoError> {
         let _inside = self.volume.barriers().removals.enter();
-        let gone = again(|| {
+        let (gone, scopes) = again(|| {
             let inode = self
                 .find(owner, parent, name)?
                 .map(|found| found.inum.address);
@@ -253,13 +254,23 @@ impl Filesystem {
                 name,
                 inode,
             };
-            self.change(owner, parent, |transaction| match is_directory {
+            let gone = self.change(owner, parent, |transaction| match is_directory {
                 true => namespace::remove_directory(transaction, &dentry).map(Some),
                 false => namespace::unlink(transaction, &dentry),
-            })
-            .inspect(|_| changed(inode))
+            })?;
+            changed(inode);
+            Ok((gone, self.scopes_of_unlinked(gone)))
         })?;
-        Ok(gone.inspect(|inum| self.orphans.awaited.add(inum.address, &self.glocks)))
+        Ok(gone.inspect(|inum| self.note_unlinked(inum.address, &scopes)))
+    }
+
+    /// Lists who can use the space of an inode that has lost its last name. The caller holds the inode's glock.
+    fn scopes_of_unlinked(&self, gone: Option<Inum>) -> Vec<Scope> {
+        match gone.map(|inum| self.inode(inum.address)) {
+            None => Vec::new(),
+            Some(Ok(dinode)) => self.scopes_of(&dinode),
+            Some(Err(_)) => vec![Scope::Unknown],
+        }
     }
 
     /// Takes an inode's glock in EX, unless the caller already holds it.
@@ -291,7 +302,7 @@ impl Filesystem {
         // No directory moves without this glock, so ancestry stays stable.
         let hold_renames = || self.lock_glock(owner, RENAME, State::Ex, HolderFlags::empty());
         let moves = (old != new).then(hold_renames).transpose()?;
-        let moved = again(|| {
+        let (moved, scopes) = again(|| {
             let number = |found: Option<Found>| found.map(|found| found.inum.address);
             let inode = number(self.find(owner, old, from)?);
             let target = number(self.find(owner, new, to)?);
@@ -317,15 +328,16 @@ impl Filesystem {
                 Some(ids) => namespace::rename_with_whiteout(transaction, &from, &to, mode, ids),
             })?;
             changed([inode, target]);
-            Ok(Moved {
+            let moved = Moved {
                 forth: inode,
                 back: target.filter(|_| mode == RenameMode::Exchange),
                 gone,
-            })
+            };
+            Ok((moved, self.scopes_of_unlinked(gone)))
         })?;
         drop(moves);
         if let Some(inum) = moved.gone {
-            self.orphans.awaited.add(inum.address, &self.glocks);
+            self.note_unlinked(inum.address, &scopes);
         }
         Ok(moved)
     }

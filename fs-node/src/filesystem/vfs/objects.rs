@@ -51,6 +51,11 @@ pub(crate) trait KernelCaches: Send + Sync {
     /// Returns whether a task serves a system call whose program has been killed.
     fn is_killed(&self, owner: Owner) -> bool;
 
+    /// Returns whether a program has a file open or mapped.
+    fn is_open(&self, _inode: u64) -> bool {
+        false
+    }
+
     /// See [`Objects::describe`].
     fn describe(&self, users: &[User], description: &mut Description);
 }

@@ -3,14 +3,15 @@
 //!
 //! One thread frees inodes. It only trylocks the iopen glock, which asks other nodes to evict the inode, and retries
 //! later, so that no unlink queues behind an open file. A second thread evicts inodes that other nodes want to free.
+//! `awaited.rs` records the inodes that are about to be freed, and `announcements.rs` lets allocations wait for them.
 
+mod announcements;
 mod awaited;
 mod free;
 mod inheritance;
 mod queues;
 mod sweeper;
 
-use std::collections::BTreeSet;
 use std::sync::mpsc::{Receiver, sync_channel};
 use std::sync::{Arc, Weak};
 
@@ -18,8 +19,9 @@ use dlm_locks::{Owner, State};
 use fs_core::gfs2::Progress;
 use fs_core::gfs2::disk::{BlockState, Dinode, DinodeFlags, Inum};
 
-pub(super) use self::awaited::SpaceWait;
-use self::queues::{BACKLOG_MAX, USERS_CHECK_EVERY, Work, next};
+pub(crate) use self::announcements::Announcement;
+pub(super) use self::announcements::{Scope, SpaceWait};
+use self::queues::{BACKLOG_MAX, Work};
 pub(crate) use self::queues::{Orphans, Wanted};
 use self::sweeper::Sweeper;
 use super::inodes::iopen;
@@ -51,13 +53,10 @@ impl Orphans {
     }
 }
 
-/// Evicts inodes that other nodes want to free. An inode that is still in use here goes into `used`, which is rechecked
-/// periodically. After the last use, this node frees that inode itself.
+/// Evicts inodes that other nodes want to free. If an inode is still in use here, this node frees it itself after the
+/// last use.
 fn evict_wanted(wanted: &Receiver<Option<u64>>, filesystem: &Weak<Filesystem>) {
-    let mut used = BTreeSet::new();
-    // `next` returns this value on a timeout. No inode is in block 0, so the value only triggers the recheck.
-    let tick = Some(0);
-    while let Some(Some(number)) = next(wanted, used.first().map(|_| USERS_CHECK_EVERY), tick) {
+    while let Ok(Some(number)) = wanted.recv() {
         let Some(filesystem) = filesystem.upgrade() else {
             return;
         };
@@ -65,16 +64,6 @@ fn evict_wanted(wanted: &Receiver<Option<u64>>, filesystem: &Weak<Filesystem>) {
             .retirement
             .duties
             .begin("releasing unlinked files");
-        used.retain(|&number| {
-            let is_used = !filesystem.evict_idle(number);
-            if !is_used {
-                filesystem.orphans.enqueue(Work::Closed(number));
-            }
-            is_used
-        });
-        if number == 0 {
-            continue;
-        }
         if filesystem.cache.is_idle(number) {
             // Freeing the glock before the eviction unlocks it with one message, without a conversion to UN first.
             filesystem.glocks.free(iopen(number));
@@ -82,9 +71,7 @@ fn evict_wanted(wanted: &Receiver<Option<u64>>, filesystem: &Weak<Filesystem>) {
         if filesystem.evict_idle(number) {
             filesystem.free_glocks(number);
         } else {
-            // Each node may expect another to free the inode, so this node tries again when it unmounts.
-            filesystem.orphans.doubt(number);
-            used.insert(number);
+            filesystem.orphans.enqueue(Work::Closed(number));
         }
     }
 }
@@ -93,7 +80,7 @@ impl Filesystem {
     /// Queues an inode that lost its last name. Blocks if the backlog is full, so the caller must hold no glock.
     pub(crate) fn orphaned(&self, inum: Inum) {
         self.orphans.unnamed().remove(&inum.address);
-        self.orphans.awaited.add(inum.address, &self.glocks);
+        self.note_queued(inum.address);
         if let Some(backlog) = self.orphans.backlog.get()
             && backlog.send(()).is_ok()
         {
@@ -128,7 +115,10 @@ impl Filesystem {
     /// since, or no longer has this many `blocks`. In that case another task is working on the inode, and helping it
     /// would only make the file's glock bounce between the nodes.
     fn truncate_further(&self, owner: Owner, number: u64, blocks: u64) -> Result<(), IoError> {
-        let _holder = self.hold(owner, number, State::Ex)?;
+        let Some(_holder) = self.hold_unless_busy(owner, number)? else {
+            self.orphans.enqueue(Work::Truncate { number, blocks });
+            return Ok(());
+        };
         if self.block_state(owner, number)? == BlockState::Dinode
             && self.inode(number)?.blocks >= blocks
             && for_one_step(|| self.free_past_end(owner, number))? == Progress::More
@@ -138,9 +128,15 @@ impl Filesystem {
         Ok(())
     }
 
+    /// Makes allocations wait for the unlinked inodes of a dead node, which this node is going to search for. Blocks
+    /// while it takes glocks. Pass the result to [`Self::after_replay`].
+    pub(crate) fn announce_search(&self) -> Announcement {
+        self.announce(&[Scope::Unknown])
+    }
+
     /// Queues the work that a dead node left unfinished, once its journal is replayed and its locks are released. The
     /// caller cannot do it: the work may need locks of another dead node, whose journal the caller must replay.
-    pub(crate) fn after_replay(&self) {
-        self.orphans.enqueue(Work::Inherit);
+    pub(crate) fn after_replay(&self, search: Option<Announcement>) {
+        self.orphans.enqueue(Work::Inherit(search));
     }
 }

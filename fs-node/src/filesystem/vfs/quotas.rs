@@ -111,9 +111,11 @@ impl Filesystem {
             warn,
             ..record
         };
-        self.change(Owner(0), all, |transaction| {
-            quota::set_record(transaction, all, id, record)
-        })?;
+        Change::of_quota_file(self, all).run(
+            None,
+            |transaction| quota::set_record(transaction, all, id, record),
+            |_| {},
+        )?;
         Ok(holder.set_value(record.to_value())?)
     }
 

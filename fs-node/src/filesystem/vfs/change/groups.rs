@@ -14,6 +14,7 @@ use super::Change;
 use crate::filesystem::error::IoError;
 use crate::filesystem::glock_request;
 use crate::filesystem::vfs::groups::NEIGHBOURS;
+use crate::filesystem::vfs::orphans::Scope;
 use crate::filesystem::volume::GROUPS_AT_ONCE;
 
 /// How many trylocks of groups may fail before an operation waits for a group.
@@ -232,7 +233,7 @@ impl Change<'_> {
         let volume = &self.filesystem.volume;
         // Another thread's flush may have finished during the first search, so there is always a second search.
         let was_last = std::mem::replace(&mut self.is_last_search, true);
-        if was_last && !volume.log().has_pending() && !self.await_freeing()? {
+        if was_last && !volume.log().has_pending() && !self.await_freeing(Scope::Volume)? {
             // A group that is unusable because of damage may have had room.
             let damage = self.filesystem.groups.damage.of_any_group();
             return Err(self

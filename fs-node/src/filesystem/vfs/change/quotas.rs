@@ -3,10 +3,12 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use fs_core::gfs2::Error;
 use fs_core::gfs2::quota::QuotaId;
 
 use super::Change;
 use crate::filesystem::error::IoError;
+use crate::filesystem::vfs::orphans::Scope;
 
 impl Change<'_> {
     /// Locks the affected quotas and checks their limits. Returns `false` if the operation must run again: quotas
@@ -16,10 +18,10 @@ impl Change<'_> {
             return Ok(true);
         };
         if used.keys().all(|id| self.quotas.contains_key(id)) {
-            return match quotas.check(used, &self.quotas) {
-                Ok(()) => Ok(true),
-                Err(_) if self.await_freeing()? => Ok(false),
-                Err(error) => Err(error.into()),
+            return match quotas.exceeded(used, &self.quotas) {
+                None => Ok(true),
+                Some(id) if self.await_freeing(Scope::Quota(id))? => Ok(false),
+                Some(_) => Err(Error::QuotaExceeded.into()),
             };
         }
         self.held.clear();

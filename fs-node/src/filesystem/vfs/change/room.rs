@@ -2,20 +2,16 @@
 //! is not accurate enough, because it lacks other nodes' latest changes. If there is too little room, the check waits
 //! for removed files to be freed, or looks for newly added groups. The count reserves nothing.
 
-use std::mem::take;
+use std::mem::{swap, take};
 
 use dlm_locks::{HolderFlags, Owner};
 use fs_core::gfs2::{Error, Progress};
 
 use super::{Change, Outlook};
 use crate::filesystem::error::IoError;
-use crate::filesystem::vfs::orphans::SpaceWait;
+use crate::filesystem::vfs::orphans::{Scope, SpaceWait};
 use crate::filesystem::vfs::{Filesystem, for_one_step};
 use crate::filesystem::volume::GROUPS_AT_ONCE;
-
-/// How many consecutive counts may find no more free blocks than an earlier count. A limit is needed, because other
-/// programs may keep removing files forever.
-const MISSES_MAX: u32 = 64;
 
 /// The state of a count of free blocks, which is kept between its steps.
 pub(crate) struct Room {
@@ -31,7 +27,6 @@ pub(crate) struct Room {
     next_batch: usize,
     /// The highest result of the earlier counts.
     most: u64,
-    misses: u32,
     outlook: Outlook,
 }
 
@@ -47,7 +42,6 @@ impl Filesystem {
             full: Vec::new(),
             next_batch: 0,
             most: 0,
-            misses: 0,
         }
     }
 
@@ -133,15 +127,15 @@ impl Room {
     /// Waits for more space after a count that has found too few blocks, and begins the next count.
     fn await_more(&mut self, change: &mut Change<'_>) -> Result<(), IoError> {
         let found = take(&mut self.found);
-        self.misses += 1;
         if found > self.most {
-            (self.most, self.misses, self.outlook.space_wait) = (found, 0, SpaceWait::NotYet);
+            self.most = found;
+            (self.outlook.waits.values_mut()).for_each(SpaceWait::note_progress);
         }
-        change.outlook = self.outlook;
-        if self.misses > MISSES_MAX || !(change.finds_new_groups()? || change.await_freeing()?) {
+        swap(&mut change.outlook, &mut self.outlook);
+        if !(change.finds_new_groups()? || change.await_freeing(Scope::Volume)?) {
             return Err(Error::NoSpace.into());
         }
-        self.outlook = change.outlook;
+        swap(&mut change.outlook, &mut self.outlook);
         self.unseen = Box::new(
             change
                 .filesystem

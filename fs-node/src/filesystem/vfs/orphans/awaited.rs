@@ -1,204 +1,247 @@
-//! Makes allocations wait for space that is about to become free. Unlinked inodes are freed in the background, but a
-//! program that has removed a file expects to reuse its blocks at once, on every node.
+//! A node's record of the unlinked inodes whose space is about to become free. Allocations and freezes wait for them.
 //!
-//! So a node holds [`FREEING`] in SH from before an unlink returns until the inode is freed. A node that finds no space
-//! gives up only after it has had that glock in EX and has searched once more.
+//! An inode enters the record before its unlink returns, and leaves it once it is freed or left to other nodes. Nobody
+//! should wait for a file that a program has open, so the node announces the inode (`announcements.rs`) only while no
+//! handle is open. For example:
+//!
+//! 1. Node A unlinks a file that is open on node B, announces it, and asks B to release it.
+//! 2. B takes the file's [`open_glock`]. A sees that, and retracts its announcement.
+//! 3. At the last close, B announces the file and frees it.
 
-use std::collections::BTreeSet;
-use std::sync::{Condvar, Mutex, PoisonError};
-use std::thread::sleep;
+use std::collections::BTreeMap;
+use std::sync::Mutex;
 use std::time::{Duration, Instant};
 
-use dlm_locks::glocks::{GlockError, Glocks, Holder};
-use dlm_locks::{GlockName, GlockType, HolderFlags, Owner, State as GlockState};
+use dlm_locks::glocks::{GlockError, Holder};
+use dlm_locks::{GlockName, HolderFlags, Owner, State};
+use fs_core::gfs2::disk::Dinode;
+use fs_core::gfs2::quota::QuotaId;
 
-use crate::filesystem::{glock_request, locked};
+use super::announcements::{Announcement, Announcer, Scope, nondisk};
+use super::queues::Work;
+use crate::filesystem::locked;
+use crate::filesystem::vfs::Filesystem;
 
-/// How long an allocation waits after the last unlink or freed block. An inode that takes longer is probably open.
-const PATIENCE: Duration = Duration::from_secs(3);
+/// How long an inode stays announced while something other than a mount's file handle uses it, such as a working
+/// directory or a task of the library. The node does not learn when such a use will end.
+pub(super) const PATIENCE: Duration = Duration::from_secs(3);
 
-/// How long an allocation waits for other nodes while no space becomes free. Those nodes may never stop unlinking, or
-/// may be dead.
-const ASKING_MAX: Duration = Duration::from_secs(10);
-/// The longest sleep between two searches for space while an allocation waits for other nodes.
-const ASKING_PAUSE_MAX: Duration = Duration::from_millis(250);
-
-/// The glock (cluster lock) by which a node announces that it is freeing inodes. The kernel's gfs2 has no such glock,
-/// and uses only low numbers of this type.
-const FREEING: GlockName = GlockName {
-    kind: GlockType::Nondisk,
-    number: 64,
-};
-
-/// An allocation's wait for the blocks that other nodes are freeing.
-#[derive(Clone, Copy, Debug)]
-pub(crate) enum SpaceWait {
-    NotYet,
-    Since(Instant),
-    Over,
+/// Returns the glock that a node holds in SH while it has an unlinked file open. The iopen glock cannot tell that,
+/// because a node also holds it for an inode that it is about to evict.
+const fn open_glock(number: u64) -> GlockName {
+    nondisk(1 << 62 | number)
 }
 
-impl SpaceWait {
-    /// Waits briefly for other nodes, and returns whether to search again. The caller holds no resource group.
-    pub(crate) fn wait(&mut self, glocks: &Glocks, owner: Owner) -> Result<bool, GlockError> {
-        let since = match *self {
-            Self::NotYet => Instant::now(),
-            Self::Since(since) => since,
-            Self::Over => return Ok(false),
-        };
-        let flags = HolderFlags::TRY_1CB | HolderFlags::NOCACHE;
-        *self = match glocks.lock(glock_request(FREEING, GlockState::Ex, flags, owner)) {
-            Err(GlockError::TryFailed) if since.elapsed() < ASKING_MAX => {
-                sleep(since.elapsed().min(ASKING_PAUSE_MAX));
-                Self::Since(since)
-            }
-            Ok(_) | Err(GlockError::TryFailed) => Self::Over,
-            Err(error) => return Err(error),
-        };
-        Ok(true)
-    }
-}
-
-/// The progress of this node's background freeing, for which its own allocations wait.
 #[derive(Debug, Default)]
 pub(crate) struct Awaited {
-    state: Mutex<State>,
-    changed: Condvar,
+    record: Mutex<Record>,
+    announcer: Announcer,
 }
 
 #[derive(Debug, Default)]
-struct State {
-    /// The inodes that this node has unlinked, and neither freed nor left to other nodes.
-    inodes: BTreeSet<u64>,
-    /// The inodes that were in `inodes` at the last [`Awaited::mark`], and that no task of this node uses.
-    marked: BTreeSet<u64>,
-    /// The inodes that no node can have open, because this node is freeing them. A slow step is then no reason to stop
-    /// waiting.
-    begun: BTreeSet<u64>,
-    /// Whether an inode is being freed, which on a busy device may take longer than [`PATIENCE`].
-    is_busy: bool,
-    /// A counter that grows whenever the freeing makes progress.
-    steps: u64,
-    last: Option<Instant>,
-    /// The holder of [`FREEING`] in SH.
-    announcement: Option<Holder>,
+struct Record {
+    inodes: BTreeMap<u64, Entry>,
     is_closed: bool,
 }
 
+#[derive(Debug)]
+struct Entry {
+    status: Status,
+    /// When the inode was unlinked, unless the thread that frees inodes has received it.
+    unqueued_since: Option<Instant>,
+    /// Whether a freeze waits for the inode.
+    is_marked: bool,
+}
+
+#[derive(Debug)]
+enum Status {
+    /// A program may have the file open. The value holds its [`open_glock`].
+    Open(Option<Holder>),
+    Announced {
+        _announcement: Announcement,
+        has_owner: bool,
+    },
+}
+
+impl Status {
+    const fn is_announced(&self) -> bool {
+        matches!(self, Self::Announced { .. })
+    }
+}
+
 impl Awaited {
-    /// Records an unlinked inode, and tells other nodes that space will become free. The caller holds no glock.
-    pub(crate) fn add(&self, number: u64, glocks: &Glocks) {
-        let mut state = locked(&self.state);
-        state.inodes.insert(number);
-        state.last = Some(Instant::now());
-        if state.announcement.is_some() {
-            return;
+    /// Adds an inode if it is missing. Returns the result of `look` for its entry, unless the record is closed.
+    fn enter<T>(&self, number: u64, look: impl FnOnce(&mut Entry) -> T) -> Option<T> {
+        let mut record = locked(&self.record);
+        if record.is_closed {
+            return None;
         }
-        drop(state);
-        let request = glock_request(FREEING, GlockState::Sh, HolderFlags::empty(), Owner(0));
-        let holder = glocks.lock(request);
-        let mut state = locked(&self.state);
-        if !state.is_closed && !state.inodes.is_empty() {
-            // The unlink has happened, so a failure only leaves other nodes uninformed.
-            state.announcement = state.announcement.take().or_else(|| holder.ok());
-        }
+        Some(look(record.inodes.entry(number).or_insert(Entry {
+            status: Status::Open(None),
+            unqueued_since: None,
+            is_marked: false,
+        })))
+    }
+
+    /// Replaces an inode's status and returns the old one, unless the inode has been freed in the meantime.
+    fn set(&self, number: u64, status: Status) -> Option<Status> {
+        let mut record = locked(&self.record);
+        let entry = record.inodes.get_mut(&number)?;
+        Some(std::mem::replace(&mut entry.status, status))
+    }
+
+    /// Adds an inode that a search has found, under the search's announcement.
+    pub(super) fn add_found(&self, number: u64, search: &Announcement) {
+        self.enter(number, |entry| {
+            if !entry.status.is_announced() {
+                entry.status = Status::Announced {
+                    _announcement: search.clone(),
+                    has_owner: false,
+                };
+            }
+        });
     }
 
     pub(super) fn remove(&self, number: u64) {
-        let mut state = locked(&self.state);
-        state.inodes.remove(&number);
-        state.marked.remove(&number);
-        if state.inodes.is_empty() {
-            state.announcement = None;
-        }
-        self.changed.notify_all();
+        locked(&self.record).inodes.remove(&number);
     }
 
-    /// Notes that this node has an inode's iopen glock in EX, until [`Self::end`].
-    pub(super) fn begin(&self, number: u64) {
-        let mut state = locked(&self.state);
-        if state.inodes.contains(&number) {
-            state.begun.insert(number);
-        }
+    /// Returns whether the inode is unlinked, and is waiting for its last close.
+    pub(crate) fn awaits_close(&self, number: u64) -> bool {
+        let record = locked(&self.record);
+        (record.inodes.get(&number)).is_some_and(|it| !it.status.is_announced())
     }
 
-    pub(super) fn end(&self, number: u64) {
-        locked(&self.state).begun.remove(&number);
-    }
-
-    /// Marks the inodes that are waiting to be freed now.
+    /// Marks the inodes that are announced now.
     pub(crate) fn mark(&self) {
-        let mut state = locked(&self.state);
-        state.marked = state.inodes.clone();
-    }
-
-    pub(super) fn unmark(&self, number: u64) {
-        locked(&self.state).marked.remove(&number);
-    }
-
-    /// Works like [`Self::wait_for_next`] as long as a marked inode is left.
-    pub(crate) fn wait_for_marked(&self) -> bool {
-        let is_any_left = !locked(&self.state).marked.is_empty();
-        is_any_left && self.wait_for_next()
-    }
-
-    /// Stops other nodes from waiting for inodes that are probably open.
-    pub(crate) fn retract_if_stuck(&self) {
-        let mut state = locked(&self.state);
-        if !state.is_busy
-            && state.begun.is_empty()
-            && state.last.is_some_and(|last| last.elapsed() > PATIENCE)
-        {
-            state.announcement = None;
+        for entry in locked(&self.record).inodes.values_mut() {
+            entry.is_marked = entry.status.is_announced();
         }
     }
 
-    /// Releases the glock permanently.
+    /// Returns whether a marked inode is still about to be freed.
+    pub(crate) fn has_marked(&self) -> bool {
+        let record = locked(&self.record);
+        (record.inodes.values()).any(|it| it.is_marked && it.status.is_announced())
+    }
+
+    /// Removes the inodes that a mount has not passed on to be freed, because its kernel still uses them.
+    pub(crate) fn retract_if_stuck(&self) {
+        let is_stuck = |it: &Entry| it.unqueued_since.is_some_and(|at| at.elapsed() > PATIENCE);
+        locked(&self.record).inodes.retain(|_, it| !is_stuck(it));
+    }
+
+    /// Releases all glocks permanently.
     pub(super) fn close(&self) {
-        let mut state = locked(&self.state);
-        state.is_closed = true;
-        state.announcement = None;
+        let mut record = locked(&self.record);
+        record.is_closed = true;
+        record.inodes.clear();
+    }
+}
+
+impl Filesystem {
+    /// Returns whether a program has a file open or mapped through this node's mount.
+    fn is_open(&self, number: u64) -> bool {
+        (self.retirement.kernel()).is_some_and(|kernel| kernel.is_open(number))
     }
 
-    /// Runs a part of the freeing that waits only for the device, and keeps allocations waiting meanwhile.
-    pub(super) fn during<T>(&self, work: impl FnOnce() -> T) -> T {
-        locked(&self.state).is_busy = true;
-        let result = work();
-        self.step();
-        result
+    /// Lists the scopes in which freeing this inode makes room.
+    pub(in crate::filesystem::vfs) fn scopes_of(&self, dinode: &Dinode) -> Vec<Scope> {
+        let mut scopes = vec![Scope::Volume];
+        if self.quotas.is_some() {
+            let ids = [QuotaId::user(dinode.uid), QuotaId::group(dinode.gid)];
+            scopes.extend(ids.map(Scope::Quota));
+        }
+        scopes
     }
 
-    /// Records progress.
-    pub(super) fn step(&self) {
-        let mut state = locked(&self.state);
-        state.is_busy = false;
-        state.steps += 1;
-        state.last = Some(Instant::now());
-        self.changed.notify_all();
+    /// Announces space that is about to become free. Blocks while it takes glocks.
+    pub(super) fn announce(&self, scopes: &[Scope]) -> Announcement {
+        if self.volume.store().is_read_only() {
+            return Announcement::default();
+        }
+        let announcer = &self.orphans.awaited.announcer;
+        announcer.announce(&self.glocks, self.groups.journal(), scopes)
     }
 
-    /// Waits for the next step, if any is expected, and returns whether the freeing continues.
-    pub(crate) fn wait_for_next(&self) -> bool {
-        let mut seen = locked(&self.state).steps;
-        self.wait(&mut seen) || !locked(&self.state).begun.is_empty()
+    /// Announces an inode of the record, and returns its previous status.
+    fn announce_inode(&self, number: u64, scopes: &[Scope]) -> Option<Status> {
+        let status = Status::Announced {
+            _announcement: self.announce(scopes),
+            has_owner: scopes != [Scope::Unknown],
+        };
+        self.orphans.awaited.set(number, status)
     }
 
-    /// Waits for a step after step number `seen`, if any is expected, and returns whether such a step happened.
-    pub(crate) fn wait(&self, seen: &mut u64) -> bool {
-        let state = locked(&self.state);
-        let left = state
-            .last
-            .map(|last| PATIENCE.saturating_sub(last.elapsed()));
-        let woken = self
-            .changed
-            .wait_timeout_while(state, left.unwrap_or_default(), |state| {
-                state.steps == *seen && !state.inodes.is_empty()
-            });
-        let state = woken.unwrap_or_else(PoisonError::into_inner).0;
-        let woken = self
-            .changed
-            .wait_while(state, |state| state.steps == *seen && state.is_busy);
-        let steps = woken.unwrap_or_else(PoisonError::into_inner).steps;
-        std::mem::replace(seen, steps) != steps
+    /// Records an inode that has just lost its last name.
+    pub(in crate::filesystem::vfs) fn note_unlinked(&self, number: u64, scopes: &[Scope]) {
+        // The entry must exist before the check, or a concurrent close would announce nothing.
+        let since = Some(Instant::now());
+        (self.orphans.awaited).enter(number, |entry| entry.unqueued_since = since);
+        if !self.is_open(number) {
+            self.announce_inode(number, scopes);
+        }
+    }
+
+    /// Records that the thread that frees inodes is about to receive this inode.
+    pub(super) fn note_queued(&self, number: u64) {
+        (self.orphans.awaited).enter(number, |entry| entry.unqueued_since = None);
+        self.note_closed(number);
+    }
+
+    /// Records that no node can open this inode any more, and that its freeing begins.
+    pub(super) fn note_freeing(&self, dinode: &Dinode) {
+        let number = dinode.inum.address;
+        let lacks_owner = |entry: &mut Entry| {
+            entry.unqueued_since = None;
+            !matches!(entry.status, Status::Announced { has_owner, .. } if has_owner)
+        };
+        if self.orphans.awaited.enter(number, lacks_owner) == Some(true) {
+            self.announce_inode(number, &self.scopes_of(dinode));
+        }
+    }
+
+    /// Announces an unlinked file if its last handle on this node has been closed.
+    pub(crate) fn note_closed(&self, number: u64) {
+        if self.orphans.awaited.awaits_close(number)
+            && !self.is_open(number)
+            && let Some(Status::Open(Some(_))) = self.announce_inode(number, &[Scope::Unknown])
+        {
+            // The thread that frees inodes has taken that glock, and would look at the file again only after a pause.
+            self.orphans.enqueue(Work::Closed(number));
+        }
+    }
+
+    /// Announces all files that have just been closed. The mount does that too, but in the background, so a program's
+    /// next write could overtake it.
+    pub(in crate::filesystem::vfs) fn note_all_closed(&self) {
+        let numbers = Vec::from_iter(locked(&self.orphans.awaited.record).inodes.keys().copied());
+        numbers.into_iter().for_each(|it| self.note_closed(it));
+    }
+
+    /// Handles an unlinked inode that is in use on this node. If it is open, tells all nodes not to wait for it, and
+    /// returns true.
+    pub(super) fn note_in_use(&self, number: u64) -> bool {
+        let (awaited, is_open) = (&self.orphans.awaited, self.is_open(number));
+        let lacks_glock = |entry: &mut Entry| !matches!(entry.status, Status::Open(Some(_)));
+        if is_open && awaited.enter(number, lacks_glock) == Some(true) {
+            let name = open_glock(number);
+            let holder = self.lock_glock(Owner(0), name, State::Sh, HolderFlags::NOCACHE);
+            self.glocks.free(name);
+            awaited.set(number, Status::Open(holder.ok()));
+        }
+        self.note_closed(number);
+        is_open
+    }
+
+    /// Retracts the announcement of an inode that another node holds, if that node has the file open.
+    pub(super) fn retract_if_open_elsewhere(&self, number: u64) {
+        // DF conflicts with SH, but not with the same check on a third node.
+        let (name, flags) = (open_glock(number), HolderFlags::TRY | HolderFlags::NOCACHE);
+        let tried = self.lock_glock(Owner::HOUSEKEEPING, name, State::Df, flags);
+        self.glocks.free(name);
+        if matches!(tried, Err(GlockError::TryFailed)) {
+            self.orphans.awaited.remove(number);
+        }
     }
 }

@@ -22,6 +22,10 @@ use crate::filesystem::stop_points::stop_point;
 use crate::filesystem::vfs::inodes::iopen;
 use crate::filesystem::vfs::{Filesystem, for_one_step};
 
+/// How long the thread that frees inodes waits for an inode's glock before it turns to other work. The glock's holder
+/// may be an allocation that is waiting for this thread to free another inode.
+const HOLD_WAIT_MAX: Duration = Duration::from_secs(1);
+
 /// The result of an attempt to free an inode.
 pub(super) enum Attempt {
     /// This attempt has freed the inode, whose glock is still cached.
@@ -61,7 +65,6 @@ impl Filesystem {
             Ok(alone) => {
                 // The glock is then unlocked with one message, without a conversion to UN first.
                 self.glocks.free(iopen(number));
-                self.orphans.awaited.begin(number);
                 self.free(owner, number, formal, alone)
             }
             Err(GlockError::TryFailed) => Ok(Attempt::HeldElsewhere),
@@ -113,7 +116,8 @@ impl Filesystem {
         else {
             return Ok(());
         };
-        let _holder = self.hold(owner, number, State::Ex)?;
+        let held = self.hold_unless_busy(owner, number)?;
+        let _holder = held.ok_or(IoError::Interrupted)?;
         cached.flush_time().map_err(|error| self.withdraw(&error))
     }
 
@@ -141,7 +145,9 @@ impl Filesystem {
         formal: Option<u64>,
         alone: Holder,
     ) -> Result<Attempt, IoError> {
-        let holder = self.hold(owner, number, State::Ex)?;
+        let Some(holder) = self.hold_unless_busy(owner, number)? else {
+            return Ok(Attempt::UsedHere);
+        };
         let value = holder.value();
         let decoded = InodeValue::decode(&value.bytes).filter(|_| value.valid);
         // Compare for equality only: formal numbers from an old kernel may be greater than later ones.
@@ -155,10 +161,8 @@ impl Filesystem {
             let (block, flaw) = (number, Flaw::Bitmap);
             return Err(self.log_damage(Corrupt { block, flaw }.into()));
         }
-        let placed = self
-            .orphans
-            .awaited
-            .during(|| self.volume.log().place_unlinked(&self.volume, number));
+        self.note_freeing(&inode);
+        let placed = self.volume.log().place_unlinked(&self.volume, number);
         placed.map_err(|error| self.withdraw(&error))?;
         // Only now is it certain that no node will read the dirty pages.
         if !self.cache.forget_idle(number) {
@@ -177,10 +181,20 @@ impl Filesystem {
 
     /// Takes the next step after [`Attempt::Begun`].
     pub(super) fn free_further(&self, owner: Owner, freeing: Freeing) -> Result<Attempt, IoError> {
-        match self.hold(owner, freeing.inum.address, State::Ex) {
-            Err(IoError::Interrupted) => Ok(Attempt::Begun(freeing)),
-            held => self.free_step(owner, freeing, &held?),
+        match self.hold_unless_busy(owner, freeing.inum.address) {
+            Ok(Some(holder)) => self.free_step(owner, freeing, &holder),
+            Ok(None) | Err(IoError::Interrupted) => Ok(Attempt::Begun(freeing)),
+            Err(error) => Err(error),
         }
+    }
+
+    /// Takes an inode's glock in EX, or returns `None` after [`HOLD_WAIT_MAX`].
+    pub(super) fn hold_unless_busy(
+        &self,
+        owner: Owner,
+        number: u64,
+    ) -> Result<Option<Holder>, IoError> {
+        self.take_within(owner, GlockName::inode(number), HOLD_WAIT_MAX)
     }
 
     /// Frees blocks for the duration of one step. Records the inode's deletion in its glock's value block, as gfs2
@@ -201,7 +215,7 @@ impl Filesystem {
                 release(transaction, address)
             })
         };
-        if for_one_step(|| change().inspect(|_| self.orphans.awaited.step()))? == Progress::More {
+        if for_one_step(change)? == Progress::More {
             return Ok(Attempt::Begun(freeing));
         }
         holder.set_value(InodeValue { deleted }.encode())?;

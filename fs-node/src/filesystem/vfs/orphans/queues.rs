@@ -11,6 +11,7 @@ use std::time::Duration;
 
 use fs_core::gfs2::disk::Inum;
 
+use super::announcements::Announcement;
 use super::awaited::Awaited;
 use crate::filesystem::cache::CachedInode;
 use crate::filesystem::locked;
@@ -50,7 +51,7 @@ pub(crate) struct Orphans {
     /// Whether there may be unlinked inodes that only a search finds. If this is set when the node leaves, the next
     /// mount searches.
     owes_search: AtomicBool,
-    /// The progress of the freeing, for which an allocation waits if it finds no space.
+    /// The inodes that are about to be freed.
     pub(crate) awaited: Awaited,
     /// The open files that never had a name, and may still get one.
     unnamed: Mutex<BTreeMap<u64, Arc<CachedInode>>>,
@@ -94,14 +95,14 @@ impl<T: Send + 'static> Worker<T> {
 }
 
 /// A job for the thread that frees inodes.
-#[derive(Clone, Copy, Debug)]
+#[derive(Debug)]
 pub(super) enum Work {
     /// This inode may have lost its last name.
     Free(Inum),
-    /// This node's last user has closed an unlinked inode, which is now left to this node to free.
+    /// An unlinked inode is left to this node, which frees it once its last user has closed it.
     Closed(u64),
     /// Add a dead node's statfs and quota changes to the volume's totals, and search for its unlinked inodes.
-    Inherit,
+    Inherit(Option<Announcement>),
     /// A crash or a kill has interrupted the truncation of this inode. `blocks` is the inode's block count when this
     /// job was queued.
     Truncate { number: u64, blocks: u64 },

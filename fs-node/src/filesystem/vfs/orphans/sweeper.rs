@@ -9,6 +9,8 @@ use std::time::{Duration, Instant};
 
 use dlm_locks::Owner;
 
+use super::announcements::Announcement;
+use super::awaited::PATIENCE;
 use super::free::{Attempt, Freeing};
 use super::inheritance::Inheritance;
 use super::queues::{BACKLOG_MAX, DOUBTFUL_MAX, USERS_CHECK_EVERY, Work, next};
@@ -23,6 +25,9 @@ const PAUSES_MS: [u64; 6] = [4, 16, 64, 256, 1024, 4096];
 
 /// How many of `PAUSES_MS` count as short. A node that is unmounting skips the longer ones.
 const PAUSES_SHORT: usize = 4;
+
+/// How many attempts usually fail while another node evicts an inode that it has only cached.
+const REFUSALS_USUAL: usize = 2;
 
 /// The maximum number of older inodes that are retried after a batch of new ones. It is high enough that retries do not
 /// pile up, and limited because unlinks may be waiting.
@@ -45,6 +50,8 @@ struct Orphan {
     formal: Option<u64>,
     /// Attempts that failed because the inode was still held.
     refusals: usize,
+    /// Since when the attempts have found the inode in use on this node, although no file handle was open.
+    used_since: Option<Instant>,
 }
 
 /// The inodes that this node still has to free.
@@ -60,8 +67,8 @@ pub(super) struct Sweeper {
     freed: Vec<(Instant, u64)>,
     /// The statfs and quota changes of dead nodes that this node has yet to add to the volume's totals.
     inheritance: Inheritance,
-    /// The next resource group of a search for unlinked inodes.
-    searched: Option<usize>,
+    /// The next resource group of a search for unlinked inodes, and the announcement that makes allocations wait for it.
+    searched: Option<(usize, Announcement)>,
     is_leaving: bool,
 }
 
@@ -98,7 +105,7 @@ impl Sweeper {
                     while let Some(Work::Free(inum)) = postponed {
                         let orphan = Orphan {
                             formal: Some(inum.formal),
-                            refusals: 0,
+                            ..Orphan::default()
                         };
                         batch.push((inum.address, orphan));
                         postponed = queue.try_recv().ok();
@@ -113,7 +120,7 @@ impl Sweeper {
                     // on each inode.
                     continue;
                 }
-                Work::Inherit => on_duty(&filesystem, || self.inherit(&filesystem)),
+                Work::Inherit(search) => on_duty(&filesystem, || self.inherit(&filesystem, search)),
                 Work::Truncate { number, blocks } => on_duty(&filesystem, || {
                     stop_point("before-truncating");
                     if let Err(error) = filesystem.truncate_further(self.owner, number, blocks) {
@@ -269,10 +276,17 @@ impl Sweeper {
             }
             Ok(Attempt::Done) => filesystem.orphans.end_doubt(number),
             Ok(Attempt::UsedHere) | Err(IoError::Interrupted) if !self.is_leaving => {
-                filesystem.orphans.awaited.unmark(number);
+                if filesystem.note_in_use(number) {
+                    orphan.used_since = None;
+                } else if orphan.used_since.get_or_insert_with(Instant::now).elapsed() > PATIENCE {
+                    filesystem.orphans.awaited.remove(number);
+                }
                 self.plan(number, orphan, USERS_CHECK_EVERY);
             }
             Ok(_) if orphan.refusals < self.pauses() => {
+                if orphan.refusals >= REFUSALS_USUAL {
+                    filesystem.retract_if_open_elsewhere(number);
+                }
                 let pause = Duration::from_millis(PAUSES_MS[orphan.refusals]);
                 orphan.refusals += 1;
                 self.plan(number, orphan, pause);
@@ -286,7 +300,6 @@ impl Sweeper {
                 tracing::warn!(inode = number, %error, "cannot free an unlinked inode");
             }
         }
-        filesystem.orphans.awaited.end(number);
         if !self.orphans.contains_key(&number) {
             filesystem.orphans.awaited.remove(number);
         }
@@ -312,16 +325,16 @@ impl Sweeper {
         filesystem.try_to_free(self.owner, number, orphan.formal)
     }
 
-    fn inherit(&mut self, filesystem: &Filesystem) {
+    fn inherit(&mut self, filesystem: &Filesystem, search: Option<Announcement>) {
+        self.searched = Some((0, search.unwrap_or_else(|| filesystem.announce_search())));
         self.inheritance = Inheritance::new(filesystem.volume.system().journals.len());
         self.inheritance.publish(filesystem);
         filesystem.orphans.owe_search(true);
-        self.searched = Some(0);
     }
 
     /// Searches the next groups, if a search is under way.
     fn search(&mut self, filesystem: &Filesystem) {
-        let Some(at) = self.searched.take() else {
+        let Some((at, search)) = self.searched.take() else {
             return;
         };
         let end = filesystem
@@ -336,13 +349,14 @@ impl Sweeper {
         match filesystem.find_orphans(self.owner, at..end) {
             Ok(found) => {
                 for number in found {
+                    filesystem.orphans.awaited.add_found(number, &search);
                     self.plan(number, Orphan::default(), Duration::ZERO);
                 }
-                self.searched = Some(end);
+                self.searched = Some((end, search));
             }
             Err(IoError::Interrupted) if !self.is_leaving => {
                 sleep(USERS_CHECK_EVERY);
-                self.searched = Some(at);
+                self.searched = Some((at, search));
             }
             Err(error) => tracing::warn!(%error, "cannot search for unlinked inodes"),
         }
@@ -355,7 +369,7 @@ impl Sweeper {
         self.due.clear();
         let doubtful = filesystem.orphans.take_doubtful();
         if doubtful.len() >= DOUBTFUL_MAX {
-            self.searched = Some(0);
+            self.searched = Some((0, Announcement::default()));
         }
         let planned = std::mem::take(&mut self.orphans).into_keys();
         for number in planned.chain(doubtful) {

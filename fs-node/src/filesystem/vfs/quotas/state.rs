@@ -93,23 +93,22 @@ impl Quotas {
         &self.pending
     }
 
-    /// Refuses allocations that would exceed a limit.
-    pub(crate) fn check(
+    /// Returns a quota whose limit forbids these allocations.
+    pub(crate) fn exceeded(
         &self,
         used: &BTreeMap<QuotaId, i64>,
         held: &BTreeMap<QuotaId, HeldQuota>,
-    ) -> Result<(), Error> {
+    ) -> Option<QuotaId> {
         let pending = locked(&self.pending);
-        let is_over = |(id, &more): (&QuotaId, &i64)| {
+        let is_over = |&(id, &more): &(&QuotaId, &i64)| {
             let record = held[id].record;
             let now = record.value.saturating_add(pending.change(*id));
             record.limit != 0 && more > 0 && now.saturating_add(more) > limit(&record)
         };
-        if self.mode == QuotaMode::On && used.iter().any(is_over) {
-            Err(Error::QuotaExceeded)
-        } else {
-            Ok(())
+        if self.mode != QuotaMode::On {
+            return None;
         }
+        used.iter().find(is_over).map(|(&id, _)| id)
     }
 
     /// Lists the quotas to publish at once: those that would be at their limit if each of `nodes` nodes had allocated
