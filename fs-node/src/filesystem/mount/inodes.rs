@@ -55,7 +55,8 @@ pub(crate) struct InodeState {
     /// FUSE's lookup count: the number of replies that gave the kernel this inode, minus the lookups that the kernel
     /// has forgotten.
     pub(super) lookups: u64,
-    /// Whether this node removed the last name, and frees the inode once the kernel forgets it.
+    /// Whether this node removed the last name, and is waiting for the kernel to forget the inode
+    /// (`names/unlinked.rs`).
     pub(super) is_nameless: bool,
     /// Whether the kernel has received the inode's attributes or ACL since the daemon last invalidated them.
     pub(super) has_attributes: bool,
@@ -326,6 +327,19 @@ impl Inodes {
         let lingering = std::mem::take(&mut *locked(&self.lingering));
         for (.., inode) in lingering {
             inode.state().drop_pin();
+        }
+    }
+
+    /// Drops the pins that lookups have left on an inode that the kernel has forgotten, so that no open can follow.
+    pub(super) fn end_lingering_of(&self, forgotten: &Arc<Inode>) {
+        if forgotten.state().pin().is_none() {
+            return;
+        }
+        let mut lingering = locked(&self.lingering);
+        let before = lingering.len();
+        lingering.retain(|(.., inode)| !Arc::ptr_eq(inode, forgotten));
+        for _ in lingering.len()..before {
+            forgotten.state().drop_pin();
         }
     }
 

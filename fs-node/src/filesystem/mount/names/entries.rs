@@ -18,7 +18,6 @@ use fs_core::{kernel_names, kernel_places};
 
 use super::moved::{Lookup, Waited, behind_alias_inode};
 use crate::filesystem::cache::CachedInode;
-use crate::filesystem::locked;
 use crate::filesystem::mount::call::Call;
 use crate::filesystem::mount::callers::caller::Caller;
 use crate::filesystem::mount::daemon::Daemon;
@@ -259,6 +258,7 @@ impl Call {
         };
         let moved =
             self.change(|fs, owner, old| fs.rename(owner, (old, from), to, mode, whiteout, &note))?;
+        self.daemon.lost_last_name(moved.gone);
         target.note_named(to.1)?;
         match mode {
             RenameMode::Exchange => self.note_named(from)?,
@@ -277,7 +277,6 @@ impl Call {
                 inode.state().set_link(directory, name);
             }
         }
-        self.daemon.lost_last_name(moved.gone);
         drop(pin);
         if is_synchronous {
             target.sync_changes()?;
@@ -340,29 +339,6 @@ impl Daemon {
         Ok(self.entry(Some(dinode)))
     }
 
-    /// Frees an inode that has lost its last name, but only once the kernel forgets it. Until then it may be in use as
-    /// a working directory or an open pipe, and the kernel does not tell the daemon about such uses.
-    fn lost_last_name(&self, inum: Option<Inum>) {
-        let Some(inum) = inum else { return };
-        let is_known = self.inodes.get(inum.address).is_some_and(|inode| {
-            let mut state = inode.state();
-            state.is_nameless = state.lookups > 0 && state.formal == inum.formal;
-            state.is_nameless
-        });
-        if !is_known {
-            locked(&self.name_work.to_free).push(inum);
-        }
-        // Waiting here prevents programs from removing files faster than the node frees them.
-        self.free_forgotten();
-    }
-
-    pub(crate) fn free_forgotten(&self) {
-        let next = || locked(&self.name_work.to_free).pop();
-        while let Some(inum) = next() {
-            self.filesystem.orphaned(inum);
-        }
-    }
-
     pub(crate) fn forget(self: &Arc<Self>, node: u64, lookups: u64) {
         let number = behind_alias_inode(node).unwrap_or(node);
         let Some(inode) = self.inodes.get(number) else {
@@ -392,8 +368,8 @@ impl Daemon {
         steps.act();
         self.act_on_names(outputs);
         if let Some(inum) = nameless {
-            locked(&self.name_work.to_free).push(inum);
-            self.spawn(&self.pools.freeing, |daemon, _| daemon.free_forgotten());
+            self.inodes.end_lingering_of(&inode);
+            self.free_in_background(&[inum]);
         }
     }
 

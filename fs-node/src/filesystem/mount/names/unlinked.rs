@@ -1,0 +1,104 @@
+//! Decides when a mount frees an inode whose last name it has removed.
+//!
+//! The kernel uses an inode without telling the daemon: as a working directory, as an open pipe, and between a lookup
+//! and the open that follows. Its FORGET proves that all such uses have ended, but it may never come:
+//!
+//! 1. Node A creates `old`.
+//! 2. Node B renames it to `new`. A's kernel keeps its stale dentry `old`.
+//! 3. A removes `new`. The stale dentry keeps the inode in A's kernel until memory is short.
+//!
+//! So the mount waits for the FORGET of a file only for [`GRACE`], which lets the system calls in progress finish. From
+//! then on only *pins* keep the file from being freed, and each open handle has one. A later request for the inode gets
+//! `ESTALE`, as if another node had removed the file.
+
+use std::collections::VecDeque;
+use std::sync::{Arc, Mutex};
+use std::time::{Duration, Instant};
+
+use fs_core::gfs2::disk::Inum;
+
+use crate::filesystem::locked;
+use crate::filesystem::mount::daemon::Daemon;
+use crate::filesystem::mount::inodes::{InodeState, Sent};
+
+const GRACE: Duration = Duration::from_secs(1);
+
+#[derive(Default)]
+pub(crate) struct Unlinked {
+    /// The inodes that were removed less than [`GRACE`] ago, oldest first.
+    recent: Mutex<VecDeque<(Instant, Inum)>>,
+    /// The inodes that the pool `freeing` has to pass on to the filesystem.
+    to_free: Mutex<Vec<Inum>>,
+}
+
+/// Returns whether the mount frees an unlinked inode even without a FORGET. Directories and special files have no
+/// handle that shows their use, so the mount does that only if a stale dentry is possible.
+fn is_freed_after_grace(state: &mut InodeState) -> bool {
+    match &state.sent {
+        Sent::Nothing | Sent::File { .. } => true,
+        // The kernel moves a directory's only dentry to the new name, unless the lookup returned an alias inode.
+        Sent::Whole(dinode) if dinode.is_directory() => state
+            .if_busy()
+            .is_some_and(|it| !it.alias_inodes.is_empty()),
+        // Another node needs the inode's glock in order to rename it.
+        Sent::Whole(_) => state.revoked_at.is_some(),
+    }
+}
+
+impl Daemon {
+    /// Arranges for an inode that has lost its last name to be freed.
+    pub(super) fn lost_last_name(&self, inum: Option<Inum>) {
+        let Some(inum) = inum else { return };
+        let unlinked = &self.name_work.unlinked;
+        let is_known = self.inodes.get(inum.address).is_some_and(|inode| {
+            let mut state = inode.state();
+            state.is_nameless = state.lookups > 0 && state.formal == inum.formal;
+            if state.is_nameless && is_freed_after_grace(&mut state) {
+                locked(&unlinked.recent).push_back((Instant::now(), inum));
+            }
+            state.is_nameless
+        });
+        if !is_known {
+            locked(&unlinked.to_free).push(inum);
+        }
+        // Waiting here prevents programs from removing files faster than the node frees them.
+        self.free_forgotten();
+    }
+
+    /// Stops waiting for the FORGET of the inodes that were removed [`GRACE`] ago. Never blocks.
+    pub(crate) fn end_grace(self: &Arc<Self>) {
+        let mut recent = locked(&self.name_work.unlinked.recent);
+        let old = recent.partition_point(|(since, _)| since.elapsed() > GRACE);
+        let mut old = Vec::from_iter(recent.drain(..old).map(|(_, inum)| inum));
+        drop(recent);
+        old.retain(|inum| {
+            self.inodes.get(inum.address).is_some_and(|inode| {
+                let mut state = inode.state();
+                state.formal == inum.formal && std::mem::take(&mut state.is_nameless)
+            })
+        });
+        self.free_in_background(&old);
+    }
+
+    pub(super) fn free_in_background(self: &Arc<Self>, inodes: &[Inum]) {
+        if !inodes.is_empty() {
+            locked(&self.name_work.unlinked.to_free).extend(inodes);
+            self.spawn(&self.pools.freeing, |daemon, _| daemon.free_forgotten());
+        }
+    }
+
+    pub(crate) fn free_forgotten(&self) {
+        let next = || locked(&self.name_work.unlinked.to_free).pop();
+        while let Some(inum) = next() {
+            self.filesystem.orphaned(inum);
+        }
+    }
+
+    /// Tells all nodes that a file's space is about to become free, if the file is unlinked and its last handle has
+    /// just been closed. Never blocks.
+    pub(crate) fn note_closed(self: &Arc<Self>, number: u64) {
+        if self.filesystem.orphans.awaited.awaits_close(number) {
+            self.spawn_apart(move |daemon, _| daemon.filesystem.note_closed(number));
+        }
+    }
+}
