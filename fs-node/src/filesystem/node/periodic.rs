@@ -10,12 +10,16 @@ use fs_core::gfs2::Blocks;
 
 use crate::filesystem::error::IoError;
 use crate::filesystem::heap::return_free_memory;
+use crate::filesystem::stop_points::stop_point;
 use crate::filesystem::vfs::{Filesystem, VitalThread};
 
 /// How often each thread checks for due work, such as a journal that is filling up.
 const CHECK_EVERY: Duration = Duration::from_secs(1);
-/// A mount flushes its changes once it has made no change for one such interval, because FUSE does not forward `sync`.
+/// How often the committer looks for changes. A mount flushes its changes once it has made no change for one such
+/// interval, because `sync` and `syncfs` do not reach every mount.
 const QUIET: Duration = Duration::from_millis(50);
+/// How long after its first unflushed change a mount that is never quiet begins to flush.
+const BUSY_MAX: Duration = Duration::from_millis(200);
 /// The journal is committed at every fifth check. This bounds the work that a crash loses if tasks do not sync.
 const CHECKS_PER_COMMIT: u32 = 5;
 /// The node's own page cache is written back at every 30th check, as often as the kernel's. A mount's data bypass it.
@@ -53,11 +57,16 @@ pub(super) fn start_committer(filesystem: &Arc<Filesystem>) -> std::io::Result<P
 
 fn commit(filesystem: &Filesystem, stopped: &Receiver<()>) {
     let (volume, mut checks, mut checked) = (&filesystem.volume, 0_u32, Instant::now());
-    let (mut activity, mut saved) = (0, 0);
+    let (mut activity, mut saved, mut saved_at) = (0, 0, Instant::now());
     while stopped.recv_timeout(QUIET) == Err(RecvTimeoutError::Timeout) {
+        stop_point("before-commit");
         let is_quiet = std::mem::replace(&mut activity, volume.activity()) == activity;
+        if saved == activity {
+            saved_at = Instant::now();
+        }
+        let is_due = is_quiet || saved_at.elapsed() >= BUSY_MAX;
         let saves_early =
-            is_quiet && saved != activity && filesystem.retirement.kernel.get().is_some();
+            is_due && saved != activity && filesystem.retirement.kernel.get().is_some();
         let is_check = checked.elapsed() >= CHECK_EVERY;
         if is_check {
             (checks, checked) = (checks.wrapping_add(1), Instant::now());
@@ -68,7 +77,9 @@ fn commit(filesystem: &Filesystem, stopped: &Receiver<()>) {
         let _duty = filesystem.retirement.duties.begin("writing to the volume");
         let done = if !is_check {
             saved = activity;
-            filesystem.commit_with_data()
+            let done = filesystem.commit_with_data();
+            saved_at = Instant::now();
+            done
         } else if checks.is_multiple_of(CHECKS_PER_WRITE_BACK) {
             filesystem.sync_all()
         } else if checks.is_multiple_of(CHECKS_PER_COMMIT) {
