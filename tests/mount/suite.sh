@@ -10,7 +10,7 @@ fi
 # A namespace keeps our mounts from the rest of the machine.
 [ -n "${GLOCKWORK_APART:-}" ] || GLOCKWORK_APART=1 exec unshare -m "$0" "$@"
 # Its copies of other volumes' mounts would keep their daemons from ending.
-umount -acil -t fuse.glockwork || true
+umount -acil -t fuse.glockwork,fuseblk.glockwork || true
 
 programs=$(realpath "$1")
 shift
@@ -24,7 +24,7 @@ work=$(pwd -P)
 export LIBMOUNT_UTAB=$work/utab
 
 # Prints the mount points of our volumes.
-mounts() { findmnt -rn -t fuse.glockwork -o TARGET | grep -F "$work/" || true; }
+mounts() { findmnt -rn -t fuse.glockwork,fuseblk.glockwork -o TARGET | grep -F "$work/" || true; }
 
 clean_up() {
     local status=$?

@@ -36,7 +36,7 @@ fetch_old_kernel() (
         tar -x -C "$1.modules" --transform 's|.*/||' --wildcards '*/dm-mod.ko' '*/fuse.ko' '*/watchdog.ko' '*/softdog.ko' \
             '*/virtio.ko' '*/virtio_ring.ko' '*/virtio_pci*.ko' '*/virtio_blk.ko' '*/sunrpc.ko' '*/auth_rpcgss.ko' \
             '*/grace.ko' '*/lockd.ko' '*/nfs_acl.ko' '*/nfsd.ko' '*/netfs.ko' '*/fscache.ko' '*/nfs.ko' \
-            '*/dns_resolver.ko' '*/nfsv4.ko' &&
+            '*/loop.ko' '*/dns_resolver.ko' '*/nfsv4.ko' &&
         install -D -m 644 kernel "$1"
 )
 
@@ -127,7 +127,7 @@ if [ -w "$(losetup --find 2>/dev/null)" ]; then
 fi
 if [ "$(uname -m)" = x86_64 ]; then
     export GLOCKWORK_OLD_KERNEL="${GLOCKWORK_OLD_KERNEL:-$target/vmlinuz-6.1}"
-    [[ -f $GLOCKWORK_OLD_KERNEL && -f $GLOCKWORK_OLD_KERNEL.modules/nfsd.ko ]] || fetch_old_kernel "$GLOCKWORK_OLD_KERNEL" ||
+    [[ -f $GLOCKWORK_OLD_KERNEL && -f $GLOCKWORK_OLD_KERNEL.modules/loop.ko ]] || fetch_old_kernel "$GLOCKWORK_OLD_KERNEL" ||
         echo "Linux 6.1 cannot be downloaded: set GLOCKWORK_OLD_KERNEL to its vmlinuz" >&2
     required=$required,old-kernel,old-modules
 fi

@@ -440,10 +440,14 @@ pub(crate) struct MountArgs {
     #[arg(help_heading = FAILURES)]
     pub(crate) lease: Option<u32>,
     /// Rejoin automatically if the cluster declares this node dead. If changes were lost, a new mount replaces the old
-    /// mount, and programs see the same effects as after a crash. A program that uses a lock file may not notice that
-    /// it has lost its lock
+    /// mount, and programs see the same effects as after a crash. A program that has lost a lock file gets EIO until
+    /// it is restarted
     #[arg(long, conflicts_with_all = ["alone", "read_only"], help_heading = FAILURES)]
     pub(crate) rejoin: bool,
+    /// Make syncfs (sync -f) wait until the mount's changes are durable, as sync does. The filesystem type becomes
+    /// fuseblk.glockwork instead of fuse.glockwork. Needs root
+    #[arg(long, help_heading = FAILURES)]
+    pub(crate) syncfs: bool,
     /// Disable the kernel's dentry cache. Path lookups are slower, but they never have to wait for a cached dentry to
     /// expire after another node has changed the name
     #[arg(long, help_heading = PERFORMANCE)]

@@ -76,7 +76,7 @@ fn find_mount(path: &Path) -> anyhow::Result<Option<PathBuf>> {
     }
     ensure!(
         !resolved.is_dir(),
-        "{shown}: no volume is mounted there; findmnt -t fuse.glockwork lists the mounts"
+        "{shown}: no volume is mounted there; findmnt -t fuse.glockwork,fuseblk.glockwork lists the mounts"
     );
     let mut daemons = Daemon::all().filter(|daemon| daemon.has(Field::Volume, &resolved));
     Ok(daemons.find_map(|daemon| {

@@ -34,6 +34,7 @@ pub(crate) fn mount(
     options.inodes_max = args.inodes_max.unwrap_or(options.inodes_max);
     options.async_direct_io = args.async_direct_io;
     options.may_rejoin = args.rejoin;
+    options.syncfs = args.syncfs;
     let runtime_directory = match rustix::process::geteuid().is_root() {
         true => Some("/run".into()),
         false => std::env::var_os("XDG_RUNTIME_DIR"),
@@ -86,7 +87,7 @@ pub(crate) fn remount(args: &MountArgs) -> anyhow::Result<ExitCode> {
     let shown = at.display();
     ensure!(
         directory::mounted_on(&at).is_some(),
-        "{shown}: no volume is mounted there; findmnt -t fuse.glockwork lists the mounts"
+        "{shown}: no volume is mounted there; findmnt -t fuse.glockwork,fuseblk.glockwork lists the mounts"
     );
     let options = mount_options(&args.node, &args.switches);
     ensure!(
@@ -117,7 +118,7 @@ pub(crate) fn umount(args: &UmountArgs) -> anyhow::Result<ExitCode> {
     });
     ensure!(
         identity.is_some() || daemon.is_some(),
-        "{}: no volume is mounted there; findmnt -t fuse.glockwork lists the mounts",
+        "{}: no volume is mounted there; findmnt -t fuse.glockwork,fuseblk.glockwork lists the mounts",
         at.display()
     );
     let is_dead = |identity| daemons::is_dead(&at, identity);

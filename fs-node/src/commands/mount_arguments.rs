@@ -9,7 +9,7 @@ use clap::{Args, ValueEnum};
 use crate::commands::cli::{MountArgs, Switch};
 
 /// Options that are meant for mount(8) or systemd, or that ask for a behaviour that every mount has.
-const IGNORED: [&str; 19] = [
+const IGNORED: [&str; 20] = [
     "",
     "defaults",
     "auto",
@@ -30,6 +30,7 @@ const IGNORED: [&str; 19] = [
     "user_id",
     "group_id",
     "max_read",
+    "blksize",
 ];
 
 /// Returns the command line for clap, or a usage error.
@@ -39,7 +40,10 @@ pub(crate) fn rewrite(mut words: Vec<OsString>) -> Result<Vec<OsString>, String>
         .and_then(|path| Path::new(path).file_name()?.to_str());
     let command: &[&str] = match program {
         Some("mount.fuse.glockwork") => &["fs-node", "mount"],
-        Some("umount.fuse.glockwork") => &["fs-node", "umount", "--lenient"],
+        Some("mount.fuseblk.glockwork") => &["fs-node", "mount", "--syncfs"],
+        Some("umount.fuse.glockwork" | "umount.fuseblk.glockwork") => {
+            &["fs-node", "umount", "--lenient"]
+        }
         _ => &[],
     };
     if !command.is_empty() {

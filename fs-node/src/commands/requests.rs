@@ -73,7 +73,7 @@ fn find(given: &Path) -> anyhow::Result<Daemon> {
     let resolved = directory::resolve(given)?;
     // The mount may already be detached, because the operation that hangs may be an unmount.
     let detached = || Daemon::all().find(|it| it.has(Field::Directory, &resolved));
-    resolved.ancestors().find_map(of_mount).or_else(detached).ok_or_else(|| anyhow!("{}: no mount daemon is visible there; run this as root, on a mount that findmnt -t fuse.glockwork lists", given.display()))
+    resolved.ancestors().find_map(of_mount).or_else(detached).ok_or_else(|| anyhow!("{}: no mount daemon is visible there; run this as root, on a mount that findmnt -t fuse.glockwork,fuseblk.glockwork lists", given.display()))
 }
 
 fn listing(listing: &Listing) -> String {

@@ -47,7 +47,7 @@ fn crash(stage: &Stage) {
 fn in_namespaces(stage: &Stage, script: &str) -> Command {
     let mut command = stage.command("unshare");
     // A copy of another test's mount would keep its daemon from ending.
-    let script = format!("umount -acil -t fuse.glockwork || true\n{script}");
+    let script = format!("umount -acil -t fuse.glockwork,fuseblk.glockwork || true\n{script}");
     command
         .args(["-mu", "sh", "-ec", &script])
         .arg(program("fs-node"));

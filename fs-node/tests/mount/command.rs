@@ -18,7 +18,7 @@ use crate::stage::{Stage, appender, assert_eio, is_mounted, run};
 /// Gives a script its own /dev and /sbin, and drops its copies of other tests' mounts, which would keep their daemons
 /// from ending. `fails STATUS TEXT COMMAND` expects an error, and `says FILE TEXT` waits for a text.
 const PRELUDE: &str = r#"
-grep ' fuse.glockwork ' /proc/mounts | cut -d' ' -f2 | xargs -r umount -cinl || true
+grep -E ' fuse(blk)?.glockwork ' /proc/mounts | cut -d' ' -f2 | xargs -r umount -cinl || true
 mkdir dev bin sbin a b
 mount -nt tmpfs none dev
 mknod -m 666 dev/null c 1 3

@@ -215,7 +215,7 @@ fn mkfs_sees_the_volume_that_another_machine_made() {
 
 #[test]
 fn an_image_needs_no_direct_io_for_offline_commands() {
-    const SCRIPT: &str = r#"umount -acil -t fuse.glockwork || true
+    const SCRIPT: &str = r#"umount -acil -t fuse.glockwork,fuseblk.glockwork || true
         mkdir ram; mount -t ramfs none ram; "$0" mkfs -q -J8 ram/image 32m
         for command in replay quotacheck inspect; do "$0" $command ram/image; done
         mkdir one; "$0" mount --read-only ram/image one; ls -a one; "$0" umount one"#;

@@ -14,7 +14,7 @@ use crate::stage::{Stage, run};
 /// exiting, so it unmounts those. It also defines `disturb`, which changes each given directory through the mount
 /// `other`, and checks that the mount `one` sees the change.
 const PRELUDE: &str = r#"
-grep ' fuse.glockwork ' /proc/mounts | cut -d' ' -f2 | grep -vF "$PWD/" | xargs -r umount -cinl || true
+grep -E ' fuse(blk)?.glockwork ' /proc/mounts | cut -d' ' -f2 | grep -vF "$PWD/" | xargs -r umount -cinl || true
 disturb() {
     for dir; do
         ls -l "one/$dir" "other/$dir" >/dev/null

@@ -1,10 +1,10 @@
 //! System tests of ordinary programs on mounts of one volume, with real daemons and lock servers.
 //!
 //! Start with `stage.rs`, which sets a cluster up, and `site.rs`, which runs threads on two mounts. `checker.rs` tests
-//! coherence with random programs, and `judge.rs` durability under random faults.
+//! coherence with random programs, and `fault_durability.rs` durability under random faults.
 //!
 //! The less obvious names: `caller`, `deep` and `page` are helpers for system calls, AIO and mapped pages. `alone`
-//! tests mounts without a lock server, `layers` nested mounts and overlays, `orders` who may send a node commands,
+//! tests mounts without a lock server, `layers` nested mounts and overlays, `node_commands` who may send a node commands,
 //! `unseen` daemons that get no thread IDs for their callers, and `views` how status commands and metrics show a mount
 //! in trouble.
 
@@ -33,6 +33,7 @@ mod freeze;
 mod graph;
 mod growth;
 mod handles;
+mod host_sync;
 mod identity;
 mod last_page;
 mod layers;

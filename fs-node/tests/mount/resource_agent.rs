@@ -42,8 +42,7 @@ fn stop_ends_a_mount_of_which_containers_have_copies() {
     let one = stage.mount("one", &[]);
     let contain = |name: &str, script: &str| {
         // Copies of other tests' mounts would keep their daemons from ending.
-        let others =
-            "findmnt -rnt fuse.glockwork -o TARGET | grep -vxF $0 | xargs -rn1 umount -cil";
+        let others = "findmnt -rnt fuse.glockwork,fuseblk.glockwork -o TARGET | grep -vxF $0 | xargs -rn1 umount -cil";
         let script = format!("{others}; touch $0/{name}; {script}");
         let child = stage
             .command("unshare")

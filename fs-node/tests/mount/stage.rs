@@ -488,7 +488,7 @@ impl Drop for Device {
 }
 
 /// Lists `GLOCKWORK_DISKS`: the devices through which several machines see one disk. The stage **overwrites** and
-/// reserves that disk instead of using a file. `tests/guest/reservations` sets the variable for `judge.rs`.
+/// reserves that disk instead of using a file. `tests/guest/reservations` sets the variable for `fault_durability.rs`.
 fn disks() -> Vec<PathBuf> {
     let given = std::env::var_os("GLOCKWORK_DISKS");
     let disks = given.iter().flat_map(std::env::split_paths);

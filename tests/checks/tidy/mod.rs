@@ -36,6 +36,7 @@ const UNSAFE: &[&str] = &[
     "fs-node/src/laboratory/demo/child.rs",
     "fs-node/src/filesystem/mount/fuse/notify.rs",
     "fs-node/src/filesystem/mount/growth.rs",
+    "fs-node/src/filesystem/mount/sync_device/loop_device.rs",
     "fs-node/src/filesystem/mount/callers/own_calls.rs",
     "fs-node/src/commands/host/kernel.rs",
     "fs-node/src/filesystem/store/aio.rs",

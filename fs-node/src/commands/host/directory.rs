@@ -30,7 +30,7 @@ pub(crate) fn table(process: &Path) -> Vec<Entry> {
         let identity = || format!("{} {}", device.escape_ascii(), source.escape_ascii());
         Some(Entry {
             directory: directory.to_vec(),
-            identity: (kind == b"fuse.glockwork").then(identity),
+            identity: matches!(kind, b"fuse.glockwork" | b"fuseblk.glockwork").then(identity),
             has_dirsync: options
                 .split(|&byte| byte == b',')
                 .any(|one| one == b"dirsync"),
@@ -42,6 +42,12 @@ pub(crate) fn table(process: &Path) -> Vec<Entry> {
 /// Returns the identity of the topmost mount on a directory, if it is Glockwork's. The path must come from `resolve`.
 pub(crate) fn mounted_on(directory: &Path) -> Option<String> {
     topmost(directory)?.identity
+}
+
+/// Returns the major and minor device number in a mount's identity.
+pub(super) fn device_number(identity: &str) -> Option<(u32, u32)> {
+    let (major, minor) = identity.split(' ').next()?.split_once(':')?;
+    major.parse().ok().zip(minor.parse().ok())
 }
 
 pub(crate) fn has_dirsync(directory: &Path) -> bool {

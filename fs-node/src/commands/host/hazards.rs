@@ -10,8 +10,7 @@ const OOM_FILE: &str = "/proc/self/oom_score_adj";
 /// Makes the OOM killer prefer other programs. Returns a warning for each hazard that remains.
 pub(crate) fn guard(is_background: bool) -> Vec<String> {
     let mut warnings = Vec::new();
-    let is_exposed = number(OOM_FILE).is_some_and(|adjust| adjust >= 0);
-    if is_exposed && fs::write(OOM_FILE, OOM_SCORE_ADJUST.to_string()).is_err() {
+    if !avoid_oom_killer() {
         warnings.push(
             "if memory runs short, the kernel may kill this mount's daemon like any other process; give the daemon \
              CAP_SYS_RESOURCE, or start it with a negative oom_score_adj"
@@ -35,6 +34,12 @@ pub(crate) fn guard(is_background: bool) -> Vec<String> {
         ));
     }
     warnings
+}
+
+/// Makes the OOM killer prefer other programs to this process. Returns false if that is not allowed.
+pub(super) fn avoid_oom_killer() -> bool {
+    let is_exposed = number(OOM_FILE).is_some_and(|adjust| adjust >= 0);
+    !is_exposed || fs::write(OOM_FILE, OOM_SCORE_ADJUST.to_string()).is_ok()
 }
 
 fn number(path: &str) -> Option<i32> {

@@ -30,16 +30,26 @@ pub(super) fn set_streams(files: [BorrowedFd<'_>; 3]) -> io::Result<()> {
     Ok(())
 }
 
-/// Gives a child its own session and blocks its signals, so that it can [`await_parents_end`].
-pub(super) fn outlive_this_thread(command: &mut Command) -> &mut Command {
-    let parent = getpid();
+/// Gives a child its own session, and blocks its signals.
+pub(super) fn ignore_signals(command: &mut Command) -> &mut Command {
     // SAFETY: the closure neither allocates nor locks, and all zeros are a valid set of signals.
     unsafe {
-        command.pre_exec(move || {
+        command.pre_exec(|| {
             let mut all = mem::zeroed();
             libc::sigfillset(&raw mut all);
             libc::sigprocmask(libc::SIG_BLOCK, &raw const all, ptr::null_mut());
             setsid()?;
+            Ok(())
+        })
+    }
+}
+
+/// Works like [`ignore_signals`], for a child that calls [`await_parents_end`].
+pub(super) fn outlive_this_thread(command: &mut Command) -> &mut Command {
+    let (parent, command) = (getpid(), ignore_signals(command));
+    // SAFETY: the closure neither allocates nor locks.
+    unsafe {
+        command.pre_exec(move || {
             set_parent_process_death_signal(Some(Signal::USR1))?;
             // If the parent died before this point, no signal will arrive.
             if getppid() != Some(parent) {

@@ -71,25 +71,25 @@ fn users(at: &Path) -> Vec<PathBuf> {
             .find(exists)
     };
     let identity = directory::mounted_on(at).or_else(elsewhere);
-    let Some(minor) = identity.and_then(|it| it.split([':', ' ']).nth(1)?.parse().ok()) else {
+    let Some(device) = identity.and_then(|it| directory::device_number(&it)) else {
         return Vec::new();
     };
     let is_spared = |id| id == Some(1) || daemons.iter().any(|it| id_of(&it.process) == id);
-    processes.retain(|process| !is_spared(id_of(process)) && uses(process, minor));
+    processes.retain(|process| !is_spared(id_of(process)) && uses(process, device));
     processes
 }
 
 /// Returns whether a process uses the mount. Compares device numbers, because a path can have a different meaning
-/// inside a container. The major number of a FUSE mount is 0.
-fn uses(process: &Path, minor: u32) -> bool {
+/// inside a container.
+fn uses(process: &Path, (major, minor): (u32, u32)) -> bool {
     let is_on_mount = |link: PathBuf| {
         let found = statx(CWD, link, AtFlags::STATX_DONT_SYNC, StatxFlags::empty());
-        found.is_ok_and(|it| (it.stx_dev_major, it.stx_dev_minor) == (0, minor))
+        found.is_ok_and(|it| (it.stx_dev_major, it.stx_dev_minor) == (major, minor))
     };
     let mut links = entries(&process.join("fd")).chain(["cwd", "root"].map(|it| process.join(it)));
     let (maps, device) = (
         fs::read(process.join("maps")).unwrap_or_default(),
-        format!("00:{minor:02x}"),
+        format!("{major:02x}:{minor:02x}"),
     );
     let is_mapped = |line: &str| line.split(' ').nth(3) == Some(&device);
     links.any(is_on_mount) || String::from_utf8_lossy(&maps).lines().any(is_mapped)

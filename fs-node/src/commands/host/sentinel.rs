@@ -12,7 +12,7 @@ use std::process::{Child, Command, Stdio};
 use rustix::fs::{Mode, OFlags, open, openat};
 use rustix::mount::{FsMountFlags, FsOpenFlags, MountAttrFlags, fsconfig_create, fsmount, fsopen};
 
-use super::kernel;
+use super::{directory, kernel};
 
 /// The sentinel's process name. It differs from the program's, so that `killall -9 fs-node` spares the sentinel.
 const NAME: &std::ffi::CStr = c"glockwork-abort";
@@ -32,6 +32,9 @@ pub(crate) fn start(identity: &str) -> io::Result<Child> {
 
 /// Runs the sentinel, whose standard output is the abort file.
 pub(crate) fn run() -> io::Result<()> {
+    if super::sync_helper::is_this_process() {
+        return super::sync_helper::run();
+    }
     kernel::close_inherited();
     rustix::thread::set_name(NAME)?;
     kernel::await_parents_end();
@@ -42,8 +45,13 @@ pub(crate) fn run() -> io::Result<()> {
 /// Opens the file that aborts a mount's connection when it is written to. The open file does not keep the mount busy,
 /// and never affects a later connection with the same number.
 pub(super) fn abort_file(identity: &str) -> io::Result<File> {
-    let minor = identity.split([':', ' ']).nth(1).unwrap_or_default();
-    let (name, flags) = (format!("{minor}/abort"), OFlags::WRONLY | OFlags::CLOEXEC);
+    // The connection's name is the device number as the kernel stores it, with 20 bits for the minor number.
+    let (major, minor) = directory::device_number(identity).ok_or(io::ErrorKind::NotFound)?;
+    let connection = major << 20 | minor;
+    let (name, flags) = (
+        format!("{connection}/abort"),
+        OFlags::WRONLY | OFlags::CLOEXEC,
+    );
     let path = format!("/sys/fs/fuse/connections/{name}");
     if let Ok(file) = open(path, flags, Mode::empty()) {
         return Ok(file.into());

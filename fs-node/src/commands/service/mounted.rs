@@ -22,7 +22,7 @@ use tokio::time::timeout;
 use super::requests;
 use crate::commands::host::background::Caller;
 use crate::commands::host::daemons::{Record, vacate};
-use crate::commands::host::{directory, hazards, sentinel};
+use crate::commands::host::{directory, hazards, sentinel, sync_helper};
 
 /// How long a failed node may take to unmount. Its threads may hang in the volume.
 const DETACHING_MAX: Duration = Duration::from_secs(10);
@@ -61,6 +61,7 @@ impl MountConfig {
         let volume = resolved
             .map_err(|error| anyhow!("cannot open the volume {}: {error}", volume.display()))?;
         options.source = volume.display().to_string();
+        options.sync_helper = Some(sync_helper::command);
         Ok(Self {
             record: Record::new(&volume, &directory)?,
             directory,
@@ -94,7 +95,9 @@ impl MountConfig {
     pub(super) fn report_ready(&mut self, mount: &Mount) -> anyhow::Result<()> {
         let (volume, at) = (&self.options.source, self.directory.display());
         // Do this first, so that the sentinel (which aborts a dead daemon's mount) inherits the OOM protection.
-        for warning in hazards::guard(self.caller.is_some()) {
+        let mut warnings = hazards::guard(self.caller.is_some());
+        warnings.extend(mount.sync_warning().map(with_sync_advice));
+        for warning in warnings {
             Stderr::line(format_args!("fs-node: warning: {warning}"));
         }
         self.publish();
@@ -123,6 +126,10 @@ impl MountConfig {
         }
         Ok(())
     }
+}
+
+fn with_sync_advice(warning: String) -> String {
+    format!("{warning}; use fsync, or see docs/mount-semantics.md#sync-and-syncfs")
 }
 
 /// Tells the log, systemd and `dlm status` why the node waits or has failed. `None` clears that state.
@@ -184,6 +191,10 @@ impl Mounted {
         let announced = announce(node, &self.directory).await?;
         let (mount, node) = (self.mount.clone(), node.clone());
         let loss = spawn_blocking(move || mount.rejoin(&node)).await??;
+        if let Some(warning) = loss.and_then(|_| self.mount.sync_warning()) {
+            let warning = with_sync_advice(warning);
+            Stderr::line(format_args!("fs-node: warning: {warning}"));
+        }
         *self
             .announced
             .lock()

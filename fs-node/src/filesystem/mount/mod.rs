@@ -23,6 +23,7 @@
 //! | `contents/` | Serves files, and keeps their cached pages and sizes coherent. |
 //! | `locks/` | Serves `fcntl` and `flock` locks. |
 //! | `life/` | Pauses, fails and rejoins the mount, depending on the lease. |
+//! | `sync_device/` | Makes `sync` and `syncfs` wait for the mount. |
 //! | `callers/` | Identifies and inspects the thread that sent a request. |
 //! | `kernels/` | Works around the bugs of particular kernels. |
 //! | `reports/` | Provides counters and diagnostics for the operator. |
@@ -44,6 +45,7 @@ mod names;
 mod options;
 mod reply;
 pub(crate) mod reports;
+pub(crate) mod sync_device;
 mod threads;
 
 use std::path::Path;
@@ -203,6 +205,13 @@ impl Mount {
     #[must_use]
     pub fn kernel_zeroes_appends(&self) -> bool {
         self.daemon().abilities().zeroes_last_page
+    }
+
+    /// Explains why `sync` or `syncfs` does not wait for this mount although it should, if that is so.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn sync_warning(&self) -> Option<String> {
+        self.daemon().kernel().sync_warning.clone()
     }
 
     /// Returns whether the mount lost no data although it failed, because it was unmounted during a pause with no
@@ -418,7 +427,8 @@ fn attach(daemon: &Arc<Daemon>) -> io::Result<()> {
 }
 
 /// Periodically flushes pages that were changed through mappings, which the kernel would otherwise leave dirty for half
-/// a minute. Also evicts surplus inodes. Returns when the daemon stops serving.
+/// a minute. Also evicts surplus inodes, and drops outdated records of lock files. Returns when the daemon stops
+/// serving.
 fn save_regularly(daemon: &Weak<Daemon>) {
     thread::sleep(SAVE);
     while let Some(daemon) = daemon.upgrade().filter(|it| it.check_serving().is_ok()) {

@@ -8,33 +8,70 @@ use std::sync::atomic::Ordering;
 
 use dlm_locks::State;
 use fs_core::internal::mounted_file::Request;
-use rustix::fs::{fstatfs, syncfs};
+use rustix::fs::fstatfs;
 
 use crate::filesystem::locked;
 use crate::filesystem::mount::callers::own_calls::Purpose;
 use crate::filesystem::mount::daemon::Daemon;
+use crate::filesystem::mount::inodes::Inode;
 use crate::filesystem::mount::threads::poll_until;
 
 impl Daemon {
     /// Makes the stores into all mappings durable.
     pub(crate) fn save_stores(self: &Arc<Self>) {
-        let mut files = Vec::from_iter(locked(&self.inodes.mappable).values().cloned());
-        files.retain(|inode| inode.state().file.loan() == State::Ex);
+        let files = self.files_with_stores();
         if !files.is_empty() {
-            // `syncfs` only starts the write-backs. `fstatfs` queues behind them, so it returns once they have arrived.
-            let start = |root: BorrowedFd<'_>| Ok(syncfs(root).and_then(|()| fstatfs(root))?);
-            if !matches!(self.call_self(Purpose::Other, start).1.recv(), Ok(Ok(_))) {
-                // The own call failed, so invalidate each file's pages, which also writes them back. This needs no
-                // mount point, but it empties the page cache.
-                let numbers = Vec::from_iter(files.iter().map(|it| it.number));
-                let _ = self.wait_for(&Request::Stores, &numbers);
-            }
-        }
-        for inode in files {
-            poll_until(|| !inode.state().file.is_saving());
+            self.await_write_backs_of(&files, self.own_syncfs());
         }
         if self.contents.has_write_backs.swap(false, Ordering::SeqCst) || self.options.may_rejoin {
             let _ = self.save_changes();
+        }
+    }
+
+    /// Waits for the write-backs that a program's `sync` or `syncfs` has started.
+    pub(crate) fn await_stores(self: &Arc<Self>) {
+        let files = self.files_with_stores();
+        if !files.is_empty() {
+            self.await_write_backs_of(&files, true);
+        }
+        for inode in files {
+            self.await_leftover_write_backs(&inode);
+        }
+    }
+
+    /// Returns whether the kernel or the daemon may have stores that are not on the volume yet.
+    pub(crate) fn may_have_stores(&self) -> bool {
+        self.files_with_stores().iter().any(|inode| {
+            let file = &inode.state().file;
+            file.may_be_dirty() || file.is_saving()
+        })
+    }
+
+    /// Lists the files whose pages a program may change through a mapping.
+    fn files_with_stores(&self) -> Vec<Arc<Inode>> {
+        let mut files = Vec::from_iter(locked(&self.inodes.mappable).values().cloned());
+        files.retain(|inode| inode.state().file.loan() == State::Ex);
+        files
+    }
+
+    /// Waits until the stores into `files` have been written. `has_started` says whether the kernel has been asked to
+    /// write them back.
+    fn await_write_backs_of(self: &Arc<Self>, files: &[Arc<Inode>], has_started: bool) {
+        // `fstatfs` queues behind the write-backs, so it returns once they have arrived.
+        let queue_behind = |root: BorrowedFd<'_>| Ok(fstatfs(root)?);
+        let have_arrived = has_started
+            && matches!(
+                self.call_self(Purpose::Other, queue_behind).1.recv(),
+                Ok(Ok(_))
+            );
+        if !have_arrived {
+            // An own call failed, so invalidate each file's pages, which also writes them back. This needs no mount
+            // point, but it empties the page cache.
+            let numbers = Vec::from_iter(files.iter().map(|it| it.number));
+            let _ = self.wait_for(&Request::Stores, &numbers);
+        }
+        for inode in files {
+            poll_until(|| !inode.state().file.is_saving());
         }
     }
 }

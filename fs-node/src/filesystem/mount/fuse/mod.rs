@@ -1,5 +1,6 @@
 //! Speaks the kernel's FUSE protocol. No other module uses the crate `fuser`.
 
+mod detached; // Makes a mount that is not attached yet.
 mod dispatch; // Passes each request to the thread that serves it.
 mod notify; // Sends notifications that change the kernel's caches.
 pub(super) mod readers; // Coordinates the threads that read `/dev/fuse`.
@@ -8,6 +9,7 @@ mod replies; // Encodes replies.
 mod requests; // Decodes requests.
 pub(super) mod session; // Mounts and unmounts.
 mod synchronous; // Reads the mount's options.
+mod unmounting; // Lets the unmount of a `fuseblk` mount finish.
 mod waiters; // Tracks the requests that are not answered yet.
 
 use std::sync::{Arc, OnceLock};

@@ -14,6 +14,10 @@ use fuser::{INodeNo, Notifier};
 use super::readers::Readers;
 use super::session::MountPoint;
 use super::synchronous::SyncOption;
+use crate::filesystem::mount::sync_device::SyncDevice;
+
+/// The code of `FUSE_NOTIFY_STORE`.
+const STORE: u32 = 4;
 
 pub(crate) struct Kernel {
     pub(super) notifier: Notifier,
@@ -21,6 +25,9 @@ pub(crate) struct Kernel {
     pub(crate) mount: MountPoint,
     pub(crate) sync_option: SyncOption,
     pub(super) root: u64,
+    pub(crate) sync_device: Option<SyncDevice>,
+    /// Why `sync` or `syncfs` does not wait for this mount although it should.
+    pub(crate) sync_warning: Option<String>,
 }
 
 impl Kernel {
@@ -50,7 +57,6 @@ impl Kernel {
     /// This sends `FUSE_NOTIFY_STORE` for the last byte, from an unreadable address. The kernel sets the size, and then
     /// fails to copy the byte. A real byte could arrive after the page is in use again, and undo a program's change.
     pub(crate) fn raise_size(&self, number: u64, size: u64) {
-        const STORE: u32 = 4;
         let [unique, node, offset] = [0, number, size - 1].map(u64::to_ne_bytes);
         let head = [&pair(41, STORE)[..], &unique, &node, &offset, &pair(1, 0)].concat();
         let parts = [(head.as_ptr(), head.len()), (ptr::null(), 1)];
@@ -60,6 +66,16 @@ impl Kernel {
         });
         // SAFETY: the kernel only reads, and checks each address.
         unsafe { libc::writev(self.readers.device.as_raw_fd(), parts.as_ptr(), 2) };
+    }
+
+    /// Returns whether the last reference to the mount is gone, although the connection still exists.
+    ///
+    /// This stores no bytes into the root directory, which has no effect. The kernel finds no root directory once the
+    /// unmount has begun.
+    pub(super) fn is_unmounted(&self) -> bool {
+        let [unique, node, offset] = [0, INodeNo::ROOT.0, 0].map(u64::to_ne_bytes);
+        let message = [&pair(40, STORE)[..], &unique, &node, &offset, &pair(0, 0)].concat();
+        rustix::io::write(&self.readers.device, &message) == Err(rustix::io::Errno::NOENT)
     }
 
     /// Asks the kernel to evict these inodes, if no program uses them.

@@ -38,6 +38,9 @@ use crate::filesystem::mount::callers::caller::OwnThread;
 /// The number of fuser's threads. If no spare thread is left, the reader passes requests to a thread pool.
 pub(super) const THREADS: usize = 4;
 
+/// How often a thread tries again to add an epoll watch that the user's limit has refused.
+const WATCH_RETRY: Duration = Duration::from_millis(10);
+
 type Job = Box<dyn FnOnce() + Send>;
 
 pub(crate) struct Readers {
@@ -52,6 +55,8 @@ struct State {
     started: usize,
     reader: Option<OwnThread>,
     spares: usize,
+    /// Whether the mount is gone, so that no thread may sleep in a handler (`unmounting.rs`).
+    is_unmounted: bool,
 }
 
 /// One of fuser's threads.
@@ -94,9 +99,22 @@ impl Readers {
         )
     }
 
-    /// Returns whether the connection has ended. fuser reports that only when no thread serves a request any more.
+    /// Returns whether the connection or the mount has ended. fuser reports that only when no thread serves a request
+    /// any more.
     pub(crate) fn has_ended(&self) -> bool {
-        self.has_event(PollFlags::ERR)
+        self.has_event(PollFlags::ERR) || locked(&self.state).is_unmounted
+    }
+
+    /// Wakes all spare threads, and lets them return from their handlers. The mount must be gone.
+    pub(super) fn dismiss_spares(&self) {
+        let mut state = locked(&self.state);
+        state.is_unmounted = true;
+        // `/dev/fuse` is always ready for writing.
+        let (data, flags) = (EventData::new_u64(0), EventFlags::OUT);
+        let _ = epoll::delete(&self.epoll, &self.device);
+        while epoll::add(&self.epoll, &self.device, data, flags).is_err() {
+            sleep(WATCH_RETRY);
+        }
     }
 
     /// Returns whether `id` is the reader, and a request is waiting for it.
@@ -127,7 +145,7 @@ impl Readers {
     /// Makes the next request wake a spare thread, if `id` is the reader. Fails at the user's limit on epoll watches.
     pub(crate) fn hand_over(&self, id: OwnThread) -> io::Result<()> {
         let mut state = locked(&self.state);
-        if state.reader == Some(id) {
+        if state.reader == Some(id) && !state.is_unmounted {
             let flags = EventFlags::IN | EventFlags::ONESHOT;
             epoll::add(&self.epoll, &self.device, EventData::new_u64(0), flags)?;
             state.reader = None;
@@ -138,8 +156,8 @@ impl Readers {
     /// Makes `id` the reader. If another thread is the reader, sleeps as a spare if `may_wait`, and otherwise returns.
     fn take_over(&self, id: OwnThread, may_wait: bool) {
         let mut state = locked(&self.state);
-        while state.started < THREADS || state.reader.is_some() {
-            if state.reader == Some(id) || !may_wait {
+        while state.started < THREADS || state.reader.is_some() || state.is_unmounted {
+            if state.reader == Some(id) || !may_wait || state.is_unmounted {
                 return;
             }
             state.spares += 1;
@@ -147,7 +165,7 @@ impl Readers {
             let _ = epoll::wait(&self.epoll, &mut [MaybeUninit::uninit()], None);
             state = locked(&self.state);
             state.spares -= 1;
-            if state.started < THREADS && self.has_ended() {
+            if state.started < THREADS && self.has_event(PollFlags::ERR) {
                 state.started = THREADS;
             }
         }
@@ -216,7 +234,7 @@ impl Drop for Thread {
     /// Lets the next spare thread find that the connection has ended.
     fn drop(&mut self) {
         while self.readers.hand_over(self.id).is_err() {
-            sleep(Duration::from_millis(10));
+            sleep(WATCH_RETRY);
         }
     }
 }

@@ -3,27 +3,32 @@
 use std::os::fd::{AsFd, OwnedFd};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::time::Duration;
 use std::{fs, io, thread};
 
 use fuser::{Config, MountOption, Session, SessionACL, SessionUnmounter};
 use rustix::fs::{AtFlags, CWD, Mode, OFlags, StatxFlags, fstatfs, open, openat, statx};
-use rustix::mount::{UnmountFlags, unmount};
+use rustix::mount::{MoveMountFlags, UnmountFlags, move_mount, unmount};
+use rustix::process::geteuid;
 
+use super::detached::{self, Detached};
 use super::dispatch::Requests;
 use super::notify::Kernel;
 use super::readers::{Readers, THREADS};
-use super::replacement;
 use super::synchronous::SyncOption;
+use super::{replacement, unmounting};
 use crate::filesystem::locked;
-use crate::filesystem::mount::daemon::Current;
+use crate::filesystem::mount::daemon::{Current, Daemon};
 use crate::filesystem::mount::options::MountOptions;
+use crate::filesystem::mount::sync_device::SyncDevice;
+use crate::filesystem::node::Sharing;
 
 /// The kernel's read-ahead size. A larger value would suit the device, but a page fault rereads the whole window after
 /// another node has used the file.
 const READ_AHEAD_KIB: &str = "512";
 
 pub(crate) struct Unmounter {
-    /// `None` for a replacement mount, because fuser has not created it.
+    /// `None` for a replacement mount and for a `fuseblk` mount, because fuser has not created them.
     session: Option<SessionUnmounter>,
     mount: MountPoint,
     /// A failed mount that lies beneath this one.
@@ -80,16 +85,84 @@ impl Unmounter {
         current: &Current,
         ended: impl FnOnce(io::Result<()>) + Send + 'static,
     ) -> io::Result<()> {
-        let options = locked(current).options.clone();
-        let (root, connection) = replacement::create(&self.mount, &options.source)?;
-        let (config, requests) = (config(&options), Requests(Arc::clone(current)));
-        let session = Session::from_fd(requests, connection, config.acl, config)?;
-        let (at, device) = (self.mount.at.clone(), device(&root, Path::new(""))?);
-        let mount = MountPoint { at, device };
+        let daemon = Arc::clone(&locked(current));
+        let options = replacement::options(&self.mount)?;
+        let mut syncing = Syncing::start(&daemon);
+        let new = match syncing.block_mount(&daemon, &options) {
+            Some(mount) => mount,
+            None => detached::create(&daemon.options.source, &options, None)?,
+        };
+        let (root, mount) = serve_detached(current, (new, &self.mount.at), syncing, ended)?;
         replacement::attach(&root, &self.mount, &mut self.cover)?;
-        (self.session, self.mount) = (None, mount.clone());
-        serve(current, session, mount, ended)
+        (self.session, self.mount) = (None, mount);
+        Ok(())
     }
+}
+
+/// How `sync` and `syncfs` reach a new mount (`sync_device/`).
+#[derive(Default)]
+struct Syncing {
+    device: Option<SyncDevice>,
+    /// Whether the mount is a `fuseblk` mount of `device`.
+    is_block_mount: bool,
+    warning: Option<String>,
+}
+
+impl Syncing {
+    /// Sets up the sync device, if the mount should have one.
+    fn start(daemon: &Daemon) -> Self {
+        let writes = daemon.node.sharing() != Sharing::ReadOnly;
+        let Some(helper) = daemon.options.sync_helper.filter(|_| writes) else {
+            return Self::default();
+        };
+        let lease = daemon.node.lease().map_or(Duration::MAX, |it| it.whole);
+        let started = match geteuid().is_root() {
+            true => SyncDevice::start(helper(), lease)
+                .map_err(|error| format!("it cannot set up a loop device ({error})")),
+            false => Err("its daemon does not run as root".into()),
+        };
+        let explain = |why| format!("sync and syncfs do not wait for this mount, because {why}");
+        Self {
+            warning: started.as_ref().err().map(explain),
+            device: started.ok(),
+            is_block_mount: false,
+        }
+    }
+
+    /// Makes a `fuseblk` mount of the sync device, if the daemon's options ask for that and the kernel allows it.
+    fn block_mount(&mut self, daemon: &Daemon, options: &[String; 2]) -> Option<Detached> {
+        let device = self.device.as_ref().filter(|_| daemon.options.syncfs)?;
+        let mount = detached::create(&daemon.options.source, options, Some(device.number));
+        self.is_block_mount = mount.is_ok();
+        self.warning = mount.as_ref().err().map(|error| {
+            format!("syncfs does not wait for this mount, because the kernel refuses the type fuseblk ({error})")
+        });
+        mount.ok()
+    }
+}
+
+/// Starts to serve a mount that is about to be attached to `at`, and returns its root.
+fn serve_detached(
+    current: &Current,
+    (Detached { root, connection }, at): (Detached, &Path),
+    syncing: Syncing,
+    ended: impl FnOnce(io::Result<()>) + Send + 'static,
+) -> io::Result<(OwnedFd, MountPoint)> {
+    let (config, requests) = (
+        config(&locked(current).options),
+        Requests(Arc::clone(current)),
+    );
+    let session = Session::from_fd(requests, connection, config.acl, config)?;
+    let (at, device) = (at.to_owned(), device(&root, Path::new(""))?);
+    let (mount, is_block_mount) = (MountPoint { at, device }, syncing.is_block_mount);
+    serve(current, (session, mount.clone()), syncing, ended)?;
+    if is_block_mount {
+        // Since Linux 6.18, `sync` sends this type a request until the daemon has refused one. A stopped daemon could
+        // not refuse it, and would block `sync`. So cause that request now.
+        let daemon = Arc::clone(&locked(current));
+        daemon.during_own_syncfs(|| detached::sync(&root))?;
+    }
+    Ok((root, mount))
 }
 
 /// Returns a path's device number. It asks `statx` for no fields, so that the kernel sends no FUSE request.
@@ -105,16 +178,29 @@ pub(crate) fn start(
     at: &Path,
     ended: impl FnOnce(io::Result<()>) + Send + 'static,
 ) -> io::Result<Unmounter> {
-    let (at, config) = (at.canonicalize()?, config(&locked(current).options));
-    let mut session = Session::new(Requests(Arc::clone(current)), &at, &config)?;
-    let device = device(CWD, &at)?;
-    let unmounter = Unmounter {
-        session: Some(session.unmount_callable()),
-        mount: MountPoint { at, device },
-        cover: None,
+    let (at, daemon) = (at.canonicalize()?, Arc::clone(&locked(current)));
+    let mut syncing = Syncing::start(&daemon);
+    let options = detached::table_options(&daemon.options);
+    let (session, mount) = match syncing.block_mount(&daemon, &options) {
+        Some(new) => {
+            let (root, mount) = serve_detached(current, (new, &at), syncing, ended)?;
+            move_mount(&root, "", CWD, &at, MoveMountFlags::MOVE_MOUNT_F_EMPTY_PATH)?;
+            (None, mount)
+        }
+        None => {
+            let requests = Requests(Arc::clone(current));
+            let mut session = Session::new(requests, &at, &config(&daemon.options))?;
+            let (unmounter, device) = (session.unmount_callable(), device(CWD, &at)?);
+            let mount = MountPoint { at, device };
+            serve(current, (session, mount.clone()), syncing, ended)?;
+            (Some(unmounter), mount)
+        }
     };
-    serve(current, session, unmounter.mount.clone(), ended)?;
-    Ok(unmounter)
+    Ok(Unmounter {
+        session,
+        mount,
+        cover: None,
+    })
 }
 
 fn config(options: &MountOptions) -> Config {
@@ -144,23 +230,45 @@ fn config(options: &MountOptions) -> Config {
 
 fn serve(
     current: &Current,
-    session: Session<Requests>,
-    mount: MountPoint,
+    (session, mount): (Session<Requests>, MountPoint),
+    syncing: Syncing,
     ended: impl FnOnce(io::Result<()>) + Send + 'static,
 ) -> io::Result<()> {
     let daemon = Arc::clone(&locked(current));
     let device @ (major, minor) = mount.device;
-    let kernel = Kernel {
+    let kernel = Arc::new(Kernel {
         notifier: session.notifier(),
         readers: Readers::new(session.as_fd().try_clone_to_owned()?)?.into(),
         mount,
         sync_option: SyncOption::new(device, daemon.options.sync),
         root: daemon.filesystem.root(),
-    };
-    daemon.connection.kernel.get_or_init(|| kernel.into());
+        sync_device: syncing.device,
+        sync_warning: syncing.warning,
+    });
+    daemon.connection.kernel.get_or_init(|| Arc::clone(&kernel));
     // Only root may do this, and the default is merely slower.
-    let setting = format!("/sys/class/bdi/{major}:{minor}/read_ahead_kb");
+    let suffix = if syncing.is_block_mount {
+        "-fuseblk"
+    } else {
+        ""
+    };
+    let setting = format!("/sys/class/bdi/{major}:{minor}{suffix}/read_ahead_kb");
     let _ = fs::write(setting, READ_AHEAD_KIB);
-    let thread = thread::Builder::new().name("mount".into());
-    thread.spawn(move || ended(session.run())).map(drop)
+    if let Some(device) = &kernel.sync_device {
+        device.set_reports_errors(syncing.is_block_mount);
+        let current = Arc::downgrade(current);
+        device.flush_with(Box::new(move |keep_waiting| {
+            let daemon = current.upgrade().map(|it| Arc::clone(&locked(&it)));
+            daemon.is_some_and(|daemon| daemon.flush_for_sync(keep_waiting))
+        }));
+    }
+    if syncing.is_block_mount {
+        unmounting::watch(Arc::clone(&kernel))?;
+    }
+    thread::Builder::new().name("mount".into()).spawn(move || {
+        let result = session.run();
+        kernel.sync_device.iter().for_each(SyncDevice::close);
+        ended(result);
+    })?;
+    Ok(())
 }

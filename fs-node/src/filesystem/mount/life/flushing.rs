@@ -10,6 +10,7 @@
 
 use std::io;
 use std::path::Path;
+use std::sync::atomic::Ordering;
 
 use dlm_locks::Owner;
 use fs_core::internal::mount_life::{Covers, Input, MountLife, Output, Target};
@@ -19,6 +20,7 @@ use crate::filesystem::mount::callers::caller::program_of;
 use crate::filesystem::mount::daemon::Daemon;
 use crate::filesystem::mount::inodes::Inode;
 use crate::filesystem::mount::reply::{EIO, Errno};
+use crate::filesystem::mount::sync_device::SyncDevice;
 use crate::filesystem::vfs::WriteKind;
 
 impl Inode {
@@ -28,14 +30,16 @@ impl Inode {
 }
 
 impl Daemon {
-    /// Takes over the list of losses that the previous daemon of this volume and mount point has left in `directory`.
+    /// Takes over the lists of losses and of lock files that the previous daemon of this volume and mount point has left
+    /// in `directory`.
     pub(crate) fn inherit_losses(&self, directory: &Path) -> io::Result<()> {
         let uuid = u128::from_be_bytes(self.filesystem.volume.superblock().uuid);
         let at = self.mount_point.to_string_lossy();
         let at = at.replace(|letter: char| !letter.is_ascii_alphanumeric(), "-");
         // A file's name has at most 255 bytes.
         let name = format!("{uuid:032x}{}", &at[at.len().saturating_sub(200)..]);
-        self.life.open_list(directory.join(name))
+        self.life.open_list(directory.join(name))?;
+        Ok(())
     }
 
     /// Makes all changes durable that the daemon has applied. A failure withdraws the node.
@@ -73,9 +77,17 @@ impl Daemon {
         self.list_or_save(Input::Changed(inode.target()))
     }
 
+    /// Reports a change to the state machine, and returns what has to be flushed before the change is acknowledged.
+    fn note_change(&self, change: Input) -> Option<Output> {
+        let flush = self.life.step(change).into_iter().next();
+        // If `sync` can no longer wait for the mount, it must find nothing to flush.
+        let is_sync_lost = self.kernel().sync_device.iter().any(SyncDevice::is_lost);
+        flush.or_else(|| is_sync_lost.then_some(Output::SaveAll))
+    }
+
     /// Works like [`Self::acknowledge`] if that needs no wait, and returns whether it did.
     pub(crate) fn try_acknowledge(&self, inode: &Inode) -> bool {
-        self.life.step(Input::Changed(inode.target())).is_empty()
+        self.note_change(Input::Changed(inode.target())).is_none()
     }
 
     /// Works like [`Self::acknowledge`] for a write, which need not flush other files.
@@ -88,7 +100,7 @@ impl Daemon {
         if kind == WriteKind::Durable {
             return Ok(());
         }
-        match self.life.step(Input::Changed(inode.target())).first() {
+        match self.note_change(Input::Changed(inode.target())) {
             None => Ok(()),
             Some(Output::SaveChange) => {
                 Ok(self.filesystem.sync_inode(owner, inode.number, true)?)
@@ -99,14 +111,14 @@ impl Daemon {
 
     /// Reports a change to the state machine, and flushes all changes if adding the change to the list is not enough.
     pub(crate) fn list_or_save(&self, change: Input) -> Result<(), Errno> {
-        match self.life.step(change).is_empty() {
-            true => Ok(()),
-            false => self.save_changes(),
+        match self.note_change(change) {
+            None => Ok(()),
+            Some(_) => self.save_changes(),
         }
     }
 
     /// Records a failed write-back. If the daemon has already replied with success (`was_answered`), keeps the error
-    /// for `fsync`.
+    /// for `fsync` and `syncfs`.
     pub(crate) fn note_lost(&self, number: u64, errno: Errno, was_answered: bool) {
         let Some(inode) = self.inodes.get(number) else {
             return;
@@ -114,6 +126,7 @@ impl Daemon {
         self.life.step(Input::WriteBackFailed(inode.target()));
         if was_answered {
             inode.state().busy().write_back_error = Some(errno);
+            self.life.has_unreported_loss.store(true, Ordering::SeqCst);
         }
     }
 }

@@ -2,17 +2,20 @@
 //! the rules and the terms.
 //!
 //! `pause.rs` executes the outputs that concern a pause, and `flushing.rs` executes the outputs that concern changes
-//! and `fsync`. `rejoin.rs` moves the mount to a new node. `copy.rs` stores the list of unflushed and lost changes for
-//! the next daemon.
+//! and `fsync`. `host_sync.rs` flushes for `sync` and `syncfs`. `rejoin.rs` moves the mount to a new node. `copy.rs`
+//! stores the list of unflushed and lost changes for the next daemon. `lock_files/` stops the programs that have
+//! lost a lock file.
 
 mod copy;
 mod flushing;
+mod host_sync;
 mod pause;
 mod rejoin;
 
 use std::collections::HashMap;
 use std::io;
 use std::path::PathBuf;
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, OnceLock};
 use std::time::{Duration, Instant};
 
@@ -36,6 +39,10 @@ pub(crate) struct Life {
     started: Instant,
     /// The reason of the first failure.
     failure: OnceLock<String>,
+    /// Whether the next `syncfs` has to fail, because of a loss that the kernel does not know.
+    has_unreported_loss: AtomicBool,
+    /// How many `syncfs` calls the daemon is making on its own mount.
+    own_syncfs_calls: AtomicUsize,
 }
 
 struct State {
@@ -57,6 +64,8 @@ impl Life {
             node: node.clone(),
             started: Instant::now(),
             failure: OnceLock::new(),
+            has_unreported_loss: AtomicBool::new(false),
+            own_syncfs_calls: AtomicUsize::new(0),
         }
     }
 
@@ -159,6 +168,8 @@ impl Life {
     fn inherit(&self, losses: Losses, copy: Option<ListCopy>) -> io::Result<()> {
         let (suspects, mut state) = (processes(), locked(&self.state));
         state.copy = copy;
+        let has_loss = losses.listed().next().is_some();
+        self.has_unreported_loss.store(has_loss, Ordering::SeqCst);
         state.machine.inherit(losses, suspects).map_err(|_| {
             io::Error::other(format!(
                 "over {LOSSES_MAX} files have lost changes since this host booted; reboot the host"

@@ -1,0 +1,164 @@
+//! Makes `sync` and `syncfs` wait until the mount's changes are durable.
+//!
+//! Linux 6.1 tells a FUSE daemon about neither call. However, both calls write back the page cache of block devices and
+//! wait for it: `sync` does so for every open block device, and `syncfs` for the device of its own mount. So each mount
+//! gets a *sync device*, a loop device whose only page is always dirty. A helper process (`helper.rs`) serves the
+//! loop device's backing file, and a `sync` proceeds as follows:
+//!
+//! 1. The kernel starts the write-backs of the mount's mapped pages, and then writes the sync device's page.
+//! 2. The helper makes the page dirty again, so that a later `sync` causes another write.
+//! 3. The helper asks the daemon to flush. The daemon waits for the write-backs, and commits the journal.
+//! 4. The helper completes the write, and `sync` returns.
+//!
+//! A mount with [`super::MountOptions::syncfs`] has the type `fuseblk` and the sync device as its block device, so the
+//! same steps serve `syncfs`. The kernel's periodic write-back causes them too, about twice a minute. That is harmless,
+//! because a mount without changes does no I/O to flush.
+//!
+//! The helper is a separate process so that it can give up on a daemon that is stopped or dead. Such a daemon would
+//! otherwise block `sync` on the whole host. This file is the daemon's side: it starts the helper and replies to it.
+
+pub(crate) mod helper;
+pub(super) mod loop_device;
+mod protocol;
+
+use std::fs::File;
+use std::io::{self, BufRead, BufReader, Read, Write};
+use std::net::Shutdown;
+use std::os::fd::OwnedFd;
+use std::os::unix::net::UnixStream;
+use std::process::{Command, Stdio};
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, OnceLock};
+use std::thread;
+use std::time::Duration;
+
+use rustix::fs::Dev;
+
+use self::protocol::{FLUSH, Message};
+
+/// The longest time for which the helper waits for a daemon that makes no progress, however long the lease is.
+const PATIENCE_MAX: Duration = Duration::from_secs(20);
+
+/// Flushes the mount, and returns whether that has succeeded. It calls its argument to show that it is still working.
+pub(super) type Flush = Box<dyn Fn(&dyn Fn()) -> bool + Send + Sync>;
+
+/// The daemon's connection to the helper. Dropping it ends the helper, which removes the loop device.
+pub(crate) struct SyncDevice {
+    /// The loop device's number.
+    pub(super) number: Dev,
+    shared: Arc<Shared>,
+    _namespace: File,
+}
+
+struct Shared {
+    socket: UnixStream,
+    /// Unset until the mount serves programs.
+    flush: OnceLock<Flush>,
+    is_closed: AtomicBool,
+    is_lost: AtomicBool,
+}
+
+impl SyncDevice {
+    /// Starts the helper by `command`, and waits until the helper has set up the loop device.
+    pub(super) fn start(mut command: Command, lease: Duration) -> io::Result<Self> {
+        let (socket, helpers_end) = UnixStream::pair()?;
+        command.stdin(OwnedFd::from(helpers_end));
+        let spawned = command.stdout(Stdio::null()).stderr(Stdio::null()).spawn();
+        // The command owns a copy of the helper's end, which would hide the helper's exit.
+        drop(command);
+        let mut helper = spawned?;
+        let shared = Arc::new(Shared {
+            socket,
+            flush: OnceLock::new(),
+            is_closed: AtomicBool::new(false),
+            is_lost: AtomicBool::new(false),
+        });
+        let mut requests = BufReader::new(shared.socket.try_clone()?);
+        // Leave a tenth of the lease for the rest of the `sync` call.
+        let number = greet(&mut requests, (lease - lease / 10).min(PATIENCE_MAX));
+        let served = Arc::clone(&shared);
+        let thread = thread::Builder::new().name("mount-sync".into());
+        thread.spawn(move || {
+            served.serve(requests);
+            let _ = helper.wait();
+        })?;
+        Ok(Self {
+            number: number?,
+            shared,
+            _namespace: loop_device::hold_namespace()?,
+        })
+    }
+
+    /// Makes all further writes to the device wait for `flush`.
+    pub(super) fn flush_with(&self, flush: Flush) {
+        let _ = self.shared.flush.set(flush);
+    }
+
+    /// Sets whether a write to the device fails if the flush has failed. Only `syncfs` on a mount of the device can
+    /// report that error. Without such a mount, the error would merely fill the kernel's log.
+    pub(super) fn set_reports_errors(&self, reports: bool) {
+        self.shared.send(match reports {
+            true => Message::ReportErrors,
+            false => Message::IgnoreErrors,
+        });
+    }
+
+    /// Returns whether the helper has ended by itself, so that `sync` no longer waits.
+    pub(super) fn is_lost(&self) -> bool {
+        self.shared.is_lost.load(Ordering::SeqCst)
+    }
+
+    /// Ends the helper.
+    pub(super) fn close(&self) {
+        self.shared.is_closed.store(true, Ordering::SeqCst);
+        let _ = self.shared.socket.shutdown(Shutdown::Write);
+    }
+}
+
+impl Drop for SyncDevice {
+    fn drop(&mut self) {
+        self.close();
+    }
+}
+
+/// Tells a new helper how long to wait for the daemon, and returns the number of the loop device that it has set up.
+fn greet(helper: &mut BufReader<UnixStream>, patience: Duration) -> io::Result<Dev> {
+    writeln!(helper.get_ref(), "{}", patience.as_millis())?;
+    let mut line = String::new();
+    helper.read_line(&mut line)?;
+    match line.trim_end() {
+        "" => Err(io::Error::other("the helper process has exited")),
+        reply => reply.parse().map_err(|_| io::Error::other(reply)),
+    }
+}
+
+impl Shared {
+    fn send(&self, message: Message) {
+        // If the helper has ended, `serve` notices that.
+        let _ = (&self.socket).write_all(&[message as u8]);
+    }
+
+    /// Replies to the helper's requests until the helper has ended.
+    fn serve(&self, mut requests: impl Read) {
+        let mut request = [0];
+        while requests.read_exact(&mut request).is_ok() && request == [FLUSH] {
+            let keep_waiting = || self.send(Message::Working);
+            let is_flushed = self.flush.get().is_none_or(|flush| flush(&keep_waiting));
+            self.send(match is_flushed {
+                true => Message::Flushed,
+                false => Message::Failed,
+            });
+        }
+        if self.is_closed.load(Ordering::SeqCst) {
+            return;
+        }
+        self.is_lost.store(true, Ordering::SeqCst);
+        if let Some(flush) = self.flush.get() {
+            flush(&|| ());
+            tracing::warn!(
+                "the process glockwork-sync has ended, so sync and syncfs no longer wait for this mount; it now \
+                 flushes each change before it replies, which is slow; unmount it and mount it again"
+            );
+        }
+    }
+}

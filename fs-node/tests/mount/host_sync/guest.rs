@@ -1,0 +1,77 @@
+//! Tests `sync` and `syncfs` in an emulated machine with an old kernel. There, a `sync` that hangs harms no other test.
+
+use std::path::PathBuf;
+
+use glockwork_testing::emulator::Emulator;
+use glockwork_testing::needs::has;
+use glockwork_testing::programs::program;
+
+/// `stop NAME POINT` holds the threads of a daemon at a stop point. `returns` fails if a command takes longer than the
+/// lease of 15 s.
+const SCRIPT: &str = r#"
+await() { for _ in $(seq 200); do if eval "$1"; then return; fi; sleep 1; done; cat ./*.log; exit 1; }
+refuse() { if "$@"; then exit 1; fi; }
+returns() { rm -f returned; ("$@" || true; touch returned) & sleep 15; [ -e returned ]; }
+start() {
+    fs-node mount --wait 100 --name $1 --foreground $2 volume $1 2>$1.log &
+    daemon=$!
+    await "grep -q 'is mounted' $1.log"
+    refuse grep 'not wait' $1.log
+}
+stop() { touch $daemon.$1; await "[ -s $daemon.$1 ]"; }
+cd /tmp; mkdir other plain block paused
+export GLOCKWORK_STOPS=/tmp
+dlm-server --allow-faults --server-lease-ms 3000 --session-lease-ms 15000 &
+fs-node mkfs -q -j 4 -J 8 volume 128m
+fs-node mount --wait 100 --name other --lease 100 --syncfs volume other
+
+start plain
+stop before-commit
+seq 9999 >plain/by-sync
+sync
+kill -KILL $daemon
+returns sync
+await 'seq 9999 | cmp - other/by-sync'
+
+start block --syncfs
+grep '/tmp/volume /tmp/block fuseblk.glockwork' /proc/mounts
+stop before-commit
+seq 9999 >block/by-syncfs
+sync -f block
+exec 3>block/unflushed
+kill -STOP $daemon
+returns sync
+returns sync
+kill -KILL $daemon
+returns sync
+await 'seq 9999 | cmp - other/by-syncfs'
+exec 3>&-
+
+start paused --syncfs
+echo flushed >paused/file
+dlm fault partition 1,paused
+await 'grep -q ": paused: " paused.log'
+returns sync
+dlm fault heal
+await 'sync -f paused'
+fs-node umount paused
+fs-node umount other
+umount plain block
+await '[ -z "$(ls -d /sys/block/loop*/loop 2>/dev/null)" ]'"#;
+
+#[test]
+fn sync_flushes_and_waits_for_no_stopped_mount_on_an_old_kernel() {
+    let Some(emulator) = Emulator::find() else {
+        return;
+    };
+    let module = |name| PathBuf::from(format!("{}.modules/{name}.ko", emulator.kernel.display()));
+    let [fuse, loops] = ["fuse", "loop"].map(module);
+    if !has("old-modules", loops.metadata()) {
+        return;
+    }
+    let [node, dlm, server] = ["fs-node", "dlm", "dlm-server"].map(program);
+    let script = format!(
+        "insmod {fuse:?}; insmod {loops:?}; ln -sf {node:?} {dlm:?} {server:?} /applets{SCRIPT}"
+    );
+    emulator.run(&[node, dlm, server, fuse, loops], &script, |_, _| ());
+}
