@@ -20,6 +20,7 @@ use super::contents::Contents;
 use super::fuse::{Connection, readers};
 use super::inodes::Inodes;
 use super::life::Life;
+use super::life::lock_files::LockFiles;
 use super::locks::FileLocks;
 use super::names::NameWork;
 use super::options::MountOptions;
@@ -49,6 +50,7 @@ pub(crate) struct Daemon {
     pub(super) contents: Contents,
     pub(super) locks: FileLocks,
     pub(super) life: Arc<Life>,
+    pub(super) lock_files: Arc<LockFiles>,
     pub(super) own_calls: Arc<OwnCalls>,
     pub(super) users: Users,
     pub(super) counters: Arc<Counters>,
@@ -89,6 +91,7 @@ impl Daemon {
             options,
             locks,
             life,
+            lock_files: Arc::default(),
             own_calls: Arc::default(),
             users: Users::default(),
             counters: Arc::default(),
@@ -116,6 +119,7 @@ impl Daemon {
     /// Creates a daemon for a new node, and for a new mount that replaces this daemon's mount.
     pub(super) fn for_new_mount(&self, node: &Node) -> io::Result<Self> {
         Ok(Self {
+            lock_files: Arc::clone(&self.lock_files),
             counters: Arc::clone(&self.counters),
             request_log: Arc::clone(&self.request_log),
             started: self.started,

@@ -290,6 +290,7 @@ impl Mount {
             Some(_) => old.for_new_mount(node)?,
         });
         attach(&new)?;
+        new.bar_losers_of_lock_files();
         match loss {
             None => self.go_on_in_place(&new).inspect_err(|_| {
                 old.life.step(mount_life::Input::AdoptionFailed);
@@ -339,6 +340,7 @@ impl Mount {
         let daemon = self.daemon();
         if daemon.life.failure().is_none() {
             daemon.note_if_saved();
+            daemon.lock_files.close();
         }
         daemon.life.close_list();
     }
@@ -433,6 +435,7 @@ fn save_regularly(daemon: &Weak<Daemon>) {
     thread::sleep(SAVE);
     while let Some(daemon) = daemon.upgrade().filter(|it| it.check_serving().is_ok()) {
         stop_point("before-save");
+        daemon.check_lock_files();
         daemon.save_stores();
         if daemon.abilities().prunes {
             let surplus = daemon.inodes.surplus(daemon.options.inodes_max);

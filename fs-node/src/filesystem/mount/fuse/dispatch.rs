@@ -76,6 +76,7 @@ impl Requests {
         };
         caller.is_own = daemon.own_calls.of(caller).is_some();
         Arrival {
+            refusal: daemon.lock_files.admit(caller).err(),
             caller,
             number: number(&daemon, node),
             _handler: Handler {
@@ -86,7 +87,6 @@ impl Requests {
             kind,
             name: Cell::default(),
             effect: Effect::None,
-            refusal: None,
             refused: Refused::Other,
         }
     }
@@ -114,8 +114,9 @@ impl Arrival {
         Self { refusal, ..self }
     }
 
-    /// Fails if `handle` became stale when the mount rejoined the cluster.
+    /// Fails if `handle` became stale when the mount rejoined the cluster, or if the caller lost a lock file then.
     pub(super) fn check(&self, handle: FileHandle) -> Result<(), Errno> {
+        self.refusal.map_or(Ok(()), Err)?;
         self.daemon.check_handle(self.number, handle.0)
     }
 

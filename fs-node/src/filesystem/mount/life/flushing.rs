@@ -38,7 +38,9 @@ impl Daemon {
         let at = at.replace(|letter: char| !letter.is_ascii_alphanumeric(), "-");
         // A file's name has at most 255 bytes.
         let name = format!("{uuid:032x}{}", &at[at.len().saturating_sub(200)..]);
-        self.life.open_list(directory.join(name))?;
+        self.life.open_list(directory.join(&name))?;
+        self.lock_files.open(&directory.join(name + ".names"));
+        self.bar_losers_of_lock_files();
         Ok(())
     }
 

@@ -9,6 +9,7 @@
 mod copy;
 mod flushing;
 mod host_sync;
+pub(super) mod lock_files;
 mod pause;
 mod rejoin;
 
