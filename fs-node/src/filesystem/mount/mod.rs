@@ -396,6 +396,7 @@ impl Mount {
             };
             interval = next.min(LEASE_POLL_INTERVAL);
             daemon.inodes.end_lingering();
+            daemon.end_grace();
             if ticked_at.elapsed() > NAME_LIFETIME / 2 {
                 daemon.confirm_applied();
                 daemon.step_names(kernel_names::Input::Tick);
