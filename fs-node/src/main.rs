@@ -42,6 +42,9 @@ const EXIT_USAGE: u8 = 2;
 const LOG_DEFAULT: &str = "error,fs_node=warn";
 
 fn main() -> ExitCode {
+    if add::run_as_generator() {
+        return ExitCode::SUCCESS;
+    }
     let cli: Cli = match mount_arguments::rewrite(std::env::args_os().collect()) {
         Ok(words) => dlm_admin::internal::help::parse_from(words, &cli::GROUPS),
         Err(error) => {

@@ -368,6 +368,11 @@ a_service_uses_a_volume_on_shared_lvm() {
     fs-node add --fence manual /dev/data/files /srv/data
     systemd-run --unit guests -p After=remote-fs.target -p ExecStop='sh -c "sleep 40; echo last >/srv/data/disk"' \
         sh -c 'exec sleep infinity >/srv/data/disk'
+    # This service outlasts the other, and only its directive orders it.
+    printf '%s\n' '[Unit]' RequiresMountsFor=/srv/data/mail '[Service]' Type=oneshot RemainAfterExit=yes \
+        'ExecStart=sh -c "echo start >>/srv/data/log"' 'ExecStop=sh -c "sleep 50; echo stop >>/srv/data/log"' \
+        '[Install]' WantedBy=multi-user.target >/etc/systemd/system/mail.service
+    systemctl enable --now mail
 }
 
 the_shutdown_has_kept_its_order() {
@@ -380,5 +385,7 @@ the_shutdown_has_kept_its_order() {
     fails journalctl --grep 'ordering cycle'
     await systemctl is-active glockwork-mount@srv-data
     grep -x last /srv/data/disk
+    await systemctl is-active mail
+    [ "$(xargs </srv/data/log)" = 'start stop start' ]
     dlm status | grep ' 0 dead'
 }

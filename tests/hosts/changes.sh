@@ -147,6 +147,9 @@ rolling_from() {
         step "$host is upgraded under writes"
         on $host "${line#\# }" >/dev/null 2>&1
         voters $host 3
+        # The next shutdown already needs these units.
+        on $host 'for unit in glockwork-{shutdown,mounts.target}; do systemctl --quiet is-active $unit; done
+            systemctl cat srv-data.mount >/dev/null'
         await $host "[ \$(wc -l </root/synced) -gt $(($(on $host 'wc -l </root/synced') + 5)) ]"
         stop_writer $host
         if [ $host = two ]; then swap_disks two; else on $host "systemctl restart $mount_unit"; fi

@@ -36,6 +36,9 @@ pub(crate) const STRANGER_BYTES_MAX: u64 = 4 << 10;
 
 /// How long a connection, a handshake or a message may take.
 pub(crate) const STEP_MAX: Duration = Duration::from_secs(10);
+/// How long to wait for a connection that only shows whether a host is up. This leaves time for one lost packet, which
+/// TCP retransmits after a second.
+pub(crate) const CONNECT_WAIT_MAX: Duration = Duration::from_millis(1500);
 /// How long the other host may take to start or stop its systemd units. An unmount writes back all changes first.
 const UNITS_MAX: Duration = Duration::from_secs(300);
 
@@ -63,6 +66,19 @@ pub(crate) enum Request {
     /// Sent to a host that does not know the caller. It presents an admission that the called host itself once issued,
     /// so that the called host can detect a rollback to an earlier snapshot.
     Remind(Admission),
+    /// Announces that the caller is shutting down and has unmounted its volumes, and asks for a [`ShutdownState`].
+    ShuttingDown,
+}
+
+/// What a host that is shutting down needs to know about another host (`shutdown.rs`).
+#[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
+pub(crate) struct ShutdownState {
+    pub(crate) is_shutting_down: bool,
+    pub(crate) has_mounts: bool,
+    /// Whether the host's lock server is running.
+    pub(crate) is_serving: bool,
+    /// Whether a host other than the caller has recently announced its shutdown.
+    pub(crate) knows_of_another_shutdown: bool,
 }
 
 /// Tells a host to adopt the address at which this request has reached it.
@@ -82,6 +98,7 @@ pub(crate) struct Move {
 pub(crate) enum Reply {
     Done(MemberList),
     Settings(String),
+    Shutdown(ShutdownState),
     Refused(String),
 }
 
@@ -91,7 +108,9 @@ impl Reply {
         match self {
             Self::Done(member_list) => Ok(member_list),
             Self::Refused(why) => bail!("{who} says: {why}"),
-            Self::Settings(_) => bail!("{who} sent an unexpected reply; upgrade all hosts"),
+            Self::Settings(_) | Self::Shutdown(_) => {
+                bail!("{who} sent an unexpected reply; upgrade all hosts")
+            }
         }
     }
 }

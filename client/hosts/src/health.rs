@@ -8,7 +8,6 @@
 mod problems;
 
 use std::collections::BTreeMap;
-use std::time::Duration;
 
 use anyhow::Result;
 use dlm_admin::inspect::{ClusterSession, Guard, Overview};
@@ -19,7 +18,7 @@ use serde::Serialize;
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 
-use crate::calls::PORT;
+use crate::calls::{CONNECT_WAIT_MAX, PORT};
 use crate::cluster_lock;
 use crate::member_list::{Host, MemberList, Membership, Mount, short_name};
 use crate::store::Store;
@@ -27,9 +26,6 @@ use crate::volumes::guard_of;
 
 /// The earlier names, so that code written for an older release compiles.
 pub use self::{HealthStatus as Verdict, assess as judge, assess_with as judge_with};
-
-/// Leaves time for one lost packet, which TCP retransmits after a second.
-const SERVICE_WAIT_MAX: Duration = Duration::from_millis(1500);
 
 pub const TWO_SERVERS: &str = "with only two lock servers, locking stops if either is down; \
     add a third, which can be a small host";
@@ -167,7 +163,7 @@ pub async fn silent_services(store: &Store, servers: &Servers) -> Vec<String> {
         .into_iter()
         .flat_map(|all| all.member_list.hosts.into_values());
     let calls = JoinSet::from_iter(hosts.map(|host| async move {
-        let connected = timeout(SERVICE_WAIT_MAX, connect(&host.address, PORT)).await;
+        let connected = timeout(CONNECT_WAIT_MAX, connect(&host.address, PORT)).await;
         (!matches!(connected, Ok(Ok(_)))).then_some(host.name)
     }));
     calls.join_all().await.into_iter().flatten().collect()

@@ -8,6 +8,7 @@
 //! | `health.rs` | computes the health status for `dlm status` |
 //! | `joining.rs`, `leaving.rs`, `moving.rs` | the commands of `dlm cluster` |
 //! | `service.rs` | the service on every host, which handles requests from other hosts |
+//! | `shutdown.rs` | keeps the lock server up while other hosts shut down |
 //! | `servers.rs` | adds and removes a host's lock server |
 //! | `units.rs` | checks that a new host is not set up yet, and undoes a setup |
 //! | `volumes/` | adds and removes mounts, and finds their disks |
@@ -33,6 +34,7 @@ mod moving;
 mod server_file;
 mod servers;
 pub mod service;
+mod shutdown;
 mod standing;
 mod store;
 mod system;
@@ -49,5 +51,6 @@ pub use linux::Linux;
 pub use member_list::Machine;
 pub use moving::change_addresses;
 pub use servers::server_count_advice;
+pub use shutdown::await_unmounts;
 pub use store::Store;
 pub use system::System;

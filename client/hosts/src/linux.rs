@@ -73,6 +73,10 @@ impl System for Linux {
         output("systemctl", &["is-active", unit]) == "activating"
     }
 
+    fn is_shutting_down(&self) -> bool {
+        output("systemctl", &["is-system-running"]) == "stopping"
+    }
+
     fn start_watched(&self, unit: &str) -> io::Result<()> {
         let (name, (started, result)) = (unit.to_owned(), mpsc::channel());
         let mut printed = last_log_line(unit);
@@ -112,15 +116,16 @@ impl System for Linux {
             "--json",
             "--list",
             "--types=fuse.glockwork,fuseblk.glockwork",
-            "--output=TARGET,SOURCE,MAJ:MIN",
+            "--output=TARGET,SOURCE",
         ];
         let table: serde_json::Value = output("findmnt", &arguments).parse().ok()?;
         let mut mounts = table["filesystems"].as_array()?.iter();
         let found = mounts.rfind(|one| one["target"].as_str().map(Path::new) == Some(directory))?;
-        let (number, source) = (found["maj:min"].as_str()?.trim(), found["source"].as_str()?);
-        // The source of a mount with the option `syncfs` is a loop device, so only its daemon knows the volume.
-        let volume = volume_of_daemon(&format!("{number} {source}"));
-        Some(volume.unwrap_or_else(|| source.into()))
+        Some(found["source"].as_str()?.into())
+    }
+
+    fn has_mount_daemons(&self) -> bool {
+        here::published(DAEMON_RECORD).any(|daemon| !daemon.is_killed)
     }
 
     fn is_busy(&self, directory: &Path) -> bool {
@@ -179,17 +184,6 @@ impl System for Linux {
     fn say(&self, line: &str) {
         Stderr::line(format_args!("{}: {line}", self.program));
     }
-}
-
-/// Returns the volume of the daemon that serves the mount with this device number and source.
-fn volume_of_daemon(identity: &str) -> Option<PathBuf> {
-    here::published(DAEMON_RECORD).find_map(|daemon| {
-        let record = io::read_to_string(daemon.file).ok()?;
-        let [volume, _directory, served, ..] = Vec::from_iter(record.split('\0'))[..] else {
-            return None;
-        };
-        (served == identity).then(|| volume.into())
-    })
 }
 
 fn last_log_line(unit: &str) -> String {

@@ -25,6 +25,7 @@ use crate::calls::{
 };
 use crate::keys::{self, Authority, digest, now};
 use crate::member_list::{Admission, Digest, Host, MemberList};
+use crate::shutdown::Announcements;
 use crate::standing::Standing;
 use crate::store::Store;
 use crate::{identity, server_file, servers, units, volumes};
@@ -119,6 +120,7 @@ pub(crate) async fn serve(store: &Store, socket: TcpListener) -> Result<()> {
         own,
         store: store.clone(),
         changed: Notify::new(),
+        announcements: Announcements::default(),
     });
     let mut listener = Listener::new(socket, Port::Http).at_most(CONNECTIONS_MAX);
     let answering = async {
@@ -165,6 +167,7 @@ struct Service {
     own: Arc<Authority>,
     acceptor: TlsAcceptor,
     changed: Notify,
+    announcements: Announcements,
 }
 
 impl Service {
@@ -320,6 +323,10 @@ impl Service {
                 ensure!(store.runs_server()?, "it runs no lock server");
                 let text = fs::read_to_string(store.server_settings())?;
                 return Ok(Reply::Settings(server_file::shared_part(&text)?));
+            }
+            Request::ShuttingDown if is_host => {
+                let state = self.announcements.receive(store, &self.own.id(), &caller);
+                return Ok(Reply::Shutdown(state));
             }
             _ => bail!("the caller is not a host of this cluster"),
         }

@@ -19,6 +19,10 @@ pub trait System: Send + Sync {
     /// Runs systemctl, and makes the effect of `enable` durable.
     fn systemctl(&self, arguments: &[&str]) -> io::Result<()>;
     fn is_starting(&self, unit: &str) -> bool;
+    /// Returns whether systemd has begun to halt or reboot the host.
+    fn is_shutting_down(&self) -> bool {
+        false
+    }
     /// Starts a unit, and tells the operator what it waits for. The error is the unit's last line in the log.
     fn start_watched(&self, unit: &str) -> io::Result<()>;
     /// Asks the lock server whether it would start with this file.
@@ -26,6 +30,11 @@ pub trait System: Send + Sync {
 
     /// Returns the device of the volume that is mounted on a directory.
     fn mounted_on(&self, directory: &Path) -> Option<PathBuf>;
+    /// Returns whether the daemon of any mount is running. A daemon still needs the lock servers for a while after its
+    /// unmount.
+    fn has_mount_daemons(&self) -> bool {
+        false
+    }
     /// Returns whether a program uses the mount.
     fn is_busy(&self, directory: &Path) -> bool;
     fn unmount(&self, directory: &Path) -> io::Result<()>;

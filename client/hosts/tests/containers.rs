@@ -191,8 +191,7 @@ impl Testbed for Containers {
 
     fn disk_on(&self, machine: usize, directory: &str) -> Option<String> {
         let line = format!(
-            "grep -qE ' {directory} fuse(blk)?.glockwork' /proc/mounts
-            device=$(pgrep -af '^/usr/bin/fs-node mount .* {directory}$' | awk '{{ print $(NF - 1) }}')
+            "device=$(grep -E ' {directory} fuse(blk)?.glockwork' /proc/mounts | tail -n 1 | cut -d' ' -f1)
             stat -Lc %Hr:%Lr $device"
         );
         let number = self.shell(machine, &line).ok()?;

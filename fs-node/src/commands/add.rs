@@ -1,6 +1,7 @@
-//! The command lines of `fs-node add`, `remove` and `prepare-mount`. [`glockwork_hosts::volumes`] does their work, and
-//! calls back here to read and make volumes.
+//! The command lines of `fs-node add`, `remove` and `prepare-mount`, and the systemd generator.
+//! [`glockwork_hosts::volumes`] does their work, and calls back here to read and make volumes.
 
+use std::env;
 use std::io::{self, Write};
 use std::path::{self, Path, PathBuf};
 use std::process::ExitCode;
@@ -103,6 +104,19 @@ pub(crate) fn prepare(instance: Option<&str>) -> Result<ExitCode> {
             sleep(LOOK_EVERY).await;
         }
     })
+}
+
+/// Runs as a systemd generator, if systemd has started the program by that name. Returns whether it has.
+pub(crate) fn run_as_generator() -> bool {
+    let words = Vec::from_iter(env::args_os().map(PathBuf::from));
+    match &words[..] {
+        // Units in the last of the three directories do not override those of the operator or of /etc/fstab.
+        [program, .., output] if program.ends_with("glockwork-mount-generator") => {
+            volumes::generate_mount_units(&this_host(), output);
+            true
+        }
+        _ => false,
+    }
 }
 
 struct Gfs2;

@@ -123,12 +123,9 @@ fn write_values(
     .map(Ok)
 }
 
-/// Write-protects the mount point that the settings name, or the previous mount point if the settings cannot be read.
+/// Write-protects the mount point of the unit's next start.
 fn cover(unit: &Unit<'_>) -> Result<()> {
-    let named = unit
-        .settings()
-        .and_then(|all| unit.path_in(all.as_ref(), "DIRECTORY"));
-    let directory = named.or_else(|_| unit.directory())?;
+    let directory = unit.next_directory()?;
     let covered = unit.store.system.cover(&unit.store.place(&directory));
     covered.map_err(|why| {
         anyhow!("cannot write-protect the mount point {directory}: {why}; repeat fs-node add")

@@ -194,6 +194,13 @@ impl<'a> Unit<'a> {
         }
     }
 
+    /// Returns the mount point that the settings name, or the previous mount point if the settings cannot be read.
+    pub(super) fn next_directory(&self) -> Result<String> {
+        self.settings()
+            .and_then(|all| self.path_in(all.as_ref(), "DIRECTORY"))
+            .or_else(|_| self.directory())
+    }
+
     /// Returns a path from the settings, without a slash at its end.
     pub(super) fn path_in(&self, settings: Option<&Settings>, name: &str) -> Result<String> {
         let path =

@@ -112,6 +112,10 @@ enum ClusterCommand {
     /// Admit invited hosts and renew this host's certificate. The systemd unit glockwork-host runs this.
     #[command(after_long_help = "Example:\n  systemctl status glockwork-host")]
     Serve,
+    /// During a shutdown, wait until other hosts that are shutting down have unmounted their volumes. The systemd unit
+    /// glockwork-shutdown runs this.
+    #[command(hide = true)]
+    AwaitUnmounts,
 }
 
 fn host_and_address(text: &str) -> Result<(String, String), &'static str> {
@@ -157,6 +161,9 @@ pub(crate) async fn run(arguments: &ClusterArguments) -> Result<(), CommandError
             hosts::remove(&store, host, *powered_off).await
         }
         ClusterCommand::Reset { yes: true } => hosts::reset(&store),
+        ClusterCommand::AwaitUnmounts => {
+            hosts::await_unmounts(&store).await.map(|()| String::new())
+        }
         ClusterCommand::Serve => service::run(&store).await.map(|()| String::new()),
     };
     output::write(None, &report?)
