@@ -1,16 +1,18 @@
 //! Tests preallocation and the other long operations on a file. strace slows the daemon down, so that they do not end
 //! before the test lets them. A *stage* is a test cluster.
 
+mod stores;
+
 use std::fs::{self, File};
-use std::os::unix::fs::MetadataExt;
+use std::os::unix::fs::{MetadataExt, fchown};
 use std::process::Child;
 
 use glockwork_testing::needs::has_strace;
 use glockwork_testing::wait::until;
-use rustix::fs::{FallocateFlags, fallocate};
+use rustix::fs::{FallocateFlags, fallocate, sendfile};
 use rustix::io::Errno;
 
-use crate::stage::{Mounted, Stage};
+use crate::stage::{Mounted, Stage, has_root};
 
 const MIB: u64 = 1 << 20;
 
@@ -203,5 +205,46 @@ fn a_lookup_that_waits_for_a_file_does_not_block_its_directory() {
     assert!(looker.try_wait().unwrap().is_none());
     drop(stop);
     assert!(program.wait().unwrap().success() && looker.wait().unwrap().success());
+    stage.finish([one, other]);
+}
+
+#[test]
+fn a_preallocation_that_fails_halfway_shows_its_size_on_every_node() {
+    let Some(stage) = Stage::small().filter(|_| has_root("chown needs root")) else {
+        return;
+    };
+    let [one, other] = stage.pair(&["--quota", "on"]);
+    stores::limit_quota(&stage, "12m");
+    for flags in [FallocateFlags::empty(), FallocateFlags::KEEP_SIZE] {
+        let file = stores::file_under_quota(&one.path("image"), 8192);
+        file.metadata().unwrap();
+        assert_eq!(fallocate(&file, flags, 0, 30 * MIB), Err(Errno::DQUOT));
+        // `sendfile` does not ask the daemon for the size.
+        let copy = File::create(stage.path("copy")).unwrap();
+        let sent = sendfile(&copy, &file, Some(&mut 0), 30 << 20).unwrap();
+        let [here, there] = [file.metadata(), fs::metadata(other.path("image"))]
+            .map(|it| it.map(|it| (it.len(), it.blocks() * 512)).unwrap());
+        assert!(there.1 > MIB, "the call has failed halfway");
+        assert_eq!((here, sent as u64), (there, there.0));
+        file.set_len(0).unwrap();
+    }
+    stage.finish([one, other]);
+}
+
+#[test]
+fn a_chown_that_exceeds_a_quota_shows_the_same_mode_on_every_node() {
+    let Some(stage) = Stage::small().filter(|_| has_root("chown needs root")) else {
+        return;
+    };
+    let [one, other] = stage.pair(&["--quota", "on"]);
+    stores::limit_quota(&stage, "1m");
+    stage.sh(&one.dir, "fallocate -l 4M program; chmod 4755 program");
+    let file = File::open(one.path("program")).unwrap();
+    file.metadata().unwrap();
+    assert!(fchown(&file, Some(stores::OWNER), None).is_err());
+    let [here, there] =
+        [file.metadata(), fs::metadata(other.path("program"))].map(|it| it.unwrap().mode());
+    assert_eq!(here, there);
+    drop(file);
     stage.finish([one, other]);
 }

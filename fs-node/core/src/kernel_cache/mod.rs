@@ -305,6 +305,18 @@ impl KernelCache {
         });
     }
 
+    /// Starts an invalidation of the pages of `bytes` that keeps the loan, unless none of them is cached. It counts as a
+    /// repair with this `id`, but has no write to answer.
+    pub(crate) fn discard(&mut self, now: Tick, id: u64, bytes: &Range<u64>) -> Option<Output> {
+        let (run, mut pages, mut out) = (touched(bytes), PageSet::default(), Vec::new());
+        if self.loan != State::Un && self.may_have(&run) {
+            self.filled.remove(&run);
+            pages.add(run);
+            self.invalidate(Invalidation::new(Purpose::Repair(id), pages, now), &mut out);
+        }
+        out.pop()
+    }
+
     /// Suspends a request until [`Self::resume`], after which it gets another [`Output::Serve`]. Meanwhile the loan is
     /// kept, and only later changes to the file wait for the request. The caller must then call `step`.
     pub fn defer(&mut self, id: u64) {

@@ -97,6 +97,8 @@ pub enum Request {
     Loan,
     /// Waits until the kernel has written back and dropped the pages of these bytes.
     Drop(Range<u64>),
+    /// Works like `Drop`, but keeps the loan and the other pages. Programs may have read the pages again by the reply.
+    Discard(Range<u64>),
     /// Waits until the kernel has written back all changes through mappings. That takes a recall.
     Stores,
 }

@@ -59,6 +59,13 @@ impl Step<'_> {
                 self.file.pages.bypass(id, &bytes);
                 self.wake_pages();
             }
+            Request::Discard(bytes) => match self.file.pages.discard(self.now.time, id, &bytes) {
+                Some(invalidation) => {
+                    self.follow_pages(invalidation);
+                    self.wake_pages();
+                }
+                None => self.answer(id, Ok(())),
+            },
             Request::Correction(_) | Request::Loan => self.hold_loan(id),
             Request::Size(purpose) => self.ask_for_size(id, purpose, seen),
             Request::Stores if self.file.pages.loan() == State::Ex => {
@@ -243,6 +250,12 @@ impl Step<'_> {
             && let Stage::Repairing(landing) = *stage
         {
             *stage = Stage::Written(landing);
+        }
+        if let Purpose::Repair(id) = purpose
+            && let Ok(at) = self.file.find(id)
+            && matches!(self.file.jobs[at].request, Request::Discard(_))
+        {
+            self.answer(id, Ok(()));
         }
         if purpose == Purpose::Pass {
             self.file.passes += u32::from(took > 0);

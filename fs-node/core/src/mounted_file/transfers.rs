@@ -186,6 +186,11 @@ impl Step<'_> {
         mut patches: Vec<Patch>,
     ) {
         let job = self.file.job(id);
+        if let (Request::WriteBack { bytes, .. }, None) = (&job.request, &landed) {
+            // The kernel marks the pages as clean even after an error, and would keep showing data that the volume
+            // lacks.
+            patches.push(Patch::dropping(bytes.clone()));
+        }
         let (thread, Some(write)) = (job.thread, job.write().cloned()) else {
             return self.repair(id, Landing::Plain, patches);
         };

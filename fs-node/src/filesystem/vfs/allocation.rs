@@ -1,6 +1,7 @@
 //! Preallocates a file's blocks, as `fallocate` does. That can take minutes, so it runs in *steps*, between which other
 //! tasks and nodes can have the file's glock (cluster lock). The first steps only find out whether the request fits.
 
+use std::io;
 use std::ops::Range;
 use std::time::Instant;
 
@@ -149,16 +150,22 @@ impl Filesystem {
             cached.clear_refusals();
         }
         let place = |transaction: &mut Transaction<'_>| extend(transaction, number, at..end, size);
-        let zero = |(dinode, placed): &(Dinode, file::Allocated)| {
-            // The transaction zeroes journaled data.
-            let mut new = placed.new.iter().filter(|_| is_plain(dinode));
-            new.try_for_each(|extent| {
-                let first = extent.address.expect("a new extent has blocks");
-                (self.volume).zero(GlockName::inode(number), first..first + extent.length())
-            })
-        };
+        let zero = |placed: &_| self.zero_new_blocks(placed);
         let (dinode, placed) = self.change_after(owner, dinode.goal_data, false, place, zero)?;
         work.at = placed.end << self.block_shift();
         Ok(dinode)
+    }
+
+    pub(super) fn zero_new_blocks(
+        &self,
+        (dinode, placed): &(Dinode, file::Allocated),
+    ) -> io::Result<()> {
+        // The transaction zeroes journaled data.
+        let mut new = placed.new.iter().filter(|_| is_plain(dinode));
+        new.try_for_each(|extent| {
+            let first = extent.address.expect("a new extent has blocks");
+            let glock = GlockName::inode(dinode.inum.address);
+            self.volume.zero(glock, first..first + extent.length())
+        })
     }
 }

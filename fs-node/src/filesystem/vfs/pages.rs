@@ -1,17 +1,20 @@
-//! Allocates blocks for pages that are about to be written, like gfs2's `page_mkwrite` and buffered writes.
+//! Allocates blocks for pages that are about to be written, like gfs2's `page_mkwrite` and buffered writes. A FUSE mount
+//! does so only if space is short (`mount/contents/holes.rs`), so this file also finds holes and estimates the space.
 
 use std::ops::Range;
 
-use dlm_locks::Owner;
+use dlm_locks::{GlockName, HolderFlags, Owner, State};
 use fs_core::direct_io::Access;
 use fs_core::gfs2::disk::{Dinode, DinodeFlags};
+use fs_core::gfs2::quota::QuotaId;
 use fs_core::gfs2::{Blocks, Error, Transaction, file, inode};
 use fs_core::limits::PAGE_BYTES;
 
-use super::Filesystem;
 use super::truncating::beside_truncation;
+use super::{Filesystem, QuotaMode};
 use crate::filesystem::cache::CachedInode;
 use crate::filesystem::error::IoError;
+use crate::filesystem::volume::GROUPS_AT_ONCE;
 
 impl Filesystem {
     /// Checks that an inode has page `index` and, for a store, allocates the page's blocks. The caller holds the
@@ -98,6 +101,111 @@ impl Filesystem {
             }
         }
         Ok(at)
+    }
+
+    /// Returns how many bytes of `data`, which was read from the block-aligned `offset`, lie in holes. The caller holds
+    /// the inode's glock.
+    pub(crate) fn missing_bytes(
+        &self,
+        number: u64,
+        offset: u64,
+        data: &[u8],
+    ) -> Result<u64, IoError> {
+        let may_be_hole = |block: &[u8]| block.iter().take(8).all(|&byte| byte == 0);
+        match data.chunks(1 << self.block_shift()).any(may_be_hole) {
+            true => self.hole_bytes(&self.inode(number)?, offset..offset + data.len() as u64),
+            false => Ok(0),
+        }
+    }
+
+    /// Returns how many bytes of `range` lie before EOF and need a new block if they are written.
+    pub(super) fn hole_bytes(&self, dinode: &Dinode, range: Range<u64>) -> Result<u64, IoError> {
+        if dinode.is_stuffed() {
+            return Ok(0);
+        }
+        let found = (self.volume).segments(dinode, range.start..range.end.min(dinode.size));
+        let found = found.map_err(|error| self.log_damage(error))?;
+        let holes = found.iter().filter(|it| it.at.is_none());
+        Ok(holes.map(|it| it.bytes.end - it.bytes.start).sum())
+    }
+
+    /// Allocates zeroed blocks for the holes in `range`, up to EOF. The file's contents do not change, so neither do its
+    /// times.
+    pub(crate) fn fill_holes(
+        &self,
+        owner: Owner,
+        number: u64,
+        range: Range<u64>,
+    ) -> Result<(), IoError> {
+        let _holder = self.hold(owner, number, State::Ex)?;
+        let old = self.regular(number)?;
+        let (mut at, end) = (range.start, range.end.min(old.size));
+        while at < end {
+            let place = |transaction: &mut Transaction<'_>| {
+                let (mut dinode, placed) = extend(transaction, number, at..end, old.size)?;
+                (dinode.modified, dinode.changed) = (old.modified, old.changed);
+                transaction.put_inode(&dinode)?;
+                Ok((dinode, placed))
+            };
+            let zero = |placed: &_| self.zero_new_blocks(placed);
+            let (_, placed) = self.change_after(owner, old.goal_data, false, place, zero)?;
+            at = placed.end << self.block_shift();
+        }
+        let drained = self.volume.drain(GlockName::inode(number));
+        drained.map_err(|error| self.withdraw(&error))
+    }
+
+    /// Returns whether `margin` bytes would remain on the volume, and in the quotas of this user and group, after
+    /// `expected` bytes had been allocated. The result is a hint, and tends to be false in case of doubt.
+    pub(crate) fn has_spare_space(
+        &self,
+        owner: Owner,
+        (uid, gid): (u32, u32),
+        expected: u64,
+        margin: u64,
+    ) -> Result<bool, IoError> {
+        let wanted = expected.saturating_add(margin) >> self.block_shift();
+        if self.statfs(owner)?.free.cast_unsigned() < wanted {
+            return Ok(false);
+        }
+        if self.quotas.iter().any(|it| it.mode() == QuotaMode::On) {
+            for id in [QuotaId::user(uid), QuotaId::group(gid)] {
+                let quota = self.quota(id)?;
+                let left = (quota.limit).saturating_sub(quota.value.max(0).cast_unsigned());
+                if quota.limit != 0 && left < wanted {
+                    return Ok(false);
+                }
+            }
+        }
+        // `statfs` lacks other nodes' latest allocations, which may have filled the volume.
+        Ok(self.finds_free_blocks(owner, margin >> self.block_shift()))
+    }
+
+    /// Returns whether the first resource groups that this node would allocate from have `wanted` free blocks. Groups
+    /// that another node holds do not count.
+    fn finds_free_blocks(&self, owner: Owner, wanted: u64) -> bool {
+        let (groups, index, mut found) = (&self.groups, self.volume.index(), 0);
+        let order = groups.order(&self.volume, 0);
+        let usable = order.filter(|&it| !groups.was_full(it) && !groups.was_refused(it));
+        for group in usable.take(GROUPS_AT_ONCE) {
+            let (name, mut holder) = (index.glock(group), None);
+            // Holding a group that is cached in EX would block this node's allocations.
+            if self.glocks.cached(name) != State::Ex {
+                holder = (self.lock_glock(owner, name, State::Sh, HolderFlags::TRY_1CB)).ok();
+                if holder.is_none() {
+                    groups.note_refusal(group);
+                    continue;
+                }
+            }
+            if let [Some(free)] = self.volume.free_blocks(&[group], &[holder.is_some()])[..] {
+                groups.note_free(group, free);
+                found += u64::from(free);
+            }
+            if found >= wanted {
+                return true;
+            }
+        }
+        false
     }
 
     pub(crate) fn block_shift(&self) -> u32 {

@@ -131,6 +131,37 @@ impl Filesystem {
         Ok(offset..offset + done as u64)
     }
 
+    /// Writes the rest of a write-back that has stopped at `offset`. After a lack of space, later pages may still have
+    /// their blocks, so this writes those pages before it returns the error.
+    pub(crate) fn finish_write_back(
+        &self,
+        owner: Owner,
+        cached: &CachedInode,
+        offset: u64,
+        data: &[u8],
+    ) -> Result<(), IoError> {
+        let mut result = Ok(());
+        for (at, page) in (offset..).step_by(PAGE_BYTES).zip(data.chunks(PAGE_BYTES)) {
+            let holder = self.hold(owner, cached.number(), State::Ex)?;
+            let dinode = self.regular(cached.number())?;
+            let has_holes = self.hole_bytes(&dinode, at..at + page.len() as u64)? > 0;
+            drop(holder);
+            if result.is_err() && has_holes {
+                continue;
+            }
+            let place = WritePosition::At(at);
+            match self.write_from_kernel(owner, cached, place, page, WriteKind::WriteBack) {
+                Ok(written) if written.end == at + page.len() as u64 => {}
+                Ok(_) => result = Err(Error::NoSpace.into()),
+                Err(error @ IoError::Filesystem(Error::NoSpace | Error::QuotaExceeded)) => {
+                    result = Err(error);
+                }
+                Err(error) => return Err(error),
+            }
+        }
+        result
+    }
+
     /// Makes an inode's transactions and its queued data durable. That needs no glock: a node that has released the
     /// glock has written both.
     pub(crate) fn sync_changes(&self, number: u64) -> Result<(), IoError> {

@@ -2,5 +2,6 @@
 //! threads.
 
 pub(super) mod caller;
+pub(super) mod mappings;
 pub(super) mod own_calls;
 pub(super) mod system_call;

@@ -262,7 +262,7 @@ pub(crate) fn leave_descriptors() -> io::Result<()> {
 }
 
 /// Opens an inode that the kernel has cached. It uses the inode's number, because the inode's names may have changed.
-pub(crate) fn open(root: BorrowedFd<'_>, inum: Inum, flags: OFlags) -> io::Result<OwnedFd> {
+fn open(root: BorrowedFd<'_>, inum: Inum, flags: OFlags) -> io::Result<OwnedFd> {
     /// FUSE's file handle type, which has the FUSE node id in two halves, and the generation.
     const INO64_GEN: u32 = 0x81;
     if inum.address == statx(root, "", CACHED_ONLY, StatxFlags::INO)?.stx_ino {

@@ -176,7 +176,7 @@ impl Call {
 
     /// Applies a SETATTR, and returns the changed inode.
     pub(crate) fn set_attributes(&self, change: &Change) -> Result<Dinode, Errno> {
-        self.change(|filesystem, owner, number| {
+        let changed = self.change(|filesystem, owner, number| {
             // The kernel does not know the inode's flags. An append-only file's timestamps may only be set to the
             // current time.
             let flags = || filesystem.attributes(owner, number).map(|it| it.flags);
@@ -187,7 +187,9 @@ impl Call {
                 filesystem.drop_privileges(owner, number)?;
             }
             filesystem.set_attributes(owner, number, &change.set)
-        })
+        });
+        // The setuid bit may be gone although the rest has failed, for example a `chown` that exceeds a quota.
+        changed.inspect_err(|_| self.daemon.kernel().drop_attributes(self.inode.number))
     }
 
     /// Returns the reply to a SETATTR that has been applied. The kernel applies these attributes even after an

@@ -26,7 +26,8 @@ use std::time::Instant;
 use crate::filesystem::locked;
 use crate::filesystem::mount::call::Call;
 use crate::filesystem::mount::callers::caller::{Caller, has_applied, proc_file};
-use crate::filesystem::mount::callers::system_call::{SystemCall, hex, total_length};
+use crate::filesystem::mount::callers::mappings::writable_mappings;
+use crate::filesystem::mount::callers::system_call::{SystemCall, total_length};
 use crate::filesystem::mount::daemon::Daemon;
 use crate::filesystem::mount::inodes::Inode;
 use crate::filesystem::mount::reply::{Errno, Reply};
@@ -221,16 +222,8 @@ impl Call {
 
 fn mapped_files(thread: u32, device: (u32, u32), read_of: (u64, Range<u64>)) -> Option<Vec<u64>> {
     let device = format!("{:02x}:{:02x}", device.0, device.1);
-    let mapping = |line: &str| {
-        let fields = Vec::from_iter(line.split(' ').take(5));
-        let &[range, "rw-s" | "rwxs" | "-w-s" | "-wxs", _, on, number] = &fields[..] else {
-            return None;
-        };
-        let (start, end) = range.split_once('-').filter(|_| on == device)?;
-        Some((hex(start)?..hex(end)?, number.parse::<u64>().ok()?))
-    };
     let maps = proc_file(thread, "maps")?;
-    let mut mappings = Vec::from_iter(maps.lines().filter_map(mapping));
+    let mut mappings = Vec::from_iter(writable_mappings(&maps).filter(|it| it.device == device));
     // With asynchronous I/O, the thread's current system call need not be this read, so it does not show the buffer.
     let is_async = maps.contains("/[aio]") || maps.contains("[io_uring]");
     if !mappings.is_empty()
@@ -238,9 +231,9 @@ fn mapped_files(thread: u32, device: (u32, u32), read_of: (u64, Range<u64>)) -> 
         && let Some(buffers) = buffers_of(thread, read_of)
     {
         let overlap = |a: &Range<u64>, b: &Range<u64>| a.start.max(b.start) < a.end.min(b.end);
-        mappings.retain(|(addresses, _)| buffers.iter().any(|it| overlap(it, addresses)));
+        mappings.retain(|mapping| buffers.iter().any(|it| overlap(it, &mapping.addresses)));
     }
-    Some(mappings.into_iter().map(|(_, number)| number).collect())
+    Some(mappings.into_iter().map(|it| it.inode).collect())
 }
 
 /// Returns a thread's buffers, if it waits in a native (not 32-bit) system call that reads this file and length.

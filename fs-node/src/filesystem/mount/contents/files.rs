@@ -108,6 +108,14 @@ impl Call {
                 }
             }
             drop(state);
+            if result.is_ok() && can_map(handle) && daemon.contents.holes.has_unbacked(inode.number)
+            {
+                // From now on, a program can store into the pages of holes that were read earlier.
+                return daemon.spawn_apart(move |daemon, owner| {
+                    daemon.settle_unbacked(owner, 0);
+                    reply(Ok(handle));
+                });
+            }
             reply(result.map(|()| handle));
         });
         let (request, job) = (Request::Open(access_of(handle)), Job::Wait(opened));
@@ -335,6 +343,10 @@ impl Daemon {
         }
         steps.act();
     }
+}
+
+pub(crate) const fn can_map(handle: u64) -> bool {
+    handle & MAPS != 0
 }
 
 pub(crate) const fn is_direct(handle: u64) -> bool {

@@ -24,7 +24,7 @@ pub(crate) enum Job {
     Wait(Reply<()>),
     /// Truncates or allocates. The function does that work as the given task, and replies.
     Resize(Reply<Owner>),
-    Read(Range<u64>, DataReply),
+    Read(Reader, Range<u64>, DataReply),
     Write(Write, Reply<u32>),
     /// A write that was applied, with its result.
     Written(Result<u32, Errno>, Reply<u32>),
@@ -54,7 +54,7 @@ impl Job {
         match self {
             Self::Wait(reply) => reply(Err(errno)),
             Self::Resize(reply) => reply(Err(errno)),
-            Self::Read(_, reply) => reply(Err(errno)),
+            Self::Read(.., reply) => reply(Err(errno)),
             Self::Write(_, reply) | Self::Written(_, reply) => reply(Err(errno)),
             Self::DirectWrite(write) => (write.reply)(Err(errno)),
             Self::Correction(_, reply) | Self::Attributes(_, reply) => reply(Err(errno)),
@@ -82,6 +82,14 @@ fn report(inode: &Inode, refusal: Refusal) -> Errno {
             EIO
         }
     }
+}
+
+/// The origin of a read that fills the kernel's cache.
+#[derive(Clone, Copy)]
+pub(crate) struct Reader {
+    pub(crate) thread: Option<u32>,
+    /// Whether the read's handle allows a writable shared mapping.
+    pub(crate) can_map: bool,
 }
 
 pub(crate) struct Write {

@@ -11,7 +11,7 @@ use std::sync::{Arc, MutexGuard};
 use std::thread::sleep;
 use std::time::Duration;
 
-use dlm_locks::GlockName;
+use dlm_locks::{GlockName, State};
 use fs_core::internal::mounted_file::{Input, Moment, Output, Request, Zeroing};
 use fs_core::kernel_cache::Purpose;
 use fs_core::kernel_size::Timing;
@@ -64,10 +64,12 @@ impl Steps<'_> {
         // it.
         for output in &outputs {
             match *output {
-                Output::Lend(loan) => daemon
-                    .filesystem
-                    .glocks
-                    .lend(GlockName::inode(inode.number), loan),
+                Output::Lend(loan) => {
+                    if loan == State::Un {
+                        daemon.contents.holes.forget(inode.number);
+                    }
+                    (daemon.filesystem.glocks).lend(GlockName::inode(inode.number), loan);
+                }
                 Output::Invalidate(Purpose::Repair(id), _) => {
                     _ = state.busy().repairs.insert(id, None)
                 }

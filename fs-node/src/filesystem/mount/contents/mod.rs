@@ -6,6 +6,7 @@
 //! | `machine.rs`, `jobs.rs` | Run each file's state machine. |
 //! | `pages.rs`, `sizes.rs`, `write_backs.rs` | Invalidate and correct the kernel's caches. |
 //! | `direct.rs`, `submitted.rs`, `buffers.rs` | Serve I/O that bypasses the page cache. |
+//! | `holes.rs` | Makes sure that there is space for stores into mapped holes. |
 //! | `allowance.rs` | Limits the memory that I/O in flight may use. |
 
 mod allowance;
@@ -13,6 +14,7 @@ pub(super) mod attributes;
 pub(super) mod buffers;
 pub(super) mod direct;
 pub(super) mod files;
+mod holes;
 pub(super) mod jobs;
 mod machine;
 mod pages;
@@ -29,10 +31,12 @@ use fs_core::kernel_cache::Timing;
 
 use self::allowance::{Allowances, Share};
 use self::buffers::Buffers;
+use self::holes::Holes;
 
 pub(crate) struct Contents {
     timing: Timing,
     buffers: Buffers,
+    holes: Holes,
     allowances: Allowances,
     submitted: submitted::Queue,
     /// Whether a write-back has arrived since the changes made through mappings were last flushed.
@@ -50,6 +54,7 @@ impl Contents {
                 ..Timing::DEFAULT
             },
             buffers: Buffers::default(),
+            holes: Holes::default(),
             allowances: Allowances::default(),
             submitted: submitted::Queue::default(),
             has_write_backs: AtomicBool::new(false),

@@ -9,7 +9,7 @@ use std::sync::Arc;
 
 use fs_core::gfs2::Progress;
 use fs_core::gfs2::disk::{Dinode, DinodeFlags};
-use fs_core::internal::mounted_file::{Input, Request};
+use fs_core::internal::mounted_file::{Input, Request, Use};
 
 use super::attributes::Change;
 use super::jobs::Job;
@@ -61,7 +61,19 @@ impl Call {
             call.filesystem().notice_truncation(&answer.0);
             Ok(Some(answer))
         };
-        self.resize(Box::new(step), reply);
+        let this = self.clone();
+        let reply = move |result: Result<_, _>| {
+            // The file may have shrunk although a later step has failed. The reply cannot wait for these corrections,
+            // because the kernel sends no write-back during a truncation, and holds its inode lock.
+            if result.is_err() {
+                let (daemon, number) = (&this.daemon, this.inode.number);
+                daemon.step(&this.inode, Input::Recalled);
+                daemon.kernel().drop_attributes(number);
+                daemon.after_size((Caller::default(), number), Box::new(drop))(Ok(()));
+            }
+            reply(result);
+        };
+        self.resize(Box::new(step), Box::new(reply));
     }
 
     pub(crate) fn fallocate(self, bytes: Range<u64>, mode: i32, handle: u64, reply: Reply<()>) {
@@ -72,6 +84,7 @@ impl Call {
             // gfs2 has no other modes.
             _ => return reply(Err(Errno(libc::EOPNOTSUPP))),
         };
+        let (is_punch, len) = (allocation.is_none(), bytes.end - bytes.start);
         let step = move |call: &Self| {
             if call.frees_earlier_truncation(None)? {
                 return Ok(None);
@@ -84,11 +97,7 @@ impl Call {
                 None => fs.punch_hole(owner, number, bytes.clone()),
             })?;
             match progress {
-                Progress::More if call.caller.is_killed() => {
-                    // The kernel drops the pages of a hole only after a success.
-                    call.daemon.step(&call.inode, Input::Recalled);
-                    Err(Errno(libc::EINTR))
-                }
+                Progress::More if call.caller.is_killed() => Err(Errno(libc::EINTR)),
                 Progress::More => Ok(None),
                 Progress::Done => {
                     call.note_resize(Some(if keeps_size { 0 } else { bytes.end }));
@@ -96,7 +105,37 @@ impl Call {
                 }
             }
         };
-        self.resize(Box::new(step), reply);
+        let reply = self.clone().refreshing_after_failure(is_punch, reply);
+        if is_punch || !self.daemon.contents.holes.is_watching() {
+            return self.resize(Box::new(step), reply);
+        }
+        // A preallocation can use up the space faster than `holes.rs` would notice.
+        self.spawn(move |call| {
+            call.daemon.settle_unbacked(call.owner, len);
+            call.resize(Box::new(step), reply);
+        });
+    }
+
+    /// Wraps the reply to a `fallocate`, which may fail after it has changed the file. The kernel updates its size, and
+    /// drops the pages of a punched hole, only after a success.
+    fn refreshing_after_failure(self, is_punch: bool, reply: Reply<()>) -> Reply<()> {
+        Box::new(move |result| {
+            if result.is_ok() {
+                return reply(result);
+            }
+            // The failed step's job has not ended yet, and a recall waits for it.
+            Arc::clone(&self.daemon).spawn_apart(move |daemon, owner| {
+                let inode = &self.inode;
+                if is_punch {
+                    let _ = daemon.wait_for(&Request::Stores, &[inode.number]);
+                }
+                daemon.kernel().drop_attributes(inode.number);
+                // Only the wait of a read can end while the program holds the kernel's inode lock.
+                let (purpose, fresh) = (Use::Read, daemon.read_if_outdated(owner, inode));
+                let reply = Box::new(move |_| reply(result));
+                daemon.with_size(inode, (self.caller, purpose), fresh, reply);
+            });
+        })
     }
 
     /// Runs one step of an unfinished earlier truncation that blocks this request, and returns whether there was such a

@@ -12,12 +12,13 @@ use fs_core::internal::mount_life::Input::Unsaved;
 use fs_core::internal::mounted_file::{Contents, Exposed, Input, Output, Plan};
 use fs_core::kernel_cache::Patch;
 
-use super::jobs::{Job, Write};
+use super::jobs::{Job, Reader, Write};
 use crate::filesystem::cache::CachedInode;
 use crate::filesystem::mount::daemon::Daemon;
 use crate::filesystem::mount::fuse::readers::resume_reading;
 use crate::filesystem::mount::inodes::Inode;
 use crate::filesystem::mount::reply::{DataReply, EIO, Errno};
+use crate::filesystem::stop_points::stop_point;
 use crate::filesystem::vfs::{WriteKind, WritePosition};
 
 impl Daemon {
@@ -33,12 +34,15 @@ impl Daemon {
         let file = inode.state().pin().cloned().ok_or(EIO);
         if let Job::Write(write, _) = &mut job {
             (patches.iter()).for_each(|patch| patch.apply(write.offset, &mut write.data));
+            if write.kind == WriteKind::WriteBack {
+                stop_point("before-write-back");
+            }
         }
         match self.ask_for_work(owner, inode, id, job) {
             None => return,
             Some((Job::Resize(run), _)) => run(Ok(owner)),
-            Some((Job::Read(bytes, reply), _)) => match file {
-                Ok(file) => self.read(owner, inode, &file, bytes, reply),
+            Some((Job::Read(reader, bytes, reply), _)) => match file {
+                Ok(file) => self.read(owner, inode, &file, (reader, bytes), reply),
                 Err(errno) => reply(Err(errno)),
             },
             Some((Job::Write(write, reply), Output::Apply(plan))) => {
@@ -54,6 +58,9 @@ impl Daemon {
                     .apply(plan, &mut patches)
                 });
                 let count = landed.clone().map(|it| (it.end - it.start) as u32);
+                if let (WriteKind::WriteBack, Err(errno)) = (write.kind, count) {
+                    self.log_lost_write_back(inode.number, write.offset, errno);
+                }
                 // The rest cannot block, so this thread may read the kernel's next request.
                 resume_reading();
                 let (mut steps, data, landed) = (self.steps(inode), &write.data, landed.ok());
@@ -111,13 +118,14 @@ impl Daemon {
         owner: Owner,
         inode: &Arc<Inode>,
         file: &CachedInode,
-        bytes: Range<u64>,
+        (reader, bytes): (Reader, Range<u64>),
         reply: DataReply,
     ) {
         let mut reply = Some(reply);
         let mut answer = |result: Result<&[u8], Errno>| {
             if let Some(reply) = reply.take() {
-                reply(result);
+                // No data may reach the kernel while the mount is paused for lack of a lease.
+                reply(result.and_then(|data| self.await_resume().map(|()| data)));
             }
         };
         let len = (bytes.end - bytes.start) as usize;
@@ -126,16 +134,28 @@ impl Daemon {
             .allowances
             .cached_reads
             .take(inode.number, len);
-        let mut has_caught_up = false;
-        let read = self
-            .filesystem
-            .read_bytes(owner, file, bytes.start, len, |data| {
-                // A short read at a nonzero offset suggests that a reader such as `tail -f` has reached EOF, so the
-                // writer may have the glock back.
-                has_caught_up = bytes.start > 0 && data.len() < len;
-                // No data may reach the kernel while the mount is paused for lack of a lease.
-                answer(self.await_resume().map(|()| data));
-            });
+        let (filesystem, mut has_caught_up, mut held_back) = (&self.filesystem, false, None);
+        let read = filesystem.read_bytes(owner, file, bytes.start, len, |data| {
+            // A short read at a nonzero offset suggests that a reader such as `tail -f` has reached EOF, so the writer
+            // may have the glock back.
+            has_caught_up = bytes.start > 0 && data.len() < len;
+            match filesystem.missing_bytes(inode.number, bytes.start, data) {
+                Ok(0) => answer(Ok(data)),
+                // Deciding about these holes needs other glocks.
+                Ok(missing) if inode.state().file.is_mappable() => {
+                    held_back = Some((data.to_vec(), missing));
+                }
+                Ok(missing) => {
+                    self.note_unbacked(inode, &bytes, missing, false);
+                    answer(Ok(data));
+                }
+                Err(error) => answer(Err(error.into())),
+            }
+        });
+        if let Some((data, missing)) = held_back {
+            let admitted = self.admit_holes(owner, inode, (reader, &bytes), missing);
+            answer(admitted.map(|()| &data[..]));
+        }
         if has_caught_up {
             self.step(inode, Input::CaughtUp);
         }
@@ -192,18 +212,22 @@ impl Contents for Target<'_> {
             daemon.kernel().drop_attributes(number);
         }
         let at = offset.map_or(WritePosition::End, WritePosition::At);
-        let written = filesystem.write_from_kernel(owner, &self.file, at, data, write.kind)?;
+        let mut written = filesystem.write_from_kernel(owner, &self.file, at, data, write.kind);
         if is_write_back {
+            // The kernel ignores a short count here, so the rest has to be written or to cause an error.
+            let (bytes, end) = (write.bytes(), written.as_ref().map(|it| it.end));
+            let end = end.unwrap_or(bytes.start);
+            if end < bytes.end {
+                let rest = &data[(end - bytes.start) as usize..];
+                let finished = filesystem.finish_write_back(owner, &self.file, end, rest);
+                written = finished.map(|()| bytes);
+            }
             daemon
                 .contents
                 .has_write_backs
                 .store(true, Ordering::SeqCst);
             daemon.list_or_save(Unsaved(self.inode.target()))?;
-            // The kernel ignores a short count here, so a full volume has to be an error.
-            if written.end < write.bytes().end {
-                return Err(Errno(libc::ENOSPC));
-            }
         }
-        Ok(written)
+        Ok(written?)
     }
 }

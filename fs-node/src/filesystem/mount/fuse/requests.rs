@@ -45,9 +45,9 @@ use crate::filesystem::mount::callers::own_calls::OWN_HANDLE;
 use crate::filesystem::mount::contents::attributes::Change;
 use crate::filesystem::mount::contents::direct::{DirectRead, DirectWrite};
 use crate::filesystem::mount::contents::files::{
-    Directory, asks_for_sync, bypasses_cache, must_sync,
+    Directory, asks_for_sync, bypasses_cache, can_map, must_sync,
 };
-use crate::filesystem::mount::contents::jobs::{Job, Write};
+use crate::filesystem::mount::contents::jobs::{Job, Reader, Write};
 use crate::filesystem::mount::kernels::Abilities;
 use crate::filesystem::mount::kernels::short_reads::note_poll;
 use crate::filesystem::mount::locks::FileLocks;
@@ -396,7 +396,9 @@ impl fuser::Filesystem for Requests {
         }
         let req = req.with(Effect::Read);
         let pending = req.pending::<&[u8], _>(reply);
-        let job = Job::Read(bytes.clone(), Box::new(|data| pending.answer(data)));
+        let (thread, can_map) = (req.caller.thread(), can_map(handle.0));
+        let reply = Box::new(|data: Result<&[u8], _>| pending.answer(data));
+        let job = Job::Read(Reader { thread, can_map }, bytes.clone(), reply);
         req.daemon
             .submit(req.caller, node.0, file::Request::Read(bytes), job);
     }
