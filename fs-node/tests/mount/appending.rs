@@ -1,6 +1,8 @@
 //! Tests files opened with `O_APPEND`, whose I/O bypasses the kernel's cache on a shared volume. A *site* is one
 //! directory seen through two mounts, and a *side* selects the mount.
 
+mod rings;
+
 use std::fs::{self, File};
 use std::io::{ErrorKind, IoSlice, Seek, SeekFrom, Write};
 use std::os::unix::fs::{FileExt, OpenOptionsExt};

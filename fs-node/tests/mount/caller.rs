@@ -206,6 +206,32 @@ impl Caller {
     }
 }
 
+/// Writes with `RWF_APPEND` through io_uring.
+pub(crate) fn append_by_ring(file: &File, bytes: &[u8]) -> io::Result<usize> {
+    let entry = opcode::Write::new(Fd(file.as_raw_fd()), bytes.as_ptr(), bytes.len() as u32);
+    let entry = entry.rw_flags(libc::RWF_APPEND).build();
+    Caller::Ring.call((0, 0), [0; 5], Some(entry))
+}
+
+/// Reads the start of a file through io_uring, in segments of `segment_bytes`.
+pub(crate) fn read_segments_by_ring(
+    file: &File,
+    bytes: &mut [u8],
+    segment_bytes: usize,
+    flags: squeue::Flags,
+) -> io::Result<usize> {
+    let segments = Vec::from_iter(bytes.chunks_mut(segment_bytes).map(|it| libc::iovec {
+        iov_base: it.as_mut_ptr().cast(),
+        iov_len: it.len(),
+    }));
+    let entry = opcode::Readv::new(
+        Fd(file.as_raw_fd()),
+        segments.as_ptr(),
+        segments.len() as u32,
+    );
+    Caller::Ring.call((0, 0), [0; 5], Some(entry.build().flags(flags)))
+}
+
 #[cfg(target_arch = "x86_64")]
 fn call_compat(mut number: u32, [a, b, c, d, e]: [u32; 5]) -> i32 {
     // SAFETY: as for a native call. The compiler keeps rbx for itself, so it is swapped in and out.

@@ -132,6 +132,44 @@ fn an_unseen_write_that_a_write_back_has_zeroed_fails() {
     }
 }
 
+/// The daemon cannot read these writers' buffers. It has to tell zeros in their data from zeros of the kernel.
+#[test]
+fn an_unseen_write_with_zeros_fails_only_beside_a_write_back() {
+    let Some(stage) = Stage::small().filter(|_| !is_linux_before(6, 16)) else {
+        return;
+    };
+    if !crate::stage::has_root("a PID namespace needs root") {
+        return;
+    }
+    let mounts = stage.unseeing_pair(&[]);
+    let (file, record) = (File::create_new(mounts[0].path("log")).unwrap(), b"a\0b");
+    file.write_all_at(&HEAD, 0).unwrap();
+    let mapping = Mapping::new(file.try_clone().unwrap(), PAGE_BYTES, true).unwrap();
+    let append = || file.write_at(record, file.metadata()?.len());
+    // The page is dirty each time. Only the mount's periodic write-back can make one of these writes fail.
+    let appended = (0..20).filter(|_| mapping.store(0, b"h").is_ok() && append().is_ok());
+    let appended = appended.count();
+    assert!(appended >= 15, "{appended}");
+
+    // This write-back may have zeroed a part of the record while the daemon was receiving it.
+    mapping.store(0, b"h").unwrap();
+    let exposed = stage.stop_at(&mounts[0], &["before-exposed-bytes"]);
+    thread::scope(|scope| {
+        let writer = scope.spawn(append);
+        exposed.await_arrival();
+        sync_file_range(&file).unwrap();
+        drop(exposed);
+        let error = writer.join().unwrap().unwrap_err();
+        assert_eq!(error.kind(), ErrorKind::Interrupted);
+    });
+    file.write_all_at(record, file.metadata().unwrap().len())
+        .unwrap();
+    drop((mapping, file));
+    let wanted = [&HEAD[..], &record.repeat(appended + 1)].concat();
+    assert_eq!(std::fs::read(mounts[1].path("log")).unwrap(), wanted);
+    stage.finish(mounts);
+}
+
 /// Appends records and marks each through a mapping. Meanwhile the other node reads the file, and a thread of this node
 /// stores into the newest record and starts write-backs.
 pub(crate) fn append_and_mark(site: &Site<'_>, records: usize) {

@@ -18,17 +18,21 @@ fn check(mount: fn(&Stage) -> [Mounted; 2]) {
         return;
     };
     let [one, other] = mount(&stage);
-    for (cached, changed) in [(0, 20_000), (8192, 20_000), (8192, 100)] {
+    let sizes = [(0, 20_000), (8192, 20_000), (8192, 100)];
+    for ((cached, changed), by_fcntl) in sizes.into_iter().flat_map(|it| [(it, false), (it, true)])
+    {
         let path = one.path("file");
         fs::write(&path, vec![1; cached]).unwrap();
-        let fd = python.ask(&format!("os.open({path:?}, os.O_WRONLY | os.O_DIRECT)"));
+        let flags = if by_fcntl { 0 } else { libc::O_DIRECT };
+        let fd = python.ask(&format!("os.open({path:?}, os.O_WRONLY | {flags})"));
+        python.run(&format!("fcntl.fcntl({fd}, fcntl.F_SETFL, os.O_DIRECT)"));
         fs::write(other.path("file"), vec![2; changed]).unwrap();
         let write = format!("checked(libc.pwrite({fd}, None, 4096, ctypes.c_long(1 << 20)))");
         assert_eq!(python.ask(&write), "EFAULT");
         for mount in [&other, &one] {
             assert!(
                 fs::read(mount.path("file")).unwrap() == vec![2; changed],
-                "from {cached} to {changed}"
+                "from {cached} to {changed}, O_DIRECT by fcntl: {by_fcntl}"
             );
         }
 

@@ -20,6 +20,7 @@ use rustix::io::{ReadWriteFlags, pwritev2};
 use rustix::process::Signal;
 
 use crate::caller::Caller;
+use crate::checker::calls::Mapping;
 use crate::page::PAGE_BYTES;
 use crate::python::Python;
 use crate::site::{NO_HOLD, Site, on_two_mounts, on_two_mounts_with, together};
@@ -369,6 +370,38 @@ fn a_store_into_the_new_part_of_the_last_page_is_kept() {
         wanted.replace_range(150..151, "S");
         assert_eq!(site.read("file"), wanted.as_bytes());
     });
+}
+
+/// Stores into the part of a mapped last page that the other node has just appended, with no call in between that would
+/// refresh the size.
+pub(crate) fn store_past_the_cached_end(site: &Site<'_>, rounds: usize) {
+    for round in 0..rounds {
+        let name = format!("stored {round}");
+        fs::write(site.path(0, &name), letters(100)).unwrap();
+        let mut other = appender(&site.path(0, &name));
+        let options = File::options().read(true).write(true).clone();
+        let file = options.open(site.path(1, &name)).unwrap();
+        let mapping = Mapping::new(file, PAGE_BYTES, true).unwrap();
+        // The page is either clean or dirty when the other node takes the file.
+        match round % 2 {
+            0 => drop(mapping.load(0..1).unwrap()),
+            _ => mapping.store(0, b"a").unwrap(),
+        }
+        other.write_all(&letters(150).as_bytes()[100..]).unwrap();
+        mapping.store(120, b"S").unwrap();
+        if round % 4 < 2 {
+            mapping.msync().unwrap();
+        }
+        drop(mapping);
+        let mut wanted = letters(150);
+        wanted.replace_range(120..121, "S");
+        assert_eq!(site.read(&name), wanted.as_bytes(), "round {round}");
+    }
+}
+
+#[test]
+fn a_store_past_the_cached_end_is_kept() {
+    on_two_mounts(|site| store_past_the_cached_end(site, 20));
 }
 
 /// The calls that use the kernel's size without a request.

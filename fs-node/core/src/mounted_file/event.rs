@@ -115,6 +115,9 @@ pub enum Use {
     /// A read that bypasses the page cache. The read itself does not need the cached size, but the program's next
     /// system calls do.
     Read,
+    /// The failure of a call that holds the inode lock, and that the program may repeat. No earlier size counts as
+    /// stale afterwards (`stale_sizes.rs`).
+    Repetition,
 }
 
 /// What the daemon has found out about a write's exposed bytes (`last_page.rs`).
@@ -125,6 +128,8 @@ pub enum Exposed {
     Restored,
     /// All the bytes are zeros, and the daemon cannot read the writer's memory.
     Blank,
+    /// The bytes contain a zero, the daemon cannot read the writer's memory, and a write-back was under way.
+    Doubtful,
 }
 
 /// The result of a system call that the daemon has made on its own mount.

@@ -207,6 +207,11 @@ impl LastPage {
         Some(Patch::new(start, Vec::new(), fresh.to_vec()))
     }
 
+    /// Notes that a write fails because of its exposed bytes. Its pages are dropped, so its repetition is not exposed.
+    pub(super) fn note_refusal(&mut self, job: u64) {
+        self.absent = self.exposed_by(job).map(|it| it.start).or(self.absent);
+    }
+
     /// Notes that a write gets its reply. `is_stalled` means that the invalidation of its pages is blocked until this
     /// reply.
     pub(super) fn note_answer(&mut self, job: u64, is_stalled: bool) {

@@ -41,6 +41,7 @@ mod last_page;
 mod pages;
 mod plan;
 mod sizes;
+mod stale_sizes;
 mod state;
 mod step;
 #[cfg(test)]
@@ -135,6 +136,13 @@ impl MountedFile {
             Form::Resting(file) => file.size.file.size == size,
             Form::Active(file) => (file.size.bounds().0..=file.size.bounds().1).contains(&size),
         }
+    }
+
+    /// Returns whether a request may be based on `size` as the kernel's cached size, which is stale if the file has a
+    /// different size on the volume (`stale_sizes.rs`).
+    #[must_use]
+    pub fn may_have_used_size(&self, size: u64) -> bool {
+        size == self.size_max() || self.active().is_some_and(|it| it.stale.contains(size))
     }
 
     /// Returns whether the kernel can have chosen this offset for an append to an open file.
@@ -305,6 +313,7 @@ impl Step<'_> {
             Input::Recalled => self.step_pages(ToPages::Recalled),
             Input::Revoked => {
                 self.file.history.is_revoked = self.file.pages.loan() != State::Ex;
+                self.file.stale.is_own_change = false;
                 self.step_size(ToSize::Revoked);
             }
             Input::PauseChanged | Input::Timer(Timer::Pages) => self.wake_pages(),

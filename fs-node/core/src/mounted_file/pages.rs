@@ -13,6 +13,7 @@ use glock_core::State;
 use super::appends::held_append;
 use super::event::{Access, Output, Refusal, Request, Route, Seen, Timer, Zeroing};
 use super::last_page::PAGE;
+use super::stale_sizes::StaleSizes;
 use super::state::{Job, Stage};
 use super::step::Step;
 use crate::kernel_cache::{self as pages, Input, Kind, Patch, Purpose};
@@ -135,7 +136,9 @@ impl Step<'_> {
         }
         if access != Access::Read {
             self.step_pages(Input::Closed);
-            self.file.raises.take_if(|_| !self.file.pages.has_writers());
+            if !self.file.pages.has_writers() {
+                (self.file.raises, self.file.stale) = (None, StaleSizes::default());
+            }
         }
     }
 

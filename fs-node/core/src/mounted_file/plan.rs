@@ -30,6 +30,7 @@ pub struct Plan {
     pub(super) offset: u64,
     /// Whether a cached page may lack the written data.
     pub(super) may_be_missed: bool,
+    pub(super) may_be_append: bool,
     pub(super) action: Action,
 }
 
@@ -51,6 +52,13 @@ pub(super) enum Action {
 }
 
 impl Plan {
+    /// Returns whether the write begins at a stale cached size, before the file's real EOF. If it has `RWF_APPEND`,
+    /// applying this plan would overwrite another node's data.
+    #[must_use]
+    pub const fn may_be_append(self) -> bool {
+        self.may_be_append
+    }
+
     /// Writes `data`, and returns the range that was written. The entries added to `patches` are valid even after an
     /// error.
     pub fn apply<C: Contents>(

@@ -5,6 +5,7 @@
 //! size. This file acts on those decisions. `mod.rs` defines the terms.
 
 use alloc::vec::Vec;
+use core::mem::take;
 
 use super::event::{CallEnd, Output, Refusal, Request, Seen, Timer, Use};
 use super::state::{Job, Stage};
@@ -17,9 +18,21 @@ const FILE: u64 = u64::MAX;
 impl Step<'_> {
     pub(super) fn see(&mut self, seen: Option<Seen>) {
         let Some(seen) = seen else { return };
+        self.note_stale_size(seen.attributes.size);
         self.step_size(Input::Seen(seen.attributes));
         if seen.is_first {
             self.step_size(Input::Assumed);
+        }
+    }
+
+    /// Remembers the kernel's cached size if `size`, which the volume has, shows that another node has resized the file.
+    fn note_stale_size(&mut self, size: u64) {
+        let file = &mut *self.file;
+        let (known, cached) = (file.size.rest().file.size, file.size.bounds().1);
+        // This node's own direct writes change the size unseen too, but the upper bound includes them.
+        let is_resized = !file.size.is_current() && (size > cached || size < known);
+        if !take(&mut file.stale.is_own_change) && is_resized && file.pages.has_writers() {
+            file.stale.add(cached);
         }
     }
 
@@ -50,6 +63,7 @@ impl Step<'_> {
     pub(super) fn resized(&mut self, thread: Thread, end: Option<u64>) {
         // A failed resize may have changed the size, so the daemon has to read it again.
         if end.is_none() {
+            self.file.stale.is_own_change = self.file.pages.has_writers();
             self.step_size(Input::Revoked);
         }
         let end = end.unwrap_or(0);
@@ -61,7 +75,7 @@ impl Step<'_> {
     }
 
     pub(super) fn ask_for_size(&mut self, id: u64, purpose: Use, seen: Option<Seen>) {
-        if purpose == Use::Read {
+        if matches!(purpose, Use::Read | Use::Repetition) {
             self.see(seen);
             return self.await_size(id, Stage::AwaitsSize, Need::Pages);
         }
@@ -111,7 +125,17 @@ impl Step<'_> {
             // The file lock is already granted, and a read does not need the size. So a failed correction is reported
             // only by later system calls.
             (Stage::AwaitsCuts, _) | (_, Request::Size(Use::Read)) => self.answer(id, Ok(())),
-            (_, Request::Size(Use::Lock)) => self.await_size(id, Stage::AwaitsCuts, Need::Grant),
+            (_, Request::Size(Use::Repetition)) => {
+                self.file.stale.keep_within(self.file.size.bounds());
+                self.answer(id, Ok(()));
+            }
+            (_, Request::Size(Use::Lock)) => {
+                // Writes under this lock have the right size, and must not be refused because of an earlier size.
+                if self.file.jobs.iter().all(|job| job.write().is_none()) {
+                    self.file.stale.keep_within(self.file.size.bounds());
+                }
+                self.await_size(id, Stage::AwaitsCuts, Need::Grant);
+            }
             (_, Request::Size(Use::Open)) => self.answer(id, result),
             // With no open handle, there is no write whose data a truncation of the page cache could zero. So this
             // reply itself may set the size.

@@ -7,6 +7,7 @@ use glock_core::State;
 
 use super::event::{Moment, Refusal, Request, Write};
 use super::last_page::LastPage;
+use super::stale_sizes::StaleSizes;
 use crate::kernel_cache::{self, KernelCache, Patch};
 use crate::kernel_size::{self, Attributes, KernelSize, Thread};
 
@@ -139,6 +140,8 @@ pub(super) struct Active {
     pub(super) undropped_write: Option<u64>,
     /// The increases of the cached size since the last cached write, while a handle is open for writing.
     pub(super) raises: Option<Raises>,
+    /// Empty unless a handle is open for writing.
+    pub(super) stale: StaleSizes,
     /// How many invalidation passes of the current recall did not complete immediately.
     pub(super) passes: u32,
 }
@@ -155,6 +158,7 @@ impl Resting {
             append: Append::None,
             undropped_write: None,
             raises: None,
+            stale: StaleSizes::default(),
             passes: 0,
         }
     }

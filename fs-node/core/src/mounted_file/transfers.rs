@@ -62,12 +62,14 @@ impl Step<'_> {
                 self.step_size(size::Input::Locked);
                 self.see(seen);
                 if self.admit(id, Need::Change) {
+                    self.file.stale.keep_within(self.file.size.bounds());
                     self.step_size(size::Input::Changing);
                     self.out.push(Output::Proceed);
                 }
             }
             Request::Write(_) if self.has_lost_bytes(id, exposed) => {
-                self.refuse(id, Refusal::Retry)
+                self.file.history.last_page.note_refusal(id);
+                self.refuse(id, Refusal::Retry);
             }
             Request::Write(write) => {
                 self.step_size(size::Input::Locked);
@@ -89,6 +91,7 @@ impl Step<'_> {
                 self.out.push(Output::Apply(Plan {
                     offset: bytes.start,
                     may_be_missed: false,
+                    may_be_append: false,
                     action: Action::WriteBack { zeroed_to },
                 }));
             }
@@ -101,11 +104,11 @@ impl Step<'_> {
     }
 
     /// Returns what a write requires of the kernel's cached size. A write that bypasses the page cache requires
-    /// nothing, unless the page cache has been truncated.
+    /// nothing, unless the page cache has been truncated, or the program may have to repeat the write.
     fn need_of(&self, write: &Write, data: &[u8]) -> Option<Need> {
         let (cuts, Range { start, end }) = (self.file.size.cuts(), write.bytes.clone());
         if write.route != Route::Cached {
-            return cuts.map(|_| Need::Change);
+            return (cuts.is_some() || self.may_be_append(write)).then_some(Need::Change);
         }
         // `cuts` has the lowest and the highest size to which the page cache may have been truncated while it held this
         // write's data. A zero between there and the end of the page may come from the program or from the truncation,
@@ -114,6 +117,13 @@ impl Step<'_> {
         let cleared = cuts.map(|(first, last)| index(first)..index(last.next_multiple_of(PAGE)));
         let has_zeros = cleared.is_some_and(|part| data[part].contains(&0));
         Some(Need::Write { end, has_zeros })
+    }
+
+    /// Returns whether a write may be an append that is not marked as such, and that a stale size has put before EOF.
+    fn may_be_append(&self, write: &Write) -> bool {
+        let (start, file) = (write.bytes.start, &*self.file);
+        let is_before_end = file.size.current().is_some_and(|size| start < size);
+        !write.appends && is_before_end && file.stale.contains(start)
     }
 
     /// Returns whether the kernel's cached size allows a job to proceed. If not, either fails the job, or makes it wait
@@ -152,7 +162,9 @@ impl Step<'_> {
     /// Allows a write to access the volume. The write's plan says whether a cached page may lack the data, and so needs
     /// a patch.
     fn begin_write(&mut self, id: u64, write: &Write) {
+        let may_be_append = self.may_be_append(write);
         let (file, is_cached) = (&mut *self.file, write.route == Route::Cached);
+        file.stale.keep_within(file.size.bounds());
         let Job {
             is_suspect,
             follows,
@@ -168,6 +180,7 @@ impl Step<'_> {
             may_be_missed: is_suspect
                 || file.size.cuts().is_some()
                 || write.route == Route::Uncached,
+            may_be_append,
             action: match write.appends {
                 // If this is the second part of an append, `follows` is the file's size after the first part.
                 true => Action::Append { is_cached, follows },
@@ -298,8 +311,8 @@ impl Step<'_> {
         }
     }
 
-    /// Returns whether a write-back seems to have zeroed a write's data irrecoverably: the data is all zeros, and the
-    /// daemon could not restore it from the writer's memory (`last_page.rs`).
+    /// Returns whether a write-back may have zeroed a write's data, which the daemon could not restore from the writer's
+    /// memory (`last_page.rs`).
     fn has_lost_bytes(&mut self, id: u64, exposed: Exposed) -> bool {
         let thread = self.file.job(id).thread;
         let page = &mut self.file.history.last_page;
@@ -310,7 +323,7 @@ impl Step<'_> {
             self.note_zeroing(hits_write);
             return false;
         }
-        exposed == Exposed::Blank && page.may_have_zeroed(thread)
+        exposed == Exposed::Doubtful || exposed == Exposed::Blank && page.may_have_zeroed(thread)
     }
 
     fn note_zeroing(&mut self, hits_write: bool) {

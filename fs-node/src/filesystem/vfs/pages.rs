@@ -129,6 +129,20 @@ impl Filesystem {
         Ok(holes.map(|it| it.bytes.end - it.bytes.start).sum())
     }
 
+    /// Returns whether any byte of `range` lies before EOF and outside a hole.
+    pub(crate) fn has_data(
+        &self,
+        owner: Owner,
+        number: u64,
+        range: Range<u64>,
+    ) -> Result<bool, IoError> {
+        // Direct I/O on other nodes need not stop for this.
+        let _holder = self.hold_with(owner, number, State::Sh, HolderFlags::ANY)?;
+        let dinode = self.regular(number)?;
+        let within = range.end.min(dinode.size).saturating_sub(range.start);
+        Ok(self.hole_bytes(&dinode, range)? < within)
+    }
+
     /// Allocates zeroed blocks for the holes in `range`, up to EOF. The file's contents do not change, so neither do its
     /// times.
     pub(crate) fn fill_holes(

@@ -324,6 +324,28 @@ pub(crate) fn cached_size(root: BorrowedFd<'_>, inum: Inum) -> io::Result<u64> {
     Ok(statx(&file, "", CACHED_ONLY, StatxFlags::SIZE)?.stx_size)
 }
 
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum PageState {
+    /// The page is not cached, or all its write-backs have their replies.
+    Clean,
+    Dirty,
+    BeingWritten,
+}
+
+/// Returns the state of the cached page at `offset`, without locking the page. This needs Linux 6.5.
+pub(crate) fn page_state(root: BorrowedFd<'_>, inum: Inum, offset: u64) -> io::Result<PageState> {
+    const SYS_CACHESTAT: libc::c_long = 451;
+    let (file, range, mut counts) = (open(root, inum, OFlags::RDONLY)?, [offset, 1], [0_u64; 5]);
+    let (fd, to) = (file.as_raw_fd(), counts.as_mut_ptr());
+    // SAFETY: the arrays have the layouts of `struct cachestat_range` and `struct cachestat`.
+    checked(unsafe { libc::syscall(SYS_CACHESTAT, fd, range.as_ptr(), to, 0) })?;
+    Ok(match counts {
+        [_, 0, 0, ..] => PageState::Clean,
+        [_, _, 0, ..] => PageState::Dirty,
+        _ => PageState::BeingWritten,
+    })
+}
+
 /// Takes and releases a directory's lock, as any lookup does.
 pub(crate) fn pass_lock(root: BorrowedFd<'_>, directory: Inum) -> io::Result<()> {
     open(root, directory, OFlags::PATH).map(|it| look_up_nothing(it.as_fd()))

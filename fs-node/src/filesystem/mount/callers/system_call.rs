@@ -17,6 +17,8 @@ const FALLING_ASLEEP_MAX: Duration = Duration::from_secs(1);
 const READS_32: [libc::c_long; 3] = [3, 145, 180];
 const WRITE_32: libc::c_long = 4;
 const PWRITE_32: libc::c_long = 181;
+/// `write`, `writev`, `pwrite64`, `sendfile`, `sendfile64`, `splice`, `pwritev` and `copy_file_range` of 32-bit x86.
+const PLAIN_WRITES_32: [libc::c_long; 8] = [WRITE_32, 146, PWRITE_32, 187, 239, 313, 334, 377];
 /// `ftruncate` and `ftruncate64` of 32-bit x86 and Arm. The native calls with these numbers truncate no file.
 const FTRUNCATES_32: [libc::c_long; 2] = [93, 194];
 /// The calls that open a file by its name. 2 is x86's `open`. No 32-bit call with these numbers renames.
@@ -100,6 +102,18 @@ impl SystemCall {
 
     pub(crate) const fn has_append_flag(&self) -> bool {
         self.number == libc::SYS_pwritev2 && self.arguments[5] & libc::RWF_APPEND as u64 != 0
+    }
+
+    /// Returns whether a write for which this thread is waiting certainly has no `RWF_APPEND`.
+    pub(crate) fn lacks_append_flag(&self) -> bool {
+        use libc::{SYS_copy_file_range, SYS_sendfile, SYS_splice};
+        if self.is_kernels {
+            // The kernel's own writers, such as the NFS server, never set the flag.
+            return proc_file(self.thread, "comm").is_some_and(|name| !name.starts_with("iou-"));
+        }
+        self.is_write() && self.number != libc::SYS_io_submit && !self.has_append_flag()
+            || self.is_one_of(&[SYS_sendfile, SYS_splice, SYS_copy_file_range])
+            || cfg!(target_arch = "x86_64") && self.is_one_of(&PLAIN_WRITES_32)
     }
 
     /// Returns the file position from before the call, if the first argument is a descriptor of the file `inode`.

@@ -194,6 +194,28 @@ impl DirectRead {
 
 impl DirectWrite {
     pub(crate) fn begin(self) {
+        let state = self.call.inode.state();
+        let may_be_append =
+            state.revoked_at.is_some() && state.file.may_have_used_size(self.offset);
+        drop(state);
+        if !may_be_append {
+            return self.queue();
+        }
+        // The write may have `RWF_APPEND` and a stale size (`kernels/append_flag.rs`).
+        self.call.clone().spawn(move |call| {
+            let Call { daemon, inode, .. } = &call;
+            let bytes = self.offset..self.offset + self.data.len() as u64;
+            let checked = daemon.check_for_append(call.owner, inode.number, call.caller, bytes);
+            let Err(errno) = checked else {
+                return self.queue();
+            };
+            let fresh = daemon.read_if_outdated(call.owner, inode);
+            let reply = Box::new(move |_| (self.reply)(Err(errno)));
+            daemon.with_size(inode, (call.caller, Use::Repetition), fresh, reply);
+        });
+    }
+
+    fn queue(self) {
         let (daemon, number) = (Arc::clone(&self.call.daemon), self.call.inode.number);
         let request = Request::DirectWrite(self.offset..self.offset + self.data.len() as u64);
         daemon.submit(self.call.caller, number, request, Job::DirectWrite(self));

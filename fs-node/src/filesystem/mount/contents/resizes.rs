@@ -130,8 +130,7 @@ impl Call {
                     let _ = daemon.wait_for(&Request::Stores, &[inode.number]);
                 }
                 daemon.kernel().drop_attributes(inode.number);
-                // Only the wait of a read can end while the program holds the kernel's inode lock.
-                let (purpose, fresh) = (Use::Read, daemon.read_if_outdated(owner, inode));
+                let (purpose, fresh) = (Use::Repetition, daemon.read_if_outdated(owner, inode));
                 let reply = Box::new(move |_| reply(result));
                 daemon.with_size(inode, (self.caller, purpose), fresh, reply);
             });

@@ -178,6 +178,10 @@ impl Target<'_> {
     /// Applies the write, and returns its range once it may be acknowledged.
     fn apply(mut self, plan: Plan, patches: &mut Vec<Patch>) -> Result<Range<u64>, Errno> {
         let write = self.write;
+        if plan.may_be_append() {
+            let (owner, number) = (self.owner, self.file.number());
+            (self.daemon).check_for_append(owner, number, write.caller, write.bytes())?;
+        }
         let landed = plan.apply(&write.data, &mut self, patches)?;
         if write.kind != WriteKind::WriteBack {
             (self.daemon).acknowledge_write(self.owner, self.inode, write.kind)?;

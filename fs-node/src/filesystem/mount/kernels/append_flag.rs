@@ -4,10 +4,20 @@
 //!
 //! Reading `/proc` costs as much as a small write. So the daemon inspects a plain sequential writer once, and after
 //! that only if EOF may have moved.
+//!
+//! `/proc` does not show the flags of io_uring and AIO, and hides some programs altogether. If such a write begins at a
+//! stale size and would overwrite data, it fails with `EINTR`. The kernel has the right size by then, so the program's
+//! repetition lands where it belongs, whether or not it is an append.
+
+use std::ops::Range;
+use std::sync::Once;
+
+use dlm_locks::Owner;
 
 use crate::filesystem::mount::callers::caller::Caller;
 use crate::filesystem::mount::callers::system_call::SystemCall;
 use crate::filesystem::mount::daemon::Daemon;
+use crate::filesystem::mount::reply::Errno;
 
 impl Daemon {
     /// Returns whether a write at `offset` has the flag. This may wait until the calling thread sleeps in the kernel.
@@ -26,5 +36,29 @@ impl Daemon {
             call.is_some_and(|it| it.has_append_flag() && it.writes_at(number).is_some());
         *inode.state().busy().had_append_flag.get_or_insert_default() |= has_flag;
         has_flag
+    }
+
+    /// Fails a write of `bytes` that begins at a stale size, unless the write is known not to be an append, or finds
+    /// no data to overwrite. Nodes that fill a file in turns often write into a hole at their former EOF.
+    pub(crate) fn check_for_append(
+        &self,
+        owner: Owner,
+        inode: u64,
+        caller: Caller,
+        bytes: Range<u64>,
+    ) -> Result<(), Errno> {
+        static WARNING: Once = Once::new();
+        let call = || caller.thread().and_then(SystemCall::of);
+        if !self.filesystem.has_data(owner, inode, bytes)?
+            || call().is_some_and(|it| it.lacks_append_flag())
+        {
+            return Ok(());
+        }
+        WARNING.call_once(|| tracing::warn!(
+            inode,
+            pid = caller.pid,
+            "a write fails with EINTR, because it begins where another node has appended, and the daemon cannot rule out that it has RWF_APPEND; repeat the write, lock the file, or open it with O_APPEND"
+        ));
+        Err(Errno(libc::EINTR))
     }
 }

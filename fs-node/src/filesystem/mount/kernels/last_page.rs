@@ -10,22 +10,29 @@
 //!
 //! The file's state machine knows which bytes of a write are *exposed* to this race
 //! ([`fs_core::internal::mounted_file::LastPage`]). If any of those bytes is zero, the daemon finds the writer's system
-//! call in `/proc`, and reads the original bytes from the call's buffer.
+//! call in `/proc`, and reads the original bytes from the call's buffer. If that is not possible, the write fails with
+//! `EINTR`, unless the page's state proves that no write-back has zeroed it.
 
 use std::ops::Range;
-use std::sync::Once;
-use std::sync::mpsc::channel;
+use std::os::fd::BorrowedFd;
+use std::sync::mpsc::{RecvTimeoutError, channel};
+use std::sync::{Arc, Once};
 use std::thread;
 use std::time::{Duration, Instant};
 
 use fs_core::internal::mounted_file::{Exposed, Zeroing};
+use fs_core::limits::PAGE_BYTES;
 
-use crate::filesystem::mount::callers::own_calls::leave_descriptors;
+use crate::filesystem::mount::callers::caller::OwnThread;
+use crate::filesystem::mount::callers::own_calls::{
+    PageState, Purpose, leave_descriptors, page_state,
+};
 use crate::filesystem::mount::callers::system_call::{SystemCall, total_length};
 use crate::filesystem::mount::contents::jobs::Write;
 use crate::filesystem::mount::daemon::Daemon;
 use crate::filesystem::mount::inodes::Inode;
-use crate::filesystem::mount::threads::{ASLEEP_MAX, poll_until};
+use crate::filesystem::mount::threads::{ASLEEP_MAX, POLL_INTERVAL, poll_until};
+use crate::filesystem::stop_points::stop_point;
 
 /// How long a write that may have been zeroed waits for a write-back request. The kernel zeroes the page before it
 /// sends that request, so the write can arrive first.
@@ -44,13 +51,20 @@ pub(crate) fn patience(inode: &Inode, job: u64) -> Duration {
 
 impl Daemon {
     /// Restores the bytes of a write that a write-back may have zeroed, if the writer's memory is readable.
-    pub(crate) fn restore_exposed(&self, inode: &Inode, id: u64, write: &mut Write) -> Exposed {
+    pub(crate) fn restore_exposed(
+        self: &Arc<Self>,
+        inode: &Inode,
+        id: u64,
+        write: &mut Write,
+    ) -> Exposed {
         static WARNING: Once = Once::new();
         let exposed = inode.state().file.last_page().exposed_by(id);
         let part = exposed.map_or(0..0, |it| indexes(write, &it));
         if !write.data[part.clone()].contains(&0) {
             return Exposed::Intact;
         }
+        stop_point("before-exposed-bytes");
+        let page = (write.offset + part.start as u64) / PAGE_BYTES as u64 * PAGE_BYTES as u64;
         let appends = inode.state().file.appends(id);
         let original = original(inode.number, write, appends, part.clone());
         let sent = &mut write.data[part];
@@ -63,25 +77,92 @@ impl Daemon {
             sent.copy_from_slice(&original);
             return Exposed::Restored;
         }
-        // The original bytes are unknown. Zeros may be the program's real data, so wait to see whether a write-back
-        // arrives that could have caused them.
+        // The original bytes are unknown, and the zeros may be the program's real data.
         let is_blank = sent.iter().all(|&byte| byte == 0);
-        let since = Instant::now();
-        let has_waited = || {
-            since.elapsed() > ASLEEP_MAX
-                || since.elapsed() > WRITE_BACK_WAIT && self.kernel().readers.has_read_all()
-        };
-        poll_until(|| !is_blank || inode.state().file.last_page().is_zeroed() || has_waited());
-        if inode.state().file.last_page().had_write_back() {
+        let is_hit = || inode.state().file.last_page().zeroing_of(id) == Zeroing::Proven;
+        let had_write_back = || inode.state().file.last_page().had_write_back();
+        let may_be_zeroing = self.may_be_zeroing(inode, page, is_hit).unwrap_or_else(|| {
+            // Without an answer from the kernel, a file that is known to be changed through a mapping is suspect.
+            let since = Instant::now();
+            let has_waited = || {
+                since.elapsed() > ASLEEP_MAX
+                    || since.elapsed() > WRITE_BACK_WAIT && self.kernel().readers.has_read_all()
+            };
+            poll_until(|| !is_blank || had_write_back() || has_waited());
+            had_write_back()
+        });
+        if may_be_zeroing || had_write_back() {
             WARNING.call_once(|| tracing::warn!(
                 inode = inode.number,
-                "a program extends a file that is also changed through a mapping, and the daemon cannot read the program's buffer; Linux 6.17 and later can zero such a write, which then fails with EINTR or, rarely, stores zeros; open the file with O_WRONLY and O_APPEND, or extend it with ftruncate first"
+                "a program extends a file that is also changed through a mapping, and the daemon cannot read the program's buffer; Linux 6.17 and later can zero such a write, which then fails with EINTR; open the file with O_WRONLY and O_APPEND, or extend it with ftruncate first"
             ));
         }
         match is_blank {
+            _ if may_be_zeroing || is_hit() => Exposed::Doubtful,
             true => Exposed::Blank,
             false => Exposed::Intact,
         }
+    }
+
+    /// Returns whether a write-back of the page at offset `page` may have begun without having reached the daemon, or
+    /// `None` if the kernel does not tell. `is_hit` returns whether such a write-back has arrived.
+    ///
+    /// A write-back locks the page, zeroes it, and only then changes its state from dirty to being written. So a page
+    /// that is still dirty after its lock has been free had not been zeroed before.
+    fn may_be_zeroing(
+        self: &Arc<Self>,
+        inode: &Inode,
+        page: u64,
+        is_hit: impl Fn() -> bool,
+    ) -> Option<bool> {
+        let inum = inode.inum();
+        let ask = || {
+            let probe = move |root: BorrowedFd<'_>| page_state(root, inum, page);
+            let (_, result) = self.call_self(Purpose::Other, probe);
+            result.recv_timeout(ASLEEP_MAX).ok()?.ok()
+        };
+        Some(match ask()? {
+            PageState::Clean => false,
+            PageState::BeingWritten => true,
+            PageState::Dirty => {
+                !self.pass_page_lock(inode, page, is_hit) || ask()? == PageState::BeingWritten
+            }
+        })
+    }
+
+    /// Waits for the lock of the page at offset `page`, and returns whether the lock has been free. An invalidation may
+    /// hold the lock until the write that is being examined has ended, so this gives up once `is_hit`.
+    fn pass_page_lock(
+        self: &Arc<Self>,
+        inode: &Inode,
+        page: u64,
+        is_hit: impl Fn() -> bool,
+    ) -> bool {
+        // A notification that raises the size takes the lock. It must name a size that the kernel already has, and that
+        // no correction is about to lower.
+        let state = inode.state();
+        if !state.file.is_current() || state.file.size_max() > state.file.last_seen().size {
+            return false;
+        }
+        drop(state);
+        let (number, (started, thread), (done, ended)) = (inode.number, channel(), channel());
+        self.spawn_apart(move |daemon, _| {
+            let _ = started.send(OwnThread::current());
+            daemon.kernel().raise_size(number, page + 1);
+            let _ = done.send(());
+        });
+        let (Ok(thread), since) = (thread.recv(), Instant::now()) else {
+            return false;
+        };
+        while ended.recv_timeout(POLL_INTERVAL) == Err(RecvTimeoutError::Timeout) {
+            // The notification must not be left to start later, when the file may have been truncated.
+            if is_hit() && thread.is_asleep_in(libc::SYS_writev)
+                || since.elapsed() > ASLEEP_MAX && !thread.is_running()
+            {
+                return false;
+            }
+        }
+        true
     }
 }
 

@@ -46,7 +46,9 @@ impl Call {
         // The writer holds the kernel's inode lock until its rollback, so no other truncation comes between.
         let follows_failure = std::mem::take(&mut state.busy().has_failed_write);
         // A write with a bad buffer, or of a killed program, fails without a request.
-        let may_follow = is_direct(handle) && state.file.may_have_size(size);
+        // `fcntl` can set `O_DIRECT` on any handle, and this request does not show that.
+        let may_follow = state.file.may_have_used_size(size)
+            || is_direct(handle) && state.file.may_have_size(size);
         drop(state);
         match self.caller.thread().and_then(SystemCall::of) {
             Some(call) if call.is_ftruncate() => Origin::Program,

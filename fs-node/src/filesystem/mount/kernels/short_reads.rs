@@ -8,6 +8,10 @@
 //!
 //! The kernel splits a long read into several requests, so its repetition can have any length. The daemon therefore
 //! replies with `EAGAIN` until io_uring passes the read to a worker thread, which accepts a short result.
+//!
+//! That is not possible if `/proc` does not show the first attempt, and a short read with many small buffers is split
+//! too. So the daemon also treats consecutive requests of one thread as a *run*, which may be one read. If a run ends
+//! short, a request that goes back into the run may be its repetition, and fails too.
 
 use std::ops::Range;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -25,17 +29,49 @@ const REPETITIONS_MAX: usize = 4096;
 /// segments.
 const LONG_BYTES: u64 = 512 << 10;
 
+/// A shorter request is not followed by another part of its read, because each of the 256 segments has a byte.
+const PART_BYTES_MIN: u64 = 256;
+
 /// Whether a program has polled a file, as io_uring does before it attempts a read without `O_NONBLOCK`. The kernel
 /// reports this only once per mount, so the flag must survive a rejoin.
 static WAS_POLLED: AtomicBool = AtomicBool::new(false);
 
-/// A short read, whose remainder io_uring may request. A kernel with the bug reads at the start of `got`, and a correct
-/// kernel reads at its end.
+/// What the daemon remembers about a thread's reads through a handle, in order to recognise a repetition.
 pub(crate) struct Repetition {
     thread: u32,
     pub(crate) handle: u64,
-    got: Range<u64>,
-    missing: u64,
+    stage: Stage,
+}
+
+enum Stage {
+    /// The daemon has refused the first attempt at these bytes, so a worker's read of them will not be repeated.
+    Refused(Range<u64>),
+    /// A run whose last request has got all its bytes. `starts` covers the offsets of its requests.
+    Running {
+        starts: Range<u64>,
+        end: u64,
+        is_final: bool,
+    },
+    /// A short read, whose remainder io_uring may request. A kernel with the bug reads at the start of `got` or at one
+    /// of the `earlier` offsets of the run. A correct kernel reads at the end of `got`.
+    Short {
+        earlier: Range<u64>,
+        got: Range<u64>,
+        missing: u64,
+    },
+}
+
+impl Stage {
+    fn is_repeated_by(&self, bytes: &Range<u64>) -> bool {
+        let len = bytes.end - bytes.start;
+        matches!(self, Self::Short { earlier, got, missing }
+            if !got.is_empty() && (bytes.start, len) == (got.start, *missing)
+                || earlier.contains(&bytes.start) && len >= *missing)
+    }
+
+    fn is_continued_by(&self, bytes: &Range<u64>) -> bool {
+        matches!(self, Self::Short { got, missing, .. } if *bytes == (got.end..got.end + missing))
+    }
 }
 
 pub(crate) fn note_poll() {
@@ -57,36 +93,86 @@ impl Call {
             return read();
         }
         let (thread, len) = (self.caller.pid, bytes.end - bytes.start);
-        let mut state = self.inode.state();
-        let is_continued = |it: &Repetition| {
-            (it.thread, it.handle, it.missing) == (thread, handle, len)
-                && [it.got.start, it.got.end].contains(&bytes.start)
+        let is_own = |it: &Repetition| (it.thread, it.handle) == (thread, handle);
+        let is_running = |it: &Repetition| is_own(it) && matches!(it.stage, Stage::Running { .. });
+        let (earlier, is_in_final_run) = match self.take_stage(is_running) {
+            Some(Stage::Running {
+                starts,
+                end,
+                is_final,
+            }) if end == bytes.start => (starts, is_final),
+            _ => (0..0, false),
         };
-        let nth = state.busy().repetitions.iter().position(is_continued);
-        let first = nth.and_then(|nth| state.busy().repetitions.remove(nth));
-        if first.is_some_and(|it| it.got.start == bytes.start) {
-            return Err(Errno(libc::EINTR));
+        let is_repeated = |it: &Repetition| is_own(it) && it.stage.is_repeated_by(bytes);
+        if let Some(short) = self.take_stage(is_repeated) {
+            if self.is_first_try() != Some(false) {
+                return Err(Errno(libc::EINTR));
+            }
+            self.keep_stage(handle, short);
         }
-        drop(state);
+        self.take_stage(|it| is_own(it) && it.stage.is_continued_by(bytes));
+        let is_refused = |it: &Repetition| {
+            it.handle == handle && matches!(&it.stage, Stage::Refused(refused) if refused == bytes)
+        };
+        let was_refused = len >= LONG_BYTES && self.take_stage(is_refused).is_some();
         if len >= LONG_BYTES && self.is_first_try() == Some(true) {
+            self.keep_stage(handle, Stage::Refused(bytes.clone()));
             return Err(Errno(libc::EAGAIN));
         }
         let data = read()?;
-        let count = data.len() as u64;
-        if (1..len).contains(&count) && self.is_first_try() != Some(false) {
-            let mut state = self.inode.state();
-            let expected = &mut state.busy().repetitions;
-            if expected.len() >= REPETITIONS_MAX {
-                expected.pop_front();
-            }
-            expected.push_back(Repetition {
-                thread,
+        let (got, is_final) = (
+            bytes.start..bytes.start + data.len() as u64,
+            was_refused || is_in_final_run,
+        );
+        let missing = bytes.end - got.end;
+        if missing == 0 && len >= PART_BYTES_MIN {
+            let first = if earlier.is_empty() {
+                got.start
+            } else {
+                earlier.start
+            };
+            let (starts, end) = (first..got.start + 1, got.end);
+            self.keep_stage(
                 handle,
-                got: bytes.start..bytes.start + count,
-                missing: len - count,
-            });
+                Stage::Running {
+                    starts,
+                    end,
+                    is_final,
+                },
+            );
+        } else if missing > 0 {
+            let earlier = if is_final { 0..0 } else { earlier };
+            if !(got.is_empty() && earlier.is_empty()) && self.is_first_try() != Some(false) {
+                self.keep_stage(
+                    handle,
+                    Stage::Short {
+                        earlier,
+                        got,
+                        missing,
+                    },
+                );
+            }
         }
         Ok(data)
+    }
+
+    fn take_stage(&self, is_wanted: impl Fn(&Repetition) -> bool) -> Option<Stage> {
+        let mut state = self.inode.state();
+        let all = &mut state.busy().repetitions;
+        Some(all.remove(all.iter().position(is_wanted)?)?.stage)
+    }
+
+    fn keep_stage(&self, handle: u64, stage: Stage) {
+        let (mut state, thread) = (self.inode.state(), self.caller.pid);
+        let all = &mut state.busy().repetitions;
+        if all.len() >= REPETITIONS_MAX {
+            all.pop_front();
+        }
+        all.push_back(Repetition {
+            thread,
+            handle,
+            stage,
+        });
     }
 
     /// Returns whether this read is io_uring's first attempt, if `/proc` shows that. A first attempt can run at the end
