@@ -142,6 +142,11 @@ impl Call {
         if name.is_some() && flags & (libc::O_TRUNC | libc::O_EXCL) != 0 {
             self.discard_loss(name);
         }
+        if let Some((name, dinode)) = name.zip(entry.dinode.as_ref())
+            && flags & libc::O_EXCL != 0
+        {
+            self.note_exclusive(name, dinode.inum);
+        }
         let pin = entry.pin.take().expect("a new regular file has a pin");
         match self.for_inode(number) {
             Ok(file) => file.open_pinned(pin, flags, file.answer_with(entry, reply)),
@@ -342,6 +347,7 @@ impl Daemon {
             locked(&self.inodes.mappable).remove(&number);
         }
         steps.act();
+        self.note_closed(number);
     }
 }
 

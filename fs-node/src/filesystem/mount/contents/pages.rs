@@ -225,6 +225,10 @@ impl KernelCaches for Daemon {
         self.users.is_killed(owner)
     }
 
+    fn is_open(&self, number: u64) -> bool {
+        (self.inodes.get(number)).is_some_and(|inode| inode.state().file.is_open())
+    }
+
     fn save(self: Arc<Self>) {
         self.save_stores();
     }
