@@ -43,7 +43,7 @@ installing_starts_nothing() {
     ss -Hltun | diff /tmp/listening -
     fails pidof dlm dlm-server fs-node
     [ "$(find /etc/systemd/system -name '*glockwork*' -o -name 'dlm-server*' -o -name 'fs-node*')" = '' ]
-    man -w dlm-lock dlm-server fs-node-mount mount.fuse.glockwork
+    man -w dlm-lock dlm-server fs-node-mount mount.fuse{,blk}.glockwork
 }
 
 the_servers_form_a_cluster() {
@@ -91,7 +91,7 @@ a_volume_is_mounted_from_fstab() {
     echo 'KERNEL=="vdc", SYMLINK+="disk/by-id/shared"' >/etc/udev/rules.d/90-small.rules
     udevadm control --reload
     udevadm trigger --settle /dev/vdc
-    block mount.md fuse.glockwork >>/etc/fstab
+    block mount.md x-systemd.mount-timeout >>/etc/fstab
     follow mount.md 'systemctl start'
     findmnt --list --types fuse.glockwork,fuseblk.glockwork /srv/data
     echo hello >/srv/data/file
@@ -168,9 +168,9 @@ END
     dlm agent status | diff /tmp/agent -
     lvcreate -L 8M -n after data
     # The new helper ends the old daemon.
-    pgrep -f mount.fuse.glockwork
+    pgrep -f 'mount.fuse(blk)?.glockwork'
     umount /srv/data
-    fails pgrep -f mount.fuse.glockwork
+    fails pgrep -f 'mount.fuse(blk)?.glockwork'
     systemctl start /srv/data
     while read -r count; do [ "$(<"/srv/data/load-$count")" = "$count" ]; done </tmp/rounds
 
@@ -366,6 +366,7 @@ a_service_uses_a_volume_on_shared_lvm() {
     systemctl enable --now activate-files sanlock
     fs-node mkfs -q -j 2 -J 8 /dev/data/files
     fs-node add --fence manual /dev/data/files /srv/data
+    findmnt --types fuseblk.glockwork /srv/data
     systemd-run --unit guests -p After=remote-fs.target -p ExecStop='sh -c "sleep 40; echo last >/srv/data/disk"' \
         sh -c 'exec sleep infinity >/srv/data/disk'
     # This service outlasts the other, and only its directive orders it.

@@ -154,7 +154,9 @@ fn a_repeated_add_keeps_options_and_a_comment_hides_no_mount() {
         testbed.must(0, &with("async-direct-io"));
         let text = testbed.read(0, MOUNT).unwrap();
         assert!(
-            text.ends_with("=--rejoin --lease 20 -o nosuid,nodev -o async-direct-io # ours\n"),
+            text.ends_with(
+                "=--rejoin --lease 20 --syncfs -o nosuid,nodev -o async-direct-io # ours\n"
+            ),
             "{text}"
         );
     }

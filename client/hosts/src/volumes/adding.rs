@@ -324,7 +324,7 @@ impl Addition<'_> {
         }
 
         let new = format!(
-            "{HEADER}\nVOLUME='{device}'\nDIRECTORY='{}'\nOPTIONS=--rejoin\n",
+            "{HEADER}\nVOLUME='{device}'\nDIRECTORY='{}'\nOPTIONS=--rejoin --syncfs\n",
             wanted.directory
         );
         let mut settings = before
