@@ -2,6 +2,7 @@
 //! local filesystem could show. A *stage* is a test cluster.
 //!
 //! Each program makes its calls natively, as a 32-bit program or through io_uring. No call may take longer than 30 s.
+//! At the end all files are removed, and the free space must return to its starting value while the mounts stay up.
 //!
 //! A run is a series of *rounds*. Each has its own seed and plays one *game*, which is a workload in `checker/`.
 //! Counters outside the volume show which calls had ended before another began. *Starved* rounds stall threads at
@@ -160,6 +161,7 @@ fn check_shortage(mount: fn(&Stage) -> [Mounted; 2]) {
             round_time *= 2;
         }
     }
+    series.check_free_space();
     stage.finish(mounts);
 }
 
@@ -180,6 +182,7 @@ fn check_mounts(time: Duration, starves: bool, mount: fn(&Stage) -> [Mounted; 2]
     let mut series = Series::on(&stage, &mounts);
     play(&mut series, time, starves);
     series.finish();
+    series.check_free_space();
     stage.finish(mounts);
 }
 

@@ -1,10 +1,15 @@
 //! Tests that disk space and cluster locks (*glocks*) are released after files are removed or a node dies.
 
 mod leftovers;
+mod removals;
+mod shortage;
 
 use std::fs::{self, File};
+use std::path::Path;
+use std::thread::sleep;
+use std::time::{Duration, Instant};
 
-use glockwork_testing::wait::until;
+use glockwork_testing::wait::{PATIENCE, until};
 
 use crate::pause::await_log;
 use crate::stage::{Mounted, Plan, Stage, run};
@@ -13,6 +18,25 @@ use crate::stage::{Mounted, Plan, Stage, run};
 fn blocks(mount: &Mounted) -> (u64, u64) {
     let found = rustix::fs::statvfs(mount.path("")).unwrap();
     (found.f_blocks, found.f_bfree)
+}
+
+/// Waits until the mount on `dir` shows this many free blocks. A node may take 30 s to publish a small change of the
+/// count, but a freeze makes all nodes publish at once.
+#[track_caller]
+pub(crate) fn await_free_blocks(stage: &Stage, dir: &Path, wanted: u64) {
+    let since = Instant::now();
+    loop {
+        run((stage.fs_node(&["freeze"]).arg(&stage.volume)).args(["--", "true"]));
+        let free = rustix::fs::statvfs(dir).unwrap().f_bfree;
+        if free == wanted {
+            return;
+        }
+        assert!(
+            since.elapsed() < PATIENCE,
+            "{free} blocks are free instead of {wanted}"
+        );
+        sleep(Duration::from_millis(200));
+    }
 }
 
 /// Counts the resources on the lock server that are glocks of this type.

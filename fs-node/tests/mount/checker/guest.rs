@@ -180,6 +180,10 @@ fn check_inside() {
         }
     }
     series.finish();
+    // The NFS client has files of its own.
+    if nfs.is_none() {
+        series.check_free_space();
+    }
     nfs.into_iter().for_each(Export::finish);
     stage.finish(mounts);
 }

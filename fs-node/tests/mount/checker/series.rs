@@ -10,6 +10,7 @@ use std::{env, fs, process};
 use glockwork_testing::seeds;
 
 use super::round::{Game, Round};
+use crate::space::await_free_blocks;
 use crate::stage::{Mounted, Plan, Stage};
 
 const VIOLATIONS_MAX: usize = 10;
@@ -23,6 +24,8 @@ pub(super) struct Series<'a> {
     stage: &'a Stage,
     mounts: [PathBuf; 2],
     daemons: Vec<u32>,
+    /// The free blocks before the first round.
+    free_blocks: u64,
     only: Option<Game>,
     /// For each game, the number of system calls in its rounds without a violation, and the longest wait for a call.
     calls: BTreeMap<Game, (usize, Duration)>,
@@ -57,6 +60,7 @@ impl<'a> Series<'a> {
             seed,
             rounds: 0,
             stage,
+            free_blocks: rustix::fs::statvfs(&mounts[0]).unwrap().f_bfree,
             mounts,
             daemons,
             only: only.map(|name| serde_json::from_value(name.into()).expect("a game")),
@@ -111,6 +115,13 @@ impl<'a> Series<'a> {
         self.report();
         let violations = &self.violations;
         assert!(violations.is_empty(), "violations in {violations:?}");
+    }
+
+    /// Checks that all space becomes free again while the mounts stay up. Each round has ended by removing its files.
+    pub(super) fn check_free_space(&self) {
+        for mount in &self.mounts {
+            await_free_blocks(self.stage, mount, self.free_blocks);
+        }
     }
 
     fn report(&mut self) {

@@ -1,0 +1,99 @@
+//! Tests that a removed file is freed at its last close, although a kernel still has a stale dentry or an `O_PATH`
+//! descriptor for it, and therefore does not forget the inode.
+
+use std::fs::{self, File};
+use std::io;
+use std::os::fd::AsRawFd;
+use std::os::unix::fs::{FileExt, MetadataExt};
+
+use glockwork_testing::wait::until;
+use rustix::fs::{Mode, OFlags};
+
+use super::{await_free_blocks, blocks};
+use crate::checker::calls::Mapping;
+use crate::stage::Stage;
+
+#[test]
+fn a_stale_dentry_keeps_no_removed_inode() {
+    let Some(stage) = Stage::small() else { return };
+    let mounts = ["a", "b", "c"].map(|name| stage.mount(name, &[]));
+    let empty = blocks(&mounts[0]).1;
+    // The directories stay until the check, because removing one would drop its stale dentries.
+    stage.sh(&mounts[0].dir, "mkdir in out");
+    let script = "make() { head -c 1M /dev/zero >$1; }
+        make a/in/1; mv b/in/1 b/out/1; rm a/out/1
+        make a/in/2; mv b/in/2 b/out/2; make a/out/new; mv a/out/new a/out/2; rm b/out/2
+        make a/in/3; ln a/in/3 a/out/3; rm b/in/3; rm a/out/3
+        make a/in/4; cat b/in/4 c/in/4 >/dev/null; mv c/in/4 c/out/4; rm b/out/4
+        make a/in/5; exec 3<a/in/5; mv b/in/5 b/out/5; rm a/out/5; exec 3<&-
+        ln -s target a/in/6; mv b/in/6 b/out/6; rm a/out/6
+        mkfifo a/in/7; mv b/in/7 b/out/7; rm a/out/7
+        mkdir a/in/8; mv b/in/8 b/out/8; rmdir a/out/8";
+    stage.sh(&stage.path(""), script);
+    await_free_blocks(&stage, &mounts[0].dir, empty - 2);
+    stage.finish(mounts);
+}
+
+#[test]
+fn an_open_or_mapped_file_outlasts_its_stale_dentry_and_its_last_name() {
+    let Some(stage) = Stage::small() else { return };
+    let [one, other] = stage.pair(&[]);
+    let empty = blocks(&one).1;
+    let names = ["open", "mapped", "closed"];
+    for name in names {
+        fs::write(one.path(name), vec![7; 1 << 20]).unwrap();
+    }
+    let open = |name| File::options().read(true).write(true).open(one.path(name));
+    let (file, mapping) = (
+        open("open").unwrap(),
+        Mapping::new(open("mapped").unwrap(), 1 << 20, true).unwrap(),
+    );
+    let used = empty - blocks(&one).1;
+    for name in names {
+        fs::rename(other.path(name), other.path("moved")).unwrap();
+        fs::remove_file(one.path("moved")).unwrap();
+    }
+    await_free_blocks(&stage, &one.dir, empty - used / 3 * 2);
+    stage.sh(&other.dir, "! cat /dev/zero >filler 2>&-; rm filler");
+    let mut read = vec![0; 1 << 20];
+    file.read_exact_at(&mut read, 0).unwrap();
+    assert!(read.iter().all(|&byte| byte == 7));
+    assert_eq!(file.metadata().unwrap().nlink(), 0);
+    assert!(mapping.load(0..1 << 20).unwrap() == read);
+    drop((file, mapping));
+    await_free_blocks(&stage, &one.dir, empty);
+    stage.finish([one, other]);
+}
+
+#[test]
+fn a_path_descriptor_never_reaches_the_next_file_in_its_block() {
+    let Some(stage) = Stage::small() else { return };
+    let [one, other] = stage.pair(&[]);
+    let empty = blocks(&one).1;
+    stage.sh(&one.dir, "seq 9999 >old");
+    let number = fs::metadata(one.path("old")).unwrap().ino();
+    let flags = OFlags::PATH | OFlags::CLOEXEC;
+    let old = rustix::fs::open(one.path("old"), flags, Mode::empty()).unwrap();
+    let assert_is_gone = || {
+        let read = fs::read(format!("/proc/self/fd/{}", old.as_raw_fd()));
+        let errno = read.as_ref().err().and_then(io::Error::raw_os_error);
+        assert!(matches!(errno, Some(libc::ESTALE | libc::EIO)), "{read:?}");
+    };
+    fs::remove_file(one.path("old")).unwrap();
+    await_free_blocks(&stage, &one.dir, empty);
+    assert_is_gone();
+    // The block holds another file's data first, and then another inode.
+    stage.sh(&other.dir, "! yes >filler 2>&-");
+    assert_is_gone();
+    fs::remove_file(one.path("filler")).unwrap();
+    await_free_blocks(&stage, &one.dir, empty);
+    until("a new file has the old number", || {
+        stage.sh(&one.dir, "rm -f next; sync .; echo new >next");
+        fs::metadata(one.path("next")).unwrap().ino() == number
+    });
+    assert_is_gone();
+    assert_eq!(fs::read(one.path("next")).unwrap(), b"new\n");
+    drop(old);
+    assert_eq!(fs::read(other.path("next")).unwrap(), b"new\n");
+    stage.finish([one, other]);
+}
