@@ -38,6 +38,7 @@ pub mod order;
 pub mod page;
 pub mod ranges;
 pub mod reservations;
+mod rollback;
 pub mod tenure;
 
 /// The earlier names of [`direct_io`] and its items, so that code written for an older release compiles.
@@ -59,5 +60,9 @@ pub mod internal {
 
     pub mod mounted_file {
         pub use crate::mounted_file::*;
+    }
+
+    pub mod rollback {
+        pub use crate::rollback::*;
     }
 }

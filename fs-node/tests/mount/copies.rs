@@ -1,5 +1,7 @@
 //! Tests that a mount which keeps to the cluster's record, as those of `fs-node add` do, refuses old copies of its disk.
 
+mod rollback;
+
 use std::fs;
 use std::sync::atomic::{AtomicU64, Ordering};
 

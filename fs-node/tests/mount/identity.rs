@@ -7,8 +7,11 @@ use std::os::unix::fs::FileExt;
 use std::process::Command;
 use std::thread;
 
+use fs_core::gfs2::System;
+use fs_core::gfs2::journal::Journal;
 use fs_core::tenure::{BEAT_OFFSET, OWNER_OFFSET, Owner, SECTOR_BYTES};
 use glockwork_testing::wait::until;
+use glockwork_volume::{Access, Device};
 use rustix::process::{Pid, Signal, kill_process};
 
 use crate::stage::{LOCKSPACE, Mounted, Stage, fails, run, succeeds, umount};
@@ -107,9 +110,18 @@ fn a_replay_that_finds_no_journal_fails_and_releases_no_lock() {
     let one = stage.mount("one", &["--fenced"]);
     save(&stage, &one, "lost");
     one.kill();
-    run(stage
-        .command("dd")
-        .args(["if=older", "of=volume", "bs=64k", "conv=notrunc,sparse"]));
+    // Only the dead node's journal goes back. The survivor would notice by itself if the whole disk did.
+    let older = Device::find(&stage.path("older"), Access::Read).unwrap();
+    let files = System::find(&older, older.superblock()).unwrap().journals[1];
+    let (journal, image) = (
+        Journal::find(&older, files).unwrap(),
+        fs::read(stage.path("older")).unwrap(),
+    );
+    let bytes = journal.geometry().block_bytes();
+    for position in 0..journal.length() {
+        let offset = journal.address(position) as usize * bytes;
+        stage.overwrite(offset as u64, &image[offset..][..bytes]);
+    }
     until("the fence is confirmed", || {
         succeeds(&mut stage.dlm(&["fence", "confirm", "one"]))
     });

@@ -3,6 +3,8 @@
 //! daemon is gone. All nodes here could be fenced only by an operator's confirmation, which no test gives while it is
 //! needed. A *stage* is a test cluster.
 
+mod shortcuts;
+
 use std::fs;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};

@@ -54,6 +54,12 @@ impl<'a> Marks<'a> {
         Ok((number, block.into()))
     }
 
+    /// Returns the number of the inode that holds a journal's mark.
+    pub fn address(&self, journal: usize) -> Result<u64, Error> {
+        let (number, _) = self.block(journal)?.ok_or(Error::NotFound)?;
+        inode(self.blocks, number).map(|_| number)
+    }
+
     fn block(&self, journal: usize) -> Result<Option<(u64, Block)>, Error> {
         let name = format!("inum_range{journal}");
         let Some(entry) = directory::look_up(self.blocks, &self.per_node, name.as_bytes())? else {

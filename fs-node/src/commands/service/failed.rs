@@ -9,6 +9,8 @@
 //! 1. The daemon reports the failure, and waits until programs have released the locks that they have lost.
 //! 2. It stops the failed node and starts a new node, which joins the cluster with a new session.
 //! 3. It hands the mount over to the new node. If changes were lost, a new mount replaces the old mount.
+//!
+//! A mount never rejoins if its disk is an *old copy*, which lacks writes that the failed node has made or seen.
 
 use std::cell::Cell;
 use std::convert::Infallible;
@@ -18,12 +20,13 @@ use std::time::Duration;
 
 use anyhow::ensure;
 use dlm_admin::inspect;
+use dlm_admin::internal::{OLD_COPY, OLD_COPY_REMEDY};
 use dlm_admin::nodes::announce_mount;
 use dlm_admin::terminal::Stderr;
 use dlm_locks::internal::was_evicted;
 use dlm_locks::{Client, ConnectOptions};
 use fs_node::Node;
-use fs_node::node::Sharing;
+use fs_node::node::{Sharing, old_copy};
 use tokio::task::spawn_blocking;
 use tokio::time::{sleep, timeout};
 
@@ -39,6 +42,9 @@ const CHECK_EVERY: Duration = Duration::from_millis(200);
 /// How long a rejoin waits for the lock servers or a journal: practically forever.
 const REJOIN_WAIT_MAX: Duration = Duration::from_secs(u32::MAX as u64);
 
+/// How long the report of a failure waits for a check of the disk, which may hang.
+const DISK_CHECK_MAX: Duration = Duration::from_secs(1);
+
 const MOUNTED_AGAIN: &str = "you unmount it and mount it again";
 
 struct Failed<'a> {
@@ -46,6 +52,7 @@ struct Failed<'a> {
     mounted: &'a Mounted,
     node: Node,
     why: &'a str,
+    is_old_copy: Cell<bool>,
 }
 
 /// Keeps the failed mount in place, and rejoins if that is allowed. Returns the new node, or `None` once `ending`
@@ -67,33 +74,77 @@ pub(super) async fn stay(
         mounted,
         node: mounted.mount.node(),
         why,
+        is_old_copy: Cell::new(false),
     };
-    let mut reporter = None;
-    let may_rejoin = tokio::select! {
-        _ = &mut ending => false,
-        () = failed.await_rejoin() => true,
-        never = failed.announce_failure(&mut reporter) => match never {},
-    };
-    if let Some(reporter) = reporter {
-        reporter.close().await;
+    let _ = timeout(DISK_CHECK_MAX, failed.finds_old_copy()).await;
+    if !failed.is_old_copy.get() {
+        failed
+            .announce_during(failed.await_rejoin(), ending.as_mut())
+            .await?;
+        let stopping = old.take()?.leave();
+        tokio::select! {
+            _ = &mut ending => return None,
+            // Ignore the result: the lost changes have already been logged.
+            _ = stopping => {}
+        }
+        let new = failed.rejoin(address, ending.as_mut()).await;
+        if !failed.is_old_copy.get() {
+            return new;
+        }
     }
-    let stopping = old.take_if(|_| may_rejoin)?.leave();
-    tokio::select! {
-        _ = &mut ending => return None,
-        // Ignore the result: the lost changes have already been logged.
-        _ = stopping => {}
-    }
-    failed.rejoin(address, ending).await
+    failed
+        .announce_during(failed.stay_off_old_copy(), ending)
+        .await;
+    None
 }
 
 impl Failed<'_> {
+    /// Shows the failure to the cluster while `work` runs. Returns `None` if `ending` completes first.
+    async fn announce_during(
+        &self,
+        work: impl Future<Output = ()>,
+        ending: Pin<&mut impl Future>,
+    ) -> Option<()> {
+        let mut reporter = None;
+        let done = tokio::select! {
+            _ = ending => None,
+            () = work => Some(()),
+            never = self.announce_failure(&mut reporter) => match never {},
+        };
+        if let Some(reporter) = reporter {
+            reporter.close().await;
+        }
+        done
+    }
+
+    /// Checks whether the disk is an old copy, and remembers the result.
+    async fn finds_old_copy(&self) -> bool {
+        let node = self.node.clone();
+        let found = spawn_blocking(move || old_copy::is_found(&node)).await;
+        self.is_old_copy.set(found.unwrap_or_default());
+        self.is_old_copy.get()
+    }
+
+    /// Tells the operator what to do about the old copy, and never returns.
+    async fn stay_off_old_copy(&self) {
+        let (lockspace, at, node) = (self.node.lockspace(), self.directory(), self.node.clone());
+        let line =
+            format!("fsid={lockspace}: withdrawn: {OLD_COPY}; {at} returns EIO; {OLD_COPY_REMEDY}");
+        report_state(self.config.mount.as_ref(), Some(&line));
+        let _ = spawn_blocking(move || old_copy::attest(&node)).await;
+        pending().await
+    }
+
+    fn directory(&self) -> String {
+        let mount = self.config.mount.as_ref();
+        mount.map_or_else(String::new, |mount| mount.directory.display().to_string())
+    }
+
     /// Shows the mount's state to the operator. `until` completes the sentence "it returns EIO until ...".
     fn report_until(&self, until: &str) {
-        let mount = self.config.mount.as_ref();
-        let at = mount.map(|mount| mount.directory.display().to_string());
-        let (lockspace, why, at) = (self.node.lockspace(), self.why, at.unwrap_or_default());
+        let (lockspace, why, at) = (self.node.lockspace(), self.why, self.directory());
         let line = format!("fsid={lockspace}: withdrawn: {why}; {at} returns EIO until {until}");
-        report_state(mount, Some(&line));
+        report_state(self.config.mount.as_ref(), Some(&line));
     }
 
     /// Gives up on rejoining: asks the operator to mount again, and never returns.
@@ -131,7 +182,7 @@ impl Failed<'_> {
         self.give_up().await
     }
 
-    /// Starts nodes until one serves the mount.
+    /// Starts nodes until one serves the mount. Returns `None` if `ending` completes first, or if the disk is an old copy.
     async fn rejoin(
         &self,
         address: Option<&str>,
@@ -159,12 +210,18 @@ impl Failed<'_> {
         None
     }
 
-    /// Starts one new node and hands the mount over to it. Returns `None` if `ending` completes first.
+    /// Starts one new node and hands the mount over to it. Returns `None` as [`Self::rejoin`] does.
     async fn try_rejoin(
         &self,
         address: Option<&str>,
         mut ending: Pin<&mut impl Future>,
     ) -> anyhow::Result<Option<Member>> {
+        tokio::select! {
+            _ = &mut ending => return Ok(None),
+            is_old_copy = self.finds_old_copy() => if is_old_copy {
+                return Ok(None);
+            },
+        }
         let has_ended = Cell::new(false);
         let ended = async {
             ending.as_mut().await;
@@ -175,6 +232,11 @@ impl Failed<'_> {
             Err(error) if !has_ended.get() => return Err(error),
             _ => return Ok(None),
         };
+        // The storage may have gone back while the new node waited.
+        if self.finds_old_copy().await {
+            let _ = new.leave().await;
+            return Ok(None);
+        }
         let handed = tokio::select! {
             handed = self.mounted.hand_over(&new.node) => Some(handed),
             _ = ending => None,
@@ -234,14 +296,12 @@ impl Failed<'_> {
             "the node is not fenced"
         );
         let client = reporter.insert(Client::connect(ConnectOptions { servers, name }).await?);
-        let directory = self
-            .config
-            .mount
-            .iter()
-            .map(|mount| mount.directory.to_string_lossy());
-        let directory = String::from_iter(directory);
-        let lockspace = self.node.lockspace();
-        let _announced = announce_mount(client, lockspace, &directory, Some(self.why)).await;
+        let why = match self.is_old_copy.get() {
+            true => format!("{OLD_COPY}; {OLD_COPY_REMEDY}"),
+            false => self.why.to_owned(),
+        };
+        let (lockspace, directory) = (self.node.lockspace(), self.directory());
+        let _announced = announce_mount(client, lockspace, &directory, Some(&why)).await;
         pending().await
     }
 }

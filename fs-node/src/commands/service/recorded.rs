@@ -2,16 +2,18 @@
 //! old copy.
 //!
 //! The disk is checked against the cluster's record before the node starts. The volume's *generation*, a counter that
-//! reveals an old copy, is raised when the node has joined, while it writes, and when it leaves.
+//! reveals an old copy, is raised when the node has joined, while it writes, and when it leaves. If the generation on the
+//! disk falls behind the record while the volume is mounted, the storage has lost writes, and the node withdraws.
 
 use std::io;
 use std::path::Path;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use dlm_locks::Servers;
 use fs_node::gfs2::generation::Marks;
-use fs_node::node::generation;
+use fs_node::node::{generation, old_copy};
 use fs_node::{Node, NodeConfig};
 use glockwork_hosts::volumes::{Candidate, Generations, RecordError};
 use glockwork_volume::mkfs::Uuid;
@@ -20,7 +22,7 @@ use tokio::task::{JoinSet, spawn_blocking};
 use tokio::time::{sleep, timeout};
 
 /// The minimum interval at which writes raise the generation. Each increase costs two entries in the servers' log, and
-/// a flush.
+/// a flush. An idle node only compares the disk with the record, at the same interval.
 const RAISE_EVERY: Duration = Duration::from_secs(10);
 const LOOK_EVERY: Duration = Duration::from_millis(250);
 /// The timeout for the final increase, because a node must be able to leave even if its lock servers are unreachable.
@@ -86,7 +88,21 @@ impl Recorded {
             .await
     }
 
+    /// Returns whether the disk's generation is lower than the record's.
+    async fn is_old_copy(&self) -> bool {
+        // A refusal that comes before the disk is read has another cause: the directory belongs to another volume.
+        let has_read = Arc::new(AtomicBool::new(false));
+        let (node, is_reading) = (self.node.clone(), Arc::clone(&has_read));
+        let read = move |id| {
+            is_reading.store(true, Ordering::SeqCst);
+            generation::read(&node, id)
+        };
+        let checked = self.candidate.clone().check(&self.servers, read).await;
+        matches!(checked, Err(RecordError::Refused(_))) && has_read.load(Ordering::SeqCst)
+    }
+
     /// Raises the generation after changes, and immediately after a freeze, because copies are made during a freeze.
+    /// Withdraws the node if its disk has become an old copy.
     async fn follow(self: Arc<Self>, mut is_raised: bool) {
         let counts = || {
             (
@@ -94,12 +110,28 @@ impl Recorded {
                 generation::thaws(&self.node),
             )
         };
-        let (mut seen, mut since) = (counts(), Instant::now());
+        let (mut seen, mut since, mut checked) = (counts(), Instant::now(), Instant::now());
         while self.node.lease().is_ok() {
             sleep(LOOK_EVERY).await;
             let now = counts();
-            if now.1 != seen.1 || (now != seen || !is_raised) && since.elapsed() >= RAISE_EVERY {
-                let raised = self.raise().await;
+            let (has_thawed, is_due) = (now.1 != seen.1, since.elapsed() >= RAISE_EVERY);
+            let raises = has_thawed || is_due && (now != seen || !is_raised);
+            let raised = match raises {
+                true => Some(self.raise().await),
+                false => None,
+            };
+            let needs_check = match &raised {
+                Some(raised) => matches!(raised, Err(RecordError::Refused(_))),
+                None => checked.elapsed() >= RAISE_EVERY,
+            };
+            if needs_check && self.is_old_copy().await {
+                let node = self.node.clone();
+                return drop(spawn_blocking(move || old_copy::withdraw(&node)).await);
+            }
+            if needs_check || raises {
+                checked = Instant::now();
+            }
+            if let Some(raised) = raised {
                 if let (Err(error), true) = (&raised, is_raised) {
                     tracing::warn!(%error, "cannot increment the volume's generation number; the mount will retry");
                 }

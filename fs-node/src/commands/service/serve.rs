@@ -11,10 +11,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::anyhow;
+use dlm_admin::internal::{OLD_COPY, OLD_COPY_REMEDY};
 use dlm_admin::nodes::{Name, NodeService};
 use dlm_admin::terminal::Stderr;
 use dlm_locks::Tls;
-use fs_node::node::Sharing;
+use fs_node::node::{Sharing, old_copy};
 use fs_node::{Node, NodeConfig, OnWithdraw};
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::watch::Sender;
@@ -252,6 +253,11 @@ impl Service<'_> {
         if let Some(member) = member {
             // This records that the node has stopped writing, so that its host needs no fence after a restart.
             let _ = timeout(STOPPING_MAX, member.leave()).await;
+        }
+        if old_copy::is_known(&mounted.mount.node()) {
+            return Err(anyhow!(
+                "the mount had failed: {OLD_COPY}; {OLD_COPY_REMEDY}"
+            ));
         }
         if mounted.mount.has_left_whole() {
             Stderr::line(format_args!(

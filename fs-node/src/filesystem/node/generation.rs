@@ -25,6 +25,8 @@ pub fn write(node: &Node, id: u64, generation: u64) -> io::Result<()> {
         return Err(io::Error::other("the node has left"));
     }
     let (volume, journal) = (&filesystem.volume, node.inner.mounted.journal());
+    // The mark shares its block with the journal's write counter.
+    let _counter = volume.device().lock_counter();
     let blocks = Uncached::new(volume);
     let marks = Marks::find(&blocks, volume.superblock().master.address);
     let (number, block) = marks

@@ -22,6 +22,7 @@ use std::time::{Duration, Instant};
 use std::{io, mem};
 
 use dlm_admin::inspect::{self, ClusterSession};
+use dlm_admin::internal::{OLD_COPY, OLD_COPY_REMEDY};
 use dlm_admin::nodes::nodes_lockspace;
 use dlm_locks::{Client, Guard, LockError, Lockspace, Mode, internal};
 use fs_core::tenure::{Bid, Owner};
@@ -128,7 +129,16 @@ impl Newcomer<'_> {
         loop {
             let mut last =
                 ownership::read_heartbeat(self.device()).map_err(|error| self.failed(error))?;
-            match self.wait(nodes.request(RESOURCE, Mode::Ex, ASKING, dlm_locks::Owner(0)))? {
+            let asked =
+                self.wait(nodes.request(RESOURCE, Mode::Ex, ASKING, dlm_locks::Owner(0)))?;
+            if self
+                .owner()?
+                .as_ref()
+                .is_some_and(ownership::is_old_copy_mark)
+            {
+                return Err(self.refused(format!("{OLD_COPY}; {OLD_COPY_REMEDY}")));
+            }
+            match asked {
                 Ok(guard) => return self.begin(nodes, guard, bid),
                 Err(LockError::TryFailed) => {}
                 Err(error) => return Err(NodeError::Lockspace(error)),

@@ -7,6 +7,7 @@ mod attestation;
 mod cancel;
 mod claim;
 mod config;
+mod counting;
 mod device_size;
 mod error;
 #[doc(hidden)]
@@ -18,6 +19,8 @@ pub(crate) mod laboratory;
 mod lost_superblock;
 mod membership;
 mod mount;
+#[doc(hidden)]
+pub mod old_copy;
 mod operations;
 mod periodic;
 mod quotas;
@@ -50,6 +53,7 @@ pub use raw_page::RawPage;
 pub use task::{Open, Task};
 
 use self::attestation::Attestation;
+use self::counting::CountingThread;
 use self::freeze::Freezing;
 use self::membership::Membership;
 use self::mount::Mounted;
@@ -101,8 +105,8 @@ pub struct NodeCounters {
     pub journals_found_dirty: u64,
 }
 
-/// The threads of `periodic.rs`: the committer and the publisher.
-type Writers = (PeriodicThread, PeriodicThread);
+/// The threads of `periodic.rs`: the committer and the publisher. The third thread is that of `counting.rs`.
+type Writers = (PeriodicThread, PeriodicThread, CountingThread);
 
 pub(crate) struct Inner {
     pub(crate) filesystem: Arc<Filesystem>,

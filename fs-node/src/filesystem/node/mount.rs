@@ -29,12 +29,12 @@ use tokio::runtime::Handle;
 use tokio::time::sleep;
 
 use super::recover::{Clean, MOUNT, look};
-use super::{Cancel, NodeConfig, NodeError};
+use super::{Cancel, NodeConfig, NodeError, counting};
 use crate::filesystem::budget::BUDGET;
 use crate::filesystem::cache::{ALL, Cache};
 use crate::filesystem::error::IoError;
 use crate::filesystem::glock_request;
-use crate::filesystem::store::VolumeError;
+use crate::filesystem::store::{Counter, VolumeError};
 use crate::filesystem::vfs::{Filesystem, Groups, Hooks, Orphans, QuotaMode, Quotas, Retirement};
 use crate::filesystem::volume::{Log, Uncached, Volume, now};
 
@@ -123,6 +123,7 @@ pub(super) fn mount(
         read_index(&volume, &glocks, cancel)?;
         let quotas = Quotas::new(config.quotas, &volume, mounted.number);
         let quotas = quotas.map_err(VolumeError::from)?;
+        start_counting(&volume, &glocks, mounted.number, cancel)?;
         // This is the last step that can fail: until here the journal is clean, and the node can simply leave.
         open_log(&volume, mounted.number, retirement.client.id())?;
         if mounted.found_unfinished() {
@@ -272,6 +273,36 @@ fn mark_settled(volume: &Volume, journals: &[Clean]) {
             );
         }
     }
+}
+
+/// Starts to use the write counter of the journal `number`, which the node owns.
+fn start_counting(
+    volume: &Volume,
+    glocks: &Glocks,
+    number: usize,
+    cancel: &Cancel,
+) -> Result<(), NodeError> {
+    let blocks = match counting::counter_blocks(volume, number) {
+        Ok(blocks) => blocks,
+        Err(error) => {
+            tracing::warn!(%error, "the node may not notice if its storage loses writes; check the volume with fsck.gfs2");
+            return Ok(());
+        }
+    };
+    // The node that has added this journal may still have the two inodes in its own journal. Make it write and revoke
+    // them now, because a later write-back or replay would reset the counter.
+    for block in blocks {
+        let holder = lock(
+            glocks,
+            GlockName::inode(block),
+            HolderFlags::NOCACHE,
+            cancel,
+        );
+        drop(holder.map_err(IoError::from)?);
+    }
+    let counter = Counter::new(blocks, volume.superblock().geometry.block_bytes());
+    let started = volume.device().start_counting(number, counter);
+    Ok(started.map_err(VolumeError::Write)?)
 }
 
 /// Opens the clean journal `number` for writing. The caller holds its glocks.

@@ -22,7 +22,7 @@ use super::freeze::{Freezing, StepLocks};
 use super::membership::Membership;
 use super::recover::{Recovery, check_before_replay, replay_owed};
 use super::{
-    Cancel, Inner, Node, NodeConfig, NodeError, Sharing, Writers, mount, periodic, rescue,
+    Cancel, Inner, Node, NodeConfig, NodeError, Sharing, Writers, counting, mount, periodic, rescue,
 };
 use crate::filesystem::advisory::RangeLocks;
 use crate::filesystem::cache::{Cache, Userfaultfd};
@@ -356,6 +356,7 @@ fn begin_work(
         writers = Some((
             periodic::start_committer(filesystem).map_err(no_thread)?,
             periodic::start_publisher(filesystem, journal).map_err(no_thread)?,
+            counting::start(filesystem).map_err(no_thread)?,
         ));
     }
     Ok((

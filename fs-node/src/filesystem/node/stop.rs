@@ -113,9 +113,10 @@ impl Inner {
         if writes() && filesystem.flush_times(Owner(0)).is_ok() {
             result = result.and_then(|()| filesystem.commit_with_data());
         }
-        if let Some((committer, publisher)) = &self.writers {
+        if let Some((committer, publisher, counter)) = &self.writers {
             publisher.stop();
             committer.stop();
+            counter.stop();
         }
         self.read_ahead.stop();
         self.recovery.await_replay(self.runtime());

@@ -120,7 +120,7 @@ impl DeviceFile {
     }
 
     /// Opens the device read-only, even if it is mounted.
-    pub(super) fn open_to_inspect(path: &Path) -> Result<Self, VolumeError> {
+    pub(crate) fn open_to_inspect(path: &Path) -> Result<Self, VolumeError> {
         Self::open_with(path, false, libc::O_DIRECT | libc::O_NONBLOCK)
     }
 

@@ -5,10 +5,12 @@
 //!
 //! - The volume is not frozen (the freeze barrier).
 //! - A recent disk heartbeat has confirmed that this cluster still owns the volume ([`fs_core::tenure`]).
+//! - A recent check has found that the storage has lost no write (`guarded_device/rollback.rs`).
 //! - The session's lease is valid ([`LeaseTimer`]).
 //! - If the volume uses SCSI or NVMe persistent reservations, the node's key is still registered.
 
 mod permit;
+mod rollback;
 mod shortcuts;
 
 use std::cell::Cell;
@@ -21,6 +23,8 @@ use fs_core::gfs2::disk::SUPERBLOCK_OFFSET;
 use fs_core::tenure::BEAT_OFFSET;
 
 pub(crate) use self::permit::IoPermit;
+pub(crate) use self::rollback::Counter;
+use self::rollback::RollbackState;
 use self::shortcuts::{Shortcut, TrialResults};
 use super::freeze_barrier::FreezeBarrier;
 use super::lease_timer::{LeaseTimer, Permit};
@@ -44,6 +48,7 @@ pub(crate) struct GuardedDevice {
     /// The reason why all further writes fail.
     closed: OnceLock<String>,
     requests: Requests,
+    rollback: RollbackState,
     shortcuts: TrialResults,
     /// `None` without a cluster, or on a local image (`local.rs`).
     pub(crate) unconfirmed: Option<UnconfirmedWrites>,
@@ -64,6 +69,7 @@ impl GuardedDevice {
             registration: OnceLock::new(),
             closed: OnceLock::new(),
             requests: Requests::default(),
+            rollback: RollbackState::default(),
             shortcuts: TrialResults::default(),
             barrier: FreezeBarrier::default(),
         })
@@ -194,6 +200,9 @@ impl GuardedDevice {
         let _inside = (offset >= SUPERBLOCK_OFFSET).then(|| self.barrier.enter());
         self.requests.repeat(|| {
             loop {
+                if offset >= SUPERBLOCK_OFFSET {
+                    self.check_if_due()?;
+                }
                 let permit = self.is_shared.then(|| self.permit(offset)).transpose()?;
                 self.check_open()?;
                 let result = self.with_key("write", &write);
@@ -274,6 +283,7 @@ impl Store for GuardedDevice {
             });
             let written = self.device.write(offset, bufs);
             if !is_heartbeat {
+                self.note_write();
                 stop_point("after-write");
             }
             written
@@ -281,8 +291,10 @@ impl Store for GuardedDevice {
     }
 
     fn flush(&self) -> io::Result<()> {
-        let flush = || self.with_key("flush", || self.device.flush());
-        self.requests.repeat(|| self.under_lease(flush()))
+        self.requests
+            .repeat(|| self.under_lease(self.flush_device()))?;
+        // A flush that has waited through an outage of the storage succeeds even if the outage has lost its data.
+        self.check_if_due()
     }
 
     fn alignment(&self) -> usize {

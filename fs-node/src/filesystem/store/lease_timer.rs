@@ -194,6 +194,11 @@ impl LeaseTimer {
         self.client.lease().is_ok_and(is_unexpired)
     }
 
+    /// Returns whether the session is over, so that the lease is never renewed.
+    pub(super) fn has_ended(&self) -> bool {
+        self.client.lease().is_err()
+    }
+
     /// Returns whether so little is left of the lease that no write may begin.
     #[must_use]
     pub fn is_ending(&self) -> bool {

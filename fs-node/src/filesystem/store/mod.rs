@@ -2,7 +2,8 @@
 //! that stop a node from writing once it is no longer allowed to.
 //!
 //! - `guarded_device` checks each write against a freeze of the volume (`freeze_barrier`), the session's lease
-//!   (`lease_timer`), the disk's persistent reservations (`reservations`), and volume ownership.
+//!   (`lease_timer`), the disk's persistent reservations (`reservations`), and volume ownership. It also stops a node
+//!   whose storage has lost writes.
 //! - `ownership` uses a disk heartbeat to keep a second cluster off the volume. `takeover` decides whether a volume
 //!   whose heartbeat has stopped is really free.
 //! - `exclusion` keeps nodes from mounting during `mkfs`, and `lone_session` marks the journal of an `--alone` node.
@@ -44,7 +45,7 @@ pub use exclusion::writer_name;
 pub use fault_injection::{FaultyStore, StoreFault};
 pub use file::DeviceFile;
 pub(crate) use freeze_barrier::{BarrierGuard, FreezeBarriers};
-pub(crate) use guarded_device::{GuardedDevice, IoPermit};
+pub(crate) use guarded_device::{Counter, GuardedDevice, IoPermit};
 pub use lease_timer::{LeaseTimer, Permit};
 pub(crate) use lease_timer::{has_time_for_a_write, time_for_writes};
 pub use lone_session::is_lone_session;

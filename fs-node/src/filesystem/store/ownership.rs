@@ -12,6 +12,9 @@
 //!
 //! A *bid* is an attempt to become the owner. The bidder watches the heartbeat sector, and wins if no heartbeat arrives
 //! for one lease.
+//!
+//! If the storage has lost writes, a node replaces the ownership id in the owner sector by the *old-copy mark*. Nodes of
+//! every version then withdraw, as they do if another cluster has taken the volume.
 
 use std::path::Path;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -19,6 +22,7 @@ use std::sync::{Mutex, OnceLock};
 use std::time::Duration;
 use std::{env, io, thread};
 
+use dlm_admin::internal::OLD_COPY;
 use dlm_locks::{Servers, SessionId};
 use fs_core::gfs2::Block;
 use fs_core::tenure::{
@@ -41,6 +45,9 @@ const PROOF_MAX: Duration = Duration::from_secs(5);
 /// After this many slow heartbeats in a row, a node marks the ownership as slow. A single slow heartbeat may be due to
 /// a path failover.
 const SLOW_HEARTBEATS: u64 = 2;
+
+/// The ownership id that marks a disk as an old copy.
+const OLD_COPY_MARK: u64 = u64::from_be_bytes(*b"old copy");
 
 /// A node's part in its cluster's ownership of the volume.
 pub(crate) struct VolumeOwnership {
@@ -112,6 +119,7 @@ impl VolumeOwnership {
                 Some(owner) if owner.tenure == heartbeat.tenure => {
                     return self.extend(device, heartbeat, began_us);
                 }
+                Some(owner) if is_old_copy_mark(&owner) => OLD_COPY.to_owned(),
                 Some(owner) => format!("{owner} has taken the volume"),
                 None => "another program has overwritten the start of the volume".to_owned(),
             };
@@ -149,6 +157,14 @@ impl VolumeOwnership {
         Ok(())
     }
 
+    /// Writes the old-copy mark. Fails if this cluster no longer owns the volume, which may have been repaired since.
+    pub(super) fn mark_as_old_copy(&self, device: &dyn Store) -> io::Result<()> {
+        self.heartbeat(device)?;
+        let mut owner = read_owner(device)?.ok_or(io::ErrorKind::NotFound)?;
+        owner.tenure = OLD_COPY_MARK;
+        write(device, OWNER_OFFSET, |sector| owner.encode(sector))
+    }
+
     /// Frees the volume, so that its next mount need not wait. The caller must be the last node.
     pub(crate) fn end(&self, device: &dyn Store) -> io::Result<()> {
         self.heartbeat(device)?;
@@ -156,6 +172,11 @@ impl VolumeOwnership {
         write(device, OWNER_OFFSET, |_| {})?;
         device.flush()
     }
+}
+
+/// Returns whether a node has found that the disk with this owner sector is an old copy.
+pub(crate) const fn is_old_copy_mark(owner: &Owner) -> bool {
+    owner.tenure == OLD_COPY_MARK
 }
 
 /// Starts a bid from the device's current heartbeat.
@@ -263,7 +284,12 @@ fn find_owner(
     let erase: &dyn Fn(&mut [u8]) = &|_| {};
     let record = (erases && owner.is_some()).then_some(erase);
     match run_bid(&device, bid, record, pause, ask) {
-        Ok(true) => Ok(None),
+        Ok(true) => {
+            if owner.as_ref().is_some_and(is_old_copy_mark) {
+                tracing::warn!("{OLD_COPY}; check it with fsck.gfs2 before programs use it");
+            }
+            Ok(None)
+        }
         Ok(false) => Ok(read_owner(&device)?.or(owner)),
         // The device is reserved for other hosts, and the command will remove their keys.
         Err(error) if error.raw_os_error() == Some(libc::EBADE) => Ok(None),
@@ -297,7 +323,7 @@ pub(super) fn write(
     }
 }
 
-fn now_us() -> u64 {
+pub(super) fn now_us() -> u64 {
     let now = clock_gettime(ClockId::Boottime);
     now.tv_sec.unsigned_abs() * 1_000_000 + now.tv_nsec.unsigned_abs() / 1000
 }

@@ -66,6 +66,9 @@ impl GuardedDevice {
                 return None;
             }
         }
+        if self.is_check_due() {
+            return None;
+        }
         self.check_open().ok()?;
         let _key = match self.registration() {
             Some(registration) => Some(registration.try_write()?),
@@ -105,6 +108,9 @@ impl IoPermit {
             if !device.may_repeat(error) {
                 device.give_up(error);
             }
+        }
+        if self.write.is_some() {
+            device.note_write();
         }
         let permit = self.write.as_ref().and_then(|it| it.permit.as_ref());
         !permit.is_some_and(Permit::was_revoked)
