@@ -96,7 +96,7 @@ fn checker(
     let [Some(a), Some(b), Some(c)] = NAMES.map(|name| Node::new(stage, name)) else {
         return;
     };
-    let (nodes, expected) = ([a, b, c], ExpectedState::new());
+    let (nodes, expected) = ([a, b, c], ExpectedState::with_sync());
     for node in &nodes[mounted..] {
         node.is_wanted.store(false, SeqCst);
     }

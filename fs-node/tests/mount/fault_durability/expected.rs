@@ -19,12 +19,13 @@ use std::sync::Mutex;
 use std::sync::atomic::Ordering::SeqCst;
 use std::sync::atomic::{AtomicU64, AtomicUsize};
 use std::thread::sleep;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use rand::Rng;
 use rand::rngs::StdRng;
-use rustix::fs::{FallocateFlags, FlockOperation, fallocate, flock};
+use rustix::fs::{FallocateFlags, FlockOperation, fallocate, flock, fstatfs, syncfs};
 
+use super::faults::LEASE_MS;
 use crate::deep::{Aligned, Way, at_once};
 
 pub(super) const SECTOR_BYTES: usize = 512;
@@ -70,6 +71,8 @@ pub(super) struct ExpectedState {
     databases: Vec<Mutex<Slot>>,
     logs: [Log; LOGS],
     stamps: AtomicU64,
+    /// How many of the `METHODS` the writers use.
+    methods: usize,
     /// How many changes were acknowledged.
     pub(super) changes: AtomicUsize,
     /// How many times the writers got each error.
@@ -78,15 +81,50 @@ pub(super) struct ExpectedState {
 }
 
 /// A way to make a write durable: flags for `open`, and a call after the write.
-type Method = (i32, fn(&File) -> io::Result<()>);
+type Method = (i32, fn(&File) -> io::Result<Covers>);
 
-const METHODS: [Method; 5] = [
-    (0, File::sync_data),
-    (0, File::sync_all),
-    (libc::O_DSYNC, |_| Ok(())),
-    (libc::O_SYNC, |_| Ok(())),
-    (libc::O_DIRECT, File::sync_data),
+/// What a method makes durable.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Covers {
+    File,
+    /// The file, and the names in all directories.
+    Mount,
+}
+
+/// The methods that work on every mount come first.
+const METHODS: [Method; 7] = [
+    (0, |file| file.sync_data().map(|()| Covers::File)),
+    (0, |file| file.sync_all().map(|()| Covers::File)),
+    (libc::O_DSYNC, |_| Ok(Covers::File)),
+    (libc::O_SYNC, |_| Ok(Covers::File)),
+    (libc::O_DIRECT, |file| {
+        file.sync_data().map(|()| Covers::File)
+    }),
+    (0, |file| sync_mount(file, || Ok(syncfs(file)?))),
+    (0, |file| {
+        sync_mount(file, || {
+            rustix::fs::sync();
+            Ok(())
+        })
+    }),
 ];
+const METHODS_OF_EVERY_MOUNT: usize = 5;
+
+/// `sync` and `syncfs` give up on a stopped daemon after most of a lease. A call that takes less than this has not.
+const SYNC_TIME_MAX: Duration = Duration::from_millis(LEASE_MS as u64 / 2);
+
+/// Runs `sync` or `syncfs`. `sync` reports no errors, and `syncfs` reports an error to only one of its callers. So the
+/// changes count as acknowledged only if the call cannot have given up, and the mount has not failed. Neither check
+/// flushes anything.
+fn sync_mount(file: &File, call: impl FnOnce() -> io::Result<()>) -> io::Result<Covers> {
+    let since = Instant::now();
+    call()?;
+    if since.elapsed() > SYNC_TIME_MAX {
+        return Err(io::Error::other("the sync may have given up"));
+    }
+    fstatfs(file)?;
+    Ok(Covers::Mount)
+}
 
 fn bytes(stamps: Range<u64>) -> Vec<u8> {
     let sector = |stamp: u64| stamp.to_le_bytes().repeat(SECTOR_BYTES / 8);
@@ -181,8 +219,10 @@ impl Slot {
             options.write(true).create_new(is_new).custom_flags(flags);
             let file = options.open(&path)?;
             file.write_all_at(&bytes(stamps), (at * SECTOR_BYTES) as u64)?;
-            sync(&file)?;
-            if is_new { sync_parent(&path) } else { Ok(()) }
+            match sync(&file)? {
+                Covers::File if is_new => sync_parent(&path),
+                _ => Ok(()),
+            }
         })
     }
 
@@ -224,7 +264,7 @@ impl Slot {
         self.change(state, || {
             let file = File::options().write(true).custom_flags(flags).open(path)?;
             call(&file, (sectors * SECTOR_BYTES) as u64)?;
-            sync(&file)
+            sync(&file).map(drop)
         })
     }
 
@@ -268,9 +308,18 @@ impl ExpectedState {
             databases: (0..DATABASES).map(database).map(Slot::new).collect(),
             logs: Default::default(),
             stamps: AtomicU64::new(1),
+            methods: METHODS_OF_EVERY_MOUNT,
             changes: AtomicUsize::new(0),
             errors: Mutex::default(),
             findings: Mutex::default(),
+        }
+    }
+
+    /// Works like [`Self::new`] for mounts with `--syncfs`, whose writers also rely on `sync` and `syncfs`.
+    pub(super) fn with_sync() -> Self {
+        Self {
+            methods: METHODS.len(),
+            ..Self::new()
         }
     }
 
@@ -338,7 +387,7 @@ impl ExpectedState {
 
     /// Makes one random change through the mount on `root`.
     pub(super) fn work(&self, root: &Path, random: &mut StdRng) -> io::Result<()> {
-        let how = METHODS[random.random_range(0..METHODS.len())];
+        let how = METHODS[random.random_range(0..self.methods)];
         let result = match self.slots[random.random_range(0..SLOTS)].try_lock() {
             Ok(mut slot) if random.random_ratio(4, 5) => self.change(root, &mut slot, how, random),
             _ => self.append(root, how, random),
@@ -447,7 +496,7 @@ impl ExpectedState {
             let slot = &mut slot.lock().unwrap();
             let (before, end) = (slot.acknowledged.clone(), slot.sectors(0).expect("a file"));
             let stamps = self.new_stamps([20, 1][end % 2]);
-            slot.write(root, 0, end, stamps, (libc::O_DIRECT, |_| Ok(())))?;
+            slot.write(root, 0, end, stamps, (libc::O_DIRECT, |_| Ok(Covers::File)))?;
             // Without a sync, the append counts only as attempted.
             slot.attempted = Some(std::mem::replace(&mut slot.acknowledged, before));
         }

@@ -99,7 +99,7 @@ fn with_setup(cuts: u64, test: impl FnOnce(&Setup<'_>, &mut StdRng)) {
     let [Some(a), Some(b), Some(c)] = NAMES.map(|name| Node::new(&stage, name)) else {
         return;
     };
-    let (mut nodes, expected, disk) = ([a, b, c], ExpectedState::new(), Disk::new(&stage));
+    let (mut nodes, expected, disk) = ([a, b, c], ExpectedState::with_sync(), Disk::new(&stage));
     for node in &mut nodes {
         node.records = Some(disk.records.clone());
     }
