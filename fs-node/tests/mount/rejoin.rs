@@ -2,6 +2,7 @@
 //! itself, and what becomes of its open files and locks. A *stage* is a test cluster.
 
 mod guest;
+mod lock_files;
 
 use std::fs::{self, File};
 use std::io::{self, Write};

@@ -230,7 +230,7 @@ impl fuser::Filesystem for Requests {
         };
         let (name, new) = (owned(name), new(content, mode, owner));
         let req = self.modify(request, "mknod", parent).about(&name);
-        req.serve(reply, move |call| call.make_child(Some(&name), &new, umask));
+        req.serve(reply, move |call| call.make_exclusive(&name, &new, umask));
     }
 
     fn mkdir(
@@ -245,7 +245,7 @@ impl fuser::Filesystem for Requests {
     ) {
         let (name, new) = (owned(name), new(Content::Directory, mode, owner));
         let req = self.modify(request, "mkdir", parent).about(&name);
-        req.serve(reply, move |call| call.make_child(Some(&name), &new, umask));
+        req.serve(reply, move |call| call.make_exclusive(&name, &new, umask));
     }
 
     fn symlink(
@@ -260,7 +260,7 @@ impl fuser::Filesystem for Requests {
         let (name, target) = (owned(name), owned(target.as_os_str()));
         let req = self.modify(request, "symlink", parent).about(&name);
         req.serve(reply, move |call| {
-            call.make_child(Some(&name), &new(Content::Link(&target), 0o777, owner), 0)
+            call.make_exclusive(&name, &new(Content::Link(&target), 0o777, owner), 0)
         });
     }
 

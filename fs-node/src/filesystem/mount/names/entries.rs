@@ -194,6 +194,18 @@ impl Call {
         })
     }
 
+    /// Serves MKNOD, MKDIR and SYMLINK. They fail if the name exists, so a program can use them to create a lock file.
+    pub(crate) fn make_exclusive(
+        &self,
+        name: &[u8],
+        new: &New<'_>,
+        umask: u32,
+    ) -> Result<Entry, Errno> {
+        let entry = self.make_child(Some(name), new, umask)?;
+        self.note_exclusive(name, entry.dinode.as_ref().expect("a new inode").inum);
+        Ok(entry)
+    }
+
     pub(crate) fn link(&self, node: u64, name: &[u8]) -> Result<Entry, Errno> {
         self.note_lock();
         let number = behind_alias_inode(node).unwrap_or(node);
@@ -204,6 +216,7 @@ impl Call {
         let _pin = target.pin()?;
         self.change(|fs, owner, parent| fs.link(owner, number, parent, name))?;
         self.note_named(name)?;
+        self.note_exclusive(name, target.inode.inum());
         target.inode.state().is_nameless = false;
         if number != node {
             // The kernel has locked only the alias inode, so the reply must not set the inode's size.
@@ -229,6 +242,7 @@ impl Call {
         let note = |inode| self.note_changed(removed.clone(), [inode, None]);
         let gone = self
             .change(|fs, owner, parent| fs.remove_name(owner, parent, name, is_directory, &note))?;
+        self.note_unnamed(name);
         self.discard_loss(Some(name));
         self.daemon.lost_last_name(gone);
         Ok(())
@@ -258,6 +272,8 @@ impl Call {
         };
         let moved =
             self.change(|fs, owner, old| fs.rename(owner, (old, from), to, mode, whiteout, &note))?;
+        self.note_unnamed(from);
+        target.note_renamed_to(to.1, moved.forth, mode == RenameMode::NoReplace);
         self.daemon.lost_last_name(moved.gone);
         target.note_named(to.1)?;
         match mode {
