@@ -34,7 +34,7 @@ pub mod internal {
     pub use crate::filesystem::mount::reports::requests::{
         Answered, Asked, Follower, KernelCall, Listing, Unanswered, Wait,
     };
-    pub use crate::filesystem::mount::sync_device::helper::run_sync_helper;
+    pub use crate::filesystem::mount::sync_device::process::run_sync_process;
 
     pub use crate::filesystem::node::laboratory::{
         drop_glocks, retries, set_hold_rule, set_path, skip_write_backs,

@@ -26,7 +26,7 @@ use tracing_subscriber::{EnvFilter, Layer};
 use crate::commands::cli::{Cli, Command, DemoArgs, MountArgs, NodeArgs, RunArgs};
 use crate::commands::config::ConfigError;
 use crate::commands::host::background::Caller;
-use crate::commands::host::sentinel;
+use crate::commands::host::{sentinel, sync_process};
 use crate::commands::service::{MountConfig, ServiceConfig};
 use crate::commands::spans::Export;
 use crate::commands::{
@@ -172,6 +172,7 @@ fn run(command: Command) -> anyhow::Result<ExitCode> {
         Command::Completions(args) => print(&glockwork_manual::completions(Cli::command(), &args)),
         Command::Manual(args) => print(&glockwork_manual::manual(Cli::command(), &[], &args)?),
         Command::Sentinel => Ok(sentinel::run().map(|()| ExitCode::SUCCESS)?),
+        Command::SyncProcess => Ok(sync_process::run().map(|()| ExitCode::SUCCESS)?),
         Command::LockServer(args) => {
             demo::child::serve_locks(args.listen, args.allow_faults)?;
             Ok(ExitCode::SUCCESS)

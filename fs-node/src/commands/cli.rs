@@ -145,6 +145,9 @@ pub(crate) enum Command {
     /// Clean up a mount after its daemon has died. Each mount starts this process
     #[command(hide = true)]
     Sentinel,
+    /// Make `sync` wait for a mount. Each mount starts this process
+    #[command(hide = true)]
+    SyncProcess,
     /// Find the volume for glockwork-mount@INSTANCE. Without an instance, record the mounted volumes
     #[command(hide = true)]
     PrepareMount { instance: Option<String> },

@@ -7,7 +7,7 @@
 //! | `daemons.rs` | finds this host's daemons, waits for them, and clears the mounts of dead ones |
 //! | `questions.rs` | tells the resource agent about a mount's daemon and users |
 //! | `sentinel.rs` | keeps the mount of a killed daemon from hanging |
-//! | `sync_helper.rs` | starts the process that makes `sync` wait for a mount |
+//! | `sync_process.rs` | starts the process that makes `sync` wait for a mount |
 //! | `hazards.rs` | guards the daemon against this host's settings, or warns of them |
 //! | `kernel.rs` | system calls |
 
@@ -18,4 +18,4 @@ pub(crate) mod hazards;
 mod kernel;
 pub(crate) mod questions;
 pub(crate) mod sentinel;
-pub(crate) mod sync_helper;
+pub(crate) mod sync_process;

@@ -32,9 +32,6 @@ pub(crate) fn start(identity: &str) -> io::Result<Child> {
 
 /// Runs the sentinel, whose standard output is the abort file.
 pub(crate) fn run() -> io::Result<()> {
-    if super::sync_helper::is_this_process() {
-        return super::sync_helper::run();
-    }
     kernel::close_inherited();
     rustix::thread::set_name(NAME)?;
     kernel::await_parents_end();

@@ -22,7 +22,7 @@ use tokio::time::timeout;
 use super::requests;
 use crate::commands::host::background::Caller;
 use crate::commands::host::daemons::{Record, vacate};
-use crate::commands::host::{directory, hazards, sentinel, sync_helper};
+use crate::commands::host::{directory, hazards, sentinel, sync_process};
 
 /// How long a failed node may take to unmount. Its threads may hang in the volume.
 const DETACHING_MAX: Duration = Duration::from_secs(10);
@@ -61,7 +61,7 @@ impl MountConfig {
         let volume = resolved
             .map_err(|error| anyhow!("cannot open the volume {}: {error}", volume.display()))?;
         options.source = volume.display().to_string();
-        options.sync_helper = Some(sync_helper::command);
+        options.sync_process = Some(sync_process::command);
         Ok(Self {
             record: Record::new(&volume, &directory)?,
             directory,

@@ -46,11 +46,11 @@ pub struct MountOptions {
     /// With `may_rejoin`, the directory in which the mount lists the files with unflushed changes, so that the next
     /// mount can report their loss if this process dies. The directory should be in memory, and empty after a boot.
     pub unsaved_folder: Option<PathBuf>,
-    /// Prepares a command that runs `internal::run_sync_helper`. Without that process, `sync` does not wait for the
+    /// Prepares a command that runs `internal::run_sync_process`. Without that process, `sync` does not wait for the
     /// mount.
     #[doc(hidden)]
-    pub sync_helper: Option<fn() -> Command>,
-    /// With `sync_helper`, whether `syncfs` waits for the mount too. The filesystem type is then `fuseblk.glockwork`.
+    pub sync_process: Option<fn() -> Command>,
+    /// With `sync_process`, whether `syncfs` waits for the mount too. The filesystem type is then `fuseblk.glockwork`.
     #[doc(hidden)]
     pub syncfs: bool,
 }
@@ -73,7 +73,7 @@ impl Default for MountOptions {
             hold: Duration::from_micros(Timing::DEFAULT.hold),
             may_rejoin: false,
             unsaved_folder: None,
-            sync_helper: None,
+            sync_process: None,
             syncfs: false,
         }
     }

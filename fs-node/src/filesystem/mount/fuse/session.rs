@@ -112,7 +112,7 @@ impl Syncing {
     /// Sets up the sync device, if the mount should have one.
     fn start(daemon: &Daemon) -> Self {
         let writes = daemon.node.sharing() != Sharing::ReadOnly;
-        let Some(helper) = daemon.options.sync_helper.filter(|_| writes) else {
+        let Some(helper) = daemon.options.sync_process.filter(|_| writes) else {
             return Self::default();
         };
         let lease = daemon.node.lease().map_or(Duration::MAX, |it| it.whole);

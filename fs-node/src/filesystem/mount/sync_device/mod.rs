@@ -2,7 +2,7 @@
 //!
 //! Linux 6.1 tells a FUSE daemon about neither call. However, both calls write back the page cache of block devices and
 //! wait for it: `sync` does so for every open block device, and `syncfs` for the device of its own mount. So each mount
-//! gets a *sync device*, a loop device whose only page is always dirty. A helper process (`helper.rs`) serves the
+//! gets a *sync device*, a loop device whose only page is always dirty. A helper process (`process.rs`) serves the
 //! loop device's backing file, and a `sync` proceeds as follows:
 //!
 //! 1. The kernel starts the write-backs of the mount's mapped pages, and then writes the sync device's page.
@@ -17,8 +17,8 @@
 //! The helper is a separate process so that it can give up on a daemon that is stopped or dead. Such a daemon would
 //! otherwise block `sync` on the whole host. This file is the daemon's side: it starts the helper and replies to it.
 
-pub(crate) mod helper;
 pub(super) mod loop_device;
+pub(crate) mod process;
 mod protocol;
 
 use std::fs::File;

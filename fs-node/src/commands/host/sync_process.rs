@@ -16,19 +16,15 @@ pub(crate) fn command() -> Command {
     let mut command = Command::new("/proc/self/exe");
     command
         .arg0(&*NAME.to_string_lossy())
-        .arg("sentinel")
+        .arg("sync-process")
         .current_dir("/");
     kernel::ignore_signals(&mut command);
     command
-}
-
-pub(super) fn is_this_process() -> bool {
-    (std::env::args_os().next()).is_some_and(|it| it.as_encoded_bytes() == NAME.to_bytes())
 }
 
 pub(crate) fn run() -> io::Result<()> {
     kernel::close_inherited();
     rustix::thread::set_name(NAME)?;
     hazards::avoid_oom_killer();
-    fs_node::internal::run_sync_helper()
+    fs_node::internal::run_sync_process()
 }

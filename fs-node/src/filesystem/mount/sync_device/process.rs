@@ -47,7 +47,7 @@ const ROOT_CGROUPS: [&str; 2] = [
 ];
 
 /// Runs the helper until the daemon, whose socket is the standard input, closes that socket or ends.
-pub fn run_sync_helper() -> io::Result<()> {
+pub fn run_sync_process() -> io::Result<()> {
     let socket = UnixStream::from(io::stdin().as_fd().try_clone_to_owned()?);
     let (mut messages, mut line) = (BufReader::new(socket.try_clone()?), String::new());
     messages.read_line(&mut line)?;
