@@ -43,7 +43,7 @@ mod nfs;
 mod order;
 mod program;
 mod round;
-mod series;
+pub(crate) mod series;
 mod shortage;
 mod starver;
 mod turns;

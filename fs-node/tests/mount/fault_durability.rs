@@ -13,6 +13,7 @@ mod expected;
 mod faults;
 mod fsx;
 mod growth;
+mod guest;
 mod nodes;
 mod postgresql;
 mod power;

@@ -44,6 +44,7 @@ mod mail;
 mod memory;
 mod names;
 mod node_commands;
+mod old_kernel;
 mod page;
 mod paths;
 mod pause;

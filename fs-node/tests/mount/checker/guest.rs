@@ -2,14 +2,10 @@
 //! invalidate its caches. With `GLOCKWORK_LONG=1` it runs for ten minutes, beside the kernel's NFS server and client. A
 //! *game* is one of the checker's random workloads, and a *stage* is a test cluster.
 
-use std::path::PathBuf;
 use std::time::{Duration, Instant};
 use std::{env, thread};
 
 use glockwork_testing::effort::is_long;
-use glockwork_testing::emulator::Emulator;
-use glockwork_testing::needs::{has, has_gfs2_utils, installed};
-use glockwork_testing::programs::program;
 
 use super::nfs::{self, Export};
 use super::round::Game;
@@ -18,17 +14,14 @@ use crate::direct::read_past_a_store;
 use crate::ends::{MODES, compare};
 use crate::last_page::{append_and_mark, every_append_during_a_write_back};
 use crate::memory::go_through;
+use crate::old_kernel::run_in_guest;
 use crate::site::{Site, together};
+use crate::sizes::store_past_the_cached_end;
 use crate::stage::{Mounted, Stage, outcome};
 
-/// Set in the guest, where this same test binary runs again.
-const INSIDE: &str = "GLOCKWORK_TEST_INSIDE";
 const WITH_NFS: &str = "GLOCKWORK_TEST_NFS";
 /// The time for running each workload once. Booting, mounting and starting the programs take about as long again.
 const SECONDS: u64 = 40;
-
-/// The tools that a stage needs, and that busybox lacks or has with other options.
-const TOOLS: [&str; 5] = ["mkfs.gfs2", "fsck.gfs2", "sh", "timeout", "umount"];
 
 #[test]
 fn two_mounts_pass_on_an_old_kernel() {
@@ -43,6 +36,7 @@ fn the_ends_of_files_are_right_on_an_old_kernel() {
         compare(&mounts[0].dir, &mounts[1].dir, &MODES);
         compare(&mounts[1].dir, &mounts[0].dir, &MODES[..1]);
         append_and_mark(&Site::new(&stage, &mounts, "site"), 100);
+        store_past_the_cached_end(&Site::new(&stage, &mounts, "stores"), 100);
         stage.finish(mounts);
     });
 }
@@ -94,52 +88,20 @@ fn many_files_fit_into_a_small_cgroup_on_an_old_kernel() {
     });
 }
 
-/// Runs the test whose name begins with `test` again in a guest, where it calls `inside`.
+/// Runs the test of this file whose name begins with `test` again in a guest, where it calls `inside`.
 fn in_guest(test: &str, inside: fn()) {
-    if env::var_os(INSIDE).is_some() {
-        return inside();
-    }
-    let Some(emulator) = Emulator::find() else {
-        return;
-    };
-    let modules = PathBuf::from(format!("{}.modules", emulator.kernel.display()));
-    if !has("old-modules", modules.read_dir()) || !has_gfs2_utils() {
-        return;
-    }
-    let tests = env::current_exe().expect("this program");
-    let tools = TOOLS.map(|name| installed(name).expect("a tool"));
-    let programs = ["fs-node", "dlm", "dlm-server"].map(program);
-    let (fuse, mut files) = (modules.join("fuse.ko"), [&tools[..], &programs].concat());
-    let links: Vec<String> = files.iter().map(|file| format!("{file:?}")).collect();
-    // A newer kernel has FUSE built in.
-    files.extend(
-        [tests.clone(), fuse.clone()]
-            .into_iter()
-            .filter(|file| file.exists()),
-    );
-    let mut nfs = String::new();
-    if is_long() {
-        let needed = nfs::MODULES.map(|name| modules.join(format!("{name}.ko")));
-        for module in needed.into_iter().filter(|module| module.exists()) {
-            nfs += &format!("insmod {module:?}; ");
-            files.push(module);
-        }
-        nfs += &format!("export {WITH_NFS}=1");
-    }
-    let (links, seed) = (links.join(" "), first_seed());
     let seconds =
         number("GLOCKWORK_SECONDS").unwrap_or_else(|| if is_long() { 600 } else { SECONDS });
-    let game = env::var("GLOCKWORK_GAME").unwrap_or_default();
-    let script = format!(
-        "uname -r; dmesg -n 5
-        grep -q fuse /proc/filesystems || insmod {fuse:?}
-        {nfs}
-        ln -sf {links} /applets
-        export GLOCKWORK_REQUIRE=fuse,gfs2-utils,cgroup GLOCKWORK_PROGRAMS=/applets {INSIDE}=1 GLOCKWORK_THREADS=30
-        export GLOCKWORK_SEED={seed} GLOCKWORK_SECONDS={seconds} GLOCKWORK_GAME={game}
-        {tests:?} --nocapture checker::guest::{test} | cat"
-    );
-    emulator.run(&files, &script, |_, _| ());
+    let (seed, game) = (first_seed(), env::var("GLOCKWORK_GAME").unwrap_or_default());
+    let mut variables =
+        format!("GLOCKWORK_SEED={seed} GLOCKWORK_SECONDS={seconds} GLOCKWORK_GAME={game}");
+    let mut modules: &[&str] = &[];
+    if is_long() {
+        modules = &nfs::MODULES;
+        variables += &format!(" {WITH_NFS}=1");
+    }
+    let test = format!("checker::guest::{test}");
+    run_in_guest(&test, modules, &variables, inside);
 }
 
 fn stage(time: Duration) -> Stage {

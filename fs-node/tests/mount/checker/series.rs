@@ -34,7 +34,7 @@ pub(super) struct Series<'a> {
     reported: Instant,
 }
 
-pub(super) fn number(variable: &str) -> Option<u64> {
+pub(crate) fn number(variable: &str) -> Option<u64> {
     Some(env::var(variable).ok()?.parse().expect(variable))
 }
 

@@ -113,6 +113,9 @@ const METHODS_OF_EVERY_MOUNT: usize = 5;
 /// `sync` and `syncfs` give up on a stopped daemon after most of a lease. A call that takes less than this has not.
 const SYNC_TIME_MAX: Duration = Duration::from_millis(LEASE_MS as u64 / 2);
 
+/// How many changes `sync` and `syncfs` have acknowledged.
+pub(super) static MOUNT_SYNCS: AtomicUsize = AtomicUsize::new(0);
+
 /// Runs `sync` or `syncfs`. `sync` reports no errors, and `syncfs` reports an error to only one of its callers. So the
 /// changes count as acknowledged only if the call cannot have given up, and the mount has not failed. Neither check
 /// flushes anything.
@@ -123,6 +126,7 @@ fn sync_mount(file: &File, call: impl FnOnce() -> io::Result<()>) -> io::Result<
         return Err(io::Error::other("the sync may have given up"));
     }
     fstatfs(file)?;
+    MOUNT_SYNCS.fetch_add(1, SeqCst);
     Ok(Covers::Mount)
 }
 

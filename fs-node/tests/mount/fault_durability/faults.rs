@@ -84,6 +84,18 @@ pub(super) struct Fault {
     calm: Option<Duration>,
 }
 
+impl Fault {
+    /// Returns the fault that kills a node's daemon at once.
+    pub(super) const fn kill(victim: usize) -> Self {
+        Self {
+            kind: Kind::Kill,
+            victim,
+            length: Duration::ZERO,
+            calm: None,
+        }
+    }
+}
+
 /// Draws faults in rounds, each in another order.
 pub(super) fn draw(random: &mut StdRng, count: usize) -> Vec<Fault> {
     let mut faults = Vec::new();
