@@ -1,7 +1,7 @@
 //! Tests that `syncfs` waits until a mount's changes are durable, and that the type `fuseblk`, which `syncfs` needs,
 //! works like the type `fuse`.
 //!
-//! `sync` affects the whole host, so only `guest.rs` calls it. The tests in this file make the kernel write the page of
+//! `sync` affects the whole host, so only `guest.rs` and the durability test call it. The tests in this file make the kernel write the page of
 //! a mount's sync device, which is all that `sync` does to that device.
 
 mod guest;
@@ -184,6 +184,23 @@ fn without_its_helper_a_mount_flushes_each_change() {
     fs::write(one.path("after"), "2").unwrap();
     stage.kill_and_expire(one);
     assert_eq!(stage.sh(&other.dir, "cat before after"), "12");
+}
+
+/// The stop point stands for memory compaction, which locks the page and then waits for the page's write.
+#[test]
+fn a_sync_returns_and_loses_nothing_while_the_page_cannot_be_made_dirty() {
+    let Some(stage) = small_stage() else { return };
+    let [one, other] = stage.pair(&["--syncfs"]);
+    let commits = stage.stop_at(&one, &["before-commit"]);
+    commits.await_arrival();
+    let dirtying = stage.stop_process_at(helper_of(&one), &["before-dirtying"]);
+    for name in ["first", "second"] {
+        fs::write(one.path(name), name).unwrap();
+        syncfs(File::open(&one.dir).unwrap()).unwrap();
+    }
+    stage.kill_and_expire(one);
+    drop(dirtying);
+    assert_eq!(stage.sh(&other.dir, "cat first second"), "firstsecond");
 }
 
 #[test]

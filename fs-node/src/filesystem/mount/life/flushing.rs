@@ -82,9 +82,13 @@ impl Daemon {
     /// Reports a change to the state machine, and returns what has to be flushed before the change is acknowledged.
     fn note_change(&self, change: Input) -> Option<Output> {
         let flush = self.life.step(change).into_iter().next();
-        // If `sync` can no longer wait for the mount, it must find nothing to flush.
-        let is_sync_lost = self.kernel().sync_device.iter().any(SyncDevice::is_lost);
-        flush.or_else(|| is_sync_lost.then_some(Output::SaveAll))
+        // If `sync` cannot wait for the mount, it must find nothing to flush.
+        let is_bypassed = self
+            .kernel()
+            .sync_device
+            .iter()
+            .any(SyncDevice::is_bypassed);
+        flush.or_else(|| is_bypassed.then_some(Output::SaveAll))
     }
 
     /// Works like [`Self::acknowledge`] if that needs no wait, and returns whether it did.

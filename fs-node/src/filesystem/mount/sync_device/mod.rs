@@ -14,6 +14,9 @@
 //! same steps serve `syncfs`. The kernel's periodic write-back causes them too, about twice a minute. That is harmless,
 //! because a mount without changes does no I/O to flush.
 //!
+//! Step 2 needs the page's lock. Memory compaction may hold that lock while it waits for the write, so step 4 must not
+//! depend on step 2. If step 2 is late, the helper continues, and the daemon flushes each change until step 2 is done.
+//!
 //! The helper is a separate process so that it can give up on a daemon that is stopped or dead. Such a daemon would
 //! otherwise block `sync` on the whole host. This file is the daemon's side: it starts the helper and replies to it.
 
@@ -34,7 +37,7 @@ use std::time::Duration;
 
 use rustix::fs::Dev;
 
-use self::protocol::{FLUSH, Message};
+use self::protocol::{FLUSH, Message, PAGE_IS_CLEAN, PAGE_IS_DIRTY};
 
 /// The longest time for which the helper waits for a daemon that makes no progress, however long the lease is.
 const PATIENCE_MAX: Duration = Duration::from_secs(20);
@@ -55,7 +58,7 @@ struct Shared {
     /// Unset until the mount serves programs.
     flush: OnceLock<Flush>,
     is_closed: AtomicBool,
-    is_lost: AtomicBool,
+    is_bypassed: AtomicBool,
 }
 
 impl SyncDevice {
@@ -71,7 +74,7 @@ impl SyncDevice {
             socket,
             flush: OnceLock::new(),
             is_closed: AtomicBool::new(false),
-            is_lost: AtomicBool::new(false),
+            is_bypassed: AtomicBool::new(false),
         });
         let mut requests = BufReader::new(shared.socket.try_clone()?);
         // Leave a tenth of the lease for the rest of the `sync` call.
@@ -103,9 +106,9 @@ impl SyncDevice {
         });
     }
 
-    /// Returns whether the helper has ended by itself, so that `sync` no longer waits.
-    pub(super) fn is_lost(&self) -> bool {
-        self.shared.is_lost.load(Ordering::SeqCst)
+    /// Returns whether a `sync` may return without a flush, because the page is clean or the helper has ended.
+    pub(super) fn is_bypassed(&self) -> bool {
+        self.shared.is_bypassed.load(Ordering::SeqCst)
     }
 
     /// Ends the helper.
@@ -138,21 +141,30 @@ impl Shared {
         let _ = (&self.socket).write_all(&[message as u8]);
     }
 
+    fn reply_to_flush(&self) {
+        let keep_waiting = || self.send(Message::Working);
+        let is_flushed = self.flush.get().is_none_or(|flush| flush(&keep_waiting));
+        self.send(match is_flushed {
+            true => Message::Flushed,
+            false => Message::Failed,
+        });
+    }
+
     /// Replies to the helper's requests until the helper has ended.
     fn serve(&self, mut requests: impl Read) {
         let mut request = [0];
-        while requests.read_exact(&mut request).is_ok() && request == [FLUSH] {
-            let keep_waiting = || self.send(Message::Working);
-            let is_flushed = self.flush.get().is_none_or(|flush| flush(&keep_waiting));
-            self.send(match is_flushed {
-                true => Message::Flushed,
-                false => Message::Failed,
-            });
+        while requests.read_exact(&mut request).is_ok() {
+            match request[0] {
+                FLUSH => self.reply_to_flush(),
+                PAGE_IS_CLEAN => self.is_bypassed.store(true, Ordering::SeqCst),
+                PAGE_IS_DIRTY => self.is_bypassed.store(false, Ordering::SeqCst),
+                _ => break,
+            }
         }
         if self.is_closed.load(Ordering::SeqCst) {
             return;
         }
-        self.is_lost.store(true, Ordering::SeqCst);
+        self.is_bypassed.store(true, Ordering::SeqCst);
         if let Some(flush) = self.flush.get() {
             flush(&|| ());
             tracing::warn!(

@@ -30,9 +30,10 @@ use rustix::mount::{
 };
 
 use super::loop_device::{self, DEVICE_BYTES};
-use super::protocol::{FLUSH, Message};
+use super::protocol::{FLUSH, Message, PAGE_IS_CLEAN, PAGE_IS_DIRTY};
 use crate::filesystem::locked;
 use crate::filesystem::mount::callers::own_calls::leave_descriptors;
+use crate::filesystem::stop_points::stop_point;
 
 /// The name of the backing file, which `losetup --list` shows.
 const FILE_NAME: &str = "glockwork-sync";
@@ -40,10 +41,14 @@ const FILE: INodeNo = INodeNo(2);
 /// How long the kernel may cache the file's name and attributes, which never change.
 const CACHED: Duration = Duration::from_secs(24 * 60 * 60);
 
-/// The files that move a process to the root of cgroup v2, and to the root of cgroup v1's freezer.
-const ROOT_CGROUPS: [&str; 2] = [
+/// How long a write waits until the page is dirty again.
+const DIRTYING_WAIT_MAX: Duration = Duration::from_millis(100);
+
+/// The files that move a process to the root of cgroup v2, and to the roots of two controllers of cgroup v1.
+const ROOT_CGROUPS: [&str; 3] = [
     "/sys/fs/cgroup/cgroup.procs",
     "/sys/fs/cgroup/freezer/cgroup.procs",
+    "/sys/fs/cgroup/memory/cgroup.procs",
 ];
 
 /// Runs the helper until the daemon, whose socket is the standard input, closes that socket or ends.
@@ -57,7 +62,8 @@ pub fn run_sync_process() -> io::Result<()> {
         state: Mutex::default(),
         changed: Condvar::new(),
     });
-    // A frozen helper would block `sync` on the whole host, and a root cgroup cannot be frozen.
+    // A frozen helper would block `sync` on the whole host, and a root cgroup cannot be frozen. Also, the page must not
+    // belong to the daemon's memory cgroup, whose reclaim could make the daemon's flush wait for the page's write.
     for procs in ROOT_CGROUPS {
         let procs = File::options().write(true).open(procs);
         let _ = procs.and_then(|mut it| it.write_all(process::id().to_string().as_bytes()));
@@ -73,17 +79,19 @@ pub fn run_sync_process() -> io::Result<()> {
     daemon.receive(None);
     // If errors are reported, the page stays dirty, so that the next `syncfs` fails.
     let leaves_clean = !locked(&daemon.state).reports_errors;
-    holder.ask(Task::Close { leaves_clean });
+    let (done, closed) = channel();
+    if holder.send(Task::Close { leaves_clean, done }).is_ok() {
+        let _ = closed.recv();
+    }
     Ok(())
 }
 
 /// Mounts the backing file, and starts the threads that serve it and that hold its loop device.
-fn set_up(daemon: &Arc<DaemonLink>) -> io::Result<(Dev, Holder)> {
+fn set_up(daemon: &Arc<DaemonLink>) -> io::Result<(Dev, Sender<Task>)> {
     // Only the exit of the process closes this file.
     std::mem::forget(loop_device::hold_namespace()?);
     let (root, connection) = mount_privately()?;
-    let (tasks, received) = channel();
-    let holder = Holder(tasks);
+    let (holder, received) = channel();
     let file = BackingFile {
         daemon: Arc::clone(daemon),
         holder: holder.clone(),
@@ -97,11 +105,14 @@ fn set_up(daemon: &Arc<DaemonLink>) -> io::Result<(Dev, Holder)> {
     })?;
     // `/proc/self` refers to the main thread, whose descriptor table the holder leaves.
     let path = format!("/proc/self/fd/{}/{FILE_NAME}", root.as_raw_fd());
-    let (report, attached) = channel();
+    let ((report, attached), (dirtied, reports)) = (channel(), channel());
+    // The holder cannot use the socket, which is not in its descriptor table.
+    let link = Arc::clone(daemon);
+    thread::Builder::new().spawn(move || reports.iter().for_each(|()| link.note_dirtied()))?;
     thread::Builder::new().spawn(move || match open_device(&path) {
         Ok((device, number)) => {
             let _ = report.send(Ok(number));
-            hold(device, &received);
+            hold(device, &received, &dirtied);
         }
         Err(error) => _ = report.send(Err(error)),
     })?;
@@ -138,34 +149,33 @@ fn make_dirty(device: &File) -> io::Result<()> {
     device.write_all_at(&[0; DEVICE_BYTES], 0)
 }
 
+/// A task for the holder.
 enum Task {
     MakeDirty,
-    Close { leaves_clean: bool },
+    Close {
+        leaves_clean: bool,
+        done: Sender<()>,
+    },
 }
 
-/// A handle to the thread that has the loop device open.
-#[derive(Clone)]
-struct Holder(Sender<(Task, Sender<bool>)>);
-
-impl Holder {
-    /// Waits until the holder has done the task, and returns whether the task has succeeded.
-    fn ask(&self, task: Task) -> bool {
-        let (done, result) = channel();
-        self.0.send((task, done)).is_ok() && result.recv() == Ok(true)
-    }
-}
-
-/// Runs the holder's tasks.
-fn hold(device: File, tasks: &Receiver<(Task, Sender<bool>)>) {
-    for (task, done) in tasks {
+/// Runs the holder's tasks. Sends to `dirtied` each time that it has made the page dirty.
+fn hold(device: File, tasks: &Receiver<Task>, dirtied: &Sender<()>) {
+    for task in tasks {
         match task {
-            Task::MakeDirty => _ = done.send(make_dirty(&device).is_ok()),
-            Task::Close { leaves_clean } => {
+            Task::MakeDirty => {
+                stop_point("before-dirtying");
+                if make_dirty(&device).is_err() {
+                    // No later `sync` would wait. The daemon notices the exit, and makes up for the device.
+                    process::exit(1);
+                }
+                let _ = dirtied.send(());
+            }
+            Task::Close { leaves_clean, done } => {
                 if leaves_clean {
                     let _ = device.sync_data();
                 }
                 drop(device);
-                let _ = done.send(true);
+                let _ = done.send(());
                 return;
             }
         }
@@ -188,6 +198,10 @@ struct LinkState {
     is_flushed: bool,
     reports_errors: bool,
     has_ended: bool,
+    /// How many [`Task::MakeDirty`] the holder has yet to do.
+    dirtyings_due: usize,
+    /// Whether the daemon was last told [`PAGE_IS_CLEAN`].
+    is_reported_clean: bool,
 }
 
 impl DaemonLink {
@@ -202,7 +216,40 @@ impl DaemonLink {
             Some(Message::IgnoreErrors) => state.reports_errors = false,
             None => state.has_ended = true,
         }
+        self.announce_change(state);
+    }
+
+    fn note_dirtied(&self) {
+        let mut state = locked(&self.state);
+        state.dirtyings_due -= 1;
+        self.announce_change(state);
+    }
+
+    /// Wakes the waiting threads, and tells the daemon if the page is dirty again. A stopped daemon is told only once it
+    /// has replied, so that messages cannot fill the socket.
+    fn announce_change(&self, mut state: MutexGuard<'_, LinkState>) {
+        if state.is_reported_clean && state.dirtyings_due == 0 && state.deadline.is_none() {
+            state.is_reported_clean = false;
+            let _ = (&self.socket).write_all(&[PAGE_IS_DIRTY]);
+        }
         self.changed.notify_all();
+    }
+
+    /// Has the holder make the page dirty. If that takes long, tells the daemon that the page is clean, and returns.
+    fn make_dirty_by(&self, holder: &Sender<Task>) {
+        let mut state = locked(&self.state);
+        // The mutex ensures that this task comes before `Task::Close`.
+        if state.has_ended || holder.send(Task::MakeDirty).is_err() {
+            return;
+        }
+        state.dirtyings_due += 1;
+        let is_due = |state: &mut LinkState| state.dirtyings_due > 0;
+        let waited = (self.changed).wait_timeout_while(state, DIRTYING_WAIT_MAX, is_due);
+        let mut state = waited.unwrap_or_else(PoisonError::into_inner).0;
+        if is_due(&mut state) && !state.is_reported_clean {
+            state.is_reported_clean = true;
+            let _ = (&self.socket).write_all(&[PAGE_IS_CLEAN]);
+        }
     }
 
     /// Asks the daemon for a flush, and returns whether the flush has succeeded in time.
@@ -236,21 +283,15 @@ impl DaemonLink {
 /// The private mount: a directory with one file, which reads as zeros.
 struct BackingFile {
     daemon: Arc<DaemonLink>,
-    holder: Holder,
+    holder: Sender<Task>,
 }
 
 impl BackingFile {
     /// Serves a write of the page, and returns whether the write succeeds.
     fn write_page(&self) -> bool {
-        let state = locked(&self.daemon.state);
         // The page must be dirty again before the flush begins. Otherwise a `sync` could find it clean, although a
-        // change has missed the flush. The mutex keeps the holder from closing the device meanwhile.
-        let is_dirty = !state.has_ended && self.holder.ask(Task::MakeDirty);
-        if !is_dirty && !state.has_ended {
-            // No later `sync` would wait. The daemon notices the exit, and makes up for the device.
-            process::exit(1);
-        }
-        drop(state);
+        // change has missed the flush.
+        self.daemon.make_dirty_by(&self.holder);
         self.daemon.flush() || !locked(&self.daemon.state).reports_errors
     }
 }

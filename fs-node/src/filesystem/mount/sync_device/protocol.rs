@@ -6,6 +6,11 @@
 /// The helper's request for a flush. The helper sends the next request only after the reply.
 pub(super) const FLUSH: u8 = b'?';
 
+/// The helper could not make the device's page dirty in time, so a `sync` may find nothing to write. The daemon must
+/// flush each change before it acknowledges that change, until the helper sends [`PAGE_IS_DIRTY`]. There is no reply.
+pub(super) const PAGE_IS_CLEAN: u8 = b'-';
+pub(super) const PAGE_IS_DIRTY: u8 = b'+';
+
 /// A message from the daemon.
 #[derive(Clone, Copy)]
 #[repr(u8)]
