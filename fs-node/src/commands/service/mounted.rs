@@ -120,7 +120,7 @@ impl MountConfig {
         if mount.kernel_zeroes_appends() {
             Stderr::line(
                 "fs-node: warning: Linux 6.17 and later can zero the appends of a program that also changes the file \
-                 through a mapping, above all with io_uring, AIO or splice; see \
+                 through a mapping; with io_uring, AIO or splice, such an append then fails with EINTR; see \
                  docs/mount-semantics.md#extending-a-mapped-file",
             );
         }

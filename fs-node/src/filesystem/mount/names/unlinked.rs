@@ -33,14 +33,11 @@ pub(crate) struct Unlinked {
 
 /// Returns whether the mount frees an unlinked inode even without a FORGET. Directories and special files have no
 /// handle that shows their use, so the mount does that only if a stale dentry is possible.
-fn is_freed_after_grace(state: &mut InodeState) -> bool {
+const fn is_freed_after_grace(state: &InodeState) -> bool {
     match &state.sent {
         Sent::Nothing | Sent::File { .. } => true,
-        // The kernel moves a directory's only dentry to the new name, unless the lookup returned an alias inode.
-        Sent::Whole(dinode) if dinode.is_directory() => state
-            .if_busy()
-            .is_some_and(|it| !it.alias_inodes.is_empty()),
-        // Another node needs the inode's glock in order to rename it.
+        // Another node needs the inode's glock in order to rename it. A directory has only one dentry, but that dentry
+        // can stay at the old name if the other node's rename comes between the kernel's lookup and the removal.
         Sent::Whole(_) => state.revoked_at.is_some(),
     }
 }
@@ -53,7 +50,7 @@ impl Daemon {
         let is_known = self.inodes.get(inum.address).is_some_and(|inode| {
             let mut state = inode.state();
             state.is_nameless = state.lookups > 0 && state.formal == inum.formal;
-            if state.is_nameless && is_freed_after_grace(&mut state) {
+            if state.is_nameless && is_freed_after_grace(&state) {
                 locked(&unlinked.recent).push_back((Instant::now(), inum));
             }
             state.is_nameless
