@@ -38,14 +38,13 @@ grep '/tmp/volume /tmp/block fuseblk.glockwork' /proc/mounts
 stop before-commit
 seq 9999 >block/by-syncfs
 sync -f block
-exec 3>block/unflushed
+echo >block/unflushed
 kill -STOP $daemon
 returns sync
 returns sync
 kill -KILL $daemon
 returns sync
 await 'seq 9999 | cmp - other/by-syncfs'
-exec 3>&-
 
 start paused --syncfs
 echo flushed >paused/file
