@@ -18,7 +18,8 @@ const CHECK_EVERY: Duration = Duration::from_secs(1);
 /// How often the committer looks for changes. A mount flushes its changes once it has made no change for one such
 /// interval, because `sync` and `syncfs` do not reach every mount.
 const QUIET: Duration = Duration::from_millis(50);
-/// How long after its first unflushed change a mount that is never quiet begins to flush.
+/// How long after its first unflushed change a mount that is never quiet begins to flush. Compared with a flush
+/// every 5 s, this delay costs no more than the noise of `tests/mount/compare`.
 const BUSY_MAX: Duration = Duration::from_millis(200);
 /// The journal is committed at every fifth check. This bounds the work that a crash loses if tasks do not sync.
 const CHECKS_PER_COMMIT: u32 = 5;
