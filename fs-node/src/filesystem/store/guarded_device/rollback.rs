@@ -151,7 +151,7 @@ impl GuardedDevice {
             if found < written.load(Ordering::SeqCst) {
                 return Err(self.give_up_old_copy());
             }
-            let value = *next.get_or_insert(found.saturating_add(1));
+            let value = *next.get_or_insert_with(|| found.saturating_add(1));
             let flushed = state.flushed.load(Ordering::SeqCst);
             self.write_count(offset, &block, Count { value, flushed })?;
             written.store(value, Ordering::SeqCst);
