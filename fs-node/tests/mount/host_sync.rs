@@ -135,6 +135,21 @@ fn syncfs_fails_every_time_while_the_daemon_is_stopped_and_once_after_its_death(
     assert_eq!(syncfs(&root), Err(Errno::IO));
 }
 
+/// Creates the file `name` while the periodic flushes are held, and has the node declared dead.
+fn lose_a_change(stage: &Stage, mount: &Mounted, name: &str) {
+    let held = ["before-commit", "before-save"].map(|point| stage.stop_at(mount, &[point]));
+    held.iter().for_each(|stop| stop.await_arrival());
+    fs::write(mount.path(name), "lost").unwrap();
+    run(&mut stage.dlm(&["fault", "partition", "1,one"]));
+    mount.suspend();
+    stage.skip_lease(mount);
+    mount.signal(Signal::CONT);
+    stage.expire("one");
+    drop(held);
+    await_purge(stage);
+    run(&mut stage.dlm(&["fault", "heal"]));
+}
+
 #[test]
 fn syncfs_succeeds_in_a_pause_and_reports_a_loss_on_the_new_mount() {
     let Some(stage) = has_loop_devices().then(pause::stage).flatten() else {
@@ -150,20 +165,13 @@ fn syncfs_succeeds_in_a_pause_and_reports_a_loss_on_the_new_mount() {
     await_log(&one, ": joined again", 1);
     assert_eq!(syncfs(&root), Ok(()));
 
-    let commits = stage.stop_at(&one, &["before-commit"]);
-    commits.await_arrival();
-    let saves = stage.stop_at(&one, &["before-save"]);
-    saves.await_arrival();
-    fs::write(one.path("lost"), "lost").unwrap();
-    run(&mut stage.dlm(&["fault", "partition", "1,one"]));
-    one.suspend();
-    stage.skip_lease(&one);
-    one.signal(Signal::CONT);
-    stage.expire("one");
-    drop((commits, saves));
-    await_purge(&stage);
-    run(&mut stage.dlm(&["fault", "heal"]));
-    await_log(&one, "on a new mount", 1);
+    // A `sync` by any other process of the host, such as fsck.gfs2, can flush the change just before the fault.
+    let has_lost = (2..12).any(|rejoins| {
+        lose_a_change(&stage, &one, &format!("lost{rejoins}"));
+        await_log(&one, ": joined again", rejoins);
+        one.log().contains("on a new mount")
+    });
+    assert!(has_lost);
     assert_eq!(syncfs(&root), Err(Errno::IO), "on the old mount");
     let root = File::open(&one.dir).unwrap();
     assert_eq!([syncfs(&root), syncfs(&root)], [Err(Errno::IO), Ok(())]);

@@ -151,7 +151,14 @@ fn everyday_works_seldom_wait_for_the_disk() {
     let mut exceeded = Vec::new();
     for (nth, &(name, bound, work)) in WORKS.iter().enumerate() {
         let mount = disk.while_near(|| stage.mount("one", &["-o", "noatime"]));
+        // The periodic commits and the write counter cause I/O in proportion to the elapsed time, which depends on the
+        // host's load. So they count only in the comparison with the kernel, to which the bounds do not apply.
+        let points = ["before-commit", "counters-checked"];
+        let points = points.iter().filter(|_| kernel.is_none());
+        let held = Vec::from_iter(points.map(|point| stage.stop_at(&mount, &[point])));
+        disk.while_near(|| held.iter().for_each(|stop| stop.await_arrival()));
         let cost = disk.cost(|| work(&mount.dir));
+        drop(held);
         disk.while_near(|| mount.unmount());
         let kernel = kernel
             .as_ref()
@@ -166,7 +173,7 @@ fn everyday_works_seldom_wait_for_the_disk() {
         };
         exceeded.extend((count > bound).then_some((name, cost)));
     }
-    assert!(exceeded.is_empty(), "{exceeded:?}");
+    assert!(exceeded.is_empty() || kernel.is_some(), "{exceeded:?}");
     disk.while_near(|| stage.fsck());
 }
 
