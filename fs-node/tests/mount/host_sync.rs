@@ -280,15 +280,21 @@ fn the_processes_of_a_namespace_with_a_mount_can_be_killed_in_any_order() {
         fs::create_dir(stage.path(last)).unwrap();
         let mut daemon = command.spawn().unwrap();
         let namespace = |id: u32| fs::read_link(format!("/proc/{id}/ns/mnt")).ok();
+        // Until `unshare` has run, the daemon's namespace is the host's, whose processes must get no signal.
+        let host = namespace(std::process::id()).expect("this process's namespace");
+        until("the daemon has its own namespace", || {
+            namespace(daemon.id()).is_some_and(|it| it != host)
+        });
+        let own = namespace(daemon.id()).expect("the daemon runs");
+        assert_ne!(own, host);
         let mut members = Vec::new();
         until("the daemon has started its processes", || {
             let ids = fs::read_dir("/proc").unwrap().flatten();
             let ids = ids.flat_map(|it| it.file_name().to_string_lossy().parse());
-            let ids = ids.filter(|&id| namespace(id) == namespace(daemon.id()));
+            let ids = ids.filter(|&id| namespace(id).as_ref() == Some(&own));
             let name = |id| fs::read_to_string(format!("/proc/{id}/comm")).unwrap_or_default();
             members = Vec::from_iter(ids.map(|id| (name(id), id)));
-            namespace(daemon.id()) != namespace(std::process::id())
-                && members.iter().any(|it| it.0 == "glockwork-abort\n")
+            members.iter().any(|it| it.0 == "glockwork-abort\n")
         });
         let signal = |id: u32, signal| kill_process(Pid::from_raw(id as i32).unwrap(), signal);
         members.sort_by_key(|(name, _)| name.trim() == last);
