@@ -57,7 +57,7 @@ pub use found::force_single;
 pub use server::Server;
 
 pub(crate) use crate::error::Stopping;
-pub(crate) use channel::{Channels, introduce, reason};
+pub(crate) use channel::{Channels, SERVER_LINK_PROBES, introduce, reason};
 pub(crate) use handle::Handle;
 pub(crate) use peers::Others;
 pub(crate) use sessions::{SessionOutbox, SessionQueue};

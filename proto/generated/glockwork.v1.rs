@@ -9087,7 +9087,7 @@ pub mod silence_server {
         const NAME: &'static str = SERVICE_NAME;
     }
 }
-/// A batch of messages from one server to another.
+/// A batch of messages from one server to another. Any message may be lost.
 #[non_exhaustive]
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct BackupFrame {
@@ -9210,10 +9210,6 @@ pub struct BackupCopy {
     #[prost(message, repeated, tag = "2")]
     pub claims: ::prost::alloc::vec::Vec<Claim>,
 }
-/// Ends a `Backups.Stream`.
-#[non_exhaustive]
-#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct BackupStreamEnd {}
 /// The request of `Backups.Show`.
 #[non_exhaustive]
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
@@ -9238,7 +9234,8 @@ pub mod backups_client {
     )]
     use tonic::codegen::*;
     use tonic::codegen::http::Uri;
-    /// Carries copies of locks between the lock servers.
+    /// Reports on the backups. The copies themselves travel in `BackupFrame`s, over the server link that PROTOCOL.md
+    /// describes.
     #[derive(Debug, Clone)]
     pub struct BackupsClient<T> {
         inner: tonic::client::Grpc<T>,
@@ -9308,32 +9305,6 @@ pub mod backups_client {
             self.inner = self.inner.max_encoding_message_size(limit);
             self
         }
-        /// Sends messages to another server. Only lock servers may call it. Replies travel in the other server's own stream,
-        /// and any message may be lost.
-        pub async fn stream(
-            &mut self,
-            request: impl tonic::IntoStreamingRequest<Message = super::BackupFrame>,
-        ) -> std::result::Result<
-            tonic::Response<super::BackupStreamEnd>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/glockwork.v1.Backups/Stream",
-            );
-            let mut req = request.into_streaming_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("glockwork.v1.Backups", "Stream"));
-            self.inner.client_streaming(req, path, codec).await
-        }
         /// Tells which server is the backup of the called server.
         pub async fn show(
             &mut self,
@@ -9374,19 +9345,14 @@ pub mod backups_server {
     /// Generated trait containing gRPC methods that should be implemented for use with BackupsServer.
     #[async_trait]
     pub trait Backups: std::marker::Send + std::marker::Sync + 'static {
-        /// Sends messages to another server. Only lock servers may call it. Replies travel in the other server's own stream,
-        /// and any message may be lost.
-        async fn stream(
-            &self,
-            request: tonic::Request<tonic::Streaming<super::BackupFrame>>,
-        ) -> std::result::Result<tonic::Response<super::BackupStreamEnd>, tonic::Status>;
         /// Tells which server is the backup of the called server.
         async fn show(
             &self,
             request: tonic::Request<super::ShowBackupRequest>,
         ) -> std::result::Result<tonic::Response<super::ShowBackupReply>, tonic::Status>;
     }
-    /// Carries copies of locks between the lock servers.
+    /// Reports on the backups. The copies themselves travel in `BackupFrame`s, over the server link that PROTOCOL.md
+    /// describes.
     #[derive(Debug)]
     pub struct BackupsServer<T> {
         inner: Arc<T>,
@@ -9463,51 +9429,6 @@ pub mod backups_server {
         }
         fn call(&mut self, req: http::Request<B>) -> Self::Future {
             match req.uri().path() {
-                "/glockwork.v1.Backups/Stream" => {
-                    #[allow(non_camel_case_types)]
-                    struct StreamSvc<T: Backups>(pub Arc<T>);
-                    impl<
-                        T: Backups,
-                    > tonic::server::ClientStreamingService<super::BackupFrame>
-                    for StreamSvc<T> {
-                        type Response = super::BackupStreamEnd;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<tonic::Streaming<super::BackupFrame>>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Backups>::stream(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = StreamSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.client_streaming(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
                 "/glockwork.v1.Backups/Show" => {
                     #[allow(non_camel_case_types)]
                     struct ShowSvc<T: Backups>(pub Arc<T>);

@@ -61,6 +61,7 @@ pub struct Link<T, R, S> {
     written: usize,
     needs_flush: bool,
     owes_pong: bool,
+    record_bytes_max: usize,
     probes: Probes,
     timer: Pin<Box<Sleep>>,
     is_answer: fn(&R) -> bool,
@@ -95,6 +96,7 @@ where
             written: 0,
             needs_flush: false,
             owes_pong: false,
+            record_bytes_max: FRAME_BYTES_MAX,
             probes,
             timer: Box::pin(sleep(probes.silence)),
             is_answer: |_| true,
@@ -111,6 +113,14 @@ where
     #[must_use]
     pub const fn answered_by(mut self, is_answer: fn(&R) -> bool) -> Self {
         self.is_answer = is_answer;
+        self
+    }
+
+    /// Accepts records of up to `bytes`, instead of [`FRAME_BYTES_MAX`].
+    #[doc(hidden)]
+    #[must_use]
+    pub const fn with_record_bytes_max(mut self, bytes: usize) -> Self {
+        self.record_bytes_max = bytes;
         self
     }
 
@@ -184,9 +194,10 @@ where
             self.input[self.start..self.end].split_first_chunk::<HEADER_BYTES>()
         {
             let length = u32::from_be_bytes(*length) as usize;
-            if length > FRAME_BYTES_MAX {
+            if length > self.record_bytes_max {
                 return Err(Status::out_of_range(format!(
-                    "a record has more than {FRAME_BYTES_MAX} bytes"
+                    "a record has more than {} bytes",
+                    self.record_bytes_max
                 )));
             }
             let Some(payload) = rest.get(..length) else {

@@ -12,6 +12,7 @@ use tokio::sync::{Notify, watch};
 use tonic::transport::Channel;
 use tonic::{Request, Status};
 
+use super::backups::ReplyQueues;
 use crate::access::owners::Owners;
 use crate::access::{Caller, Policy};
 use crate::fence::Fencer;
@@ -40,6 +41,7 @@ pub(crate) struct ServiceContext {
     pub(super) failed_fences: watch::Sender<BTreeMap<String, String>>,
     /// The servers whose links from this server drop large packets.
     pub(super) narrow_links: watch::Sender<BTreeSet<ServerId>>,
+    pub(super) reply_queues: ReplyQueues,
     shared_channels: Mutex<BTreeMap<(ServerId, Endpoint), Channel>>,
     owners: Mutex<Owners>,
     stage: Mutex<Stage>,
@@ -103,6 +105,7 @@ impl ServiceContext {
             fencer,
             narrow_links: watch::Sender::default(),
             failed_fences: watch::Sender::default(),
+            reply_queues: ReplyQueues::default(),
             shared_channels: Mutex::default(),
             owners: Mutex::default(),
             stage: Mutex::new(Stage::Starting),

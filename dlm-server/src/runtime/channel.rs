@@ -4,8 +4,9 @@ use std::time::Duration;
 
 use dlm_core::ServerId;
 use dlm_core::cluster::Endpoint;
-use glockwork_net::Dialer;
 use glockwork_net::address::connect_with_full_packets;
+use glockwork_net::{Dialer, Io};
+use glockwork_proto::plain::Probes;
 use glockwork_proto::wire::founding_client::FoundingClient;
 use glockwork_proto::{convert, render};
 use tokio::time::timeout;
@@ -22,6 +23,11 @@ pub(crate) const CONNECT_WAIT_MAX: Duration = Duration::from_secs(1);
 /// at once, but an old one waits for TCP to retransmit, and TCP's backoff grows with the partition's duration.
 const PROBE_INTERVAL: Duration = Duration::from_millis(500);
 const PROBE_WAIT_MAX: Duration = Duration::from_millis(1000);
+
+pub(crate) const SERVER_LINK_PROBES: Probes = Probes {
+    silence: PROBE_INTERVAL,
+    answer: PROBE_WAIT_MAX,
+};
 
 /// The probe interval for a connection on which no work depends.
 const IDLE_PROBE_INTERVAL: Duration = Duration::from_secs(20);
@@ -56,6 +62,19 @@ impl Channels {
     ) -> Result<Channel, String> {
         let connected = self.gated(to, endpoint)?.establish().await;
         connected.map_err(|error| reason(&error))
+    }
+
+    /// Opens a plain link to a server. Returns `None` if the server refuses it, as those of 0.1.3 and earlier do.
+    ///
+    /// # Errors
+    /// A description of why the server is unreachable.
+    pub(crate) async fn server_link(
+        &self,
+        to: ServerId,
+        endpoint: &Endpoint,
+    ) -> Result<Option<impl Io + use<>>, String> {
+        let opened = self.gated(to, endpoint)?.server_link().await;
+        opened.map_err(|error| reason(&error))
     }
 
     /// Returns a channel to a server. The channel connects on first use.

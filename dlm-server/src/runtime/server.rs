@@ -133,10 +133,11 @@ impl Server {
         let mut vital = Vital::default();
         let context = service_context(config, &mut vital);
         let links = LinkService::new(Arc::clone(&context));
-        let (incoming, mut links_open) = incoming(listener, config, &context, links.clone());
         let export = Export::new(config)?;
         let (announce, announced) = watch::channel(false);
         let (is_running, running) = watch::channel(false);
+        let (incoming, mut links_open) =
+            incoming(listener, config, &context, links.clone(), running.clone());
         let (health, router) = router(&context, links, running.clone()).await;
         let (stop, stopped) = oneshot::channel();
         let (storage_open, storage_closed) = oneshot::channel();
@@ -306,13 +307,14 @@ fn service_context(config: &Config, vital: &mut Vital) -> Arc<ServiceContext> {
     ))
 }
 
-/// Returns the port's gRPC connections, and serves its plain links (session streams without HTTP/2). The returned
-/// channel closes when the last plain link has ended.
+/// Returns the port's gRPC connections, and serves its plain links (streams without HTTP/2). The returned
+/// channel closes when the last session's link has ended.
 fn incoming(
     listener: TcpListener,
     config: &Config,
-    context: &ServiceContext,
+    context: &Arc<ServiceContext>,
     links: LinkService,
+    running: watch::Receiver<bool>,
 ) -> (Incoming<Gated<TcpStream>>, mpsc::Receiver<()>) {
     let (gates, (open, all_open)) = (context.channels.gates.clone(), mpsc::channel(1));
     let incoming = Incoming::new(
@@ -325,6 +327,17 @@ fn incoming(
         tokio::spawn(async move {
             links.serve_plain(connection).await;
             drop(open);
+        });
+    });
+    let context = Arc::clone(context);
+    let incoming = incoming.with_server_links(move |connection| {
+        let (context, mut running) = (Arc::clone(&context), running.clone());
+        tokio::spawn(async move {
+            tokio::select! {
+                () = context.serve_server_link(connection) => {}
+                // This fails, and so closes the link, when the server's loop has ended.
+                _ = running.wait_for(|_| false) => {}
+            }
         });
     });
     (incoming, all_open)
@@ -367,7 +380,7 @@ async fn router(
         .add_service(cluster)
         .add_service(relay)
         .add_service(SilenceServer::new(SilenceService(Arc::clone(context))))
-        .add_service(backups.max_decoding_message_size(PEER_MESSAGE_BYTES_MAX))
+        .add_service(backups)
         .add_service(FenceChecksServer::new(FenceChecksService(Arc::clone(
             context,
         ))))

@@ -67,7 +67,6 @@ const GROWING: &[&str] = &[
     "BackupStored",
     "BackupCopies",
     "BackupCopy",
-    "BackupStreamEnd",
     "ShowBackupRequest",
     "ShowBackupReply",
     "ListFailuresRequest",

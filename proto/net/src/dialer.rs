@@ -22,7 +22,7 @@ use tonic::codegen::Service;
 use tonic::transport::{Channel, Endpoint, Uri};
 
 use crate::greeting::{self, ACK, GOAWAY, HEADER_BYTES, OVERLOADED, PREFACE, Protocol, SETTINGS};
-use crate::greeting::{LINK_ALPN, LINK_PREFACE};
+use crate::greeting::{LINK_ALPN, LINK_PREFACE, SERVER_LINK_PREFACE};
 use crate::socket::{Io, Socket};
 use crate::tls::any_name::AnyName;
 use crate::tls::{Credentials, cause};
@@ -213,18 +213,33 @@ impl Dialer {
     /// # Errors
     /// If nothing listens at the address, or the peer does not respond in time.
     pub fn link(&self) -> Pin<Box<dyn Future<Output = io::Result<Option<Socket>>> + Send + '_>> {
+        self.link_with(LINK_PREFACE)
+    }
+
+    /// Works like [`link`](Self::link), for a plain link from one lock server to another.
+    #[doc(hidden)]
+    pub async fn server_link(&self) -> io::Result<Option<Socket>> {
+        self.link_with(SERVER_LINK_PREFACE).await
+    }
+
+    fn link_with(
+        &self,
+        preface: &'static [u8],
+    ) -> Pin<Box<dyn Future<Output = io::Result<Option<Socket>>> + Send + '_>> {
         Box::pin(async move {
             let io = self.socket().await?;
             let greeting = async {
                 let mut socket = self.secure(io, true).await.ok()?;
-                socket.write_all(LINK_PREFACE).await.ok()?;
+                socket.write_all(preface).await.ok()?;
                 socket.flush().await.ok()?;
                 // Another protocol may send less than a preface, and then wait.
                 let (mut answer, mut length) = ([0; LINK_PREFACE.len()], 0);
                 while length < answer.len() {
                     let more = socket.read(&mut answer[length..]).await.ok()?;
                     length += more;
-                    (more > 0 && LINK_PREFACE.starts_with(&answer[..length])).then_some(())?;
+                    if more == 0 || !preface.starts_with(&answer[..length]) {
+                        return None;
+                    }
                 }
                 Some(socket)
             };

@@ -8,6 +8,9 @@ pub(crate) const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
 /// closes the connection without a warning in its log.
 pub(crate) const LINK_PREFACE: &[u8] = b"PRI * GLOCKWORK-LINK/1\r\n";
 
+/// Replaces [`LINK_PREFACE`] on a *server link*, a plain link between two lock servers.
+pub(crate) const SERVER_LINK_PREFACE: &[u8; LINK_PREFACE.len()] = b"PRI * GLOCKWORK-PEER/1\r\n";
+
 /// The plain link's name in TLS (ALPN).
 pub(crate) const LINK_ALPN: &[u8] = b"glockwork-link/1";
 

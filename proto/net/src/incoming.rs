@@ -17,7 +17,7 @@ use tokio_stream::Stream;
 use tonic::transport::server::Connected;
 
 use crate::files::{self, Permit, Share};
-use crate::greeting::{self, LINK_PREFACE, Protocol};
+use crate::greeting::{self, LINK_PREFACE, Protocol, SERVER_LINK_PREFACE};
 use crate::listener::{Arrival, Listener, OPENING_MAX, Port};
 use crate::pacing::Turns;
 use crate::socket::{Io, Socket, dismiss};
@@ -60,6 +60,8 @@ pub struct Incoming<S: Connected> {
     wrap: Box<dyn Fn(TcpStream) -> S + Send>,
     /// The handler for connections that open a plain link. Without a handler, they fail as invalid HTTP/2.
     links: Option<Links<S::ConnectInfo>>,
+    /// The handler for plain links from other lock servers.
+    server_links: Option<Links<S::ConnectInfo>>,
     /// A task for each connection that is still in its handshake or preface.
     opening: JoinSet<Option<Accepted<S::ConnectInfo>>>,
     /// `openings` throttles new connections, and `reads` the reads of clients, so that other servers can overtake them.
@@ -80,6 +82,7 @@ impl<S: Connected> Incoming<S> {
             tls,
             wrap: Box::new(wrap),
             links: None,
+            server_links: None,
             opening: JoinSet::new(),
             openings: Turns::new(OPENINGS_AT_ONCE),
             reads: Turns::default(),
@@ -93,6 +96,17 @@ impl<S: Connected> Incoming<S> {
         serve: impl Fn(Accepted<S::ConnectInfo>) + Send + Sync + 'static,
     ) -> Self {
         self.links = Some(Arc::new(serve));
+        self
+    }
+
+    /// Works like [`with_links`](Self::with_links), for the plain links that other lock servers open.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn with_server_links(
+        mut self,
+        serve: impl Fn(Accepted<S::ConnectInfo>) + Send + Sync + 'static,
+    ) -> Self {
+        self.server_links = Some(Arc::new(serve));
         self
     }
 }
@@ -109,7 +123,7 @@ impl<S: Connected<ConnectInfo: Unpin> + Io> Incoming<S> {
         } = arrival;
         let (socket, tls) = ((self.wrap)(socket), self.tls.clone());
         let (openings, reads) = (self.openings.clone(), self.reads.clone());
-        let links = self.links.clone();
+        let (links, server_links) = (self.links.clone(), self.server_links.clone());
         self.opening.spawn(async move {
             // Throttle all TLS handshakes: they are expensive, and it is not yet known which callers are servers.
             if tls.is_some() {
@@ -127,12 +141,14 @@ impl<S: Connected<ConnectInfo: Unpin> + Io> Incoming<S> {
             match opened {
                 Ok(Ok((io, read_ahead, info))) => {
                     let mut accepted = Socket::new(io, (info, permit));
-                    if read_ahead != greeting::opening(true) {
+                    if !is_from_server(&read_ahead) {
                         openings.wait().await;
                         accepted.paced = Some(reads.pace(()));
                     }
-                    if let Some(serve) = links.filter(|_| read_ahead == LINK_PREFACE) {
-                        accepted.write_all(LINK_PREFACE).await.ok()?;
+                    let links = links.filter(|_| read_ahead == LINK_PREFACE);
+                    let server_links = server_links.filter(|_| read_ahead == SERVER_LINK_PREFACE);
+                    if let Some(serve) = links.or(server_links) {
+                        accepted.write_all(&read_ahead).await.ok()?;
                         accepted.flush().await.ok()?;
                         serve(accepted);
                         return None;
@@ -170,6 +186,11 @@ impl<S: Connected<ConnectInfo: Unpin> + Io> Stream for Incoming<S> {
             self.begin(arrival);
         }
     }
+}
+
+/// Returns whether a connection's first bytes say that the caller is a lock server.
+fn is_from_server(opening: &[u8]) -> bool {
+    opening == greeting::opening(true) || opening == SERVER_LINK_PREFACE
 }
 
 enum Failure {
@@ -213,8 +234,8 @@ async fn open<S: Connected + Io>(
     }
     let (mut io, mut read) = expect(io, Protocol::Http2).await?;
     let of_server = greeting::opening(true);
-    // Try the shorter opening first, so that no byte of a link's first record is read here.
-    let openings = [LINK_PREFACE, &of_server];
+    // Try the shorter openings first, so that no byte of a link's first record is read here.
+    let openings = [LINK_PREFACE, SERVER_LINK_PREFACE, &of_server];
     while let Some(opening) = openings
         .iter()
         .find(|it| it.len() > read.len() && it.starts_with(&read))
@@ -232,7 +253,7 @@ async fn open<S: Connected + Io>(
         let freed = port
             .permit(party)
             .filter(|one| one.share != Share::Unidentified);
-        let kept = || Share::Servers.take(party).filter(|_| read == of_server);
+        let kept = || Share::Servers.take(party).filter(|_| is_from_server(&read));
         let Some(lasting) = freed.or_else(kept) else {
             let why = files::too_many_connections(party);
             let answer = greeting::overloaded(&why);

@@ -3,8 +3,11 @@
 
 use dlm_core::recovery::Claim;
 use dlm_core::{Epoch, Incarnation, LockId, LogIndex, SessionId, SlotId};
+use prost::Message;
+use prost::bytes::BufMut;
 
 use crate::convert::{claim, required};
+use crate::frames::{Frame, FrameError};
 use crate::{WireError, render, wire};
 
 /// Identifies a *feed*: a numbered sequence of records from one server process to another.
@@ -56,6 +59,12 @@ pub enum BackupMessage {
 }
 
 impl BackupMessage {
+    /// Returns whether this message is the reply to another server's message.
+    #[must_use]
+    pub const fn is_reply(&self) -> bool {
+        matches!(self, Self::Stored { .. } | Self::Copies { .. })
+    }
+
     #[must_use]
     pub fn encode(self) -> wire::BackupItem {
         let mut item = wire::BackupItem::default();
@@ -131,6 +140,16 @@ pub fn frame(cluster: u128, server: u64, message: BackupMessage) -> wire::Backup
         cluster: cluster.to_be_bytes().to_vec().into(),
         server,
         items: vec![message.encode()],
+    }
+}
+
+impl Frame for wire::BackupFrame {
+    fn write(self, to: &mut impl BufMut) {
+        self.encode(to).expect("the buffer has room");
+    }
+
+    fn read(bytes: &[u8]) -> Result<Self, FrameError> {
+        Ok(Self::decode(bytes)?)
     }
 }
 

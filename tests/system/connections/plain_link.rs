@@ -75,3 +75,28 @@ async fn with_tls_the_link_is_offered_and_needs_the_right_to_join() {
         }
     }
 }
+
+#[tokio::test]
+async fn only_a_server_of_the_same_cluster_may_use_the_server_link() {
+    let site = Site::new();
+    site.write(
+        "rules.toml",
+        "servers = [\"server\"]\n[[access]]\nname = \"admin\"\nadmin = true\n",
+    );
+    site.issue(&authority(), &["server", "admin"]);
+    let (at, _server) = site.tls_server().await;
+    let servers = Servers::parse(&at).unwrap();
+    for name in ["server", "admin"] {
+        let tls = site.read_tls(name);
+        let dialer = transport(&servers.endpoints()[0], Some(&tls)).unwrap();
+        let mut link = dialer.server_link().await.unwrap().expect("a server link");
+        if name == "server" {
+            // An empty frame names no cluster.
+            assert_eq!(ends(link, &[0; 5]).await.0, Code::FailedPrecondition);
+        } else {
+            let mut header = [0; 6];
+            link.read_exact(&mut header).await.unwrap();
+            assert_eq!((header[0], header[5]), (1, Code::PermissionDenied as u8));
+        }
+    }
+}

@@ -4,6 +4,9 @@
 //! resends the unacknowledged ones after a timeout (go-back-N). A new feed begins with an empty message, and carries
 //! records only after the backup has replied to it. So a master never waits for a server that is too old to be a backup.
 //!
+//! A message costs far more than a record. So a record for which no client waits, such as that of a quiet unlock, stays
+//! in the feed until a client waits for a later record, or until the next tick.
+//!
 //! This file and `mod.rs` import each other, because together they form one `impl ServerMachine`.
 
 use std::collections::VecDeque;
@@ -32,6 +35,8 @@ pub(super) struct Feed {
     /// The number of acknowledged records, or `None` until the backup's first reply.
     stored: Option<u64>,
     unacknowledged: VecDeque<Record>,
+    /// The number of records that are acknowledged or have to be sent now.
+    due: u64,
     /// How many of the unacknowledged records were sent, and how many locks they have.
     sent: usize,
     sent_locks: usize,
@@ -52,8 +57,9 @@ impl Feed {
         self.stored.is_some()
     }
 
-    pub(super) fn awaits_reply(&self) -> bool {
-        !self.is_open() || !self.unacknowledged.is_empty()
+    /// Returns whether the feed has nothing to send, now or later.
+    pub(super) fn is_idle(&self) -> bool {
+        self.is_open() && self.unacknowledged.is_empty()
     }
 
     pub(super) fn stored(&self) -> u64 {
@@ -69,6 +75,11 @@ impl Feed {
     pub(super) fn push(&mut self, record: Record) -> u64 {
         self.unacknowledged.push_back(record);
         self.stored() + self.unacknowledged.len() as u64
+    }
+
+    /// Makes all records so far due, so that the next [`send`](Self::send) takes them.
+    pub(super) fn flush(&mut self) {
+        self.due = self.stored() + self.unacknowledged.len() as u64;
     }
 
     pub(super) fn acknowledge(&mut self, count: u64) {
@@ -87,7 +98,7 @@ impl Feed {
     /// Sends the records that are due and fit the window.
     #[inline]
     pub(super) fn send(&mut self, now: Tick, outbox: &mut Vec<(ServerId, BackupMessage)>) {
-        if self.awaits_reply() {
+        if !self.is_open() || self.stored() < self.due {
             self.send_due(now, outbox);
         }
     }
@@ -103,6 +114,7 @@ impl Feed {
         let first = self.stored() + self.sent as u64;
         let mut records = Vec::new();
         while let Some(record) = self.unacknowledged.get(self.sent)
+            && self.stored() + (self.sent as u64) < self.due
             && !self.is_full()
         {
             self.sent += 1;
@@ -149,6 +161,7 @@ impl ServerMachine {
                 server: chosen.server,
                 stored: None,
                 unacknowledged: VecDeque::new(),
+                due: 0,
                 sent: 0,
                 sent_locks: 0,
                 waits_since: Some(now),

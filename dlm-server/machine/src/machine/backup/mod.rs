@@ -16,7 +16,7 @@
 //!
 //! 1. **No session learns of a change to a copied lock before the backup has it.** All later events of the slot wait,
 //!    whichever session they are for. The copy therefore agrees with every other session's claims, including their
-//!    fencing tokens and value blocks.
+//!    fencing tokens and value blocks. Only a blocking callback need not wait, because no claim depends on it.
 //! 2. **A master stops waiting only when the log shows that the copy cannot be used.** That is the case once the backup
 //!    has been declared lost, or the slot has begun a planned move. If the slot is recovered instead, the waiting events
 //!    are dropped, as if they had been lost with the master.
@@ -80,7 +80,7 @@ impl Backups {
 
     /// Returns whether any work needs the next tick.
     pub(super) fn is_busy(&self) -> bool {
-        let feed_is_busy = |feed: &Feed| self.review_due || feed.awaits_reply();
+        let feed_is_busy = |feed: &Feed| self.review_due || !feed.is_idle();
         self.feed.as_ref().is_some_and(feed_is_busy) || self.store.has_garbage()
     }
 }
@@ -184,6 +184,9 @@ impl ServerMachine {
         self.backups.store.free_some();
         self.tend_feed();
         self.review_copies();
+        if let Some(feed) = &mut self.backups.feed {
+            feed.flush();
+        }
         self.fetch_copies(out);
         self.check_stand_ins();
     }

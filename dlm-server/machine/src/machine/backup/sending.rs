@@ -32,6 +32,14 @@ pub(in crate::machine) struct SlotBackup {
     delayed: VecDeque<Delayed>,
 }
 
+impl SlotBackup {
+    /// Returns whether an event for `session` is delayed. Returns true for a long queue too, instead of scanning it.
+    fn may_delay_event_for(&self, session: SessionId) -> bool {
+        const SCANNED_MAX: usize = 16;
+        self.delayed.len() > SCANNED_MAX || self.delayed.iter().any(|it| it.session == session)
+    }
+}
+
 /// An event that waits for the backup.
 #[derive(Debug)]
 struct Delayed {
@@ -166,9 +174,19 @@ impl ServerMachine {
         let Some(backup) = mastered.backup.as_mut() else {
             return Some(event);
         };
-        let feed = self.backups.feed.as_ref().filter(|it| it.id == backup.feed);
-        if backup.required <= feed.map_or(0, Feed::stored) && backup.delayed.is_empty() {
+        let feed = self.backups.feed.as_mut().filter(|it| it.id == backup.feed);
+        let stored = feed.as_deref().map_or(0, Feed::stored);
+        if backup.required <= stored && backup.delayed.is_empty() {
             return Some(event);
+        }
+        // A callback must not overtake the grant of its lock.
+        let is_callback = matches!(event, Event::Blocking { .. });
+        if is_callback && !backup.may_delay_event_for(session) {
+            return Some(event);
+        }
+        let is_awaited = !lazy && !matches!(event, Event::Queued { .. });
+        if is_awaited && let Some(feed) = feed {
+            feed.flush();
         }
         backup.delayed.push_back(Delayed {
             required: backup.required,

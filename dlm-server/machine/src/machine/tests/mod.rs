@@ -3,6 +3,7 @@
 //!
 //! Every test runs for a few seeds and prints the one that fails. `GLOCKWORK_SEED=7` runs only that seed.
 
+mod backups;
 mod client;
 mod crowd;
 mod failover;

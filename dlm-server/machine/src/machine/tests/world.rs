@@ -129,6 +129,10 @@ pub(super) struct World {
     pub(super) notices: Vec<(usize, Notice)>,
     /// The operations whose replies were marked as lazy: no client waits for them.
     pub(super) lazy: Vec<dlm_core::OpId>,
+    /// Whether the messages about copies of locks are lost, although all other messages arrive.
+    pub(super) loses_copies: bool,
+    /// How many messages with records the masters have sent to their backups.
+    pub(super) record_messages: u64,
     pub(super) answers: Vec<(CallId, CallAnswer)>,
     /// The results of operators' orders, such as a purge of orphan locks.
     pub(super) ordered: Vec<(OrderId, Ordered)>,
@@ -193,6 +197,8 @@ impl World {
             fences_fail: false,
             notices: Vec::new(),
             lazy: Vec::new(),
+            loses_copies: false,
+            record_messages: 0,
             answers: Vec::new(),
             ordered: Vec::new(),
         };
@@ -295,6 +301,15 @@ impl World {
         for other in 0..self.servers.len() {
             self.cuts.extend([(server, other), (other, server)]);
         }
+    }
+
+    /// Tells a server that a connected client runs on the server's host.
+    pub(super) fn place_on_host(&mut self, client: usize, server: usize) {
+        let mut wires = self.wires.iter().rev();
+        let wire = wires.find(|(_, it)| (it.client, it.server) == (client, server));
+        let (&stream, _) = wire.expect("the client has a stream");
+        self.life_mut(server).machine.note_local(stream);
+        self.input(server, Input::Tick);
     }
 
     pub(super) fn heal(&mut self) {
@@ -502,7 +517,8 @@ impl World {
         self.inquire(server);
         for (to, message) in backup_messages {
             let (from, to) = (identity(server).server, to.0 as usize - 1);
-            if !self.cuts.contains(&(server, to)) {
+            self.record_messages += u64::from(matches!(message, BackupMessage::Records { .. }));
+            if !self.cuts.contains(&(server, to)) && !self.loses_copies {
                 self.later(500, Due::Backup { from, to, message });
             }
         }
