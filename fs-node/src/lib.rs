@@ -32,9 +32,8 @@ pub mod internal {
     };
     pub use crate::filesystem::io::why_buffered::WhyBuffered;
     pub use crate::filesystem::latencies::Latencies;
-    pub use crate::filesystem::mount::reports::requests::{
-        Answered, Asked, Follower, KernelCall, Listing, Unanswered, Wait,
-    };
+    pub use crate::filesystem::mount::activity::request_log::{Answered, Asked, Follower};
+    pub use crate::filesystem::mount::reports::requests::{KernelCall, Listing, Unanswered, Wait};
     pub use crate::filesystem::mount::sync_device::process::run_sync_process;
 
     pub use crate::filesystem::node::laboratory::{

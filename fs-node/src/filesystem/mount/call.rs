@@ -191,7 +191,7 @@ impl Call {
         let (flags, daemon) = (self.flags()?, &self.daemon);
         Ok(flags.has_sync_flag
             || flags.is_directory && daemon.options.dirsync
-            || daemon.kernel().sync_option.is_set())
+            || daemon.connection.kernel().sync_option.is_set())
     }
 
     /// Makes the inode's changes durable, without its glock.

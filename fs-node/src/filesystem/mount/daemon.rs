@@ -15,18 +15,20 @@ use dlm_locks::{HolderFlags, Owner, State};
 use fs_core::internal::mount_life::MountLife;
 use fs_core::kernel_cache::Tick;
 
-use super::callers::own_calls::OwnCalls;
+use super::activity::counters::Counters;
+use super::activity::request_log::RequestLog;
+use super::connection::own_calls::OwnCalls;
+use super::connection::{Connection, readers};
 use super::contents::Contents;
-use super::fuse::{Connection, readers};
+use super::fuse::waiters::Waiters;
 use super::inodes::Inodes;
 use super::life::Life;
 use super::life::lock_files::LockFiles;
 use super::locks::FileLocks;
 use super::names::NameWork;
+use super::names::directories::Dentries;
 use super::options::MountOptions;
 use super::reply::{EINTR, EIO, Errno};
-use super::reports::counters::Counters;
-use super::reports::requests::RequestLog;
 use super::reports::users::Users;
 use super::threads::{Lane, Pool, Pools};
 use crate::filesystem::error::IoError;
@@ -46,7 +48,9 @@ pub(crate) struct Daemon {
     /// Whether other nodes can change the volume.
     pub(super) is_shared: bool,
     pub(super) inodes: Arc<Inodes>,
-    pub(super) connection: Connection,
+    pub(super) connection: Arc<Connection>,
+    pub(super) waiters: Waiters,
+    pub(super) dentries: Arc<Dentries>,
     pub(super) name_work: NameWork,
     pub(super) contents: Contents,
     pub(super) locks: FileLocks,
@@ -70,11 +74,12 @@ impl Daemon {
     pub(super) fn new(node: &Node, at: &Path, options: &MountOptions) -> io::Result<Self> {
         let filesystem = Arc::clone(&node.inner().filesystem);
         let is_shared = node.sharing() == Sharing::Cluster;
-        let inodes = Inodes::default();
+        let inodes = Inodes::new(filesystem.volume.superblock().root, at.into());
+        let connection = Arc::<Connection>::default();
+        let own_calls = OwnCalls::new(Arc::clone(&connection), inodes.places.clone());
         if is_shared {
             filesystem.directory_turn.get_or_init(|| options.hold);
         }
-        inodes.remember(filesystem.volume.superblock().root);
         let mut options = options.clone();
         options.read_only |= node.sharing() == Sharing::ReadOnly;
         options.atime &= !options.read_only;
@@ -85,7 +90,9 @@ impl Daemon {
             mount_point: at.into(),
             is_shared,
             inodes: Arc::new(inodes),
-            connection: Connection::default(),
+            connection,
+            waiters: Waiters::default(),
+            dentries: Arc::default(),
             name_work: NameWork::new(&filesystem.glocks),
             contents: Contents::new(is_shared.then_some(options.hold)),
             filesystem,
@@ -93,7 +100,7 @@ impl Daemon {
             locks,
             life,
             lock_files: Arc::default(),
-            own_calls: Arc::default(),
+            own_calls: Arc::new(own_calls),
             users: Users::default(),
             counters: Arc::default(),
             request_log: Arc::default(),
@@ -111,7 +118,8 @@ impl Daemon {
         Ok(Self {
             inodes: Arc::clone(&self.inodes),
             first_handle: self.new_handle(),
-            connection: self.connection.successor(),
+            connection: Arc::clone(&self.connection),
+            dentries: Arc::clone(&self.dentries),
             own_calls: Arc::clone(&self.own_calls),
             ..self.for_new_mount(node)?
         })

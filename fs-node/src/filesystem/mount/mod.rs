@@ -31,8 +31,10 @@
 //! `daemon.rs` holds the state of all these parts, `inodes.rs` holds their state for each inode, and `call.rs`
 //! represents one request.
 
+pub(crate) mod activity;
 mod call;
 mod callers;
+mod connection;
 mod contents;
 mod daemon;
 mod fuse;
@@ -60,13 +62,14 @@ use fs_core::internal::mounted_file::Input;
 use fs_core::kernel_names;
 use tokio::time::timeout;
 
+pub use self::activity::counters::MountCounters;
+use self::activity::request_log::Follower;
 use self::daemon::{Current, Daemon};
 use self::fuse::session::{self, Unmounter};
 pub use self::growth::grow;
 use self::names::directories::NAME_LIFETIME;
 pub use self::options::MountOptions;
-pub use self::reports::counters::MountCounters;
-use self::reports::requests::{Follower, Listing};
+use self::reports::requests::Listing;
 use self::threads::poll_until;
 use crate::filesystem::latencies::Latencies;
 use crate::filesystem::locked;
@@ -179,7 +182,7 @@ impl Mount {
     #[doc(hidden)]
     #[must_use]
     pub fn longest_wait(&self) -> Duration {
-        self.daemon().connection.longest_wait()
+        self.daemon().waiters.longest_wait()
     }
 
     #[doc(hidden)]
@@ -204,14 +207,14 @@ impl Mount {
     #[doc(hidden)]
     #[must_use]
     pub fn kernel_zeroes_appends(&self) -> bool {
-        self.daemon().abilities().zeroes_last_page
+        self.daemon().connection.abilities().zeroes_last_page
     }
 
     /// Explains why `sync` or `syncfs` does not wait for this mount although it should, if that is so.
     #[doc(hidden)]
     #[must_use]
     pub fn sync_warning(&self) -> Option<String> {
-        self.daemon().kernel().sync_warning.clone()
+        self.daemon().connection.kernel().sync_warning.clone()
     }
 
     /// Returns whether the mount lost no data although it failed, because it was unmounted during a pause with no
@@ -438,9 +441,9 @@ fn save_regularly(daemon: &Weak<Daemon>) {
         stop_point("before-save");
         daemon.check_lock_files();
         daemon.save_stores();
-        if daemon.abilities().prunes {
+        if daemon.connection.abilities().prunes {
             let surplus = daemon.inodes.surplus(daemon.options.inodes_max);
-            daemon.kernel().prune(&surplus);
+            daemon.connection.kernel().prune(&surplus);
         }
         drop(daemon);
         thread::sleep(SAVE);

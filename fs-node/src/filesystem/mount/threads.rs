@@ -1,6 +1,6 @@
 //! The daemon's thread pools, and its waits for other threads.
 //!
-//! The thread that reads a request must not block until another thread can take over the reading (`fuse/readers.rs`).
+//! The thread that reads a request must not block until another thread can take over the reading (`connection/readers.rs`).
 //! All other work runs in separate pools, so that waiting jobs cannot occupy the threads that would wake them.
 //!
 //! A request can wait for a glock for hours, for example until a dead node is fenced, and keeps its thread meanwhile.
@@ -9,6 +9,7 @@
 
 use std::collections::{HashMap, VecDeque};
 use std::io;
+use std::ptr;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
@@ -165,6 +166,27 @@ pub(super) fn poll_until(mut is_done: impl FnMut() -> bool) {
     while !is_done() {
         std::thread::sleep(Duration::from_millis(2));
     }
+}
+
+/// Gives this thread an empty descriptor table. Blocks all signals first, because their handlers use descriptors of the
+/// old table.
+pub(super) fn leave_descriptors() -> io::Result<()> {
+    // SAFETY: the set is filled before it is read. The thread owns no descriptor, and closes only copies.
+    let status = unsafe {
+        let mut all = std::mem::zeroed();
+        libc::sigfillset(&raw mut all);
+        libc::pthread_sigmask(libc::SIG_BLOCK, &raw const all, ptr::null_mut());
+        libc::syscall(
+            libc::SYS_close_range,
+            3,
+            u32::MAX,
+            libc::CLOSE_RANGE_UNSHARE,
+        )
+    };
+    if status < 0 {
+        return Err(io::Error::last_os_error());
+    }
+    Ok(())
 }
 
 #[cfg(test)]

@@ -37,7 +37,7 @@ pub(crate) struct Caller {
     /// The thread's id, or 0.
     pub(crate) pid: u32,
     pub(crate) request: u64,
-    /// Whether the thread is the daemon's, in a system call on its own mount (`own_calls.rs`).
+    /// Whether the thread is the daemon's, in a system call on its own mount (`connection/own_calls.rs`).
     pub(crate) is_own: bool,
 }
 

@@ -3,5 +3,4 @@
 
 pub(super) mod caller;
 pub(super) mod mappings;
-pub(super) mod own_calls;
 pub(super) mod system_call;

@@ -17,8 +17,8 @@ use rustix::fs::IFlags;
 
 use super::jobs::Job;
 use crate::filesystem::mount::call::Call;
+use crate::filesystem::mount::connection::readers::resume_reading;
 use crate::filesystem::mount::daemon::Daemon;
-use crate::filesystem::mount::fuse::readers::resume_reading;
 use crate::filesystem::mount::growth::GROW;
 use crate::filesystem::mount::inodes::Sent;
 use crate::filesystem::mount::reply::{ENOENT, ESTALE, Errno, Reply};
@@ -190,7 +190,12 @@ impl Call {
             filesystem.set_attributes(owner, number, &change.set)
         });
         // The setuid bit may be gone although the rest has failed, for example a `chown` that exceeds a quota.
-        changed.inspect_err(|_| self.daemon.kernel().drop_attributes(self.inode.number))
+        changed.inspect_err(|_| {
+            self.daemon
+                .connection
+                .kernel()
+                .drop_attributes(self.inode.number)
+        })
     }
 
     /// Returns the reply to a SETATTR that has been applied. The kernel applies these attributes even after an
@@ -216,7 +221,10 @@ impl Call {
             filesystem.set_attributes(owner, number, &set).map(|_| true)
         })?;
         if has_changed {
-            self.daemon.kernel().drop_attributes(self.inode.number);
+            self.daemon
+                .connection
+                .kernel()
+                .drop_attributes(self.inode.number);
         }
         Ok(())
     }
@@ -284,7 +292,10 @@ impl Call {
                 if flags & IFlags::SYNC.bits() != 0 {
                     self.sync_changes()?;
                 }
-                self.daemon.kernel().drop_attributes(self.inode.number);
+                self.daemon
+                    .connection
+                    .kernel()
+                    .drop_attributes(self.inode.number);
                 Ok(Vec::new())
             }
             _ => Err(Errno(libc::ENOTTY)),

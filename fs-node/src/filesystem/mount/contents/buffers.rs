@@ -30,6 +30,7 @@ use crate::filesystem::mount::callers::mappings::writable_mappings;
 use crate::filesystem::mount::callers::system_call::{SystemCall, total_length};
 use crate::filesystem::mount::daemon::Daemon;
 use crate::filesystem::mount::inodes::Inode;
+use crate::filesystem::mount::inodes::reads::DirtyPages;
 use crate::filesystem::mount::reply::{Errno, Reply};
 use crate::filesystem::mount::threads::{ASLEEP_MAX, POLL_INTERVAL};
 use crate::filesystem::volume::Buffer;
@@ -43,19 +44,6 @@ pub(super) struct Buffers {
     readers: Mutex<HashMap<u32, u64>>,
     /// Read-locked while the kernel copies a reply's data, so that no invalidation begins meanwhile.
     copying: RwLock<()>,
-}
-
-/// The request ids of a file's last write-back, and of the last write-back whose pages may have been dropped since.
-#[derive(Default)]
-pub(crate) struct DirtyPages {
-    last_written_back: u64,
-    last_dropped: u64,
-    /// How many invalidations of the file's pages are in progress.
-    dropping: u32,
-    /// Threads whose read has put data into pages that a write-back had marked clean, each with the time of the reply.
-    /// An invalidation waits until these threads have marked the pages dirty again, or it would drop the data that was
-    /// just read.
-    readers: Vec<(Caller, Instant)>,
 }
 
 /// The data of a read, and the function that sends them.
@@ -73,11 +61,6 @@ impl DirtyPages {
     fn danger(&self, before_pin: u64) -> Option<Danger> {
         let dropped = (self.last_dropped > before_pin).then_some(Danger::Dropped);
         dropped.or_else(|| (self.dropping > 0).then_some(Danger::Dropping))
-    }
-
-    /// Returns whether no invalidation is running, and a new invalidation would not have to wait.
-    pub(crate) const fn is_idle(&self) -> bool {
-        self.dropping == 0 && self.readers.is_empty()
     }
 }
 
@@ -213,7 +196,7 @@ impl Call {
         let (daemon, (done, files)) = (&self.daemon, channel());
         let (thread, number) = (self.caller.thread()?, self.inode.number);
         daemon.spawn(&daemon.pools.helpers, move |daemon: &Arc<Daemon>, _| {
-            let device = daemon.kernel().mount.device;
+            let device = daemon.connection.kernel().mount.device;
             let _ = done.send(mapped_files(thread, device, (number, bytes)));
         });
         files.recv_timeout(ASLEEP_MAX).ok()?

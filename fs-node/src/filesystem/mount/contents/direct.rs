@@ -115,7 +115,7 @@ impl DirectRead {
     /// Returns whether the read would miss the data in dirty mapped pages, as happens before Linux 6.6. Dropping those
     /// pages makes the kernel write them back.
     fn must_drop_pages(&self) -> bool {
-        bypasses_cache(self.handle.0) && !self.call.daemon.abilities().maps_any_handle
+        bypasses_cache(self.handle.0) && !self.call.daemon.connection.abilities().maps_any_handle
     }
 
     fn submit_with_size(self) {
@@ -368,7 +368,7 @@ impl DirectWrite {
         let has_attributes = state.busy().attributes_dropped != sent;
         drop(state);
         if has_attributes {
-            daemon.kernel().drop_attributes(inode.number);
+            daemon.connection.kernel().drop_attributes(inode.number);
             inode.state().busy().attributes_dropped = sent;
         }
     }

@@ -195,7 +195,7 @@ impl Daemon {
             && holes.may_log(number, Event::RefusedFault)
         {
             tracing::warn!(
-                path = self.path_of(number, None),
+                path = self.inodes.path_of(number, None),
                 program = reader.thread.and_then(program_of),
                 %error,
                 "a program gets SIGBUS, because there is no space for a page of its writable mapping; free some space or raise the quota"
@@ -320,7 +320,7 @@ impl Daemon {
     pub(super) fn log_lost_write_back(&self, number: u64, offset: u64, errno: Errno) {
         if self.contents.holes.may_log(number, Event::LostWriteBack) {
             tracing::error!(
-                path = self.path_of(number, None),
+                path = self.inodes.path_of(number, None),
                 inode = number,
                 offset,
                 error = %std::io::Error::from_raw_os_error(errno.0),

@@ -13,7 +13,7 @@ use super::spill::Spilled;
 use crate::filesystem::mount::call::Call;
 use crate::filesystem::mount::callers::caller::Caller;
 use crate::filesystem::mount::daemon::Daemon;
-use crate::filesystem::mount::inodes::Inode;
+use crate::filesystem::mount::inodes::{Inode, InodeState};
 use crate::filesystem::mount::reply::{DataReply, EIO, ESTALE, Errno, Reply};
 use crate::filesystem::vfs::WriteKind;
 
@@ -60,6 +60,29 @@ impl Job {
             Self::DirectWrite(write) => (write.reply)(Err(errno)),
             Self::Correction(_, reply) | Self::Attributes(_, reply) => reply(Err(errno)),
         }
+    }
+}
+
+impl InodeState {
+    pub(super) fn keep_job(&mut self, id: u64, job: Job) {
+        self.busy().jobs.insert(id, Box::new(job));
+    }
+
+    /// Lists the ids of the waiting jobs that are reads.
+    pub(super) fn waiting_reads(&mut self) -> impl Iterator<Item = u64> {
+        let jobs = self.busy().jobs.iter();
+        jobs.filter(|(_, job)| matches!(job.downcast_ref(), Some(Job::Read(..))))
+            .map(|(&id, _)| id)
+    }
+}
+
+impl Inode {
+    pub(super) fn take_job(&self, id: u64) -> Job {
+        let mut state = self.state();
+        let job = state.busy().jobs.remove(&id);
+        state.shrink();
+        let job = job.expect("the machine names only the jobs that wait in it");
+        *job.downcast().expect("`keep_job` stores only this type")
     }
 }
 

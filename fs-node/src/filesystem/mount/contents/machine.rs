@@ -51,7 +51,7 @@ impl Steps<'_> {
 
     /// Stores a job until an output refers to it.
     pub(super) fn keep(&mut self, id: u64, job: Job) {
-        self.state.busy().jobs.insert(id, job);
+        self.state.keep_job(id, job);
     }
 
     /// Unlocks the state, and carries out the outputs.
@@ -100,7 +100,7 @@ impl Daemon {
             is_shared: self.is_shared,
             is_paused,
             has_stopped,
-            zeroing: match self.abilities().zeroes_last_page {
+            zeroing: match self.connection.abilities().zeroes_last_page {
                 false => Zeroing::Never,
                 true if IS_ZEROING_PROVEN.load(Ordering::SeqCst) => Zeroing::Proven,
                 true => Zeroing::Possible,
@@ -270,11 +270,11 @@ impl Daemon {
                     daemon.await_writer(inode, id)
                 })
             }
-            Output::DropAttributes => self.kernel().drop_attributes(inode.number),
+            Output::DropAttributes => self.connection.kernel().drop_attributes(inode.number),
             Output::Raise(size) => {
                 self.ask_kernel(inode, "raise the size", move |daemon, inode| {
                     daemon.counters.invalidations.count("size");
-                    daemon.kernel().raise_size(inode.number, size);
+                    daemon.connection.kernel().raise_size(inode.number, size);
                     daemon.step(inode, Input::Raised(size));
                 })
             }

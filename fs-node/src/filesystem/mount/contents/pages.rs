@@ -19,10 +19,9 @@ use fs_core::internal::mounted_file::Input;
 use fs_core::kernel_cache::Purpose;
 use fs_core::kernel_names;
 
-use super::jobs::Job;
 use crate::filesystem::glock_request;
 use crate::filesystem::mount::callers::caller::{OwnThread, Status, has_ended};
-use crate::filesystem::mount::callers::own_calls::{self, touch};
+use crate::filesystem::mount::connection::own_calls::{self, touch};
 use crate::filesystem::mount::daemon::Daemon;
 use crate::filesystem::mount::inodes::{Inode, Stamp};
 use crate::filesystem::mount::kernels::last_page::patience;
@@ -35,12 +34,7 @@ impl Daemon {
     pub(super) fn acquire(self: &Arc<Self>, inode: Arc<Inode>, state: State) {
         let is_access = state == State::Sh && self.options.atime && {
             let mut known = inode.state();
-            !known.is_contended()
-                && known
-                    .busy()
-                    .jobs
-                    .values()
-                    .any(|job| matches!(job, Job::Read(..)))
+            !known.is_contended() && known.waiting_reads().next().is_some()
         };
         let cached = || {
             (self.filesystem).hold_with(Owner::default(), inode.number, state, HolderFlags::NOBLOCK)
@@ -100,10 +94,7 @@ impl Daemon {
             Some(status) => status.has_fatal_signal(),
             // Read-ahead can outlive its program, and other programs wait in the kernel for the pages that it has
             // locked.
-            None => {
-                has_ended(thread)
-                    && matches!(inode.state().busy().jobs.get(&id), Some(Job::Read(..)))
-            }
+            None => has_ended(thread) && inode.state().waiting_reads().any(|read| read == id),
         });
         let mut steps = self.steps(inode);
         for job in killed {
@@ -153,7 +144,8 @@ impl Daemon {
     pub(super) fn await_writer(self: &Arc<Self>, inode: &Arc<Inode>, id: u64) {
         let (inum, since) = (inode.inum(), Instant::now());
         let lock = move |root: BorrowedFd<'_>| touch(root, inum);
-        self.call_self(own_calls::Purpose::AwaitWriter(id), lock);
+        self.own_calls
+            .start(own_calls::Purpose::AwaitWriter(id), lock);
         while inode.state().file.awaits_writer(id) {
             if since.elapsed() > ASLEEP_MAX {
                 return self.step(inode, Input::WriterOverdue(id));
@@ -175,7 +167,7 @@ impl Daemon {
             let may_sleep = thread.is_some_and(|it| !it.is_running());
             asleep_at = may_sleep.then(|| asleep_at.unwrap_or_else(Instant::now));
             let is_stuck = || {
-                self.kernel().readers.has_read_all()
+                self.connection.kernel().readers.has_read_all()
                     && !inode.state().file.has_transfers()
                     && is_asleep()
             };
@@ -198,7 +190,7 @@ impl Daemon {
         let inode = self.inodes.get(number);
         if inode.is_some_and(|inode| take(&mut inode.state().has_attributes)) {
             self.counters.invalidations.count("attributes");
-            self.kernel().drop_attributes(number);
+            self.connection.kernel().drop_attributes(number);
         }
     }
 
@@ -229,8 +221,11 @@ impl Daemon {
         }
         self.counters.invalidations.count("attributes");
         match is_directory && !self.is_shared {
-            true => self.kernel().drop_pages(inode.number, 0..u64::MAX),
-            false => self.kernel().drop_attributes(inode.number),
+            true => self
+                .connection
+                .kernel()
+                .drop_pages(inode.number, 0..u64::MAX),
+            false => self.connection.kernel().drop_attributes(inode.number),
         }
     }
 
@@ -245,7 +240,7 @@ impl Daemon {
             let (log, number) = (&self.request_log, inode.number);
             for run in pages {
                 log.await_kernel(number, "drop pages", || {
-                    self.kernel().drop_pages(number, run.clone())
+                    self.connection.kernel().drop_pages(number, run.clone())
                 });
             }
             self.step(inode, Input::Dropped(purpose));

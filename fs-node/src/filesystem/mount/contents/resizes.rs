@@ -85,7 +85,7 @@ impl Call {
                     daemon.filesystem.notice_truncation(&dinode);
                 }
                 daemon.step(&this.inode, Input::Recalled);
-                daemon.kernel().drop_attributes(number);
+                daemon.connection.kernel().drop_attributes(number);
                 daemon.after_size((Caller::default(), number), Box::new(drop))(Ok(()));
             }
             reply(result);
@@ -146,7 +146,7 @@ impl Call {
                 if is_punch {
                     let _ = daemon.wait_for(&Request::Stores, &[inode.number]);
                 }
-                daemon.kernel().drop_attributes(inode.number);
+                daemon.connection.kernel().drop_attributes(inode.number);
                 daemon.users.begin_request(owner, self.caller);
                 let Ok(fresh) = daemon.read_if_outdated(owner, inode) else {
                     // The program is killed. The next request that needs the size will correct it.

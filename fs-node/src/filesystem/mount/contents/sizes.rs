@@ -27,7 +27,7 @@ use fs_core::kernel_size::{self as size, Attributes};
 use super::jobs::Job;
 use crate::filesystem::mount::call::Call;
 use crate::filesystem::mount::callers::caller::{Caller, is_running};
-use crate::filesystem::mount::callers::own_calls::{
+use crate::filesystem::mount::connection::own_calls::{
     Purpose, ask_for_attributes, cached_size, touch,
 };
 use crate::filesystem::mount::daemon::Daemon;
@@ -73,7 +73,7 @@ impl Daemon {
     pub(super) fn probe_size(self: &Arc<Self>, inode: &Inode) -> Option<u64> {
         let inum = inode.inum();
         let probe = move |root: BorrowedFd<'_>| cached_size(root, inum);
-        let (_, result) = self.call_self(Purpose::Other, probe);
+        let (_, result) = self.own_calls.start(Purpose::Other, probe);
         result.recv_timeout(REACH_MAX).ok()?.ok()
     }
 
@@ -90,7 +90,9 @@ impl Daemon {
             size::Call::Locked => touch(root, inum).map(|()| None),
             size::Call::Unlocked => ask_for_attributes(root, inum),
         };
-        let (own, result) = self.call_self(Purpose::CorrectSize(inum.address, call), work);
+        let (own, result) = self
+            .own_calls
+            .start(Purpose::CorrectSize(inum.address, call), work);
         let since = Instant::now();
         // Give up only on an unlocked call whose request has not arrived. `arrive` makes the daemon ignore the request
         // if it arrives later.

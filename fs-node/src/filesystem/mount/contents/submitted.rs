@@ -25,8 +25,8 @@ use std::time::{Duration, Instant};
 use super::direct::{DirectRead, DirectWrite, WriteJob};
 use crate::filesystem::locked;
 use crate::filesystem::mount::callers::caller::OwnThread;
+use crate::filesystem::mount::connection::readers::{has_job, replaceable_reader, this_thread};
 use crate::filesystem::mount::daemon::Daemon;
-use crate::filesystem::mount::fuse::readers::{has_job, replaceable_reader, this_thread};
 use crate::filesystem::store::Aio;
 use crate::filesystem::volume::{Buffer, Transfer};
 
@@ -172,7 +172,7 @@ impl Daemon {
             .sum();
         let has_room = threads.batch.len() < BATCH_TRANSFERS && bytes < BATCH_BYTES;
         // If this thread is about to serve a request itself, that may take long, and the batch must not wait for it.
-        if has_room && !has_job() && self.kernel().readers.has_request_for(thread) {
+        if has_room && !has_job() && self.connection.kernel().readers.has_request_for(thread) {
             return;
         }
         let batch = take(&mut threads.batch);
@@ -241,7 +241,7 @@ impl Daemon {
                 .iter()
                 .filter(|it| now - it.1 > SUBMISSION_MAX)
             {
-                let _ = self.kernel().readers.hand_over(thread);
+                let _ = self.connection.kernel().readers.hand_over(thread);
             }
             let is_overdue =
                 |(_, prepared_at): (OwnThread, Instant)| now - prepared_at > SUBMISSION_MAX;

@@ -15,8 +15,8 @@ use fs_core::kernel_cache::Patch;
 
 use super::jobs::{Job, Reader, Write};
 use crate::filesystem::cache::CachedInode;
+use crate::filesystem::mount::connection::readers::resume_reading;
 use crate::filesystem::mount::daemon::Daemon;
-use crate::filesystem::mount::fuse::readers::resume_reading;
 use crate::filesystem::mount::inodes::Inode;
 use crate::filesystem::mount::reply::{DataReply, EIO, Errno};
 use crate::filesystem::stop_points::stop_point;
@@ -238,7 +238,7 @@ impl Contents for Target<'_> {
         let (filesystem, number) = (&daemon.filesystem, self.file.number());
         let is_write_back = write.kind == WriteKind::WriteBack;
         if !is_write_back && write.drops_privileges && filesystem.drop_privileges(owner, number)? {
-            daemon.kernel().drop_attributes(number);
+            daemon.connection.kernel().drop_attributes(number);
         }
         let at = offset.map_or(WritePosition::End, WritePosition::At);
         let mut written = filesystem.write_from_kernel(owner, &self.file, at, data, write.kind);

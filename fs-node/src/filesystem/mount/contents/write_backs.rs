@@ -11,7 +11,7 @@ use fs_core::internal::mounted_file::Request;
 use rustix::fs::fstatfs;
 
 use crate::filesystem::locked;
-use crate::filesystem::mount::callers::own_calls::Purpose;
+use crate::filesystem::mount::connection::own_calls::Purpose;
 use crate::filesystem::mount::daemon::Daemon;
 use crate::filesystem::mount::inodes::Inode;
 use crate::filesystem::mount::threads::poll_until;
@@ -61,7 +61,7 @@ impl Daemon {
         let queue_behind = |root: BorrowedFd<'_>| Ok(fstatfs(root)?);
         let have_arrived = has_started
             && matches!(
-                self.call_self(Purpose::Other, queue_behind).1.recv(),
+                self.own_calls.start(Purpose::Other, queue_behind).1.recv(),
                 Ok(Ok(_))
             );
         if !have_arrived {

@@ -14,9 +14,9 @@ use rustix::mount::{
 };
 use rustix::process::{getgid, getuid};
 
-use crate::filesystem::mount::callers::own_calls::leave_descriptors;
 use crate::filesystem::mount::options::MountOptions;
 use crate::filesystem::mount::sync_device::loop_device::{DEVICE_BYTES, with_device_at};
+use crate::filesystem::mount::threads::leave_descriptors;
 
 pub(super) struct Detached {
     pub(super) root: OwnedFd,
@@ -99,7 +99,7 @@ pub(super) fn create(
 /// Makes the kernel sync a detached mount, as `syncfs` does. `syncfs` itself needs an open file, so this remounts with
 /// no change instead.
 pub(super) fn sync(root: &OwnedFd) -> io::Result<()> {
-    // `/proc/self` refers to the main thread. `callers/own_calls.rs` explains why the call needs a descriptor table of
+    // `/proc/self` refers to the main thread. `connection/own_calls.rs` explains why the call needs a descriptor table of
     // its own.
     let path = format!("/proc/self/fd/{}", root.as_raw_fd());
     let remount = move || {

@@ -2,7 +2,7 @@
 //! reply.
 //!
 //! While the node has no lease (a *pause*), requests wait until they are *admitted*. A request from an *own call* (a
-//! system call by the daemon on its own mount) does not wait (`callers/own_calls.rs`).
+//! system call by the daemon on its own mount) does not wait (`connection/own_calls.rs`).
 
 use std::cell::Cell;
 use std::sync::Arc;
@@ -12,24 +12,24 @@ use fs_core::internal::mounted_file;
 use fs_core::{kernel_names, kernel_size};
 use fuser::{FileHandle, INodeNo, LockOwner, ReplyAttr, ReplyEmpty, Request};
 
-use super::readers::{HandlerGuard, resume_reading};
 use super::replies::Answer;
 use super::waiters::{Effect, Pending};
 use crate::filesystem::advisory::LockKind;
 use crate::filesystem::locked;
+use crate::filesystem::mount::activity::request_log::Subject;
 use crate::filesystem::mount::call::Call;
 use crate::filesystem::mount::callers::caller::Caller;
-use crate::filesystem::mount::callers::own_calls::Purpose;
+use crate::filesystem::mount::connection::own_calls::Purpose;
+use crate::filesystem::mount::connection::readers::{HandlerGuard, resume_reading};
 use crate::filesystem::mount::contents::jobs::REFUSED;
 use crate::filesystem::mount::daemon::{Current, Daemon};
 use crate::filesystem::mount::locks::{FileLocks, LockRequest};
 use crate::filesystem::mount::names::moved::Refused;
 use crate::filesystem::mount::reply::{EIO, Errno, Reply};
-use crate::filesystem::mount::reports::requests::Subject;
 
 pub(super) struct Requests(pub(super) Current);
 
-/// A decoded request. Drop it last: the drop makes the reading thread run the job queued for it (`readers.rs`).
+/// A decoded request. Drop it last: the drop makes the reading thread run the job queued for it (`connection/readers.rs`).
 pub(super) struct Arrival {
     pub(super) daemon: Arc<Daemon>,
     pub(super) caller: Caller,
@@ -80,7 +80,7 @@ impl Requests {
             caller,
             number: number(&daemon, node),
             _handler: Handler {
-                _guard: daemon.kernel().readers.begin_handler(),
+                _guard: daemon.connection.kernel().readers.begin_handler(),
                 daemon: Arc::clone(&daemon),
             },
             daemon,
@@ -203,7 +203,7 @@ impl Arrival {
         } else if call.purpose == Purpose::MoveDentry && number != daemon.filesystem.root() {
             return Some(reply);
         } else {
-            let last = daemon.last_attributes(number).map(|dinode| (dinode, false));
+            let last = self.last_attributes(number).map(|dinode| (dinode, false));
             reply.answer(last.ok_or(EIO), daemon.filesystem.block_shift());
         }
         None

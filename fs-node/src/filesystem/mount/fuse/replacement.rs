@@ -13,8 +13,8 @@ use rustix::fs::CWD;
 use rustix::io::Errno;
 use rustix::mount::{MoveMountFlags, UnmountFlags, move_mount, unmount};
 
-use super::session::MountPoint;
-use super::synchronous::options_of;
+use crate::filesystem::mount::connection::mount_point::MountPoint;
+use crate::filesystem::mount::connection::synchronous::options_of;
 
 /// Returns the options that `old` has now: those of the mount, and those of its filesystem.
 pub(super) fn options(old: &MountPoint) -> io::Result<[String; 2]> {

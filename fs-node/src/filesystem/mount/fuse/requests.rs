@@ -41,12 +41,12 @@ use super::replies::{Answer, volume_time};
 use super::waiters::Effect;
 use super::writes::WriteRequest;
 use crate::filesystem::mount::call::Call;
-use crate::filesystem::mount::callers::own_calls::OWN_HANDLE;
+use crate::filesystem::mount::connection::abilities::Abilities;
+use crate::filesystem::mount::connection::own_calls::OWN_HANDLE;
 use crate::filesystem::mount::contents::attributes::Change;
 use crate::filesystem::mount::contents::direct::DirectRead;
 use crate::filesystem::mount::contents::files::{Directory, bypasses_cache, can_map};
 use crate::filesystem::mount::contents::jobs::{Job, Reader};
-use crate::filesystem::mount::kernels::Abilities;
 use crate::filesystem::mount::kernels::short_reads::note_poll;
 use crate::filesystem::mount::locks::FileLocks;
 use crate::filesystem::mount::names::moved::{Refused, behind_alias_inode};
@@ -85,8 +85,7 @@ impl fuser::Filesystem for Requests {
         let Version(_, minor) = config.kernel_abi();
         daemon
             .connection
-            .abilities
-            .get_or_init(|| Abilities::of(minor, mapping.is_ok()));
+            .set_abilities(Abilities::of(minor, mapping.is_ok()));
         // Read-ahead that waits for a glock must not use up this limit, or it blocks an invalidation's write-back.
         config.set_max_background(u16::MAX).expect("not 0");
         config.set_max_write(WRITE_BYTES_MAX).expect("in range");
@@ -104,8 +103,7 @@ impl fuser::Filesystem for Requests {
     fn lookup(&self, request: &Request, parent: INodeNo, name: &OsStr, reply: ReplyEntry) {
         let name = owned(name);
         let req = self.receive(request, "lookup", parent).about(&name);
-        let own =
-            (req.caller.is_own).then(|| req.daemon.look_up_own(req.caller, req.number, &name));
+        let own = (req.caller.is_own).then(|| req.look_up_own(&name));
         if let Some(entry) = own.flatten() {
             return reply.answer(Ok(entry), req.daemon.filesystem.block_shift());
         }

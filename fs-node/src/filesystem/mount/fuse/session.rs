@@ -1,23 +1,24 @@
 //! Mounts and unmounts the volume, and starts the threads that read the kernel's requests.
 
 use std::os::fd::{AsFd, OwnedFd};
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 use std::{fs, io, thread};
 
 use fuser::{Config, MountOption, Session, SessionACL, SessionUnmounter};
-use rustix::fs::{AtFlags, CWD, Mode, OFlags, StatxFlags, fstatfs, open, openat, statx};
+use rustix::fs::{CWD, fstatfs};
 use rustix::mount::{MoveMountFlags, UnmountFlags, move_mount, unmount};
 use rustix::process::geteuid;
 
 use super::detached::{self, Detached};
 use super::dispatch::Requests;
-use super::notify::Kernel;
-use super::readers::{Readers, THREADS};
-use super::synchronous::SyncOption;
 use super::{replacement, unmounting};
 use crate::filesystem::locked;
+use crate::filesystem::mount::connection::mount_point::{MountPoint, device};
+use crate::filesystem::mount::connection::notify::Kernel;
+use crate::filesystem::mount::connection::readers::{Readers, THREADS};
+use crate::filesystem::mount::connection::synchronous::SyncOption;
 use crate::filesystem::mount::daemon::{Current, Daemon};
 use crate::filesystem::mount::options::MountOptions;
 use crate::filesystem::mount::sync_device::SyncDevice;
@@ -33,29 +34,6 @@ pub(crate) struct Unmounter {
     mount: MountPoint,
     /// A failed mount that lies beneath this one.
     cover: Option<MountPoint>,
-}
-
-/// Where the volume was mounted. After a move or a lazy unmount, the directory may have another daemon's mount.
-#[derive(Clone)]
-pub(crate) struct MountPoint {
-    pub(super) at: PathBuf,
-    pub(crate) device: (u32, u32),
-}
-
-impl MountPoint {
-    /// Opens the mount's root directory, which keeps it from being unmounted.
-    pub(crate) fn open(&self) -> io::Result<OwnedFd> {
-        Ok(openat(self.hold()?, ".", OFlags::RDONLY, Mode::empty())?)
-    }
-
-    /// Works like [`Self::open`], but sends no request.
-    pub(super) fn hold(&self) -> io::Result<OwnedFd> {
-        let root = open(&self.at, OFlags::PATH | OFlags::CLOEXEC, Mode::empty())?;
-        match device(&root, Path::new(""))? == self.device {
-            true => Ok(root),
-            false => Err(io::ErrorKind::NotFound.into()),
-        }
-    }
 }
 
 impl Unmounter {
@@ -165,13 +143,6 @@ fn serve_detached(
     Ok((root, mount))
 }
 
-/// Returns a path's device number. It asks `statx` for no fields, so that the kernel sends no FUSE request.
-fn device(from: impl AsFd, path: &Path) -> io::Result<(u32, u32)> {
-    let flags = AtFlags::STATX_DONT_SYNC | AtFlags::EMPTY_PATH;
-    let found = statx(from, path, flags, StatxFlags::empty())?;
-    Ok((found.stx_dev_major, found.stx_dev_minor))
-}
-
 /// Mounts on `at`, and calls `ended` when the kernel closes the connection.
 pub(crate) fn start(
     current: &Current,
@@ -245,7 +216,7 @@ fn serve(
         sync_device: syncing.device,
         sync_warning: syncing.warning,
     });
-    daemon.connection.kernel.get_or_init(|| Arc::clone(&kernel));
+    daemon.connection.set_kernel(Arc::clone(&kernel));
     // Only root may do this, and the default is merely slower.
     let suffix = if syncing.is_block_mount {
         "-fuseblk"

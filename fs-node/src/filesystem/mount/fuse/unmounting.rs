@@ -2,7 +2,7 @@
 //!
 //! When the kernel unmounts that type, it sends `FUSE_DESTROY` and waits for the reply. The crate `fuser` replies only
 //! after every handler has returned, and tells us nothing before. However, our spare threads sleep inside their
-//! handlers (`readers.rs`), so the unmount would wait for ever. A thread therefore watches for the unmount, and then
+//! handlers (`connection/readers.rs`), so the unmount would wait for ever. A thread therefore watches for the unmount, and then
 //! wakes the spare threads.
 
 use std::fs::File;
@@ -12,7 +12,7 @@ use std::{io, thread};
 
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 
-use super::notify::Kernel;
+use crate::filesystem::mount::connection::notify::Kernel;
 
 /// The mount table changes shortly before the kernel sends `FUSE_DESTROY`. So after each change of the table, the
 /// thread checks at intervals that grow from the minimum to the maximum. The maximum applies to a mount that ends with

@@ -24,10 +24,10 @@ use fuser::ReplyWrite;
 
 use super::replies::{Answer, Refuse};
 use crate::filesystem::locked;
+use crate::filesystem::mount::activity::request_log::{Asked, Subject};
 use crate::filesystem::mount::callers::caller::{Caller, has_ended};
 use crate::filesystem::mount::daemon::Daemon;
 use crate::filesystem::mount::reply::{EINTR, EIO, Errno};
-use crate::filesystem::mount::reports::requests::{Asked, Subject};
 
 /// The kind of a request, which decides what an early reply to it looks like.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -85,7 +85,8 @@ impl Waiter {
 pub(crate) struct Waiters(Mutex<HashMap<u64, Waiter>>);
 
 impl Waiters {
-    pub(super) fn unanswered(&self) -> Vec<(Instant, Subject)> {
+    /// Lists the requests that have no reply yet, each with the time of its arrival.
+    pub(crate) fn unanswered(&self) -> Vec<(Instant, Subject)> {
         let waiters = locked(&self.0);
         let waiting = waiters.values().filter(|one| one.reply.is_some());
         waiting
@@ -122,13 +123,13 @@ impl<R: Refuse> Pending<R> {
             asked: daemon
                 .request_log
                 .is_on()
-                .then(|| daemon.describe_request(&subject).into()),
+                .then(|| subject.describe(&daemon.inodes).into()),
             subject,
             effect,
             size_max: 0,
             since: Instant::now(),
         };
-        locked(&daemon.connection.waiters.0).insert(id, waiter);
+        locked(&daemon.waiters.0).insert(id, waiter);
         match effect {
             Effect::WriteBack(bytes) => daemon.answer_write_back(id, bytes),
             _ => drop(daemon.life.step(life::Input::Look)),
@@ -145,7 +146,7 @@ impl<R: Refuse> Pending<R> {
         R: Answer<T>,
     {
         let daemon = &self.daemon;
-        let mut waiters = locked(&daemon.connection.waiters.0);
+        let mut waiters = locked(&daemon.waiters.0);
         let waiter = waiters.get_mut(&self.id).expect("a pending request");
         let error_for_program = match &result {
             Ok(value) => R::means_absent(value).then_some(Errno(libc::ENOENT)),
@@ -181,7 +182,7 @@ impl<R: Refuse> Pending<R> {
 
 impl<R> Drop for Pending<R> {
     fn drop(&mut self) {
-        let waiter = locked(&self.daemon.connection.waiters.0).remove(&self.id);
+        let waiter = locked(&self.daemon.waiters.0).remove(&self.id);
         match waiter.map(|mut it| (it.take_reply(&self.daemon, Some(EIO)), it.effect.early())) {
             Some((Some(reply), _)) => reply.refuse(EIO),
             Some((None, Some(early))) => {
@@ -196,7 +197,7 @@ impl Daemon {
     /// Sends the early replies: to write-backs during a pause, and to requests that block an exit, an unmount or an
     /// invalidation.
     pub(crate) fn end_waits(self: &Arc<Self>, lease: Lease) {
-        let waiters = locked(&self.connection.waiters.0);
+        let waiters = locked(&self.waiters.0);
         let waiting = waiters.values().filter(|one| one.reply.is_some());
         let waiting =
             Vec::from_iter(waiting.map(|one| (one.subject.caller, one.subject.inode, one.effect)));
@@ -251,7 +252,7 @@ impl Daemon {
 
     /// Takes the reply handle of a pending request, if the mount's state machine allows an early reply.
     fn take_early(&self, id: u64, error: Option<Errno>, size_max: u64) -> Option<Box<dyn Refuse>> {
-        let mut waiters = locked(&self.connection.waiters.0);
+        let mut waiters = locked(&self.waiters.0);
         let waiter = waiters.get_mut(&id).filter(|it| it.reply.is_some())?;
         if let Some(early) = waiter.effect.early()
             && self.life.step(life::Input::Impatient(early)) != [life::Output::Proceed]

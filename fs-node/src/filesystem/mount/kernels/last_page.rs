@@ -24,13 +24,12 @@ use fs_core::internal::mounted_file::{Exposed, Zeroing};
 use fs_core::limits::PAGE_BYTES;
 
 use crate::filesystem::mount::callers::caller::OwnThread;
-use crate::filesystem::mount::callers::own_calls::{
-    PageState, Purpose, leave_descriptors, page_state,
-};
 use crate::filesystem::mount::callers::system_call::{SystemCall, total_length};
+use crate::filesystem::mount::connection::own_calls::{PageState, Purpose, page_state};
 use crate::filesystem::mount::contents::jobs::Write;
 use crate::filesystem::mount::daemon::Daemon;
 use crate::filesystem::mount::inodes::Inode;
+use crate::filesystem::mount::threads::leave_descriptors;
 use crate::filesystem::mount::threads::{ASLEEP_MAX, POLL_INTERVAL, poll_until};
 use crate::filesystem::stop_points::stop_point;
 
@@ -86,7 +85,8 @@ impl Daemon {
             let since = Instant::now();
             let has_waited = || {
                 since.elapsed() > ASLEEP_MAX
-                    || since.elapsed() > WRITE_BACK_WAIT && self.kernel().readers.has_read_all()
+                    || since.elapsed() > WRITE_BACK_WAIT
+                        && self.connection.kernel().readers.has_read_all()
             };
             poll_until(|| !is_blank || had_write_back() || has_waited());
             had_write_back()
@@ -118,7 +118,7 @@ impl Daemon {
         let inum = inode.inum();
         let ask = || {
             let probe = move |root: BorrowedFd<'_>| page_state(root, inum, page);
-            let (_, result) = self.call_self(Purpose::Other, probe);
+            let (_, result) = self.own_calls.start(Purpose::Other, probe);
             result.recv_timeout(ASLEEP_MAX).ok()?.ok()
         };
         Some(match ask()? {
@@ -148,7 +148,7 @@ impl Daemon {
         let (number, (started, thread), (done, ended)) = (inode.number, channel(), channel());
         self.spawn_apart(move |daemon, _| {
             let _ = started.send(OwnThread::current());
-            daemon.kernel().raise_size(number, page + 1);
+            daemon.connection.kernel().raise_size(number, page + 1);
             let _ = done.send(());
         });
         let (Ok(thread), since) = (thread.recv(), Instant::now()) else {
@@ -183,7 +183,7 @@ const fn indexes(write: &Write, bytes: &Range<u64>) -> Range<usize> {
 
 /// Reads a part of a write's data from the writer's memory. The buffer may be a mapping of this mount, so reading it
 /// may block on this very write. A separate thread therefore reads it, and must not keep `/dev/fuse` open
-/// (`callers/own_calls.rs`).
+/// (`connection/own_calls.rs`).
 fn original(inode: u64, write: &Write, appends: bool, part: Range<usize>) -> Option<Vec<u8>> {
     let call = SystemCall::of(write.caller.thread()?)?;
     // The kernel may have split the write, and the call does not show where an append began.

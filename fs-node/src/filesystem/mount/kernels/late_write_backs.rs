@@ -5,7 +5,7 @@ use std::os::fd::BorrowedFd;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use crate::filesystem::mount::callers::own_calls::{Purpose, await_write_backs};
+use crate::filesystem::mount::connection::own_calls::{Purpose, await_write_backs};
 use crate::filesystem::mount::daemon::Daemon;
 use crate::filesystem::mount::inodes::Inode;
 use crate::filesystem::mount::threads::poll_until;
@@ -25,7 +25,7 @@ impl Daemon {
         let state = inode.state();
         let (bytes, may_be_dirty) = (state.file.size_max(), state.file.may_be_dirty());
         drop(state);
-        if !self.is_shared || self.abilities().awaits_write_backs || !may_be_dirty {
+        if !self.is_shared || self.connection.abilities().awaits_write_backs || !may_be_dirty {
             return;
         }
         let inum = inode.inum();
@@ -33,7 +33,7 @@ impl Daemon {
         loop {
             poll_until(|| !inode.state().file.is_saving());
             let probe = move |root: BorrowedFd<'_>| await_write_backs(root, inum, bytes);
-            let (call, result) = self.call_self(Purpose::Other, probe);
+            let (call, result) = self.own_calls.start(Purpose::Other, probe);
             let since = Instant::now();
             probes.push(Arc::clone(&call));
             loop {

@@ -4,9 +4,9 @@
 //! | Linux | problem | workaround |
 //! |---|---|---|
 //! | before 6.5 | The kernel cannot put a mount beneath another mount. | the *cover* in `../fuse/replacement.rs` |
-//! | before 6.6 | The kernel does not write dirty pages back before a read that bypasses the page cache. | the users of [`Abilities::maps_any_handle`] |
+//! | before 6.6 | The kernel does not write dirty pages back before a read that bypasses the page cache. | the users of `Abilities::maps_any_handle` |
 //! | before 6.16 | The kernel drops a page before its write-back has finished. | `late_write_backs.rs` |
-//! | before 6.18 | The daemon cannot ask the kernel to evict an inode. | the users of [`Abilities::prunes`] |
+//! | before 6.18 | The daemon cannot ask the kernel to evict an inode. | the users of `Abilities::prunes` |
 //! | 6.12 and later, not 6.1 | io_uring retries a short read at the original offset. | `short_reads.rs` |
 //! | since 6.17 | The write-back of a file's last page zeroes a concurrent write past EOF. | `last_page.rs` |
 //! | all so far | FUSE requests do not show `RWF_APPEND`. | `append_flag.rs` |
@@ -17,32 +17,3 @@ pub(super) mod last_page;
 mod late_write_backs;
 pub(super) mod rollbacks;
 pub(super) mod short_reads;
-
-/// What differs between the kernels that we support.
-#[derive(Clone, Copy, Default)]
-pub(crate) struct Abilities {
-    /// Since Linux 6.6, a handle that bypasses the cache can be mapped shared.
-    pub(crate) maps_any_handle: bool,
-    /// Whether io_uring may try a read without `O_NONBLOCK` before it uses a worker. Linux 6.1 does not, and 6.12 does.
-    pub(crate) tries_reads_first: bool,
-    /// Since Linux 6.16, an invalidation waits for write-backs that it has not started itself.
-    pub(crate) awaits_write_backs: bool,
-    /// Since Linux 6.17, a write-back zeroes the part of its page that lies past EOF. Linux 6.16 has the same FUSE
-    /// protocol version.
-    pub(crate) zeroes_last_page: bool,
-    /// Since Linux 6.18, the daemon can have unused inodes evicted.
-    pub(crate) prunes: bool,
-}
-
-impl Abilities {
-    /// Takes the minor version of the kernel's FUSE protocol.
-    pub(super) const fn of(minor: u32, maps_any_handle: bool) -> Self {
-        Self {
-            maps_any_handle,
-            tries_reads_first: minor >= 40,
-            awaits_write_backs: minor >= 44,
-            zeroes_last_page: minor >= 44,
-            prunes: minor >= 45,
-        }
-    }
-}

@@ -19,6 +19,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use crate::filesystem::mount::call::Call;
 use crate::filesystem::mount::callers::caller::proc_file;
 use crate::filesystem::mount::callers::system_call::SystemCall;
+use crate::filesystem::mount::inodes::reads::{Repetition, Stage};
 use crate::filesystem::mount::reply::Errno;
 use crate::filesystem::volume::Buffer;
 
@@ -35,31 +36,6 @@ const PART_BYTES_MIN: u64 = 256;
 /// Whether a program has polled a file, as io_uring does before it attempts a read without `O_NONBLOCK`. The kernel
 /// reports this only once per mount, so the flag must survive a rejoin.
 static WAS_POLLED: AtomicBool = AtomicBool::new(false);
-
-/// What the daemon remembers about a thread's reads through a handle, in order to recognise a repetition.
-pub(crate) struct Repetition {
-    thread: u32,
-    pub(crate) handle: u64,
-    stage: Stage,
-}
-
-enum Stage {
-    /// The daemon has refused the first attempt at these bytes, so a worker's read of them will not be repeated.
-    Refused(Range<u64>),
-    /// A run whose last request has got all its bytes. `starts` covers the offsets of its requests.
-    Running {
-        starts: Range<u64>,
-        end: u64,
-        is_final: bool,
-    },
-    /// A short read, whose remainder io_uring may request. A kernel with the bug reads at the start of `got` or at one
-    /// of the `earlier` offsets of the run. A correct kernel reads at the end of `got`.
-    Short {
-        earlier: Range<u64>,
-        got: Range<u64>,
-        missing: u64,
-    },
-}
 
 impl Stage {
     fn is_repeated_by(&self, bytes: &Range<u64>) -> bool {
@@ -88,7 +64,8 @@ impl Call {
     ) -> Result<Buffer, Errno> {
         // Linux 6.1 does not poll first, and repeats only direct reads.
         let may_repeat = flags & (libc::O_NONBLOCK | libc::O_DIRECT) != 0
-            || self.daemon.abilities().tries_reads_first && WAS_POLLED.load(Ordering::SeqCst);
+            || self.daemon.connection.abilities().tries_reads_first
+                && WAS_POLLED.load(Ordering::SeqCst);
         if self.daemon.options.async_direct_io || !may_repeat {
             return read();
         }

@@ -84,6 +84,7 @@ impl Daemon {
         let flush = self.life.step(change).into_iter().next();
         // If `sync` cannot wait for the mount, it must find nothing to flush.
         let is_bypassed = self
+            .connection
             .kernel()
             .sync_device
             .iter()
@@ -142,8 +143,8 @@ impl Call {
     fn path(&self, name: Option<&[u8]>) -> Option<String> {
         let (number, daemon) = (self.inode.number, &self.daemon);
         match name {
-            Some(name) => daemon.path_of(0, Some((number, name.into()))),
-            None => daemon.path_of(number, None),
+            Some(name) => daemon.inodes.path_of(0, Some((number, name.into()))),
+            None => daemon.inodes.path_of(number, None),
         }
     }
 

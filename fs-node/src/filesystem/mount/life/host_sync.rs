@@ -13,7 +13,7 @@ use std::time::Duration;
 use fs_core::internal::mount_life::{Input, MountLife};
 use rustix::fs::syncfs;
 
-use crate::filesystem::mount::callers::own_calls::Purpose;
+use crate::filesystem::mount::connection::own_calls::Purpose;
 use crate::filesystem::mount::daemon::Daemon;
 use crate::filesystem::stop_points::stop_point;
 
@@ -86,7 +86,7 @@ impl Daemon {
     /// error on to the next `syncfs` of a program.
     pub(crate) fn own_syncfs(self: &Arc<Self>) -> bool {
         let call = |root: BorrowedFd<'_>| Ok(syncfs(root));
-        let result = self.during_own_syncfs(|| self.call_self(Purpose::Other, call).1.recv());
+        let result = self.during_own_syncfs(|| self.own_calls.start(Purpose::Other, call).1.recv());
         if matches!(result, Ok(Ok(Err(_)))) {
             self.life.has_unreported_loss.store(true, Ordering::SeqCst);
         }

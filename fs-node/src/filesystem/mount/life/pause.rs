@@ -53,11 +53,12 @@ impl Daemon {
     pub(crate) fn follow_lease(self: &Arc<Self>, lease: Lease) -> Option<Duration> {
         stop_point("before-tick");
         self.note_if_saved();
-        self.life.step(if self.kernel().readers.has_ended() {
-            Input::Closing
-        } else {
-            Input::Look
-        });
+        self.life
+            .step(if self.connection.kernel().readers.has_ended() {
+                Input::Closing
+            } else {
+                Input::Look
+            });
         let holds_back = self.life.pause_length().is_some();
         if holds_back {
             self.end_waits(lease);

@@ -36,7 +36,7 @@ impl Daemon {
     pub(crate) fn lost_lock(&self) -> Option<String> {
         let (number, taker) = self.life.ask(MountLife::lost_lock)?;
         let program = program_of(taker.process).unwrap_or_else(|| "a program".into());
-        let file = self.path_of(number, None);
+        let file = self.inodes.path_of(number, None);
         let file = file.unwrap_or_else(|| format!("inode {number}"));
         Some(format!("{program} to release its lost lock on {file}"))
     }

@@ -20,7 +20,7 @@ use fs_core::kernel_names::{Input, KernelNames, Name, Need, Output, Verdict};
 use crate::filesystem::locked;
 use crate::filesystem::mount::call::Call;
 use crate::filesystem::mount::callers::caller::{Caller, OwnThread, has_applied};
-use crate::filesystem::mount::callers::own_calls::NO_NAME;
+use crate::filesystem::mount::connection::own_calls::NO_NAME;
 use crate::filesystem::mount::daemon::Daemon;
 use crate::filesystem::mount::threads::POLL_INTERVAL;
 
@@ -40,12 +40,12 @@ const PAUSE_MAX: Duration = Duration::from_millis(50);
 type Waiter = Box<dyn FnOnce(Verdict) + Send>;
 
 /// The state machine and the requests that wait for it. Lock order: an inode's state first, then these mutexes.
-pub(crate) struct Names {
+pub(crate) struct Dentries {
     machine: Mutex<KernelNames>,
     waiters: Mutex<HashMap<u64, Waiter>>,
 }
 
-impl Default for Names {
+impl Default for Dentries {
     fn default() -> Self {
         let lifetime = (NAME_LIFETIME + ROUNDING).as_micros() as u64;
         Self {
@@ -57,7 +57,7 @@ impl Default for Names {
 
 impl Daemon {
     pub(crate) fn names(&self) -> MutexGuard<'_, KernelNames> {
-        locked(&self.inodes.names.machine)
+        locked(&self.dentries.machine)
     }
 
     /// Steps the state machine, if other nodes can change names. The caller must not have any inode's state locked.
@@ -77,7 +77,7 @@ impl Daemon {
         waiter: impl FnOnce(Verdict) + Send + 'static,
     ) {
         let id = self.new_id();
-        locked(&self.inodes.names.waiters).insert(id, Box::new(waiter));
+        locked(&self.dentries.waiters).insert(id, Box::new(waiter));
         self.step_names(Input::Wait(id, directory, need));
     }
 
@@ -96,7 +96,7 @@ impl Daemon {
                     });
                 }
                 Output::Release(id, verdict) => {
-                    let waiter = locked(&self.inodes.names.waiters).remove(&id);
+                    let waiter = locked(&self.dentries.waiters).remove(&id);
                     waiter.expect("each wait is released once")(verdict);
                 }
             }
@@ -129,7 +129,7 @@ impl Daemon {
             let _ = sender.send(OwnThread::current());
             let drop_name = |name: &[u8]| {
                 daemon.request_log.await_kernel(number, "drop a name", || {
-                    daemon.kernel().drop_name(number, name)
+                    daemon.connection.kernel().drop_name(number, name)
                 })
             };
             if names.is_empty() {

@@ -46,8 +46,8 @@ use fs_core::kernel_places::{Answer, Asker, Input, Output, Place, Probe};
 use super::entries::Entry;
 use crate::filesystem::mount::call::Call;
 use crate::filesystem::mount::callers::caller::Caller;
-use crate::filesystem::mount::callers::own_calls::{OwnCall, Purpose, look_up, pass_lock};
 use crate::filesystem::mount::callers::system_call::SystemCall;
+use crate::filesystem::mount::connection::own_calls::{OwnCall, Purpose, look_up, pass_lock};
 use crate::filesystem::mount::daemon::Daemon;
 use crate::filesystem::mount::inodes::{Inode, InodeState};
 use crate::filesystem::mount::reply::{ENOENT, ESTALE, Errno};
@@ -157,7 +157,7 @@ impl Daemon {
             return Probe::Untried;
         };
         let work = move |root: BorrowedFd<'_>| pass_lock(root, Inum { formal, address });
-        let (call, _) = self.call_self(Purpose::Other, work);
+        let (call, _) = self.own_calls.start(Purpose::Other, work);
         let since = Instant::now();
         while !call.has_arrived() && !call.has_ended() {
             if call.is_stuck(since) {
@@ -320,7 +320,11 @@ impl Call {
         for output in outputs {
             match output {
                 Output::Start(call) => self.fetch(&call, name),
-                Output::Await => self.daemon.kernel().drop_attributes(self.inode.number),
+                Output::Await => self
+                    .daemon
+                    .connection
+                    .kernel()
+                    .drop_attributes(self.inode.number),
             }
         }
     }
@@ -332,7 +336,7 @@ impl Call {
             let renames = || places.lock().blind_renames();
             look_up(root, Inum { formal, address }, &name, renames, RETRY_MAX)
         };
-        self.daemon.start_call(call, work);
+        self.daemon.own_calls.start_call(call, work);
     }
 
     /// Waits for the fetches of the moved directories that the caller's thread has looked up in this directory.

@@ -9,11 +9,11 @@ use dlm_locks::glocks::{Description, User};
 use dlm_locks::{GlockType, Owner};
 
 use super::processes;
-use super::requests::Subject;
 use crate::filesystem::locked;
+use crate::filesystem::mount::activity::request_log::Subject;
 use crate::filesystem::mount::callers::caller::{Caller, Status, has_ended, program_of};
 use crate::filesystem::mount::daemon::Daemon;
-use crate::filesystem::mount::inodes::InodeState;
+use crate::filesystem::mount::inodes::Link;
 use crate::filesystem::mount::locks::Requester;
 
 /// The maximum number of holders and waiters in a description. It bounds the reads of `/proc`.
@@ -22,11 +22,6 @@ const DESCRIBED_MAX: usize = 1024;
 const RECENT_FILES_MAX: usize = 256;
 /// The maximum number of threads in [`Users::submitters`].
 const SUBMITTERS_MAX: usize = 4096;
-/// The maximum depth of a path. Outdated names can form a cycle.
-const DEPTH_MAX: usize = 64;
-
-/// A file's *link*: the inode number of its directory, and its name there.
-pub(crate) type Link = (u64, Box<[u8]>);
 
 #[derive(Default)]
 pub(crate) struct Users {
@@ -149,15 +144,6 @@ impl Users {
     }
 }
 
-impl InodeState {
-    pub(crate) fn set_link(&mut self, directory: u64, name: &[u8]) {
-        let is_known = matches!(&self.link, Some(link) if (link.0, &*link.1) == (directory, name));
-        if !is_known && name != b"." {
-            self.link = Some((directory, name.into()));
-        }
-    }
-}
-
 impl Daemon {
     /// Adds the programs and paths of glock holders and waiters (`users`), and of fcntl and flock locks.
     pub(crate) fn describe_users(&self, users: &[User], description: &mut Description) {
@@ -201,29 +187,9 @@ impl Daemon {
             files.entry(number).or_insert(None);
         }
         for (number, link) in files {
-            if let Some(path) = self.path_of(number, link) {
+            if let Some(path) = self.inodes.path_of(number, link) {
                 description.path(number, &path);
             }
         }
-    }
-
-    /// Builds a path from the names that this mount has last seen, without a lock or a read.
-    pub(crate) fn path_of(&self, mut number: u64, mut link: Option<Link>) -> Option<String> {
-        let (root, mut names) = (self.filesystem.root(), Vec::new());
-        while number != root && names.len() < DEPTH_MAX {
-            let last = || self.inodes.get(number)?.state().link.clone();
-            let Some((directory, name)) = link.take().or_else(last) else {
-                break;
-            };
-            names.push(String::from_utf8_lossy(&name).into_owned());
-            number = directory;
-        }
-        let top = match number == root {
-            true => self.mount_point.to_string_lossy(),
-            false => names.first().map(|_| "…".into())?,
-        };
-        names.push(top.into_owned());
-        names.reverse();
-        Some(names.join("/"))
     }
 }

@@ -32,7 +32,7 @@ use rustix::mount::{
 use super::loop_device::{self, DEVICE_BYTES};
 use super::protocol::{FLUSH, Message, PAGE_IS_CLEAN, PAGE_IS_DIRTY};
 use crate::filesystem::locked;
-use crate::filesystem::mount::callers::own_calls::leave_descriptors;
+use crate::filesystem::mount::threads::leave_descriptors;
 use crate::filesystem::stop_points::stop_point;
 
 /// The name of the backing file, which `losetup --list` shows.

@@ -161,7 +161,9 @@ impl Daemon {
                     continue;
                 }
                 if locked(&files.table).bar(&record) {
-                    let path = self.path_of(0, Some((number, record.name.as_slice().into())));
+                    let path = self
+                        .inodes
+                        .path_of(0, Some((number, record.name.as_slice().into())));
                     let path = path.unwrap_or_else(|| record.name.escape_ascii().to_string());
                     tracing::warn!(
                         path,

@@ -76,7 +76,7 @@ fn read(device: (u32, u32)) -> io::Result<Option<bool>> {
 }
 
 /// Returns the options of the first mount with this device number, and those of its filesystem.
-pub(super) fn options_of(device: (u32, u32)) -> Option<[String; 2]> {
+pub(crate) fn options_of(device: (u32, u32)) -> Option<[String; 2]> {
     find(&fs::read(TABLE).ok()?, device)
 }
 

@@ -11,8 +11,8 @@ use std::sync::Arc;
 use fs_core::limits::PAGE_BYTES;
 use fuser::{INodeNo, Notifier};
 
+use super::mount_point::MountPoint;
 use super::readers::Readers;
-use super::session::MountPoint;
 use super::synchronous::SyncOption;
 use crate::filesystem::mount::sync_device::SyncDevice;
 
@@ -20,11 +20,11 @@ use crate::filesystem::mount::sync_device::SyncDevice;
 const STORE: u32 = 4;
 
 pub(crate) struct Kernel {
-    pub(super) notifier: Notifier,
+    pub(crate) notifier: Notifier,
     pub(crate) readers: Arc<Readers>,
     pub(crate) mount: MountPoint,
     pub(crate) sync_option: SyncOption,
-    pub(super) root: u64,
+    pub(crate) root: u64,
     pub(crate) sync_device: Option<SyncDevice>,
     /// Why `sync` or `syncfs` does not wait for this mount although it should.
     pub(crate) sync_warning: Option<String>,
@@ -72,7 +72,7 @@ impl Kernel {
     ///
     /// This stores no bytes into the root directory, which has no effect. The kernel finds no root directory once the
     /// unmount has begun.
-    pub(super) fn is_unmounted(&self) -> bool {
+    pub(crate) fn is_unmounted(&self) -> bool {
         let [unique, node, offset] = [0, INodeNo::ROOT.0, 0].map(u64::to_ne_bytes);
         let message = [&pair(40, STORE)[..], &unique, &node, &offset, &pair(0, 0)].concat();
         rustix::io::write(&self.readers.device, &message) == Err(rustix::io::Errno::NOENT)

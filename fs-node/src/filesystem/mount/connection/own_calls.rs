@@ -3,9 +3,7 @@
 //! call's [`Purpose`].
 //!
 //! Each call runs on a new thread with its own descriptor table. If the thread shared the daemon's table, a killed
-//! daemon would never close `/dev/fuse`, and the thread would wait for its reply forever. The requests that open the
-//! call's file are served without taking a glock (cluster lock), because the daemon may hold a glock that another node
-//! is waiting for.
+//! daemon would never close `/dev/fuse`, and the thread would wait for its reply forever.
 
 use std::collections::HashMap;
 use std::os::fd::{AsFd, AsRawFd, BorrowedFd, FromRawFd, OwnedFd};
@@ -15,7 +13,7 @@ use std::sync::{Arc, Mutex, MutexGuard, OnceLock};
 use std::time::{Duration, Instant};
 use std::{io, ptr, thread};
 
-use fs_core::gfs2::disk::{Dinode, Inum};
+use fs_core::gfs2::disk::Inum;
 use fs_core::gfs2::limits::NAME_BYTES_MAX;
 use fs_core::kernel_places::{Input, KernelPlaces, Outcome};
 use fs_core::kernel_size;
@@ -24,14 +22,11 @@ use rustix::fs::{
     utimensat,
 };
 use rustix::io::Errno;
-use rustix::process::geteuid;
 
-use super::caller::{Caller, OwnThread};
+use super::Connection;
 use crate::filesystem::locked;
-use crate::filesystem::mount::daemon::Daemon;
-use crate::filesystem::mount::inodes::{Inode, Sent};
-use crate::filesystem::mount::names::entries::{CACHED, Entry};
-use crate::filesystem::mount::threads::POLL_INTERVAL;
+use crate::filesystem::mount::callers::caller::{Caller, OwnThread};
+use crate::filesystem::mount::threads::{POLL_INTERVAL, leave_descriptors};
 
 /// The handle of a file that the daemon has opened itself. The handles of programs' files are greater than 0.
 pub(crate) const OWN_HANDLE: u64 = 0;
@@ -40,15 +35,18 @@ pub(crate) const OWN_HANDLE: u64 = 0;
 pub(crate) const NO_NAME: [u8; NAME_BYTES_MAX + 1] = [b'x'; NAME_BYTES_MAX + 1];
 
 /// The name of a fictitious directory in the root. Only own calls see it, and they open files in it by inode number.
-const OWN_NAME: [u8; NAME_BYTES_MAX + 1] = [b'y'; NAME_BYTES_MAX + 1];
-const OWN_DIRECTORY: u64 = 1 << 62;
+pub(crate) const OWN_NAME: [u8; NAME_BYTES_MAX + 1] = [b'y'; NAME_BYTES_MAX + 1];
 
 /// The length of one read in [`await_write_backs`]. Linux limits a read to 2 GiB.
 const PROBE_BYTES: u64 = 1 << 30;
 
-/// The running calls, by their threads.
-#[derive(Default)]
-pub(crate) struct OwnCalls(Mutex<HashMap<u32, Arc<OwnCall>>>);
+/// Starts own calls, and recognizes their requests.
+pub(crate) struct OwnCalls {
+    /// The running calls, by their threads.
+    running: Arc<Mutex<HashMap<u32, Arc<OwnCall>>>>,
+    connection: Arc<Connection>,
+    places: Places,
+}
 
 /// The purpose of an own call, which decides how the daemon serves its requests.
 #[derive(Clone, Copy, Default, PartialEq, Eq)]
@@ -95,12 +93,6 @@ impl Places {
     }
 }
 
-impl OwnCalls {
-    pub(crate) fn of(&self, caller: Caller) -> Option<Arc<OwnCall>> {
-        locked(&self.0).get(&caller.pid).cloned()
-    }
-}
-
 impl OwnCall {
     pub(crate) fn new(purpose: Purpose) -> Arc<Self> {
         Arc::new(Self {
@@ -139,10 +131,22 @@ impl OwnCall {
     }
 }
 
-impl Daemon {
+impl OwnCalls {
+    pub(crate) fn new(connection: Arc<Connection>, places: Places) -> Self {
+        Self {
+            running: Arc::default(),
+            connection,
+            places,
+        }
+    }
+
+    pub(crate) fn of(&self, caller: Caller) -> Option<Arc<OwnCall>> {
+        locked(&self.running).get(&caller.pid).cloned()
+    }
+
     /// Starts an own call, which runs `work` with the mount's root directory.
-    pub(crate) fn call_self<T: Send + 'static>(
-        self: &Arc<Self>,
+    pub(crate) fn start<T: Send + 'static>(
+        &self,
         purpose: Purpose,
         work: impl FnOnce(BorrowedFd<'_>) -> io::Result<T> + Send + 'static,
     ) -> (Arc<OwnCall>, Receiver<io::Result<T>>) {
@@ -157,108 +161,28 @@ impl Daemon {
         work: impl FnOnce(BorrowedFd<'_>) -> io::Result<T> + Send + 'static,
     ) -> Receiver<io::Result<T>> {
         let (done, result) = channel();
-        // The thread must not own the daemon: dropping it there would close descriptors in the wrong table.
-        let (calls, mount) = (Arc::clone(&self.own_calls), self.kernel().mount.clone());
-        let (own, failed, places) = (Arc::clone(call), done.clone(), self.inodes.places.clone());
+        // The thread must not own the connection: dropping it there would close descriptors in the wrong table.
+        let (calls, mount) = (
+            Arc::clone(&self.running),
+            self.connection.kernel().mount.clone(),
+        );
+        let (own, failed, places) = (Arc::clone(call), done.clone(), self.places.clone());
         let run = move || {
             let thread = own.thread.get_or_init(OwnThread::current).id;
-            locked(&calls.0).insert(thread, Arc::clone(&own));
+            locked(&calls).insert(thread, Arc::clone(&own));
             let root = leave_descriptors().and_then(|()| mount.open());
             let result = root.and_then(|root| work(root.as_fd()));
             let has_worked = result.is_ok();
             let _ = done.send(result);
             own.end(&places, has_worked);
-            locked(&calls.0).remove(&thread);
+            locked(&calls).remove(&thread);
         };
         if let Err(error) = thread::Builder::new().name("mount-call".into()).spawn(run) {
             let _ = failed.send(Err(error));
-            call.end(&self.inodes.places, false);
+            call.end(&self.places, false);
         }
         result
     }
-
-    /// Returns an inode's last known attributes, so that an own call gets its reply without a glock. The attributes may
-    /// be stale, so this makes the kernel discard them. The root is an exception, because the kernel would then deny
-    /// all access to the mount.
-    pub(crate) fn last_attributes(&self, number: u64) -> Option<Dinode> {
-        let sent = last_attributes_of(&*self.inodes.get(number)?);
-        if number != self.filesystem.root() {
-            self.kernel().drop_attributes(number);
-        }
-        sent
-    }
-
-    /// Serves a lookup by [`open_by_name`], which is either for `OWN_NAME` or for "INODE THREAD" in that directory.
-    /// Returns `None` for any other lookup.
-    pub(crate) fn look_up_own(&self, caller: Caller, directory: u64, name: &[u8]) -> Option<Entry> {
-        let (call, root) = (self.own_calls.of(caller)?, self.filesystem.root());
-        if (directory, name) == (root, &OWN_NAME) {
-            let mut own = self.last_attributes(root)?;
-            (own.inum.address, own.uid) = (OWN_DIRECTORY, geteuid().as_raw());
-            own.mode = libc::S_IFDIR | 0o700;
-            return Some(Entry {
-                name_lifetime: CACHED,
-                may_cache_attributes: true,
-                ..self.entry(Some(own))
-            });
-        }
-        let file = || {
-            let (number, _thread) = str::from_utf8(name).ok()?.split_once(' ')?;
-            let number = number.parse().ok()?;
-            let is_first = call.last_found.swap(number, Ordering::SeqCst) != number;
-            // Never reply with a directory: the kernel would move that directory's only dentry into the daemon's
-            // fictitious directory.
-            let file = self
-                .last_attributes(number)
-                .filter(|it| is_first && !it.is_directory());
-            file.inspect(|dinode| drop(self.inodes.remember(dinode.inum)))
-        };
-        (directory == OWN_DIRECTORY).then(|| Entry {
-            name_lifetime: Duration::ZERO,
-            may_cache_attributes: false,
-            ..self.entry(file())
-        })
-    }
-}
-
-/// Returns the attributes that were last sent. For a file, they contain only what the kernel needs in order to open it.
-fn last_attributes_of(inode: &Inode) -> Option<Dinode> {
-    let (inum, state) = (inode.inum(), inode.state());
-    let kernel_size::Attributes {
-        size,
-        rights: [mode, uid, gid],
-    } = state.file.last_seen();
-    match &state.sent {
-        Sent::Nothing => None,
-        Sent::Whole(dinode) => Some(Dinode::clone(dinode)),
-        Sent::File { .. } => Some(Dinode {
-            inum,
-            mode,
-            uid,
-            gid,
-            size,
-            links: 1,
-            ..Dinode::default()
-        }),
-    }
-}
-
-/// Gives this thread an empty descriptor table. Blocks all signals first, because their handlers use descriptors of the
-/// old table.
-pub(crate) fn leave_descriptors() -> io::Result<()> {
-    // SAFETY: the set is filled before it is read. The thread owns no descriptor, and closes only copies.
-    let status = unsafe {
-        let mut all = std::mem::zeroed();
-        libc::sigfillset(&raw mut all);
-        libc::pthread_sigmask(libc::SIG_BLOCK, &raw const all, ptr::null_mut());
-        libc::syscall(
-            libc::SYS_close_range,
-            3,
-            u32::MAX,
-            libc::CLOSE_RANGE_UNSHARE,
-        )
-    };
-    checked(status).map(drop)
 }
 
 /// Opens an inode that the kernel has cached. It uses the inode's number, because the inode's names may have changed.

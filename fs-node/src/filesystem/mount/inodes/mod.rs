@@ -5,8 +5,13 @@
 //! An inode's number is its block. An entry holds no lock, so another node can free the inode and reuse that block. The
 //! *formal number*, gfs2's generation number, tells the two inodes apart.
 
+mod paths;
+pub(super) mod reads;
+
+use std::any::Any;
 use std::collections::{BTreeMap, HashMap, VecDeque};
 use std::num::NonZeroU32;
+use std::path::PathBuf;
 use std::sync::{Arc, LazyLock, Mutex, MutexGuard};
 use std::time::{Duration, Instant};
 
@@ -14,14 +19,10 @@ use fs_core::gfs2::disk::{Dinode, FileType, Inum};
 use fs_core::internal::mounted_file::MountedFile;
 use fs_core::kernel_places::Input::Forgotten;
 
+use self::reads::{DirtyPages, Repetition};
 use super::callers::caller::{Caller, OwnThread, is_running};
-use super::callers::own_calls::Places;
-use super::contents::buffers::DirtyPages;
-use super::contents::jobs::Job;
-use super::kernels::short_reads::Repetition;
-use super::names::directories::Names;
+use super::connection::own_calls::Places;
 use super::reply::Errno;
-use super::reports::users::Link;
 use crate::filesystem::cache::CachedInode;
 use crate::filesystem::locked;
 use crate::filesystem::vfs::needs_access_time;
@@ -35,8 +36,11 @@ const LINGERING_MAX: usize = 1024;
 /// How long an inode counts as contended after the node gave up its glock.
 const CONTENDED: Duration = Duration::from_secs(5);
 
+/// A file's *link*: the inode number of its directory, and its name there.
+pub(crate) type Link = (u64, Box<[u8]>);
+
 pub(crate) struct Inode {
-    pub(super) number: u64,
+    pub(crate) number: u64,
     state: Mutex<InodeState>,
 }
 
@@ -44,30 +48,30 @@ pub(crate) struct Inode {
 /// so any state that an unused inode does not need is in [`Busy`].
 #[derive(Default)]
 pub(crate) struct InodeState {
-    pub(super) formal: u64,
+    pub(crate) formal: u64,
     /// For lock listings: the name under which the mount last saw the inode, and the thread of the last request.
-    pub(super) link: Option<Link>,
-    pub(super) thread: u32,
+    pub(crate) link: Option<Link>,
+    pub(crate) thread: u32,
     /// The kernel's id of the last request.
-    pub(super) request: u64,
+    pub(crate) request: u64,
     /// For a directory, the last thread that has listed it.
-    pub(super) lister: u32,
+    pub(crate) lister: u32,
     /// FUSE's lookup count: the number of replies that gave the kernel this inode, minus the lookups that the kernel
     /// has forgotten.
-    pub(super) lookups: u64,
+    pub(crate) lookups: u64,
     /// Whether this node removed the last name, and is waiting for the kernel to forget the inode
     /// (`names/unlinked.rs`).
-    pub(super) is_nameless: bool,
+    pub(crate) is_nameless: bool,
     /// Whether the kernel has received the inode's attributes or ACL since the daemon last invalidated them.
-    pub(super) has_attributes: bool,
-    pub(super) sent: Sent,
+    pub(crate) has_attributes: bool,
+    pub(crate) sent: Sent,
     /// Whether the last open made a trylock for EX, in order to set the access time.
-    pub(super) has_tried_for_access: bool,
-    pub(super) changed_at: Option<Stamp>,
+    pub(crate) has_tried_for_access: bool,
+    pub(crate) changed_at: Option<Stamp>,
     /// When the node last gave up the inode's glock.
-    pub(super) revoked_at: Option<Stamp>,
+    pub(crate) revoked_at: Option<Stamp>,
     /// The state machine for the inode's cached pages and size in the kernel. Only `contents/machine.rs` steps it.
-    pub(super) file: MountedFile,
+    pub(crate) file: MountedFile,
     busy: Option<Box<Busy>>,
 }
 
@@ -83,7 +87,7 @@ pub(crate) enum Sent {
 }
 
 impl Sent {
-    pub(super) fn of(dinode: &Dinode) -> Self {
+    pub(crate) fn of(dinode: &Dinode) -> Self {
         match dinode.file_type() {
             Some(FileType::Regular | FileType::Link) => Self::File {
                 needs_access_time: needs_access_time(dinode),
@@ -92,11 +96,11 @@ impl Sent {
         }
     }
 
-    pub(super) fn is_directory(&self) -> bool {
+    pub(crate) fn is_directory(&self) -> bool {
         matches!(self, Self::Whole(dinode) if dinode.is_directory())
     }
 
-    pub(super) fn may_be_directory(&self) -> bool {
+    pub(crate) fn may_be_directory(&self) -> bool {
         matches!(self, Self::Nothing) || self.is_directory()
     }
 }
@@ -106,12 +110,12 @@ impl Sent {
 pub(crate) struct Stamp(NonZeroU32);
 
 impl Stamp {
-    pub(super) fn now() -> Self {
+    pub(crate) fn now() -> Self {
         static ORIGIN: LazyLock<Instant> = LazyLock::new(Instant::now);
         Self(NonZeroU32::new(ORIGIN.elapsed().as_millis() as u32).unwrap_or(NonZeroU32::MIN))
     }
 
-    pub(super) fn elapsed(self) -> Duration {
+    pub(crate) fn elapsed(self) -> Duration {
         Duration::from_millis(Self::now().0.get().wrapping_sub(self.0.get()).into())
     }
 }
@@ -120,32 +124,32 @@ impl Stamp {
 #[derive(Default)]
 pub(crate) struct Busy {
     /// One pin for each open handle or lingering lookup. The pins prevent all nodes from freeing the inode.
-    pub(super) pins: Vec<Arc<CachedInode>>,
+    pub(crate) pins: Vec<Arc<CachedInode>>,
     /// Handles with a lower number have no pin, because their file was freed before the mount rejoined the cluster.
-    pub(super) first_handle: u64,
+    pub(crate) first_handle: u64,
     /// The single-use numbers under which lookups have returned this inode (`names/moved.rs`), each with the directory of its
     /// lookup. They keep this entry until the kernel forgets them, even if it has forgotten the inode itself.
-    pub(super) alias_inodes: BTreeMap<u64, u64>,
-    /// The requests that wait in the state machine, by their ids there.
-    pub(super) jobs: HashMap<u64, Job>,
+    pub(crate) alias_inodes: BTreeMap<u64, u64>,
+    /// The requests that wait in the state machine, by their ids there. Only `contents/jobs.rs` knows their type.
+    pub(crate) jobs: HashMap<u64, Box<dyn Any + Send>>,
     /// The jobs of the writes whose pages are being invalidated, each with the invalidating thread once it has started.
-    pub(super) repairs: HashMap<u64, Option<OwnThread>>,
+    pub(crate) repairs: HashMap<u64, Option<OwnThread>>,
     /// The id of the request that opened the first handle.
-    pub(super) opened: u64,
+    pub(crate) opened: u64,
     /// The thread that opened each handle, for the lock graph.
-    pub(super) openers: HashMap<u64, u32>,
+    pub(crate) openers: HashMap<u64, u32>,
     /// The number of replies with attributes, and its value when a direct write last invalidated the attributes.
-    pub(super) attributes_sent: u64,
-    pub(super) attributes_dropped: Option<u64>,
+    pub(crate) attributes_sent: u64,
+    pub(crate) attributes_dropped: Option<u64>,
     /// The error of a write-back that the daemon acknowledged early, while the node had no lease. The next `fsync`
     /// reports the error.
-    pub(super) write_back_error: Option<Errno>,
+    pub(crate) write_back_error: Option<Errno>,
     /// Whether a direct write has failed since the last truncation (`kernels/rollbacks.rs`).
-    pub(super) has_failed_write: bool,
+    pub(crate) has_failed_write: bool,
     /// Whether a write had `RWF_APPEND`. `None` until a write has been inspected (`kernels/append_flag.rs`).
-    pub(super) had_append_flag: Option<bool>,
-    pub(super) dirty: DirtyPages,
-    pub(super) repetitions: VecDeque<Repetition>,
+    pub(crate) had_append_flag: Option<bool>,
+    pub(crate) dirty: DirtyPages,
+    pub(crate) repetitions: VecDeque<Repetition>,
 }
 
 impl Busy {
@@ -162,29 +166,29 @@ impl Busy {
 }
 
 impl InodeState {
-    pub(super) fn is_contended(&self) -> bool {
+    pub(crate) fn is_contended(&self) -> bool {
         self.revoked_at.is_some_and(|at| at.elapsed() < CONTENDED)
     }
 
-    pub(super) fn busy(&mut self) -> &mut Busy {
+    pub(crate) fn busy(&mut self) -> &mut Busy {
         self.busy.get_or_insert_default()
     }
 
     /// Works like [`Self::busy`], but allocates nothing.
-    pub(super) fn if_busy(&mut self) -> Option<&mut Busy> {
+    pub(crate) fn if_busy(&mut self) -> Option<&mut Busy> {
         self.busy.as_deref_mut()
     }
 
-    pub(super) fn pin(&self) -> Option<&Arc<CachedInode>> {
+    pub(crate) fn pin(&self) -> Option<&Arc<CachedInode>> {
         self.busy.as_ref()?.pins.last()
     }
 
-    pub(super) fn has_pin_for(&self, handle: u64) -> bool {
+    pub(crate) fn has_pin_for(&self, handle: u64) -> bool {
         self.busy.iter().all(|it| handle >= it.first_handle)
     }
 
     /// Drops a closed handle's pin.
-    pub(super) fn unpin(&mut self, handle: u64) {
+    pub(crate) fn unpin(&mut self, handle: u64) {
         if self.has_pin_for(handle) {
             self.drop_pin();
         }
@@ -195,25 +199,25 @@ impl InodeState {
         self.shrink();
     }
 
-    pub(super) fn drop_all_pins(&mut self) {
+    pub(crate) fn drop_all_pins(&mut self) {
         if let Some(busy) = self.if_busy() {
             busy.pins.clear();
         }
     }
 
     /// Returns the directory whose lookup returned this alias inode, unless the kernel has forgotten the alias.
-    pub(super) fn parent_of(&self, alias_inode: u64) -> Option<u64> {
+    pub(crate) fn parent_of(&self, alias_inode: u64) -> Option<u64> {
         self.busy.as_ref()?.alias_inodes.get(&alias_inode).copied()
     }
 
-    pub(super) fn drop_alias_inodes(&mut self) {
+    pub(crate) fn drop_alias_inodes(&mut self) {
         if let Some(busy) = self.if_busy() {
             busy.alias_inodes.clear();
         }
     }
 
     /// Frees the memory that an unused inode does not need.
-    pub(super) fn shrink(&mut self) {
+    pub(crate) fn shrink(&mut self) {
         if !self.file.is_open() {
             self.busy.take_if(|it| it.is_idle());
         }
@@ -221,50 +225,57 @@ impl InodeState {
 }
 
 impl Inode {
-    pub(super) fn inum(&self) -> Inum {
+    pub(crate) fn inum(&self) -> Inum {
         let (formal, address) = (self.state().formal, self.number);
         Inum { formal, address }
     }
 
-    pub(super) fn take_job(&self, id: u64) -> Job {
-        let mut state = self.state();
-        let job = state.busy().jobs.remove(&id);
-        state.shrink();
-        job.expect("the machine names only the jobs that wait in it")
-    }
-
-    pub(super) fn state(&self) -> MutexGuard<'_, InodeState> {
+    pub(crate) fn state(&self) -> MutexGuard<'_, InodeState> {
         locked(&self.state)
     }
 }
 
 /// The table of inodes, by number. Lock the table before an inode.
-#[derive(Default)]
 pub(crate) struct Inodes {
+    root: u64,
+    mount_point: PathBuf,
     table: Mutex<HashMap<u64, Arc<Inode>>>,
-    pub(super) names: Names,
     /// The files with a handle that allows a writable shared mapping. Lock this after an inode.
-    pub(super) mappable: Mutex<HashMap<u64, Arc<Inode>>>,
-    pub(super) places: Places,
+    pub(crate) mappable: Mutex<HashMap<u64, Arc<Inode>>>,
+    pub(crate) places: Places,
     lingering: Mutex<VecDeque<(Instant, Caller, Arc<Inode>)>>,
 }
 
 impl Inodes {
-    pub(super) fn get(&self, number: u64) -> Option<Arc<Inode>> {
+    /// Creates the table of a new mount, whose kernel knows only the root.
+    pub(crate) fn new(root: Inum, mount_point: PathBuf) -> Self {
+        let inodes = Self {
+            root: root.address,
+            mount_point,
+            table: Mutex::default(),
+            mappable: Mutex::default(),
+            places: Places::default(),
+            lingering: Mutex::default(),
+        };
+        inodes.remember(root);
+        inodes
+    }
+
+    pub(crate) fn get(&self, number: u64) -> Option<Arc<Inode>> {
         locked(&self.table).get(&number).cloned()
     }
 
-    pub(super) fn all(&self) -> Vec<Arc<Inode>> {
+    pub(crate) fn all(&self) -> Vec<Arc<Inode>> {
         locked(&self.table).values().cloned().collect()
     }
 
-    pub(super) fn len(&self) -> usize {
+    pub(crate) fn len(&self) -> usize {
         locked(&self.table).len()
     }
 
     /// Lists the least recently used inodes, if there are more than `most`. The list is longer than the excess by an
     /// eighth of `most`, so that evictions are rare.
-    pub(super) fn surplus(&self, most: usize) -> Vec<u64> {
+    pub(crate) fn surplus(&self, most: usize) -> Vec<u64> {
         if self.len() <= most {
             return Vec::new();
         }
@@ -275,7 +286,7 @@ impl Inodes {
     }
 
     /// Counts a reply that gives the kernel this inode.
-    pub(super) fn remember(&self, inum: Inum) -> Arc<Inode> {
+    pub(crate) fn remember(&self, inum: Inum) -> Arc<Inode> {
         let mut table = locked(&self.table);
         let inode = table.entry(inum.address).or_insert_with(|| {
             Arc::new(Inode {
@@ -297,7 +308,7 @@ impl Inodes {
         Arc::clone(inode)
     }
 
-    pub(super) fn remove_if_unused(&self, number: u64) {
+    pub(crate) fn remove_if_unused(&self, number: u64) {
         let mut table = locked(&self.table);
         let Some(state) = table.get(&number).map(|inode| inode.state()) else {
             return;
@@ -311,7 +322,7 @@ impl Inodes {
     }
 
     /// Pins an inode for a while, so that the open after a lookup finds it even if another node has replaced it.
-    pub(super) fn linger(&self, caller: Caller, inode: Arc<Inode>, pin: Arc<CachedInode>) {
+    pub(crate) fn linger(&self, caller: Caller, inode: Arc<Inode>, pin: Arc<CachedInode>) {
         inode.state().busy().pins.push(pin);
         let mut lingering = locked(&self.lingering);
         lingering.push_back((Instant::now(), caller, inode));
@@ -323,7 +334,7 @@ impl Inodes {
     }
 
     /// Drops the pins that lookups have left for an open that may follow.
-    pub(super) fn end_lingering_now(&self) {
+    pub(crate) fn end_lingering_now(&self) {
         let lingering = std::mem::take(&mut *locked(&self.lingering));
         for (.., inode) in lingering {
             inode.state().drop_pin();
@@ -331,7 +342,7 @@ impl Inodes {
     }
 
     /// Drops the pins that lookups have left on an inode that the kernel has forgotten, so that no open can follow.
-    pub(super) fn end_lingering_of(&self, forgotten: &Arc<Inode>) {
+    pub(crate) fn end_lingering_of(&self, forgotten: &Arc<Inode>) {
         if forgotten.state().pin().is_none() {
             return;
         }
@@ -344,7 +355,7 @@ impl Inodes {
     }
 
     /// Drops the pins of old lookups, unless their threads may still be waiting for a CPU.
-    pub(super) fn end_lingering(&self) {
+    pub(crate) fn end_lingering(&self) {
         let mut lingering = locked(&self.lingering);
         let old = lingering.partition_point(|(since, ..)| since.elapsed() > LINGER);
         let old = Vec::from_iter(lingering.drain(..old));

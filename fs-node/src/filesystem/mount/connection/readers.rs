@@ -36,7 +36,7 @@ use crate::filesystem::locked;
 use crate::filesystem::mount::callers::caller::OwnThread;
 
 /// The number of fuser's threads. If no spare thread is left, the reader passes requests to a thread pool.
-pub(super) const THREADS: usize = 4;
+pub(crate) const THREADS: usize = 4;
 
 /// How often a thread tries again to add an epoll watch that the user's limit has refused.
 const WATCH_RETRY: Duration = Duration::from_millis(10);
@@ -44,7 +44,7 @@ const WATCH_RETRY: Duration = Duration::from_millis(10);
 type Job = Box<dyn FnOnce() + Send>;
 
 pub(crate) struct Readers {
-    pub(super) device: OwnedFd,
+    pub(crate) device: OwnedFd,
     epoll: OwnedFd,
     state: Mutex<State>,
 }
@@ -55,7 +55,7 @@ struct State {
     started: usize,
     reader: Option<OwnThread>,
     spares: usize,
-    /// Whether the mount is gone, so that no thread may sleep in a handler (`unmounting.rs`).
+    /// Whether the mount is gone, so that no thread may sleep in a handler (`fuse/unmounting.rs`).
     is_unmounted: bool,
 }
 
@@ -73,12 +73,12 @@ thread_local!(static THREAD: RefCell<Option<Thread>> = const { RefCell::new(None
 
 /// A guard that lives as long as a request's handler. Dropping it serves the request, and then waits until this thread
 /// becomes the reader again.
-pub(super) struct HandlerGuard {
+pub(crate) struct HandlerGuard {
     is_first: bool,
 }
 
 impl Readers {
-    pub(super) fn new(device: OwnedFd) -> io::Result<Self> {
+    pub(crate) fn new(device: OwnedFd) -> io::Result<Self> {
         let epoll = epoll::create(CreateFlags::CLOEXEC)?;
         // Until there is a reader, only this epoll watch tells the spare threads that the connection has ended.
         epoll::add(&epoll, &device, EventData::new_u64(0), EventFlags::empty())?;
@@ -106,7 +106,7 @@ impl Readers {
     }
 
     /// Wakes all spare threads, and lets them return from their handlers. The mount must be gone.
-    pub(super) fn dismiss_spares(&self) {
+    pub(crate) fn dismiss_spares(&self) {
         let mut state = locked(&self.state);
         state.is_unmounted = true;
         // `/dev/fuse` is always ready for writing.
@@ -128,7 +128,7 @@ impl Readers {
         poll(&mut device, Some(&Timespec::default())).is_ok() && device[0].revents().contains(event)
     }
 
-    pub(super) fn begin_handler(self: &Arc<Self>) -> HandlerGuard {
+    pub(crate) fn begin_handler(self: &Arc<Self>) -> HandlerGuard {
         THREAD.with_borrow_mut(|thread| {
             let is_first = thread.is_none();
             let thread = thread.get_or_insert_with(|| Thread {
