@@ -13,7 +13,7 @@ use super::callers::caller::Caller;
 use super::daemon::Daemon;
 use super::inodes::{Inode, Stamp};
 use super::reply::{ENOENT, ESTALE, Errno};
-use super::threads::Lane;
+use super::tasks::{Lane, Pool, Spawn};
 use crate::filesystem::cache::CachedInode;
 use crate::filesystem::error::IoError;
 use crate::filesystem::vfs::Filesystem;
@@ -69,8 +69,8 @@ impl Call {
     pub(super) fn spawn(self, work: impl FnOnce(Self) + Send + 'static) {
         let daemon = Arc::clone(&self.daemon);
         let pool = match self.caller.is_own {
-            true => &daemon.pools.helpers,
-            false => &daemon.pools.requests,
+            true => Pool::Helpers,
+            false => Pool::Requests,
         };
         daemon.spawn(pool, move |_, owner| work(self.begin_task(owner)));
     }
@@ -78,13 +78,13 @@ impl Call {
     /// Works like [`Self::spawn`] for a program's direct read or write.
     pub(super) fn spawn_in_lane(self, lane: Lane, work: impl FnOnce(Self) + Send + 'static) {
         let (daemon, lane) = (Arc::clone(&self.daemon), (self.inode.number, lane));
-        daemon.users.note_submitter(self.caller);
+        daemon.tasks.users.note_submitter(self.caller);
         let work = move |_: &Arc<Daemon>, owner| work(self.begin_task(owner));
-        daemon.spawn_in_lane(&daemon.pools.requests, lane, work);
+        daemon.spawn_in_lane(Pool::Requests, lane, work);
     }
 
     fn begin_task(self, owner: Owner) -> Self {
-        self.daemon.users.begin_request(owner, self.caller);
+        self.daemon.tasks.users.begin_request(owner, self.caller);
         self.for_task(owner)
     }
 
@@ -105,7 +105,11 @@ impl Call {
 
     /// Reads the inode under SH, and checks that no node has freed it.
     pub(super) fn read_dinode(&self) -> Result<(Holder, Dinode), Errno> {
-        self.read_dinode_under(self.daemon.hold_attributes(self.owner, self.inode.number)?)
+        self.read_dinode_under(
+            self.daemon
+                .tasks
+                .hold_attributes(self.owner, self.inode.number)?,
+        )
     }
 
     pub(super) fn read_dinode_under(&self, holder: Holder) -> Result<(Holder, Dinode), Errno> {
@@ -129,7 +133,11 @@ impl Call {
 
     /// Works like [`Self::read_dinode`], but also returns an inode without links, which may be free.
     pub(super) fn read_any(&self) -> Result<(Holder, Dinode), Errno> {
-        self.read_any_under(self.daemon.hold_attributes(self.owner, self.inode.number)?)
+        self.read_any_under(
+            self.daemon
+                .tasks
+                .hold_attributes(self.owner, self.inode.number)?,
+        )
     }
 
     fn read_any_under(&self, holder: Holder) -> Result<(Holder, Dinode), Errno> {

@@ -6,19 +6,14 @@
 
 use std::io;
 use std::path::{Path, PathBuf};
-use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex};
-use std::time::Instant;
 
-use dlm_locks::glocks::Holder;
-use dlm_locks::{HolderFlags, Owner, State};
 use fs_core::internal::mount_life::MountLife;
-use fs_core::kernel_cache::Tick;
 
 use super::activity::counters::Counters;
 use super::activity::request_log::RequestLog;
+use super::connection::Connection;
 use super::connection::own_calls::OwnCalls;
-use super::connection::{Connection, readers};
 use super::contents::Contents;
 use super::fuse::waiters::Waiters;
 use super::inodes::Inodes;
@@ -28,11 +23,8 @@ use super::locks::FileLocks;
 use super::names::NameWork;
 use super::names::directories::Dentries;
 use super::options::MountOptions;
-use super::reply::{EINTR, EIO, Errno};
-use super::reports::users::Users;
-use super::threads::{Lane, Pool, Pools};
-use crate::filesystem::error::IoError;
-use crate::filesystem::locked;
+use super::reply::{EIO, Errno};
+use super::tasks::{Spawn, Tasks};
 use crate::filesystem::node::{Node, Sharing};
 use crate::filesystem::vfs::Filesystem;
 
@@ -57,17 +49,11 @@ pub(crate) struct Daemon {
     pub(super) life: Arc<Life>,
     pub(super) lock_files: Arc<LockFiles>,
     pub(super) own_calls: Arc<OwnCalls>,
-    pub(super) users: Users,
     pub(super) counters: Arc<Counters>,
     pub(super) request_log: Arc<RequestLog>,
-    pub(super) pools: Pools,
+    pub(super) tasks: Arc<Tasks>,
     /// File handles below this number were opened before the last rejoin.
     pub(super) first_handle: u64,
-    started: Instant,
-    /// Unused lock owner ids. Each job borrows an id, so that the glock layer treats the job as a separate *task*.
-    idle_owners: Mutex<Vec<Owner>>,
-    busy: AtomicUsize,
-    last_id: AtomicU64,
 }
 
 impl Daemon {
@@ -95,21 +81,16 @@ impl Daemon {
             dentries: Arc::default(),
             name_work: NameWork::new(&filesystem.glocks),
             contents: Contents::new(is_shared.then_some(options.hold)),
+            tasks: Arc::new(Tasks::new(&filesystem, None)?),
             filesystem,
             options,
             locks,
             life,
             lock_files: Arc::default(),
             own_calls: Arc::new(own_calls),
-            users: Users::default(),
             counters: Arc::default(),
             request_log: Arc::default(),
-            pools: Pools::new()?,
             first_handle: 0,
-            started: Instant::now(),
-            idle_owners: Mutex::default(),
-            busy: AtomicUsize::new(0),
-            last_id: AtomicU64::new(0),
         })
     }
 
@@ -131,95 +112,19 @@ impl Daemon {
             lock_files: Arc::clone(&self.lock_files),
             counters: Arc::clone(&self.counters),
             request_log: Arc::clone(&self.request_log),
-            started: self.started,
-            last_id: self.new_id().into(),
+            tasks: Arc::new(Tasks::new(&node.inner().filesystem, Some(&self.tasks))?),
             ..Self::new(node, &self.mount_point, &self.options)?
         })
-    }
-
-    pub(super) fn now(&self) -> Tick {
-        Tick(self.started.elapsed().as_micros() as u64)
-    }
-
-    /// Returns a unique number for a handle or a job.
-    pub(super) fn new_id(&self) -> u64 {
-        self.last_id.fetch_add(1, Ordering::Relaxed) + 1
-    }
-
-    pub(super) fn is_idle(&self) -> bool {
-        self.busy.load(Ordering::SeqCst) == 0
     }
 
     pub(super) fn check_serving(&self) -> Result<(), Errno> {
         let has_stopped = self.life.ask(MountLife::has_stopped);
         if has_stopped { Err(EIO) } else { Ok(()) }
     }
-
-    pub(super) fn spawn(
-        self: &Arc<Self>,
-        pool: &Pool,
-        work: impl FnOnce(&Arc<Self>, Owner) + Send + 'static,
-    ) {
-        readers::run(self.job(Box::new(work)), pool.handle());
-    }
-
-    /// Works like [`Self::spawn`] for a read or a write, which may first have to queue in its file's lane.
-    pub(super) fn spawn_in_lane(
-        self: &Arc<Self>,
-        pool: &Pool,
-        lane: (u64, Lane),
-        work: impl FnOnce(&Arc<Self>, Owner) + Send + 'static,
-    ) {
-        if let Some(job) = self.pools.lanes.enter(lane, self.job(Box::new(work)), pool) {
-            readers::run(job, pool.handle());
-        }
-    }
-
-    /// Runs `work` on a helper, and never on the thread that reads the requests.
-    pub(super) fn spawn_apart(
-        self: &Arc<Self>,
-        work: impl FnOnce(&Arc<Self>, Owner) + Send + 'static,
-    ) {
-        self.pools
-            .helpers
-            .handle()
-            .spawn_blocking(self.job(Box::new(work)));
-    }
-
-    // Not generic, so that tokio's task code is compiled once instead of once for each kind of request.
-    fn job(self: &Arc<Self>, work: Work) -> Box<dyn FnOnce() + Send> {
-        let daemon = Arc::clone(self);
-        self.busy.fetch_add(1, Ordering::SeqCst);
-        Box::new(move || {
-            daemon.as_task(|owner| work(&daemon, owner));
-            daemon.busy.fetch_sub(1, Ordering::SeqCst);
-        })
-    }
-
-    /// Runs `work` as a separate task of the glock layer.
-    pub(super) fn as_task<T>(&self, work: impl FnOnce(Owner) -> T) -> T {
-        let idle = locked(&self.idle_owners).pop();
-        let owner = idle.unwrap_or_else(|| self.filesystem.glocks.task("mount"));
-        let result = work(owner);
-        self.users.end(owner);
-        locked(&self.idle_owners).push(owner);
-        result
-    }
-
-    /// Takes an inode's glock in SH. Also accepts DF, because no attribute can change under DF either.
-    pub(super) fn hold_attributes(&self, owner: Owner, number: u64) -> Result<Holder, Errno> {
-        let held = (self.filesystem).hold_with(owner, number, State::Sh, HolderFlags::ANY);
-        held.map_err(|error| match error {
-            IoError::Interrupted if self.users.is_killed(owner) => EINTR,
-            _ => EIO,
-        })
-    }
-
-    /// Works like [`Self::hold_attributes`], but returns `None` instead of waiting.
-    pub(super) fn try_attributes(&self, owner: Owner, number: u64) -> Option<Holder> {
-        let flags = HolderFlags::ANY | HolderFlags::NOBLOCK;
-        (self.filesystem.hold_with(owner, number, State::Sh, flags)).ok()
-    }
 }
 
-type Work = Box<dyn FnOnce(&Arc<Daemon>, Owner) + Send>;
+impl Spawn for Daemon {
+    fn tasks(&self) -> &Arc<Tasks> {
+        &self.tasks
+    }
+}

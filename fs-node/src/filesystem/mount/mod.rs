@@ -48,6 +48,7 @@ mod options;
 mod reply;
 pub(crate) mod reports;
 pub(crate) mod sync_device;
+mod tasks;
 mod threads;
 
 use std::path::Path;
@@ -149,10 +150,10 @@ impl Mount {
         locked(&self.unmounter).uncover();
         daemon.life.step(mount_life::Input::Closing);
         daemon.locks.close();
-        poll_until(|| daemon.is_idle());
+        poll_until(|| daemon.tasks.is_idle());
         daemon.take_caches_back(&Input::Evicted);
         daemon.forget_all();
-        poll_until(|| daemon.is_idle());
+        poll_until(|| daemon.tasks.is_idle());
         self.flags.is_drained.store(true, Ordering::SeqCst);
         ended.clone().map_err(io::Error::other)
     }
@@ -264,7 +265,7 @@ impl Mount {
     #[must_use]
     pub fn awaited(&self) -> Option<String> {
         let daemon = self.daemon();
-        let is_idle = daemon.is_idle()
+        let is_idle = daemon.tasks.is_idle()
             && daemon
                 .inodes
                 .all()

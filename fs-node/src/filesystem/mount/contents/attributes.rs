@@ -97,7 +97,7 @@ impl Call {
         reply: Reply<(Dinode, bool)>,
     ) {
         let (daemon, request) = (&self.daemon, Request::Size(Use::Attributes));
-        let (id, thread) = (daemon.new_id(), self.caller.thread());
+        let (id, thread) = (daemon.tasks.new_id(), self.caller.thread());
         let mut steps = daemon.steps(&self.inode);
         let seen = Some(steps.state.see(&dinode));
         let work = steps.step(Input::Arrived {

@@ -32,6 +32,7 @@ use crate::filesystem::mount::daemon::Daemon;
 use crate::filesystem::mount::inodes::Inode;
 use crate::filesystem::mount::inodes::reads::DirtyPages;
 use crate::filesystem::mount::reply::{Errno, Reply};
+use crate::filesystem::mount::tasks::{Pool, Spawn};
 use crate::filesystem::mount::threads::{ASLEEP_MAX, POLL_INTERVAL};
 use crate::filesystem::volume::Buffer;
 
@@ -195,7 +196,7 @@ impl Call {
     fn files_under_buffer(&self, bytes: Range<u64>) -> Option<Vec<u64>> {
         let (daemon, (done, files)) = (&self.daemon, channel());
         let (thread, number) = (self.caller.thread()?, self.inode.number);
-        daemon.spawn(&daemon.pools.helpers, move |daemon: &Arc<Daemon>, _| {
+        daemon.spawn(Pool::Helpers, move |daemon: &Arc<Daemon>, _| {
             let device = daemon.connection.kernel().mount.device;
             let _ = done.send(mapped_files(thread, device, (number, bytes)));
         });

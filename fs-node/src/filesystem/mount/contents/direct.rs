@@ -26,7 +26,7 @@ use super::submitted::Submitted;
 use crate::filesystem::mount::call::Call;
 use crate::filesystem::mount::inodes::Inode;
 use crate::filesystem::mount::reply::{EIO, Errno, Reply};
-use crate::filesystem::mount::threads::Lane;
+use crate::filesystem::mount::tasks::Lane;
 use crate::filesystem::vfs::{Queued, WriteKind, WritePosition};
 use crate::filesystem::volume::Buffer;
 
@@ -221,7 +221,7 @@ impl Call {
     ) {
         let allowance = Arc::clone(&self.daemon.contents.allowances.spilled_direct_writes);
         let write = (self.inode.number, spilled.request);
-        self.daemon.users.note_submitter(self.caller);
+        self.daemon.tasks.users.note_submitter(self.caller);
         allowance.queue(write, spilled.len, move |share| {
             self.spawn_in_lane(Lane::DirectWrites, move |call| {
                 let (mut data, reply) = (Buffer::new(spilled.len), share.until(reply));
@@ -281,7 +281,7 @@ impl DirectWrite {
             return submitter.submit(io, Submitted::Overwrite(self, job));
         }
         let allocate = |owner| filesystem.try_allocating_write(owner, &file, offset, &self.data);
-        match daemon.as_task(allocate) {
+        match daemon.tasks.as_task(allocate) {
             Some(Queued { transfer: Some(io) }) => {
                 submitter.submit(io, Submitted::Queued(self, job))
             }

@@ -21,6 +21,7 @@ use crate::filesystem::mount::daemon::Daemon;
 use crate::filesystem::mount::inodes::Sent;
 use crate::filesystem::mount::names::entries::Entry;
 use crate::filesystem::mount::reply::{ENOENT, ESTALE, Errno, Reply};
+use crate::filesystem::mount::tasks::Spawn;
 use crate::filesystem::vfs::SetAttributes;
 
 /// The low bits of a handle say how it was opened. In order: for writing, bypassing the kernel's cache, with `O_SYNC`
@@ -318,7 +319,7 @@ impl Call {
 impl Daemon {
     /// Returns a handle that is greater than all earlier handles.
     pub(crate) fn new_handle(&self) -> u64 {
-        self.new_id() << HANDLE_BITS
+        self.tasks.new_id() << HANDLE_BITS
     }
 
     pub(crate) fn release_directory(&self, number: u64, handle: u64) {

@@ -34,6 +34,7 @@ use crate::filesystem::mount::callers::system_call::SystemCall;
 use crate::filesystem::mount::daemon::Daemon;
 use crate::filesystem::mount::inodes::Inode;
 use crate::filesystem::mount::reply::Errno;
+use crate::filesystem::mount::tasks::Spawn;
 use crate::filesystem::mount::threads::ASLEEP_MAX;
 
 /// Space is ample if this much would remain after every node had written back as many unbacked pages as this node has.

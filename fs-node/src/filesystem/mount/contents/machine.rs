@@ -22,8 +22,8 @@ use crate::filesystem::mount::callers::caller::Caller;
 use crate::filesystem::mount::daemon::Daemon;
 use crate::filesystem::mount::inodes::{Inode, InodeState};
 use crate::filesystem::mount::reply::{EIO, Errno};
-use crate::filesystem::mount::reports::users;
-use crate::filesystem::mount::threads::Lane;
+use crate::filesystem::mount::tasks::users;
+use crate::filesystem::mount::tasks::{Lane, Pool, Spawn};
 use crate::filesystem::vfs::WriteKind;
 
 /// Whether any file's state machine has produced [`Output::ZeroingProven`]. This is a fact about the kernel, so it
@@ -94,7 +94,7 @@ impl Daemon {
     fn moment(&self) -> Moment {
         let (is_paused, has_stopped) = self.life.ask(|life| (life.is_paused(), life.has_stopped()));
         Moment {
-            time: self.now(),
+            time: self.tasks.now(),
             page_timing: self.contents.timing,
             size_timing: Timing::DEFAULT,
             is_shared: self.is_shared,
@@ -142,7 +142,7 @@ impl Daemon {
             Request::Read(_) | Request::Write(_) | Request::Resize if caller.request != 0 => {
                 job_of(caller.request)
             }
-            _ => self.new_id(),
+            _ => self.tasks.new_id(),
         };
         let (mut steps, thread, seen) = (self.steps(&inode), caller.thread(), None);
         steps.state.thread = thread.unwrap_or(steps.state.thread);
@@ -199,7 +199,7 @@ impl Daemon {
         to: &'static str,
         work: impl FnOnce(&Arc<Self>, &Arc<Inode>) + Send + 'static,
     ) {
-        self.spawn(&self.pools.helpers, move |daemon, _| {
+        self.spawn(Pool::Helpers, move |daemon, _| {
             daemon
                 .request_log
                 .await_kernel(inode.number, to, || work(daemon, &inode));
@@ -224,21 +224,17 @@ impl Daemon {
         };
         let (daemon, number) = (Arc::clone(self), inode.number);
         let start = move |share: Option<Share>| {
-            daemon.spawn_in_lane(
-                &daemon.pools.transfers,
-                (number, lane),
-                move |daemon, owner| {
-                    let (thread, purpose) = match &job {
-                        Job::Write(write, _) if write.kind != WriteKind::WriteBack => {
-                            (write.caller.pid, users::Purpose::Write(number))
-                        }
-                        _ => (inode.state().thread, users::Purpose::File(number)),
-                    };
-                    daemon.users.begin(owner, thread, purpose);
-                    daemon.serve(owner, &inode, (id, job), &patches);
-                    drop(share);
-                },
-            );
+            daemon.spawn_in_lane(Pool::Transfers, (number, lane), move |daemon, owner| {
+                let (thread, purpose) = match &job {
+                    Job::Write(write, _) if write.kind != WriteKind::WriteBack => {
+                        (write.caller.pid, users::Purpose::Write(number))
+                    }
+                    _ => (inode.state().thread, users::Purpose::File(number)),
+                };
+                daemon.tasks.users.begin(owner, thread, purpose);
+                daemon.serve(owner, &inode, (id, job), &patches);
+                drop(share);
+            });
         };
         let allowance = &self.contents.allowances.spilled_writes;
         match spilled {
@@ -249,7 +245,6 @@ impl Daemon {
 
     /// Carries out an output, or starts a thread for it if that can block.
     fn carry_out(self: &Arc<Self>, inode: Arc<Inode>, output: Output) {
-        let helpers = &self.pools.helpers;
         match output {
             Output::Serve { id, patches } => match inode.take_job(id) {
                 Job::DirectWrite(write) => write.submit(id),
@@ -261,7 +256,7 @@ impl Daemon {
             Output::Answer(id, result) => inode.take_job(id).answer(&inode, result),
             Output::Acquire(state) => self.acquire(inode, state),
             Output::Invalidate(purpose, pages) => self.start_invalidation(inode, purpose, pages),
-            Output::AwaitRepair(id) => self.spawn(helpers, move |daemon, _| {
+            Output::AwaitRepair(id) => self.spawn(Pool::Helpers, move |daemon, _| {
                 daemon.await_repair(&inode, id);
                 daemon.step(&inode, Input::RepairAwaited(id));
             }),
@@ -289,8 +284,8 @@ impl Daemon {
             }
             Output::ZeroingProven => IS_ZEROING_PROVEN.store(true, Ordering::SeqCst),
             // tokio's timers have a resolution of one millisecond, which is longer than most of these timeouts.
-            Output::ArmTimer(timer, at) => self.spawn(helpers, move |daemon, _| {
-                sleep(Duration::from_micros(at.since(daemon.now())));
+            Output::ArmTimer(timer, at) => self.spawn(Pool::Helpers, move |daemon, _| {
+                sleep(Duration::from_micros(at.since(daemon.tasks.now())));
                 daemon.step(&inode, Input::Timer(timer));
             }),
             // `Steps` has already handled these outputs.

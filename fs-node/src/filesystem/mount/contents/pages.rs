@@ -25,7 +25,8 @@ use crate::filesystem::mount::connection::own_calls::{self, touch};
 use crate::filesystem::mount::daemon::Daemon;
 use crate::filesystem::mount::inodes::{Inode, Stamp};
 use crate::filesystem::mount::kernels::last_page::patience;
-use crate::filesystem::mount::reports::users;
+use crate::filesystem::mount::tasks::users;
+use crate::filesystem::mount::tasks::{Pool, Spawn};
 use crate::filesystem::mount::threads::{ASLEEP_MAX, POLL_INTERVAL};
 use crate::filesystem::vfs::KernelCaches;
 
@@ -42,9 +43,9 @@ impl Daemon {
         if !is_access && let Ok(_holder) = cached() {
             return self.step(&inode, Input::Granted);
         }
-        self.spawn(&self.pools.helpers, move |daemon, owner| {
+        self.spawn(Pool::Helpers, move |daemon, owner| {
             let (filesystem, number) = (&daemon.filesystem, inode.number);
-            daemon.users.begin(
+            daemon.tasks.users.begin(
                 owner,
                 inode.state().thread,
                 users::Purpose::File(inode.number),
@@ -119,10 +120,10 @@ impl Daemon {
     ) {
         // In a pause, the threads of the usual pool may all be blocked until it ends.
         let pool = match self.life.is_paused() {
-            true => &self.pools.helpers,
-            false => &self.pools.invalidations,
+            true => Pool::Helpers,
+            false => Pool::Invalidations,
         };
-        let began = self.now();
+        let began = self.tasks.now();
         self.spawn(pool, move |daemon, _| {
             if let Purpose::Repair(id) = purpose {
                 let thread = Some(OwnThread::current());
@@ -133,7 +134,7 @@ impl Daemon {
             if let Purpose::Repair(id) = purpose {
                 steps.state.busy().repairs.remove(&id);
             }
-            steps.step(Input::Invalidated(purpose, daemon.now().since(began)));
+            steps.step(Input::Invalidated(purpose, daemon.tasks.now().since(began)));
             steps.act();
         });
     }
@@ -255,7 +256,7 @@ impl Daemon {
 impl KernelCaches for Daemon {
     fn invalidate(self: Arc<Self>, number: u64) {
         if let Some(inode) = self.inodes.get(number) {
-            self.users.note_file(number);
+            self.tasks.users.note_file(number);
             self.revoke(&inode);
         }
     }
@@ -265,16 +266,16 @@ impl KernelCaches for Daemon {
     }
 
     fn is_killed(&self, owner: Owner) -> bool {
-        self.users.is_killed(owner)
+        self.tasks.users.is_killed(owner)
     }
 
     fn may_abandon(&self, owner: Owner) -> bool {
         // Without other nodes, no wait for a glock is long.
-        self.is_shared && self.users.may_abandon(owner)
+        self.is_shared && self.tasks.users.may_abandon(owner)
     }
 
     fn note_change(&self, owner: Owner) {
-        self.users.note_change(owner);
+        self.tasks.users.note_change(owner);
     }
 
     fn is_open(&self, number: u64) -> bool {
@@ -286,7 +287,7 @@ impl KernelCaches for Daemon {
     }
 
     fn recall(self: Arc<Self>, number: u64) {
-        self.spawn(&self.pools.recalls, move |daemon, _| {
+        self.spawn(Pool::Recalls, move |daemon, _| {
             if let Some(inode) = daemon.inodes.get(number) {
                 daemon.step(&inode, Input::Recalled);
             }

@@ -19,7 +19,8 @@ use crate::filesystem::mount::call::Call;
 use crate::filesystem::mount::callers::caller::Caller;
 use crate::filesystem::mount::kernels::rollbacks::Origin;
 use crate::filesystem::mount::reply::{Errno, Reply};
-use crate::filesystem::mount::reports::users::Purpose;
+use crate::filesystem::mount::tasks::Spawn;
+use crate::filesystem::mount::tasks::users::Purpose;
 use crate::filesystem::vfs::Allocation;
 
 /// Runs one step. After the last step, returns the request's result.
@@ -147,7 +148,7 @@ impl Call {
                     let _ = daemon.wait_for(&Request::Stores, &[inode.number]);
                 }
                 daemon.connection.kernel().drop_attributes(inode.number);
-                daemon.users.begin_request(owner, self.caller);
+                daemon.tasks.users.begin_request(owner, self.caller);
                 let Ok(fresh) = daemon.read_if_outdated(owner, inode) else {
                     // The program is killed. The next request that needs the size will correct it.
                     return reply(result);
@@ -180,7 +181,9 @@ impl Call {
     pub(super) fn prepares_extension(&self, until: u64) -> Result<bool, Errno> {
         let (filesystem, number) = (self.filesystem(), self.inode.number);
         match filesystem.prepare_extension(self.owner, number, until)? {
-            Progress::More if self.daemon.users.is_killed(self.owner) => Err(Errno(libc::EINTR)),
+            Progress::More if self.daemon.tasks.users.is_killed(self.owner) => {
+                Err(Errno(libc::EINTR))
+            }
             progress => Ok(progress == Progress::More),
         }
     }
@@ -210,7 +213,7 @@ impl Call {
         let job = Job::Resize(Box::new(move |owner| {
             let call = self.for_task(owner.unwrap_or_default());
             let result = owner.and_then(|owner| {
-                (call.daemon.users).begin(owner, caller.pid, Purpose::Write(number));
+                (call.daemon.tasks.users).begin(owner, caller.pid, Purpose::Write(number));
                 let result = step(&call);
                 call.note_resize(matches!(result, Ok(Some(_))).then_some(0));
                 result

@@ -33,6 +33,7 @@ use crate::filesystem::mount::connection::own_calls::{
 use crate::filesystem::mount::daemon::Daemon;
 use crate::filesystem::mount::inodes::{Inode, InodeState, Sent};
 use crate::filesystem::mount::reply::{EINTR, Errno, Reply};
+use crate::filesystem::mount::tasks::{Pool, Spawn};
 use crate::filesystem::mount::threads::{ASLEEP_MAX, POLL_INTERVAL};
 
 /// How long an own call may take to open its file. Without `CAP_DAC_READ_SEARCH`, opening can block on a kernel lock.
@@ -139,7 +140,7 @@ impl Daemon {
         if inode.state().file.is_current() {
             return Ok(None);
         }
-        let holder = match self.hold_attributes(owner, inode.number) {
+        let holder = match self.tasks.hold_attributes(owner, inode.number) {
             Err(EINTR) => return Err(EINTR),
             held => held.ok(),
         };
@@ -156,7 +157,7 @@ impl Daemon {
         fresh: Option<(Holder, Dinode)>,
         reply: Reply<()>,
     ) {
-        let (id, thread, request) = (self.new_id(), caller.thread(), Request::Size(purpose));
+        let (id, thread, request) = (self.tasks.new_id(), caller.thread(), Request::Size(purpose));
         let mut steps = self.steps(inode);
         let seen = fresh.as_ref().map(|(_holder, it)| steps.state.see(it));
         steps.keep(id, Job::Wait(reply));
@@ -182,8 +183,8 @@ impl Daemon {
                 daemon.with_size(&inode, (caller, Use::Lock), None, reply);
             }
             Some(inode) if result.is_ok() => {
-                daemon.spawn(&daemon.pools.requests, move |it, owner| {
-                    it.users.begin_request(owner, caller);
+                daemon.spawn(Pool::Requests, move |it, owner| {
+                    it.tasks.users.begin_request(owner, caller);
                     match it.read_if_outdated(owner, &inode) {
                         Ok(fresh) => it.with_size(&inode, (caller, Use::Lock), fresh, reply),
                         // The killed program will not use its lock.

@@ -27,6 +27,7 @@ use crate::filesystem::locked;
 use crate::filesystem::mount::callers::caller::OwnThread;
 use crate::filesystem::mount::connection::readers::{has_job, replaceable_reader, this_thread};
 use crate::filesystem::mount::daemon::Daemon;
+use crate::filesystem::mount::tasks::Spawn;
 use crate::filesystem::store::Aio;
 use crate::filesystem::volume::{Buffer, Transfer};
 

@@ -100,7 +100,7 @@ impl Daemon {
             self.filesystem
                 .prepare_extension(owner, inode.number, write.offset)
         };
-        !is_near && matches!(step(), Ok(Progress::More)) && !self.users.is_killed(owner)
+        !is_near && matches!(step(), Ok(Progress::More)) && !self.tasks.users.is_killed(owner)
     }
 
     /// Reads what the state machine needs in order to decide about a job. Returns the job with its work, unless it has

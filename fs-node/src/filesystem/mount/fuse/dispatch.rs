@@ -280,7 +280,7 @@ impl Arrival {
         let this = self.with(Effect::Lock).on_handle(FileHandle(lock.handle));
         let mut reply = this.accept(reply);
         if lock.kind.is_some() {
-            this.daemon.users.note_file(lock.inode);
+            this.daemon.tasks.users.note_file(lock.inode);
             reply = this.daemon.after_size((this.caller, lock.inode), reply);
         }
         this.lock_with(reply, move |locks, done| submit(locks, lock, done));

@@ -51,6 +51,7 @@ use crate::filesystem::mount::kernels::short_reads::note_poll;
 use crate::filesystem::mount::locks::FileLocks;
 use crate::filesystem::mount::names::moved::{Refused, behind_alias_inode};
 use crate::filesystem::mount::reply::{ENOENT, Errno};
+use crate::filesystem::mount::tasks::{Pool, Spawn};
 use crate::filesystem::vfs::SetAttributes;
 
 /// The required FUSE features, all of which Linux 6.1 has. `WRITEBACK_CACHE` is left out, because the kernel would
@@ -116,8 +117,8 @@ impl fuser::Filesystem for Requests {
             return reply(Err(ENOENT));
         }
         req.admit(move |daemon| {
-            daemon.spawn(&daemon.pools.requests, move |daemon, owner| {
-                daemon.users.begin_request(owner, caller);
+            daemon.spawn(Pool::Requests, move |daemon, owner| {
+                daemon.tasks.users.begin_request(owner, caller);
                 reply(daemon.look_up_number(caller, owner, number));
             });
         });

@@ -29,6 +29,7 @@ use crate::filesystem::mount::connection::own_calls::{PageState, Purpose, page_s
 use crate::filesystem::mount::contents::jobs::Write;
 use crate::filesystem::mount::daemon::Daemon;
 use crate::filesystem::mount::inodes::Inode;
+use crate::filesystem::mount::tasks::Spawn;
 use crate::filesystem::mount::threads::leave_descriptors;
 use crate::filesystem::mount::threads::{ASLEEP_MAX, POLL_INTERVAL, poll_until};
 use crate::filesystem::stop_points::stop_point;

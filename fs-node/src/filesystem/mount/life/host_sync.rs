@@ -15,6 +15,7 @@ use rustix::fs::syncfs;
 
 use crate::filesystem::mount::connection::own_calls::Purpose;
 use crate::filesystem::mount::daemon::Daemon;
+use crate::filesystem::mount::tasks::Spawn;
 use crate::filesystem::stop_points::stop_point;
 
 /// How often the daemon checks on a running flush, and extends the wait for it.

@@ -15,6 +15,7 @@ use fs_core::internal::mounted_file as file;
 use crate::filesystem::locked;
 use crate::filesystem::mount::daemon::Daemon;
 use crate::filesystem::mount::reply::{EIO, Errno};
+use crate::filesystem::mount::tasks::{Pool, Spawn};
 use crate::filesystem::mount::threads::poll_until;
 use crate::filesystem::stop_points::stop_point;
 use crate::filesystem::store::time_for_writes;
@@ -34,7 +35,7 @@ impl Daemon {
         needs: Admission,
         work: impl FnOnce(&Arc<Self>) + Send + 'static,
     ) {
-        let id = id.unwrap_or_else(|| OWN_ID | self.new_id());
+        let id = id.unwrap_or_else(|| OWN_ID | self.tasks.new_id());
         let mut state = locked(&self.life.state);
         if self
             .life
@@ -92,10 +93,10 @@ impl Daemon {
                         }
                     }
                 }
-                Output::Start(job) => self.spawn(&self.pools.helpers, move |daemon, owner| {
+                Output::Start(job) => self.spawn(Pool::Helpers, move |daemon, owner| {
                     daemon.run_background_job(job, owner)
                 }),
-                Output::Refresh => self.spawn(&self.pools.recalls, |daemon, _| daemon.refresh()),
+                Output::Refresh => self.spawn(Pool::Recalls, |daemon, _| daemon.refresh()),
                 // These outputs are handled by the code that stepped the state machine.
                 Output::Proceed
                 | Output::SaveChange

@@ -22,6 +22,7 @@ use crate::filesystem::mount::call::Call;
 use crate::filesystem::mount::callers::caller::{Caller, OwnThread, has_applied};
 use crate::filesystem::mount::connection::own_calls::NO_NAME;
 use crate::filesystem::mount::daemon::Daemon;
+use crate::filesystem::mount::tasks::{Pool, Spawn};
 use crate::filesystem::mount::threads::POLL_INTERVAL;
 
 /// How long the kernel may cache a dentry of a shared volume. A search waits this long if a sweep cannot drop the
@@ -64,7 +65,7 @@ impl Daemon {
     pub(crate) fn step_names(self: &Arc<Self>, input: Input<'_>) {
         if self.is_shared {
             let mut outputs = Vec::new();
-            self.names().step(self.now(), input, &mut outputs);
+            self.names().step(self.tasks.now(), input, &mut outputs);
             self.act_on_names(outputs);
         }
     }
@@ -76,7 +77,7 @@ impl Daemon {
         (directory, need): (u64, Need),
         waiter: impl FnOnce(Verdict) + Send + 'static,
     ) {
-        let id = self.new_id();
+        let id = self.tasks.new_id();
         locked(&self.dentries.waiters).insert(id, Box::new(waiter));
         self.step_names(Input::Wait(id, directory, need));
     }
@@ -86,14 +87,10 @@ impl Daemon {
             match output {
                 Output::DropAttributes(number) => self.drop_attributes(number),
                 Output::Check(number) => {
-                    self.spawn(&self.pools.helpers, move |this, owner| {
-                        this.check(owner, number)
-                    });
+                    self.spawn(Pool::Helpers, move |this, owner| this.check(owner, number));
                 }
                 Output::Sweep(number, names) => {
-                    self.spawn(&self.pools.helpers, move |this, _| {
-                        this.sweep(number, names)
-                    });
+                    self.spawn(Pool::Helpers, move |this, _| this.sweep(number, names));
                 }
                 Output::Release(id, verdict) => {
                     let waiter = locked(&self.dentries.waiters).remove(&id);
@@ -125,7 +122,7 @@ impl Daemon {
     /// Executes [`Output::Sweep`] on another thread, and tells the state machine if that thread blocks on a lock.
     fn sweep(self: &Arc<Self>, number: u64, names: Vec<Name>) {
         let (sender, events) = channel();
-        self.spawn(&self.pools.helpers, move |daemon, _| {
+        self.spawn(Pool::Helpers, move |daemon, _| {
             let _ = sender.send(OwnThread::current());
             let drop_name = |name: &[u8]| {
                 daemon.request_log.await_kernel(number, "drop a name", || {
@@ -171,7 +168,11 @@ impl Call {
             ((self.inode.number, name), daemon.names(), Vec::new());
         let may_cache = is_stable && !is_in_doubt && names.may_cache(place, inum.address);
         let asker = self.caller.asker().filter(|_| may_cache);
-        names.step(daemon.now(), Input::Found(place, inum, asker), &mut outputs);
+        names.step(
+            daemon.tasks.now(),
+            Input::Found(place, inum, asker),
+            &mut outputs,
+        );
         drop(names);
         daemon.act_on_names(outputs);
         asker.map_or(Duration::ZERO, |_| NAME_LIFETIME)

@@ -78,15 +78,15 @@ impl Call {
                 self.prefetch_from(name, found);
                 continue;
             }
-            (daemon.users).note_name(self.owner, number, self.inode.number, name);
+            (daemon.tasks.users).note_name(self.owner, number, self.inode.number, name);
             let Child { holder: held, pin } = match held {
                 Some(child) => child,
                 None => {
                     let is_contended = self.inode.state().is_contended();
                     let pin = is_contended.then(|| filesystem.open_inode(number));
                     let pin = pin.transpose()?;
-                    let wait = || daemon.hold_attributes(self.owner, number);
-                    match daemon.try_attributes(self.owner, number) {
+                    let wait = || daemon.tasks.hold_attributes(self.owner, number);
+                    match daemon.tasks.try_attributes(self.owner, number) {
                         Some(holder) => Child { holder, pin },
                         None if waits == WAITS_APART_MAX => Child {
                             holder: wait()?,
@@ -121,7 +121,11 @@ impl Call {
     /// Reads this directory. The directory's glock comes first in the lock order, so `child` is released if taking the
     /// glock requires a wait.
     fn read_after_child(&self, child: &mut Option<Child>) -> Result<(Holder, Dinode), Errno> {
-        let try_parent = |_| self.daemon.try_attributes(self.owner, self.inode.number);
+        let try_parent = |_| {
+            self.daemon
+                .tasks
+                .try_attributes(self.owner, self.inode.number)
+        };
         if let Some(holder) = child.as_ref().and_then(try_parent) {
             return self.read_dinode_under(holder);
         }
@@ -379,7 +383,7 @@ impl Daemon {
         });
         // Report this under the inode's mutex, so that a new lookup of the inode cannot be reported first.
         let (forgotten, mut outputs) = (kernel_names::Input::Forgotten(number), Vec::new());
-        self.names().step(self.now(), forgotten, &mut outputs);
+        self.names().step(self.tasks.now(), forgotten, &mut outputs);
         steps.step(mounted_file::Input::Evicted);
         steps.act();
         self.act_on_names(outputs);

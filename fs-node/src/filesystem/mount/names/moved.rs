@@ -51,6 +51,7 @@ use crate::filesystem::mount::connection::own_calls::{OwnCall, Purpose, look_up,
 use crate::filesystem::mount::daemon::Daemon;
 use crate::filesystem::mount::inodes::{Inode, InodeState};
 use crate::filesystem::mount::reply::{ENOENT, ESTALE, Errno};
+use crate::filesystem::mount::tasks::{Pool, Spawn};
 use crate::filesystem::mount::threads::{POLL_INTERVAL, poll_until};
 use crate::filesystem::stop_points::stop_point;
 
@@ -124,7 +125,7 @@ impl Daemon {
         let Some(inode) = behind.filter(may_wait) else {
             return reply();
         };
-        self.spawn(&self.pools.helpers, move |daemon, _| {
+        self.spawn(Pool::Helpers, move |daemon, _| {
             daemon.await_certainty(&inode);
             reply();
         });
@@ -251,7 +252,7 @@ impl Call {
 
     pub(super) fn alias_inode(&self, name: &[u8], mut dinode: Dinode) -> Entry {
         let (daemon, number) = (&self.daemon, dinode.inum.address);
-        dinode.inum.address = ALIAS_INODE | daemon.new_id() << NUMBER_BITS | number;
+        dinode.inum.address = ALIAS_INODE | daemon.tasks.new_id() << NUMBER_BITS | number;
         if let Some(child) = daemon.inodes.get(number) {
             child.state().set_link(self.inode.number, name);
             (child.state().busy().alias_inodes).insert(dinode.inum.address, self.inode.number);

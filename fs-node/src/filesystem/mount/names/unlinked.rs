@@ -20,6 +20,7 @@ use fs_core::gfs2::disk::Inum;
 use crate::filesystem::locked;
 use crate::filesystem::mount::daemon::Daemon;
 use crate::filesystem::mount::inodes::{InodeState, Sent};
+use crate::filesystem::mount::tasks::{Pool, Spawn};
 
 const GRACE: Duration = Duration::from_secs(1);
 
@@ -80,7 +81,7 @@ impl Daemon {
     pub(super) fn free_in_background(self: &Arc<Self>, inodes: &[Inum]) {
         if !inodes.is_empty() {
             locked(&self.name_work.unlinked.to_free).extend(inodes);
-            self.spawn(&self.pools.freeing, |daemon, _| daemon.free_forgotten());
+            self.spawn(Pool::Freeing, |daemon, _| daemon.free_forgotten());
         }
     }
 

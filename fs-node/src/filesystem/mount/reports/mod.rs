@@ -1,5 +1,5 @@
 //! What a mount tells its operator: slow requests, and the programs and paths in the lock graph.
 
+mod holders;
 mod processes;
 pub(crate) mod requests;
-pub(super) mod users;

@@ -83,7 +83,7 @@ impl Daemon {
                 let mut waits = Vec::from_iter(self.life.pause_length().map(|_| Wait::Pause));
                 let of_request = glocks
                     .iter()
-                    .filter(|(owner, ..)| self.users.works_for(*owner, subject));
+                    .filter(|(owner, ..)| self.tasks.users.works_for(*owner, subject));
                 waits.extend(of_request.map(|&(owner, name, state)| {
                     lock_wait(self.describe_glock(name, state), owner)
                 }));

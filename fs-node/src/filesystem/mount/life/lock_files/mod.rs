@@ -33,6 +33,7 @@ use crate::filesystem::mount::call::Call;
 use crate::filesystem::mount::callers::caller::{Caller, has_ended, proc_file, program_of};
 use crate::filesystem::mount::daemon::Daemon;
 use crate::filesystem::mount::reply::{EIO, Errno};
+use crate::filesystem::mount::tasks::Spawn;
 use crate::filesystem::stop_points::stop_point;
 use crate::filesystem::{glock_request, locked};
 
@@ -154,7 +155,9 @@ impl Daemon {
         let files = &self.lock_files;
         files.drop_processes(|it| process(it.id) != Some(it));
         for ((number, _), records) in files.by_directory() {
-            let holder = self.as_task(|owner| self.hold_attributes(owner, number));
+            let holder = self
+                .tasks
+                .as_task(|owner| self.tasks.hold_attributes(owner, number));
             for record in records {
                 // A name that cannot be read counts as lost.
                 if holder.is_ok() && self.is_in_place(&record) {

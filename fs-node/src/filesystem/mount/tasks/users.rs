@@ -1,23 +1,18 @@
-//! Tells the lock servers which programs hold or await the mount's locks, and on which files, for `dlm graph`.
+//! Records which program's request each of the daemon's tasks is serving, so that the task can end when the program is
+//! killed, and so that reports can name the program.
 //!
-//! A FUSE request records only its thread id and the file's link. Program names and paths are resolved on demand.
+//! A task records only a thread id and a file's link. Program names and paths are resolved on demand.
 
-use std::collections::{BTreeMap, HashMap, VecDeque};
+use std::collections::{HashMap, VecDeque};
 use std::sync::Mutex;
 
-use dlm_locks::glocks::{Description, User};
-use dlm_locks::{GlockType, Owner};
+use dlm_locks::Owner;
 
-use super::processes;
 use crate::filesystem::locked;
 use crate::filesystem::mount::activity::request_log::Subject;
-use crate::filesystem::mount::callers::caller::{Caller, Status, has_ended, program_of};
-use crate::filesystem::mount::daemon::Daemon;
+use crate::filesystem::mount::callers::caller::{Caller, Status, has_ended};
 use crate::filesystem::mount::inodes::Link;
-use crate::filesystem::mount::locks::Requester;
 
-/// The maximum number of holders and waiters in a description. It bounds the reads of `/proc`.
-const DESCRIBED_MAX: usize = 1024;
 /// The maximum number of files that keep their path in a description while no task uses them.
 const RECENT_FILES_MAX: usize = 256;
 /// The maximum number of threads in [`Users::submitters`].
@@ -36,13 +31,13 @@ pub(crate) struct Users {
 }
 
 #[derive(Clone)]
-struct Served {
-    thread: u32,
+pub(crate) struct Served {
+    pub(crate) thread: u32,
     purpose: Purpose,
     /// Whether the task has changed the volume.
     has_changed: bool,
     /// The inode that a lookup has found, which the kernel may not know yet.
-    found: Option<(u64, Link)>,
+    pub(crate) found: Option<(u64, Link)>,
 }
 
 /// Whom a task serves.
@@ -89,7 +84,7 @@ impl Users {
         !has_changed && self.is_killed(owner)
     }
 
-    pub(super) fn works_for(&self, owner: Owner, subject: &Subject) -> bool {
+    pub(crate) fn works_for(&self, owner: Owner, subject: &Subject) -> bool {
         locked(&self.tasks)
             .get(&owner)
             .is_some_and(|served| match served.purpose {
@@ -139,57 +134,15 @@ impl Users {
         }
     }
 
-    pub(crate) fn end(&self, owner: Owner) {
-        locked(&self.tasks).remove(&owner);
+    pub(crate) fn served(&self) -> HashMap<Owner, Served> {
+        locked(&self.tasks).clone()
     }
-}
 
-impl Daemon {
-    /// Adds the programs and paths of glock holders and waiters (`users`), and of fcntl and flock locks.
-    pub(crate) fn describe_users(&self, users: &[User], description: &mut Description) {
-        let tasks = locked(&self.users.tasks).clone();
-        let mut programs = HashMap::new();
-        let mut program = |thread| {
-            let name = programs.entry(thread).or_insert_with(|| program_of(thread));
-            name.clone()
-        };
-        let mut files = BTreeMap::new();
-        // Skip the holders without a task: every open file has one, on the iopen lock that keeps it from being freed.
-        let mut users = Vec::from_iter(users);
-        users.retain(|user| user.owner != Owner::default() || !user.granted);
-        users.sort_by_key(|user| user.granted);
-        for user in users.into_iter().take(DESCRIBED_MAX) {
-            let served = tasks.get(&user.owner);
-            if let Some(name) = served.and_then(|served| program(served.thread)) {
-                description.task(user.owner, &name);
-            }
-            if matches!(user.name.kind, GlockType::Inode | GlockType::Iopen) {
-                let found = served.and_then(|served| served.found.clone());
-                let link = files.entry(user.name.number).or_insert(None);
-                if let Some((_, found)) = found.filter(|found| found.0 == user.name.number) {
-                    *link = Some(found);
-                }
-            }
-        }
-        let requesters = self.locks.users(DESCRIBED_MAX);
-        let opener = |it: &Requester| {
-            self.inodes
-                .get(it.inode)?
-                .state()
-                .busy()
-                .openers
-                .get(&it.handle?)
-                .copied()
-        };
-        processes::describe(&requesters, opener, description);
-        let recent = locked(&self.users.recent).clone();
-        for number in requesters.iter().map(|it| it.inode).chain(recent) {
-            files.entry(number).or_insert(None);
-        }
-        for (number, link) in files {
-            if let Some(path) = self.inodes.path_of(number, link) {
-                description.path(number, &path);
-            }
-        }
+    pub(crate) fn recent_files(&self) -> VecDeque<u64> {
+        locked(&self.recent).clone()
+    }
+
+    pub(super) fn end(&self, owner: Owner) {
+        locked(&self.tasks).remove(&owner);
     }
 }
