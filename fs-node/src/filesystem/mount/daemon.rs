@@ -5,10 +5,10 @@
 //! threads, and carries a reference to the daemon. Each submodule's state is private to it.
 
 use std::io;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::sync::{Arc, Mutex};
 
-use fs_core::internal::mount_life::MountLife;
+use fs_core::internal::mount_life::Admission;
 
 use super::activity::counters::Counters;
 use super::activity::request_log::RequestLog;
@@ -18,25 +18,23 @@ use super::contents::Contents;
 use super::fuse::waiters::Waiters;
 use super::inodes::Inodes;
 use super::life::Life;
-use super::life::lock_files::LockFiles;
+use super::lock_files::LockFiles;
 use super::locks::FileLocks;
 use super::names::NameWork;
 use super::names::directories::Dentries;
 use super::options::MountOptions;
-use super::reply::{EIO, Errno};
 use super::tasks::{Spawn, Tasks};
 use crate::filesystem::node::{Node, Sharing};
 use crate::filesystem::vfs::Filesystem;
 
 /// The daemon that currently serves the kernel. A new daemon replaces it if the mount rejoins the cluster
-/// (`life/rejoin.rs`).
+/// (`supervisor/rejoin.rs`).
 pub(crate) type Current = Arc<Mutex<Arc<Daemon>>>;
 
 pub(crate) struct Daemon {
     pub(super) node: Node,
     pub(super) filesystem: Arc<Filesystem>,
-    pub(super) options: MountOptions,
-    pub(super) mount_point: PathBuf,
+    pub(super) options: Arc<MountOptions>,
     /// Whether other nodes can change the volume.
     pub(super) is_shared: bool,
     pub(super) inodes: Arc<Inodes>,
@@ -56,70 +54,124 @@ pub(crate) struct Daemon {
     pub(super) first_handle: u64,
 }
 
+/// The records of what the kernel holds for one mount. They outlast a rejoin, unless a new mount replaces the old one.
+#[derive(Clone)]
+struct KernelState {
+    connection: Arc<Connection>,
+    inodes: Arc<Inodes>,
+    own_calls: Arc<OwnCalls>,
+    dentries: Arc<Dentries>,
+    /// File handles below this number were opened before the last rejoin.
+    first_handle: u64,
+}
+
+impl KernelState {
+    fn new(node: &Node, at: &Path) -> Self {
+        let root = node.inner().filesystem.volume.superblock().root;
+        let (connection, inodes) = (Arc::<Connection>::default(), Inodes::new(root, at.into()));
+        Self {
+            own_calls: Arc::new(OwnCalls::new(
+                Arc::clone(&connection),
+                inodes.places.clone(),
+            )),
+            connection,
+            inodes: Arc::new(inodes),
+            dentries: Arc::default(),
+            first_handle: 0,
+        }
+    }
+}
+
 impl Daemon {
     pub(super) fn new(node: &Node, at: &Path, options: &MountOptions) -> io::Result<Self> {
+        Self::build(node, options, KernelState::new(node, at), None)
+    }
+
+    /// Creates a daemon for a new node, which takes over this daemon's FUSE connection and inodes.
+    pub(super) fn successor(&self, node: &Node) -> io::Result<Self> {
+        let kernel = KernelState {
+            connection: Arc::clone(&self.connection),
+            inodes: Arc::clone(&self.inodes),
+            own_calls: Arc::clone(&self.own_calls),
+            dentries: Arc::clone(&self.dentries),
+            first_handle: self.new_handle(),
+        };
+        Self::build(node, &self.options, kernel, Some(self))
+    }
+
+    /// Creates a daemon for a new node, and for a new mount that replaces this daemon's mount.
+    pub(super) fn for_new_mount(&self, node: &Node) -> io::Result<Self> {
+        let kernel = KernelState::new(node, self.inodes.mount_point());
+        Self::build(node, &self.options, kernel, Some(self))
+    }
+
+    fn build(
+        node: &Node,
+        options: &MountOptions,
+        kernel: KernelState,
+        previous: Option<&Self>,
+    ) -> io::Result<Self> {
+        let KernelState {
+            connection,
+            inodes,
+            own_calls,
+            dentries,
+            first_handle,
+        } = kernel;
         let filesystem = Arc::clone(&node.inner().filesystem);
         let is_shared = node.sharing() == Sharing::Cluster;
-        let inodes = Inodes::new(filesystem.volume.superblock().root, at.into());
-        let connection = Arc::<Connection>::default();
-        let own_calls = OwnCalls::new(Arc::clone(&connection), inodes.places.clone());
         if is_shared {
             filesystem.directory_turn.get_or_init(|| options.hold);
         }
         let mut options = options.clone();
         options.read_only |= node.sharing() == Sharing::ReadOnly;
         options.atime &= !options.read_only;
-        let life = Arc::new(Life::new(node, options.may_rejoin));
-        let locks = FileLocks::new(node, &life);
+        let options = Arc::new(options);
+        let tasks = Arc::new(Tasks::new(&filesystem, previous.map(|it| &*it.tasks))?);
+        let life = Arc::new(Life::new(
+            node,
+            options.may_rejoin,
+            &connection,
+            &inodes,
+            &tasks,
+        ));
+        let lock_files = Arc::new(LockFiles::new(
+            node,
+            options.may_rejoin,
+            (&inodes, &tasks, &life),
+            previous.map(|it| &*it.lock_files),
+        ));
         Ok(Self {
             node: node.clone(),
-            mount_point: at.into(),
             is_shared,
-            inodes: Arc::new(inodes),
+            inodes,
             connection,
             waiters: Waiters::default(),
-            dentries: Arc::default(),
+            dentries,
             name_work: NameWork::new(&filesystem.glocks),
             contents: Contents::new(is_shared.then_some(options.hold)),
-            tasks: Arc::new(Tasks::new(&filesystem, None)?),
+            tasks,
             filesystem,
             options,
-            locks,
+            locks: FileLocks::new(node, &life),
             life,
-            lock_files: Arc::default(),
-            own_calls: Arc::new(own_calls),
-            counters: Arc::default(),
-            request_log: Arc::default(),
-            first_handle: 0,
+            lock_files,
+            own_calls,
+            counters: previous.map_or_else(Arc::default, |it| Arc::clone(&it.counters)),
+            request_log: previous.map_or_else(Arc::default, |it| Arc::clone(&it.request_log)),
+            first_handle,
         })
     }
 
-    /// Creates a daemon for a new node, which takes over this daemon's FUSE connection and inodes.
-    pub(super) fn successor(&self, node: &Node) -> io::Result<Self> {
-        Ok(Self {
-            inodes: Arc::clone(&self.inodes),
-            first_handle: self.new_handle(),
-            connection: Arc::clone(&self.connection),
-            dentries: Arc::clone(&self.dentries),
-            own_calls: Arc::clone(&self.own_calls),
-            ..self.for_new_mount(node)?
-        })
-    }
-
-    /// Creates a daemon for a new node, and for a new mount that replaces this daemon's mount.
-    pub(super) fn for_new_mount(&self, node: &Node) -> io::Result<Self> {
-        Ok(Self {
-            lock_files: Arc::clone(&self.lock_files),
-            counters: Arc::clone(&self.counters),
-            request_log: Arc::clone(&self.request_log),
-            tasks: Arc::new(Tasks::new(&node.inner().filesystem, Some(&self.tasks))?),
-            ..Self::new(node, &self.mount_point, &self.options)?
-        })
-    }
-
-    pub(super) fn check_serving(&self) -> Result<(), Errno> {
-        let has_stopped = self.life.ask(MountLife::has_stopped);
-        if has_stopped { Err(EIO) } else { Ok(()) }
+    /// Dispatches a request with `work`, once no pause holds it back. See [`Life::admit`].
+    pub(super) fn admit(
+        self: &Arc<Self>,
+        id: Option<u64>,
+        needs: Admission,
+        work: impl FnOnce(&Arc<Self>) + Send + 'static,
+    ) {
+        let daemon = Arc::clone(self);
+        self.life.admit(id, needs, move || work(&daemon));
     }
 }
 

@@ -42,11 +42,13 @@ mod growth;
 mod inodes;
 mod kernels;
 mod life;
+mod lock_files;
 mod locks;
 mod names;
 mod options;
 mod reply;
 pub(crate) mod reports;
+mod supervisor;
 pub(crate) mod sync_device;
 mod tasks;
 mod threads;
@@ -294,7 +296,7 @@ impl Mount {
             Some(_) => old.for_new_mount(node)?,
         });
         attach(&new)?;
-        new.bar_losers_of_lock_files();
+        new.lock_files.bar_losers();
         match loss {
             None => self.go_on_in_place(&new).inspect_err(|_| {
                 old.life.step(mount_life::Input::AdoptionFailed);
@@ -343,7 +345,7 @@ impl Mount {
     pub fn close(&self) {
         let daemon = self.daemon();
         if daemon.life.failure().is_none() {
-            daemon.note_if_saved();
+            daemon.life.note_if_saved();
             daemon.lock_files.close();
         }
         daemon.life.close_list();
@@ -390,7 +392,7 @@ impl Mount {
             };
             daemon.replace_stuck_reaper();
             let Some(next) = daemon.follow_lease(lease) else {
-                let unsaved = daemon.unsaved();
+                let unsaved = daemon.life.unsaved();
                 (self.flags.has_left_whole).store(unsaved.is_none(), Ordering::SeqCst);
                 let loss = unsaved.map(|what| format!(", and could not flush {what}"));
                 let loss = loss.unwrap_or_default();
@@ -438,9 +440,12 @@ fn attach(daemon: &Arc<Daemon>) -> io::Result<()> {
 /// serving.
 fn save_regularly(daemon: &Weak<Daemon>) {
     thread::sleep(SAVE);
-    while let Some(daemon) = daemon.upgrade().filter(|it| it.check_serving().is_ok()) {
+    while let Some(daemon) = daemon
+        .upgrade()
+        .filter(|it| it.life.check_serving().is_ok())
+    {
         stop_point("before-save");
-        daemon.check_lock_files();
+        daemon.lock_files.check();
         daemon.save_stores();
         if daemon.connection.abilities().prunes {
             let surplus = daemon.inodes.surplus(daemon.options.inodes_max);

@@ -293,7 +293,7 @@ impl DirectWrite {
     /// Replies after a transfer has written all data, unless the reply has to wait.
     pub(super) fn answer(self, job: WriteJob) {
         let count = self.data.len() as u32;
-        if !self.call.daemon.try_acknowledge(&self.call.inode) {
+        if !self.call.daemon.life.try_acknowledge(&self.call.inode) {
             return self.end_on_thread(job, move |_| Ok(count));
         }
         drop(job);
@@ -353,7 +353,7 @@ impl DirectWrite {
                     if self.kind == WriteKind::Durable {
                         daemon.filesystem.sync_file(*owner, inode.number)?;
                     }
-                    daemon.acknowledge_write(*owner, inode, self.kind)?;
+                    daemon.life.acknowledge_write(*owner, inode, self.kind)?;
                     Ok(count)
                 }));
             });

@@ -149,7 +149,9 @@ impl Call {
         if let Some((name, dinode)) = name.zip(entry.dinode.as_ref())
             && flags & libc::O_EXCL != 0
         {
-            self.note_exclusive(name, dinode.inum);
+            self.daemon
+                .lock_files
+                .note_exclusive(self, name, dinode.inum);
         }
         let pin = entry.pin.take().expect("a new regular file has a pin");
         match self.for_inode(number) {

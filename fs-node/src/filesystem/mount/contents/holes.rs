@@ -283,7 +283,7 @@ impl Daemon {
                 self.submit(Caller::default(), inode.number, request, job);
             }
         }
-        let is_serving = self.check_serving().is_ok();
+        let is_serving = self.life.check_serving().is_ok();
         let mut state = locked(&holes.state);
         state.has_watcher = is_serving && (!files.is_empty() || state.calls != calls);
         state.has_watcher
@@ -300,7 +300,7 @@ impl Daemon {
     }
 
     fn discard_if_short(&self, owner: Owner, inode: &Inode, more: u64) -> Option<Request> {
-        if self.check_serving().is_err() || self.has_ample_space(owner, inode, more) {
+        if self.life.check_serving().is_err() || self.has_ample_space(owner, inode, more) {
             return None;
         }
         (self.contents.holes.take(inode.number)).map(Request::Discard)

@@ -217,7 +217,7 @@ impl Daemon {
         }
         // Without other nodes, the kernel's caches stay valid until the mount stops serving. A needless notification
         // would make the kernel discard the attributes in a reply that is in flight.
-        if self.check_serving().is_ok() && !(self.is_shared && has_attributes) {
+        if self.life.check_serving().is_ok() && !(self.is_shared && has_attributes) {
             return;
         }
         self.counters.invalidations.count("attributes");

@@ -150,7 +150,7 @@ impl Daemon {
         let mut answer = |result: Result<&[u8], Errno>| {
             if let Some(reply) = reply.take() {
                 // No data may reach the kernel while the mount is paused for lack of a lease.
-                reply(result.and_then(|data| self.await_resume().map(|()| data)));
+                reply(result.and_then(|data| self.life.await_resume().map(|()| data)));
             }
         };
         let len = (bytes.end - bytes.start) as usize;
@@ -209,7 +209,9 @@ impl Target<'_> {
         }
         let landed = plan.apply(&write.data, &mut self, patches)?;
         if write.kind != WriteKind::WriteBack {
-            (self.daemon).acknowledge_write(self.owner, self.inode, write.kind)?;
+            (self.daemon)
+                .life
+                .acknowledge_write(self.owner, self.inode, write.kind)?;
         }
         Ok(landed)
     }
@@ -255,7 +257,7 @@ impl Contents for Target<'_> {
                 .contents
                 .has_write_backs
                 .store(true, Ordering::SeqCst);
-            daemon.list_or_save(Unsaved(self.inode.target()))?;
+            daemon.life.list_or_save(Unsaved(self.inode.target()))?;
         }
         Ok(written?)
     }

@@ -21,10 +21,10 @@ impl Daemon {
     pub(crate) fn save_stores(self: &Arc<Self>) {
         let files = self.files_with_stores();
         if !files.is_empty() {
-            self.await_write_backs_of(&files, self.own_syncfs());
+            self.await_write_backs_of(&files, self.life.own_syncfs(&self.own_calls));
         }
         if self.contents.has_write_backs.swap(false, Ordering::SeqCst) || self.options.may_rejoin {
-            let _ = self.save_changes();
+            let _ = self.life.save_changes();
         }
     }
 

@@ -138,7 +138,7 @@ fn serve_detached(
         // Since Linux 6.18, `sync` sends this type a request until the daemon has refused one. A stopped daemon could
         // not refuse it, and would block `sync`. So cause that request now.
         let daemon = Arc::clone(&locked(current));
-        daemon.during_own_syncfs(|| detached::sync(&root))?;
+        daemon.life.during_own_syncfs(|| detached::sync(&root))?;
     }
     Ok((root, mount))
 }

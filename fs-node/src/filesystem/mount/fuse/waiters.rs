@@ -159,7 +159,7 @@ impl<R: Refuse> Pending<R> {
         }
         drop(waiters);
         if let (Effect::WriteBack(_), &Err(errno)) = (effect, &result) {
-            daemon.note_lost(inode, errno, reply.is_none());
+            daemon.life.note_lost(inode, errno, reply.is_none());
         }
         match (reply, result) {
             (Some(reply), result) => {

@@ -1,5 +1,7 @@
 //! Builds the paths of inodes for messages and reports, from the names under which the mount has last seen them.
 
+use std::path::Path;
+
 use super::{InodeState, Inodes, Link};
 
 /// The maximum depth of a path. Outdated names can form a cycle.
@@ -15,6 +17,10 @@ impl InodeState {
 }
 
 impl Inodes {
+    pub(crate) fn mount_point(&self) -> &Path {
+        &self.mount_point
+    }
+
     /// Builds a path from the names that this mount has last seen, without a lock or a read.
     pub(crate) fn path_of(&self, mut number: u64, mut link: Option<Link>) -> Option<String> {
         let (root, mut names) = (self.root, Vec::new());

@@ -1,17 +1,14 @@
 //! Drives the state machine for the mount's life cycle, [`fs_core::internal::mount_life`], whose documentation explains
 //! the rules and the terms.
 //!
-//! `pause.rs` executes the outputs that concern a pause, and `flushing.rs` executes the outputs that concern changes
-//! and `fsync`. `host_sync.rs` flushes for `sync` and `syncfs`. `rejoin.rs` moves the mount to a new node. `copy.rs`
-//! stores the list of unflushed and lost changes for the next daemon. `lock_files/` stops the programs that have
-//! lost a lock file.
+//! `admission.rs` holds requests back during a pause. `flushing.rs` executes the outputs that concern changes, and
+//! `copy.rs` stores the list of unflushed and lost changes for the next daemon. `syncfs.rs` reports lost changes to
+//! `syncfs`. The outputs that concern other parts of the mount are executed in `../supervisor/`.
 
+mod admission;
 mod copy;
 mod flushing;
-mod host_sync;
-pub(super) mod lock_files;
-mod pause;
-mod rejoin;
+mod syncfs;
 
 use std::collections::HashMap;
 use std::io;
@@ -23,20 +20,28 @@ use std::time::{Duration, Instant};
 use fs_core::internal::mount_life::{Input, LOSSES_MAX, Lease, Losses, Moment, MountLife, Output};
 use fs_core::kernel_cache::Tick;
 
+pub(super) use self::admission::PAUSE_POLL_INTERVAL;
 use self::copy::ListCopy;
 use super::callers::caller::processes;
-use super::daemon::Daemon;
+use super::connection::Connection;
+use super::inodes::Inodes;
+use super::tasks::Tasks;
 use crate::filesystem::locked;
 use crate::filesystem::node::{Node, Sharing};
 use crate::filesystem::store::has_time_for_a_write;
+use crate::filesystem::vfs::Filesystem;
 
 /// Begins a request that has waited for admission.
-type Work = Box<dyn FnOnce(&Arc<Daemon>) + Send>;
+type Work = Box<dyn FnOnce() + Send>;
 
 pub(crate) struct Life {
     /// Take no other mutex of the mount while holding this one.
     state: Mutex<State>,
     node: Node,
+    filesystem: Arc<Filesystem>,
+    connection: Arc<Connection>,
+    inodes: Arc<Inodes>,
+    tasks: Arc<Tasks>,
     started: Instant,
     /// The reason of the first failure.
     failure: OnceLock<String>,
@@ -54,7 +59,13 @@ struct State {
 }
 
 impl Life {
-    pub(crate) fn new(node: &Node, may_rejoin: bool) -> Self {
+    pub(crate) fn new(
+        node: &Node,
+        may_rejoin: bool,
+        connection: &Arc<Connection>,
+        inodes: &Arc<Inodes>,
+        tasks: &Arc<Tasks>,
+    ) -> Self {
         let state = State {
             machine: MountLife::new(may_rejoin),
             queued: HashMap::new(),
@@ -63,6 +74,10 @@ impl Life {
         Self {
             state: Mutex::new(state),
             node: node.clone(),
+            filesystem: Arc::clone(&node.inner().filesystem),
+            connection: Arc::clone(connection),
+            inodes: Arc::clone(inodes),
+            tasks: Arc::clone(tasks),
             started: Instant::now(),
             failure: OnceLock::new(),
             has_unreported_loss: AtomicBool::new(false),
@@ -132,22 +147,18 @@ impl Life {
         )
     }
 
+    /// Records that the mount has failed. Only the first reason is kept.
+    pub(crate) fn fail(&self, why: &str) {
+        let _ = self.failure.set(why.to_owned());
+        self.step(Input::Failed);
+    }
+
     pub(crate) fn failure(&self) -> Option<&String> {
         self.failure.get()
     }
 
-    /// Takes a request out of the queue, if it is there.
-    pub(crate) fn cancel(&self, id: u64) {
-        let mut state = locked(&self.state);
-        self.step_locked(&mut state, Input::Cancelled(id));
-        // Dropping `work` ends the request, which steps the state machine again. So release the mutex first.
-        let work = state.queued.remove(&id);
-        drop(state);
-        drop(work);
-    }
-
     /// Takes over the list that an earlier daemon has left in `path`, and keeps the copy there.
-    fn open_list(&self, path: PathBuf) -> io::Result<()> {
+    pub(crate) fn open_list(&self, path: PathBuf) -> io::Result<()> {
         match ListCopy::open(path.clone()) {
             Ok((copy, losses)) => self.inherit(losses, Some(copy)),
             Err(error) => {

@@ -104,7 +104,7 @@ impl Daemon {
     fn check(self: &Arc<Self>, owner: Owner, number: u64) {
         let call = self.call(Caller::default(), number);
         let read = call.and_then(|call| call.for_task(owner).read_dinode());
-        if self.check_serving().is_err() {
+        if self.life.check_serving().is_err() {
             // Drop no dentry. It may be valid again after a rejoin, and dropping it would detach a mount on it.
             self.step_names(Input::Checked(number, Vec::new()));
             return self.step_names(Input::Revoked(number));

@@ -206,7 +206,11 @@ impl Call {
         umask: u32,
     ) -> Result<Entry, Errno> {
         let entry = self.make_child(Some(name), new, umask)?;
-        self.note_exclusive(name, entry.dinode.as_ref().expect("a new inode").inum);
+        self.daemon.lock_files.note_exclusive(
+            self,
+            name,
+            entry.dinode.as_ref().expect("a new inode").inum,
+        );
         Ok(entry)
     }
 
@@ -220,7 +224,9 @@ impl Call {
         let _pin = target.pin()?;
         self.change(|fs, owner, parent| fs.link(owner, number, parent, name))?;
         self.note_named(name)?;
-        self.note_exclusive(name, target.inode.inum());
+        self.daemon
+            .lock_files
+            .note_exclusive(self, name, target.inode.inum());
         target.inode.state().is_nameless = false;
         if number != node {
             // The kernel has locked only the alias inode, so the reply must not set the inode's size.
@@ -246,7 +252,7 @@ impl Call {
         let note = |inode| self.note_changed(removed.clone(), [inode, None]);
         let gone = self
             .change(|fs, owner, parent| fs.remove_name(owner, parent, name, is_directory, &note))?;
-        self.note_unnamed(name);
+        self.daemon.lock_files.note_unnamed(self, name);
         self.discard_loss(Some(name));
         self.daemon.lost_last_name(gone);
         Ok(())
@@ -276,8 +282,13 @@ impl Call {
         };
         let moved =
             self.change(|fs, owner, old| fs.rename(owner, (old, from), to, mode, whiteout, &note))?;
-        self.note_unnamed(from);
-        target.note_renamed_to(to.1, moved.forth, mode == RenameMode::NoReplace);
+        self.daemon.lock_files.note_unnamed(self, from);
+        self.daemon.lock_files.note_renamed_to(
+            &target,
+            to.1,
+            moved.forth,
+            mode == RenameMode::NoReplace,
+        );
         self.daemon.lost_last_name(moved.gone);
         target.note_named(to.1)?;
         match mode {
@@ -351,7 +362,7 @@ impl Daemon {
         owner: Owner,
         number: u64,
     ) -> Result<Entry, Errno> {
-        self.check_serving()?;
+        self.life.check_serving()?;
         let (_holder, dinode) = self.filesystem.inode_by_number(owner, number)?;
         let dinode = self.with_times(dinode);
         let call = self.call_on(caller, self.inodes.remember(dinode.inum));

@@ -145,7 +145,7 @@ impl Daemon {
         let doubt = || self.names().doubt((parent, &name), inode.number);
         poll_until(|| {
             since.elapsed() > RETRY_MAX
-                || self.check_serving().is_err()
+                || self.life.check_serving().is_err()
                 || doubt().inspect(|&it| self.sweep_doubts(it)).is_none()
                     && !self.inodes.places.lock().is_fetching(inode.number)
         });

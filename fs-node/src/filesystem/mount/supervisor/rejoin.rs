@@ -10,6 +10,7 @@
 //! and every reference to the old mount fails permanently.
 
 use std::io;
+use std::path::Path;
 use std::sync::Arc;
 
 use fs_core::internal::mount_life::{Loss, MountLife};
@@ -23,6 +24,20 @@ use crate::filesystem::mount::reply::{EIO, ENOENT, ESTALE, Errno};
 const UNREADABLE: &str = "an open file could not be read";
 
 impl Daemon {
+    /// Takes over the lists of losses and of lock files that the previous daemon of this volume and mount point has left
+    /// in `directory`.
+    pub(crate) fn inherit_losses(&self, directory: &Path) -> io::Result<()> {
+        let uuid = u128::from_be_bytes(self.filesystem.volume.superblock().uuid);
+        let at = self.inodes.mount_point().to_string_lossy();
+        let at = at.replace(|letter: char| !letter.is_ascii_alphanumeric(), "-");
+        // A file's name has at most 255 bytes.
+        let name = format!("{uuid:032x}{}", &at[at.len().saturating_sub(200)..]);
+        self.life.open_list(directory.join(&name))?;
+        self.lock_files.open(&directory.join(name + ".names"));
+        self.lock_files.bar_losers();
+        Ok(())
+    }
+
     /// Fails if the handle is stale. Only handles below `first_handle` were opened before the rejoin.
     pub(crate) fn check_handle(&self, number: u64, handle: u64) -> Result<(), Errno> {
         let is_stale = |inode: Arc<Inode>| !inode.state().has_pin_for(handle);

@@ -31,10 +31,13 @@ use fs_core::gfs2::disk::Inum;
 use self::table::{Process, Record, Table};
 use crate::filesystem::mount::call::Call;
 use crate::filesystem::mount::callers::caller::{Caller, has_ended, proc_file, program_of};
-use crate::filesystem::mount::daemon::Daemon;
+use crate::filesystem::mount::inodes::Inodes;
+use crate::filesystem::mount::life::Life;
 use crate::filesystem::mount::reply::{EIO, Errno};
-use crate::filesystem::mount::tasks::Spawn;
+use crate::filesystem::mount::tasks::{Spawn, Tasks};
+use crate::filesystem::node::Node;
 use crate::filesystem::stop_points::stop_point;
+use crate::filesystem::vfs::Filesystem;
 use crate::filesystem::{glock_request, locked};
 
 /// How long the periodic check waits for a directory's glock.
@@ -42,7 +45,7 @@ const GLOCK_WAIT_MAX: Duration = Duration::from_millis(100);
 
 /// The records of a mount, which outlast its nodes.
 #[derive(Default)]
-pub(crate) struct LockFiles {
+struct Records {
     /// Take no other mutex while holding this one.
     table: Mutex<Table>,
     /// Whether any process is barred, so that other requests need not look at the table.
@@ -50,26 +53,7 @@ pub(crate) struct LockFiles {
     is_checking: AtomicBool,
 }
 
-impl LockFiles {
-    /// Takes over the records that a killed daemon has left in the file `path`, and keeps a copy there from now on.
-    pub(super) fn open(&self, path: &Path) {
-        if let Err(error) = locked(&self.table).open_copy(path) {
-            tracing::warn!(%error, "if this daemon is killed, programs may lose lock files without an error; make {} writable", path.display());
-        }
-    }
-
-    /// Removes the copy, because the mount has ended in order.
-    pub(crate) fn close(&self) {
-        locked(&self.table).remove_copy();
-    }
-
-    /// Fails if the caller's process is barred.
-    pub(crate) fn admit(&self, caller: Caller) -> Result<(), Errno> {
-        let is_barred = self.has_barred.load(Ordering::SeqCst)
-            && (caller.process()).is_some_and(|id| locked(&self.table).is_barred(id));
-        if is_barred { Err(EIO) } else { Ok(()) }
-    }
-
+impl Records {
     /// Drops the records of the processes for which `is_gone` holds.
     fn drop_processes(&self, is_gone: impl Fn(Process) -> bool) {
         let mut gone = locked(&self.table).processes();
@@ -92,6 +76,24 @@ impl LockFiles {
     }
 }
 
+/// Checks the records against the volume, through one node.
+pub(crate) struct LockFiles {
+    records: Arc<Records>,
+    /// Whether the mount may rejoin. If not, no name is recorded.
+    is_enabled: bool,
+    node: Node,
+    filesystem: Arc<Filesystem>,
+    inodes: Arc<Inodes>,
+    tasks: Arc<Tasks>,
+    life: Arc<Life>,
+}
+
+impl Spawn for LockFiles {
+    fn tasks(&self) -> &Arc<Tasks> {
+        &self.tasks
+    }
+}
+
 /// Returns the process with this id. Its start time tells it from a later process with the same id.
 ///
 /// Reading the start time waits for an `execve` of that process, which may need the daemon in order to close a file. So
@@ -104,17 +106,54 @@ fn process(id: u32) -> Option<Process> {
     Some(Process { id, started })
 }
 
-impl Call {
-    /// Records that the caller has exclusively created `name` in this directory, for the inode `inode`.
-    pub(crate) fn note_exclusive(&self, name: &[u8], inode: Inum) {
-        let files = &self.daemon.lock_files;
-        if !self.daemon.options.may_rejoin {
+impl LockFiles {
+    /// After a rejoin, the records of the `previous` daemon stay valid.
+    pub(super) fn new(
+        node: &Node,
+        may_rejoin: bool,
+        (inodes, tasks, life): (&Arc<Inodes>, &Arc<Tasks>, &Arc<Life>),
+        previous: Option<&Self>,
+    ) -> Self {
+        Self {
+            records: previous.map_or_else(Arc::default, |it| Arc::clone(&it.records)),
+            is_enabled: may_rejoin,
+            node: node.clone(),
+            filesystem: Arc::clone(&node.inner().filesystem),
+            inodes: Arc::clone(inodes),
+            tasks: Arc::clone(tasks),
+            life: Arc::clone(life),
+        }
+    }
+
+    /// Takes over the records that a killed daemon has left in the file `path`, and keeps a copy there from now on.
+    pub(super) fn open(&self, path: &Path) {
+        if let Err(error) = locked(&self.records.table).open_copy(path) {
+            tracing::warn!(%error, "if this daemon is killed, programs may lose lock files without an error; make {} writable", path.display());
+        }
+    }
+
+    /// Removes the copy, because the mount has ended in order.
+    pub(crate) fn close(&self) {
+        locked(&self.records.table).remove_copy();
+    }
+
+    /// Fails if the caller's process is barred.
+    pub(crate) fn admit(&self, caller: Caller) -> Result<(), Errno> {
+        let is_barred = self.records.has_barred.load(Ordering::SeqCst)
+            && (caller.process()).is_some_and(|id| locked(&self.records.table).is_barred(id));
+        if is_barred { Err(EIO) } else { Ok(()) }
+    }
+
+    /// Records that the caller has exclusively created `name` in the call's directory, for the inode `inode`.
+    pub(crate) fn note_exclusive(&self, call: &Call, name: &[u8], inode: Inum) {
+        let files = &self.records;
+        if !self.is_enabled {
             return;
         }
         // Most callers are the main thread of a known process, which saves reading `/proc`.
         let known = |id| locked(&files.table).process(id);
-        let creator = known(self.caller.pid).or_else(|| {
-            let id = self.caller.process()?;
+        let creator = known(call.caller.pid).or_else(|| {
+            let id = call.caller.process()?;
             known(id).or_else(|| process(id))
         });
         let Some(creator) = creator else { return };
@@ -122,7 +161,7 @@ impl Call {
             files.drop_processes(|it| has_ended(it.id));
         }
         let record = Record {
-            directory: self.inode.inum(),
+            directory: call.inode.inum(),
             name: name.to_vec(),
             inode,
             creator,
@@ -130,29 +169,33 @@ impl Call {
         locked(&files.table).insert(record);
     }
 
-    /// Records that this mount has removed or replaced `name` in this directory. Its creator expects that.
-    pub(crate) fn note_unnamed(&self, name: &[u8]) {
-        if self.daemon.options.may_rejoin {
-            locked(&self.daemon.lock_files.table).remove_name(self.inode.number, name);
+    /// Records that this mount has removed or replaced `name` in the call's directory. Its creator expects that.
+    pub(crate) fn note_unnamed(&self, call: &Call, name: &[u8]) {
+        if self.is_enabled {
+            locked(&self.records.table).remove_name(call.inode.number, name);
         }
     }
 
-    /// Records that a rename has given this directory's `name` to the inode `moved`. The new name is exclusive if the
+    /// Records that a rename has given the call's directory's `name` to the inode `moved`. The new name is exclusive if the
     /// rename could not have replaced a file (`is_no_replace`), or moves a directory, which can replace only an empty
     /// directory. Any other rename usually publishes a finished file, as git does with `index.lock`.
-    pub(crate) fn note_renamed_to(&self, name: &[u8], moved: Option<u64>, is_no_replace: bool) {
-        self.note_unnamed(name);
-        let moved = moved.and_then(|number| self.daemon.inodes.get(number));
+    pub(crate) fn note_renamed_to(
+        &self,
+        call: &Call,
+        name: &[u8],
+        moved: Option<u64>,
+        is_no_replace: bool,
+    ) {
+        self.note_unnamed(call, name);
+        let moved = moved.and_then(|number| self.inodes.get(number));
         if let Some(inode) = moved.filter(|it| is_no_replace || it.state().sent.is_directory()) {
-            self.note_exclusive(name, inode.inum());
+            self.note_exclusive(call, name, inode.inum());
         }
     }
-}
 
-impl Daemon {
     /// Bars the processes that have lost an exclusive name. A new node calls this before it serves the mount.
-    pub(crate) fn bar_losers_of_lock_files(&self) {
-        let files = &self.lock_files;
+    pub(crate) fn bar_losers(&self) {
+        let files = &self.records;
         files.drop_processes(|it| process(it.id) != Some(it));
         for ((number, _), records) in files.by_directory() {
             let holder = self
@@ -182,23 +225,23 @@ impl Daemon {
     }
 
     /// Starts to drop the records of processes that have ended, and of names that other nodes have removed.
-    pub(crate) fn check_lock_files(self: &Arc<Self>) {
-        let files = &self.lock_files;
+    pub(crate) fn check(self: &Arc<Self>) {
+        let files = &self.records;
         files.drop_processes(|it| has_ended(it.id));
         if locked(&files.table).is_empty() || files.is_checking.swap(true, Ordering::SeqCst) {
             return;
         }
-        self.spawn_apart(|daemon, _| {
+        self.spawn_apart(|this, _| {
             // This task's requests never cause an unresponsive node to be declared dead.
-            if let Some(owner) = daemon.filesystem.glocks.housekeeper() {
-                daemon.drop_removed_names(owner);
+            if let Some(owner) = this.filesystem.glocks.housekeeper() {
+                this.drop_removed_names(owner);
             }
-            daemon.lock_files.is_checking.store(false, Ordering::SeqCst);
+            this.records.is_checking.store(false, Ordering::SeqCst);
         });
     }
 
     fn drop_removed_names(&self, owner: Owner) {
-        for ((number, _), mut records) in self.lock_files.by_directory() {
+        for ((number, _), mut records) in self.records.by_directory() {
             let request =
                 glock_request(GlockName::inode(number), State::Sh, HolderFlags::ANY, owner);
             let Ok(_holder) = self.filesystem.glocks.lock_within(request, GLOCK_WAIT_MAX) else {
@@ -209,12 +252,14 @@ impl Daemon {
                 continue;
             }
             // Without a valid lease, the reads prove nothing about the time in which the node was alive.
-            if self.node.is_paused() || self.node.lease().is_err() || self.check_serving().is_err()
+            if self.node.is_paused()
+                || self.node.lease().is_err()
+                || self.life.check_serving().is_err()
             {
                 return;
             }
             for record in &records {
-                locked(&self.lock_files.table).remove(record);
+                locked(&self.records.table).remove(record);
             }
             stop_point("removed-names-dropped");
         }

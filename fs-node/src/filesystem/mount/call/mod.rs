@@ -1,6 +1,8 @@
 //! A FUSE request for one inode, and the steps that most requests share. A *pin* is a reference that keeps all nodes
 //! from freeing an inode.
 
+mod syncs;
+
 use std::cell::Cell;
 use std::sync::Arc;
 
@@ -20,12 +22,12 @@ use crate::filesystem::vfs::Filesystem;
 
 impl Daemon {
     /// Begins a request about an inode, on the reading thread.
-    pub(super) fn call(self: &Arc<Self>, caller: Caller, number: u64) -> Result<Call, Errno> {
-        self.check_serving()?;
+    pub(crate) fn call(self: &Arc<Self>, caller: Caller, number: u64) -> Result<Call, Errno> {
+        self.life.check_serving()?;
         Ok(self.call_on(caller, self.inodes.get(number).ok_or(ESTALE)?))
     }
 
-    pub(super) fn call_on(self: &Arc<Self>, caller: Caller, inode: Arc<Inode>) -> Call {
+    pub(crate) fn call_on(self: &Arc<Self>, caller: Caller, inode: Arc<Inode>) -> Call {
         let mut state = inode.state();
         (state.thread, state.request) = (caller.pid, state.request.max(caller.request));
         let formal = state.formal;
@@ -43,13 +45,13 @@ impl Daemon {
 
 #[derive(Clone)]
 pub(crate) struct Call {
-    pub(super) daemon: Arc<Daemon>,
-    pub(super) inode: Arc<Inode>,
+    pub(crate) daemon: Arc<Daemon>,
+    pub(crate) inode: Arc<Inode>,
     /// The inode's generation (gfs2's formal number) when the request arrived.
-    pub(super) formal: u64,
-    pub(super) caller: Caller,
+    pub(crate) formal: u64,
+    pub(crate) caller: Caller,
     /// The task that requests its glocks. [`Self::spawn`] and [`Self::for_task`] assign one.
-    pub(super) owner: Owner,
+    pub(crate) owner: Owner,
     /// Flags from the request's last read of the inode. Reading it again could take the glock back from another node.
     flags: Cell<Option<InodeFlags>>,
 }
@@ -61,12 +63,12 @@ struct InodeFlags {
 }
 
 impl Call {
-    pub(super) fn filesystem(&self) -> &Filesystem {
+    pub(crate) fn filesystem(&self) -> &Filesystem {
         &self.daemon.filesystem
     }
 
     /// Continues on a thread that may wait.
-    pub(super) fn spawn(self, work: impl FnOnce(Self) + Send + 'static) {
+    pub(crate) fn spawn(self, work: impl FnOnce(Self) + Send + 'static) {
         let daemon = Arc::clone(&self.daemon);
         let pool = match self.caller.is_own {
             true => Pool::Helpers,
@@ -76,7 +78,7 @@ impl Call {
     }
 
     /// Works like [`Self::spawn`] for a program's direct read or write.
-    pub(super) fn spawn_in_lane(self, lane: Lane, work: impl FnOnce(Self) + Send + 'static) {
+    pub(crate) fn spawn_in_lane(self, lane: Lane, work: impl FnOnce(Self) + Send + 'static) {
         let (daemon, lane) = (Arc::clone(&self.daemon), (self.inode.number, lane));
         daemon.tasks.users.note_submitter(self.caller);
         let work = move |_: &Arc<Daemon>, owner| work(self.begin_task(owner));
@@ -88,23 +90,23 @@ impl Call {
         self.for_task(owner)
     }
 
-    pub(super) fn for_task(self, owner: Owner) -> Self {
+    pub(crate) fn for_task(self, owner: Owner) -> Self {
         Self { owner, ..self }
     }
 
     /// Returns the same request for another inode that the kernel knows, such as a rename's target directory.
-    pub(super) fn for_inode(&self, number: u64) -> Result<Self, Errno> {
+    pub(crate) fn for_inode(&self, number: u64) -> Result<Self, Errno> {
         Ok(self.daemon.call(self.caller, number)?.for_task(self.owner))
     }
 
     /// Returns this request for another inode, which the request's reply makes known to the kernel.
-    pub(super) fn remember(&self, dinode: &Dinode) -> Self {
+    pub(crate) fn remember(&self, dinode: &Dinode) -> Self {
         let inode = self.daemon.inodes.remember(dinode.inum);
         self.daemon.call_on(self.caller, inode).for_task(self.owner)
     }
 
     /// Reads the inode under SH, and checks that no node has freed it.
-    pub(super) fn read_dinode(&self) -> Result<(Holder, Dinode), Errno> {
+    pub(crate) fn read_dinode(&self) -> Result<(Holder, Dinode), Errno> {
         self.read_dinode_under(
             self.daemon
                 .tasks
@@ -112,7 +114,7 @@ impl Call {
         )
     }
 
-    pub(super) fn read_dinode_under(&self, holder: Holder) -> Result<(Holder, Dinode), Errno> {
+    pub(crate) fn read_dinode_under(&self, holder: Holder) -> Result<(Holder, Dinode), Errno> {
         let (holder, dinode) = self.read_any_under(holder)?;
         let state = self.inode.state();
         let is_kept = dinode.links > 0 || state.is_nameless || state.pin().is_some();
@@ -132,7 +134,7 @@ impl Call {
     }
 
     /// Works like [`Self::read_dinode`], but also returns an inode without links, which may be free.
-    pub(super) fn read_any(&self) -> Result<(Holder, Dinode), Errno> {
+    pub(crate) fn read_any(&self) -> Result<(Holder, Dinode), Errno> {
         self.read_any_under(
             self.daemon
                 .tasks
@@ -164,14 +166,14 @@ impl Call {
     }
 
     /// Checks the inode as [`Self::read_dinode`] does, and keeps all nodes from freeing it until the result is dropped.
-    pub(super) fn pin(&self) -> Result<Arc<CachedInode>, Errno> {
+    pub(crate) fn pin(&self) -> Result<Arc<CachedInode>, Errno> {
         if let Some(pin) = self.inode.state().pin() {
             return Ok(Arc::clone(pin));
         }
         self.new_pin()
     }
 
-    pub(super) fn new_pin(&self) -> Result<Arc<CachedInode>, Errno> {
+    pub(crate) fn new_pin(&self) -> Result<Arc<CachedInode>, Errno> {
         let (filesystem, number) = (self.filesystem(), self.inode.number);
         let pin = filesystem.open_inode_for(self.owner, number)?;
         let (_holder, dinode) = self.read_any()?;
@@ -190,7 +192,7 @@ impl Call {
     }
 
     /// Returns whether the inode has the flag of `chattr +S`, which the kernel does not know.
-    pub(super) fn has_sync_flag(&self) -> Result<bool, Errno> {
+    pub(crate) fn has_sync_flag(&self) -> Result<bool, Errno> {
         Ok(self.flags()?.has_sync_flag)
     }
 
@@ -203,12 +205,12 @@ impl Call {
     }
 
     /// Makes the inode's changes durable, without its glock.
-    pub(super) fn sync_changes(&self) -> Result<(), Errno> {
+    pub(crate) fn sync_changes(&self) -> Result<(), Errno> {
         Ok(self.filesystem().sync_changes(self.inode.number)?)
     }
 
     /// Runs an operation that changes the inode, and returns once the change may be acknowledged.
-    pub(super) fn change<T>(
+    pub(crate) fn change<T>(
         &self,
         operation: impl FnOnce(&Filesystem, Owner, u64) -> Result<T, IoError>,
     ) -> Result<T, Errno> {
@@ -218,13 +220,13 @@ impl Call {
         self.inode.state().changed_at = Some(Stamp::now());
         match is_synchronous {
             true => self.sync_changes()?,
-            false => self.daemon.acknowledge(&self.inode)?,
+            false => self.daemon.life.acknowledge(&self.inode)?,
         }
         Ok(result)
     }
 
     /// Runs an operation that only reads the inode. Checking the inode twice costs less than a pin's cluster lock.
-    pub(super) fn read<T>(
+    pub(crate) fn read<T>(
         &self,
         operation: impl FnOnce(&Filesystem, Owner, u64) -> Result<T, IoError>,
     ) -> Result<T, Errno> {

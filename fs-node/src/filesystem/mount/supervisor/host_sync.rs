@@ -4,16 +4,12 @@
 //! `sync` cannot be interrupted, and it waits for all mounts of the host. It should wait for a flush that is merely
 //! long, but not for a mount that cannot flush. So the daemon extends the wait only while the mount can write.
 
-use std::os::fd::BorrowedFd;
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 use std::sync::mpsc::{RecvTimeoutError, channel};
 use std::time::Duration;
 
 use fs_core::internal::mount_life::{Input, MountLife};
-use rustix::fs::syncfs;
 
-use crate::filesystem::mount::connection::own_calls::Purpose;
 use crate::filesystem::mount::daemon::Daemon;
 use crate::filesystem::mount::tasks::Spawn;
 use crate::filesystem::stop_points::stop_point;
@@ -30,9 +26,7 @@ impl Daemon {
     pub(crate) fn flush_for_sync(self: &Arc<Self>, keep_waiting: &dyn Fn()) -> bool {
         let is_flushed = (self.sync_result_without_flush())
             .unwrap_or_else(|| self.flush_on_other_thread(keep_waiting));
-        // The daemon's own `syncfs` would only consume the error.
-        let is_own = self.life.own_syncfs_calls.load(Ordering::SeqCst) > 0;
-        let reports_loss = !is_own && self.life.has_unreported_loss.swap(false, Ordering::SeqCst);
+        let reports_loss = self.life.take_unreported_loss();
         is_flushed && !reports_loss
     }
 
@@ -45,7 +39,7 @@ impl Daemon {
             if let Some(owner) = daemon.filesystem.glocks.housekeeper() {
                 let _ = daemon.filesystem.flush_times_within(owner, TIMES_WAIT_MAX);
             }
-            let is_flushed = daemon.save_changes().is_ok();
+            let is_flushed = daemon.life.save_changes().is_ok();
             stop_point("after-sync");
             let _ = done.send(is_flushed);
         });
@@ -68,7 +62,7 @@ impl Daemon {
     /// Returns the result of a `sync` on a mount that has failed, or that is paused and has nothing to flush.
     fn sync_result_without_flush(&self) -> Option<bool> {
         self.life.step(Input::Look);
-        let is_durable = || !self.may_have_stores() && self.unsaved().is_none();
+        let is_durable = || !self.may_have_stores() && self.life.unsaved().is_none();
         if self.life.ask(MountLife::has_failed) {
             // Only a mount that may rejoin keeps a list of the write-backs that have failed.
             let has_no_loss = self.life.ask(|life| life.loss(&[]).is_none());
@@ -78,27 +72,5 @@ impl Daemon {
         } else {
             None
         }
-    }
-
-    /// Calls `syncfs` on the daemon's own mount, which starts the write-backs of all mapped pages. Returns false if the
-    /// call could not be made.
-    ///
-    /// An error of `syncfs` concerns an earlier change, and the kernel reports it only once. So the daemon passes the
-    /// error on to the next `syncfs` of a program.
-    pub(crate) fn own_syncfs(self: &Arc<Self>) -> bool {
-        let call = |root: BorrowedFd<'_>| Ok(syncfs(root));
-        let result = self.during_own_syncfs(|| self.own_calls.start(Purpose::Other, call).1.recv());
-        if matches!(result, Ok(Ok(Err(_)))) {
-            self.life.has_unreported_loss.store(true, Ordering::SeqCst);
-        }
-        matches!(result, Ok(Ok(_)))
-    }
-
-    /// Runs a call by which the daemon syncs its own mount. No loss is reported meanwhile.
-    pub(crate) fn during_own_syncfs<T>(&self, call: impl FnOnce() -> T) -> T {
-        self.life.own_syncfs_calls.fetch_add(1, Ordering::SeqCst);
-        let result = call();
-        self.life.own_syncfs_calls.fetch_sub(1, Ordering::SeqCst);
-        result
     }
 }
