@@ -8,15 +8,19 @@ use std::io;
 use std::path::Path;
 use std::sync::{Arc, Mutex};
 
+use dlm_locks::Owner;
+use dlm_locks::glocks::{Description, User};
 use fs_core::internal::mount_life::Admission;
 
 use super::activity::counters::Counters;
 use super::activity::request_log::RequestLog;
+use super::basics::Basics;
 use super::connection::Connection;
 use super::connection::own_calls::OwnCalls;
 use super::contents::Contents;
 use super::fuse::waiters::Waiters;
 use super::inodes::Inodes;
+use super::kernels::Workarounds;
 use super::life::Life;
 use super::lock_files::LockFiles;
 use super::locks::FileLocks;
@@ -26,6 +30,7 @@ use super::options::MountOptions;
 use super::tasks::{Spawn, Tasks};
 use crate::filesystem::node::{Node, Sharing};
 use crate::filesystem::vfs::Filesystem;
+use crate::filesystem::vfs::KernelCaches;
 
 /// The daemon that currently serves the kernel. A new daemon replaces it if the mount rejoins the cluster
 /// (`supervisor/rejoin.rs`).
@@ -42,16 +47,15 @@ pub(crate) struct Daemon {
     pub(super) waiters: Waiters,
     pub(super) dentries: Arc<Dentries>,
     pub(super) name_work: NameWork,
-    pub(super) contents: Contents,
-    pub(super) locks: FileLocks,
+    pub(super) workarounds: Arc<Workarounds>,
+    pub(super) contents: Arc<Contents>,
+    pub(super) locks: Arc<FileLocks>,
     pub(super) life: Arc<Life>,
     pub(super) lock_files: Arc<LockFiles>,
     pub(super) own_calls: Arc<OwnCalls>,
     pub(super) counters: Arc<Counters>,
     pub(super) request_log: Arc<RequestLog>,
     pub(super) tasks: Arc<Tasks>,
-    /// File handles below this number were opened before the last rejoin.
-    pub(super) first_handle: u64,
 }
 
 /// The records of what the kernel holds for one mount. They outlast a rejoin, unless a new mount replaces the old one.
@@ -94,7 +98,7 @@ impl Daemon {
             inodes: Arc::clone(&self.inodes),
             own_calls: Arc::clone(&self.own_calls),
             dentries: Arc::clone(&self.dentries),
-            first_handle: self.new_handle(),
+            first_handle: self.contents.new_handle(),
         };
         Self::build(node, &self.options, kernel, Some(self))
     }
@@ -135,31 +139,55 @@ impl Daemon {
             &inodes,
             &tasks,
         ));
-        let lock_files = Arc::new(LockFiles::new(
-            node,
-            options.may_rejoin,
-            (&inodes, &tasks, &life),
-            previous.map(|it| &*it.lock_files),
-        ));
-        Ok(Self {
+        let basics = Basics {
             node: node.clone(),
-            is_shared,
-            inodes,
-            connection,
-            waiters: Waiters::default(),
-            dentries,
-            name_work: NameWork::new(&filesystem.glocks),
-            contents: Contents::new(is_shared.then_some(options.hold)),
-            tasks,
             filesystem,
             options,
-            locks: FileLocks::new(node, &life),
-            life,
-            lock_files,
+            is_shared,
+            connection,
             own_calls,
+            inodes,
+            tasks,
+            life,
             counters: previous.map_or_else(Arc::default, |it| Arc::clone(&it.counters)),
             request_log: previous.map_or_else(Arc::default, |it| Arc::clone(&it.request_log)),
-            first_handle,
+        };
+        let lock_files = Arc::new(LockFiles::new(&basics, previous.map(|it| &*it.lock_files)));
+        let locks = Arc::new(FileLocks::new(node, &basics.life));
+        let workarounds = Arc::new(Workarounds::new(&basics));
+        let contents = Arc::new(Contents::new(&basics, &workarounds, &locks, first_handle));
+        let Basics {
+            node,
+            filesystem,
+            options,
+            is_shared,
+            connection,
+            own_calls,
+            inodes,
+            tasks,
+            life,
+            counters,
+            request_log,
+        } = basics;
+        Ok(Self {
+            name_work: NameWork::new(&filesystem.glocks),
+            waiters: Waiters::default(),
+            dentries,
+            node,
+            filesystem,
+            options,
+            is_shared,
+            connection,
+            own_calls,
+            inodes,
+            tasks,
+            life,
+            counters,
+            request_log,
+            lock_files,
+            locks,
+            workarounds,
+            contents,
         })
     }
 
@@ -178,5 +206,44 @@ impl Daemon {
 impl Spawn for Daemon {
     fn tasks(&self) -> &Arc<Tasks> {
         &self.tasks
+    }
+}
+
+/// Dispatches the node's callbacks.
+impl KernelCaches for Daemon {
+    fn invalidate(self: Arc<Self>, number: u64) {
+        if let Some(inode) = self.inodes.get(number) {
+            self.tasks.users.note_file(number);
+            self.revoke(&inode);
+        }
+    }
+
+    fn describe(&self, users: &[User], description: &mut Description) {
+        self.describe_users(users, description);
+    }
+
+    fn is_killed(&self, owner: Owner) -> bool {
+        self.tasks.users.is_killed(owner)
+    }
+
+    fn may_abandon(&self, owner: Owner) -> bool {
+        // Without other nodes, no wait for a glock is long.
+        self.is_shared && self.tasks.users.may_abandon(owner)
+    }
+
+    fn note_change(&self, owner: Owner) {
+        self.tasks.users.note_change(owner);
+    }
+
+    fn is_open(&self, number: u64) -> bool {
+        (self.inodes.get(number)).is_some_and(|inode| inode.state().file.is_open())
+    }
+
+    fn save(self: Arc<Self>) {
+        self.contents.save_stores();
+    }
+
+    fn recall(self: Arc<Self>, number: u64) {
+        self.contents.recall(number);
     }
 }

@@ -32,6 +32,7 @@
 //! represents one request.
 
 pub(crate) mod activity;
+mod basics;
 mod call;
 mod callers;
 mod connection;
@@ -40,6 +41,7 @@ mod daemon;
 mod fuse;
 mod growth;
 mod inodes;
+mod ioctls;
 mod kernels;
 mod life;
 mod lock_files;
@@ -390,7 +392,7 @@ impl Mount {
                     return daemon.fail(withdrawn.unwrap_or(&lost.to_string()));
                 }
             };
-            daemon.replace_stuck_reaper();
+            daemon.contents.replace_stuck_reaper();
             let Some(next) = daemon.follow_lease(lease) else {
                 let unsaved = daemon.life.unsaved();
                 (self.flags.has_left_whole).store(unsaved.is_none(), Ordering::SeqCst);
@@ -446,7 +448,7 @@ fn save_regularly(daemon: &Weak<Daemon>) {
     {
         stop_point("before-save");
         daemon.lock_files.check();
-        daemon.save_stores();
+        daemon.contents.save_stores();
         if daemon.connection.abilities().prunes {
             let surplus = daemon.inodes.surplus(daemon.options.inodes_max);
             daemon.connection.kernel().prune(&surplus);

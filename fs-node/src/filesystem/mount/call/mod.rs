@@ -67,22 +67,31 @@ impl Call {
         &self.daemon.filesystem
     }
 
-    /// Continues on a thread that may wait.
-    pub(crate) fn spawn(self, work: impl FnOnce(Self) + Send + 'static) {
-        let daemon = Arc::clone(&self.daemon);
+    /// Continues in `part`, on a thread that may wait.
+    pub(crate) fn spawn<P: Spawn>(
+        self,
+        part: &Arc<P>,
+        work: impl FnOnce(&Arc<P>, Self) + Send + 'static,
+    ) {
         let pool = match self.caller.is_own {
             true => Pool::Helpers,
             false => Pool::Requests,
         };
-        daemon.spawn(pool, move |_, owner| work(self.begin_task(owner)));
+        part.spawn(pool, move |part, owner| work(part, self.begin_task(owner)));
     }
 
     /// Works like [`Self::spawn`] for a program's direct read or write.
-    pub(crate) fn spawn_in_lane(self, lane: Lane, work: impl FnOnce(Self) + Send + 'static) {
-        let (daemon, lane) = (Arc::clone(&self.daemon), (self.inode.number, lane));
-        daemon.tasks.users.note_submitter(self.caller);
-        let work = move |_: &Arc<Daemon>, owner| work(self.begin_task(owner));
-        daemon.spawn_in_lane(Pool::Requests, lane, work);
+    pub(crate) fn spawn_in_lane<P: Spawn>(
+        self,
+        part: &Arc<P>,
+        lane: Lane,
+        work: impl FnOnce(&Arc<P>, Self) + Send + 'static,
+    ) {
+        let lane = (self.inode.number, lane);
+        part.tasks().users.note_submitter(self.caller);
+        part.spawn_in_lane(Pool::Requests, lane, move |part, owner| {
+            work(part, self.begin_task(owner))
+        });
     }
 
     fn begin_task(self, owner: Owner) -> Self {

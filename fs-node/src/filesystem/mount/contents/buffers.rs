@@ -23,12 +23,12 @@ use std::sync::{Arc, Mutex, Once, PoisonError, RwLock};
 use std::thread::sleep;
 use std::time::Instant;
 
+use super::Contents;
 use crate::filesystem::locked;
 use crate::filesystem::mount::call::Call;
 use crate::filesystem::mount::callers::caller::{Caller, has_applied, proc_file};
 use crate::filesystem::mount::callers::mappings::writable_mappings;
 use crate::filesystem::mount::callers::system_call::{SystemCall, total_length};
-use crate::filesystem::mount::daemon::Daemon;
 use crate::filesystem::mount::inodes::Inode;
 use crate::filesystem::mount::inodes::reads::DirtyPages;
 use crate::filesystem::mount::reply::{Errno, Reply};
@@ -65,7 +65,7 @@ impl DirtyPages {
     }
 }
 
-impl Daemon {
+impl Contents {
     pub(crate) fn note_write_back(&self, number: u64, request: u64) {
         if let Some(inode) = self.inodes.get(number) {
             inode.state().busy().dirty.last_written_back = request;
@@ -74,7 +74,7 @@ impl Daemon {
 
     /// Runs `work`, which drops pages of a file, after it has waited for the threads in the file's `readers`.
     pub(super) fn dropping_pages(&self, inode: &Inode, work: impl FnOnce()) {
-        let copying = self.contents.buffers.copying.write();
+        let copying = self.buffers.copying.write();
         let readers = {
             let mut state = inode.state();
             let dirty = &mut state.busy().dirty;
@@ -87,7 +87,7 @@ impl Daemon {
                 sleep(POLL_INTERVAL);
             }
         }
-        self.contents.allowances.writes.lifted(work);
+        self.allowances.writes.lifted(work);
         let mut state = inode.state();
         let dirty = &mut state.busy().dirty;
         dirty.dropping -= 1;
@@ -95,34 +95,35 @@ impl Daemon {
     }
 }
 
-impl Call {
+impl Contents {
     /// Notes an uncached read as it arrives. Returns the id of a request sent before the read's buffer was pinned.
-    pub(super) fn request_before_pin(&self) -> u64 {
-        let opened = self.inode.state().busy().opened;
-        let mut readers = locked(&self.daemon.contents.buffers.readers);
+    pub(super) fn request_before_pin(&self, call: &Call) -> u64 {
+        let opened = call.inode.state().busy().opened;
+        let mut readers = locked(&self.buffers.readers);
         if readers.len() >= READERS_MAX {
             readers.clear();
         }
-        let last = (self.caller.thread()).and_then(|it| readers.insert(it, self.caller.request));
+        let last = (call.caller.thread()).and_then(|it| readers.insert(it, call.caller.request));
         last.map_or(opened, |last| last.max(opened))
     }
 
     /// Replies to an uncached read of `bytes` with `data` if its buffer is safe, and otherwise with `EINVAL`.
     pub(super) fn fill_buffer(
-        &self,
+        self: &Arc<Self>,
+        call: &Call,
         (bytes, before_pin): (Range<u64>, u64),
         data: Buffer,
         reply: Reply<Buffer>,
     ) {
-        let Err(mut answer) = self.fill_buffer_at_once(before_pin, data, reply) else {
+        let Err(mut answer) = self.fill_buffer_at_once(call, before_pin, data, reply) else {
             return;
         };
-        let (since, mapped) = (Instant::now(), self.files_under_buffer(bytes));
+        let (since, mapped) = (Instant::now(), self.files_under_buffer(call, bytes));
         loop {
-            answer = match self.fill_if_safe(mapped.as_deref(), before_pin, answer) {
+            answer = match self.fill_if_safe(call, mapped.as_deref(), before_pin, answer) {
                 Ok(()) => return,
                 Err((Danger::Dropping, answer)) if since.elapsed() <= ASLEEP_MAX => answer,
-                Err((_, (_, reply))) => return reply(Err(self.refusal())),
+                Err((_, (_, reply))) => return reply(Err(self.refusal(call))),
             };
             sleep(POLL_INTERVAL);
         }
@@ -131,24 +132,26 @@ impl Call {
     /// Replies with `data` if the buffer is safe regardless of where it lies. Otherwise returns the arguments.
     pub(super) fn fill_buffer_at_once(
         &self,
+        call: &Call,
         before_pin: u64,
         data: Buffer,
         reply: Reply<Buffer>,
     ) -> Result<(), Answer> {
-        (self.fill_if_safe(None, before_pin, (data, reply))).map_err(|(_, answer)| answer)
+        (self.fill_if_safe(call, None, before_pin, (data, reply))).map_err(|(_, answer)| answer)
     }
 
     /// Sends the reply, unless the buffer could be in dropped pages of one of the `mapped` files. By default, all files
     /// that can be mapped are considered.
     fn fill_if_safe(
         &self,
+        call: &Call,
         mapped: Option<&[u64]>,
         before_pin: u64,
         (data, reply): Answer,
     ) -> Result<(), (Danger, Answer)> {
-        let copying = self.daemon.contents.buffers.copying.read();
+        let copying = self.buffers.copying.read();
         let _copying = copying.unwrap_or_else(PoisonError::into_inner);
-        let mut files = Vec::from_iter(locked(&self.daemon.inodes.mappable).values().cloned());
+        let mut files = Vec::from_iter(locked(&self.inodes.mappable).values().cloned());
         files.retain(|file| mapped.is_none_or(|it| it.contains(&file.number)));
         let danger_from = |file: &Arc<Inode>| file.state().busy().dirty.danger(before_pin);
         if let Some(danger) = files
@@ -159,11 +162,38 @@ impl Call {
         {
             return Err((danger, (data, reply)));
         }
-        files.iter().for_each(|it| self.note_reader(it, before_pin));
+        files.iter().for_each(|it| call.note_reader(it, before_pin));
         reply(Ok(data));
         Ok(())
     }
 
+    fn refusal(&self, call: &Call) -> Errno {
+        static WARNING: Once = Once::new();
+        let advice = match self.options.async_direct_io {
+            true => "mount without --async-direct-io for such programs",
+            false => "open the file without O_APPEND for such reads",
+        };
+        WARNING.call_once(|| tracing::warn!(
+            pid = call.caller.pid,
+            "a read that bypasses the page cache fails with EINVAL, because its buffer may be a shared mapping of a file that another node has used meanwhile; {advice}"
+        ));
+        Errno(libc::EINVAL)
+    }
+
+    /// Asks `/proc` which files of the volume may be mapped at the read's buffer. A helper thread does that, because it
+    /// needs kernel locks that the program may hold while it waits for this reply.
+    fn files_under_buffer(self: &Arc<Self>, call: &Call, bytes: Range<u64>) -> Option<Vec<u64>> {
+        let (done, files) = channel();
+        let (thread, number) = (call.caller.thread()?, call.inode.number);
+        self.spawn(Pool::Helpers, move |contents, _| {
+            let device = contents.connection.kernel().mount.device;
+            let _ = done.send(mapped_files(thread, device, (number, bytes)));
+        });
+        files.recv_timeout(ASLEEP_MAX).ok()?
+    }
+}
+
+impl Call {
     /// Adds the caller to the file's `readers` if its buffer may have been written back, and removes outdated entries.
     fn note_reader(&self, file: &Inode, before_pin: u64) {
         let mut state = file.state();
@@ -176,31 +206,6 @@ impl Call {
             dirty.readers.retain(is_other);
             dirty.readers.push((self.caller, Instant::now()));
         }
-    }
-
-    fn refusal(&self) -> Errno {
-        static WARNING: Once = Once::new();
-        let advice = match self.daemon.options.async_direct_io {
-            true => "mount without --async-direct-io for such programs",
-            false => "open the file without O_APPEND for such reads",
-        };
-        WARNING.call_once(|| tracing::warn!(
-            pid = self.caller.pid,
-            "a read that bypasses the page cache fails with EINVAL, because its buffer may be a shared mapping of a file that another node has used meanwhile; {advice}"
-        ));
-        Errno(libc::EINVAL)
-    }
-
-    /// Asks `/proc` which files of the volume may be mapped at the read's buffer. A helper thread does that, because it
-    /// needs kernel locks that the program may hold while it waits for this reply.
-    fn files_under_buffer(&self, bytes: Range<u64>) -> Option<Vec<u64>> {
-        let (daemon, (done, files)) = (&self.daemon, channel());
-        let (thread, number) = (self.caller.thread()?, self.inode.number);
-        daemon.spawn(Pool::Helpers, move |daemon: &Arc<Daemon>, _| {
-            let device = daemon.connection.kernel().mount.device;
-            let _ = done.send(mapped_files(thread, device, (number, bytes)));
-        });
-        files.recv_timeout(ASLEEP_MAX).ok()?
     }
 }
 

@@ -18,6 +18,7 @@ use std::sync::mpsc::channel;
 use dlm_locks::GlockName;
 use fs_core::internal::mounted_file::{Input, Request, Use};
 
+use super::Contents;
 use super::allowance::Share;
 use super::files::bypasses_cache;
 use super::jobs::Job;
@@ -31,7 +32,8 @@ use crate::filesystem::vfs::{Queued, WriteKind, WritePosition};
 use crate::filesystem::volume::Buffer;
 
 pub(crate) struct DirectRead {
-    pub(crate) call: Call,
+    contents: Arc<Contents>,
+    call: Call,
     bytes: Range<u64>,
     /// The handle, and the flags that it has now.
     handle: (u64, i32),
@@ -42,6 +44,7 @@ pub(crate) struct DirectRead {
 }
 
 pub(crate) struct DirectWrite {
+    pub(crate) contents: Arc<Contents>,
     pub(crate) call: Call,
     pub(crate) offset: u64,
     pub(crate) data: Buffer,
@@ -52,53 +55,53 @@ pub(crate) struct DirectWrite {
 
 /// The job of a direct write in its file's state machine. The job ends when this value is dropped, so that no error
 /// path leaves the write's pages blocked.
-pub(super) struct WriteJob(pub(crate) Call, pub(crate) u64);
+pub(super) struct WriteJob {
+    contents: Arc<Contents>,
+    inode: Arc<Inode>,
+    id: u64,
+}
 
 impl Drop for WriteJob {
     fn drop(&mut self) {
-        self.0.daemon.step(&self.0.inode, Input::Served(self.1));
+        self.contents.step(&self.inode, Input::Served(self.id));
     }
 }
 
 impl DirectRead {
-    pub(crate) fn begin(call: Call, bytes: Range<u64>, handle: (u64, i32), reply: Reply<Buffer>) {
-        let (daemon, number, len) = (
-            Arc::clone(&call.daemon),
-            call.inode.number,
-            (bytes.end - bytes.start) as usize,
-        );
-        let (before_pin, request) = (call.request_before_pin(), call.caller.request);
+    pub(crate) fn begin(
+        contents: &Arc<Contents>,
+        call: Call,
+        bytes: Range<u64>,
+        handle: (u64, i32),
+        reply: Reply<Buffer>,
+    ) {
+        let (number, len) = (call.inode.number, (bytes.end - bytes.start) as usize);
+        let own = Arc::clone(contents);
+        let (before_pin, request) = (contents.request_before_pin(&call), call.caller.request);
         let read = move |share: Share| Self {
+            contents: own,
             call,
             bytes,
             handle,
             before_pin,
             reply: share.until(reply),
         };
-        match daemon
-            .contents
-            .allowances
-            .direct_reads
-            .try_take(number, len)
-        {
+        match contents.allowances.direct_reads.try_take(number, len) {
             Some(share) => read(share).start(),
-            None => {
-                daemon
-                    .contents
-                    .allowances
-                    .direct_reads
-                    .queue((number, request), len, |share| {
-                        read(share).serve_on_thread()
-                    })
-            }
+            None => contents
+                .allowances
+                .direct_reads
+                .queue((number, request), len, |share| {
+                    read(share).serve_on_thread()
+                }),
         }
     }
 
     fn start(self) {
-        let (daemon, inode) = (Arc::clone(&self.call.daemon), Arc::clone(&self.call.inode));
+        let (contents, inode) = (Arc::clone(&self.contents), Arc::clone(&self.call.inode));
         let caller = self.call.caller;
         // Outdated attributes must be read from the volume, which can block.
-        if !daemon.options.async_direct_io || !inode.state().file.is_current() {
+        if !contents.options.async_direct_io || !inode.state().file.is_current() {
             return self.serve_on_thread();
         }
         if !self.must_drop_pages() {
@@ -109,37 +112,33 @@ impl DirectRead {
             Ok(()) => self.submit_with_size(),
             Err(errno) => (self.reply)(Err(errno)),
         }));
-        daemon.submit(caller, inode.number, request, job);
+        contents.submit(caller, inode.number, request, job);
     }
 
     /// Returns whether the read would miss the data in dirty mapped pages, as happens before Linux 6.6. Dropping those
     /// pages makes the kernel write them back.
     fn must_drop_pages(&self) -> bool {
-        bypasses_cache(self.handle.0) && !self.call.daemon.connection.abilities().maps_any_handle
+        bypasses_cache(self.handle.0) && !self.contents.connection.abilities().maps_any_handle
     }
 
     fn submit_with_size(self) {
-        let Call {
-            daemon,
-            inode,
-            caller,
-            ..
-        } = self.call.clone();
+        let (contents, inode) = (Arc::clone(&self.contents), Arc::clone(&self.call.inode));
+        let caller = self.call.caller;
         let submit = Box::new(move |sized| match sized {
             Ok(()) => self.submit(),
             Err(errno) => (self.reply)(Err(errno)),
         });
-        daemon.with_size(&inode, (caller, Use::Read), None, submit);
+        contents.with_size(&inode, (caller, Use::Read), None, submit);
     }
 
     fn submit(self) {
-        let daemon = Arc::clone(&self.call.daemon);
-        let Some(submitter) = daemon.submitter() else {
+        let contents = Arc::clone(&self.contents);
+        let Some(submitter) = contents.submitter() else {
             return self.serve_on_thread();
         };
         let file = self.call.inode.state().pin().cloned();
         let buffer = Buffer::new((self.bytes.end - self.bytes.start) as usize);
-        match file.and_then(|it| daemon.filesystem.try_read(&it, self.bytes.start, &buffer)) {
+        match file.and_then(|it| contents.filesystem.try_read(&it, self.bytes.start, &buffer)) {
             Some(io) => submitter.submit(io, Submitted::Read(self, buffer)),
             None => self.serve_on_thread(),
         }
@@ -148,55 +147,61 @@ impl DirectRead {
     /// Replies after a transfer has filled `data`, unless the reply has to wait.
     pub(super) fn answer(self, data: Buffer) {
         let Self {
+            contents,
             call,
             bytes,
             before_pin,
             reply,
             ..
         } = self;
-        if let Err((data, reply)) = call.fill_buffer_at_once(before_pin, data, reply) {
-            call.spawn_in_lane(Lane::DirectReads, move |call| {
-                call.fill_buffer((bytes, before_pin), data, reply)
+        if let Err((data, reply)) = contents.fill_buffer_at_once(&call, before_pin, data, reply) {
+            call.spawn_in_lane(&contents, Lane::DirectReads, move |contents, call| {
+                contents.fill_buffer(&call, (bytes, before_pin), data, reply)
             });
         }
     }
 
     pub(super) fn serve_on_thread(mut self) {
-        self.call
-            .clone()
-            .spawn_in_lane(Lane::DirectReads, move |call| {
-                self.call = call;
-                // io_uring can repeat a short read at the same offset, and would then get its bytes twice.
-                match (self.call).read_once(self.handle, &self.bytes, || self.read()) {
-                    Ok(data) => {
-                        (self.call).fill_buffer((self.bytes, self.before_pin), data, self.reply)
-                    }
-                    Err(errno) => (self.reply)(Err(errno)),
-                }
-            });
+        let (contents, call) = (Arc::clone(&self.contents), self.call.clone());
+        call.spawn_in_lane(&contents, Lane::DirectReads, move |contents, call| {
+            self.call = call;
+            // io_uring can repeat a short read at the same offset, and would then get its bytes twice.
+            match contents
+                .workarounds
+                .read_once(&self.call, self.handle, &self.bytes, || self.read())
+            {
+                Ok(data) => contents.fill_buffer(
+                    &self.call,
+                    (self.bytes, self.before_pin),
+                    data,
+                    self.reply,
+                ),
+                Err(errno) => (self.reply)(Err(errno)),
+            }
+        });
     }
 
     fn read(&self) -> Result<Buffer, Errno> {
+        let contents = &self.contents;
         let Call {
-            daemon,
             inode,
             caller,
             owner,
             ..
         } = &self.call;
         if self.must_drop_pages() {
-            daemon.wait_for(&Request::Drop(self.bytes.clone()), &[inode.number])?;
+            contents.wait_for(&Request::Drop(self.bytes.clone()), &[inode.number])?;
         }
-        let (fresh, (done, sized)) = (daemon.read_if_outdated(*owner, inode)?, channel());
+        let (fresh, (done, sized)) = (contents.read_if_outdated(*owner, inode)?, channel());
         let reply = Box::new(move |result| _ = done.send(result));
-        daemon.with_size(inode, (*caller, Use::Read), fresh, reply);
+        contents.with_size(inode, (*caller, Use::Read), fresh, reply);
         sized.recv().unwrap_or(Err(EIO))?;
         let (offset, len) = (
             self.bytes.start,
             (self.bytes.end - self.bytes.start) as usize,
         );
-        let (filesystem, file) = (&daemon.filesystem, self.call.pin()?);
-        Ok(match daemon.options.async_direct_io {
+        let (filesystem, file) = (&contents.filesystem, self.call.pin()?);
+        Ok(match contents.options.async_direct_io {
             true => filesystem.read_direct(*owner, &file, offset, len)?,
             false => filesystem.read_bytes(*owner, &file, offset, len, Buffer::copy_of)?,
         })
@@ -211,22 +216,24 @@ impl Inode {
     }
 }
 
-impl Call {
+impl Contents {
     /// Waits for memory without a thread, and then passes the data of a spilled direct write to `begin`.
     pub(crate) fn load_spilled(
-        self,
+        self: &Arc<Self>,
+        call: Call,
         spilled: Spilled,
         reply: Reply<u32>,
-        begin: impl FnOnce(Self, Buffer, Reply<u32>) + Send + 'static,
+        begin: impl FnOnce(&Arc<Self>, Call, Buffer, Reply<u32>) + Send + 'static,
     ) {
-        let allowance = Arc::clone(&self.daemon.contents.allowances.spilled_direct_writes);
-        let write = (self.inode.number, spilled.request);
-        self.daemon.tasks.users.note_submitter(self.caller);
+        let allowance = Arc::clone(&self.allowances.spilled_direct_writes);
+        let write = (call.inode.number, spilled.request);
+        self.tasks.users.note_submitter(call.caller);
+        let contents = Arc::clone(self);
         allowance.queue(write, spilled.len, move |share| {
-            self.spawn_in_lane(Lane::DirectWrites, move |call| {
+            call.spawn_in_lane(&contents, Lane::DirectWrites, move |contents, call| {
                 let (mut data, reply) = (Buffer::new(spilled.len), share.until(reply));
                 match spilled.load(&mut data) {
-                    Ok(()) => begin(call, data, reply),
+                    Ok(()) => begin(contents, call, data, reply),
                     Err(errno) => reply(Err(errno)),
                 }
             });
@@ -240,48 +247,52 @@ impl DirectWrite {
             return self.queue();
         }
         // The write may have `RWF_APPEND` and a stale size (`kernels/append_flag.rs`).
-        self.call
-            .clone()
-            .spawn_in_lane(Lane::DirectWrites, move |call| {
-                let Call { daemon, inode, .. } = &call;
-                let bytes = self.offset..self.offset + self.data.len() as u64;
-                let checked = daemon.check_for_append(call.owner, inode.number, call.caller, bytes);
-                let Err(errno) = checked else {
-                    return self.queue();
-                };
-                let Ok(fresh) = daemon.read_if_outdated(call.owner, inode) else {
-                    return (self.reply)(Err(errno));
-                };
-                let reply = Box::new(move |_| (self.reply)(Err(errno)));
-                daemon.with_size(inode, (call.caller, Use::Repetition), fresh, reply);
-            });
+        let (contents, call) = (Arc::clone(&self.contents), self.call.clone());
+        call.spawn_in_lane(&contents, Lane::DirectWrites, move |contents, call| {
+            let inode = &call.inode;
+            let bytes = self.offset..self.offset + self.data.len() as u64;
+            let checked =
+                contents
+                    .workarounds
+                    .check_for_append(call.owner, inode.number, call.caller, bytes);
+            let Err(errno) = checked else {
+                return self.queue();
+            };
+            let Ok(fresh) = contents.read_if_outdated(call.owner, inode) else {
+                return (self.reply)(Err(errno));
+            };
+            let reply = Box::new(move |_| (self.reply)(Err(errno)));
+            contents.with_size(inode, (call.caller, Use::Repetition), fresh, reply);
+        });
     }
 
     fn queue(self) {
-        let (daemon, number) = (Arc::clone(&self.call.daemon), self.call.inode.number);
+        let (contents, number) = (Arc::clone(&self.contents), self.call.inode.number);
         let request = Request::DirectWrite(self.offset..self.offset + self.data.len() as u64);
-        daemon.submit(self.call.caller, number, request, Job::DirectWrite(self));
+        contents.submit(self.call.caller, number, request, Job::DirectWrite(self));
     }
 
     /// Continues once the state machine has allowed the write to run as the job `id`.
     pub(crate) fn submit(self, id: u64) {
-        let (daemon, job) = (
-            Arc::clone(&self.call.daemon),
-            WriteJob(self.call.clone(), id),
-        );
+        let (contents, inode) = (Arc::clone(&self.contents), Arc::clone(&self.call.inode));
+        let job = WriteJob {
+            contents: Arc::clone(&contents),
+            inode,
+            id,
+        };
         let file = self.call.inode.state().pin().cloned();
         let file = file.filter(|_| self.kind != WriteKind::Durable);
-        let Some((file, submitter)) = file.and_then(|it| Some((it, daemon.submitter()?))) else {
+        let Some((file, submitter)) = file.and_then(|it| Some((it, contents.submitter()?))) else {
             return self.serve_on_thread(job);
         };
-        let (filesystem, offset) = (&daemon.filesystem, self.offset);
+        let (filesystem, offset) = (&contents.filesystem, self.offset);
         // Both fast paths decline a file with a setuid or setgid bit, because only the slow path on a thread clears
         // those bits.
         if let Some(io) = filesystem.try_overwrite(&file, offset, &self.data) {
             return submitter.submit(io, Submitted::Overwrite(self, job));
         }
         let allocate = |owner| filesystem.try_allocating_write(owner, &file, offset, &self.data);
-        match daemon.tasks.as_task(allocate) {
+        match contents.tasks.as_task(allocate) {
             Some(Queued { transfer: Some(io) }) => {
                 submitter.submit(io, Submitted::Queued(self, job))
             }
@@ -293,7 +304,7 @@ impl DirectWrite {
     /// Replies after a transfer has written all data, unless the reply has to wait.
     pub(super) fn answer(self, job: WriteJob) {
         let count = self.data.len() as u32;
-        if !self.call.daemon.life.try_acknowledge(&self.call.inode) {
+        if !self.contents.life.try_acknowledge(&self.call.inode) {
             return self.end_on_thread(job, move |_| Ok(count));
         }
         drop(job);
@@ -319,7 +330,7 @@ impl DirectWrite {
             if filesystem.overwrite(owner, &file, *offset, data)? {
                 return Ok(data.len() as u32);
             }
-            while call.prepares_extension(*offset)? {}
+            while write.contents.prepares_extension(call, *offset)? {}
             if write.drops_privileges {
                 filesystem.drop_privileges(owner, file.number())?;
             }
@@ -336,39 +347,33 @@ impl DirectWrite {
         job: WriteJob,
         work: impl FnOnce(&Self) -> Result<u32, Errno> + Send + 'static,
     ) {
-        self.call
-            .clone()
-            .spawn_in_lane(Lane::DirectWrites, move |call| {
-                self.call = call;
-                let written = work(&self);
-                drop(job);
-                self.drop_outdated();
-                let Call {
-                    daemon,
-                    inode,
-                    owner,
-                    ..
-                } = &self.call;
-                (self.reply)(written.and_then(|count| {
-                    if self.kind == WriteKind::Durable {
-                        daemon.filesystem.sync_file(*owner, inode.number)?;
-                    }
-                    daemon.life.acknowledge_write(*owner, inode, self.kind)?;
-                    Ok(count)
-                }));
-            });
+        let (contents, call) = (Arc::clone(&self.contents), self.call.clone());
+        call.spawn_in_lane(&contents, Lane::DirectWrites, move |contents, call| {
+            self.call = call;
+            let written = work(&self);
+            drop(job);
+            self.drop_outdated();
+            let Call { inode, owner, .. } = &self.call;
+            (self.reply)(written.and_then(|count| {
+                if self.kind == WriteKind::Durable {
+                    contents.filesystem.sync_file(*owner, inode.number)?;
+                }
+                contents.life.acknowledge_write(*owner, inode, self.kind)?;
+                Ok(count)
+            }));
+        });
     }
 
     /// Drops the attributes that the kernel cached before the write. The kernel drops them by itself only if the system
     /// call waits for the write.
     fn drop_outdated(&self) {
-        let Call { daemon, inode, .. } = &self.call;
+        let (contents, inode) = (&self.contents, &self.call.inode);
         let mut state = inode.state();
         let sent = Some(state.busy().attributes_sent);
         let has_attributes = state.busy().attributes_dropped != sent;
         drop(state);
         if has_attributes {
-            daemon.connection.kernel().drop_attributes(inode.number);
+            contents.connection.kernel().drop_attributes(inode.number);
             inode.state().busy().attributes_dropped = sent;
         }
     }

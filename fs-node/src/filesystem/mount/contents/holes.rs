@@ -26,12 +26,12 @@ use dlm_locks::Owner;
 use fs_core::internal::mounted_file::Request;
 use fs_core::limits::PAGE_BYTES;
 
+use super::Contents;
 use super::jobs::{Job, Reader};
 use crate::filesystem::locked;
 use crate::filesystem::mount::callers::caller::{Caller, has_ended, proc_file, program_of};
 use crate::filesystem::mount::callers::mappings::writable_mappings;
 use crate::filesystem::mount::callers::system_call::SystemCall;
-use crate::filesystem::mount::daemon::Daemon;
 use crate::filesystem::mount::inodes::Inode;
 use crate::filesystem::mount::reply::Errno;
 use crate::filesystem::mount::tasks::Spawn;
@@ -135,7 +135,7 @@ impl Holes {
     }
 }
 
-impl Daemon {
+impl Contents {
     /// Decides whether the kernel may cache the pages of `bytes`, of which `missing` bytes have no block. The caller
     /// holds no glock.
     pub(super) fn admit_holes(
@@ -148,7 +148,7 @@ impl Daemon {
         let is_mappable = inode.state().file.is_mappable();
         let is_short = is_mappable && !self.has_ample_space(owner, inode, missing);
         if is_short && self.may_precede_store(reader, inode.number, bytes) {
-            if self.contents.holes.is_watching() {
+            if self.holes.is_watching() {
                 self.watch_space(true);
             }
             return self.allocate_for_store(owner, inode, reader, bytes);
@@ -165,7 +165,7 @@ impl Daemon {
         missing: u64,
         is_short: bool,
     ) {
-        let holes = &self.contents.holes;
+        let holes = &self.holes;
         let mut state = locked(&holes.state);
         (state.files.entry(inode.number).or_default()).add(bytes, missing);
         drop(state);
@@ -183,7 +183,7 @@ impl Daemon {
         reader: Reader,
         bytes: &Range<u64>,
     ) -> Result<(), Errno> {
-        let (holes, number) = (&self.contents.holes, inode.number);
+        let (holes, number) = (&self.holes, inode.number);
         let allocated_to = (locked(&holes.state).files.get(&number)).and_then(|it| it.allocated_to);
         // Read-ahead around scattered stores would waste the remaining space. The kernel ignores its failure, and then
         // asks for the one page that it needs.
@@ -215,7 +215,7 @@ impl Daemon {
             true => self.filesystem.volume.system().journals.len() as u64,
             false => 1,
         };
-        let unbacked = locked(&self.contents.holes.state).bytes;
+        let unbacked = locked(&self.holes.state).bytes;
         let expected = unbacked.saturating_mul(nodes).saturating_add(more);
         let spare = (self.filesystem).has_spare_space(owner, (uid, gid), expected, MARGIN_BYTES);
         spare.unwrap_or(false)
@@ -252,7 +252,7 @@ impl Daemon {
 
     /// Starts the watcher unless it is running. If `is_short`, it checks the space without waiting for its interval.
     fn watch_space(self: &Arc<Self>, is_short: bool) {
-        let holes = &self.contents.holes;
+        let holes = &self.holes;
         let mut state = locked(&holes.state);
         state.calls += 1;
         if is_short {
@@ -261,13 +261,13 @@ impl Daemon {
         }
         if !std::mem::replace(&mut state.has_watcher, true) {
             drop(state);
-            self.spawn_apart(|daemon, owner| while daemon.watch_once(owner) {});
+            self.spawn_apart(|contents, owner| while contents.watch_once(owner) {});
         }
     }
 
     /// Runs one round of the watcher, and returns whether another round is needed.
     fn watch_once(self: &Arc<Self>, owner: Owner) -> bool {
-        let holes = &self.contents.holes;
+        let holes = &self.holes;
         let is_calm = |state: &mut State| !state.is_hurried;
         drop((holes.hurry).wait_timeout_while(locked(&holes.state), WATCH_INTERVAL, is_calm));
         let mut state = locked(&holes.state);
@@ -292,7 +292,7 @@ impl Daemon {
     /// Lists the files that have unbacked pages and can be mapped for writing, and counts those pages again.
     fn watched_files(&self) -> Vec<Arc<Inode>> {
         let mut files = Vec::from_iter(locked(&self.inodes.mappable).values().cloned());
-        let mut state = locked(&self.contents.holes.state);
+        let mut state = locked(&self.holes.state);
         let bytes_of = |file: &Arc<Inode>| state.files.get(&file.number).map_or(0, |it| it.bytes);
         files.retain(|file| bytes_of(file) > 0);
         state.bytes = (files.iter().map(bytes_of)).fold(0, u64::saturating_add);
@@ -303,7 +303,7 @@ impl Daemon {
         if self.life.check_serving().is_err() || self.has_ample_space(owner, inode, more) {
             return None;
         }
-        (self.contents.holes.take(inode.number)).map(Request::Discard)
+        (self.holes.take(inode.number)).map(Request::Discard)
     }
 
     /// Waits until the unbacked pages that space would be short for are written back and dropped, assuming that `more`
@@ -319,7 +319,7 @@ impl Daemon {
     }
 
     pub(super) fn log_lost_write_back(&self, number: u64, offset: u64, errno: Errno) {
-        if self.contents.holes.may_log(number, Event::LostWriteBack) {
+        if self.holes.may_log(number, Event::LostWriteBack) {
             tracing::error!(
                 path = self.inodes.path_of(number, None),
                 inode = number,

@@ -8,12 +8,13 @@ use dlm_locks::Owner;
 use fs_core::gfs2::disk::Dinode;
 use fs_core::internal::mounted_file::{self as file, Refusal, Request, Route};
 
+use super::Contents;
 use super::direct::DirectWrite;
 use super::spill::Spilled;
 use crate::filesystem::mount::call::Call;
 use crate::filesystem::mount::callers::caller::Caller;
-use crate::filesystem::mount::daemon::Daemon;
 use crate::filesystem::mount::inodes::{Inode, InodeState};
+use crate::filesystem::mount::kernels::last_page::SentWrite;
 use crate::filesystem::mount::reply::{DataReply, EIO, ESTALE, Errno, Reply};
 use crate::filesystem::vfs::WriteKind;
 
@@ -139,6 +140,14 @@ impl Write {
         self.offset..self.offset + len as u64
     }
 
+    pub(super) fn as_sent(&mut self) -> SentWrite<'_> {
+        SentWrite {
+            caller: self.caller,
+            offset: self.offset,
+            data: &mut self.data,
+        }
+    }
+
     /// Reads the data back if it was spilled. A postponed write is served again, and then gets the same result.
     pub(super) fn load(&mut self) -> Result<(), Errno> {
         if let Some(spilled) = self.spilled.take() {
@@ -149,11 +158,11 @@ impl Write {
     }
 
     /// Describes the write for its file's state machine.
-    pub(crate) fn request(&self, daemon: &Daemon) -> Request {
+    pub(crate) fn request(&self, contents: &Contents) -> Request {
         let (bytes, appends) = (self.bytes(), self.append);
         let route = match self.kind {
             WriteKind::WriteBack => {
-                let follows_pause = daemon.life.pause_length().is_some();
+                let follows_pause = contents.life.pause_length().is_some();
                 return Request::WriteBack {
                     bytes,
                     follows_pause,

@@ -16,10 +16,10 @@ use fs_core::internal::mounted_file::{Input, Moment, Output, Request, Zeroing};
 use fs_core::kernel_cache::{Patch, Purpose};
 use fs_core::kernel_size::Timing;
 
+use super::Contents;
 use super::allowance::Share;
 use super::jobs::Job;
 use crate::filesystem::mount::callers::caller::Caller;
-use crate::filesystem::mount::daemon::Daemon;
 use crate::filesystem::mount::inodes::{Inode, InodeState};
 use crate::filesystem::mount::reply::{EIO, Errno};
 use crate::filesystem::mount::tasks::users;
@@ -33,7 +33,7 @@ static IS_ZEROING_PROVEN: AtomicBool = AtomicBool::new(false);
 /// A file's locked state, with the outputs of its steps so far.
 #[must_use = "`act` carries out the outputs"]
 pub(crate) struct Steps<'a> {
-    daemon: &'a Arc<Daemon>,
+    contents: &'a Arc<Contents>,
     inode: &'a Arc<Inode>,
     pub(crate) state: MutexGuard<'a, InodeState>,
     outputs: Vec<Output>,
@@ -43,7 +43,7 @@ impl Steps<'_> {
     /// Steps the state machine. Returns the [`Output::Proceed`] or [`Output::Apply`] that is meant for the calling
     /// thread.
     pub(crate) fn step(&mut self, input: Input<'_>) -> Option<Output> {
-        (self.state.file).step(&self.daemon.moment(), input, &mut self.outputs);
+        (self.state.file).step(&self.contents.moment(), input, &mut self.outputs);
         let is_own = |it: &Output| matches!(it, Output::Proceed | Output::Apply(_));
         let at = self.outputs.iter().position(is_own)?;
         Some(self.outputs.remove(at))
@@ -57,7 +57,7 @@ impl Steps<'_> {
     /// Unlocks the state, and carries out the outputs.
     pub(crate) fn act(self) {
         let Self {
-            daemon,
+            contents,
             inode,
             mut state,
             outputs,
@@ -68,9 +68,9 @@ impl Steps<'_> {
             match *output {
                 Output::Lend(loan) => {
                     if loan == State::Un {
-                        daemon.contents.holes.forget(inode.number);
+                        contents.holes.forget(inode.number);
                     }
-                    (daemon.filesystem.glocks).lend(GlockName::inode(inode.number), loan);
+                    (contents.filesystem.glocks).lend(GlockName::inode(inode.number), loan);
                 }
                 Output::Invalidate(Purpose::Repair(id), _) => {
                     _ = state.busy().repairs.insert(id, None)
@@ -82,20 +82,20 @@ impl Steps<'_> {
         state.shrink();
         drop(state);
         for output in outputs {
-            daemon.carry_out(Arc::clone(inode), output);
+            contents.carry_out(Arc::clone(inode), output);
         }
         if is_unused {
-            daemon.inodes.remove_if_unused(inode.number);
+            contents.inodes.remove_if_unused(inode.number);
         }
     }
 }
 
-impl Daemon {
+impl Contents {
     fn moment(&self) -> Moment {
         let (is_paused, has_stopped) = self.life.ask(|life| (life.is_paused(), life.has_stopped()));
         Moment {
             time: self.tasks.now(),
-            page_timing: self.contents.timing,
+            page_timing: self.timing,
             size_timing: Timing::DEFAULT,
             is_shared: self.is_shared,
             is_paused,
@@ -111,7 +111,7 @@ impl Daemon {
     /// Locks a file's state, for a caller that changes more of it together with a step.
     pub(crate) fn steps<'a>(self: &'a Arc<Self>, inode: &'a Arc<Inode>) -> Steps<'a> {
         Steps {
-            daemon: self,
+            contents: self,
             inode,
             state: inode.state(),
             outputs: Vec::new(),
@@ -199,10 +199,10 @@ impl Daemon {
         to: &'static str,
         work: impl FnOnce(&Arc<Self>, &Arc<Inode>) + Send + 'static,
     ) {
-        self.spawn(Pool::Helpers, move |daemon, _| {
-            daemon
+        self.spawn(Pool::Helpers, move |contents, _| {
+            contents
                 .request_log
-                .await_kernel(inode.number, to, || work(daemon, &inode));
+                .await_kernel(inode.number, to, || work(contents, &inode));
         });
     }
 
@@ -222,21 +222,21 @@ impl Daemon {
             Job::Write(write, _) if write.kind == WriteKind::WriteBack => Lane::WriteBacks,
             _ => Lane::Writes,
         };
-        let (daemon, number) = (Arc::clone(self), inode.number);
+        let (contents, number) = (Arc::clone(self), inode.number);
         let start = move |share: Option<Share>| {
-            daemon.spawn_in_lane(Pool::Transfers, (number, lane), move |daemon, owner| {
+            contents.spawn_in_lane(Pool::Transfers, (number, lane), move |contents, owner| {
                 let (thread, purpose) = match &job {
                     Job::Write(write, _) if write.kind != WriteKind::WriteBack => {
                         (write.caller.pid, users::Purpose::Write(number))
                     }
                     _ => (inode.state().thread, users::Purpose::File(number)),
                 };
-                daemon.tasks.users.begin(owner, thread, purpose);
-                daemon.serve(owner, &inode, (id, job), &patches);
+                contents.tasks.users.begin(owner, thread, purpose);
+                contents.serve(owner, &inode, (id, job), &patches);
                 drop(share);
             });
         };
-        let allowance = &self.contents.allowances.spilled_writes;
+        let allowance = &self.allowances.spilled_writes;
         match spilled {
             Some((request, len)) => allowance.queue((number, request), len, |it| start(Some(it))),
             None => start(None),
@@ -248,45 +248,48 @@ impl Daemon {
         match output {
             Output::Serve { id, patches } => match inode.take_job(id) {
                 Job::DirectWrite(write) => write.submit(id),
-                Job::Correction(call, reply) => {
-                    call.spawn(move |call| call.read_correction((&inode, id), reply))
-                }
+                Job::Correction(call, reply) => call.spawn(self, move |contents, call| {
+                    contents.read_correction(&call, (&inode, id), reply)
+                }),
                 job => self.start_transfer(inode, (id, job), patches),
             },
             Output::Answer(id, result) => inode.take_job(id).answer(&inode, result),
             Output::Acquire(state) => self.acquire(inode, state),
             Output::Invalidate(purpose, pages) => self.start_invalidation(inode, purpose, pages),
-            Output::AwaitRepair(id) => self.spawn(Pool::Helpers, move |daemon, _| {
-                daemon.await_repair(&inode, id);
-                daemon.step(&inode, Input::RepairAwaited(id));
+            Output::AwaitRepair(id) => self.spawn(Pool::Helpers, move |contents, _| {
+                contents.await_repair(&inode, id);
+                contents.step(&inode, Input::RepairAwaited(id));
             }),
             Output::AwaitWriter(id) => {
-                self.ask_kernel(inode, "end an append", move |daemon, inode| {
-                    daemon.await_writer(inode, id)
+                self.ask_kernel(inode, "end an append", move |contents, inode| {
+                    contents.await_writer(inode, id)
                 })
             }
             Output::DropAttributes => self.connection.kernel().drop_attributes(inode.number),
             Output::Raise(size) => {
-                self.ask_kernel(inode, "raise the size", move |daemon, inode| {
-                    daemon.counters.invalidations.count("size");
-                    daemon.connection.kernel().raise_size(inode.number, size);
-                    daemon.step(inode, Input::Raised(size));
+                self.ask_kernel(inode, "raise the size", move |contents, inode| {
+                    contents.counters.invalidations.count("size");
+                    contents.connection.kernel().raise_size(inode.number, size);
+                    contents.step(inode, Input::Raised(size));
                 })
             }
-            Output::Probe => self.ask_kernel(inode, "tell the size", |daemon, inode| {
-                daemon.step(inode, Input::Probed(daemon.probe_size(inode)));
+            Output::Probe => self.ask_kernel(inode, "tell the size", |contents, inode| {
+                contents.step(inode, Input::Probed(contents.probe_size(inode)));
             }),
             Output::Call(call) => {
-                self.ask_kernel(inode, "correct the size", move |daemon, inode| {
-                    daemon.counters.invalidations.count("size");
-                    daemon.step(inode, Input::CallEnded(call, daemon.make_call(inode, call)));
+                self.ask_kernel(inode, "correct the size", move |contents, inode| {
+                    contents.counters.invalidations.count("size");
+                    contents.step(
+                        inode,
+                        Input::CallEnded(call, contents.make_call(inode, call)),
+                    );
                 })
             }
             Output::ZeroingProven => IS_ZEROING_PROVEN.store(true, Ordering::SeqCst),
             // tokio's timers have a resolution of one millisecond, which is longer than most of these timeouts.
-            Output::ArmTimer(timer, at) => self.spawn(Pool::Helpers, move |daemon, _| {
-                sleep(Duration::from_micros(at.since(daemon.tasks.now())));
-                daemon.step(&inode, Input::Timer(timer));
+            Output::ArmTimer(timer, at) => self.spawn(Pool::Helpers, move |contents, _| {
+                sleep(Duration::from_micros(at.since(contents.tasks.now())));
+                contents.step(&inode, Input::Timer(timer));
             }),
             // `Steps` has already handled these outputs.
             Output::Lend(_) | Output::Proceed | Output::Apply(_) => {}

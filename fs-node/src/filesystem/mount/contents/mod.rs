@@ -2,7 +2,7 @@
 //!
 //! | files | purpose |
 //! |---|---|
-//! | `files.rs`, `attributes.rs`, `resizes.rs`, `transfer.rs` | Serve the FUSE requests. |
+//! | `files.rs`, `attributes.rs`, `extended.rs`, `resizes.rs`, `transfer.rs` | Serve the FUSE requests. |
 //! | `machine.rs`, `jobs.rs` | Run each file's state machine. |
 //! | `pages.rs`, `sizes.rs`, `write_backs.rs` | Invalidate and correct the kernel's caches. |
 //! | `direct.rs`, `submitted.rs`, `buffers.rs` | Serve I/O that bypasses the page cache. |
@@ -13,6 +13,7 @@ pub(super) mod allowance;
 pub(super) mod attributes;
 pub(super) mod buffers;
 pub(super) mod direct;
+mod extended;
 pub(super) mod files;
 mod holes;
 pub(super) mod jobs;
@@ -26,16 +27,42 @@ mod transfer;
 mod write_backs;
 
 use std::collections::HashSet;
+use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
-use std::time::Duration;
 
 use fs_core::kernel_cache::Timing;
 
 use self::allowance::{Allowances, Room};
 use self::buffers::Buffers;
 use self::holes::Holes;
+use super::activity::counters::Counters;
+use super::activity::request_log::RequestLog;
+use super::basics::Basics;
+use super::connection::Connection;
+use super::connection::own_calls::OwnCalls;
+use super::inodes::Inodes;
+use super::kernels::Workarounds;
+use super::life::Life;
+use super::locks::FileLocks;
+use super::options::MountOptions;
+use super::tasks::{Spawn, Tasks};
+use crate::filesystem::vfs::Filesystem;
 
 pub(crate) struct Contents {
+    filesystem: Arc<Filesystem>,
+    options: Arc<MountOptions>,
+    is_shared: bool,
+    connection: Arc<Connection>,
+    own_calls: Arc<OwnCalls>,
+    inodes: Arc<Inodes>,
+    tasks: Arc<Tasks>,
+    life: Arc<Life>,
+    counters: Arc<Counters>,
+    request_log: Arc<RequestLog>,
+    workarounds: Arc<Workarounds>,
+    locks: Arc<FileLocks>,
+    /// File handles below this number were opened before the last rejoin.
+    pub(super) first_handle: u64,
     timing: Timing,
     buffers: Buffers,
     holes: Holes,
@@ -46,11 +73,29 @@ pub(crate) struct Contents {
 }
 
 impl Contents {
-    /// `hold` is the time for which the node keeps a file's glock from other nodes, or `None` if there can be no other
-    /// nodes.
-    pub(super) fn new(hold: Option<Duration>) -> Self {
+    pub(super) fn new(
+        basics: &Basics,
+        workarounds: &Arc<Workarounds>,
+        locks: &Arc<FileLocks>,
+        first_handle: u64,
+    ) -> Self {
+        // The time for which the node keeps a file's glock from other nodes.
+        let hold = basics.is_shared.then_some(basics.options.hold);
         let hold = u64::try_from(hold.unwrap_or_default().as_micros()).unwrap_or(u64::MAX);
         Self {
+            filesystem: Arc::clone(&basics.filesystem),
+            options: Arc::clone(&basics.options),
+            is_shared: basics.is_shared,
+            connection: Arc::clone(&basics.connection),
+            own_calls: Arc::clone(&basics.own_calls),
+            inodes: Arc::clone(&basics.inodes),
+            tasks: Arc::clone(&basics.tasks),
+            life: Arc::clone(&basics.life),
+            counters: Arc::clone(&basics.counters),
+            request_log: Arc::clone(&basics.request_log),
+            workarounds: Arc::clone(workarounds),
+            locks: Arc::clone(locks),
+            first_handle,
             timing: Timing {
                 hold,
                 ..Timing::DEFAULT
@@ -76,5 +121,11 @@ impl Contents {
     /// Returns the ids of the FUSE requests that wait for memory.
     pub(super) fn awaiting_memory(&self) -> HashSet<u64> {
         self.allowances.waiting()
+    }
+}
+
+impl Spawn for Contents {
+    fn tasks(&self) -> &Arc<Tasks> {
+        &self.tasks
     }
 }

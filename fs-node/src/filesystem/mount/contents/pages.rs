@@ -13,24 +13,21 @@ use std::sync::Arc;
 use std::thread::sleep;
 use std::time::Instant;
 
-use dlm_locks::glocks::{Description, User};
 use dlm_locks::{GlockName, HolderFlags, Owner, State};
 use fs_core::internal::mounted_file::Input;
 use fs_core::kernel_cache::Purpose;
-use fs_core::kernel_names;
 
+use super::Contents;
 use crate::filesystem::glock_request;
 use crate::filesystem::mount::callers::caller::{OwnThread, Status, has_ended};
 use crate::filesystem::mount::connection::own_calls::{self, touch};
-use crate::filesystem::mount::daemon::Daemon;
-use crate::filesystem::mount::inodes::{Inode, Stamp};
+use crate::filesystem::mount::inodes::Inode;
 use crate::filesystem::mount::kernels::last_page::patience;
 use crate::filesystem::mount::tasks::users;
 use crate::filesystem::mount::tasks::{Pool, Spawn};
 use crate::filesystem::mount::threads::{ASLEEP_MAX, POLL_INTERVAL};
-use crate::filesystem::vfs::KernelCaches;
 
-impl Daemon {
+impl Contents {
     /// Takes the glock for a loan.
     pub(super) fn acquire(self: &Arc<Self>, inode: Arc<Inode>, state: State) {
         let is_access = state == State::Sh && self.options.atime && {
@@ -43,9 +40,9 @@ impl Daemon {
         if !is_access && let Ok(_holder) = cached() {
             return self.step(&inode, Input::Granted);
         }
-        self.spawn(Pool::Helpers, move |daemon, owner| {
-            let (filesystem, number) = (&daemon.filesystem, inode.number);
-            daemon.tasks.users.begin(
+        self.spawn(Pool::Helpers, move |contents, owner| {
+            let (filesystem, number) = (&contents.filesystem, inode.number);
+            contents.tasks.users.begin(
                 owner,
                 inode.state().thread,
                 users::Purpose::File(inode.number),
@@ -55,11 +52,11 @@ impl Daemon {
                 let request =
                     glock_request(GlockName::inode(number), state, HolderFlags::empty(), owner);
                 filesystem.glocks.lock_unless(request, || {
-                    has_withdrawn = daemon.withdraw_killed(&inode);
+                    has_withdrawn = contents.withdraw_killed(&inode);
                     has_withdrawn
                 })
             };
-            let held = daemon.counters.waits.time("glock", || {
+            let held = contents.counters.waits.time("glock", || {
                 // Set the access time before the loan begins: that needs EX, which would recall a shared loan.
                 if is_access {
                     // Wait here, because `attributes` would not give up.
@@ -76,9 +73,9 @@ impl Daemon {
                 hold(state)
             });
             match held {
-                Ok(_holder) => daemon.step(&inode, Input::Granted),
+                Ok(_holder) => contents.step(&inode, Input::Granted),
                 Err(_) if has_withdrawn => {}
-                Err(_) => daemon.step(&inode, Input::Denied),
+                Err(_) => contents.step(&inode, Input::Denied),
             }
         });
     }
@@ -124,17 +121,20 @@ impl Daemon {
             false => Pool::Invalidations,
         };
         let began = self.tasks.now();
-        self.spawn(pool, move |daemon, _| {
+        self.spawn(pool, move |contents, _| {
             if let Purpose::Repair(id) = purpose {
                 let thread = Some(OwnThread::current());
                 inode.state().busy().repairs.insert(id, thread);
             }
-            daemon.drop_pages(&inode, purpose, &pages);
-            let mut steps = daemon.steps(&inode);
+            contents.drop_pages(&inode, purpose, &pages);
+            let mut steps = contents.steps(&inode);
             if let Purpose::Repair(id) = purpose {
                 steps.state.busy().repairs.remove(&id);
             }
-            steps.step(Input::Invalidated(purpose, daemon.tasks.now().since(began)));
+            steps.step(Input::Invalidated(
+                purpose,
+                contents.tasks.now().since(began),
+            ));
             steps.act();
         });
     }
@@ -195,39 +195,13 @@ impl Daemon {
         }
     }
 
-    /// Makes the kernel drop its cached pages and attributes of every inode.
-    pub(crate) fn refresh(self: &Arc<Self>) {
-        for inode in self.inodes.all() {
-            self.step(&inode, Input::Recalled);
-            self.revoke(&inode);
-        }
-    }
-
-    /// Drops the kernel's attributes of an inode that another node may change from now on. This does not block.
-    pub(crate) fn revoke(self: &Arc<Self>, inode: &Arc<Inode>) {
-        let mut steps = self.steps(inode);
-        let state = &mut steps.state;
-        state.revoked_at = self.is_shared.then(Stamp::now);
-        let is_directory = state.sent.may_be_directory();
-        let has_attributes = take(&mut state.has_attributes);
-        steps.step(Input::Revoked);
-        steps.act();
-        if is_directory {
-            self.step_names(kernel_names::Input::Revoked(inode.number));
-        }
-        // Without other nodes, the kernel's caches stay valid until the mount stops serving. A needless notification
-        // would make the kernel discard the attributes in a reply that is in flight.
-        if self.life.check_serving().is_ok() && !(self.is_shared && has_attributes) {
-            return;
-        }
-        self.counters.invalidations.count("attributes");
-        match is_directory && !self.is_shared {
-            true => self
-                .connection
-                .kernel()
-                .drop_pages(inode.number, 0..u64::MAX),
-            false => self.connection.kernel().drop_attributes(inode.number),
-        }
+    /// Begins to end a file's loan, without blocking.
+    pub(crate) fn recall(self: &Arc<Self>, number: u64) {
+        self.spawn(Pool::Recalls, move |contents, _| {
+            if let Some(inode) = contents.inodes.get(number) {
+                contents.step(&inode, Input::Recalled);
+            }
+        });
     }
 
     fn drop_pages(self: &Arc<Self>, inode: &Arc<Inode>, purpose: Purpose, pages: &[Range<u64>]) {
@@ -246,51 +220,9 @@ impl Daemon {
             }
             self.step(inode, Input::Dropped(purpose));
             log.await_kernel(number, "end its write-backs", || {
-                self.await_leftover_write_backs(inode)
+                self.workarounds.await_leftover_write_backs(inode)
             });
         };
         (self.counters.waits).time("invalidation", || self.dropping_pages(inode, work));
-    }
-}
-
-impl KernelCaches for Daemon {
-    fn invalidate(self: Arc<Self>, number: u64) {
-        if let Some(inode) = self.inodes.get(number) {
-            self.tasks.users.note_file(number);
-            self.revoke(&inode);
-        }
-    }
-
-    fn describe(&self, users: &[User], description: &mut Description) {
-        self.describe_users(users, description);
-    }
-
-    fn is_killed(&self, owner: Owner) -> bool {
-        self.tasks.users.is_killed(owner)
-    }
-
-    fn may_abandon(&self, owner: Owner) -> bool {
-        // Without other nodes, no wait for a glock is long.
-        self.is_shared && self.tasks.users.may_abandon(owner)
-    }
-
-    fn note_change(&self, owner: Owner) {
-        self.tasks.users.note_change(owner);
-    }
-
-    fn is_open(&self, number: u64) -> bool {
-        (self.inodes.get(number)).is_some_and(|inode| inode.state().file.is_open())
-    }
-
-    fn save(self: Arc<Self>) {
-        self.save_stores();
-    }
-
-    fn recall(self: Arc<Self>, number: u64) {
-        self.spawn(Pool::Recalls, move |daemon, _| {
-            if let Some(inode) = daemon.inodes.get(number) {
-                daemon.step(&inode, Input::Recalled);
-            }
-        });
     }
 }

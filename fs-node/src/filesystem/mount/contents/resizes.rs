@@ -11,7 +11,9 @@ use fs_core::gfs2::Progress;
 use fs_core::gfs2::disk::{Dinode, DinodeFlags};
 use fs_core::internal::mounted_file::{Input, Request, Use};
 
+use super::Contents;
 use super::attributes::Change;
+use super::files::is_direct;
 use super::jobs::Job;
 use crate::filesystem::cache::CachedInode;
 use crate::filesystem::locked;
@@ -24,43 +26,54 @@ use crate::filesystem::mount::tasks::users::Purpose;
 use crate::filesystem::vfs::Allocation;
 
 /// Runs one step. After the last step, returns the request's result.
-type Step<T> = Box<dyn FnMut(&Call) -> Result<Option<T>, Errno> + Send>;
+type Step<T> = Box<dyn FnMut(&Arc<Contents>, &Call) -> Result<Option<T>, Errno> + Send>;
 
-impl Call {
+impl Contents {
     /// Serves a SETATTR with a size.
-    pub(crate) fn truncate(self, change: Change, reply: Reply<(Dinode, bool)>) {
+    pub(crate) fn truncate(
+        self: &Arc<Self>,
+        call: Call,
+        change: Change,
+        reply: Reply<(Dinode, bool)>,
+    ) {
         match change.handle.zip(change.set.size) {
-            Some((handle, size)) if self.daemon.is_shared => self.spawn(move |call| {
-                let origin = call.origin(handle, size);
-                call.truncate_for(origin, change, reply);
+            Some((handle, size)) if self.is_shared => call.spawn(self, move |contents, call| {
+                let origin = call.origin(is_direct(handle), size);
+                contents.truncate_for(call, origin, change, reply);
             }),
-            _ => self.truncate_for(Origin::Program, change, reply),
+            _ => self.truncate_for(call, Origin::Program, change, reply),
         }
     }
 
     /// Queues a truncation. One step changes the file. Earlier steps only zero blocks past EOF, and later steps only
     /// free blocks.
-    fn truncate_for(self, origin: Origin, change: Change, reply: Reply<(Dinode, bool)>) {
+    fn truncate_for(
+        self: &Arc<Self>,
+        call: Call,
+        origin: Origin,
+        change: Change,
+        reply: Reply<(Dinode, bool)>,
+    ) {
         let mut has_begun = false;
         // The inode after the last step that has left blocks to free.
         let unfinished = Arc::new(Mutex::new(None));
         let left = Arc::clone(&unfinished);
-        let step = move |call: &Self| {
-            if !has_begun && call.frees_earlier_truncation(change.set.size)? {
+        let step = move |contents: &Arc<Self>, call: &Call| {
+            if !has_begun && contents.frees_earlier_truncation(call, change.set.size)? {
                 return Ok(None);
             }
             let until = change
                 .set
                 .size
                 .filter(|_| matches!(origin, Origin::Program));
-            if !has_begun && call.prepares_extension(until.unwrap_or(0))? {
+            if !has_begun && contents.prepares_extension(call, until.unwrap_or(0))? {
                 return Ok(None);
             }
             let is_unfinished = if std::mem::replace(&mut has_begun, true) {
                 call.change(|fs, owner, number| fs.resume_truncation(owner, number))?
                     == Progress::More
-            } else if call.may_truncate(origin, change.set.size)? {
-                let dinode = call.set_attributes(&change)?;
+            } else if contents.may_truncate(call, origin, change.set.size)? {
+                let dinode = contents.set_attributes(call, &change)?;
                 if change.set.size == Some(0) {
                     call.discard_loss(None);
                 }
@@ -72,29 +85,56 @@ impl Call {
                 *locked(&left) = Some(call.read_any()?.1);
                 return Ok(None);
             }
-            let answer = call.answer_change(&change)?;
+            let answer = contents.answer_change(call, &change)?;
             call.filesystem().notice_truncation(&answer.0);
             Ok(Some(answer))
         };
-        let this = self.clone();
+        let (contents, inode) = (Arc::clone(self), Arc::clone(&call.inode));
         let reply = move |result: Result<_, _>| {
             // The file may have shrunk although a later step has failed. The reply cannot wait for these corrections,
             // because the kernel sends no write-back during a truncation, and holds its inode lock.
             if result.is_err() {
-                let (daemon, number) = (&this.daemon, this.inode.number);
+                let number = inode.number;
                 if let Some(dinode) = locked(&unfinished).take() {
-                    daemon.filesystem.notice_truncation(&dinode);
+                    contents.filesystem.notice_truncation(&dinode);
                 }
-                daemon.step(&this.inode, Input::Recalled);
-                daemon.connection.kernel().drop_attributes(number);
-                daemon.after_size((Caller::default(), number), Box::new(drop))(Ok(()));
+                contents.step(&inode, Input::Recalled);
+                contents.connection.kernel().drop_attributes(number);
+                contents.after_size((Caller::default(), number), Box::new(drop))(Ok(()));
             }
             reply(result);
         };
-        self.resize(Box::new(step), Box::new(reply));
+        self.resize(call, Box::new(step), Box::new(reply));
     }
 
-    pub(crate) fn fallocate(self, bytes: Range<u64>, mode: i32, handle: u64, reply: Reply<()>) {
+    /// Returns whether a truncation to `size` is to be carried out. The caller holds the glock.
+    fn may_truncate(
+        self: &Arc<Self>,
+        call: &Call,
+        origin: Origin,
+        size: Option<u64>,
+    ) -> Result<bool, Errno> {
+        match origin {
+            Origin::Program => Ok(true),
+            Origin::Rollback => Ok(false),
+            Origin::Either if Some(call.read_any()?.1.size) == size => Ok(true),
+            Origin::Either => {
+                // Once the kernel has the right size, the repeated call no longer looks like a rollback.
+                let file = (Caller::default(), call.inode.number);
+                self.after_size(file, Box::new(drop))(Ok(()));
+                Err(Errno(libc::EINTR))
+            }
+        }
+    }
+
+    pub(crate) fn fallocate(
+        self: &Arc<Self>,
+        call: Call,
+        bytes: Range<u64>,
+        mode: i32,
+        handle: u64,
+        reply: Reply<()>,
+    ) {
         let keeps_size = mode & libc::FALLOC_FL_KEEP_SIZE != 0;
         let mut allocation = match mode & !libc::FALLOC_FL_KEEP_SIZE {
             0 => Some(Allocation::new(bytes.clone(), keeps_size)),
@@ -103,12 +143,12 @@ impl Call {
             _ => return reply(Err(Errno(libc::EOPNOTSUPP))),
         };
         let (is_punch, len) = (allocation.is_none(), bytes.end - bytes.start);
-        let step = move |call: &Self| {
-            if call.frees_earlier_truncation(None)? {
+        let step = move |contents: &Arc<Self>, call: &Call| {
+            if contents.frees_earlier_truncation(call, None)? {
                 return Ok(None);
             }
             if !call.caller.is_root() {
-                call.drop_privileges()?;
+                contents.drop_privileges(call)?;
             }
             let progress = call.change(|fs, owner, number| match &mut allocation {
                 Some(allocation) => fs.allocate(owner, number, allocation),
@@ -118,83 +158,91 @@ impl Call {
                 Progress::More if call.caller.is_killed() => Err(Errno(libc::EINTR)),
                 Progress::More => Ok(None),
                 Progress::Done => {
-                    call.note_resize(Some(if keeps_size { 0 } else { bytes.end }));
+                    contents.note_resize(call, Some(if keeps_size { 0 } else { bytes.end }));
                     call.sync_for(handle).map(Some)
                 }
             }
         };
-        let reply = self.clone().refreshing_after_failure(is_punch, reply);
-        if is_punch || !self.daemon.contents.holes.is_watching() {
-            return self.resize(Box::new(step), reply);
+        let reply = self.refreshing_after_failure(call.clone(), is_punch, reply);
+        if is_punch || !self.holes.is_watching() {
+            return self.resize(call, Box::new(step), reply);
         }
         // A preallocation can use up the space faster than `holes.rs` would notice.
-        self.spawn(move |call| {
-            call.daemon.settle_unbacked(call.owner, len);
-            call.resize(Box::new(step), reply);
+        call.spawn(self, move |contents, call| {
+            contents.settle_unbacked(call.owner, len);
+            contents.resize(call, Box::new(step), reply);
         });
     }
 
     /// Wraps the reply to a `fallocate`, which may fail after it has changed the file. The kernel updates its size, and
     /// drops the pages of a punched hole, only after a success.
-    fn refreshing_after_failure(self, is_punch: bool, reply: Reply<()>) -> Reply<()> {
+    fn refreshing_after_failure(
+        self: &Arc<Self>,
+        call: Call,
+        is_punch: bool,
+        reply: Reply<()>,
+    ) -> Reply<()> {
+        let contents = Arc::clone(self);
         Box::new(move |result| {
             if result.is_ok() {
                 return reply(result);
             }
             // The failed step's job has not ended yet, and a recall waits for it.
-            Arc::clone(&self.daemon).spawn_apart(move |daemon, owner| {
-                let inode = &self.inode;
+            contents.spawn_apart(move |contents, owner| {
+                let inode = &call.inode;
                 if is_punch {
-                    let _ = daemon.wait_for(&Request::Stores, &[inode.number]);
+                    let _ = contents.wait_for(&Request::Stores, &[inode.number]);
                 }
-                daemon.connection.kernel().drop_attributes(inode.number);
-                daemon.tasks.users.begin_request(owner, self.caller);
-                let Ok(fresh) = daemon.read_if_outdated(owner, inode) else {
+                contents.connection.kernel().drop_attributes(inode.number);
+                contents.tasks.users.begin_request(owner, call.caller);
+                let Ok(fresh) = contents.read_if_outdated(owner, inode) else {
                     // The program is killed. The next request that needs the size will correct it.
                     return reply(result);
                 };
                 let reply = Box::new(move |_| reply(result));
-                daemon.with_size(inode, (self.caller, Use::Repetition), fresh, reply);
+                contents.with_size(inode, (call.caller, Use::Repetition), fresh, reply);
             });
         })
     }
 
     /// Runs one step of an unfinished earlier truncation that blocks this request, and returns whether there was such a
     /// truncation. A new truncation to a `size` within the file simply supersedes the earlier truncation.
-    fn frees_earlier_truncation(&self, size: Option<u64>) -> Result<bool, Errno> {
-        let dinode = self.read_any()?.1;
+    fn frees_earlier_truncation(
+        self: &Arc<Self>,
+        call: &Call,
+        size: Option<u64>,
+    ) -> Result<bool, Errno> {
+        let dinode = call.read_any()?.1;
         if !dinode.flags.contains(DinodeFlags::TRUNCATING)
             || size.is_some_and(|it| it <= dinode.size)
         {
             return Ok(false);
         }
-        if self.caller.is_killed() {
-            self.filesystem().notice_truncation(&dinode);
-            self.daemon.step(&self.inode, Input::Recalled);
+        if call.caller.is_killed() {
+            call.filesystem().notice_truncation(&dinode);
+            self.step(&call.inode, Input::Recalled);
             return Err(Errno(libc::EINTR));
         }
-        self.change(|fs, owner, number| fs.resume_truncation(owner, number))
+        call.change(|fs, owner, number| fs.resume_truncation(owner, number))
             .map(|_| true)
     }
 
     /// Runs one step of the zeroing that must precede an extension to `until`, and returns whether more steps follow.
-    pub(super) fn prepares_extension(&self, until: u64) -> Result<bool, Errno> {
-        let (filesystem, number) = (self.filesystem(), self.inode.number);
-        match filesystem.prepare_extension(self.owner, number, until)? {
-            Progress::More if self.daemon.tasks.users.is_killed(self.owner) => {
-                Err(Errno(libc::EINTR))
-            }
+    pub(super) fn prepares_extension(&self, call: &Call, until: u64) -> Result<bool, Errno> {
+        let (filesystem, number) = (call.filesystem(), call.inode.number);
+        match filesystem.prepare_extension(call.owner, number, until)? {
+            Progress::More if self.tasks.users.is_killed(call.owner) => Err(Errno(libc::EINTR)),
             progress => Ok(progress == Progress::More),
         }
     }
 
-    fn resize<T: 'static>(self, step: Step<T>, reply: Reply<T>) {
-        let (pin, caller) = (self.inode.state().pin().cloned(), self.caller);
+    fn resize<T: 'static>(self: &Arc<Self>, call: Call, step: Step<T>, reply: Reply<T>) {
+        let (pin, caller) = (call.inode.state().pin().cloned(), call.caller);
         match pin {
-            Some(pin) => self.submit_step(caller, pin, step, reply),
+            Some(pin) => self.submit_step(call, caller, pin, step, reply),
             // Pin before the job holds the glock, because pinning may wait for a node that is freeing the inode.
-            None => self.spawn(move |call| match call.new_pin() {
-                Ok(pin) => call.submit_step(caller, pin, step, reply),
+            None => call.spawn(self, move |contents, call| match call.new_pin() {
+                Ok(pin) => contents.submit_step(call, caller, pin, step, reply),
                 Err(errno) => reply(Err(errno)),
             }),
         }
@@ -203,35 +251,36 @@ impl Call {
     /// Queues the next step. A job submits its successor before it ends, so the state machine always knows that the
     /// kernel is in a resize, during which the kernel sends no write-back.
     fn submit_step<T: 'static>(
-        self,
+        self: &Arc<Self>,
+        call: Call,
         caller: Caller,
         pin: Arc<CachedInode>,
         mut step: Step<T>,
         reply: Reply<T>,
     ) {
-        let (daemon, number) = (Arc::clone(&self.daemon), self.inode.number);
+        let (contents, number) = (Arc::clone(self), call.inode.number);
         let job = Job::Resize(Box::new(move |owner| {
-            let call = self.for_task(owner.unwrap_or_default());
+            let call = call.for_task(owner.unwrap_or_default());
             let result = owner.and_then(|owner| {
-                (call.daemon.tasks.users).begin(owner, caller.pid, Purpose::Write(number));
-                let result = step(&call);
-                call.note_resize(matches!(result, Ok(Some(_))).then_some(0));
+                (contents.tasks.users).begin(owner, caller.pid, Purpose::Write(number));
+                let result = step(&contents, &call);
+                contents.note_resize(&call, matches!(result, Ok(Some(_))).then_some(0));
                 result
             });
             let Some(result) = result.transpose() else {
                 // The request's id belongs to the first job.
                 let request = 0;
-                return call.submit_step(Caller { request, ..caller }, pin, step, reply);
+                return contents.submit_step(call, Caller { request, ..caller }, pin, step, reply);
             };
             drop(pin);
             reply(result);
         }));
-        daemon.submit(caller, number, Request::Resize, job);
+        self.submit(caller, number, Request::Resize, job);
     }
 
     /// Reports that a step is over, and that the kernel will raise its size to at least `end`. With `None`, the kernel
     /// does not learn what the step has changed.
-    fn note_resize(&self, end: Option<u64>) {
-        (self.daemon).step(&self.inode, Input::Resized(self.caller.thread(), end));
+    fn note_resize(self: &Arc<Self>, call: &Call, end: Option<u64>) {
+        self.step(&call.inode, Input::Resized(call.caller.thread(), end));
     }
 }

@@ -24,13 +24,13 @@ use fs_core::gfs2::disk::{Dinode, FileType};
 use fs_core::internal::mounted_file::{CallEnd, Input, Request, Seen, Use};
 use fs_core::kernel_size::{self as size, Attributes};
 
+use super::Contents;
 use super::jobs::Job;
 use crate::filesystem::mount::call::Call;
 use crate::filesystem::mount::callers::caller::{Caller, is_running};
 use crate::filesystem::mount::connection::own_calls::{
     Purpose, ask_for_attributes, cached_size, touch,
 };
-use crate::filesystem::mount::daemon::Daemon;
 use crate::filesystem::mount::inodes::{Inode, InodeState, Sent};
 use crate::filesystem::mount::reply::{EINTR, Errno, Reply};
 use crate::filesystem::mount::tasks::{Pool, Spawn};
@@ -70,7 +70,7 @@ impl InodeState {
     }
 }
 
-impl Daemon {
+impl Contents {
     pub(super) fn probe_size(self: &Arc<Self>, inode: &Inode) -> Option<u64> {
         let inum = inode.inum();
         let probe = move |root: BorrowedFd<'_>| cached_size(root, inum);
@@ -177,13 +177,13 @@ impl Daemon {
         (caller, number): (Caller, u64),
         reply: Reply<()>,
     ) -> Reply<()> {
-        let daemon = Arc::clone(self);
-        Box::new(move |result| match daemon.inodes.get(number) {
+        let contents = Arc::clone(self);
+        Box::new(move |result| match contents.inodes.get(number) {
             Some(inode) if result.is_ok() && inode.state().file.is_current() => {
-                daemon.with_size(&inode, (caller, Use::Lock), None, reply);
+                contents.with_size(&inode, (caller, Use::Lock), None, reply);
             }
             Some(inode) if result.is_ok() => {
-                daemon.spawn(Pool::Requests, move |it, owner| {
+                contents.spawn(Pool::Requests, move |it, owner| {
                     it.tasks.users.begin_request(owner, caller);
                     match it.read_if_outdated(owner, &inode) {
                         Ok(fresh) => it.with_size(&inode, (caller, Use::Lock), fresh, reply),
@@ -197,30 +197,35 @@ impl Daemon {
     }
 }
 
-impl Call {
+impl Contents {
     /// Passes an own call's FUSE request to the state machine.
-    pub(crate) fn correct(self, call: size::Call, reply: Reply<(Dinode, bool)>) {
-        let (daemon, number) = (Arc::clone(&self.daemon), self.inode.number);
-        let job = Job::Correction(self, reply);
-        daemon.submit(Caller::default(), number, Request::Correction(call), job);
+    pub(crate) fn correct(
+        self: &Arc<Self>,
+        call: Call,
+        kind: size::Call,
+        reply: Reply<(Dinode, bool)>,
+    ) {
+        let number = call.inode.number;
+        let job = Job::Correction(call, reply);
+        self.submit(Caller::default(), number, Request::Correction(kind), job);
     }
 
     /// Reads the attributes for an own call's request, and keeps them until the state machine decides on the reply.
     pub(super) fn read_correction(
-        &self,
+        self: &Arc<Self>,
+        call: &Call,
         (inode, id): (&Arc<Inode>, u64),
         reply: Reply<(Dinode, bool)>,
     ) {
-        let daemon = &self.daemon;
-        let (_holder, dinode) = match self.read_any() {
+        let (_holder, dinode) = match call.read_any() {
             Ok(read) => read,
             Err(errno) => {
-                daemon.step(inode, Input::Served(id));
+                self.step(inode, Input::Served(id));
                 return reply(Err(errno));
             }
         };
-        let dinode = daemon.with_times(dinode);
-        let mut steps = daemon.steps(inode);
+        let dinode = self.with_times(dinode);
+        let mut steps = self.steps(inode);
         let seen = steps.state.see(&dinode);
         steps.keep(id, Job::Attributes(Box::new(dinode), reply));
         steps.step(Input::ready(id, Some(seen)));
@@ -229,18 +234,18 @@ impl Call {
 
     /// Records a reply whose attributes the kernel never discards, such as the reply to a truncation. The caller has
     /// held the glock since it read the attributes, and the program's thread holds the kernel's inode lock.
-    pub(super) fn note_change_reply(&self, dinode: &Dinode) {
-        let mut steps = self.daemon.steps(&self.inode);
+    pub(super) fn note_change_reply(self: &Arc<Self>, call: &Call, dinode: &Dinode) {
+        let mut steps = self.steps(&call.inode);
         let seen = steps.state.see(dinode);
-        steps.step(Input::Changed(self.caller.thread(), seen));
+        steps.step(Input::Changed(call.caller.thread(), seen));
         steps.state.note_sent(dinode);
         steps.act();
     }
 
-    pub(crate) fn note_lookup_reply(&self, dinode: &Dinode) {
-        let mut steps = self.daemon.steps(&self.inode);
+    pub(crate) fn note_lookup_reply(self: &Arc<Self>, call: &Call, dinode: &Dinode) {
+        let mut steps = self.steps(&call.inode);
         let seen = steps.state.see(dinode);
-        steps.step(Input::LookedUp(self.caller.thread(), seen));
+        steps.step(Input::LookedUp(call.caller.thread(), seen));
         steps.state.note_sent(dinode);
         steps.state.has_attributes = true;
         steps.act();

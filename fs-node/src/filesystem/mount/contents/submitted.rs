@@ -22,11 +22,11 @@ use std::sync::atomic::Ordering;
 use std::sync::{Arc, Mutex, OnceLock};
 use std::time::{Duration, Instant};
 
+use super::Contents;
 use super::direct::{DirectRead, DirectWrite, WriteJob};
 use crate::filesystem::locked;
 use crate::filesystem::mount::callers::caller::OwnThread;
 use crate::filesystem::mount::connection::readers::{has_job, replaceable_reader, this_thread};
-use crate::filesystem::mount::daemon::Daemon;
 use crate::filesystem::mount::tasks::Spawn;
 use crate::filesystem::store::Aio;
 use crate::filesystem::volume::{Buffer, Transfer};
@@ -98,14 +98,14 @@ struct Threads {
 /// A guard that the reader holds while it prepares or submits transfers. The reaper monitors the reader meanwhile, so
 /// the reader may block.
 pub(super) struct Submitter<'a> {
-    daemon: &'a Daemon,
+    contents: &'a Contents,
     thread: OwnThread,
 }
 
 impl Submitter<'_> {
-    /// Adds a transfer to the batch, which [`Daemon::submit_batch`] looks at when the request's handler ends.
+    /// Adds a transfer to the batch, which [`Contents::submit_batch`] looks at when the request's handler ends.
     pub(crate) fn submit(self, io: Transfer, request: Submitted) {
-        let queue = &self.daemon.contents.submitted;
+        let queue = &self.contents.submitted;
         let mut threads = locked(&queue.threads);
         if threads.batch_of.is_some_and(|it| it.0 != self.thread) {
             queue.give_up(take(&mut threads.batch));
@@ -125,23 +125,23 @@ impl Queue {
 
 impl Drop for Submitter<'_> {
     fn drop(&mut self) {
-        let mut threads = locked(&self.daemon.contents.submitted.threads);
+        let mut threads = locked(&self.contents.submitted.threads);
         threads.submitting.retain(|it| it.0 != self.thread);
     }
 }
 
-impl Daemon {
+impl Contents {
     /// Begins a submission, if this thread is the reader and a spare one could take over.
     pub(super) fn submitter(self: &Arc<Self>) -> Option<Submitter<'_>> {
         let thread = replaceable_reader()?;
-        let transfers = self.contents.submitted.transfers.get_or_init(|| {
+        let transfers = self.submitted.transfers.get_or_init(|| {
             let warn = |error: &io::Error| {
                 tracing::warn!(%error, "cannot set up Linux AIO, so each direct read and write needs its own thread, which is slower; raise fs.aio-max-nr, and allow the system call io_setup");
             };
             Aio::new(DEPTH_MAX).inspect_err(warn).ok()
         });
         transfers.as_ref()?;
-        Some(self.watch(thread, &mut locked(&self.contents.submitted.threads)))
+        Some(self.watch(thread, &mut locked(&self.submitted.threads)))
     }
 
     fn watch(self: &Arc<Self>, thread: OwnThread, threads: &mut Threads) -> Submitter<'_> {
@@ -150,19 +150,18 @@ impl Daemon {
             self.start_reaper(threads);
         }
         Submitter {
-            daemon: self,
+            contents: self,
             thread,
         }
     }
 
     /// Submits this thread's batch, unless the batch has room and the thread is about to read another request.
     pub(crate) fn submit_batch(self: &Arc<Self>) {
-        let (Some(Some(transfers)), Some(thread)) =
-            (self.contents.submitted.transfers.get(), this_thread())
+        let (Some(Some(transfers)), Some(thread)) = (self.submitted.transfers.get(), this_thread())
         else {
             return;
         };
-        let mut threads = locked(&self.contents.submitted.threads);
+        let mut threads = locked(&self.submitted.threads);
         if threads.batch.is_empty() || threads.batch_of.is_none_or(|it| it.0 != thread) {
             return;
         }
@@ -189,7 +188,7 @@ impl Daemon {
     }
 
     pub(crate) fn replace_stuck_reaper(self: &Arc<Self>) {
-        let mut threads = locked(&self.contents.submitted.threads);
+        let mut threads = locked(&self.submitted.threads);
         if (threads.reaped_at).is_some_and(|at| at.elapsed() > REAPER_PATIENCE) {
             self.start_reaper(&mut threads);
         }
@@ -199,13 +198,13 @@ impl Daemon {
         threads.reaper += 1;
         threads.reaped_at = Some(Instant::now());
         let number = threads.reaper;
-        self.spawn_apart(move |daemon, _| daemon.reap(number));
+        self.spawn_apart(move |contents, _| contents.reap(number));
     }
 
     /// Runs the reaper. The daemon does not count as idle while the reaper runs, and so is never idle while a transfer
     /// is in flight.
     fn reap(&self, number: u64) {
-        let queue = &self.contents.submitted;
+        let queue = &self.submitted;
         let Some(Some(transfers)) = queue.transfers.get() else {
             return;
         };

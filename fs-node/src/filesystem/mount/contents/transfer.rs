@@ -10,19 +10,19 @@ use std::sync::atomic::Ordering;
 use dlm_locks::Owner;
 use fs_core::gfs2::Progress;
 use fs_core::internal::mount_life::Input::Unsaved;
-use fs_core::internal::mounted_file::{Contents, Exposed, Input, Output, Plan};
+use fs_core::internal::mounted_file::{self, Exposed, Input, Output, Plan};
 use fs_core::kernel_cache::Patch;
 
+use super::Contents;
 use super::jobs::{Job, Reader, Write};
 use crate::filesystem::cache::CachedInode;
 use crate::filesystem::mount::connection::readers::resume_reading;
-use crate::filesystem::mount::daemon::Daemon;
 use crate::filesystem::mount::inodes::Inode;
 use crate::filesystem::mount::reply::{DataReply, EIO, Errno};
 use crate::filesystem::stop_points::stop_point;
 use crate::filesystem::vfs::{SHORT_TAIL_BYTES, WriteKind, WritePosition};
 
-impl Daemon {
+impl Contents {
     /// Serves a job, unless the state machine postpones or fails it. `patches` correct the data of a write-back.
     pub(crate) fn serve(
         self: &Arc<Self>,
@@ -54,10 +54,10 @@ impl Daemon {
                 Err(errno) => reply(Err(errno)),
             },
             Some((Job::Write(write, reply), Output::Apply(plan))) => {
-                let (daemon, write, mut patches) = (&**self, &write, Vec::new());
+                let (contents, write, mut patches) = (&**self, &write, Vec::new());
                 let landed = file.and_then(|file| {
                     Target {
-                        daemon,
+                        contents,
                         owner,
                         inode,
                         file,
@@ -116,7 +116,11 @@ impl Daemon {
         let needs_size =
             !matches!(&job, Job::Write(write, _) if write.kind == WriteKind::WriteBack);
         let (exposed, data) = match &mut job {
-            Job::Write(write, _) => (self.restore_exposed(inode, id, write), &write.data[..]),
+            Job::Write(write, _) => (
+                self.workarounds
+                    .restore_exposed(inode, id, &mut write.as_sent()),
+                &write.data[..],
+            ),
             _ => (Exposed::Intact, &[][..]),
         };
         let fresh = needs_size
@@ -155,7 +159,6 @@ impl Daemon {
         };
         let len = (bytes.end - bytes.start) as usize;
         let _share = self
-            .contents
             .allowances
             .cached_reads
             .take((inode.number, reader.request), len);
@@ -192,7 +195,7 @@ impl Daemon {
 
 /// The file on the volume, as the target of one write.
 struct Target<'a> {
-    daemon: &'a Daemon,
+    contents: &'a Contents,
     owner: Owner,
     inode: &'a Inode,
     file: Arc<CachedInode>,
@@ -205,11 +208,16 @@ impl Target<'_> {
         let write = self.write;
         if plan.may_be_append() {
             let (owner, number) = (self.owner, self.file.number());
-            (self.daemon).check_for_append(owner, number, write.caller, write.bytes())?;
+            (self.contents).workarounds.check_for_append(
+                owner,
+                number,
+                write.caller,
+                write.bytes(),
+            )?;
         }
         let landed = plan.apply(&write.data, &mut self, patches)?;
         if write.kind != WriteKind::WriteBack {
-            (self.daemon)
+            (self.contents)
                 .life
                 .acknowledge_write(self.owner, self.inode, write.kind)?;
         }
@@ -217,30 +225,30 @@ impl Target<'_> {
     }
 }
 
-impl Contents for Target<'_> {
+impl mounted_file::Contents for Target<'_> {
     type Error = Errno;
     /// Another node has appended between two parts of one append, so the program has to repeat the rest.
     const TORN: Errno = Errno(libc::EINTR);
 
     fn size(&mut self) -> Result<u64, Errno> {
-        let filesystem = &self.daemon.filesystem;
+        let filesystem = &self.contents.filesystem;
         Ok(filesystem.attributes(self.owner, self.file.number())?.size)
     }
 
     fn read(&mut self, bytes: Range<u64>) -> Result<Vec<u8>, Errno> {
         let len = (bytes.end - bytes.start) as usize;
-        let (filesystem, mut copy) = (&self.daemon.filesystem, Vec::new());
+        let (filesystem, mut copy) = (&self.contents.filesystem, Vec::new());
         let store = |bytes: &[u8]| copy = bytes.to_vec();
         filesystem.read_bytes(self.owner, &self.file, bytes.start, len, store)?;
         Ok(copy)
     }
 
     fn write(&mut self, offset: Option<u64>, data: &[u8]) -> Result<Range<u64>, Errno> {
-        let (daemon, owner, write) = (self.daemon, self.owner, self.write);
-        let (filesystem, number) = (&daemon.filesystem, self.file.number());
+        let (contents, owner, write) = (self.contents, self.owner, self.write);
+        let (filesystem, number) = (&contents.filesystem, self.file.number());
         let is_write_back = write.kind == WriteKind::WriteBack;
         if !is_write_back && write.drops_privileges && filesystem.drop_privileges(owner, number)? {
-            daemon.connection.kernel().drop_attributes(number);
+            contents.connection.kernel().drop_attributes(number);
         }
         let at = offset.map_or(WritePosition::End, WritePosition::At);
         let mut written = filesystem.write_from_kernel(owner, &self.file, at, data, write.kind);
@@ -253,11 +261,8 @@ impl Contents for Target<'_> {
                 let finished = filesystem.finish_write_back(owner, &self.file, end, rest);
                 written = finished.map(|()| bytes);
             }
-            daemon
-                .contents
-                .has_write_backs
-                .store(true, Ordering::SeqCst);
-            daemon.life.list_or_save(Unsaved(self.inode.target()))?;
+            contents.has_write_backs.store(true, Ordering::SeqCst);
+            contents.life.list_or_save(Unsaved(self.inode.target()))?;
         }
         Ok(written?)
     }

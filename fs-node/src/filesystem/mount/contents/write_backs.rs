@@ -10,20 +10,20 @@ use dlm_locks::State;
 use fs_core::internal::mounted_file::Request;
 use rustix::fs::fstatfs;
 
+use super::Contents;
 use crate::filesystem::locked;
 use crate::filesystem::mount::connection::own_calls::Purpose;
-use crate::filesystem::mount::daemon::Daemon;
 use crate::filesystem::mount::inodes::Inode;
 use crate::filesystem::mount::threads::poll_until;
 
-impl Daemon {
+impl Contents {
     /// Makes the stores into all mappings durable.
     pub(crate) fn save_stores(self: &Arc<Self>) {
         let files = self.files_with_stores();
         if !files.is_empty() {
             self.await_write_backs_of(&files, self.life.own_syncfs(&self.own_calls));
         }
-        if self.contents.has_write_backs.swap(false, Ordering::SeqCst) || self.options.may_rejoin {
+        if self.has_write_backs.swap(false, Ordering::SeqCst) || self.options.may_rejoin {
             let _ = self.life.save_changes();
         }
     }
@@ -35,7 +35,7 @@ impl Daemon {
             self.await_write_backs_of(&files, true);
         }
         for inode in files {
-            self.await_leftover_write_backs(&inode);
+            self.workarounds.await_leftover_write_backs(&inode);
         }
     }
 

@@ -55,7 +55,7 @@ struct Handler {
 
 impl Drop for Handler {
     fn drop(&mut self) {
-        self.daemon.submit_batch();
+        self.daemon.contents.submit_batch();
     }
 }
 
@@ -117,7 +117,7 @@ impl Arrival {
     /// Fails if `handle` became stale when the mount rejoined the cluster, or if the caller lost a lock file then.
     pub(super) fn check(&self, handle: FileHandle) -> Result<(), Errno> {
         self.refusal.map_or(Ok(()), Err)?;
-        self.daemon.check_handle(self.number, handle.0)
+        self.daemon.contents.check_handle(self.number, handle.0)
     }
 
     pub(super) fn pending<T, R: Answer<T>>(&self, reply: R) -> Pending<R> {
@@ -191,13 +191,17 @@ impl Arrival {
             let pending =
                 Pending::new(Arc::clone(daemon), self.subject("own"), Effect::None, reply);
             let reply = Box::new(|result| pending.answer(result));
-            self.queue_accepted(reply, move |call, reply| call.correct(kind, reply));
+            self.queue_accepted(reply, move |daemon, call, reply| {
+                daemon.contents.correct(call, kind, reply)
+            });
         } else if has_lock {
             call.arrive();
             if let (Purpose::AwaitWriter(id), Some(inode)) =
                 (call.purpose, daemon.inodes.get(number))
             {
-                daemon.step(&inode, mounted_file::Input::WriterLeft(id));
+                daemon
+                    .contents
+                    .step(&inode, mounted_file::Input::WriterLeft(id));
             }
             reply.answer(Err(REFUSED), 0);
         } else if call.purpose == Purpose::MoveDentry && number != daemon.filesystem.root() {
@@ -213,19 +217,21 @@ impl Arrival {
     pub(super) fn begin<T: 'static>(
         self,
         reply: impl Answer<T>,
-        work: impl FnOnce(Call, Reply<T>) + Send + 'static,
+        work: impl FnOnce(&Arc<Daemon>, Call, Reply<T>) + Send + 'static,
     ) {
-        self.queue(reply, |call, reply| call.spawn(|call| work(call, reply)));
+        self.queue(reply, |daemon, call, reply| {
+            call.spawn(daemon, |daemon, call| work(daemon, call, reply))
+        });
     }
 
     /// Works like [`Self::begin`], and replies with the result of `work`.
     pub(super) fn serve<T: 'static>(
         self,
         reply: impl Answer<T>,
-        work: impl FnOnce(&Call) -> Result<T, Errno> + Send + 'static,
+        work: impl FnOnce(&Arc<Daemon>, &Call) -> Result<T, Errno> + Send + 'static,
     ) {
-        self.begin(reply, |call, reply| {
-            let result = work(&call);
+        self.begin(reply, |daemon, call, reply| {
+            let result = work(daemon, &call);
             resume_reading();
             reply(result);
         });
@@ -235,7 +241,7 @@ impl Arrival {
     pub(super) fn queue<T: 'static>(
         self,
         reply: impl Answer<T>,
-        submit: impl FnOnce(Call, Reply<T>) + Send + 'static,
+        submit: impl FnOnce(&Arc<Daemon>, Call, Reply<T>) + Send + 'static,
     ) {
         self.queue_accepted(self.accept(reply), submit);
     }
@@ -244,7 +250,7 @@ impl Arrival {
     pub(super) fn queue_accepted<T: 'static>(
         &self,
         reply: Reply<T>,
-        submit: impl FnOnce(Call, Reply<T>) + Send + 'static,
+        submit: impl FnOnce(&Arc<Daemon>, Call, Reply<T>) + Send + 'static,
     ) {
         let (caller, number) = (self.caller, self.number);
         if let Some(errno) = self.refusal {
@@ -252,7 +258,7 @@ impl Arrival {
         }
         let refused = self.refused;
         self.admit(move |daemon| match daemon.call(caller, number) {
-            Ok(call) => submit(call, reply),
+            Ok(call) => submit(daemon, call, reply),
             Err(errno) => daemon.refuse((caller, number), refused, move || reply(Err(errno))),
         });
     }
@@ -281,7 +287,10 @@ impl Arrival {
         let mut reply = this.accept(reply);
         if lock.kind.is_some() {
             this.daemon.tasks.users.note_file(lock.inode);
-            reply = this.daemon.after_size((this.caller, lock.inode), reply);
+            reply = this
+                .daemon
+                .contents
+                .after_size((this.caller, lock.inode), reply);
         }
         this.lock_with(reply, move |locks, done| submit(locks, lock, done));
     }

@@ -94,9 +94,9 @@ replies! {
     ReplyLseek, i64, |reply, offset, _| reply.offset(offset);
     ReplyIoctl, Vec<u8>, |reply, data, _| reply.ioctl(0, &data);
     ReplyOpen, u64, |reply, handle, _| reply.opened(FileHandle(handle), open_flags(handle)),
-        |handle, daemon, inode| daemon.release(inode, handle);
+        |handle, daemon, inode| daemon.contents.release(inode, handle);
     ReplyOpen, Directory, |reply, Directory(handle), _| reply.opened(FileHandle(handle), FopenFlags::empty()),
-        |Directory(handle), daemon, inode| daemon.release_directory(inode, handle);
+        |Directory(handle), daemon, inode| daemon.contents.release_directory(inode, handle);
     ReplyAttr, (Dinode, bool), |reply, (dinode, may_cache), shift| {
         reply.attr(&lifetime(may_cache), &attributes(&dinode, shift));
     };
@@ -135,7 +135,7 @@ replies! {
 
 fn forget(entry: &Entry, handle: Option<u64>, daemon: &Arc<Daemon>) {
     if let Some(dinode) = &entry.dinode {
-        handle.inspect(|&handle| daemon.release(dinode.inum.address, handle));
+        handle.inspect(|&handle| daemon.contents.release(dinode.inum.address, handle));
         daemon.forget(dinode.inum.address, 1);
     }
 }

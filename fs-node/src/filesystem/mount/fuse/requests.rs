@@ -21,6 +21,7 @@ use std::ffi::OsStr;
 use std::io;
 use std::os::unix::ffi::OsStrExt;
 use std::path::Path;
+use std::sync::Arc;
 use std::time::SystemTime;
 
 use fs_core::gfs2::attribute::SetMode;
@@ -47,6 +48,7 @@ use crate::filesystem::mount::contents::attributes::Change;
 use crate::filesystem::mount::contents::direct::DirectRead;
 use crate::filesystem::mount::contents::files::{Directory, bypasses_cache, can_map};
 use crate::filesystem::mount::contents::jobs::{Job, Reader};
+use crate::filesystem::mount::daemon::Daemon;
 use crate::filesystem::mount::kernels::short_reads::note_poll;
 use crate::filesystem::mount::locks::FileLocks;
 use crate::filesystem::mount::names::moved::{Refused, behind_alias_inode};
@@ -109,7 +111,7 @@ impl fuser::Filesystem for Requests {
             return reply.answer(Ok(entry), req.daemon.filesystem.block_shift());
         }
         if name != b"." {
-            return req.serve(reply, move |call| call.look_up(&name));
+            return req.serve(reply, move |_, call| call.look_up(&name));
         }
         // The kernel looks "." up only to resolve an exported file handle whose inode it does not have.
         let (caller, number, reply) = (req.caller, req.number, req.accept(reply));
@@ -132,11 +134,11 @@ impl fuser::Filesystem for Requests {
     fn getattr(&self, request: &Request, node: INodeNo, _: Option<FileHandle>, reply: ReplyAttr) {
         if let Some(number) = behind_alias_inode(node.0) {
             let req = self.receive(request, "getattr", INodeNo(number));
-            return req.serve(reply, move |call| call.attributes_of_alias_inode(node.0));
+            return req.serve(reply, move |_, call| call.attributes_of_alias_inode(node.0));
         }
         let req = self.receive(request, "getattr", node);
         if let Some(reply) = req.own_attributes(false, reply) {
-            req.begin(reply, |call, reply| call.attributes(false, reply));
+            req.begin(reply, |_, call, reply| call.attributes(false, reply));
         }
     }
 
@@ -190,18 +192,20 @@ impl fuser::Filesystem for Requests {
         };
         if size.is_some() {
             let req = req.with(Effect::Truncation);
-            return req.queue(reply, |call, reply| call.truncate(change, reply));
+            return req.queue(reply, |daemon, call, reply| {
+                daemon.contents.truncate(call, change, reply)
+            });
         }
-        req.serve(reply, move |call| {
+        req.serve(reply, move |daemon, call| {
             let _pin = call.pin()?;
-            call.set_attributes(&change)?;
-            call.answer_change(&change)
+            daemon.contents.set_attributes(call, &change)?;
+            daemon.contents.answer_change(call, &change)
         });
     }
 
     fn readlink(&self, request: &Request, node: INodeNo, reply: ReplyData) {
         let req = self.receive(request, "readlink", node);
-        req.serve(reply, |call| {
+        req.serve(reply, |_, call| {
             call.read(|fs, owner, number| fs.read_link(owner, number))
         });
     }
@@ -227,7 +231,9 @@ impl fuser::Filesystem for Requests {
         };
         let (name, new) = (owned(name), new(content, mode, owner));
         let req = self.modify(request, "mknod", parent).about(&name);
-        req.serve(reply, move |call| call.make_exclusive(&name, &new, umask));
+        req.serve(reply, move |_, call| {
+            call.make_exclusive(&name, &new, umask)
+        });
     }
 
     fn mkdir(
@@ -242,7 +248,9 @@ impl fuser::Filesystem for Requests {
     ) {
         let (name, new) = (owned(name), new(Content::Directory, mode, owner));
         let req = self.modify(request, "mkdir", parent).about(&name);
-        req.serve(reply, move |call| call.make_exclusive(&name, &new, umask));
+        req.serve(reply, move |_, call| {
+            call.make_exclusive(&name, &new, umask)
+        });
     }
 
     fn symlink(
@@ -256,7 +264,7 @@ impl fuser::Filesystem for Requests {
     ) {
         let (name, target) = (owned(name), owned(target.as_os_str()));
         let req = self.modify(request, "symlink", parent).about(&name);
-        req.serve(reply, move |call| {
+        req.serve(reply, move |_, call| {
             call.make_exclusive(&name, &new(Content::Link(&target), 0o777, owner), 0)
         });
     }
@@ -275,7 +283,9 @@ impl fuser::Filesystem for Requests {
     ) {
         let (name, new) = (owned(name), new(Content::Regular, mode, owner));
         let req = self.modify(request, "create", parent).about(&name);
-        let create = move |call: Call, reply| call.create(Some(&name), &new, umask, flags, reply);
+        let create = move |_: &Arc<Daemon>, call: Call, reply| {
+            call.create(Some(&name), &new, umask, flags, reply)
+        };
         req.begin(reply, create);
     }
 
@@ -291,20 +301,21 @@ impl fuser::Filesystem for Requests {
         reply: ReplyCreate,
     ) {
         let new = new(Content::Regular, mode, owner);
-        let create = move |call: Call, reply| call.create(None, &new, umask, flags, reply);
+        let create =
+            move |_: &Arc<Daemon>, call: Call, reply| call.create(None, &new, umask, flags, reply);
         self.modify(request, "create", parent).begin(reply, create);
     }
 
     fn unlink(&self, request: &Request, parent: INodeNo, name: &OsStr, reply: ReplyEmpty) {
         let name = owned(name);
         let req = self.modify(request, "unlink", parent).about(&name);
-        req.serve(reply, move |call| call.remove(&name, false));
+        req.serve(reply, move |_, call| call.remove(&name, false));
     }
 
     fn rmdir(&self, request: &Request, parent: INodeNo, name: &OsStr, reply: ReplyEmpty) {
         let name = owned(name);
         let req = self.modify(request, "rmdir", parent).about(&name);
-        req.serve(reply, move |call| call.remove(&name, true));
+        req.serve(reply, move |_, call| call.remove(&name, true));
     }
 
     fn rename(
@@ -326,7 +337,7 @@ impl fuser::Filesystem for Requests {
         };
         let req = self.modify(request, "rename", old).about(from.as_bytes());
         let (from, new, to) = (owned(from), number(&req.daemon, new), owned(to));
-        req.serve(reply, move |call| {
+        req.serve(reply, move |_, call| {
             let whiteout = whiteout.map(|Owner { uid, gid }| (uid, gid));
             call.rename(&from, (new, &to), (mode?, whiteout))
         });
@@ -342,7 +353,7 @@ impl fuser::Filesystem for Requests {
     ) {
         let name = owned(name);
         let req = self.modify(request, "link", parent).about(&name);
-        req.serve(reply, move |call| call.link(node.0, &name));
+        req.serve(reply, move |_, call| call.link(node.0, &name));
     }
 
     fn open(
@@ -358,7 +369,9 @@ impl fuser::Filesystem for Requests {
             let flags = FopenFlags::FOPEN_KEEP_CACHE | FopenFlags::FOPEN_DIRECT_IO;
             return reply.opened(FileHandle(OWN_HANDLE), flags | FopenFlags::FOPEN_NOFLUSH);
         }
-        req.begin(reply, move |call, reply| call.open(flags, reply));
+        req.begin(reply, move |daemon, call, reply| {
+            daemon.contents.open(&call, flags, reply)
+        });
     }
 
     fn read(
@@ -379,8 +392,8 @@ impl fuser::Filesystem for Requests {
             return reply.answer(Err::<&[u8], _>(errno), 0);
         }
         if uncached.is_some() && (bypasses || req.daemon.options.async_direct_io) {
-            return req.queue_accepted(req.accept_async(reply), move |call, reply| {
-                DirectRead::begin(call, bytes, (handle.0, flags), reply);
+            return req.queue_accepted(req.accept_async(reply), move |daemon, call, reply| {
+                DirectRead::begin(&daemon.contents, call, bytes, (handle.0, flags), reply);
             });
         }
         if uncached.is_some() {
@@ -401,6 +414,7 @@ impl fuser::Filesystem for Requests {
         let reply = Box::new(|data: Result<&[u8], _>| pending.answer(data));
         let job = Job::Read(reader, bytes.clone(), reply);
         req.daemon
+            .contents
             .submit(req.caller, node.0, file::Request::Read(bytes), job);
     }
 
@@ -460,7 +474,9 @@ impl fuser::Filesystem for Requests {
         let daemon = self.daemon();
         if handle.0 != OWN_HANDLE {
             daemon.counters.requests.count("release");
-            daemon.admit(None, Admission::All, move |it| it.release(node.0, handle.0));
+            daemon.admit(None, Admission::All, move |it| {
+                it.contents.release(node.0, handle.0)
+            });
         }
         reply.ok();
     }
@@ -474,8 +490,10 @@ impl fuser::Filesystem for Requests {
         reply: ReplyEmpty,
     ) {
         let req = self.receive(request, "fsync", node);
-        req.on_handle(handle).serve(reply, move |call| {
-            (call.daemon).step(&call.inode, file::Input::Synced(call.caller.thread()));
+        req.on_handle(handle).serve(reply, move |daemon, call| {
+            daemon
+                .contents
+                .step(&call.inode, file::Input::Synced(call.caller.thread()));
             call.fsync(handle.0)
         });
     }
@@ -490,7 +508,7 @@ impl fuser::Filesystem for Requests {
     ) {
         let req = self.receive(request, "fsyncdir", node);
         req.on_handle(handle)
-            .serve(reply, move |call| call.fsync_directory(handle.0));
+            .serve(reply, move |_, call| call.fsync_directory(handle.0));
     }
 
     fn syncfs(&self, _: &Request, _: INodeNo, reply: ReplyEmpty) {
@@ -505,8 +523,8 @@ impl fuser::Filesystem for Requests {
         // invalidation.
         match node {
             _ if !req.daemon.is_shared => reply.error(fuser::Errno::ENOSYS),
-            INodeNo::ROOT => reply.answer(Ok(Directory(req.daemon.new_handle())), 0),
-            _ => req.serve(reply, Call::open_directory),
+            INodeNo::ROOT => reply.answer(Ok(Directory(req.daemon.contents.new_handle())), 0),
+            _ => req.serve(reply, |daemon, call| daemon.contents.open_directory(call)),
         }
     }
 
@@ -518,7 +536,7 @@ impl fuser::Filesystem for Requests {
         _: OpenFlags,
         reply: ReplyEmpty,
     ) {
-        self.daemon().release_directory(node.0, handle.0);
+        self.daemon().contents.release_directory(node.0, handle.0);
         reply.ok();
     }
 
@@ -532,7 +550,7 @@ impl fuser::Filesystem for Requests {
     ) {
         let names_max = reply.remaining_capacity() / LISTED_BYTES_MIN;
         let req = self.receive(request, "readdir", node);
-        req.serve(reply, move |call| call.list(cookie, names_max));
+        req.serve(reply, move |_, call| call.list(cookie, names_max));
     }
 
     fn statfs(&self, request: &Request, node: INodeNo, reply: ReplyStatfs) {
@@ -542,7 +560,7 @@ impl fuser::Filesystem for Requests {
             let shift = req.daemon.filesystem.block_shift();
             return reply.answer(Ok(StatfsChange::default()), shift);
         }
-        req.serve(reply, |call| Ok(call.filesystem().statfs(call.owner)?));
+        req.serve(reply, |_, call| Ok(call.filesystem().statfs(call.owner)?));
     }
 
     fn getxattr(
@@ -560,12 +578,12 @@ impl fuser::Filesystem for Requests {
             return reply.error(fuser::Errno::EACCES);
         }
         let name = owned(name);
-        req.serve(reply, move |call| Ok((call.extended(&name)?, room)));
+        req.serve(reply, move |_, call| Ok((call.extended(&name)?, room)));
     }
 
     fn listxattr(&self, request: &Request, node: INodeNo, room: u32, reply: ReplyXattr) {
         let req = self.receive(request, "listxattr", node);
-        req.serve(reply, move |call| Ok((call.list_extended()?, room)));
+        req.serve(reply, move |_, call| Ok((call.list_extended()?, room)));
     }
 
     fn setxattr(
@@ -585,7 +603,7 @@ impl fuser::Filesystem for Requests {
         };
         let (name, value) = (owned(name), value.to_vec());
         let req = self.modify(request, "setxattr", node);
-        req.serve(reply, move |call| {
+        req.serve(reply, move |_, call| {
             call.set_extended(&name, Some(&value), mode)
         });
     }
@@ -593,7 +611,7 @@ impl fuser::Filesystem for Requests {
     fn removexattr(&self, request: &Request, node: INodeNo, name: &OsStr, reply: ReplyEmpty) {
         let name = owned(name);
         let req = self.modify(request, "removexattr", node);
-        req.serve(reply, move |call| {
+        req.serve(reply, move |_, call| {
             call.set_extended(&name, None, SetMode::Any)
         });
     }
@@ -665,7 +683,7 @@ impl fuser::Filesystem for Requests {
     ) {
         let input = input.to_vec();
         let req = self.modify(request, "ioctl", node);
-        req.serve(reply, move |call| call.ioctl(command, &input));
+        req.serve(reply, move |_, call| call.ioctl(command, &input));
     }
 
     fn poll(
@@ -695,8 +713,10 @@ impl fuser::Filesystem for Requests {
         reply: ReplyEmpty,
     ) {
         let req = self.modify(request, "fallocate", node).on_handle(handle);
-        req.queue(reply, move |call, reply| {
-            call.fallocate(offset..offset + len, mode, handle.0, reply);
+        req.queue(reply, move |daemon, call, reply| {
+            daemon
+                .contents
+                .fallocate(call, offset..offset + len, mode, handle.0, reply);
         });
     }
 
@@ -710,8 +730,10 @@ impl fuser::Filesystem for Requests {
         reply: ReplyLseek,
     ) {
         let req = self.receive(request, "lseek", node);
-        req.serve(reply, move |call| {
-            call.seek(offset, whence == libc::SEEK_HOLE)
+        req.serve(reply, move |daemon, call| {
+            daemon
+                .contents
+                .seek(call, offset, whence == libc::SEEK_HOLE)
         });
     }
 }

@@ -172,7 +172,7 @@ impl<R: Refuse> Pending<R> {
                 if let (Effect::Change | Effect::Truncation, Some(inode)) =
                     (effect, daemon.inodes.get(inode))
                 {
-                    daemon.step(&inode, Input::Unanswered(size_max));
+                    daemon.contents.step(&inode, Input::Unanswered(size_max));
                 }
             }
             (None, _) => {}
@@ -237,7 +237,7 @@ impl Daemon {
         let size_max = inode.as_ref().map_or(0, |it| it.state().file.size_max());
         if let Some(reply) = self.take_early(caller.request, Some(errno), size_max) {
             self.life.cancel(caller.request);
-            inode.inspect(|inode| self.abandon(inode, caller.request));
+            inode.inspect(|inode| self.contents.abandon(inode, caller.request));
             reply.refuse(errno);
         }
     }

@@ -1,12 +1,15 @@
 //! Receives a WRITE request. Its data lies in the buffer of the thread that reads all requests, so this file moves the
 //! data into memory or into a temporary file (`contents/allowance.rs`), and passes the write on without waiting.
 
+use std::sync::Arc;
+
 use fuser::{FileHandle, INodeNo, ReplyWrite, Request, WriteFlags};
 
 use super::dispatch::{Arrival, Requests};
 use super::replies::Answer;
 use super::waiters::Effect;
 use crate::filesystem::mount::callers::caller::Caller;
+use crate::filesystem::mount::contents::Contents;
 use crate::filesystem::mount::contents::allowance::Room;
 use crate::filesystem::mount::contents::direct::DirectWrite;
 use crate::filesystem::mount::contents::files::{asks_for_sync, must_sync};
@@ -38,7 +41,9 @@ impl Requests {
         let (name, kind) = kind_of_write(write.how, write.handle, write.flags, is_async);
         let req = self.modify(request, name, write.node);
         if kind == WriteKind::WriteBack {
-            req.daemon.note_write_back(write.node.0, req.caller.request);
+            req.daemon
+                .contents
+                .note_write_back(write.node.0, req.caller.request);
             let req = req.with(Effect::WriteBack(write.data.len() as u32));
             return write.submit(&req, kind, reply);
         }
@@ -62,10 +67,13 @@ impl WriteRequest<'_> {
         let may_spill =
             || (daemon.inodes.get(number)).is_none_or(|it| !it.may_be_stale_append(offset));
         let room = (daemon.contents).room_for((number, req.caller.request), self.data, may_spill);
-        let reply = daemon.noting_failure(number, req.accept_async(reply));
+        let reply = daemon
+            .workarounds
+            .noting_failure(number, req.accept_async(reply));
         let drops_privileges = self.drops_privileges();
-        let begin = move |call, data, reply| {
+        let begin = move |contents: &Arc<Contents>, call, data, reply| {
             let write = DirectWrite {
+                contents: Arc::clone(contents),
                 call,
                 offset,
                 data,
@@ -78,13 +86,13 @@ impl WriteRequest<'_> {
         match room {
             Room::Memory(share) => {
                 let data = Buffer::copy_of(self.data);
-                req.queue_accepted(share.until(reply), move |call, reply| {
-                    begin(call, data, reply)
+                req.queue_accepted(share.until(reply), move |daemon, call, reply| {
+                    begin(&daemon.contents, call, data, reply)
                 });
             }
             Room::Spilled(spilled) => {
-                req.queue_accepted(reply, move |call, reply| {
-                    call.load_spilled(spilled, reply, begin)
+                req.queue_accepted(reply, move |daemon, call, reply| {
+                    daemon.contents.load_spilled(call, spilled, reply, begin)
                 });
             }
         }
@@ -116,21 +124,26 @@ impl WriteRequest<'_> {
             kind,
             cached: self.is_cached,
             append: self.flags & libc::O_APPEND != 0
-                || !is_write_back && daemon.has_append_flag(caller, number, self.offset),
+                || !is_write_back
+                    && daemon
+                        .workarounds
+                        .has_append_flag(caller, number, self.offset),
             drops_privileges: self.drops_privileges(),
         };
         let mut reply = match kind {
             WriteKind::WriteBack => req.accept_async(reply),
             _ if self.flags & libc::O_DIRECT != 0 => {
-                daemon.noting_failure(number, req.accept(reply))
+                daemon.workarounds.noting_failure(number, req.accept(reply))
             }
             _ => req.accept(reply),
         };
         if let Some(share) = share {
             reply = share.until(reply);
         }
-        let request = write.request(daemon);
-        daemon.submit(caller, number, request, Job::Write(write, reply));
+        let request = write.request(&daemon.contents);
+        daemon
+            .contents
+            .submit(caller, number, request, Job::Write(write, reply));
     }
 }
 

@@ -14,12 +14,12 @@ use std::sync::Once;
 
 use dlm_locks::Owner;
 
+use super::Workarounds;
 use crate::filesystem::mount::callers::caller::Caller;
 use crate::filesystem::mount::callers::system_call::SystemCall;
-use crate::filesystem::mount::daemon::Daemon;
 use crate::filesystem::mount::reply::Errno;
 
-impl Daemon {
+impl Workarounds {
     /// Returns whether a write at `offset` has the flag. This may wait until the calling thread sleeps in the kernel.
     pub(crate) fn has_append_flag(&self, caller: Caller, number: u64, offset: u64) -> bool {
         let Some(inode) = self.inodes.get(number).filter(|_| self.is_shared) else {

@@ -23,11 +23,10 @@ use std::time::{Duration, Instant};
 use fs_core::internal::mounted_file::{Exposed, Zeroing};
 use fs_core::limits::PAGE_BYTES;
 
-use crate::filesystem::mount::callers::caller::OwnThread;
+use super::Workarounds;
+use crate::filesystem::mount::callers::caller::{Caller, OwnThread};
 use crate::filesystem::mount::callers::system_call::{SystemCall, total_length};
 use crate::filesystem::mount::connection::own_calls::{PageState, Purpose, page_state};
-use crate::filesystem::mount::contents::jobs::Write;
-use crate::filesystem::mount::daemon::Daemon;
 use crate::filesystem::mount::inodes::Inode;
 use crate::filesystem::mount::tasks::Spawn;
 use crate::filesystem::mount::threads::leave_descriptors;
@@ -49,13 +48,20 @@ pub(crate) fn patience(inode: &Inode, job: u64) -> Duration {
     }
 }
 
-impl Daemon {
+/// A write, as the kernel has sent it.
+pub(crate) struct SentWrite<'a> {
+    pub(crate) caller: Caller,
+    pub(crate) offset: u64,
+    pub(crate) data: &'a mut [u8],
+}
+
+impl Workarounds {
     /// Restores the bytes of a write that a write-back may have zeroed, if the writer's memory is readable.
     pub(crate) fn restore_exposed(
         self: &Arc<Self>,
         inode: &Inode,
         id: u64,
-        write: &mut Write,
+        write: &mut SentWrite<'_>,
     ) -> Exposed {
         static WARNING: Once = Once::new();
         let exposed = inode.state().file.last_page().exposed_by(id);
@@ -147,9 +153,9 @@ impl Daemon {
         }
         drop(state);
         let (number, (started, thread), (done, ended)) = (inode.number, channel(), channel());
-        self.spawn_apart(move |daemon, _| {
+        self.spawn_apart(move |this, _| {
             let _ = started.send(OwnThread::current());
-            daemon.connection.kernel().raise_size(number, page + 1);
+            this.connection.kernel().raise_size(number, page + 1);
             let _ = done.send(());
         });
         let (Ok(thread), since) = (thread.recv(), Instant::now()) else {
@@ -178,14 +184,19 @@ fn differs_only_by_zeroing(sent: &[u8], original: &[u8]) -> bool {
 }
 
 /// Converts a range of file offsets into indexes into the write's data.
-const fn indexes(write: &Write, bytes: &Range<u64>) -> Range<usize> {
+const fn indexes(write: &SentWrite<'_>, bytes: &Range<u64>) -> Range<usize> {
     (bytes.start - write.offset) as usize..(bytes.end - write.offset) as usize
 }
 
 /// Reads a part of a write's data from the writer's memory. The buffer may be a mapping of this mount, so reading it
 /// may block on this very write. A separate thread therefore reads it, and must not keep `/dev/fuse` open
 /// (`connection/own_calls.rs`).
-fn original(inode: u64, write: &Write, appends: bool, part: Range<usize>) -> Option<Vec<u8>> {
+fn original(
+    inode: u64,
+    write: &SentWrite<'_>,
+    appends: bool,
+    part: Range<usize>,
+) -> Option<Vec<u8>> {
     let call = SystemCall::of(write.caller.thread()?)?;
     // The kernel may have split the write, and the call does not show where an append began.
     let earlier = write.offset.checked_sub(call.writes_at(inode)?);

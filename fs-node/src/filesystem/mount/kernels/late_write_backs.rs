@@ -5,15 +5,15 @@ use std::os::fd::BorrowedFd;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use super::Workarounds;
 use crate::filesystem::mount::connection::own_calls::{Purpose, await_write_backs};
-use crate::filesystem::mount::daemon::Daemon;
 use crate::filesystem::mount::inodes::Inode;
 use crate::filesystem::mount::threads::poll_until;
 
 /// How long the first *probe*, an own call that waits for write-backs, may take before the next one starts.
 const FIRST_PROBE: Duration = Duration::from_millis(2);
 
-impl Daemon {
+impl Workarounds {
     /// Waits for the write-backs that are still in flight after an invalidation.
     ///
     /// Before Linux 6.16, a write-back uses a copy of its page, so the kernel can drop the page without waiting for the

@@ -17,3 +17,42 @@ pub(super) mod last_page;
 mod late_write_backs;
 pub(super) mod rollbacks;
 pub(super) mod short_reads;
+
+use std::sync::Arc;
+
+use super::basics::Basics;
+use super::connection::Connection;
+use super::connection::own_calls::OwnCalls;
+use super::inodes::Inodes;
+use super::tasks::{Spawn, Tasks};
+use crate::filesystem::vfs::Filesystem;
+
+pub(crate) struct Workarounds {
+    filesystem: Arc<Filesystem>,
+    is_shared: bool,
+    is_direct_io_async: bool,
+    connection: Arc<Connection>,
+    own_calls: Arc<OwnCalls>,
+    inodes: Arc<Inodes>,
+    tasks: Arc<Tasks>,
+}
+
+impl Workarounds {
+    pub(super) fn new(basics: &Basics) -> Self {
+        Self {
+            filesystem: Arc::clone(&basics.filesystem),
+            is_shared: basics.is_shared,
+            is_direct_io_async: basics.options.async_direct_io,
+            connection: Arc::clone(&basics.connection),
+            own_calls: Arc::clone(&basics.own_calls),
+            inodes: Arc::clone(&basics.inodes),
+            tasks: Arc::clone(&basics.tasks),
+        }
+    }
+}
+
+impl Spawn for Workarounds {
+    fn tasks(&self) -> &Arc<Tasks> {
+        &self.tasks
+    }
+}

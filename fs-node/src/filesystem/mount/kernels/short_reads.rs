@@ -16,6 +16,7 @@
 use std::ops::Range;
 use std::sync::atomic::{AtomicBool, Ordering};
 
+use super::Workarounds;
 use crate::filesystem::mount::call::Call;
 use crate::filesystem::mount::callers::caller::proc_file;
 use crate::filesystem::mount::callers::system_call::SystemCall;
@@ -54,21 +55,32 @@ pub(crate) fn note_poll() {
     WAS_POLLED.store(true, Ordering::SeqCst);
 }
 
-impl Call {
+impl Workarounds {
     /// Runs `read` for these bytes of a handle with these flags, unless io_uring would deliver them twice.
     pub(crate) fn read_once(
         &self,
+        call: &Call,
         (handle, flags): (u64, i32),
         bytes: &Range<u64>,
         read: impl FnOnce() -> Result<Buffer, Errno>,
     ) -> Result<Buffer, Errno> {
         // Linux 6.1 does not poll first, and repeats only direct reads.
         let may_repeat = flags & (libc::O_NONBLOCK | libc::O_DIRECT) != 0
-            || self.daemon.connection.abilities().tries_reads_first
-                && WAS_POLLED.load(Ordering::SeqCst);
-        if self.daemon.options.async_direct_io || !may_repeat {
+            || self.connection.abilities().tries_reads_first && WAS_POLLED.load(Ordering::SeqCst);
+        if self.is_direct_io_async || !may_repeat {
             return read();
         }
+        call.read_unless_repeated(handle, bytes, read)
+    }
+}
+
+impl Call {
+    fn read_unless_repeated(
+        &self,
+        handle: u64,
+        bytes: &Range<u64>,
+        read: impl FnOnce() -> Result<Buffer, Errno>,
+    ) -> Result<Buffer, Errno> {
         let (thread, len) = (self.caller.pid, bytes.end - bytes.start);
         let is_own = |it: &Repetition| (it.thread, it.handle) == (thread, handle);
         let is_running = |it: &Repetition| is_own(it) && matches!(it.stage, Stage::Running { .. });

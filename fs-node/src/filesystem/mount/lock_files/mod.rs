@@ -29,6 +29,7 @@ use fs_core::gfs2::directory;
 use fs_core::gfs2::disk::Inum;
 
 use self::table::{Process, Record, Table};
+use crate::filesystem::mount::basics::Basics;
 use crate::filesystem::mount::call::Call;
 use crate::filesystem::mount::callers::caller::{Caller, has_ended, proc_file, program_of};
 use crate::filesystem::mount::inodes::Inodes;
@@ -108,20 +109,15 @@ fn process(id: u32) -> Option<Process> {
 
 impl LockFiles {
     /// After a rejoin, the records of the `previous` daemon stay valid.
-    pub(super) fn new(
-        node: &Node,
-        may_rejoin: bool,
-        (inodes, tasks, life): (&Arc<Inodes>, &Arc<Tasks>, &Arc<Life>),
-        previous: Option<&Self>,
-    ) -> Self {
+    pub(super) fn new(basics: &Basics, previous: Option<&Self>) -> Self {
         Self {
             records: previous.map_or_else(Arc::default, |it| Arc::clone(&it.records)),
-            is_enabled: may_rejoin,
-            node: node.clone(),
-            filesystem: Arc::clone(&node.inner().filesystem),
-            inodes: Arc::clone(inodes),
-            tasks: Arc::clone(tasks),
-            life: Arc::clone(life),
+            is_enabled: basics.options.may_rejoin,
+            node: basics.node.clone(),
+            filesystem: Arc::clone(&basics.filesystem),
+            inodes: Arc::clone(&basics.inodes),
+            tasks: Arc::clone(&basics.tasks),
+            life: Arc::clone(&basics.life),
         }
     }
 

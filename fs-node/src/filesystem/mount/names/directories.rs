@@ -85,7 +85,7 @@ impl Daemon {
     pub(super) fn act_on_names(self: &Arc<Self>, outputs: Vec<Output>) {
         for output in outputs {
             match output {
-                Output::DropAttributes(number) => self.drop_attributes(number),
+                Output::DropAttributes(number) => self.contents.drop_attributes(number),
                 Output::Check(number) => {
                     self.spawn(Pool::Helpers, move |this, owner| this.check(owner, number));
                 }

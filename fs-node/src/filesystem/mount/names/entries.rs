@@ -106,7 +106,9 @@ impl Call {
                     }
                 }
             };
-            let dinode = daemon.with_times(filesystem.named_inode(parent.inum.address, found)?);
+            let dinode = daemon
+                .contents
+                .with_times(filesystem.named_inode(parent.inum.address, found)?);
             match self.way_to(name, &dinode, &waited) {
                 Lookup::Inode => return Ok(self.entry_for(name, dinode, pin, &waited)),
                 Lookup::StandIn => return Ok(self.alias_inode(name, dinode)),
@@ -142,7 +144,7 @@ impl Call {
         waited: &Waited,
     ) -> Entry {
         let (daemon, child, inum) = (&self.daemon, self.remember(&dinode), dinode.inum);
-        child.note_lookup_reply(&dinode);
+        child.daemon.contents.note_lookup_reply(&child, &dinode);
         child.inode.state().set_link(self.inode.number, name);
         if let Some(pin) = pin {
             (daemon.inodes).linger(self.caller, Arc::clone(&child.inode), pin);
@@ -164,7 +166,7 @@ impl Call {
     /// attributes, because the kernel may adjust the link count of the wrong inode: an alias inode, or a replaced one.
     fn note_changed(&self, input: kernel_names::Input<'_>, inodes: [Option<u64>; 2]) {
         if self.daemon.is_shared {
-            (inodes.into_iter().flatten()).for_each(|it| self.daemon.drop_attributes(it));
+            (inodes.into_iter().flatten()).for_each(|it| self.daemon.contents.drop_attributes(it));
             self.daemon.step_names(input);
         }
     }
@@ -181,7 +183,7 @@ impl Call {
             self.change(|fs, owner, parent| fs.make(owner, parent, name, new, umask))?;
         name.map_or(Ok(()), |name| self.note_named(name))?;
         let child = self.remember(&dinode);
-        let mut steps = self.daemon.steps(&child.inode);
+        let mut steps = self.daemon.contents.steps(&child.inode);
         let state = &mut steps.state;
         state.is_nameless = name.is_none();
         state.link = name.map(|name| (self.inode.number, name.into()));
@@ -230,10 +232,10 @@ impl Call {
         target.inode.state().is_nameless = false;
         if number != node {
             // The kernel has locked only the alias inode, so the reply must not set the inode's size.
-            self.daemon.drop_attributes(number);
+            self.daemon.contents.drop_attributes(number);
             return Ok(self.alias_inode(name, target.read_any()?.1));
         }
-        let dinode = target.attributes_after_change()?;
+        let dinode = target.daemon.contents.attributes_after_change(&target)?;
         target.inode.state().has_attributes = true;
         self.remember(&dinode);
         Ok(self.daemon.entry(Some(dinode)))
@@ -364,9 +366,9 @@ impl Daemon {
     ) -> Result<Entry, Errno> {
         self.life.check_serving()?;
         let (_holder, dinode) = self.filesystem.inode_by_number(owner, number)?;
-        let dinode = self.with_times(dinode);
+        let dinode = self.contents.with_times(dinode);
         let call = self.call_on(caller, self.inodes.remember(dinode.inum));
-        call.note_lookup_reply(&dinode);
+        call.daemon.contents.note_lookup_reply(&call, &dinode);
         Ok(self.entry(Some(dinode)))
     }
 
@@ -382,7 +384,7 @@ impl Daemon {
             drop(state);
             return self.inodes.remove_if_unused(number);
         }
-        let mut steps = self.steps(&inode);
+        let mut steps = self.contents.steps(&inode);
         let state = &mut steps.state;
         state.lookups = state.lookups.saturating_sub(lookups);
         if state.lookups > 0 {

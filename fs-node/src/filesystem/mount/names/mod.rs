@@ -2,10 +2,12 @@
 //! kernel's dentries coherent with other nodes, `scans.rs` prefetches inodes for a program that works through a
 //! directory listing, and `unlinked.rs` decides when to free an inode that has lost its last name.
 
+mod creation;
 pub(super) mod directories;
 pub(super) mod entries;
 pub(super) mod moved;
 mod scans;
+mod searches;
 mod unlinked;
 
 use dlm_locks::glocks::Glocks;

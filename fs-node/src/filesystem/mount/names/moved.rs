@@ -272,7 +272,7 @@ impl Call {
     ) -> Result<(Dinode, bool), Errno> {
         let parent = self.inode.state().parent_of(alias_inode).ok_or(ESTALE)?;
         let dinode = match self.read_dinode() {
-            Ok((_, dinode)) => self.daemon.with_times(dinode),
+            Ok((_, dinode)) => self.daemon.contents.with_times(dinode),
             // Another node has removed the directory. A rename continues, and finds out what the name refers to now.
             Err(ENOENT) => self.attributes_after_removal().ok_or(ESTALE)?,
             Err(_) => return Err(ESTALE),

@@ -91,12 +91,4 @@ impl Daemon {
             self.filesystem.orphaned(inum);
         }
     }
-
-    /// Tells all nodes that a file's space is about to become free, if the file is unlinked and its last handle has
-    /// just been closed. Never blocks.
-    pub(crate) fn note_closed(self: &Arc<Self>, number: u64) {
-        if self.filesystem.orphans.awaited.awaits_close(number) {
-            self.spawn_apart(move |daemon, _| daemon.filesystem.note_closed(number));
-        }
-    }
 }

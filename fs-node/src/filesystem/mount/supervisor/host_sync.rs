@@ -35,7 +35,7 @@ impl Daemon {
         self.spawn_apart(move |daemon, _| {
             let duties = &daemon.filesystem.retirement.duties;
             let _duty = duties.begin("flushing for sync or syncfs");
-            daemon.await_stores();
+            daemon.contents.await_stores();
             if let Some(owner) = daemon.filesystem.glocks.housekeeper() {
                 let _ = daemon.filesystem.flush_times_within(owner, TIMES_WAIT_MAX);
             }
@@ -62,7 +62,7 @@ impl Daemon {
     /// Returns the result of a `sync` on a mount that has failed, or that is paused and has nothing to flush.
     fn sync_result_without_flush(&self) -> Option<bool> {
         self.life.step(Input::Look);
-        let is_durable = || !self.may_have_stores() && self.life.unsaved().is_none();
+        let is_durable = || !self.contents.may_have_stores() && self.life.unsaved().is_none();
         if self.life.ask(MountLife::has_failed) {
             // Only a mount that may rejoin keeps a list of the write-backs that have failed.
             let has_no_loss = self.life.ask(|life| life.loss(&[]).is_none());

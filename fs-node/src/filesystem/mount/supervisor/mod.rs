@@ -4,3 +4,4 @@
 mod host_sync;
 mod pause;
 mod rejoin;
+mod revocation;

@@ -56,7 +56,7 @@ impl Daemon {
                 Output::WakeFiles => {
                     for inode in self.inodes.all() {
                         if !inode.state().file.is_idle() {
-                            self.step(&inode, file::Input::PauseChanged);
+                            self.contents.step(&inode, file::Input::PauseChanged);
                         }
                     }
                 }
@@ -79,12 +79,12 @@ impl Daemon {
         match job {
             BackgroundJob::Save => {
                 let _ = self.life.save_changes();
-                self.save_stores();
+                self.contents.save_stores();
                 stop_point("saved-for-pause");
             }
             BackgroundJob::DropAttributes => {
                 for inode in self.inodes.all() {
-                    self.drop_attributes(inode.number);
+                    self.contents.drop_attributes(inode.number);
                 }
             }
             BackgroundJob::Beat => {
@@ -113,7 +113,7 @@ impl Daemon {
             self.filesystem.retirement.client.abandon(why);
         }
         for inode in self.inodes.all() {
-            self.step(&inode, file::Input::Lost);
+            self.contents.step(&inode, file::Input::Lost);
         }
         self.act_on(self.life.step(Input::FilesFailed));
         self.take_caches_back(&file::Input::Lost);
@@ -126,7 +126,7 @@ impl Daemon {
         let mut inodes = self.inodes.all();
         poll_until(|| {
             inodes.retain(|inode| {
-                self.step(inode, input.clone());
+                self.contents.step(inode, input.clone());
                 // Without a directory's attributes, the kernel has to ask the daemon before it uses a dentry in the
                 // directory.
                 self.revoke(inode);

@@ -18,8 +18,7 @@ use fs_core::internal::mounted_file::Input;
 
 use crate::filesystem::mount::callers::caller::{Caller, program_of};
 use crate::filesystem::mount::daemon::Daemon;
-use crate::filesystem::mount::inodes::Inode;
-use crate::filesystem::mount::reply::{EIO, ENOENT, ESTALE, Errno};
+use crate::filesystem::mount::reply::{ENOENT, ESTALE};
 
 const UNREADABLE: &str = "an open file could not be read";
 
@@ -36,15 +35,6 @@ impl Daemon {
         self.lock_files.open(&directory.join(name + ".names"));
         self.lock_files.bar_losers();
         Ok(())
-    }
-
-    /// Fails if the handle is stale. Only handles below `first_handle` were opened before the rejoin.
-    pub(crate) fn check_handle(&self, number: u64, handle: u64) -> Result<(), Errno> {
-        let is_stale = |inode: Arc<Inode>| !inode.state().has_pin_for(handle);
-        match handle < self.first_handle && self.inodes.get(number).is_some_and(is_stale) {
-            true => Err(EIO),
-            false => Ok(()),
-        }
     }
 
     /// Describes a file lock that was lost with the session and that its program has not released yet, if there is one.
@@ -76,7 +66,7 @@ impl Daemon {
         // Only the pins of open files move to the new node.
         self.inodes.end_lingering_now();
         let adopted = self.inodes.all().into_iter().try_for_each(|inode| {
-            self.step(&inode, Input::Rejoined);
+            self.contents.step(&inode, Input::Rejoined);
             let mut state = inode.state();
             // The journal's replayer frees the old node's unlinked files (`vfs/orphans/`).
             state.is_nameless = false;
@@ -91,7 +81,7 @@ impl Daemon {
                 Ok(pin) => state.busy().pins.fill(pin),
                 // The next inode in this block has another generation, so the kernel gives it a separate page cache.
                 Err(ESTALE | ENOENT) => {
-                    state.busy().first_handle = self.first_handle;
+                    state.busy().first_handle = self.contents.first_handle;
                     state.drop_all_pins();
                 }
                 Err(_) => return Err(io::Error::other(UNREADABLE)),

@@ -1,0 +1,177 @@
+//! Serves CREATE, which makes a name and opens its file, and gives a new inode the flags of its directory.
+
+use std::sync::Arc;
+
+use fs_core::gfs2::namespace::{Content, New};
+
+use super::entries::Entry;
+use crate::filesystem::cache::CachedInode;
+use crate::filesystem::mount::call::Call;
+use crate::filesystem::mount::contents::attributes::Change;
+use crate::filesystem::mount::reply::{ENOENT, ESTALE, Errno, Reply};
+use crate::filesystem::vfs::SetAttributes;
+
+impl Call {
+    pub(crate) fn create(
+        &self,
+        name: Option<&[u8]>,
+        new: &New<'_>,
+        umask: u32,
+        flags: i32,
+        reply: Reply<(Entry, u64)>,
+    ) {
+        let mut entry = match self.make_child(name, new, umask) {
+            Ok(entry) => entry,
+            Err(Errno(libc::EEXIST)) if flags & libc::O_EXCL == 0 => {
+                return self.open_existing(name.unwrap_or_default(), new, umask, flags, reply);
+            }
+            Err(errno) => return reply(Err(errno)),
+        };
+        let number = entry.dinode.as_ref().expect("a new inode").inum.address;
+        if name.is_some() && flags & (libc::O_TRUNC | libc::O_EXCL) != 0 {
+            self.discard_loss(name);
+        }
+        if let Some((name, dinode)) = name.zip(entry.dinode.as_ref())
+            && flags & libc::O_EXCL != 0
+        {
+            self.daemon
+                .lock_files
+                .note_exclusive(self, name, dinode.inum);
+        }
+        let pin = entry.pin.take().expect("a new regular file has a pin");
+        match self.for_inode(number) {
+            Ok(file) => {
+                file.daemon
+                    .contents
+                    .open_pinned(&file, pin, flags, file.answer_with(entry, reply))
+            }
+            Err(errno) => {
+                self.daemon.forget(number, 1);
+                reply(Err(errno));
+            }
+        }
+    }
+
+    /// Returns the function that replies to a CREATE once this file is open.
+    fn answer_with(&self, entry: Entry, reply: Reply<(Entry, u64)>) -> Reply<u64> {
+        let (daemon, number) = (Arc::clone(&self.daemon), self.inode.number);
+        Box::new(move |result| {
+            if result.is_err() {
+                daemon.forget(number, 1);
+            }
+            reply(result.map(|handle| (entry, handle)));
+        })
+    }
+
+    /// Opens a file that another node has created since the kernel's lookup.
+    ///
+    /// The kernel assumes that the file is new, so it checks no permission and truncates nothing. Unless the mode bits
+    /// clearly allow the open, the reply is `ESTALE`, which makes the kernel repeat the lookup and do the checks
+    /// itself.
+    fn open_existing(
+        &self,
+        name: &[u8],
+        new: &New<'_>,
+        umask: u32,
+        flags: i32,
+        reply: Reply<(Entry, u64)>,
+    ) {
+        let entry = match self.look_up(name) {
+            Ok(entry) => entry,
+            Err(errno) => return reply(Err(errno)),
+        };
+        let Some(dinode) = &entry.dinode else {
+            return self.create(Some(name), new, umask, flags, reply);
+        };
+        let number = dinode.inum.address;
+        if dinode.is_directory() {
+            self.daemon.forget(number, 1);
+            return reply(Err(Errno(libc::EISDIR)));
+        }
+        // Also refuse a file that is already open. The kernel would set its size from this reply without the inode
+        // lock, and would truncate cached pages.
+        let is_unused =
+            matches!(self.for_inode(number), Ok(it) if !it.inode.state().file.is_open());
+        let may_open = |(_, parent)| self.caller.may_open(&parent, dinode);
+        let is_allowed = is_unused && self.read_dinode().is_ok_and(may_open);
+        let (pin, file) = match self.pin_child(number, Some(name)) {
+            Ok(pinned) if is_allowed => pinned,
+            failed => {
+                self.daemon.forget(number, 1);
+                return match failed.err() {
+                    Some(ESTALE) => self.create(Some(name), new, umask, flags, reply),
+                    errno => reply(Err(errno.unwrap_or(ESTALE))),
+                };
+            }
+        };
+        let truncates = flags & libc::O_TRUNC != 0;
+        let this = file.clone();
+        let open: Reply<()> = Box::new(move |result| {
+            let daemon = this.daemon.clone();
+            this.spawn(&daemon, move |_, file| {
+                let checked = result.and_then(|()| file.check_open(flags));
+                let read =
+                    checked.and_then(|()| file.daemon.contents.attributes_after_change(&file));
+                let dinode = read.as_ref().ok().cloned();
+                let opened = file.answer_with(Entry { dinode, ..entry }, reply);
+                match read {
+                    Ok(_) => file.daemon.contents.open_pinned(&file, pin, flags, opened),
+                    Err(errno) => opened(Err(errno)),
+                }
+            });
+        });
+        if !truncates {
+            return open(Ok(()));
+        }
+        // The kernel sends no SETATTR for a file that it believes to be new.
+        let change = Change {
+            set: SetAttributes {
+                size: Some(0),
+                ..SetAttributes::default()
+            },
+            names_a_time: false,
+            drops_privileges: !self.caller.is_root(),
+            handle: None,
+        };
+        self.daemon
+            .contents
+            .truncate(file, change, Box::new(|result| open(result.map(drop))));
+    }
+
+    fn pin_child(
+        &self,
+        number: u64,
+        name: Option<&[u8]>,
+    ) -> Result<(Arc<CachedInode>, Self), Errno> {
+        let child = self.for_inode(number)?;
+        match name {
+            Some(_) => Ok((child.pin()?, child)),
+            None => Ok((self.filesystem().open_inode(number)?, child)),
+        }
+    }
+
+    /// Works like [`Self::make`], and lets the child inherit this directory's `chattr +S` flag, as ext4 and XFS do.
+    pub(crate) fn make_child(
+        &self,
+        name: Option<&[u8]>,
+        new: &New<'_>,
+        umask: u32,
+    ) -> Result<Entry, Errno> {
+        let entry = self.make(name, new, umask)?;
+        if !matches!(new.content, Content::Regular | Content::Directory) || !self.has_sync_flag()? {
+            return Ok(entry);
+        }
+        let number = entry.dinode.as_ref().expect("a new inode").inum.address;
+        let flagged = self
+            .pin_child(number, name)
+            .and_then(|_pinned| Ok(self.filesystem().make_synchronous(self.owner, number)?));
+        match flagged {
+            // Another node may have removed it already.
+            Ok(()) | Err(ESTALE | ENOENT) => Ok(entry),
+            Err(errno) => {
+                self.daemon.forget(number, 1);
+                Err(errno)
+            }
+        }
+    }
+}

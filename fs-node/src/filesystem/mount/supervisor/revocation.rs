@@ -1,0 +1,47 @@
+//! Invalidates what the kernel caches of an inode when the node gives up the inode's glock (cluster lock).
+
+use std::mem::take;
+use std::sync::Arc;
+
+use fs_core::internal::mounted_file::Input;
+use fs_core::kernel_names;
+
+use crate::filesystem::mount::daemon::Daemon;
+use crate::filesystem::mount::inodes::{Inode, Stamp};
+
+impl Daemon {
+    /// Makes the kernel drop its cached pages and attributes of every inode.
+    pub(crate) fn refresh(self: &Arc<Self>) {
+        for inode in self.inodes.all() {
+            self.contents.step(&inode, Input::Recalled);
+            self.revoke(&inode);
+        }
+    }
+
+    /// Drops the kernel's attributes of an inode that another node may change from now on. This does not block.
+    pub(crate) fn revoke(self: &Arc<Self>, inode: &Arc<Inode>) {
+        let mut steps = self.contents.steps(inode);
+        let state = &mut steps.state;
+        state.revoked_at = self.is_shared.then(Stamp::now);
+        let is_directory = state.sent.may_be_directory();
+        let has_attributes = take(&mut state.has_attributes);
+        steps.step(Input::Revoked);
+        steps.act();
+        if is_directory {
+            self.step_names(kernel_names::Input::Revoked(inode.number));
+        }
+        // Without other nodes, the kernel's caches stay valid until the mount stops serving. A needless notification
+        // would make the kernel discard the attributes in a reply that is in flight.
+        if self.life.check_serving().is_ok() && !(self.is_shared && has_attributes) {
+            return;
+        }
+        self.counters.invalidations.count("attributes");
+        match is_directory && !self.is_shared {
+            true => self
+                .connection
+                .kernel()
+                .drop_pages(inode.number, 0..u64::MAX),
+            false => self.connection.kernel().drop_attributes(inode.number),
+        }
+    }
+}
