@@ -15,11 +15,13 @@ use fs_core::internal::mount_life::Admission;
 use super::activity::counters::Counters;
 use super::activity::request_log::RequestLog;
 use super::basics::Basics;
+use super::call::Calls;
 use super::connection::Connection;
 use super::connection::own_calls::OwnCalls;
 use super::contents::Contents;
 use super::fuse::waiters::Waiters;
 use super::inodes::Inodes;
+use super::ioctls::Ioctls;
 use super::kernels::Workarounds;
 use super::life::Life;
 use super::lock_files::LockFiles;
@@ -45,8 +47,9 @@ pub(crate) struct Daemon {
     pub(super) inodes: Arc<Inodes>,
     pub(super) connection: Arc<Connection>,
     pub(super) waiters: Waiters,
-    pub(super) dentries: Arc<Dentries>,
-    pub(super) name_work: NameWork,
+    pub(super) calls: Arc<Calls>,
+    pub(super) names: Arc<NameWork>,
+    pub(super) ioctls: Ioctls,
     pub(super) workarounds: Arc<Workarounds>,
     pub(super) contents: Arc<Contents>,
     pub(super) locks: Arc<FileLocks>,
@@ -97,7 +100,7 @@ impl Daemon {
             connection: Arc::clone(&self.connection),
             inodes: Arc::clone(&self.inodes),
             own_calls: Arc::clone(&self.own_calls),
-            dentries: Arc::clone(&self.dentries),
+            dentries: Arc::clone(&self.names.dentries),
             first_handle: self.contents.new_handle(),
         };
         Self::build(node, &self.options, kernel, Some(self))
@@ -156,6 +159,15 @@ impl Daemon {
         let locks = Arc::new(FileLocks::new(node, &basics.life));
         let workarounds = Arc::new(Workarounds::new(&basics));
         let contents = Arc::new(Contents::new(&basics, &workarounds, &locks, first_handle));
+        let calls = Arc::new(Calls::new(&basics));
+        let names = Arc::new(NameWork::new(
+            &basics,
+            &calls,
+            &contents,
+            &lock_files,
+            dentries,
+        ));
+        let ioctls = Ioctls::new(&basics, &names);
         let Basics {
             node,
             filesystem,
@@ -170,9 +182,10 @@ impl Daemon {
             request_log,
         } = basics;
         Ok(Self {
-            name_work: NameWork::new(&filesystem.glocks),
             waiters: Waiters::default(),
-            dentries,
+            calls,
+            names,
+            ioctls,
             node,
             filesystem,
             options,

@@ -8,9 +8,9 @@ use std::path::Path;
 
 use serde::Serialize;
 
-use super::call::Call;
+use super::callers::caller::Caller;
 use super::reply::Errno;
-use crate::filesystem::node::{Grown, Growth};
+use crate::filesystem::node::{Grown, Growth, Node};
 
 const MESSAGE_BYTES: usize = 4096;
 /// The maximum length of an error text. It fits the message, since JSON takes at most six bytes for a character.
@@ -47,21 +47,25 @@ pub fn grow(directory: &Path, growth: Growth) -> io::Result<Grown> {
     answer.map_err(io::Error::other)
 }
 
-impl Call {
-    pub(super) fn grow(&self, input: &[u8]) -> Result<Vec<u8>, Errno> {
-        // The daemon's own user can write the device anyway.
-        let is_own = self.caller.uid == Some(rustix::process::geteuid().as_raw());
-        if !self.caller.is_root() && !is_own {
-            return Err(Errno(libc::EPERM));
-        }
-        if self.daemon.options.read_only {
-            return Err(Errno(libc::EROFS));
-        }
-        let growth = serde_json::from_slice(input).map_err(|_| Errno(libc::EINVAL))?;
-        let grown = self.daemon.node.grow(growth).map_err(|error| {
-            let error = error.to_string();
-            String::from_iter(error.chars().take(ERROR_CHARACTERS_MAX))
-        });
-        Ok(encode(&grown))
+/// Serves the ioctl on the daemon's side.
+pub(super) fn serve(
+    node: &Node,
+    caller: Caller,
+    is_read_only: bool,
+    input: &[u8],
+) -> Result<Vec<u8>, Errno> {
+    // The daemon's own user can write the device anyway.
+    let is_own = caller.uid == Some(rustix::process::geteuid().as_raw());
+    if !caller.is_root() && !is_own {
+        return Err(Errno(libc::EPERM));
     }
+    if is_read_only {
+        return Err(Errno(libc::EROFS));
+    }
+    let growth = serde_json::from_slice(input).map_err(|_| Errno(libc::EINVAL))?;
+    let grown = node.grow(growth).map_err(|error| {
+        let error = error.to_string();
+        String::from_iter(error.chars().take(ERROR_CHARACTERS_MAX))
+    });
+    Ok(encode(&grown))
 }

@@ -156,7 +156,7 @@ impl Mount {
         daemon.locks.close();
         poll_until(|| daemon.tasks.is_idle());
         daemon.take_caches_back(&Input::Evicted);
-        daemon.forget_all();
+        daemon.names.forget_all();
         poll_until(|| daemon.tasks.is_idle());
         self.flags.is_drained.store(true, Ordering::SeqCst);
         ended.clone().map_err(io::Error::other)
@@ -404,10 +404,10 @@ impl Mount {
             };
             interval = next.min(LEASE_POLL_INTERVAL);
             daemon.inodes.end_lingering();
-            daemon.end_grace();
+            daemon.names.end_grace();
             if ticked_at.elapsed() > NAME_LIFETIME / 2 {
-                daemon.confirm_applied();
-                daemon.step_names(kernel_names::Input::Tick);
+                daemon.names.confirm_applied();
+                daemon.names.step_names(kernel_names::Input::Tick);
                 ticked_at = Instant::now();
             }
         }

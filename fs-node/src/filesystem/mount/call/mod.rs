@@ -11,29 +11,54 @@ use dlm_locks::glocks::Holder;
 use fs_core::gfs2::Error;
 use fs_core::gfs2::disk::{Dinode, DinodeFlags};
 
+use super::basics::Basics;
 use super::callers::caller::Caller;
-use super::daemon::Daemon;
+use super::connection::Connection;
+use super::inodes::Inodes;
 use super::inodes::{Inode, Stamp};
+use super::life::Life;
+use super::options::MountOptions;
 use super::reply::{ENOENT, ESTALE, Errno};
-use super::tasks::{Lane, Pool, Spawn};
+use super::tasks::{Lane, Pool, Spawn, Tasks};
 use crate::filesystem::cache::CachedInode;
 use crate::filesystem::error::IoError;
 use crate::filesystem::vfs::Filesystem;
 
-impl Daemon {
-    /// Begins a request about an inode, on the reading thread.
-    pub(crate) fn call(self: &Arc<Self>, caller: Caller, number: u64) -> Result<Call, Errno> {
-        self.life.check_serving()?;
-        Ok(self.call_on(caller, self.inodes.get(number).ok_or(ESTALE)?))
+/// Begins requests, and has what their shared steps need.
+pub(crate) struct Calls {
+    filesystem: Arc<Filesystem>,
+    options: Arc<MountOptions>,
+    connection: Arc<Connection>,
+    inodes: Arc<Inodes>,
+    tasks: Arc<Tasks>,
+    life: Arc<Life>,
+}
+
+impl Calls {
+    pub(super) fn new(basics: &Basics) -> Self {
+        Self {
+            filesystem: Arc::clone(&basics.filesystem),
+            options: Arc::clone(&basics.options),
+            connection: Arc::clone(&basics.connection),
+            inodes: Arc::clone(&basics.inodes),
+            tasks: Arc::clone(&basics.tasks),
+            life: Arc::clone(&basics.life),
+        }
     }
 
-    pub(crate) fn call_on(self: &Arc<Self>, caller: Caller, inode: Arc<Inode>) -> Call {
+    /// Begins a request about an inode, on the reading thread.
+    pub(crate) fn begin(self: &Arc<Self>, caller: Caller, number: u64) -> Result<Call, Errno> {
+        self.life.check_serving()?;
+        Ok(self.begin_on(caller, self.inodes.get(number).ok_or(ESTALE)?))
+    }
+
+    pub(crate) fn begin_on(self: &Arc<Self>, caller: Caller, inode: Arc<Inode>) -> Call {
         let mut state = inode.state();
         (state.thread, state.request) = (caller.pid, state.request.max(caller.request));
         let formal = state.formal;
         drop(state);
         Call {
-            daemon: Arc::clone(self),
+            calls: Arc::clone(self),
             inode,
             formal,
             caller,
@@ -45,7 +70,7 @@ impl Daemon {
 
 #[derive(Clone)]
 pub(crate) struct Call {
-    pub(crate) daemon: Arc<Daemon>,
+    calls: Arc<Calls>,
     pub(crate) inode: Arc<Inode>,
     /// The inode's generation (gfs2's formal number) when the request arrived.
     pub(crate) formal: u64,
@@ -64,7 +89,7 @@ struct InodeFlags {
 
 impl Call {
     pub(crate) fn filesystem(&self) -> &Filesystem {
-        &self.daemon.filesystem
+        &self.calls.filesystem
     }
 
     /// Continues in `part`, on a thread that may wait.
@@ -95,7 +120,7 @@ impl Call {
     }
 
     fn begin_task(self, owner: Owner) -> Self {
-        self.daemon.tasks.users.begin_request(owner, self.caller);
+        self.calls.tasks.users.begin_request(owner, self.caller);
         self.for_task(owner)
     }
 
@@ -105,19 +130,19 @@ impl Call {
 
     /// Returns the same request for another inode that the kernel knows, such as a rename's target directory.
     pub(crate) fn for_inode(&self, number: u64) -> Result<Self, Errno> {
-        Ok(self.daemon.call(self.caller, number)?.for_task(self.owner))
+        Ok(self.calls.begin(self.caller, number)?.for_task(self.owner))
     }
 
     /// Returns this request for another inode, which the request's reply makes known to the kernel.
     pub(crate) fn remember(&self, dinode: &Dinode) -> Self {
-        let inode = self.daemon.inodes.remember(dinode.inum);
-        self.daemon.call_on(self.caller, inode).for_task(self.owner)
+        let inode = self.calls.inodes.remember(dinode.inum);
+        self.calls.begin_on(self.caller, inode).for_task(self.owner)
     }
 
     /// Reads the inode under SH, and checks that no node has freed it.
     pub(crate) fn read_dinode(&self) -> Result<(Holder, Dinode), Errno> {
         self.read_dinode_under(
-            self.daemon
+            self.calls
                 .tasks
                 .hold_attributes(self.owner, self.inode.number)?,
         )
@@ -145,7 +170,7 @@ impl Call {
     /// Works like [`Self::read_dinode`], but also returns an inode without links, which may be free.
     pub(crate) fn read_any(&self) -> Result<(Holder, Dinode), Errno> {
         self.read_any_under(
-            self.daemon
+            self.calls
                 .tasks
                 .hold_attributes(self.owner, self.inode.number)?,
         )
@@ -207,10 +232,10 @@ impl Call {
 
     /// Returns whether the inode's flag or the mount's options ask for every change to be durable.
     fn is_synchronous(&self) -> Result<bool, Errno> {
-        let (flags, daemon) = (self.flags()?, &self.daemon);
+        let (flags, calls) = (self.flags()?, &self.calls);
         Ok(flags.has_sync_flag
-            || flags.is_directory && daemon.options.dirsync
-            || daemon.connection.kernel().sync_option.is_set())
+            || flags.is_directory && calls.options.dirsync
+            || calls.connection.kernel().sync_option.is_set())
     }
 
     /// Makes the inode's changes durable, without its glock.
@@ -229,7 +254,7 @@ impl Call {
         self.inode.state().changed_at = Some(Stamp::now());
         match is_synchronous {
             true => self.sync_changes()?,
-            false => self.daemon.life.acknowledge(&self.inode)?,
+            false => self.calls.life.acknowledge(&self.inode)?,
         }
         Ok(result)
     }

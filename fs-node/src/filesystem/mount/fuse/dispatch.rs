@@ -152,10 +152,12 @@ impl Arrival {
             return self.accept_async(reply);
         };
         let (pending, daemon) = (self.pending(reply), Arc::clone(&self.daemon));
-        daemon.step_names(kernel_names::Input::Heard(asker.thread));
+        daemon
+            .names
+            .step_names(kernel_names::Input::Heard(asker.thread));
         Box::new(move |result| {
             pending.answer(result);
-            daemon.step_names(kernel_names::Input::Sent(asker));
+            daemon.names.step_names(kernel_names::Input::Sent(asker));
         })
     }
 
@@ -257,9 +259,11 @@ impl Arrival {
             return reply(Err(errno));
         }
         let refused = self.refused;
-        self.admit(move |daemon| match daemon.call(caller, number) {
+        self.admit(move |daemon| match daemon.calls.begin(caller, number) {
             Ok(call) => submit(daemon, call, reply),
-            Err(errno) => daemon.refuse((caller, number), refused, move || reply(Err(errno))),
+            Err(errno) => daemon
+                .names
+                .refuse((caller, number), refused, move || reply(Err(errno))),
         });
     }
 

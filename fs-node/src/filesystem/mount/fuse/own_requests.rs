@@ -43,7 +43,7 @@ impl Arrival {
             return Some(Entry {
                 name_lifetime: CACHED,
                 may_cache_attributes: true,
-                ..self.daemon.entry(Some(own))
+                ..self.daemon.names.entry(Some(own))
             });
         }
         let file = || {
@@ -60,7 +60,7 @@ impl Arrival {
         (directory == OWN_DIRECTORY).then(|| Entry {
             name_lifetime: Duration::ZERO,
             may_cache_attributes: false,
-            ..self.daemon.entry(file())
+            ..self.daemon.names.entry(file())
         })
     }
 }

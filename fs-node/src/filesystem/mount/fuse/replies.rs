@@ -136,7 +136,7 @@ replies! {
 fn forget(entry: &Entry, handle: Option<u64>, daemon: &Arc<Daemon>) {
     if let Some(dinode) = &entry.dinode {
         handle.inspect(|&handle| daemon.contents.release(dinode.inum.address, handle));
-        daemon.forget(dinode.inum.address, 1);
+        daemon.names.forget(dinode.inum.address, 1);
     }
 }
 

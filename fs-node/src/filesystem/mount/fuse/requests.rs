@@ -111,7 +111,7 @@ impl fuser::Filesystem for Requests {
             return reply.answer(Ok(entry), req.daemon.filesystem.block_shift());
         }
         if name != b"." {
-            return req.serve(reply, move |_, call| call.look_up(&name));
+            return req.serve(reply, move |daemon, call| daemon.names.look_up(call, &name));
         }
         // The kernel looks "." up only to resolve an exported file handle whose inode it does not have.
         let (caller, number, reply) = (req.caller, req.number, req.accept(reply));
@@ -121,24 +121,28 @@ impl fuser::Filesystem for Requests {
         req.admit(move |daemon| {
             daemon.spawn(Pool::Requests, move |daemon, owner| {
                 daemon.tasks.users.begin_request(owner, caller);
-                reply(daemon.look_up_number(caller, owner, number));
+                reply(daemon.names.look_up_number(caller, owner, number));
             });
         });
     }
 
     fn forget(&self, _: &Request, node: INodeNo, lookups: u64) {
         let daemon = self.daemon();
-        daemon.forget(number(&daemon, node), lookups);
+        daemon.names.forget(number(&daemon, node), lookups);
     }
 
     fn getattr(&self, request: &Request, node: INodeNo, _: Option<FileHandle>, reply: ReplyAttr) {
         if let Some(number) = behind_alias_inode(node.0) {
             let req = self.receive(request, "getattr", INodeNo(number));
-            return req.serve(reply, move |_, call| call.attributes_of_alias_inode(node.0));
+            return req.serve(reply, move |daemon, call| {
+                daemon.names.attributes_of_alias_inode(call, node.0)
+            });
         }
         let req = self.receive(request, "getattr", node);
         if let Some(reply) = req.own_attributes(false, reply) {
-            req.begin(reply, |_, call, reply| call.attributes(false, reply));
+            req.begin(reply, |daemon, call, reply| {
+                daemon.names.attributes(call, false, reply)
+            });
         }
     }
 
@@ -231,8 +235,8 @@ impl fuser::Filesystem for Requests {
         };
         let (name, new) = (owned(name), new(content, mode, owner));
         let req = self.modify(request, "mknod", parent).about(&name);
-        req.serve(reply, move |_, call| {
-            call.make_exclusive(&name, &new, umask)
+        req.serve(reply, move |daemon, call| {
+            daemon.names.make_exclusive(call, &name, &new, umask)
         });
     }
 
@@ -248,8 +252,8 @@ impl fuser::Filesystem for Requests {
     ) {
         let (name, new) = (owned(name), new(Content::Directory, mode, owner));
         let req = self.modify(request, "mkdir", parent).about(&name);
-        req.serve(reply, move |_, call| {
-            call.make_exclusive(&name, &new, umask)
+        req.serve(reply, move |daemon, call| {
+            daemon.names.make_exclusive(call, &name, &new, umask)
         });
     }
 
@@ -264,8 +268,10 @@ impl fuser::Filesystem for Requests {
     ) {
         let (name, target) = (owned(name), owned(target.as_os_str()));
         let req = self.modify(request, "symlink", parent).about(&name);
-        req.serve(reply, move |_, call| {
-            call.make_exclusive(&name, &new(Content::Link(&target), 0o777, owner), 0)
+        req.serve(reply, move |daemon, call| {
+            daemon
+                .names
+                .make_exclusive(call, &name, &new(Content::Link(&target), 0o777, owner), 0)
         });
     }
 
@@ -283,8 +289,10 @@ impl fuser::Filesystem for Requests {
     ) {
         let (name, new) = (owned(name), new(Content::Regular, mode, owner));
         let req = self.modify(request, "create", parent).about(&name);
-        let create = move |_: &Arc<Daemon>, call: Call, reply| {
-            call.create(Some(&name), &new, umask, flags, reply)
+        let create = move |daemon: &Arc<Daemon>, call: Call, reply| {
+            daemon
+                .names
+                .create(&call, Some(&name), &new, umask, flags, reply)
         };
         req.begin(reply, create);
     }
@@ -301,21 +309,26 @@ impl fuser::Filesystem for Requests {
         reply: ReplyCreate,
     ) {
         let new = new(Content::Regular, mode, owner);
-        let create =
-            move |_: &Arc<Daemon>, call: Call, reply| call.create(None, &new, umask, flags, reply);
+        let create = move |daemon: &Arc<Daemon>, call: Call, reply| {
+            daemon.names.create(&call, None, &new, umask, flags, reply)
+        };
         self.modify(request, "create", parent).begin(reply, create);
     }
 
     fn unlink(&self, request: &Request, parent: INodeNo, name: &OsStr, reply: ReplyEmpty) {
         let name = owned(name);
         let req = self.modify(request, "unlink", parent).about(&name);
-        req.serve(reply, move |_, call| call.remove(&name, false));
+        req.serve(reply, move |daemon, call| {
+            daemon.names.remove(call, &name, false)
+        });
     }
 
     fn rmdir(&self, request: &Request, parent: INodeNo, name: &OsStr, reply: ReplyEmpty) {
         let name = owned(name);
         let req = self.modify(request, "rmdir", parent).about(&name);
-        req.serve(reply, move |_, call| call.remove(&name, true));
+        req.serve(reply, move |daemon, call| {
+            daemon.names.remove(call, &name, true)
+        });
     }
 
     fn rename(
@@ -337,9 +350,11 @@ impl fuser::Filesystem for Requests {
         };
         let req = self.modify(request, "rename", old).about(from.as_bytes());
         let (from, new, to) = (owned(from), number(&req.daemon, new), owned(to));
-        req.serve(reply, move |_, call| {
+        req.serve(reply, move |daemon, call| {
             let whiteout = whiteout.map(|Owner { uid, gid }| (uid, gid));
-            call.rename(&from, (new, &to), (mode?, whiteout))
+            daemon
+                .names
+                .rename(call, &from, (new, &to), (mode?, whiteout))
         });
     }
 
@@ -353,7 +368,9 @@ impl fuser::Filesystem for Requests {
     ) {
         let name = owned(name);
         let req = self.modify(request, "link", parent).about(&name);
-        req.serve(reply, move |_, call| call.link(node.0, &name));
+        req.serve(reply, move |daemon, call| {
+            daemon.names.link(call, node.0, &name)
+        });
     }
 
     fn open(
@@ -550,7 +567,9 @@ impl fuser::Filesystem for Requests {
     ) {
         let names_max = reply.remaining_capacity() / LISTED_BYTES_MIN;
         let req = self.receive(request, "readdir", node);
-        req.serve(reply, move |_, call| call.list(cookie, names_max));
+        req.serve(reply, move |daemon, call| {
+            daemon.names.list(call, cookie, names_max)
+        });
     }
 
     fn statfs(&self, request: &Request, node: INodeNo, reply: ReplyStatfs) {
@@ -683,7 +702,9 @@ impl fuser::Filesystem for Requests {
     ) {
         let input = input.to_vec();
         let req = self.modify(request, "ioctl", node);
-        req.serve(reply, move |_, call| call.ioctl(command, &input));
+        req.serve(reply, move |daemon, call| {
+            daemon.ioctls.serve(call, command, &input)
+        });
     }
 
     fn poll(

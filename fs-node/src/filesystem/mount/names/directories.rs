@@ -17,11 +17,11 @@ use fs_core::gfs2::directory;
 use fs_core::gfs2::disk::Inum;
 use fs_core::kernel_names::{Input, KernelNames, Name, Need, Output, Verdict};
 
+use super::NameWork;
 use crate::filesystem::locked;
 use crate::filesystem::mount::call::Call;
 use crate::filesystem::mount::callers::caller::{Caller, OwnThread, has_applied};
 use crate::filesystem::mount::connection::own_calls::NO_NAME;
-use crate::filesystem::mount::daemon::Daemon;
 use crate::filesystem::mount::tasks::{Pool, Spawn};
 use crate::filesystem::mount::threads::POLL_INTERVAL;
 
@@ -56,8 +56,8 @@ impl Default for Dentries {
     }
 }
 
-impl Daemon {
-    pub(crate) fn names(&self) -> MutexGuard<'_, KernelNames> {
+impl NameWork {
+    pub(crate) fn dentries(&self) -> MutexGuard<'_, KernelNames> {
         locked(&self.dentries.machine)
     }
 
@@ -65,7 +65,7 @@ impl Daemon {
     pub(crate) fn step_names(self: &Arc<Self>, input: Input<'_>) {
         if self.is_shared {
             let mut outputs = Vec::new();
-            self.names().step(self.tasks.now(), input, &mut outputs);
+            self.dentries().step(self.tasks.now(), input, &mut outputs);
             self.act_on_names(outputs);
         }
     }
@@ -102,7 +102,7 @@ impl Daemon {
 
     /// Carries out [`Output::Check`]. A name that cannot be read counts as stale.
     fn check(self: &Arc<Self>, owner: Owner, number: u64) {
-        let call = self.call(Caller::default(), number);
+        let call = self.calls.begin(Caller::default(), number);
         let read = call.and_then(|call| call.for_task(owner).read_dinode());
         if self.life.check_serving().is_err() {
             // Drop no dentry. It may be valid again after a rejoin, and dropping it would detach a mount on it.
@@ -114,7 +114,7 @@ impl Daemon {
             let found = (read.as_ref().ok()).map(|it| directory::look_up(volume, &it.1, name));
             !matches!(found, Some(Ok(Some(found))) if found.inum == *inum)
         };
-        let cached = self.names().cached(number);
+        let cached = self.dentries().cached(number);
         let stale = cached.into_iter().filter(is_stale).map(|(name, _)| name);
         self.step_names(Input::Checked(number, stale.collect()));
     }
@@ -122,17 +122,17 @@ impl Daemon {
     /// Executes [`Output::Sweep`] on another thread, and tells the state machine if that thread blocks on a lock.
     fn sweep(self: &Arc<Self>, number: u64, names: Vec<Name>) {
         let (sender, events) = channel();
-        self.spawn(Pool::Helpers, move |daemon, _| {
+        self.spawn(Pool::Helpers, move |this, _| {
             let _ = sender.send(OwnThread::current());
             let drop_name = |name: &[u8]| {
-                daemon.request_log.await_kernel(number, "drop a name", || {
-                    daemon.connection.kernel().drop_name(number, name)
+                this.request_log.await_kernel(number, "drop a name", || {
+                    this.connection.kernel().drop_name(number, name)
                 })
             };
             if names.is_empty() {
                 return drop_name(&NO_NAME);
             }
-            daemon.counters.invalidations.count("names");
+            this.counters.invalidations.count("names");
             names.iter().for_each(|name| drop_name(name));
         });
         let (thread, since) = (events.recv().unwrap_or_default(), Instant::now());
@@ -149,32 +149,38 @@ impl Daemon {
     /// Checks in `/proc` which callers have *applied* their last reply, which means that they have woken up and updated
     /// the dentry. A caller's next request would prove that too, but the caller may never send another request.
     pub(crate) fn confirm_applied(self: &Arc<Self>) {
-        let unapplied = self.names().unapplied();
+        let unapplied = self.dentries().unapplied();
         for asker in unapplied.into_iter().filter(|it| has_applied(it.thread)) {
             self.step_names(Input::Applied(asker));
         }
     }
 }
 
-impl Call {
+impl NameWork {
     /// Records a name that a lookup has found, and returns the dentry's timeout. The caller holds the directory's
     /// glock, and replies next.
-    pub(super) fn note_found(&self, name: &[u8], inum: Inum, is_in_doubt: bool) -> Duration {
-        let (daemon, state) = (&self.daemon, self.inode.state());
+    pub(super) fn note_found(
+        self: &Arc<Self>,
+        call: &Call,
+        name: &[u8],
+        inum: Inum,
+        is_in_doubt: bool,
+    ) -> Duration {
+        let state = call.inode.state();
         let is_busy = state.changed_at.is_some_and(|at| at.elapsed() < BUSY);
-        let is_stable = daemon.options.name_cache && !is_busy && !state.is_contended();
+        let is_stable = self.options.name_cache && !is_busy && !state.is_contended();
         drop(state);
         let (place, mut names, mut outputs) =
-            ((self.inode.number, name), daemon.names(), Vec::new());
+            ((call.inode.number, name), self.dentries(), Vec::new());
         let may_cache = is_stable && !is_in_doubt && names.may_cache(place, inum.address);
-        let asker = self.caller.asker().filter(|_| may_cache);
+        let asker = call.caller.asker().filter(|_| may_cache);
         names.step(
-            daemon.tasks.now(),
+            self.tasks.now(),
             Input::Found(place, inum, asker),
             &mut outputs,
         );
         drop(names);
-        daemon.act_on_names(outputs);
+        self.act_on_names(outputs);
         asker.map_or(Duration::ZERO, |_| NAME_LIFETIME)
     }
 }

@@ -16,11 +16,11 @@ use fs_core::gfs2::namespace::{New, RenameMode};
 use fs_core::internal::mounted_file;
 use fs_core::{kernel_names, kernel_places};
 
+use super::NameWork;
 use super::moved::{Lookup, Waited, behind_alias_inode};
 use crate::filesystem::cache::CachedInode;
 use crate::filesystem::mount::call::Call;
 use crate::filesystem::mount::callers::caller::Caller;
-use crate::filesystem::mount::daemon::Daemon;
 use crate::filesystem::mount::reply::{ESTALE, Errno};
 
 /// The timeout of cached dentries and attributes. The daemon invalidates them explicitly, so it only has to be long.
@@ -50,43 +50,43 @@ struct Child {
     pin: Option<Arc<CachedInode>>,
 }
 
-impl Call {
+impl NameWork {
     /// Serves LOOKUP. Starts over after prefetching for a scan (`scans.rs`), after waiting for the inode's glock, and
     /// after waiting for a moved inode (`moved.rs`).
-    pub(crate) fn look_up(&self, name: &[u8]) -> Result<Entry, Errno> {
+    pub(crate) fn look_up(self: &Arc<Self>, call: &Call, name: &[u8]) -> Result<Entry, Errno> {
         if name.len() > NAME_BYTES_MAX {
-            (self.daemon.own_calls.of(self.caller)).inspect(|call| _ = call.arrive());
+            (self.own_calls.of(call.caller)).inspect(|own| _ = own.arrive());
             return Err(Errno(libc::ENAMETOOLONG));
         }
-        let (daemon, filesystem, mut waited) = (&self.daemon, self.filesystem(), Waited::default());
+        let (filesystem, mut waited) = (call.filesystem(), Waited::default());
         let (mut awaited, mut waits) = (None, 0);
         loop {
-            let (holder, parent) = self.read_after_child(&mut awaited)?;
+            let (holder, parent) = self.read_after_child(call, &mut awaited)?;
             let found = directory::look_up(&*filesystem.volume, &parent, name);
             let Some(found) = found.map_err(|error| filesystem.log_damage(error))? else {
-                return Ok(daemon.entry(None));
+                return Ok(self.entry(None));
             };
             let number = found.inum.address;
             let held = (awaited.take()).filter(|it: &Child| it.holder.name().number == number);
             if name == b".." {
-                // Release this directory first, because parents must be locked before their children.
+                // Release the call's directory first, because parents must be locked before their children.
                 drop(holder);
-                return daemon.look_up_number(self.caller, self.owner, number);
+                return self.look_up_number(call.caller, call.owner, number);
             }
-            if held.is_none() && self.note_scan_step(found, false) {
+            if held.is_none() && self.note_scan_step(call, found, false) {
                 drop(holder);
-                self.prefetch_from(name, found);
+                self.prefetch_from(call, name, found);
                 continue;
             }
-            (daemon.tasks.users).note_name(self.owner, number, self.inode.number, name);
+            (self.tasks.users).note_name(call.owner, number, call.inode.number, name);
             let Child { holder: held, pin } = match held {
                 Some(child) => child,
                 None => {
-                    let is_contended = self.inode.state().is_contended();
+                    let is_contended = call.inode.state().is_contended();
                     let pin = is_contended.then(|| filesystem.open_inode(number));
                     let pin = pin.transpose()?;
-                    let wait = || daemon.tasks.hold_attributes(self.owner, number);
-                    match daemon.tasks.try_attributes(self.owner, number) {
+                    let wait = || self.tasks.hold_attributes(call.owner, number);
+                    match self.tasks.try_attributes(call.owner, number) {
                         Some(holder) => Child { holder, pin },
                         None if waits == WAITS_APART_MAX => Child {
                             holder: wait()?,
@@ -106,207 +106,217 @@ impl Call {
                     }
                 }
             };
-            let dinode = daemon
+            let dinode = self
                 .contents
                 .with_times(filesystem.named_inode(parent.inum.address, found)?);
-            match self.way_to(name, &dinode, &waited) {
-                Lookup::Inode => return Ok(self.entry_for(name, dinode, pin, &waited)),
-                Lookup::StandIn => return Ok(self.alias_inode(name, dinode)),
+            match self.way_to(call, name, &dinode, &waited) {
+                Lookup::Inode => return Ok(self.entry_for(call, name, dinode, pin, &waited)),
+                Lookup::StandIn => return Ok(self.alias_inode(call, name, dinode)),
                 Lookup::Blocked(obstacle) => {
                     drop((held, holder));
-                    self.wait_for(obstacle, &mut waited);
+                    self.wait_for(call, obstacle, &mut waited);
                 }
             }
         }
     }
 
-    /// Reads this directory. The directory's glock comes first in the lock order, so `child` is released if taking the
+    /// Reads the call's directory. The directory's glock comes first in the lock order, so `child` is released if taking the
     /// glock requires a wait.
-    fn read_after_child(&self, child: &mut Option<Child>) -> Result<(Holder, Dinode), Errno> {
-        let try_parent = |_| {
-            self.daemon
-                .tasks
-                .try_attributes(self.owner, self.inode.number)
-        };
+    fn read_after_child(
+        &self,
+        call: &Call,
+        child: &mut Option<Child>,
+    ) -> Result<(Holder, Dinode), Errno> {
+        let try_parent = |_| self.tasks.try_attributes(call.owner, call.inode.number);
         if let Some(holder) = child.as_ref().and_then(try_parent) {
-            return self.read_dinode_under(holder);
+            return call.read_dinode_under(holder);
         }
         *child = None;
-        self.read_dinode()
+        call.read_dinode()
     }
 
     /// Builds the reply that gives the kernel an inode. The caller holds the glocks of the inode and of the directory.
     fn entry_for(
-        &self,
+        self: &Arc<Self>,
+        call: &Call,
         name: &[u8],
         dinode: Dinode,
         pin: Option<Arc<CachedInode>>,
         waited: &Waited,
     ) -> Entry {
-        let (daemon, child, inum) = (&self.daemon, self.remember(&dinode), dinode.inum);
-        child.daemon.contents.note_lookup_reply(&child, &dinode);
-        child.inode.state().set_link(self.inode.number, name);
+        let (child, inum) = (call.remember(&dinode), dinode.inum);
+        self.contents.note_lookup_reply(&child, &dinode);
+        child.inode.state().set_link(call.inode.number, name);
         if let Some(pin) = pin {
-            (daemon.inodes).linger(self.caller, Arc::clone(&child.inode), pin);
+            (self.inodes).linger(call.caller, Arc::clone(&child.inode), pin);
         }
-        let mut entry = daemon.entry(Some(dinode.clone()));
-        if daemon.is_shared {
-            self.note_lookup(name, &dinode, waited);
-            entry.name_lifetime = self.note_found(name, inum, waited.is_outside_rename.is_some());
+        let mut entry = self.entry(Some(dinode.clone()));
+        if self.is_shared {
+            self.note_lookup(call, name, &dinode, waited);
+            entry.name_lifetime =
+                self.note_found(call, name, inum, waited.is_outside_rename.is_some());
         }
         entry
     }
 
-    /// Notes that the caller's thread has this directory locked in the kernel.
-    fn note_lock(&self) {
-        (self.daemon).step_names(kernel_names::Input::Locked(self.inode.number));
+    /// Notes that the caller's thread has the call's directory locked in the kernel.
+    fn note_lock(self: &Arc<Self>, call: &Call) {
+        self.step_names(kernel_names::Input::Locked(call.inode.number));
     }
 
     /// Reports a change of names to `directories.rs`, before another node sees it. Also drops the inodes' cached
     /// attributes, because the kernel may adjust the link count of the wrong inode: an alias inode, or a replaced one.
-    fn note_changed(&self, input: kernel_names::Input<'_>, inodes: [Option<u64>; 2]) {
-        if self.daemon.is_shared {
-            (inodes.into_iter().flatten()).for_each(|it| self.daemon.contents.drop_attributes(it));
-            self.daemon.step_names(input);
+    fn note_changed(self: &Arc<Self>, input: kernel_names::Input<'_>, inodes: [Option<u64>; 2]) {
+        if self.is_shared {
+            (inodes.into_iter().flatten()).for_each(|it| self.contents.drop_attributes(it));
+            self.step_names(input);
         }
     }
 
-    /// Creates an inode in this directory, without a name for `O_TMPFILE`.
+    /// Creates an inode in the call's directory, without a name for `O_TMPFILE`.
     pub(crate) fn make(
-        &self,
+        self: &Arc<Self>,
+        call: &Call,
         name: Option<&[u8]>,
         new: &New<'_>,
         umask: u32,
     ) -> Result<Entry, Errno> {
-        name.inspect(|_| self.note_lock());
+        name.inspect(|_| self.note_lock(call));
         let (dinode, pin) =
-            self.change(|fs, owner, parent| fs.make(owner, parent, name, new, umask))?;
-        name.map_or(Ok(()), |name| self.note_named(name))?;
-        let child = self.remember(&dinode);
-        let mut steps = self.daemon.contents.steps(&child.inode);
+            call.change(|fs, owner, parent| fs.make(owner, parent, name, new, umask))?;
+        name.map_or(Ok(()), |name| call.note_named(name))?;
+        let child = call.remember(&dinode);
+        let mut steps = self.contents.steps(&child.inode);
         let state = &mut steps.state;
         state.is_nameless = name.is_none();
-        state.link = name.map(|name| (self.inode.number, name.into()));
+        state.link = name.map(|name| (call.inode.number, name.into()));
         if let Some(name) = name.filter(|_| dinode.is_directory()) {
-            let made = kernel_places::Input::Made(self.place_of(name), child.inode.number);
-            self.daemon.inodes.places.note(made);
+            let made = kernel_places::Input::Made(call.place_of(name), child.inode.number);
+            self.inodes.places.note(made);
         }
         let seen = state.see(&dinode);
         steps.step(mounted_file::Input::Created(seen));
         steps.act();
         Ok(Entry {
             pin,
-            ..self.daemon.entry(Some(dinode))
+            ..self.entry(Some(dinode))
         })
     }
 
     /// Serves MKNOD, MKDIR and SYMLINK. They fail if the name exists, so a program can use them to create a lock file.
     pub(crate) fn make_exclusive(
-        &self,
+        self: &Arc<Self>,
+        call: &Call,
         name: &[u8],
         new: &New<'_>,
         umask: u32,
     ) -> Result<Entry, Errno> {
-        let entry = self.make_child(Some(name), new, umask)?;
-        self.daemon.lock_files.note_exclusive(
-            self,
+        let entry = self.make_child(call, Some(name), new, umask)?;
+        self.lock_files.note_exclusive(
+            call,
             name,
             entry.dinode.as_ref().expect("a new inode").inum,
         );
         Ok(entry)
     }
 
-    pub(crate) fn link(&self, node: u64, name: &[u8]) -> Result<Entry, Errno> {
-        self.note_lock();
+    pub(crate) fn link(
+        self: &Arc<Self>,
+        call: &Call,
+        node: u64,
+        name: &[u8],
+    ) -> Result<Entry, Errno> {
+        self.note_lock(call);
         let number = behind_alias_inode(node).unwrap_or(node);
-        let target = self.for_inode(number)?;
+        let target = call.for_inode(number)?;
         if number != node && target.inode.state().parent_of(node).is_none() {
             return Err(ESTALE);
         }
         let _pin = target.pin()?;
-        self.change(|fs, owner, parent| fs.link(owner, number, parent, name))?;
-        self.note_named(name)?;
-        self.daemon
-            .lock_files
-            .note_exclusive(self, name, target.inode.inum());
+        call.change(|fs, owner, parent| fs.link(owner, number, parent, name))?;
+        call.note_named(name)?;
+        self.lock_files
+            .note_exclusive(call, name, target.inode.inum());
         target.inode.state().is_nameless = false;
         if number != node {
             // The kernel has locked only the alias inode, so the reply must not set the inode's size.
-            self.daemon.contents.drop_attributes(number);
-            return Ok(self.alias_inode(name, target.read_any()?.1));
+            self.contents.drop_attributes(number);
+            return Ok(self.alias_inode(call, name, target.read_any()?.1));
         }
-        let dinode = target.daemon.contents.attributes_after_change(&target)?;
+        let dinode = self.contents.attributes_after_change(&target)?;
         target.inode.state().has_attributes = true;
-        self.remember(&dinode);
-        Ok(self.daemon.entry(Some(dinode)))
+        call.remember(&dinode);
+        Ok(self.entry(Some(dinode)))
     }
 
-    pub(crate) fn remove(&self, name: &[u8], is_directory: bool) -> Result<(), Errno> {
-        self.note_lock();
-        let directory = self.inode.number;
-        if self.is_scanning()
-            && let Ok(found) = self.filesystem().look_up(self.owner, directory, name)
-            && self.note_scan_step(found, true)
+    pub(crate) fn remove(
+        self: &Arc<Self>,
+        call: &Call,
+        name: &[u8],
+        is_directory: bool,
+    ) -> Result<(), Errno> {
+        self.note_lock(call);
+        let directory = call.inode.number;
+        if self.is_scanning(call)
+            && let Ok(found) = call.filesystem().look_up(call.owner, directory, name)
+            && self.note_scan_step(call, found, true)
         {
-            self.prefetch_from(name, found);
+            self.prefetch_from(call, name, found);
         }
-        let removed = kernel_names::Input::Removed((directory, name), self.caller.asker());
+        let removed = kernel_names::Input::Removed((directory, name), call.caller.asker());
         let note = |inode| self.note_changed(removed.clone(), [inode, None]);
-        let gone = self
+        let gone = call
             .change(|fs, owner, parent| fs.remove_name(owner, parent, name, is_directory, &note))?;
-        self.daemon.lock_files.note_unnamed(self, name);
-        self.discard_loss(Some(name));
-        self.daemon.lost_last_name(gone);
+        self.lock_files.note_unnamed(call, name);
+        call.discard_loss(Some(name));
+        self.lost_last_name(gone);
         Ok(())
     }
 
     /// Moves a name, durably if either directory is synchronous. `whiteout` has the uid and gid for `RENAME_WHITEOUT`.
     pub(crate) fn rename(
-        &self,
+        self: &Arc<Self>,
+        call: &Call,
         from: &[u8],
         to: (u64, &[u8]),
         (mode, whiteout): (RenameMode, Option<(u32, u32)>),
     ) -> Result<(), Errno> {
-        let target = self.for_inode(to.0)?;
-        let is_synchronous = to.0 != self.inode.number && target.has_sync_flag()?;
+        let target = call.for_inode(to.0)?;
+        let is_synchronous = to.0 != call.inode.number && target.has_sync_flag()?;
         let pin = target.pin()?;
-        self.note_lock();
-        target.note_lock();
+        self.note_lock(call);
+        self.note_lock(&target);
         let note = |[inode, other]: [Option<u64>; 2]| {
             let renamed = kernel_names::Input::Renamed {
-                from: (self.inode.number, from),
+                from: (call.inode.number, from),
                 to,
                 forth: inode.expect("a rename moves an inode"),
                 back: other.filter(|_| mode == RenameMode::Exchange),
-                asker: self.caller.asker(),
+                asker: call.caller.asker(),
             };
             self.note_changed(renamed, [inode, other]);
         };
         let moved =
-            self.change(|fs, owner, old| fs.rename(owner, (old, from), to, mode, whiteout, &note))?;
-        self.daemon.lock_files.note_unnamed(self, from);
-        self.daemon.lock_files.note_renamed_to(
-            &target,
-            to.1,
-            moved.forth,
-            mode == RenameMode::NoReplace,
-        );
-        self.daemon.lost_last_name(moved.gone);
+            call.change(|fs, owner, old| fs.rename(owner, (old, from), to, mode, whiteout, &note))?;
+        self.lock_files.note_unnamed(call, from);
+        self.lock_files
+            .note_renamed_to(&target, to.1, moved.forth, mode == RenameMode::NoReplace);
+        self.lost_last_name(moved.gone);
         target.note_named(to.1)?;
         match mode {
-            RenameMode::Exchange => self.note_named(from)?,
+            RenameMode::Exchange => call.note_named(from)?,
             _ => target.discard_loss(Some(to.1)),
         }
         let renamed = kernel_places::Input::Renamed {
-            from: self.place_of(from),
+            from: call.place_of(from),
             to: target.place_of(to.1),
             forth: moved.forth,
             back: moved.back,
         };
-        self.daemon.inodes.places.note(renamed);
-        let links = [(moved.forth, to), (moved.back, (self.inode.number, from))];
+        self.inodes.places.note(renamed);
+        let links = [(moved.forth, to), (moved.back, (call.inode.number, from))];
         for (number, (directory, name)) in links {
-            if let Some(inode) = number.and_then(|number| self.daemon.inodes.get(number)) {
+            if let Some(inode) = number.and_then(|number| self.inodes.get(number)) {
                 inode.state().set_link(directory, name);
             }
         }
@@ -318,9 +328,14 @@ impl Call {
     }
 
     /// Lists up to `names_max` names, starting at `cookie`. An empty list marks the end of the directory.
-    pub(crate) fn list(&self, mut cookie: u64, names_max: usize) -> Result<Vec<Listed>, Errno> {
-        let filesystem = self.filesystem();
-        let (holder, dinode) = self.read_dinode()?;
+    pub(crate) fn list(
+        &self,
+        call: &Call,
+        mut cookie: u64,
+        names_max: usize,
+    ) -> Result<Vec<Listed>, Errno> {
+        let filesystem = call.filesystem();
+        let (holder, dinode) = call.read_dinode()?;
         let names = loop {
             let batch = directory::list_from(&*filesystem.volume, &dinode, cookie, names_max);
             let batch = batch.map_err(|error| filesystem.log_damage(error))?;
@@ -330,18 +345,18 @@ impl Call {
             }
         };
         drop(holder);
-        self.inode.state().lister = self.caller.pid;
-        if self.daemon.options.atime && names.is_empty() && !self.inode.state().is_contended() {
+        call.inode.state().lister = call.caller.pid;
+        if self.options.atime && names.is_empty() && !call.inode.state().is_contended() {
             // A removed directory can be listed but not changed.
-            if let Ok(_pin) = self.pin() {
-                filesystem.accessed(self.owner, &dinode);
+            if let Ok(_pin) = call.pin() {
+                filesystem.accessed(call.owner, &dinode);
             }
         }
         Ok(names)
     }
 }
 
-impl Daemon {
+impl NameWork {
     /// Builds a reply whose dentry the kernel may cache only if there are no other nodes.
     pub(crate) fn entry(&self, dinode: Option<Dinode>) -> Entry {
         let is_root = dinode.as_ref().map(|it| it.inum.address) == Some(self.filesystem.root());
@@ -367,8 +382,10 @@ impl Daemon {
         self.life.check_serving()?;
         let (_holder, dinode) = self.filesystem.inode_by_number(owner, number)?;
         let dinode = self.contents.with_times(dinode);
-        let call = self.call_on(caller, self.inodes.remember(dinode.inum));
-        call.daemon.contents.note_lookup_reply(&call, &dinode);
+        let call = self
+            .calls
+            .begin_on(caller, self.inodes.remember(dinode.inum));
+        self.contents.note_lookup_reply(&call, &dinode);
         Ok(self.entry(Some(dinode)))
     }
 
@@ -396,7 +413,8 @@ impl Daemon {
         });
         // Report this under the inode's mutex, so that a new lookup of the inode cannot be reported first.
         let (forgotten, mut outputs) = (kernel_names::Input::Forgotten(number), Vec::new());
-        self.names().step(self.tasks.now(), forgotten, &mut outputs);
+        self.dentries()
+            .step(self.tasks.now(), forgotten, &mut outputs);
         steps.step(mounted_file::Input::Evicted);
         steps.act();
         self.act_on_names(outputs);

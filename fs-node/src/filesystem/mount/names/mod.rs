@@ -1,6 +1,13 @@
-//! Serves a mount's directories. `entries.rs` handles the FUSE requests, `directories.rs` and `moved.rs` keep the
-//! kernel's dentries coherent with other nodes, `scans.rs` prefetches inodes for a program that works through a
-//! directory listing, and `unlinked.rs` decides when to free an inode that has lost its last name.
+//! Serves a mount's directories.
+//!
+//! | files | purpose |
+//! |---|---|
+//! | `entries.rs`, `creation.rs`, `searches.rs` | Serve the FUSE requests. |
+//! | `directories.rs`, `moved.rs` | Keep the kernel's dentries coherent with other nodes. |
+//! | `scans.rs` | Prefetches inodes for a program that works through a directory listing. |
+//! | `unlinked.rs` | Decides when to free an inode that has lost its last name. |
+//!
+//! These files import each other, because together they form one `impl NameWork`.
 
 mod creation;
 pub(super) mod directories;
@@ -10,23 +17,76 @@ mod scans;
 mod searches;
 mod unlinked;
 
-use dlm_locks::glocks::Glocks;
+use std::sync::Arc;
 
+use self::directories::Dentries;
 use self::scans::Scans;
 use self::unlinked::Unlinked;
+use super::activity::counters::Counters;
+use super::activity::request_log::RequestLog;
+use super::basics::Basics;
+use super::call::Calls;
+use super::connection::Connection;
+use super::connection::own_calls::OwnCalls;
+use super::contents::Contents;
+use super::inodes::Inodes;
+use super::life::Life;
+use super::lock_files::LockFiles;
+use super::options::MountOptions;
+use super::tasks::{Spawn, Tasks};
+use crate::filesystem::vfs::Filesystem;
 
-/// The directory work that belongs to one node. The record of what the kernel caches must survive a rejoin, so it is
-/// stored with the inodes instead.
 pub(crate) struct NameWork {
+    filesystem: Arc<Filesystem>,
+    options: Arc<MountOptions>,
+    is_shared: bool,
+    connection: Arc<Connection>,
+    own_calls: Arc<OwnCalls>,
+    inodes: Arc<Inodes>,
+    tasks: Arc<Tasks>,
+    life: Arc<Life>,
+    counters: Arc<Counters>,
+    request_log: Arc<RequestLog>,
+    calls: Arc<Calls>,
+    contents: Arc<Contents>,
+    lock_files: Arc<LockFiles>,
+    /// The record of the kernel's dentries, which outlasts a rejoin.
+    pub(super) dentries: Arc<Dentries>,
     scans: Scans,
     unlinked: Unlinked,
 }
 
 impl NameWork {
-    pub(super) fn new(glocks: &Glocks) -> Self {
+    pub(super) fn new(
+        basics: &Basics,
+        calls: &Arc<Calls>,
+        contents: &Arc<Contents>,
+        lock_files: &Arc<LockFiles>,
+        dentries: Arc<Dentries>,
+    ) -> Self {
         Self {
-            scans: Scans::new(glocks.task("read-ahead")),
+            filesystem: Arc::clone(&basics.filesystem),
+            options: Arc::clone(&basics.options),
+            is_shared: basics.is_shared,
+            connection: Arc::clone(&basics.connection),
+            own_calls: Arc::clone(&basics.own_calls),
+            inodes: Arc::clone(&basics.inodes),
+            tasks: Arc::clone(&basics.tasks),
+            life: Arc::clone(&basics.life),
+            counters: Arc::clone(&basics.counters),
+            request_log: Arc::clone(&basics.request_log),
+            calls: Arc::clone(calls),
+            contents: Arc::clone(contents),
+            lock_files: Arc::clone(lock_files),
+            dentries,
+            scans: Scans::new(basics.filesystem.glocks.task("read-ahead")),
             unlinked: Unlinked::default(),
         }
+    }
+}
+
+impl Spawn for NameWork {
+    fn tasks(&self) -> &Arc<Tasks> {
+        &self.tasks
     }
 }

@@ -43,12 +43,12 @@ use fs_core::gfs2::disk::{Dinode, Inum};
 use fs_core::kernel_names::Need;
 use fs_core::kernel_places::{Answer, Asker, Input, Output, Place, Probe};
 
+use super::NameWork;
 use super::entries::Entry;
 use crate::filesystem::mount::call::Call;
 use crate::filesystem::mount::callers::caller::Caller;
 use crate::filesystem::mount::callers::system_call::SystemCall;
 use crate::filesystem::mount::connection::own_calls::{OwnCall, Purpose, look_up, pass_lock};
-use crate::filesystem::mount::daemon::Daemon;
 use crate::filesystem::mount::inodes::{Inode, InodeState};
 use crate::filesystem::mount::reply::{ENOENT, ESTALE, Errno};
 use crate::filesystem::mount::tasks::{Pool, Spawn};
@@ -106,7 +106,7 @@ pub(super) struct Waited {
     pub(super) is_outside_rename: Option<bool>,
 }
 
-impl Daemon {
+impl NameWork {
     /// Calls `reply`, which fails a request for an unknown inode. For an alias inode, first waits until a new lookup
     /// would get the real inode. For a directory's alias, only OPENDIR waits, because a rename sends other requests
     /// with its locks held.
@@ -125,8 +125,8 @@ impl Daemon {
         let Some(inode) = behind.filter(may_wait) else {
             return reply();
         };
-        self.spawn(Pool::Helpers, move |daemon, _| {
-            daemon.await_certainty(&inode);
+        self.spawn(Pool::Helpers, move |names, _| {
+            names.await_certainty(&inode);
             reply();
         });
     }
@@ -142,7 +142,7 @@ impl Daemon {
     fn await_certainty(self: &Arc<Self>, inode: &Inode) {
         let (link, since) = (inode.state().link.clone(), Instant::now());
         let Some((parent, name)) = link else { return };
-        let doubt = || self.names().doubt((parent, &name), inode.number);
+        let doubt = || self.dentries().doubt((parent, &name), inode.number);
         poll_until(|| {
             since.elapsed() > RETRY_MAX
                 || self.life.check_serving().is_err()
@@ -180,25 +180,24 @@ impl Daemon {
     }
 }
 
-impl Call {
-    pub(super) fn place_of(&self, name: &[u8]) -> Place {
-        Place {
-            parent: self.inode.number,
-            name_hash: BuildHasherDefault::<DefaultHasher>::default().hash_one(name),
-        }
-    }
-
+impl NameWork {
     /// Chooses the reply to a lookup that found `dinode`. The caller holds the cluster locks of the inode and of the
     /// directory.
-    pub(super) fn way_to(&self, name: &[u8], dinode: &Dinode, waited: &Waited) -> Lookup {
-        let (daemon, number) = (&self.daemon, dinode.inum.address);
-        let known = daemon.inodes.get(number).filter(|_| daemon.is_shared);
+    pub(super) fn way_to(
+        self: &Arc<Self>,
+        call: &Call,
+        name: &[u8],
+        dinode: &Dinode,
+        waited: &Waited,
+    ) -> Lookup {
+        let number = dinode.inum.address;
+        let known = self.inodes.get(number).filter(|_| self.is_shared);
         let is_new = |state: &InodeState| state.lookups == 0 || state.formal != dinode.inum.formal;
         // The daemon's own lookups belong to no rename.
-        if self.caller.is_own || known.is_none_or(|it| is_new(&it.state())) {
+        if call.caller.is_own || known.is_none_or(|it| is_new(&it.state())) {
             return Lookup::Inode;
         }
-        let doubt = daemon.names().doubt((self.inode.number, name), number);
+        let doubt = self.dentries().doubt((call.inode.number, name), number);
         if let Some(directory) = doubt {
             let lasts = waited.swept.contains(&directory);
             if lasts {
@@ -215,34 +214,34 @@ impl Call {
                 false => Lookup::Blocked(Obstacle::Doubt(directory)),
             };
         }
-        let (places, parent) = (&daemon.inodes.places, self.inode.number);
+        let (places, parent) = (&self.inodes.places, call.inode.number);
         let answer = places.lock().answer(parent, number, waited.probe);
         match answer {
             Answer::Itself => Lookup::Inode,
             Answer::StandIn => Lookup::StandIn,
             Answer::Later => {
-                self.note_dir_lookup(number, name, answer);
+                self.note_dir_lookup(call, number, name, answer);
                 Lookup::Blocked(Obstacle::OldParent)
             }
         }
     }
 
     /// Waits until an obstacle has gone, or has shown that a directory stays locked. The caller holds no cluster lock.
-    pub(super) fn wait_for(&self, obstacle: Obstacle, waited: &mut Waited) {
+    pub(super) fn wait_for(self: &Arc<Self>, call: &Call, obstacle: Obstacle, waited: &mut Waited) {
         match obstacle {
             Obstacle::Doubt(directory) => {
-                self.daemon.sweep_doubts(directory);
+                self.sweep_doubts(directory);
                 waited.swept.push(directory);
             }
             Obstacle::UnknownCall => {
-                let call = self.caller.thread().and_then(SystemCall::of);
-                // A rename would have this directory locked.
-                let is_unlocked = || self.daemon.probe(self.inode.number) == Probe::Free;
+                let system_call = call.caller.thread().and_then(SystemCall::of);
+                // A rename would have the call's directory locked.
+                let is_unlocked = || self.probe(call.inode.number) == Probe::Free;
                 waited.is_outside_rename =
-                    Some(call.is_some_and(|it| it.is_open()) || is_unlocked());
+                    Some(system_call.is_some_and(|it| it.is_open()) || is_unlocked());
             }
             Obstacle::OldParent => {
-                waited.probe = match self.daemon.probe(self.inode.number) {
+                waited.probe = match self.probe(call.inode.number) {
                     Probe::Taken => Probe::Taken,
                     Probe::Free | Probe::Untried => Probe::Free,
                 }
@@ -250,101 +249,109 @@ impl Call {
         }
     }
 
-    pub(super) fn alias_inode(&self, name: &[u8], mut dinode: Dinode) -> Entry {
-        let (daemon, number) = (&self.daemon, dinode.inum.address);
-        dinode.inum.address = ALIAS_INODE | daemon.tasks.new_id() << NUMBER_BITS | number;
-        if let Some(child) = daemon.inodes.get(number) {
-            child.state().set_link(self.inode.number, name);
-            (child.state().busy().alias_inodes).insert(dinode.inum.address, self.inode.number);
+    pub(super) fn alias_inode(
+        self: &Arc<Self>,
+        call: &Call,
+        name: &[u8],
+        mut dinode: Dinode,
+    ) -> Entry {
+        let number = dinode.inum.address;
+        dinode.inum.address = ALIAS_INODE | self.tasks.new_id() << NUMBER_BITS | number;
+        if let Some(child) = self.inodes.get(number) {
+            child.state().set_link(call.inode.number, name);
+            (child.state().busy().alias_inodes).insert(dinode.inum.address, call.inode.number);
             if dinode.is_directory() {
-                self.note_dir_lookup(number, name, Answer::StandIn);
+                self.note_dir_lookup(call, number, name, Answer::StandIn);
             }
         }
-        daemon.entry(Some(dinode))
+        self.entry(Some(dinode))
     }
 
-    /// Returns the attributes of an alias of this inode. A rename needs the attributes of a directory's alias, but they
+    /// Returns the attributes of an alias of the call's inode. A rename needs the attributes of a directory's alias, but they
     /// would also let `chdir` enter the alias. So a directory gets `ESTALE` unless its parent is locked, as it is
     /// during a rename.
     pub(crate) fn attributes_of_alias_inode(
-        &self,
+        self: &Arc<Self>,
+        call: &Call,
         alias_inode: u64,
     ) -> Result<(Dinode, bool), Errno> {
-        let parent = self.inode.state().parent_of(alias_inode).ok_or(ESTALE)?;
-        let dinode = match self.read_dinode() {
-            Ok((_, dinode)) => self.daemon.contents.with_times(dinode),
+        let parent = call.inode.state().parent_of(alias_inode).ok_or(ESTALE)?;
+        let dinode = match call.read_dinode() {
+            Ok((_, dinode)) => self.contents.with_times(dinode),
             // Another node has removed the directory. A rename continues, and finds out what the name refers to now.
-            Err(ENOENT) => self.attributes_after_removal().ok_or(ESTALE)?,
+            Err(ENOENT) => call.attributes_after_removal().ok_or(ESTALE)?,
             Err(_) => return Err(ESTALE),
         };
         if !dinode.is_directory() {
             return Ok((dinode, false));
         }
-        match self.daemon.probe(parent) {
+        match self.probe(parent) {
             Probe::Taken => return Ok((dinode, false)),
-            Probe::Free => self.daemon.await_certainty(&self.inode),
+            Probe::Free => self.await_certainty(&call.inode),
             // The caller may be a rename, whose own locks keep the doubt from ending.
             Probe::Untried => {}
         }
         Err(ESTALE)
     }
 
-    pub(super) fn note_lookup(&self, name: &[u8], dinode: &Dinode, waited: &Waited) {
+    pub(super) fn note_lookup(
+        self: &Arc<Self>,
+        call: &Call,
+        name: &[u8],
+        dinode: &Dinode,
+        waited: &Waited,
+    ) {
         let number = dinode.inum.address;
-        if let Some(call) = self.own_call() {
-            call.last_found.store(number, Ordering::SeqCst);
+        if let Some(own) = self.own_call(call) {
+            own.last_found.store(number, Ordering::SeqCst);
         }
         if !dinode.is_directory() {
-            return (self.daemon.inodes.places).note(Input::FoundFile(self.place_of(name)));
+            return (self.inodes.places).note(Input::FoundFile(call.place_of(name)));
         }
-        self.note_dir_lookup(number, name, Answer::Itself);
+        self.note_dir_lookup(call, number, name, Answer::Itself);
         if waited.probe == Probe::Free {
-            self.daemon.expect_restart(self.caller, number);
+            self.expect_restart(call.caller, number);
         }
     }
 
-    fn own_call(&self) -> Option<Arc<OwnCall>> {
-        let caller = Some(self.caller).filter(|caller| caller.is_own)?;
-        self.daemon.own_calls.of(caller)
+    fn own_call(&self, call: &Call) -> Option<Arc<OwnCall>> {
+        let caller = Some(call.caller).filter(|caller| caller.is_own)?;
+        self.own_calls.of(caller)
     }
 
     /// Reports a lookup of a directory to `kernel_places`, which may start a fetch.
-    fn note_dir_lookup(&self, number: u64, name: &[u8], answer: Answer) {
+    fn note_dir_lookup(self: &Arc<Self>, call: &Call, number: u64, name: &[u8], answer: Answer) {
         let program = || Asker::Program {
-            thread: self.caller.pid,
+            thread: call.caller.pid,
             spare: OwnCall::new(Purpose::MoveDentry),
         };
-        let asker = self.own_call().map_or_else(program, Asker::Driver);
-        let found = Input::Found(self.place_of(name), number, answer, asker);
+        let asker = self.own_call(call).map_or_else(program, Asker::Driver);
+        let found = Input::Found(call.place_of(name), number, answer, asker);
         let mut outputs = Vec::new();
-        self.daemon.inodes.places.lock().step(found, &mut outputs);
+        self.inodes.places.lock().step(found, &mut outputs);
         for output in outputs {
             match output {
-                Output::Start(call) => self.fetch(&call, name),
-                Output::Await => self
-                    .daemon
-                    .connection
-                    .kernel()
-                    .drop_attributes(self.inode.number),
+                Output::Start(own) => self.fetch(call, &own, name),
+                Output::Await => self.connection.kernel().drop_attributes(call.inode.number),
             }
         }
     }
 
-    fn fetch(&self, call: &Arc<OwnCall>, name: &[u8]) {
-        let (formal, address, name) = (self.formal, self.inode.number, name.to_vec());
-        let places = self.daemon.inodes.places.clone();
+    fn fetch(&self, call: &Call, own: &Arc<OwnCall>, name: &[u8]) {
+        let (formal, address, name) = (call.formal, call.inode.number, name.to_vec());
+        let places = self.inodes.places.clone();
         let work = move |root: BorrowedFd<'_>| {
             let renames = || places.lock().blind_renames();
             look_up(root, Inum { formal, address }, &name, renames, RETRY_MAX)
         };
-        self.daemon.own_calls.start_call(call, work);
+        self.own_calls.start_call(own, work);
     }
 
-    /// Waits for the fetches of the moved directories that the caller's thread has looked up in this directory.
-    pub(crate) fn await_fetches(&self) {
-        let (places, since) = (&self.daemon.inodes.places, Instant::now());
-        let (number, thread) = (self.inode.number, self.caller.pid);
-        if self.caller.thread().is_some() {
+    /// Waits for the fetches of the moved directories that the caller's thread has looked up in the call's directory.
+    pub(crate) fn await_fetches(self: &Arc<Self>, call: &Call) {
+        let (places, since) = (&self.inodes.places, Instant::now());
+        let (number, thread) = (call.inode.number, call.caller.pid);
+        if call.caller.thread().is_some() {
             places.note(Input::Reached(number, thread));
         }
         let mut may_hold_lock = !places.lock().may_restart(number, thread);
@@ -352,9 +359,18 @@ impl Call {
             if !places.lock().has_fetch(number, Some(thread)) {
                 return true;
             }
-            may_hold_lock = may_hold_lock && self.daemon.probe(number) == Probe::Taken;
+            may_hold_lock = may_hold_lock && self.probe(number) == Probe::Taken;
             stop_point("awaiting-fetch");
             since.elapsed() > if may_hold_lock { LOCKED_MAX } else { RETRY_MAX }
         });
+    }
+}
+
+impl Call {
+    pub(super) fn place_of(&self, name: &[u8]) -> Place {
+        Place {
+            parent: self.inode.number,
+            name_hash: BuildHasherDefault::<DefaultHasher>::default().hash_one(name),
+        }
     }
 }

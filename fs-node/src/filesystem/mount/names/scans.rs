@@ -12,6 +12,7 @@ use dlm_locks::{GlockName, Owner, State};
 use fs_core::gfs2::directory::{self, Found, Listed};
 use fs_core::gfs2::disk::FileType;
 
+use super::NameWork;
 use crate::filesystem::locked;
 use crate::filesystem::mount::call::Call;
 
@@ -77,22 +78,20 @@ impl Scan {
     }
 }
 
-impl Call {
-    /// Returns whether the caller is the last thread that has listed this directory.
-    pub(super) fn is_scanning(&self) -> bool {
-        self.daemon.is_shared
-            && self.caller.pid != 0
-            && self.inode.state().lister == self.caller.pid
+impl NameWork {
+    /// Returns whether the caller is the last thread that has listed the call's directory.
+    pub(super) fn is_scanning(&self, call: &Call) -> bool {
+        self.is_shared && call.caller.pid != 0 && call.inode.state().lister == call.caller.pid
     }
 
-    /// Notes that the caller uses an inode of this directory, and returns whether to call [`Self::prefetch_from`].
-    pub(super) fn note_scan_step(&self, found: Found, removes: bool) -> bool {
-        if !self.is_scanning() {
+    /// Notes that the caller uses an inode of the call's directory, and returns whether to call [`Self::prefetch_from`].
+    pub(super) fn note_scan_step(&self, call: &Call, found: Found, removes: bool) -> bool {
+        if !self.is_scanning(call) {
             return false;
         }
         let (number, is_directory) = (found.inum.address, found.kind == FileType::Directory);
-        let cached = self.filesystem().glocks.cached(GlockName::inode(number));
-        self.with_scan(|scan| {
+        let cached = call.filesystem().glocks.cached(GlockName::inode(number));
+        self.with_scan(call, |scan| {
             scan.note(found, removes && !is_directory);
             let has_credit = scan.credits[usize::from(is_directory)] >= AHEAD_MIN;
             has_credit && scan.missed != number && !cached.covers(scan.state())
@@ -101,13 +100,13 @@ impl Call {
 
     /// Prefetches the inode under `name`, and the following inodes of the same kind (directories or non-directories).
     /// The caller holds no glock. Errors are ignored here, and are left to the requests that need those inodes.
-    pub(super) fn prefetch_from(&self, name: &[u8], found: Found) {
-        let (filesystem, is_directory) = (self.filesystem(), found.kind == FileType::Directory);
-        let (state, credit) = self.with_scan(|scan| {
+    pub(super) fn prefetch_from(&self, call: &Call, name: &[u8], found: Found) {
+        let (filesystem, is_directory) = (call.filesystem(), found.kind == FileType::Directory);
+        let (state, credit) = self.with_scan(call, |scan| {
             scan.missed = found.inum.address;
             (scan.state(), scan.credits[usize::from(is_directory)])
         });
-        let Ok((holder, dinode)) = self.read_dinode() else {
+        let Ok((holder, dinode)) = call.read_dinode() else {
             return;
         };
         // Some programs sort the names first, so a small directory is prefetched from its start.
@@ -126,23 +125,18 @@ impl Call {
         let names = listed.map(|batch| batch.names).unwrap_or_default();
         let wanted = names.iter().filter(is_wanted).take(credit);
         let numbers = Vec::from_iter(wanted.map(|entry| entry.found.inum.address));
-        self.with_scan(|scan| {
+        self.with_scan(call, |scan| {
             let credit = &mut scan.credits[usize::from(is_directory)];
             *credit = credit.saturating_sub(numbers.len());
         });
-        filesystem.fetch_inodes(
-            self.daemon.name_work.scans.task,
-            numbers,
-            state,
-            is_directory,
-        );
+        filesystem.fetch_inodes(self.scans.task, numbers, state, is_directory);
     }
 
-    fn with_scan<T>(&self, work: impl FnOnce(&mut Scan) -> T) -> T {
-        let mut threads = locked(&self.daemon.name_work.scans.threads);
-        if threads.len() >= SCANS_MAX && !threads.contains_key(&self.caller.pid) {
+    fn with_scan<T>(&self, call: &Call, work: impl FnOnce(&mut Scan) -> T) -> T {
+        let mut threads = locked(&self.scans.threads);
+        if threads.len() >= SCANS_MAX && !threads.contains_key(&call.caller.pid) {
             threads.clear();
         }
-        work(threads.entry(self.caller.pid).or_default())
+        work(threads.entry(call.caller.pid).or_default())
     }
 }

@@ -4,10 +4,13 @@
 //! is called a *search*. If another node has changed the directory, the search waits until the stale dentries have been
 //! dropped (`directories.rs`). `contents/attributes.rs` sends the reply.
 
+use std::sync::Arc;
+
 use dlm_locks::glocks::Holder;
 use fs_core::gfs2::disk::Dinode;
 use fs_core::kernel_names as names;
 
+use super::NameWork;
 use crate::filesystem::mount::call::Call;
 use crate::filesystem::mount::connection::readers::resume_reading;
 use crate::filesystem::mount::inodes::Sent;
@@ -22,27 +25,27 @@ enum Progress {
     NeedsNames,
 }
 
-impl Call {
+impl NameWork {
     /// Serves GETATTR. `reply` gets the attributes, and whether the kernel may cache them.
-    pub(crate) fn attributes(self, has_searched: bool, reply: Reply<(Dinode, bool)>) {
-        let result = match self.read_attributes(has_searched) {
+    pub(crate) fn attributes(
+        self: &Arc<Self>,
+        call: Call,
+        has_searched: bool,
+        reply: Reply<(Dinode, bool)>,
+    ) {
+        let result = match self.read_attributes(&call, has_searched) {
             Ok(Progress::Read(holder, dinode, may_cache)) => {
                 return self
-                    .daemon
                     .contents
-                    .send_attributes(&self, holder, dinode, may_cache, reply);
+                    .send_attributes(&call, holder, dinode, may_cache, reply);
             }
             Ok(Progress::Removed(last)) => Ok((last, false)),
             Ok(Progress::NeedsNames) => {
                 resume_reading();
-                let (daemon, need) = (
-                    self.daemon.clone(),
-                    (self.inode.number, names::Need::Search),
-                );
-                return daemon.await_names(need, |verdict| match verdict {
+                let (names, need) = (Arc::clone(self), (call.inode.number, names::Need::Search));
+                return self.await_names(need, move |verdict| match verdict {
                     names::Verdict::Go => {
-                        let daemon = self.daemon.clone();
-                        self.spawn(&daemon, |_, call| call.attributes(true, reply))
+                        call.spawn(&names, |names, call| names.attributes(call, true, reply))
                     }
                     names::Verdict::Fail => reply(Err(ESTALE)),
                 });
@@ -55,30 +58,36 @@ impl Call {
 
     /// Reads the attributes. `has_searched` means that the dentries which were stale at the request's arrival have been
     /// dropped.
-    fn read_attributes(&self, has_searched: bool) -> Result<Progress, Errno> {
-        let (daemon, number) = (&self.daemon, self.inode.number);
-        self.await_fetches();
-        self.daemon.contents.hold_for_read(self)?;
-        let read = self.read_dinode();
-        let is_directory = || self.inode.state().sent.may_be_directory();
-        let is_searchable = !is_directory() || daemon.names().is_searchable(number);
+    fn read_attributes(
+        self: &Arc<Self>,
+        call: &Call,
+        has_searched: bool,
+    ) -> Result<Progress, Errno> {
+        let number = call.inode.number;
+        self.await_fetches(call);
+        self.contents.hold_for_read(call)?;
+        let read = call.read_dinode();
+        let is_directory = || call.inode.state().sent.may_be_directory();
+        let is_searchable = !is_directory() || self.dentries().is_searchable(number);
         match read {
             Ok(_) | Err(ENOENT) if !is_searchable && !has_searched => Ok(Progress::NeedsNames),
             Ok((holder, dinode)) => Ok(Progress::Read(
                 holder,
-                daemon.contents.with_times(dinode),
+                self.contents.with_times(dinode),
                 is_searchable,
             )),
             // The kernel does not report the use of a working directory or an open pipe, so another node can free its
             // inode. The program then gets the last attributes, with no links.
             Err(errno @ (ENOENT | ESTALE)) => {
-                let last = self.attributes_after_removal().ok_or(errno)?;
+                let last = call.attributes_after_removal().ok_or(errno)?;
                 Ok(Progress::Removed(last))
             }
             Err(errno) => Err(errno),
         }
     }
+}
 
+impl Call {
     /// Returns the last attributes of an inode that another node has removed, unless it is a regular file or a symlink.
     pub(crate) fn attributes_after_removal(&self) -> Option<Dinode> {
         match &self.inode.state().sent {

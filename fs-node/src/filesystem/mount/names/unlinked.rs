@@ -17,8 +17,8 @@ use std::time::{Duration, Instant};
 
 use fs_core::gfs2::disk::Inum;
 
+use super::NameWork;
 use crate::filesystem::locked;
-use crate::filesystem::mount::daemon::Daemon;
 use crate::filesystem::mount::inodes::{InodeState, Sent};
 use crate::filesystem::mount::tasks::{Pool, Spawn};
 
@@ -43,11 +43,11 @@ const fn is_freed_after_grace(state: &InodeState) -> bool {
     }
 }
 
-impl Daemon {
+impl NameWork {
     /// Arranges for an inode that has lost its last name to be freed.
     pub(super) fn lost_last_name(&self, inum: Option<Inum>) {
         let Some(inum) = inum else { return };
-        let unlinked = &self.name_work.unlinked;
+        let unlinked = &self.unlinked;
         let is_known = self.inodes.get(inum.address).is_some_and(|inode| {
             let mut state = inode.state();
             state.is_nameless = state.lookups > 0 && state.formal == inum.formal;
@@ -65,7 +65,7 @@ impl Daemon {
 
     /// Stops waiting for the FORGET of the inodes that were removed [`GRACE`] ago. Never blocks.
     pub(crate) fn end_grace(self: &Arc<Self>) {
-        let mut recent = locked(&self.name_work.unlinked.recent);
+        let mut recent = locked(&self.unlinked.recent);
         let old = recent.partition_point(|(since, _)| since.elapsed() > GRACE);
         let mut old = Vec::from_iter(recent.drain(..old).map(|(_, inum)| inum));
         drop(recent);
@@ -80,13 +80,13 @@ impl Daemon {
 
     pub(super) fn free_in_background(self: &Arc<Self>, inodes: &[Inum]) {
         if !inodes.is_empty() {
-            locked(&self.name_work.unlinked.to_free).extend(inodes);
-            self.spawn(Pool::Freeing, |daemon, _| daemon.free_forgotten());
+            locked(&self.unlinked.to_free).extend(inodes);
+            self.spawn(Pool::Freeing, |names, _| names.free_forgotten());
         }
     }
 
     pub(crate) fn free_forgotten(&self) {
-        let next = || locked(&self.name_work.unlinked.to_free).pop();
+        let next = || locked(&self.unlinked.to_free).pop();
         while let Some(inum) = next() {
             self.filesystem.orphaned(inum);
         }

@@ -74,7 +74,7 @@ impl Daemon {
                 return Ok(());
             }
             drop(state);
-            let call = self.call_on(Caller::default(), Arc::clone(&inode));
+            let call = self.calls.begin_on(Caller::default(), Arc::clone(&inode));
             let pin = call.for_task(owner).new_pin();
             let mut state = inode.state();
             match pin {

@@ -28,7 +28,8 @@ impl Daemon {
         steps.step(Input::Revoked);
         steps.act();
         if is_directory {
-            self.step_names(kernel_names::Input::Revoked(inode.number));
+            self.names
+                .step_names(kernel_names::Input::Revoked(inode.number));
         }
         // Without other nodes, the kernel's caches stay valid until the mount stops serving. A needless notification
         // would make the kernel discard the attributes in a reply that is in flight.
