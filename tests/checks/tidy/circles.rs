@@ -115,8 +115,8 @@ fn resolve<'a>(
     Some(&modules.get(&at)?.file)
 }
 
-/// Returns the groups of files in which each file reaches all others. Takes each file's path and text.
-fn circles(files: impl IntoIterator<Item = (String, String)>) -> BTreeSet<Vec<String>> {
+/// Returns the files that each file imports. Takes each file's path and text.
+fn imports(files: impl IntoIterator<Item = (String, String)>) -> BTreeMap<String, BTreeSet<String>> {
     let mut modules = BTreeMap::new();
     for (file, text) in files {
         if let Some(path) = module_path(&file) {
@@ -125,20 +125,24 @@ fn circles(files: impl IntoIterator<Item = (String, String)>) -> BTreeSet<Vec<St
             module.file = file;
         }
     }
-    let mut imports: BTreeMap<&str, BTreeSet<&str>> = BTreeMap::new();
+    let mut imports = BTreeMap::new();
     for (from, module) in &modules {
-        let files = module
-            .paths
-            .iter()
-            .filter_map(|path| resolve(&modules, from, path));
-        imports.insert(&module.file, files.collect());
+        let paths = module.paths.iter();
+        let files = paths.filter_map(|path| resolve(&modules, from, path));
+        imports.insert(module.file.clone(), files.map(String::from).collect());
     }
+    imports
+}
+
+/// Returns the groups of files in which each file reaches all others. Takes each file's path and text.
+fn circles(files: impl IntoIterator<Item = (String, String)>) -> BTreeSet<Vec<String>> {
+    let imports = imports(files);
     let mut reached: BTreeMap<&str, BTreeSet<&str>> = BTreeMap::new();
-    for &start in imports.keys() {
+    for start in imports.keys().map(String::as_str) {
         let (seen, mut next) = (reached.entry(start).or_default(), vec![start]);
         while let Some(file) = next.pop() {
             if seen.insert(file) {
-                next.extend(&imports[file]);
+                next.extend(imports[file].iter().map(String::as_str));
             }
         }
     }
@@ -162,6 +166,35 @@ fn every_import_circle_is_justified() {
         groups.is_empty(),
         "open these circles, or say in a comment why the files \"{DEFENCE}\": {groups:#?}"
     );
+}
+
+/// No comment can justify a circle between two parts of the mount. The table in its `mod.rs` gives their order.
+#[test]
+fn the_parts_of_the_mount_import_each_other_in_one_direction() {
+    const MOUNT: &str = "fs-node/src/filesystem/mount/";
+    let header = read(&format!("{MOUNT}mod.rs"));
+    let rows = header.lines().filter_map(|it| it.strip_prefix("//! | `"));
+    let parts = rows.filter_map(|row| row.split('`').next());
+    let order = Vec::from_iter(["mod"].into_iter().chain(parts));
+    let rank = |file: &str| {
+        let part = file.strip_prefix(MOUNT)?.split(['/', '.']).next()?;
+        let rank = order.iter().position(|listed| *listed == part);
+        Some(rank.unwrap_or_else(|| panic!("add {part} to the table in {MOUNT}mod.rs")))
+    };
+    let files = sources().into_iter().map(|file| (file.clone(), read(&file)));
+    let (mut downward, mut upward) = (0, Vec::new());
+    for (file, imported) in imports(files) {
+        let Some(own) = rank(&file) else { continue };
+        for other in imported {
+            match rank(&other) {
+                Some(rank) if rank < own => upward.push(format!("{file} imports {other}")),
+                Some(rank) if rank > own => downward += 1,
+                _ => {}
+            }
+        }
+    }
+    assert!(upward.is_empty(), "{upward:#?}");
+    assert!(downward > order.len(), "the imports were not found");
 }
 
 #[test]

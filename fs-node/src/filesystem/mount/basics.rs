@@ -1,6 +1,8 @@
-//! The basic parts of a daemon, as one argument for the constructors of the other parts. Each constructor takes only
-//! what its part uses, and no part keeps this value.
+//! The parts of a daemon on which all others build. The constructor of each higher part gets them as one argument, and
+//! keeps references to only those that the part uses.
 
+use std::io;
+use std::path::Path;
 use std::sync::Arc;
 
 use super::activity::counters::Counters;
@@ -11,7 +13,7 @@ use super::inodes::Inodes;
 use super::life::Life;
 use super::options::MountOptions;
 use super::tasks::Tasks;
-use crate::filesystem::node::Node;
+use crate::filesystem::node::{Node, Sharing};
 use crate::filesystem::vfs::Filesystem;
 
 pub(super) struct Basics {
@@ -27,4 +29,78 @@ pub(super) struct Basics {
     pub(super) life: Arc<Life>,
     pub(super) counters: Arc<Counters>,
     pub(super) request_log: Arc<RequestLog>,
+}
+
+impl Basics {
+    pub(super) fn new(node: &Node, at: &Path, options: &MountOptions) -> io::Result<Self> {
+        Self::build(node, options, KernelState::new(node, at), None)
+    }
+
+    /// Returns the parts for a new node, which takes over the FUSE connection and the inodes.
+    pub(super) fn successor(&self, node: &Node) -> io::Result<Self> {
+        let kernel = KernelState {
+            connection: Arc::clone(&self.connection),
+            own_calls: Arc::clone(&self.own_calls),
+            inodes: Arc::clone(&self.inodes),
+        };
+        Self::build(node, &self.options, kernel, Some(self))
+    }
+
+    /// Returns the parts for a new node, and for a new mount at the same mount point.
+    pub(super) fn for_new_mount(&self, node: &Node) -> io::Result<Self> {
+        let kernel = KernelState::new(node, self.inodes.mount_point());
+        Self::build(node, &self.options, kernel, Some(self))
+    }
+
+    fn build(
+        node: &Node,
+        options: &MountOptions,
+        kernel: KernelState,
+        previous: Option<&Self>,
+    ) -> io::Result<Self> {
+        let filesystem = Arc::clone(&node.inner().filesystem);
+        let is_shared = node.sharing() == Sharing::Cluster;
+        if is_shared {
+            filesystem.directory_turn.get_or_init(|| options.hold);
+        }
+        let mut options = options.clone();
+        options.read_only |= node.sharing() == Sharing::ReadOnly;
+        options.atime &= !options.read_only;
+        let tasks = Arc::new(Tasks::new(&filesystem, previous.map(|it| &*it.tasks))?);
+        let (connection, inodes) = (kernel.connection, kernel.inodes);
+        let life = Life::new(node, options.may_rejoin, &connection, &inodes, &tasks);
+        Ok(Self {
+            node: node.clone(),
+            filesystem,
+            options: Arc::new(options),
+            is_shared,
+            connection,
+            own_calls: kernel.own_calls,
+            inodes,
+            tasks,
+            life: Arc::new(life),
+            counters: previous.map_or_else(Arc::default, |it| Arc::clone(&it.counters)),
+            request_log: previous.map_or_else(Arc::default, |it| Arc::clone(&it.request_log)),
+        })
+    }
+}
+
+/// The parts that belong to one mount in the kernel, and not to a node.
+struct KernelState {
+    connection: Arc<Connection>,
+    own_calls: Arc<OwnCalls>,
+    inodes: Arc<Inodes>,
+}
+
+impl KernelState {
+    fn new(node: &Node, at: &Path) -> Self {
+        let root = node.inner().filesystem.volume.superblock().root;
+        let (connection, inodes) = (Arc::<Connection>::default(), Inodes::new(root, at.into()));
+        let own_calls = OwnCalls::new(Arc::clone(&connection), inodes.places.clone());
+        Self {
+            connection,
+            own_calls: Arc::new(own_calls),
+            inodes: Arc::new(inodes),
+        }
+    }
 }

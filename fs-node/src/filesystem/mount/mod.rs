@@ -16,20 +16,35 @@
 //! | pin | A reference that prevents all nodes from freeing an inode. It is unrelated to the kernel's pinned pages. |
 //! | pause | The time in which the node's lease has not been renewed, so that its locks may be invalid. Requests wait during a pause. |
 //!
-//! | directory | purpose |
-//! |---|---|
-//! | `fuse/` | Implements the FUSE protocol. |
-//! | `names/` | Serves directories, and keeps the kernel's dentries coherent. |
-//! | `contents/` | Serves files, and keeps their cached pages and sizes coherent. |
-//! | `locks/` | Serves `fcntl` and `flock` locks. |
-//! | `life/` | Pauses, fails and rejoins the mount, depending on the lease. |
-//! | `sync_device/` | Makes `sync` and `syncfs` wait for the mount. |
-//! | `callers/` | Identifies and inspects the thread that sent a request. |
-//! | `kernels/` | Works around the bugs of particular kernels. |
-//! | `reports/` | Provides counters and diagnostics for the operator. |
+//! The mount consists of the following parts. **A part imports only the
+//! parts below it in the table**, which a test checks.
 //!
-//! `daemon.rs` holds the state of all these parts, `inodes.rs` holds their state for each inode, and `call.rs`
-//! represents one request.
+//! | part | type | purpose |
+//! |---|---|---|
+//! | `fuse` | `Requests` | Mounts the volume, and decodes the kernel's requests. |
+//! | `daemon` | `Daemon` | Constructs the other parts, and dispatches work to them. |
+//! | `supervisor` | `Supervisor` | Pauses, fails, flushes and rejoins the whole mount. |
+//! | `reports` | `Reports` | Explains slow requests and the holders of locks to the operator. |
+//! | `replies` | `Replies` | Tracks the pending requests, and encodes their replies. |
+//! | `ioctls` | `Ioctls` | Serves the ioctls. |
+//! | `growth` | | Encodes the ioctl that enlarges the volume. |
+//! | `names` | `NameWork` | Serves directories, and keeps the kernel's dentries coherent. |
+//! | `contents` | `Contents` | Serves files, and keeps their cached pages and sizes coherent. |
+//! | `kernels` | `Workarounds` | Works around the bugs of particular kernels. |
+//! | `locks` | `FileLocks` | Serves `fcntl` and `flock` locks. |
+//! | `lock_files` | `LockFiles` | Stops the programs that have lost a lock file. |
+//! | `call` | `Call` | Represents one request, and has the steps that most requests share. |
+//! | `basics` | `Basics` | Constructs the parts below. |
+//! | `life` | `Life` | Decides from the lease when a request may begin, and when a change must be flushed. |
+//! | `tasks` | `Tasks` | Runs jobs on the thread pools. |
+//! | `activity` | `Counters`, `RequestLog` | Counts and logs what the mount does. |
+//! | `inodes` | `Inodes` | Records what the kernel caches of each inode. |
+//! | `connection` | `Connection`, `OwnCalls` | Sends notifications, and makes system calls on the mount. |
+//! | `sync_device` | `SyncDevice` | Makes `sync` and `syncfs` wait for the mount. |
+//! | `callers` | `Caller` | Identifies and inspects the thread that sent a request. |
+//! | `threads` | | Waits for other threads. |
+//! | `options` | `MountOptions` | Holds the settings. |
+//! | `reply` | `Errno` | Defines errors and the functions that reply. |
 
 pub(crate) mod activity;
 mod basics;
@@ -48,6 +63,7 @@ mod lock_files;
 mod locks;
 mod names;
 mod options;
+mod replies;
 mod reply;
 pub(crate) mod reports;
 mod supervisor;
@@ -119,7 +135,7 @@ impl Mount {
         let daemon = Arc::new(Daemon::new(node, at, options)?);
         attach(&daemon)?;
         if let Some(directory) = (options.unsaved_folder.as_ref()).filter(|_| options.may_rejoin) {
-            daemon.inherit_losses(directory)?;
+            inherit_losses(&daemon, directory)?;
         }
         let first = Arc::new(Mutex::new(Arc::clone(&daemon)));
         let (current, ended) = (Arc::new(Mutex::new(Arc::clone(&first))), Ended::default());
@@ -142,7 +158,7 @@ impl Mount {
     /// Returns the node that serves the mount now.
     #[must_use]
     pub fn node(&self) -> Node {
-        self.daemon().node.clone()
+        self.daemon().basics.node.clone()
     }
 
     /// Waits until the volume is unmounted and the last request has ended. The node can then be stopped.
@@ -152,12 +168,12 @@ impl Mount {
     pub fn wait(&self) -> io::Result<()> {
         let (ended, daemon) = (self.ended.wait(), self.daemon());
         locked(&self.unmounter).uncover();
-        daemon.life.step(mount_life::Input::Closing);
+        daemon.basics.life.step(mount_life::Input::Closing);
         daemon.locks.close();
-        poll_until(|| daemon.tasks.is_idle());
-        daemon.take_caches_back(&Input::Evicted);
+        poll_until(|| daemon.basics.tasks.is_idle());
+        daemon.supervisor.take_caches_back(&Input::Evicted);
         daemon.names.forget_all();
-        poll_until(|| daemon.tasks.is_idle());
+        poll_until(|| daemon.basics.tasks.is_idle());
         self.flags.is_drained.store(true, Ordering::SeqCst);
         ended.clone().map_err(io::Error::other)
     }
@@ -166,60 +182,65 @@ impl Mount {
     /// EIO.
     pub fn unmount(&self) {
         let (detached, daemon) = (locked(&self.unmounter).unmount(), self.daemon());
-        daemon.life.step(mount_life::Input::Closing);
-        daemon.take_caches_back(&Input::Recalled);
+        daemon.basics.life.step(mount_life::Input::Closing);
+        daemon.supervisor.take_caches_back(&Input::Recalled);
         let _ = self.ended.set(detached.map_err(|error| error.to_string()));
     }
 
     /// Returns why the mount replies with EIO, if it has failed.
     #[must_use]
     pub fn failure(&self) -> Option<String> {
-        self.daemon().life.failure().cloned()
+        self.daemon().basics.life.failure().cloned()
     }
 
     /// Returns how long programs have been waiting for a lease, if they are.
     #[must_use]
     pub fn paused_for(&self) -> Option<Duration> {
-        self.daemon().life.pause_length()
+        self.daemon().basics.life.pause_length()
     }
 
     /// Returns the age of the oldest pending request.
     #[doc(hidden)]
     #[must_use]
     pub fn longest_wait(&self) -> Duration {
-        self.daemon().waiters.longest_wait()
+        self.daemon().replies.longest_wait()
     }
 
     #[doc(hidden)]
     #[must_use]
     pub fn list_requests(&self) -> Listing {
-        self.daemon().list_requests()
+        self.daemon().reports.list_requests()
     }
 
     #[doc(hidden)]
     #[must_use]
     pub fn follow_requests(&self) -> Follower {
-        self.daemon().request_log.follow()
+        self.daemon().basics.request_log.follow()
     }
 
     #[doc(hidden)]
     #[must_use]
     pub fn latencies(&self) -> Latencies {
-        self.daemon().counters.latencies.clone()
+        self.daemon().basics.counters.latencies.clone()
     }
 
     /// Returns whether this kernel can zero a write that extends a mapped file.
     #[doc(hidden)]
     #[must_use]
     pub fn kernel_zeroes_appends(&self) -> bool {
-        self.daemon().connection.abilities().zeroes_last_page
+        self.daemon().basics.connection.abilities().zeroes_last_page
     }
 
     /// Explains why `sync` or `syncfs` does not wait for this mount although it should, if that is so.
     #[doc(hidden)]
     #[must_use]
     pub fn sync_warning(&self) -> Option<String> {
-        self.daemon().connection.kernel().sync_warning.clone()
+        self.daemon()
+            .basics
+            .connection
+            .kernel()
+            .sync_warning
+            .clone()
     }
 
     /// Returns whether the mount lost no data although it failed, because it was unmounted during a pause with no
@@ -234,7 +255,7 @@ impl Mount {
     #[doc(hidden)]
     #[must_use]
     pub fn is_ending(&self) -> bool {
-        self.daemon().life.ask(MountLife::is_closing)
+        self.daemon().basics.life.ask(MountLife::is_closing)
     }
 
     /// Withdraws the node permanently, and returns once the kernel has dropped its caches. Dirty pages are lost. The
@@ -243,15 +264,15 @@ impl Mount {
         // A rejoin holds this mutex from its last check until the new daemon serves.
         let current = locked(&self.current);
         let daemon = Arc::clone(&locked(&current));
-        daemon.life.step(mount_life::Input::Barred);
+        daemon.basics.life.step(mount_life::Input::Barred);
         drop(current);
-        daemon.fail(why);
+        daemon.supervisor.fail(why);
     }
 
     /// Works like [`Self::fail`] for a node that has ended by itself, so the mount may still rejoin.
     #[doc(hidden)]
     pub fn lose(&self, why: &str) {
-        self.daemon().fail(why);
+        self.daemon().supervisor.fail(why);
     }
 
     /// Returns whether the mount has [`MountOptions::may_rejoin`], and has failed only because its session expired.
@@ -259,9 +280,9 @@ impl Mount {
     #[must_use]
     pub fn may_rejoin(&self) -> bool {
         let daemon = self.daemon();
-        daemon.life.ask(MountLife::may_rejoin)
+        daemon.basics.life.ask(MountLife::may_rejoin)
             && self.ended.get().is_none()
-            && is_expired(daemon.node.client())
+            && is_expired(daemon.basics.node.client())
     }
 
     /// Describes what a failed mount waits for before its node may be replaced, if anything.
@@ -269,14 +290,15 @@ impl Mount {
     #[must_use]
     pub fn awaited(&self) -> Option<String> {
         let daemon = self.daemon();
-        let is_idle = daemon.tasks.is_idle()
+        let is_idle = daemon.basics.tasks.is_idle()
             && daemon
+                .basics
                 .inodes
                 .all()
                 .iter()
                 .all(|it| it.state().file.is_idle());
         let busy = || (!is_idle).then(|| "its remaining requests to finish".to_owned());
-        daemon.lost_lock().or_else(busy)
+        daemon.supervisor.lost_lock().or_else(busy)
     }
 
     /// Lets a new node serve a failed mount. The old node must have stopped, and `awaited` must return `None`.
@@ -292,7 +314,7 @@ impl Mount {
     #[doc(hidden)]
     pub fn rejoin(&self, node: &Node) -> io::Result<Option<&'static str>> {
         let old = self.daemon();
-        let loss = old.loss();
+        let loss = old.supervisor.loss();
         let new = Arc::new(match loss {
             None => old.successor(node)?,
             Some(_) => old.for_new_mount(node)?,
@@ -301,11 +323,11 @@ impl Mount {
         new.lock_files.bar_losers();
         match loss {
             None => self.go_on_in_place(&new).inspect_err(|_| {
-                old.life.step(mount_life::Input::AdoptionFailed);
-                (new.inodes.all().iter()).for_each(|inode| inode.state().drop_all_pins());
+                old.basics.life.step(mount_life::Input::AdoptionFailed);
+                (new.basics.inodes.all().iter()).for_each(|inode| inode.state().drop_all_pins());
             })?,
             Some(loss) => self.replace(&new).map_err(|error| {
-                old.life.step(mount_life::Input::Barred);
+                old.basics.life.step(mount_life::Input::Barred);
                 io::Error::other(format!("{loss}, and the mount cannot be replaced: {error}"))
             })?,
         }
@@ -316,7 +338,7 @@ impl Mount {
     }
 
     fn go_on_in_place(&self, new: &Arc<Daemon>) -> io::Result<()> {
-        new.adopt_inodes()?;
+        new.supervisor.adopt_inodes()?;
         let current = locked(&self.current);
         self.pass_life_on(&current, new)?;
         *locked(&current) = Arc::clone(new);
@@ -335,8 +357,8 @@ impl Mount {
     /// Gives the new daemon the failed one's list of losses, unless the mount must not rejoin any more.
     fn pass_life_on(&self, current: &Current, new: &Daemon) -> io::Result<()> {
         let old = Arc::clone(&locked(current));
-        match self.ended.get().is_none() && old.life.ask(MountLife::may_rejoin) {
-            true => new.life.succeed(&old.life),
+        match self.ended.get().is_none() && old.basics.life.ask(MountLife::may_rejoin) {
+            true => new.basics.life.succeed(&old.basics.life),
             false => Err(io::Error::other("it was unmounted or told to withdraw")),
         }
     }
@@ -346,23 +368,23 @@ impl Mount {
     #[doc(hidden)]
     pub fn close(&self) {
         let daemon = self.daemon();
-        if daemon.life.failure().is_none() {
-            daemon.life.note_if_saved();
+        if daemon.basics.life.failure().is_none() {
+            daemon.basics.life.note_if_saved();
             daemon.lock_files.close();
         }
-        daemon.life.close_list();
+        daemon.basics.life.close_list();
     }
 
     /// Makes the kernel drop its caches. Call this after the node's own tasks have changed files. Those tasks share the
     /// mount's glocks, so their changes cause no recall.
     pub fn refresh(&self) {
-        self.daemon().refresh();
+        self.daemon().supervisor.refresh();
     }
 
     #[must_use]
     pub fn counters(&self) -> MountCounters {
         let daemon = self.daemon();
-        daemon.counters.read(daemon.inodes.len())
+        daemon.basics.counters.read(daemon.basics.inodes.len())
     }
 
     fn start_threads(&self, daemon: &Arc<Daemon>) -> io::Result<()> {
@@ -378,7 +400,7 @@ impl Mount {
 
     /// Pauses and resumes the mount with its lease, and fails it if the node is lost.
     fn watch(&self, daemon: &Arc<Daemon>, runtime: &tokio::runtime::Runtime) {
-        let (node, mut interval) = (&daemon.node, Duration::ZERO);
+        let (node, mut interval) = (&daemon.basics.node, Duration::ZERO);
         let mut ticked_at = Instant::now();
         loop {
             let lost = runtime.block_on(async { timeout(interval, node.lost()).await.ok() });
@@ -388,13 +410,15 @@ impl Mount {
             let lease = match lost.map_or_else(|| node.lease(), Err) {
                 Ok(lease) => lease,
                 Err(lost) => {
-                    let withdrawn = daemon.filesystem.volume.withdrawn();
-                    return daemon.fail(withdrawn.unwrap_or(&lost.to_string()));
+                    let withdrawn = daemon.basics.filesystem.volume.withdrawn();
+                    return daemon
+                        .supervisor
+                        .fail(withdrawn.unwrap_or(&lost.to_string()));
                 }
             };
             daemon.contents.replace_stuck_reaper();
-            let Some(next) = daemon.follow_lease(lease) else {
-                let unsaved = daemon.life.unsaved();
+            let Some(next) = daemon.supervisor.follow_lease(lease) else {
+                let unsaved = daemon.basics.life.unsaved();
                 (self.flags.has_left_whole).store(unsaved.is_none(), Ordering::SeqCst);
                 let loss = unsaved.map(|what| format!(", and could not flush {what}"));
                 let loss = loss.unwrap_or_default();
@@ -403,7 +427,7 @@ impl Mount {
                 ));
             };
             interval = next.min(LEASE_POLL_INTERVAL);
-            daemon.inodes.end_lingering();
+            daemon.basics.inodes.end_lingering();
             daemon.names.end_grace();
             if ticked_at.elapsed() > NAME_LIFETIME / 2 {
                 daemon.names.confirm_applied();
@@ -433,7 +457,7 @@ fn on_end(
 /// Registers a daemon for its node's callbacks about the kernel's caches.
 fn attach(daemon: &Arc<Daemon>) -> io::Result<()> {
     let caches: Weak<dyn KernelCaches> = Arc::<Daemon>::downgrade(daemon);
-    let first = daemon.filesystem.retirement.kernel.set(caches);
+    let first = daemon.basics.filesystem.retirement.kernel.set(caches);
     first.map_err(|_| io::Error::other("a node serves one mount; start another node"))
 }
 
@@ -444,16 +468,33 @@ fn save_regularly(daemon: &Weak<Daemon>) {
     thread::sleep(SAVE);
     while let Some(daemon) = daemon
         .upgrade()
-        .filter(|it| it.life.check_serving().is_ok())
+        .filter(|it| it.basics.life.check_serving().is_ok())
     {
         stop_point("before-save");
         daemon.lock_files.check();
         daemon.contents.save_stores();
-        if daemon.connection.abilities().prunes {
-            let surplus = daemon.inodes.surplus(daemon.options.inodes_max);
-            daemon.connection.kernel().prune(&surplus);
+        if daemon.basics.connection.abilities().prunes {
+            let surplus = daemon
+                .basics
+                .inodes
+                .surplus(daemon.basics.options.inodes_max);
+            daemon.basics.connection.kernel().prune(&surplus);
         }
         drop(daemon);
         thread::sleep(SAVE);
     }
+}
+
+/// Takes over the lists of losses and of lock files that the previous daemon of this volume and mount point has left
+/// in `directory`.
+fn inherit_losses(daemon: &Daemon, directory: &Path) -> io::Result<()> {
+    let uuid = u128::from_be_bytes(daemon.basics.filesystem.volume.superblock().uuid);
+    let at = daemon.basics.inodes.mount_point().to_string_lossy();
+    let at = at.replace(|letter: char| !letter.is_ascii_alphanumeric(), "-");
+    // A file's name has at most 255 bytes.
+    let name = format!("{uuid:032x}{}", &at[at.len().saturating_sub(200)..]);
+    daemon.basics.life.open_list(directory.join(&name))?;
+    daemon.lock_files.open(&directory.join(name + ".names"));
+    daemon.lock_files.bar_losers();
+    Ok(())
 }

@@ -169,7 +169,8 @@ impl Contents {
         let mut state = locked(&holes.state);
         (state.files.entry(inode.number).or_default()).add(bytes, missing);
         drop(state);
-        // An open first makes the file mappable and then looks for unbacked pages, so one of the two starts the watcher.
+        // An open first makes the file mappable and then looks for unbacked pages, so one of the two starts the
+        // watcher.
         if inode.state().file.is_mappable() {
             locked(&holes.state).bytes += missing;
             self.watch_space(is_short);

@@ -8,6 +8,8 @@
 //! | `direct.rs`, `submitted.rs`, `buffers.rs` | Serve I/O that bypasses the page cache. |
 //! | `holes.rs` | Makes sure that there is space for stores into mapped holes. |
 //! | `allowance.rs`, `spill.rs` | Limit the memory that I/O in flight may use. |
+//!
+//! These files import each other, because together they form one `impl Contents`.
 
 pub(super) mod allowance;
 pub(super) mod attributes;

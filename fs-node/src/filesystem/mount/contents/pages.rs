@@ -83,7 +83,7 @@ impl Contents {
     /// Fails the jobs of killed programs that wait for a file's loan. If no request is left, also ends the state
     /// machine's wait for the glock, and returns true.
     fn withdraw_killed(self: &Arc<Self>, inode: &Arc<Inode>) -> bool {
-        // During a pause, `end_waits` replies to killed programs.
+        // During a pause, `Replies::end_waits` replies to killed programs.
         if !self.is_shared || self.life.pause_length().is_some() {
             return false;
         }

@@ -208,7 +208,7 @@ impl Target<'_> {
         let write = self.write;
         if plan.may_be_append() {
             let (owner, number) = (self.owner, self.file.number());
-            (self.contents).workarounds.check_for_append(
+            self.contents.workarounds.check_for_append(
                 owner,
                 number,
                 write.caller,

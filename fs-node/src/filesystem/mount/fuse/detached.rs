@@ -99,8 +99,8 @@ pub(super) fn create(
 /// Makes the kernel sync a detached mount, as `syncfs` does. `syncfs` itself needs an open file, so this remounts with
 /// no change instead.
 pub(super) fn sync(root: &OwnedFd) -> io::Result<()> {
-    // `/proc/self` refers to the main thread. `connection/own_calls.rs` explains why the call needs a descriptor table of
-    // its own.
+    // `/proc/self` refers to the main thread. `connection/own_calls.rs` explains why the call needs a descriptor table
+    // of its own.
     let path = format!("/proc/self/fd/{}", root.as_raw_fd());
     let remount = move || {
         leave_descriptors()?;

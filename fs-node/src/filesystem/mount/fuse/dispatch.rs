@@ -12,8 +12,6 @@ use fs_core::internal::mounted_file;
 use fs_core::{kernel_names, kernel_size};
 use fuser::{FileHandle, INodeNo, LockOwner, ReplyAttr, ReplyEmpty, Request};
 
-use super::replies::Answer;
-use super::waiters::{Effect, Pending};
 use crate::filesystem::advisory::LockKind;
 use crate::filesystem::locked;
 use crate::filesystem::mount::activity::request_log::Subject;
@@ -25,11 +23,14 @@ use crate::filesystem::mount::contents::jobs::REFUSED;
 use crate::filesystem::mount::daemon::{Current, Daemon};
 use crate::filesystem::mount::locks::{FileLocks, LockRequest};
 use crate::filesystem::mount::names::moved::Refused;
+use crate::filesystem::mount::replies::encoding::Answer;
+use crate::filesystem::mount::replies::{Effect, Pending};
 use crate::filesystem::mount::reply::{EIO, Errno, Reply};
 
 pub(super) struct Requests(pub(super) Current);
 
-/// A decoded request. Drop it last: the drop makes the reading thread run the job queued for it (`connection/readers.rs`).
+/// A decoded request. Drop it last: the drop makes the reading thread run the job queued for it
+/// (`connection/readers.rs`).
 pub(super) struct Arrival {
     pub(super) daemon: Arc<Daemon>,
     pub(super) caller: Caller,
@@ -74,13 +75,13 @@ impl Requests {
             request: request.request_id().0,
             is_own: false,
         };
-        caller.is_own = daemon.own_calls.of(caller).is_some();
+        caller.is_own = daemon.basics.own_calls.of(caller).is_some();
         Arrival {
             refusal: daemon.lock_files.admit(caller).err(),
             caller,
             number: number(&daemon, node),
             _handler: Handler {
-                _guard: daemon.connection.kernel().readers.begin_handler(),
+                _guard: daemon.basics.connection.kernel().readers.begin_handler(),
                 daemon: Arc::clone(&daemon),
             },
             daemon,
@@ -98,7 +99,7 @@ impl Requests {
 
 pub(super) fn number(daemon: &Daemon, node: INodeNo) -> u64 {
     match node {
-        INodeNo::ROOT => daemon.filesystem.root(),
+        INodeNo::ROOT => daemon.basics.filesystem.root(),
         _ => node.0,
     }
 }
@@ -122,7 +123,7 @@ impl Arrival {
 
     pub(super) fn pending<T, R: Answer<T>>(&self, reply: R) -> Pending<R> {
         Pending::new(
-            Arc::clone(&self.daemon),
+            Arc::clone(&self.daemon.replies),
             self.subject(self.kind),
             self.effect,
             reply,
@@ -171,17 +172,22 @@ impl Arrival {
     pub(super) fn admit(&self, work: impl FnOnce(&Arc<Daemon>) + Send + 'static) {
         match self.caller.is_own {
             true => work(&self.daemon),
-            false => (self.daemon).admit(Some(self.caller.request), Admission::AllButLocks, work),
+            false => self
+                .daemon
+                .admit(Some(self.caller.request), Admission::AllButLocks, work),
         }
     }
 
     /// Serves an own call's GETATTR, or its SETATTR if `has_lock` (the kernel holds the inode lock for a SETATTR). If
-    /// its purpose is to correct the kernel's file size, `contents/sizes.rs` gets the request. Any other SETATTR is refused: it
-    /// was made only to wait for the inode lock. Any other GETATTR gets the last known attributes. Returns `reply` if
-    /// the request must be served normally: it is a program's, or a `Purpose::MoveDentry` needs it.
+    /// its purpose is to correct the kernel's file size, `contents/sizes.rs` gets the request. Any other SETATTR is
+    /// refused: it was made only to wait for the inode lock. Any other GETATTR gets the last known attributes. Returns
+    /// `reply` if the request must be served normally: it is a program's, or a `Purpose::MoveDentry` needs it.
     pub(super) fn own_attributes(&self, has_lock: bool, reply: ReplyAttr) -> Option<ReplyAttr> {
         let (daemon, number) = (&self.daemon, self.number);
-        let own = self.caller.is_own.then(|| daemon.own_calls.of(self.caller));
+        let own = self
+            .caller
+            .is_own
+            .then(|| daemon.basics.own_calls.of(self.caller));
         let Some(call) = own.flatten() else {
             return Some(reply);
         };
@@ -190,8 +196,12 @@ impl Arrival {
             false => kernel_size::Call::Unlocked,
         };
         if call.purpose == Purpose::CorrectSize(number, kind) && call.arrive() {
-            let pending =
-                Pending::new(Arc::clone(daemon), self.subject("own"), Effect::None, reply);
+            let pending = Pending::new(
+                Arc::clone(&daemon.replies),
+                self.subject("own"),
+                Effect::None,
+                reply,
+            );
             let reply = Box::new(|result| pending.answer(result));
             self.queue_accepted(reply, move |daemon, call, reply| {
                 daemon.contents.correct(call, kind, reply)
@@ -199,18 +209,18 @@ impl Arrival {
         } else if has_lock {
             call.arrive();
             if let (Purpose::AwaitWriter(id), Some(inode)) =
-                (call.purpose, daemon.inodes.get(number))
+                (call.purpose, daemon.basics.inodes.get(number))
             {
                 daemon
                     .contents
                     .step(&inode, mounted_file::Input::WriterLeft(id));
             }
             reply.answer(Err(REFUSED), 0);
-        } else if call.purpose == Purpose::MoveDentry && number != daemon.filesystem.root() {
+        } else if call.purpose == Purpose::MoveDentry && number != daemon.basics.filesystem.root() {
             return Some(reply);
         } else {
             let last = self.last_attributes(number).map(|dinode| (dinode, false));
-            reply.answer(last.ok_or(EIO), daemon.filesystem.block_shift());
+            reply.answer(last.ok_or(EIO), daemon.basics.filesystem.block_shift());
         }
         None
     }
@@ -276,7 +286,8 @@ impl Arrival {
             return reply(Err(errno));
         }
         let id = Some(self.caller.request);
-        (self.daemon).admit(id, Admission::All, |daemon| submit(&daemon.locks, reply));
+        self.daemon
+            .admit(id, Admission::All, |daemon| submit(&daemon.locks, reply));
     }
 
     /// Submits a lock or unlock once it is admitted. The reply to a lock waits until the kernel has the file's correct
@@ -290,7 +301,7 @@ impl Arrival {
         let this = self.with(Effect::Lock).on_handle(FileHandle(lock.handle));
         let mut reply = this.accept(reply);
         if lock.kind.is_some() {
-            this.daemon.tasks.users.note_file(lock.inode);
+            this.daemon.basics.tasks.users.note_file(lock.inode);
             reply = this
                 .daemon
                 .contents

@@ -4,9 +4,7 @@ mod detached; // Makes a mount that is not attached yet.
 mod dispatch; // Passes each request to the thread that serves it.
 mod own_requests; // Serves the requests with which the daemon's own calls open their files.
 mod replacement; // Puts a new mount in the place of a failed one.
-mod replies; // Encodes replies.
 mod requests; // Decodes requests.
 pub(super) mod session; // Mounts and unmounts.
 mod unmounting; // Lets the unmount of a `fuseblk` mount finish.
-pub(super) mod waiters; // Tracks the requests that are not answered yet.
 mod writes; // Finds room for the data of writes, and passes them on.

@@ -1,5 +1,6 @@
 //! Serves the FUSE requests with which an *own call*, a system call by the daemon on its own mount, opens its file
-//! (`connection/own_calls.rs`). They take no glock, because the daemon may hold a glock that another node is waiting for.
+//! (`connection/own_calls.rs`). They take no glock, because the daemon may hold a glock that another node is waiting
+//! for.
 
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -21,9 +22,13 @@ impl Arrival {
     /// be stale, so this makes the kernel discard them. The root is an exception, because the kernel would then deny
     /// all access to the mount.
     pub(super) fn last_attributes(&self, number: u64) -> Option<Dinode> {
-        let sent = last_attributes_of(&*self.daemon.inodes.get(number)?);
-        if number != self.daemon.filesystem.root() {
-            self.daemon.connection.kernel().drop_attributes(number);
+        let sent = last_attributes_of(&*self.daemon.basics.inodes.get(number)?);
+        if number != self.daemon.basics.filesystem.root() {
+            self.daemon
+                .basics
+                .connection
+                .kernel()
+                .drop_attributes(number);
         }
         sent
     }
@@ -33,8 +38,8 @@ impl Arrival {
     pub(super) fn look_up_own(&self, name: &[u8]) -> Option<Entry> {
         let (caller, directory) = (self.caller, self.number);
         let (call, root) = (
-            self.daemon.own_calls.of(caller)?,
-            self.daemon.filesystem.root(),
+            self.daemon.basics.own_calls.of(caller)?,
+            self.daemon.basics.filesystem.root(),
         );
         if (directory, name) == (root, &OWN_NAME) {
             let mut own = self.last_attributes(root)?;
@@ -55,7 +60,7 @@ impl Arrival {
             let file = self
                 .last_attributes(number)
                 .filter(|it| is_first && !it.is_directory());
-            file.inspect(|dinode| drop(self.daemon.inodes.remember(dinode.inum)))
+            file.inspect(|dinode| drop(self.daemon.basics.inodes.remember(dinode.inum)))
         };
         (directory == OWN_DIRECTORY).then(|| Entry {
             name_lifetime: Duration::ZERO,

@@ -38,8 +38,6 @@ use fuser::{
 };
 
 use super::dispatch::{Requests, number};
-use super::replies::{Answer, volume_time};
-use super::waiters::Effect;
 use super::writes::WriteRequest;
 use crate::filesystem::mount::call::Call;
 use crate::filesystem::mount::connection::abilities::Abilities;
@@ -52,6 +50,8 @@ use crate::filesystem::mount::daemon::Daemon;
 use crate::filesystem::mount::kernels::short_reads::note_poll;
 use crate::filesystem::mount::locks::FileLocks;
 use crate::filesystem::mount::names::moved::{Refused, behind_alias_inode};
+use crate::filesystem::mount::replies::Effect;
+use crate::filesystem::mount::replies::encoding::{Answer, volume_time};
 use crate::filesystem::mount::reply::{ENOENT, Errno};
 use crate::filesystem::mount::tasks::{Pool, Spawn};
 use crate::filesystem::vfs::SetAttributes;
@@ -77,7 +77,10 @@ const LISTED_BYTES_MIN: usize = 32;
 impl fuser::Filesystem for Requests {
     fn init(&mut self, _: &Request, config: &mut KernelConfig) -> io::Result<()> {
         let (daemon, mut needed) = (self.daemon(), CAPABILITIES);
-        needed.set(InitFlags::FUSE_ASYNC_DIO, daemon.options.async_direct_io);
+        needed.set(
+            InitFlags::FUSE_ASYNC_DIO,
+            daemon.basics.options.async_direct_io,
+        );
         let added = config.add_capabilities(needed);
         added.map_err(|missing| {
             io::Error::other(format!(
@@ -87,6 +90,7 @@ impl fuser::Filesystem for Requests {
         let mapping = config.add_capabilities(InitFlags::FUSE_DIRECT_IO_ALLOW_MMAP);
         let Version(_, minor) = config.kernel_abi();
         daemon
+            .basics
             .connection
             .set_abilities(Abilities::of(minor, mapping.is_ok()));
         // Read-ahead that waits for a glock must not use up this limit, or it blocks an invalidation's write-back.
@@ -108,7 +112,7 @@ impl fuser::Filesystem for Requests {
         let req = self.receive(request, "lookup", parent).about(&name);
         let own = (req.caller.is_own).then(|| req.look_up_own(&name));
         if let Some(entry) = own.flatten() {
-            return reply.answer(Ok(entry), req.daemon.filesystem.block_shift());
+            return reply.answer(Ok(entry), req.daemon.basics.filesystem.block_shift());
         }
         if name != b"." {
             return req.serve(reply, move |daemon, call| daemon.names.look_up(call, &name));
@@ -120,7 +124,7 @@ impl fuser::Filesystem for Requests {
         }
         req.admit(move |daemon| {
             daemon.spawn(Pool::Requests, move |daemon, owner| {
-                daemon.tasks.users.begin_request(owner, caller);
+                daemon.basics.tasks.users.begin_request(owner, caller);
                 reply(daemon.names.look_up_number(caller, owner, number));
             });
         });
@@ -408,7 +412,7 @@ impl fuser::Filesystem for Requests {
         if let Err(errno) = req.check(handle) {
             return reply.answer(Err::<&[u8], _>(errno), 0);
         }
-        if uncached.is_some() && (bypasses || req.daemon.options.async_direct_io) {
+        if uncached.is_some() && (bypasses || req.daemon.basics.options.async_direct_io) {
             return req.queue_accepted(req.accept_async(reply), move |daemon, call, reply| {
                 DirectRead::begin(&daemon.contents, call, bytes, (handle.0, flags), reply);
             });
@@ -418,7 +422,7 @@ impl fuser::Filesystem for Requests {
             // in those pages is lost. An empty reply makes the kernel unpin them, and repeat the read through the page
             // cache, with page faults. The reads above cannot be repeated in this way, so they check their buffer
             // instead (`contents/buffers.rs`).
-            req.daemon.counters.requests.count("direct_read");
+            req.daemon.basics.counters.requests.count("direct_read");
             return reply.data(&[]);
         }
         let req = req.with(Effect::Read);
@@ -490,7 +494,7 @@ impl fuser::Filesystem for Requests {
     ) {
         let daemon = self.daemon();
         if handle.0 != OWN_HANDLE {
-            daemon.counters.requests.count("release");
+            daemon.basics.counters.requests.count("release");
             daemon.admit(None, Admission::All, move |it| {
                 it.contents.release(node.0, handle.0)
             });
@@ -539,7 +543,7 @@ impl fuser::Filesystem for Requests {
         // On a shared volume, listings are not cached: the kernel fills that cache after the reply, and may miss an
         // invalidation.
         match node {
-            _ if !req.daemon.is_shared => reply.error(fuser::Errno::ENOSYS),
+            _ if !req.daemon.basics.is_shared => reply.error(fuser::Errno::ENOSYS),
             INodeNo::ROOT => reply.answer(Ok(Directory(req.daemon.contents.new_handle())), 0),
             _ => req.serve(reply, |daemon, call| daemon.contents.open_directory(call)),
         }
@@ -576,7 +580,7 @@ impl fuser::Filesystem for Requests {
         let req = self.receive(request, "statfs", node);
         if req.caller.is_own {
             // This own call only shows that the daemon has read all earlier requests, so the numbers do not matter.
-            let shift = req.daemon.filesystem.block_shift();
+            let shift = req.daemon.basics.filesystem.block_shift();
             return reply.answer(Ok(StatfsChange::default()), shift);
         }
         req.serve(reply, |_, call| Ok(call.filesystem().statfs(call.owner)?));

@@ -68,7 +68,7 @@ impl Unmounter {
         let mut syncing = Syncing::start(&daemon);
         let new = match syncing.block_mount(&daemon, &options) {
             Some(mount) => mount,
-            None => detached::create(&daemon.options.source, &options, None)?,
+            None => detached::create(&daemon.basics.options.source, &options, None)?,
         };
         let (root, mount) = serve_detached(current, (new, &self.mount.at), syncing, ended)?;
         replacement::attach(&root, &self.mount, &mut self.cover)?;
@@ -89,11 +89,15 @@ struct Syncing {
 impl Syncing {
     /// Sets up the sync device, if the mount should have one.
     fn start(daemon: &Daemon) -> Self {
-        let writes = daemon.node.sharing() != Sharing::ReadOnly;
-        let Some(helper) = daemon.options.sync_process.filter(|_| writes) else {
+        let writes = daemon.basics.node.sharing() != Sharing::ReadOnly;
+        let Some(helper) = daemon.basics.options.sync_process.filter(|_| writes) else {
             return Self::default();
         };
-        let lease = daemon.node.lease().map_or(Duration::MAX, |it| it.whole);
+        let lease = daemon
+            .basics
+            .node
+            .lease()
+            .map_or(Duration::MAX, |it| it.whole);
         let started = match geteuid().is_root() {
             true => SyncDevice::start(helper(), lease)
                 .map_err(|error| format!("it cannot set up a loop device ({error})")),
@@ -109,8 +113,11 @@ impl Syncing {
 
     /// Makes a `fuseblk` mount of the sync device, if the daemon's options ask for that and the kernel allows it.
     fn block_mount(&mut self, daemon: &Daemon, options: &[String; 2]) -> Option<Detached> {
-        let device = self.device.as_ref().filter(|_| daemon.options.syncfs)?;
-        let mount = detached::create(&daemon.options.source, options, Some(device.number));
+        let device = self
+            .device
+            .as_ref()
+            .filter(|_| daemon.basics.options.syncfs)?;
+        let mount = detached::create(&daemon.basics.options.source, options, Some(device.number));
         self.is_block_mount = mount.is_ok();
         self.warning = mount.as_ref().err().map(|error| {
             format!("syncfs does not wait for this mount, because the kernel refuses the type fuseblk ({error})")
@@ -127,7 +134,7 @@ fn serve_detached(
     ended: impl FnOnce(io::Result<()>) + Send + 'static,
 ) -> io::Result<(OwnedFd, MountPoint)> {
     let (config, requests) = (
-        config(&locked(current).options),
+        config(&locked(current).basics.options),
         Requests(Arc::clone(current)),
     );
     let session = Session::from_fd(requests, connection, config.acl, config)?;
@@ -138,7 +145,10 @@ fn serve_detached(
         // Since Linux 6.18, `sync` sends this type a request until the daemon has refused one. A stopped daemon could
         // not refuse it, and would block `sync`. So cause that request now.
         let daemon = Arc::clone(&locked(current));
-        daemon.life.during_own_syncfs(|| detached::sync(&root))?;
+        daemon
+            .basics
+            .life
+            .during_own_syncfs(|| detached::sync(&root))?;
     }
     Ok((root, mount))
 }
@@ -151,7 +161,7 @@ pub(crate) fn start(
 ) -> io::Result<Unmounter> {
     let (at, daemon) = (at.canonicalize()?, Arc::clone(&locked(current)));
     let mut syncing = Syncing::start(&daemon);
-    let options = detached::table_options(&daemon.options);
+    let options = detached::table_options(&daemon.basics.options);
     let (session, mount) = match syncing.block_mount(&daemon, &options) {
         Some(new) => {
             let (root, mount) = serve_detached(current, (new, &at), syncing, ended)?;
@@ -160,7 +170,7 @@ pub(crate) fn start(
         }
         None => {
             let requests = Requests(Arc::clone(current));
-            let mut session = Session::new(requests, &at, &config(&daemon.options))?;
+            let mut session = Session::new(requests, &at, &config(&daemon.basics.options))?;
             let (unmounter, device) = (session.unmount_callable(), device(CWD, &at)?);
             let mount = MountPoint { at, device };
             serve(current, (session, mount.clone()), syncing, ended)?;
@@ -211,12 +221,12 @@ fn serve(
         notifier: session.notifier(),
         readers: Readers::new(session.as_fd().try_clone_to_owned()?)?.into(),
         mount,
-        sync_option: SyncOption::new(device, daemon.options.sync),
-        root: daemon.filesystem.root(),
+        sync_option: SyncOption::new(device, daemon.basics.options.sync),
+        root: daemon.basics.filesystem.root(),
         sync_device: syncing.device,
         sync_warning: syncing.warning,
     });
-    daemon.connection.set_kernel(Arc::clone(&kernel));
+    daemon.basics.connection.set_kernel(Arc::clone(&kernel));
     // Only root may do this, and the default is merely slower.
     let suffix = if syncing.is_block_mount {
         "-fuseblk"
@@ -230,7 +240,7 @@ fn serve(
         let current = Arc::downgrade(current);
         device.flush_with(Box::new(move |keep_waiting| {
             let daemon = current.upgrade().map(|it| Arc::clone(&locked(&it)));
-            daemon.is_some_and(|daemon| daemon.flush_for_sync(keep_waiting))
+            daemon.is_some_and(|daemon| daemon.supervisor.flush_for_sync(keep_waiting))
         }));
     }
     if syncing.is_block_mount {

@@ -2,8 +2,8 @@
 //!
 //! When the kernel unmounts that type, it sends `FUSE_DESTROY` and waits for the reply. The crate `fuser` replies only
 //! after every handler has returned, and tells us nothing before. However, our spare threads sleep inside their
-//! handlers (`connection/readers.rs`), so the unmount would wait for ever. A thread therefore watches for the unmount, and then
-//! wakes the spare threads.
+//! handlers (`connection/readers.rs`), so the unmount would wait for ever. A thread therefore watches for the unmount,
+//! and then wakes the spare threads.
 
 use std::fs::File;
 use std::sync::Arc;

@@ -6,14 +6,14 @@ use std::sync::Arc;
 use fuser::{FileHandle, INodeNo, ReplyWrite, Request, WriteFlags};
 
 use super::dispatch::{Arrival, Requests};
-use super::replies::Answer;
-use super::waiters::Effect;
 use crate::filesystem::mount::callers::caller::Caller;
 use crate::filesystem::mount::contents::Contents;
 use crate::filesystem::mount::contents::allowance::Room;
 use crate::filesystem::mount::contents::direct::DirectWrite;
 use crate::filesystem::mount::contents::files::{asks_for_sync, must_sync};
 use crate::filesystem::mount::contents::jobs::{Job, Write};
+use crate::filesystem::mount::replies::Effect;
+use crate::filesystem::mount::replies::encoding::Answer;
 use crate::filesystem::vfs::WriteKind;
 use crate::filesystem::volume::Buffer;
 
@@ -37,7 +37,7 @@ impl Requests {
     ) {
         let is_async = !write.is_cached
             && write.flags & libc::O_APPEND == 0
-            && self.daemon().options.async_direct_io;
+            && self.daemon().basics.options.async_direct_io;
         let (name, kind) = kind_of_write(write.how, write.handle, write.flags, is_async);
         let req = self.modify(request, name, write.node);
         if kind == WriteKind::WriteBack {
@@ -65,7 +65,7 @@ impl WriteRequest<'_> {
         let (daemon, number, offset) = (&req.daemon, self.node.0, self.offset);
         // The daemon may forget a stale size while a write is spilled. The kernel sends one append at a time.
         let may_spill =
-            || (daemon.inodes.get(number)).is_none_or(|it| !it.may_be_stale_append(offset));
+            || (daemon.basics.inodes.get(number)).is_none_or(|it| !it.may_be_stale_append(offset));
         let room = (daemon.contents).room_for((number, req.caller.request), self.data, may_spill);
         let reply = daemon
             .workarounds

@@ -127,8 +127,8 @@ pub(crate) struct Busy {
     pub(crate) pins: Vec<Arc<CachedInode>>,
     /// Handles with a lower number have no pin, because their file was freed before the mount rejoined the cluster.
     pub(crate) first_handle: u64,
-    /// The single-use numbers under which lookups have returned this inode (`names/moved.rs`), each with the directory of its
-    /// lookup. They keep this entry until the kernel forgets them, even if it has forgotten the inode itself.
+    /// The single-use numbers under which lookups have returned this inode (`names/moved.rs`), each with the directory
+    /// of its lookup. They keep this entry until the kernel forgets them, even if it has forgotten the inode itself.
     pub(crate) alias_inodes: BTreeMap<u64, u64>,
     /// The requests that wait in the state machine, by their ids there. Only `contents/jobs.rs` knows their type.
     pub(crate) jobs: HashMap<u64, Box<dyn Any + Send>>,

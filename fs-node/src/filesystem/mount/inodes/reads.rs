@@ -1,5 +1,5 @@
-//! What the daemon records about a file for the sake of reads that bypass the page cache. `contents/buffers.rs` explains
-//! [`DirtyPages`], and `kernels/short_reads.rs` explains [`Repetition`].
+//! What the daemon records about a file for the sake of reads that bypass the page cache. `contents/buffers.rs`
+//! explains [`DirtyPages`], and `kernels/short_reads.rs` explains [`Repetition`].
 
 use std::ops::Range;
 use std::time::Instant;

@@ -172,9 +172,9 @@ impl LockFiles {
         }
     }
 
-    /// Records that a rename has given the call's directory's `name` to the inode `moved`. The new name is exclusive if the
-    /// rename could not have replaced a file (`is_no_replace`), or moves a directory, which can replace only an empty
-    /// directory. Any other rename usually publishes a finished file, as git does with `index.lock`.
+    /// Records that a rename has given `name` in the call's directory to the inode `moved`. The new name is exclusive
+    /// if the rename could not have replaced a file (`is_no_replace`), or moves a directory, which can replace only an
+    /// empty directory. Any other rename usually publishes a finished file, as git does with `index.lock`.
     pub(crate) fn note_renamed_to(
         &self,
         call: &Call,

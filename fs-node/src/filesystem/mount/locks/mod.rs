@@ -31,7 +31,7 @@ use crate::filesystem::locked;
 /// the inode locks.
 const LOCK_WAITS_MAX: usize = 4096;
 
-/// How often a delayed result checks whether the node has its lease again (`life/pause.rs`).
+/// How often a delayed result checks whether the node has its lease again (`life/admission.rs`).
 const PAUSE_POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 pub(super) struct LockRequest {

@@ -78,7 +78,9 @@ impl NameWork {
                 self.prefetch_from(call, name, found);
                 continue;
             }
-            (self.tasks.users).note_name(call.owner, number, call.inode.number, name);
+            self.tasks
+                .users
+                .note_name(call.owner, number, call.inode.number, name);
             let Child { holder: held, pin } = match held {
                 Some(child) => child,
                 None => {
@@ -120,8 +122,8 @@ impl NameWork {
         }
     }
 
-    /// Reads the call's directory. The directory's glock comes first in the lock order, so `child` is released if taking the
-    /// glock requires a wait.
+    /// Reads the call's directory. The directory's glock comes first in the lock order, so `child` is released if
+    /// taking the glock requires a wait.
     fn read_after_child(
         &self,
         call: &Call,
@@ -148,7 +150,8 @@ impl NameWork {
         self.contents.note_lookup_reply(&child, &dinode);
         child.inode.state().set_link(call.inode.number, name);
         if let Some(pin) = pin {
-            (self.inodes).linger(call.caller, Arc::clone(&child.inode), pin);
+            self.inodes
+                .linger(call.caller, Arc::clone(&child.inode), pin);
         }
         let mut entry = self.entry(Some(dinode.clone()));
         if self.is_shared {

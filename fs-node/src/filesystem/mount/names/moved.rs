@@ -267,9 +267,9 @@ impl NameWork {
         self.entry(Some(dinode))
     }
 
-    /// Returns the attributes of an alias of the call's inode. A rename needs the attributes of a directory's alias, but they
-    /// would also let `chdir` enter the alias. So a directory gets `ESTALE` unless its parent is locked, as it is
-    /// during a rename.
+    /// Returns the attributes of an alias of the call's inode. A rename needs the attributes of a directory's alias,
+    /// but they would also let `chdir` enter the alias. So a directory gets `ESTALE` unless its parent is locked, as it
+    /// is during a rename.
     pub(crate) fn attributes_of_alias_inode(
         self: &Arc<Self>,
         call: &Call,
@@ -306,7 +306,10 @@ impl NameWork {
             own.last_found.store(number, Ordering::SeqCst);
         }
         if !dinode.is_directory() {
-            return (self.inodes.places).note(Input::FoundFile(call.place_of(name)));
+            return self
+                .inodes
+                .places
+                .note(Input::FoundFile(call.place_of(name)));
         }
         self.note_dir_lookup(call, number, name, Answer::Itself);
         if waited.probe == Probe::Free {

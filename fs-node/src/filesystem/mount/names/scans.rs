@@ -84,7 +84,8 @@ impl NameWork {
         self.is_shared && call.caller.pid != 0 && call.inode.state().lister == call.caller.pid
     }
 
-    /// Notes that the caller uses an inode of the call's directory, and returns whether to call [`Self::prefetch_from`].
+    /// Notes that the caller uses an inode of the call's directory, and returns whether to call
+    /// [`Self::prefetch_from`].
     pub(super) fn note_scan_step(&self, call: &Call, found: Found, removes: bool) -> bool {
         if !self.is_scanning(call) {
             return false;

@@ -1,8 +1,8 @@
 //! Serves GETATTR.
 //!
-//! The kernel sends GETATTR to check a directory's permissions before it uses a dentry in that directory. Such a request
-//! is called a *search*. If another node has changed the directory, the search waits until the stale dentries have been
-//! dropped (`directories.rs`). `contents/attributes.rs` sends the reply.
+//! The kernel sends GETATTR to check a directory's permissions before it uses a dentry in that directory. Such a
+//! request is called a *search*. If another node has changed the directory, the search waits until the stale dentries
+//! have been dropped (`directories.rs`). `contents/attributes.rs` sends the reply.
 
 use std::sync::Arc;
 

@@ -5,15 +5,15 @@ use std::collections::{BTreeMap, HashMap};
 use dlm_locks::glocks::{Description, User};
 use dlm_locks::{GlockType, Owner};
 
+use super::Reports;
 use super::processes;
 use crate::filesystem::mount::callers::caller::program_of;
-use crate::filesystem::mount::daemon::Daemon;
 use crate::filesystem::mount::locks::Requester;
 
 /// The maximum number of holders and waiters in a description. It bounds the reads of `/proc`.
 const DESCRIBED_MAX: usize = 1024;
 
-impl Daemon {
+impl Reports {
     /// Adds the programs and paths of glock holders and waiters (`users`), and of fcntl and flock locks.
     pub(crate) fn describe_users(&self, users: &[User], description: &mut Description) {
         let tasks = self.tasks.users.served();

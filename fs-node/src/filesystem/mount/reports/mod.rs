@@ -1,5 +1,50 @@
 //! What a mount tells its operator: slow requests, and the programs and paths in the lock graph.
+//!
+//! These files import each other, because together they form one `impl Reports`.
 
 mod holders;
 mod processes;
 pub(crate) mod requests;
+
+use std::sync::Arc;
+
+use super::activity::request_log::RequestLog;
+use super::basics::Basics;
+use super::contents::Contents;
+use super::inodes::Inodes;
+use super::life::Life;
+use super::locks::FileLocks;
+use super::replies::Replies;
+use super::tasks::Tasks;
+use crate::filesystem::vfs::Filesystem;
+
+pub(crate) struct Reports {
+    filesystem: Arc<Filesystem>,
+    inodes: Arc<Inodes>,
+    tasks: Arc<Tasks>,
+    life: Arc<Life>,
+    request_log: Arc<RequestLog>,
+    locks: Arc<FileLocks>,
+    contents: Arc<Contents>,
+    replies: Arc<Replies>,
+}
+
+impl Reports {
+    pub(super) fn new(
+        basics: &Basics,
+        locks: &Arc<FileLocks>,
+        contents: &Arc<Contents>,
+        replies: &Arc<Replies>,
+    ) -> Self {
+        Self {
+            filesystem: Arc::clone(&basics.filesystem),
+            inodes: Arc::clone(&basics.inodes),
+            tasks: Arc::clone(&basics.tasks),
+            life: Arc::clone(&basics.life),
+            request_log: Arc::clone(&basics.request_log),
+            locks: Arc::clone(locks),
+            contents: Arc::clone(contents),
+            replies: Arc::clone(replies),
+        }
+    }
+}

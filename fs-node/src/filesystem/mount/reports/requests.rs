@@ -6,8 +6,8 @@ use std::time::Instant;
 use dlm_locks::{GlockName, GlockType, Owner, State};
 use serde::{Deserialize, Serialize};
 
+use super::Reports;
 use crate::filesystem::mount::activity::request_log::{Asked, Subject};
-use crate::filesystem::mount::daemon::Daemon;
 
 /// How many of the oldest requests a listing has.
 const LISTED_REQUESTS_MAX: usize = 1024;
@@ -68,9 +68,9 @@ fn age_us(since: Instant) -> u64 {
     since.elapsed().as_micros() as u64
 }
 
-impl Daemon {
+impl Reports {
     pub(crate) fn list_requests(&self) -> Listing {
-        let mut unanswered = self.waiters.unanswered();
+        let mut unanswered = self.replies.unanswered();
         unanswered.sort_by_key(|&(since, _)| since);
         let (glocks, file_locks) = (
             self.filesystem.glocks.waiters(),

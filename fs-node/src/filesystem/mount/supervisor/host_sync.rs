@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use fs_core::internal::mount_life::{Input, MountLife};
 
-use crate::filesystem::mount::daemon::Daemon;
+use super::Supervisor;
 use crate::filesystem::mount::tasks::Spawn;
 use crate::filesystem::stop_points::stop_point;
 
@@ -20,7 +20,7 @@ const CHECK_EVERY: Duration = Duration::from_millis(100);
 /// How long a flush waits for a glock in order to write a cached modification time.
 const TIMES_WAIT_MAX: Duration = Duration::from_millis(250);
 
-impl Daemon {
+impl Supervisor {
     /// Makes all acknowledged changes durable, and returns whether no change is missing. Calls `keep_waiting`
     /// periodically for as long as the mount can write.
     pub(crate) fn flush_for_sync(self: &Arc<Self>, keep_waiting: &dyn Fn()) -> bool {
@@ -32,14 +32,14 @@ impl Daemon {
 
     fn flush_on_other_thread(self: &Arc<Self>, keep_waiting: &dyn Fn()) -> bool {
         let (done, result) = channel();
-        self.spawn_apart(move |daemon, _| {
-            let duties = &daemon.filesystem.retirement.duties;
+        self.spawn_apart(move |this, _| {
+            let duties = &this.filesystem.retirement.duties;
             let _duty = duties.begin("flushing for sync or syncfs");
-            daemon.contents.await_stores();
-            if let Some(owner) = daemon.filesystem.glocks.housekeeper() {
-                let _ = daemon.filesystem.flush_times_within(owner, TIMES_WAIT_MAX);
+            this.contents.await_stores();
+            if let Some(owner) = this.filesystem.glocks.housekeeper() {
+                let _ = this.filesystem.flush_times_within(owner, TIMES_WAIT_MAX);
             }
-            let is_flushed = daemon.life.save_changes().is_ok();
+            let is_flushed = this.life.save_changes().is_ok();
             stop_point("after-sync");
             let _ = done.send(is_flushed);
         });

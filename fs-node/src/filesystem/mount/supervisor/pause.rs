@@ -11,16 +11,16 @@ use dlm_locks::{Lease, Owner};
 use fs_core::internal::mount_life::{BackgroundJob, Input, Output};
 use fs_core::internal::mounted_file as file;
 
-use crate::filesystem::mount::daemon::Daemon;
+use super::Supervisor;
 use crate::filesystem::mount::life::PAUSE_POLL_INTERVAL;
 use crate::filesystem::mount::tasks::{Pool, Spawn};
 use crate::filesystem::mount::threads::poll_until;
 use crate::filesystem::stop_points::stop_point;
 use crate::filesystem::store::time_for_writes;
 
-impl Daemon {
-    /// Begins, continues or ends a pause, without blocking. Returns the longest time until the next call, or `None` if an
-    /// unmount has to give up.
+impl Supervisor {
+    /// Begins, continues or ends a pause, without blocking. Returns the longest time until the next call, or `None` if
+    /// an unmount has to give up.
     pub(crate) fn follow_lease(self: &Arc<Self>, lease: Lease) -> Option<Duration> {
         stop_point("before-tick");
         self.life.note_if_saved();
@@ -32,7 +32,7 @@ impl Daemon {
             });
         let holds_back = self.life.pause_length().is_some();
         if holds_back {
-            self.end_waits(lease);
+            self.replies.end_waits(lease);
         }
         let has_recent_heartbeat =
             holds_back && self.filesystem.volume.device().has_recent_heartbeat();
@@ -60,10 +60,10 @@ impl Daemon {
                         }
                     }
                 }
-                Output::Start(job) => self.spawn(Pool::Helpers, move |daemon, owner| {
-                    daemon.run_background_job(job, owner)
+                Output::Start(job) => self.spawn(Pool::Helpers, move |this, owner| {
+                    this.run_background_job(job, owner)
                 }),
-                Output::Refresh => self.spawn(Pool::Recalls, |daemon, _| daemon.refresh()),
+                Output::Refresh => self.spawn(Pool::Recalls, |this, _| this.refresh()),
                 // These outputs are handled by the code that stepped the state machine.
                 Output::Proceed
                 | Output::SaveChange

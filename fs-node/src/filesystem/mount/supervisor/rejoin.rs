@@ -10,33 +10,18 @@
 //! and every reference to the old mount fails permanently.
 
 use std::io;
-use std::path::Path;
 use std::sync::Arc;
 
 use fs_core::internal::mount_life::{Loss, MountLife};
 use fs_core::internal::mounted_file::Input;
 
+use super::Supervisor;
 use crate::filesystem::mount::callers::caller::{Caller, program_of};
-use crate::filesystem::mount::daemon::Daemon;
 use crate::filesystem::mount::reply::{ENOENT, ESTALE};
 
 const UNREADABLE: &str = "an open file could not be read";
 
-impl Daemon {
-    /// Takes over the lists of losses and of lock files that the previous daemon of this volume and mount point has left
-    /// in `directory`.
-    pub(crate) fn inherit_losses(&self, directory: &Path) -> io::Result<()> {
-        let uuid = u128::from_be_bytes(self.filesystem.volume.superblock().uuid);
-        let at = self.inodes.mount_point().to_string_lossy();
-        let at = at.replace(|letter: char| !letter.is_ascii_alphanumeric(), "-");
-        // A file's name has at most 255 bytes.
-        let name = format!("{uuid:032x}{}", &at[at.len().saturating_sub(200)..]);
-        self.life.open_list(directory.join(&name))?;
-        self.lock_files.open(&directory.join(name + ".names"));
-        self.lock_files.bar_losers();
-        Ok(())
-    }
-
+impl Supervisor {
     /// Describes a file lock that was lost with the session and that its program has not released yet, if there is one.
     pub(crate) fn lost_lock(&self) -> Option<String> {
         let (number, taker) = self.life.ask(MountLife::lost_lock)?;

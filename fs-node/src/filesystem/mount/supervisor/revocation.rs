@@ -6,10 +6,10 @@ use std::sync::Arc;
 use fs_core::internal::mounted_file::Input;
 use fs_core::kernel_names;
 
-use crate::filesystem::mount::daemon::Daemon;
+use super::Supervisor;
 use crate::filesystem::mount::inodes::{Inode, Stamp};
 
-impl Daemon {
+impl Supervisor {
     /// Makes the kernel drop its cached pages and attributes of every inode.
     pub(crate) fn refresh(self: &Arc<Self>) {
         for inode in self.inodes.all() {

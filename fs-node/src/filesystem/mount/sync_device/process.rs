@@ -225,8 +225,8 @@ impl DaemonLink {
         self.announce_change(state);
     }
 
-    /// Wakes the waiting threads, and tells the daemon if the page is dirty again. A stopped daemon is told only once it
-    /// has replied, so that messages cannot fill the socket.
+    /// Wakes the waiting threads, and tells the daemon if the page is dirty again. A stopped daemon is told only once
+    /// it has replied, so that messages cannot fill the socket.
     fn announce_change(&self, mut state: MutexGuard<'_, LinkState>) {
         if state.is_reported_clean && state.dirtyings_due == 0 && state.deadline.is_none() {
             state.is_reported_clean = false;

@@ -1,5 +1,5 @@
-//! Runs the daemon's jobs on its thread pools. Each job is a separate *task* of the glock layer, with a lock owner id of
-//! its own, so that the glocks of one job conflict with those of another.
+//! Runs the daemon's jobs on its thread pools. Each job is a separate *task* of the glock layer, with a lock owner id
+//! of its own, so that the glocks of one job conflict with those of another.
 
 mod pools;
 pub(super) mod users;

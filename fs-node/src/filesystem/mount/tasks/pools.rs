@@ -1,7 +1,8 @@
 //! The daemon's thread pools.
 //!
-//! The thread that reads a request must not block until another thread can take over the reading (`connection/readers.rs`).
-//! All other work runs in separate pools, so that waiting jobs cannot occupy the threads that would wake them.
+//! The thread that reads a request must not block until another thread can take over the reading
+//! (`connection/readers.rs`). All other work runs in separate pools, so that waiting jobs cannot occupy the threads
+//! that would wake them.
 //!
 //! A request can wait for a glock for hours, for example until a dead node is fenced, and keeps its thread meanwhile.
 //! So the pools for requests are large enough to give each waiting program thread a thread of its own. But one program

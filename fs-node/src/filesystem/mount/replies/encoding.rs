@@ -4,7 +4,6 @@
 use std::any::Any;
 use std::ffi::OsStr;
 use std::os::unix::ffi::OsStrExt;
-use std::sync::Arc;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use fs_core::gfs2::directory::Listed;
@@ -17,9 +16,9 @@ use fuser::{
     ReplyStatfs, ReplyWrite, ReplyXattr, TimeOrNow,
 };
 
+use super::Replies;
 use crate::filesystem::advisory::LockKind;
 use crate::filesystem::mount::contents::files::{Directory, bypasses_cache, writes_at_once};
-use crate::filesystem::mount::daemon::Daemon;
 use crate::filesystem::mount::names::entries::{CACHED, Entry};
 use crate::filesystem::mount::reply::Errno;
 use crate::filesystem::volume::Buffer;
@@ -27,7 +26,7 @@ use crate::filesystem::volume::Buffer;
 const SECTOR_SHIFT: u32 = 9;
 const NANOS: i128 = 1_000_000_000;
 
-pub(super) trait Refuse: Any + Send {
+pub(crate) trait Refuse: Any + Send {
     fn refuse(self: Box<Self>, errno: Errno);
 }
 
@@ -48,12 +47,12 @@ refusals! {
 
 /// A fuser reply that sends a `T`. Each row of `replies!` has the reply's type, `T`, the body of `answer`, and
 /// optionally the bodies of `take_back` and `means_absent`.
-pub(super) trait Answer<T>: Refuse {
+pub(crate) trait Answer<T>: Refuse {
     fn answer(self, result: Result<T, Errno>, block_shift: u32);
 
     /// Releases the handle or lookup count of a result whose request has already got an early error reply
-    /// (`waiters.rs`).
-    fn take_back(_: T, _: &Arc<Daemon>, _inode: u64) {}
+    /// (`early.rs`).
+    fn take_back(_: T, _: &Replies, _inode: u64) {}
 
     /// Returns whether the program gets `ENOENT` although the reply is a success. The daemon replies to the lookup of a
     /// missing name with an empty entry, so that the kernel can cache a negative dentry.
@@ -65,7 +64,7 @@ pub(super) trait Answer<T>: Refuse {
 macro_rules! replies {
     ($(
         $type:ty, $value:ty, |$reply:pat_param, $ok:pat_param, $shift:pat_param| $body:expr
-        $(, |$given:pat_param, $daemon:pat_param, $inode:pat_param| $undo:expr)?
+        $(, |$given:pat_param, $replies:pat_param, $inode:pat_param| $undo:expr)?
         $(=> absent if |$found:pat_param| $absent:expr)?;
     )*) => {$(
         impl Answer<$value> for $type {
@@ -75,7 +74,7 @@ macro_rules! replies {
                     (reply, Err(errno)) => reply.error(fuser::Errno::from_i32(errno.0)),
                 }
             }
-            $(fn take_back($given: $value, $daemon: &Arc<Daemon>, $inode: u64) {
+            $(fn take_back($given: $value, $replies: &Replies, $inode: u64) {
                 $undo
             })?
             $(fn means_absent($found: &$value) -> bool {
@@ -94,20 +93,20 @@ replies! {
     ReplyLseek, i64, |reply, offset, _| reply.offset(offset);
     ReplyIoctl, Vec<u8>, |reply, data, _| reply.ioctl(0, &data);
     ReplyOpen, u64, |reply, handle, _| reply.opened(FileHandle(handle), open_flags(handle)),
-        |handle, daemon, inode| daemon.contents.release(inode, handle);
+        |handle, replies, inode| replies.contents.release(inode, handle);
     ReplyOpen, Directory, |reply, Directory(handle), _| reply.opened(FileHandle(handle), FopenFlags::empty()),
-        |Directory(handle), daemon, inode| daemon.contents.release_directory(inode, handle);
+        |Directory(handle), replies, inode| replies.contents.release_directory(inode, handle);
     ReplyAttr, (Dinode, bool), |reply, (dinode, may_cache), shift| {
         reply.attr(&lifetime(may_cache), &attributes(&dinode, shift));
     };
     ReplyEntry, Entry, |reply, entry, shift| {
         let (kept, named, found, generation) = parts(&entry, shift);
         reply.entry_with_ttls(&kept, &named, &found, generation);
-    }, |entry, daemon, _| forget(&entry, None, daemon) => absent if |entry| entry.dinode.is_none();
+    }, |entry, replies, _| forget(&entry, None, replies) => absent if |entry| entry.dinode.is_none();
     ReplyCreate, (Entry, u64), |reply, (entry, handle), shift| {
         let (kept, named, found, generation) = parts(&entry, shift);
         reply.created_with_ttls(&kept, &named, &found, generation, FileHandle(handle), open_flags(handle));
-    }, |(entry, handle), daemon, _| forget(&entry, Some(handle), daemon);
+    }, |(entry, handle), replies, _| forget(&entry, Some(handle), replies);
     ReplyXattr, (Vec<u8>, u32), |reply, (value, room), _| match room {
         0 => reply.size(value.len() as u32),
         _ if value.len() > room as usize => reply.error(fuser::Errno::ERANGE),
@@ -133,10 +132,10 @@ replies! {
     };
 }
 
-fn forget(entry: &Entry, handle: Option<u64>, daemon: &Arc<Daemon>) {
+fn forget(entry: &Entry, handle: Option<u64>, replies: &Replies) {
     if let Some(dinode) = &entry.dinode {
-        handle.inspect(|&handle| daemon.contents.release(dinode.inum.address, handle));
-        daemon.names.forget(dinode.inum.address, 1);
+        handle.inspect(|&handle| replies.contents.release(dinode.inum.address, handle));
+        replies.names.forget(dinode.inum.address, 1);
     }
 }
 
@@ -226,7 +225,7 @@ fn system_time(time: Time) -> SystemTime {
     exact.unwrap_or(UNIX_EPOCH)
 }
 
-pub(super) fn volume_time(time: TimeOrNow, now: Time) -> Time {
+pub(crate) fn volume_time(time: TimeOrNow, now: Time) -> Time {
     let TimeOrNow::SpecificTime(time) = time else {
         return now;
     };
