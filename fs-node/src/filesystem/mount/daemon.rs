@@ -104,8 +104,13 @@ impl Daemon {
         needs: Admission,
         work: impl FnOnce(&Arc<Self>) + Send + 'static,
     ) {
-        let daemon = Arc::clone(self);
-        self.basics.life.admit(id, needs, move || work(&daemon));
+        // A request that is still queued after an unmount must not keep the daemon alive.
+        let daemon = Arc::downgrade(self);
+        self.basics.life.admit(id, needs, move || {
+            if let Some(daemon) = daemon.upgrade() {
+                work(&daemon);
+            }
+        });
     }
 }
 

@@ -24,7 +24,7 @@ use crate::filesystem::cache::CachedInode;
 use crate::filesystem::error::IoError;
 use crate::filesystem::vfs::Filesystem;
 
-/// Begins requests, and has what their shared steps need.
+/// Creates a [`Call`] for each request, and holds the parts of the mount that a `Call` uses.
 pub(crate) struct Calls {
     filesystem: Arc<Filesystem>,
     options: Arc<MountOptions>,
@@ -92,7 +92,7 @@ impl Call {
         &self.calls.filesystem
     }
 
-    /// Continues in `part`, on a thread that may wait.
+    /// Runs `work` with `part` and this request, on a thread that may block.
     pub(crate) fn spawn<P: Spawn>(
         self,
         part: &Arc<P>,

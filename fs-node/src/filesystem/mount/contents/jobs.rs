@@ -1,6 +1,7 @@
 //! Stores a FUSE request while it waits in its file's state machine (`machine.rs`), and converts the state machine's
 //! result into the reply to the kernel.
 
+use std::any::Any;
 use std::ops::Range;
 use std::sync::Once;
 
@@ -69,12 +70,17 @@ impl InodeState {
         self.busy().jobs.insert(id, Box::new(job));
     }
 
-    /// Lists the ids of the waiting jobs that are reads.
-    pub(super) fn waiting_reads(&mut self) -> impl Iterator<Item = u64> {
-        let jobs = self.busy().jobs.iter();
-        jobs.filter(|(_, job)| matches!(job.downcast_ref(), Some(Job::Read(..))))
-            .map(|(&id, _)| id)
+    pub(super) fn has_waiting_read(&mut self) -> bool {
+        self.busy().jobs.values().any(|job| is_read(&**job))
     }
+
+    pub(super) fn is_waiting_read(&mut self, id: u64) -> bool {
+        self.busy().jobs.get(&id).is_some_and(|job| is_read(&**job))
+    }
+}
+
+fn is_read(job: &dyn Any) -> bool {
+    matches!(job.downcast_ref(), Some(Job::Read(..)))
 }
 
 impl Inode {

@@ -81,7 +81,7 @@ impl Contents {
         locks: &Arc<FileLocks>,
         first_handle: u64,
     ) -> Self {
-        // The time for which the node keeps a file's glock from other nodes.
+        // The time for which the node keeps a file's glock from other nodes. It is zero if there can be no other nodes.
         let hold = basics.is_shared.then_some(basics.options.hold);
         let hold = u64::try_from(hold.unwrap_or_default().as_micros()).unwrap_or(u64::MAX);
         Self {

@@ -32,7 +32,7 @@ impl Contents {
     pub(super) fn acquire(self: &Arc<Self>, inode: Arc<Inode>, state: State) {
         let is_access = state == State::Sh && self.options.atime && {
             let mut known = inode.state();
-            !known.is_contended() && known.waiting_reads().next().is_some()
+            !known.is_contended() && known.has_waiting_read()
         };
         let cached = || {
             (self.filesystem).hold_with(Owner::default(), inode.number, state, HolderFlags::NOBLOCK)
@@ -92,7 +92,7 @@ impl Contents {
             Some(status) => status.has_fatal_signal(),
             // Read-ahead can outlive its program, and other programs wait in the kernel for the pages that it has
             // locked.
-            None => has_ended(thread) && inode.state().waiting_reads().any(|read| read == id),
+            None => has_ended(thread) && inode.state().is_waiting_read(id),
         });
         let mut steps = self.steps(inode);
         for job in killed {

@@ -33,8 +33,8 @@ impl Arrival {
         sent
     }
 
-    /// Serves an own call's lookup, which is either for `OWN_NAME` or for "INODE THREAD" in that directory.
-    /// Returns `None` for any other lookup.
+    /// Serves a lookup by `open_by_name` in `connection/own_calls.rs`, which is either for `OWN_NAME` or for "INODE
+    /// THREAD" in that directory. Returns `None` for any other lookup.
     pub(super) fn look_up_own(&self, name: &[u8]) -> Option<Entry> {
         let (caller, directory) = (self.caller, self.number);
         let (call, root) = (

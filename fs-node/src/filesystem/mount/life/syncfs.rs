@@ -9,7 +9,7 @@ use super::Life;
 use crate::filesystem::mount::connection::own_calls::{OwnCalls, Purpose};
 
 impl Life {
-    /// Returns whether the running `syncfs` has to fail, because of a loss that no earlier one has reported.
+    /// Returns whether the running `syncfs` has to fail, because of a loss that no earlier `syncfs` has reported.
     pub(crate) fn take_unreported_loss(&self) -> bool {
         // The daemon's own `syncfs` would only consume the error.
         let is_own = self.own_syncfs_calls.load(Ordering::SeqCst) > 0;

@@ -140,7 +140,7 @@ impl LockFiles {
         if is_barred { Err(EIO) } else { Ok(()) }
     }
 
-    /// Records that the caller has exclusively created `name` in the call's directory, for the inode `inode`.
+    /// Records that the caller has exclusively created `name` in the request's directory, for the inode `inode`.
     pub(crate) fn note_exclusive(&self, call: &Call, name: &[u8], inode: Inum) {
         let files = &self.records;
         if !self.is_enabled {
@@ -165,16 +165,17 @@ impl LockFiles {
         locked(&files.table).insert(record);
     }
 
-    /// Records that this mount has removed or replaced `name` in the call's directory. Its creator expects that.
+    /// Records that this mount has removed or replaced `name` in the request's directory. Its creator expects that.
     pub(crate) fn note_unnamed(&self, call: &Call, name: &[u8]) {
         if self.is_enabled {
             locked(&self.records.table).remove_name(call.inode.number, name);
         }
     }
 
-    /// Records that a rename has given `name` in the call's directory to the inode `moved`. The new name is exclusive
-    /// if the rename could not have replaced a file (`is_no_replace`), or moves a directory, which can replace only an
-    /// empty directory. Any other rename usually publishes a finished file, as git does with `index.lock`.
+    /// Records that a rename has given `name` in the request's directory to the inode `moved`. The new name is
+    /// exclusive if the rename could not have replaced a file (`is_no_replace`), or moves a directory, which can
+    /// replace only an empty directory. Any other rename usually publishes a finished file, as git does with
+    /// `index.lock`.
     pub(crate) fn note_renamed_to(
         &self,
         call: &Call,

@@ -58,14 +58,14 @@ impl NameWork {
         }
     }
 
-    /// Returns the function that replies to a CREATE once this file is open.
+    /// Returns the function that replies to a CREATE once `file` is open.
     fn answer_with(
         self: &Arc<Self>,
-        call: &Call,
+        file: &Call,
         entry: Entry,
         reply: Reply<(Entry, u64)>,
     ) -> Reply<u64> {
-        let (names, number) = (Arc::clone(self), call.inode.number);
+        let (names, number) = (Arc::clone(self), file.inode.number);
         Box::new(move |result| {
             if result.is_err() {
                 names.forget(number, 1);

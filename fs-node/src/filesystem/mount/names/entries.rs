@@ -69,7 +69,7 @@ impl NameWork {
             let number = found.inum.address;
             let held = (awaited.take()).filter(|it: &Child| it.holder.name().number == number);
             if name == b".." {
-                // Release the call's directory first, because parents must be locked before their children.
+                // Release the request's directory first, because parents must be locked before their children.
                 drop(holder);
                 return self.look_up_number(call.caller, call.owner, number);
             }
@@ -122,7 +122,7 @@ impl NameWork {
         }
     }
 
-    /// Reads the call's directory. The directory's glock comes first in the lock order, so `child` is released if
+    /// Reads the request's directory. The directory's glock comes first in the lock order, so `child` is released if
     /// taking the glock requires a wait.
     fn read_after_child(
         &self,
@@ -162,7 +162,7 @@ impl NameWork {
         entry
     }
 
-    /// Notes that the caller's thread has the call's directory locked in the kernel.
+    /// Notes that the caller's thread has the request's directory locked in the kernel.
     fn note_lock(self: &Arc<Self>, call: &Call) {
         self.step_names(kernel_names::Input::Locked(call.inode.number));
     }
@@ -176,7 +176,7 @@ impl NameWork {
         }
     }
 
-    /// Creates an inode in the call's directory, without a name for `O_TMPFILE`.
+    /// Creates an inode in the request's directory, without a name for `O_TMPFILE`.
     pub(crate) fn make(
         self: &Arc<Self>,
         call: &Call,

@@ -235,7 +235,7 @@ impl NameWork {
             }
             Obstacle::UnknownCall => {
                 let system_call = call.caller.thread().and_then(SystemCall::of);
-                // A rename would have the call's directory locked.
+                // A rename would have the request's directory locked.
                 let is_unlocked = || self.probe(call.inode.number) == Probe::Free;
                 waited.is_outside_rename =
                     Some(system_call.is_some_and(|it| it.is_open()) || is_unlocked());
@@ -267,7 +267,7 @@ impl NameWork {
         self.entry(Some(dinode))
     }
 
-    /// Returns the attributes of an alias of the call's inode. A rename needs the attributes of a directory's alias,
+    /// Returns the attributes of an alias of the request's inode. A rename needs the attributes of a directory's alias,
     /// but they would also let `chdir` enter the alias. So a directory gets `ESTALE` unless its parent is locked, as it
     /// is during a rename.
     pub(crate) fn attributes_of_alias_inode(
@@ -350,7 +350,8 @@ impl NameWork {
         self.own_calls.start_call(own, work);
     }
 
-    /// Waits for the fetches of the moved directories that the caller's thread has looked up in the call's directory.
+    /// Waits for the fetches of the moved directories that the caller's thread has looked up in the request's
+    /// directory.
     pub(crate) fn await_fetches(self: &Arc<Self>, call: &Call) {
         let (places, since) = (&self.inodes.places, Instant::now());
         let (number, thread) = (call.inode.number, call.caller.pid);

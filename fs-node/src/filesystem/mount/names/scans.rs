@@ -79,12 +79,12 @@ impl Scan {
 }
 
 impl NameWork {
-    /// Returns whether the caller is the last thread that has listed the call's directory.
+    /// Returns whether the caller is the last thread that has listed the request's directory.
     pub(super) fn is_scanning(&self, call: &Call) -> bool {
         self.is_shared && call.caller.pid != 0 && call.inode.state().lister == call.caller.pid
     }
 
-    /// Notes that the caller uses an inode of the call's directory, and returns whether to call
+    /// Notes that the caller uses an inode of the request's directory, and returns whether to call
     /// [`Self::prefetch_from`].
     pub(super) fn note_scan_step(&self, call: &Call, found: Found, removes: bool) -> bool {
         if !self.is_scanning(call) {

@@ -3,8 +3,8 @@
 //!
 //! `early.rs` decides on those replies, and `encoding.rs` converts results into FUSE's format.
 //!
-//! These files import each other, because a result whose request has had an early reply must be undone, and what that
-//! takes depends on the type of the result.
+//! These files import each other, because a result whose request has had an early reply must be undone, and each type
+//! of result is undone differently.
 
 mod early;
 pub(super) mod encoding;

@@ -1,7 +1,8 @@
 //! Pauses a mount whose lease has expired, and handles the mount's failure.
 //!
-//! Without a lease, other nodes may change any file, so programs must not use cached data. This file therefore holds
-//! back new requests and invalidates the kernel's caches, as the mount's state machine directs.
+//! Without a lease, other nodes may change any file, so programs must not use cached data. `life/admission.rs`
+//! therefore holds back new requests, and this file invalidates the kernel's caches, as the mount's state machine
+//! directs.
 
 use std::collections::VecDeque;
 use std::sync::Arc;

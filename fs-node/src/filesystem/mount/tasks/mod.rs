@@ -100,8 +100,7 @@ impl Tasks {
 pub(super) trait Spawn: Send + Sync + Sized + 'static {
     fn tasks(&self) -> &Arc<Tasks>;
 
-    /// Runs `work` in `pool`. The thread that reads the requests runs it itself instead, if a spare thread can take
-    /// over the reading.
+    /// Runs `work` in `pool`. If a spare thread can take over reading requests, the reading thread runs `work` instead.
     fn spawn(self: &Arc<Self>, pool: Pool, work: impl FnOnce(&Arc<Self>, Owner) + Send + 'static) {
         readers::run(job_of(self, work), self.tasks().pools.handle(pool));
     }
