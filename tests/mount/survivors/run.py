@@ -2,8 +2,8 @@
 """Measures how long the other hosts' calls on their own files wait when one host fails.
 
 Each host is a network namespace with a lock server, a mount and busy programs. The volume has a manual fence, which is
-never confirmed. The command fails if a call fails, or is still waiting at the end. It needs root, and takes dlm,
-dlm-server and fs-node from PATH.
+never confirmed, unless you give --fence. The command fails if a call fails, or is still waiting at the end. It needs
+root, and takes dlm, dlm-server and fs-node from PATH.
 """
 
 import argparse
@@ -111,10 +111,11 @@ class Host:
         return list(calls.values())
 
 
-def start_cluster(hosts: list[Host], server_lease_ms: int | None) -> None:
+def start_cluster(hosts: list[Host], server_lease_ms: int | None, has_fence: bool) -> None:
     peers = [f"{host.number}={host.address}:7170" for host in hosts]
     lease = f"server-lease-ms = {server_lease_ms}\n" if server_lease_ms else ""
-    Path("settings").write_text(f"peer = {json.dumps(peers)}\ninsecure = true\n{lease}")
+    fence = 'fence-command = "true"\n' if has_fence else ""
+    Path("settings").write_text(f"peer = {json.dumps(peers)}\ninsecure = true\n{lease}{fence}")
     os.environ["GLOCKWORK_ENDPOINTS"] = ",".join(f"{host.address}:7170" for host in hosts)
     os.environ["GLOCKWORK_SESSIONS"] = str(Path("sessions").resolve())
     for host in hosts:
@@ -147,14 +148,23 @@ def print_table(calls: list[dict[str, Any]], now: float) -> None:
 
 
 def measure(hosts: list[Host], options: argparse.Namespace) -> bool:
-    start_cluster(hosts, options.server_lease_ms)
+    start_cluster(hosts, options.server_lease_ms, options.fence)
     time.sleep(3)
     leader = status()["leader"]
     victim = next(host for host in hosts if (host.number == leader) == (options.victim == "leader"))
+    if options.fence:
+        (victim.directory / victim.name / "held").write_text("the victim has this file's glock")
     began = time.monotonic()
     victim.set_cable(False)
     if not options.returns:
         victim.kill()
+    if options.fence:
+        survivor = next(host for host in hosts if host is not victim)
+        with open(survivor.directory / victim.name / "held", "a") as file:
+            file.write("taken over")
+            file.flush()
+            os.fsync(file)
+        print(f"A file of the dead host was written and flushed {time.monotonic() - began:.1f} s after the failure.")
     time.sleep(options.seconds)
     victim.set_cable(options.returns)
     ended = time.monotonic()
@@ -183,7 +193,9 @@ def main() -> None:
     parser.add_argument("--victim", choices=["leader", "follower"], default="follower", help="whose host fails")
     parser.add_argument("--seconds", type=float, default=15, help="how long to measure after the failure")
     parser.add_argument("--patience", type=float, default=5, help="how many more seconds the last calls may take")
-    parser.add_argument("--returns", action="store_true", help="only cut the host off, and require that it resumes")
+    outcome = parser.add_mutually_exclusive_group()
+    outcome.add_argument("--returns", action="store_true", help="only cut the host off, and require that it resumes")
+    outcome.add_argument("--fence", action="store_true", help="fence the host at once, and time a write to its file")
     parser.add_argument("--server-lease-ms", type=int, help="a longer lease for the servers of a busy machine")
     options = parser.parse_args()
     if os.geteuid() != 0:
