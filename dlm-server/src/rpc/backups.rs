@@ -6,7 +6,7 @@
 //! takes two packets.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::Arc;
 use std::time::Duration;
 
 use dlm_core::ServerId;
@@ -23,7 +23,7 @@ use tonic::transport::server::Connected;
 use tonic::{Request, Response, Status};
 use tracing::debug;
 
-use super::context::{Running, ServiceContext, invalid_argument};
+use super::context::{LinkQueue, Running, ServiceContext, invalid_argument};
 use crate::gate;
 use crate::limits::HELLO_WAIT_MAX;
 use crate::runtime::SERVER_LINK_PROBES;
@@ -35,7 +35,6 @@ const QUEUED_MAX: usize = 1024;
 const REFUSED_PAUSE: Duration = Duration::from_millis(250);
 
 type Outgoing = Result<wire::BackupFrame, Status>;
-type Queue = mpsc::Sender<Outgoing>;
 type Link<T> = plain::Link<T, wire::BackupFrame, ReceiverStream<Outgoing>>;
 
 fn link<T: Io>(socket: T, outgoing: mpsc::Receiver<Outgoing>) -> Link<T> {
@@ -61,16 +60,6 @@ impl wire::backups_server::Backups for BackupsService {
     }
 }
 
-/// For each other server, the queue of the newest link that it has opened.
-#[derive(Debug, Default)]
-pub(super) struct ReplyQueues(Mutex<BTreeMap<ServerId, Queue>>);
-
-impl ReplyQueues {
-    fn lock(&self) -> MutexGuard<'_, BTreeMap<ServerId, Queue>> {
-        self.0.lock().expect("the queues' mutex is not poisoned")
-    }
-}
-
 impl ServiceContext {
     /// Serves a link that another server has opened, until the link ends.
     pub(crate) async fn serve_server_link(self: Arc<Self>, connection: Accepted<gate::Caller>) {
@@ -88,7 +77,7 @@ impl ServiceContext {
         &self,
         request: &Request<()>,
         link: &mut Link<T>,
-        queue: &Queue,
+        queue: &LinkQueue,
     ) -> Result<(), Status> {
         self.caller(request)?.server()?;
         let running = self.running()?;
@@ -101,7 +90,7 @@ impl ServiceContext {
         let from = ServerId(first.server);
         gate::Caller::of(request).is(Member::Server(from)).await?;
         {
-            let mut queues = self.reply_queues.lock();
+            let mut queues = self.reply_queues();
             queues.retain(|_, queue| !queue.is_closed());
             queues.insert(from, queue.clone());
         }
@@ -155,7 +144,7 @@ async fn deliver(running: &Running, frame: wire::BackupFrame) -> Result<(), Stat
 pub(crate) struct BackupStreams {
     context: Arc<ServiceContext>,
     cluster: u128,
-    request_queues: BTreeMap<ServerId, Queue>,
+    request_queues: BTreeMap<ServerId, LinkQueue>,
     links: JoinSet<()>,
 }
 
@@ -173,15 +162,19 @@ impl BackupStreams {
     pub(crate) fn send(&mut self, to: ServerId, message: BackupMessage) {
         let is_reply = message.is_reply();
         let frame = backup::frame(self.cluster, self.context.server.0, message);
-        let put = |queues: &BTreeMap<ServerId, Queue>| {
+        let put = |queues: &BTreeMap<ServerId, LinkQueue>| {
             if let Some(queue) = queues.get(&to) {
                 let _ = queue.try_send(Ok(frame));
             }
         };
         if is_reply {
-            return put(&self.context.reply_queues.lock());
+            return put(&self.context.reply_queues());
         }
-        if self.request_queues.get(&to).is_none_or(Queue::is_closed) {
+        if self
+            .request_queues
+            .get(&to)
+            .is_none_or(LinkQueue::is_closed)
+        {
             self.open(to);
         }
         put(&self.request_queues);

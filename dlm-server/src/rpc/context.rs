@@ -7,12 +7,11 @@ use std::sync::{Arc, Mutex, MutexGuard};
 use dlm_core::cluster::Endpoint;
 use dlm_core::{ServerId, SessionId};
 use glockwork_proto::fault_injection::Member;
-use glockwork_proto::{Name, WireError};
-use tokio::sync::{Notify, watch};
+use glockwork_proto::{Name, WireError, wire};
+use tokio::sync::{Notify, mpsc, watch};
 use tonic::transport::Channel;
 use tonic::{Request, Status};
 
-use super::backups::ReplyQueues;
 use crate::access::owners::Owners;
 use crate::access::{Caller, Policy};
 use crate::fence::Fencer;
@@ -23,6 +22,9 @@ use crate::members::{Members, ServerIdentity};
 use crate::metrics::Metrics;
 use crate::runtime::{Channels, Handle, Others, Stopping};
 use crate::storage::Identity;
+
+/// The unsent frames of a link to another server.
+pub(super) type LinkQueue = mpsc::Sender<Result<wire::BackupFrame, Status>>;
 
 /// The server behind the services.
 #[derive(Debug)]
@@ -41,7 +43,8 @@ pub(crate) struct ServiceContext {
     pub(super) failed_fences: watch::Sender<BTreeMap<String, String>>,
     /// The servers whose links from this server drop large packets.
     pub(super) narrow_links: watch::Sender<BTreeSet<ServerId>>,
-    pub(super) reply_queues: ReplyQueues,
+    /// For each other server, the queue of the newest link that it has opened (`backups.rs`).
+    reply_queues: Mutex<BTreeMap<ServerId, LinkQueue>>,
     shared_channels: Mutex<BTreeMap<(ServerId, Endpoint), Channel>>,
     owners: Mutex<Owners>,
     stage: Mutex<Stage>,
@@ -105,7 +108,7 @@ impl ServiceContext {
             fencer,
             narrow_links: watch::Sender::default(),
             failed_fences: watch::Sender::default(),
-            reply_queues: ReplyQueues::default(),
+            reply_queues: Mutex::default(),
             shared_channels: Mutex::default(),
             owners: Mutex::default(),
             stage: Mutex::new(Stage::Starting),
@@ -269,6 +272,12 @@ impl ServiceContext {
 
     pub(crate) fn handle(&self) -> Result<Handle, Status> {
         Ok(self.running()?.handle)
+    }
+
+    pub(super) fn reply_queues(&self) -> MutexGuard<'_, BTreeMap<ServerId, LinkQueue>> {
+        self.reply_queues
+            .lock()
+            .expect("the queues' mutex is not poisoned")
     }
 
     pub(super) fn owners(&self) -> MutexGuard<'_, Owners> {
