@@ -116,7 +116,9 @@ fn resolve<'a>(
 }
 
 /// Returns the files that each file imports. Takes each file's path and text.
-fn imports(files: impl IntoIterator<Item = (String, String)>) -> BTreeMap<String, BTreeSet<String>> {
+fn imports(
+    files: impl IntoIterator<Item = (String, String)>,
+) -> BTreeMap<String, BTreeSet<String>> {
     let mut modules = BTreeMap::new();
     for (file, text) in files {
         if let Some(path) = module_path(&file) {
@@ -181,7 +183,9 @@ fn the_parts_of_the_mount_import_each_other_in_one_direction() {
         let rank = order.iter().position(|listed| *listed == part);
         Some(rank.unwrap_or_else(|| panic!("add {part} to the table in {MOUNT}mod.rs")))
     };
-    let files = sources().into_iter().map(|file| (file.clone(), read(&file)));
+    let files = sources()
+        .into_iter()
+        .map(|file| (file.clone(), read(&file)));
     let (mut downward, mut upward) = (0, Vec::new());
     for (file, imported) in imports(files) {
         let Some(own) = rank(&file) else { continue };

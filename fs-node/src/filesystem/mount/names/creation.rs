@@ -5,7 +5,7 @@ use std::sync::Arc;
 use fs_core::gfs2::namespace::{Content, New};
 
 use super::NameWork;
-use super::entries::Entry;
+use super::lookup_reply::Entry;
 use crate::filesystem::cache::CachedInode;
 use crate::filesystem::mount::call::Call;
 use crate::filesystem::mount::contents::attributes::Change;

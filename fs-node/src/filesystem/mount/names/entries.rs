@@ -17,27 +17,12 @@ use fs_core::internal::mounted_file;
 use fs_core::{kernel_names, kernel_places};
 
 use super::NameWork;
+use super::lookup_reply::{CACHED, Entry};
 use super::moved::{Lookup, Waited, behind_alias_inode};
 use crate::filesystem::cache::CachedInode;
 use crate::filesystem::mount::call::Call;
 use crate::filesystem::mount::callers::caller::Caller;
 use crate::filesystem::mount::reply::{ESTALE, Errno};
-
-/// The timeout of cached dentries and attributes. The daemon invalidates them explicitly, so it only has to be long.
-pub(crate) const CACHED: Duration = Duration::from_secs(24 * 60 * 60);
-
-pub(crate) struct Entry {
-    /// `None` if the directory has no such name.
-    pub(crate) dinode: Option<Dinode>,
-    pub(crate) name_lifetime: Duration,
-    /// False on a shared volume, because an invalidation that overtook this reply would find no inode, and would be
-    /// lost.
-    pub(crate) may_cache_attributes: bool,
-    /// Whether the inode is the root, which FUSE knows by a fixed number instead of its block address.
-    pub(crate) is_root: bool,
-    /// Keeps a new regular file from being freed until it is opened.
-    pub(crate) pin: Option<Arc<CachedInode>>,
-}
 
 /// A lookup releases the directory's glock while it waits for an inode's glock, so that a busy file blocks no other
 /// name. After the lookup has lost the directory's glock in this many waits, it keeps that glock while it waits.

@@ -3,15 +3,17 @@
 //! | files | purpose |
 //! |---|---|
 //! | `entries.rs`, `creation.rs`, `searches.rs` | Serve the FUSE requests. |
+//! | `lookup_reply.rs` | Defines the result of a lookup or a creation. |
 //! | `directories.rs`, `moved.rs` | Keep the kernel's dentries coherent with other nodes. |
 //! | `scans.rs` | Prefetches inodes for a program that works through a directory listing. |
 //! | `unlinked.rs` | Decides when to free an inode that has lost its last name. |
 //!
-//! These files import each other, because together they form one `impl NameWork`.
+//! This file and those that keep state import each other, because together they form one `impl NameWork`.
 
 mod creation;
 pub(super) mod directories;
-pub(super) mod entries;
+mod entries;
+pub(super) mod lookup_reply;
 pub(super) mod moved;
 mod scans;
 mod searches;

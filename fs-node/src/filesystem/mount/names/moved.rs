@@ -44,7 +44,7 @@ use fs_core::kernel_names::Need;
 use fs_core::kernel_places::{Answer, Asker, Input, Output, Place, Probe};
 
 use super::NameWork;
-use super::entries::Entry;
+use super::lookup_reply::Entry;
 use crate::filesystem::mount::call::Call;
 use crate::filesystem::mount::callers::caller::Caller;
 use crate::filesystem::mount::callers::system_call::SystemCall;

@@ -19,7 +19,7 @@ use fuser::{
 use super::Replies;
 use crate::filesystem::advisory::LockKind;
 use crate::filesystem::mount::contents::files::{Directory, bypasses_cache, writes_at_once};
-use crate::filesystem::mount::names::entries::{CACHED, Entry};
+use crate::filesystem::mount::names::lookup_reply::{CACHED, Entry};
 use crate::filesystem::mount::reply::Errno;
 use crate::filesystem::volume::Buffer;
 

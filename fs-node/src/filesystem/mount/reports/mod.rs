@@ -1,6 +1,4 @@
 //! What a mount tells its operator: slow requests, and the programs and paths in the lock graph.
-//!
-//! These files import each other, because together they form one `impl Reports`.
 
 mod holders;
 mod processes;

@@ -1,7 +1,5 @@
 //! Acts on the whole mount when its lease is overdue, when it fails or rejoins the cluster, and when a program calls
 //! `sync`. It also invalidates the kernel's caches when the node gives up a glock.
-//!
-//! These files import each other, because together they form one `impl Supervisor`.
 
 mod host_sync;
 mod pause;
