@@ -201,6 +201,12 @@ impl<'a> Transaction<'a> {
         self.changes.ordered.insert(number, data.into());
     }
 
+    /// Takes back a block of ordered data. The caller must make sure that it is written before the journal commits.
+    #[doc(hidden)]
+    pub fn take_ordered(&mut self, number: u64) -> Option<Block> {
+        self.changes.ordered.remove(&number)
+    }
+
     /// Lists the inodes that this transaction created. The caller does not hold their glocks yet.
     pub fn new_inodes(&self) -> impl Iterator<Item = u64> + '_ {
         self.new_inodes.iter().copied()

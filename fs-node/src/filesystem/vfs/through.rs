@@ -88,11 +88,7 @@ impl Filesystem {
         if dinode.is_stuffed() && dinode.size > 0 {
             // Move the data out of the inode's block (unstuff it) in a separate transaction. Otherwise the old first
             // block would be written after the new one.
-            dinode = self.grow(owner, dinode.goal_data, |transaction| {
-                let mut dinode = inode(transaction, number)?;
-                file::unstuff(transaction, &mut dinode)?;
-                Ok(dinode)
-            })?;
+            dinode = self.unstuff_into_queue(owner, &dinode)?;
         }
         let whole = self.whole_blocks(&range);
         let padded = (whole != range)
@@ -135,6 +131,30 @@ impl Filesystem {
             }
         }
         Ok((at.min(range.end) - offset) as usize)
+    }
+
+    /// Moves a stuffed inode's data into a block, and returns the changed inode. The block goes into the write-behind
+    /// queue, where the write that follows finds it. Writing it to the device and reading it back would cost two waits.
+    fn unstuff_into_queue(&self, owner: Owner, stuffed: &Dinode) -> Result<Dinode, IoError> {
+        let number = stuffed.inum.address;
+        let unstuff = |transaction: &mut Transaction<'_>| {
+            let mut dinode = inode(transaction, number)?;
+            let address = file::unstuff(transaction, &mut dinode)?;
+            let block = address.and_then(|it| transaction.take_ordered(it));
+            Ok((dinode, address.zip(block)))
+        };
+        let (dinode, _) =
+            self.change_after(owner, stuffed.goal_data, true, unstuff, |(_, moved)| {
+                let Some((address, block)) = moved else {
+                    return Ok(());
+                };
+                self.volume.queue_at(
+                    GlockName::inode(number),
+                    address << self.block_shift(),
+                    block,
+                )
+            })?;
+        Ok(dinode)
     }
 
     /// Surrounds `data` with the rest of its first and last block.

@@ -142,7 +142,8 @@ impl Part {
         let (first, shift) = self.locate(start);
         let in_first = hits(block[first]) >> shift;
         let found = if in_first == 0 {
-            let rest = &block[first + 1..self.bytes.end];
+            let (last, _) = self.locate(end - 1);
+            let rest = &block[first + 1..last + 1];
             let skipped = rest.iter().position(|&byte| hits(byte) != 0)?;
             let aligned = start - shift / 2 + PER_BYTE * (skipped as u32 + 1);
             aligned + hits(rest[skipped]).trailing_zeros() / 2
