@@ -459,6 +459,10 @@ pub(crate) struct MountArgs {
     /// memory. Requires Linux 6.18 [default: 131072, or fewer with under 2 GiB of memory]
     #[arg(long, value_name = "N", value_parser = count::<1, 100_000_000>, help_heading = PERFORMANCE)]
     pub(crate) inodes_max: Option<usize>,
+    /// Poll for up to this many microseconds for a program's next request, instead of sleeping. The daemon polls only
+    /// while requests follow each other closely and a CPU is free. 0 turns polling off [default: 200]
+    #[arg(long, value_name = "US", value_parser = count::<0, 1000>, help_heading = PERFORMANCE)]
+    pub(crate) poll_us: Option<usize>,
     /// Run O_DIRECT I/O at any queue depth, on all nodes at once, without caching. This suits disk images and
     /// databases, but has three drawbacks. A direct read fails with EINVAL if its buffer may be a mapping of a file
     /// that another node uses. If another node extends a file that is open for writing, AIO and io_uring reads see the

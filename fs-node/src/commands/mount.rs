@@ -32,6 +32,9 @@ pub(crate) fn mount(
     options.read_only |= args.read_only;
     options.name_cache &= !args.no_name_cache;
     options.inodes_max = args.inodes_max.unwrap_or(options.inodes_max);
+    if let Some(us) = args.poll_us {
+        options.poll = Duration::from_micros(us as u64);
+    }
     options.async_direct_io = args.async_direct_io;
     options.may_rejoin = args.rejoin;
     options.syncfs = args.syncfs;

@@ -40,6 +40,9 @@ pub struct MountOptions {
     /// The minimum time that a file's pages stay in the kernel before another node gets the file. Also the maximum time
     /// that the node keeps a directory from other nodes while its own changes follow each other closely.
     pub hold: Duration,
+    /// The longest time for which the daemon polls for the next request before it sleeps. It polls only while that
+    /// pays and a CPU is free. Zero turns polling off.
+    pub poll: Duration,
     /// Whether the mount tracks unflushed changes and file locks, so that a new node can serve it if its session
     /// expires.
     pub may_rejoin: bool,
@@ -71,6 +74,7 @@ impl Default for MountOptions {
             name_cache: true,
             async_direct_io: false,
             hold: Duration::from_micros(Timing::DEFAULT.hold),
+            poll: Duration::from_micros(200),
             may_rejoin: false,
             unsaved_folder: None,
             sync_process: None,

@@ -5,6 +5,7 @@ pub(super) mod abilities;
 pub(super) mod mount_point;
 pub(super) mod notify;
 pub(super) mod own_calls;
+mod polling;
 pub(super) mod readers;
 pub(super) mod synchronous;
 

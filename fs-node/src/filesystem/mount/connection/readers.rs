@@ -18,6 +18,8 @@
 //! thread therefore has to sleep inside its last handler. All threads read at once until they have run their first
 //! handler, so the first [`THREADS`] requests of a mount are unordered. That is harmless, because they come too early
 //! for a race on an open file.
+//!
+//! At the end of a handler, the reader may poll for the next request before it returns to `read` (`polling.rs`).
 
 use std::cell::RefCell;
 use std::io;
@@ -32,6 +34,7 @@ use rustix::event::epoll::{self, CreateFlags, EventData, EventFlags};
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use tokio::runtime::Handle;
 
+use super::polling::{Backoff, Poller};
 use crate::filesystem::locked;
 use crate::filesystem::mount::callers::caller::OwnThread;
 
@@ -46,6 +49,7 @@ type Job = Box<dyn FnOnce() + Send>;
 pub(crate) struct Readers {
     pub(crate) device: OwnedFd,
     epoll: OwnedFd,
+    poller: Option<Poller>,
     state: Mutex<State>,
 }
 
@@ -55,6 +59,9 @@ struct State {
     started: usize,
     reader: Option<OwnThread>,
     spares: usize,
+    /// Whether the reader has queued its last request, and is polling for the next.
+    is_polling: bool,
+    backoff: Backoff,
     /// Whether the mount is gone, so that no thread may sleep in a handler (`fuse/unmounting.rs`).
     is_unmounted: bool,
 }
@@ -78,20 +85,27 @@ pub(crate) struct HandlerGuard {
 }
 
 impl Readers {
-    pub(crate) fn new(device: OwnedFd) -> io::Result<Self> {
+    pub(crate) fn new(device: OwnedFd, poll_max: Duration) -> io::Result<Self> {
         let epoll = epoll::create(CreateFlags::CLOEXEC)?;
         // Until there is a reader, only this epoll watch tells the spare threads that the connection has ended.
         epoll::add(&epoll, &device, EventData::new_u64(0), EventFlags::empty())?;
         Ok(Self {
             device,
             epoll,
+            poller: Poller::new(poll_max),
             state: Mutex::default(),
         })
     }
 
     /// Returns whether the daemon has read and queued every request that the kernel has sent.
     pub(crate) fn has_read_all(&self) -> bool {
-        let reader = locked(&self.state).reader;
+        let state = locked(&self.state);
+        // A polling reader needs this mutex before it can read.
+        if state.is_polling {
+            return !self.has_event(PollFlags::IN);
+        }
+        let reader = state.reader;
+        drop(state);
         let is_waiting = |thread: OwnThread| thread.is_asleep_in(libc::SYS_read);
         reader.map_or_else(
             || !self.has_event(PollFlags::IN) && locked(&self.state).reader.is_none(),
@@ -153,6 +167,21 @@ impl Readers {
         Ok(())
     }
 
+    /// Polls for the next request, if `id` is the reader and polling is likely to pay.
+    fn poll_for_request(&self, id: OwnThread) {
+        let Some(poller) = &self.poller else { return };
+        let mut state = locked(&self.state);
+        if state.reader != Some(id) || !state.backoff.is_due() {
+            return;
+        }
+        state.is_polling = true;
+        drop(state);
+        let has_found_request = poller.poll(|| self.has_event(PollFlags::IN));
+        let mut state = locked(&self.state);
+        state.is_polling = false;
+        state.backoff.note(has_found_request);
+    }
+
     /// Makes `id` the reader. If another thread is the reader, sleeps as a spare if `may_wait`, and otherwise returns.
     fn take_over(&self, id: OwnThread, may_wait: bool) {
         let mut state = locked(&self.state);
@@ -210,6 +239,15 @@ pub(crate) fn resume_reading() {
     });
 }
 
+/// Ends a handler that has no [`HandlerGuard`], by polling for the next request.
+pub(crate) fn poll_for_request() {
+    THREAD.with_borrow(|thread| {
+        if let Some(thread) = thread {
+            thread.readers.poll_for_request(thread.id);
+        }
+    });
+}
+
 impl Drop for HandlerGuard {
     fn drop(&mut self) {
         let (readers, id, job) = THREAD.with_borrow_mut(|thread| {
@@ -227,6 +265,7 @@ impl Drop for HandlerGuard {
             None => {}
         }
         readers.take_over(id, true);
+        readers.poll_for_request(id);
     }
 }
 

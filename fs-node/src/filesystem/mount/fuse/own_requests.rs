@@ -12,7 +12,7 @@ use rustix::process::geteuid;
 use super::dispatch::Arrival;
 use crate::filesystem::mount::connection::own_calls::OWN_NAME;
 use crate::filesystem::mount::inodes::{Inode, Sent};
-use crate::filesystem::mount::names::entries::{CACHED, Entry};
+use crate::filesystem::mount::names::lookup_reply::{CACHED, Entry};
 
 /// The inode number of the fictitious directory [`OWN_NAME`].
 const OWN_DIRECTORY: u64 = 1 << 62;

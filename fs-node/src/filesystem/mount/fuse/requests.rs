@@ -30,11 +30,11 @@ use fs_core::gfs2::namespace::{Content, New, RenameMode};
 use fs_core::internal::mount_life::Admission;
 use fs_core::internal::mounted_file as file;
 use fuser::{
-    BsdFileFlags, FileHandle, FopenFlags, INodeNo, InitFlags, IoctlFlags, KernelConfig, LockOwner,
-    OpenFlags, Owner, PollEvents, PollFlags, PollNotifier, RenameFlags, ReplyAttr, ReplyCreate,
-    ReplyData, ReplyDirectory, ReplyEmpty, ReplyEntry, ReplyIoctl, ReplyLock, ReplyLseek,
-    ReplyOpen, ReplyPoll, ReplyStatfs, ReplyWrite, ReplyXattr, Request, RequestId, TimeOrNow,
-    Version, WriteFlags,
+    BsdFileFlags, FileHandle, FopenFlags, Forget, INodeNo, InitFlags, IoctlFlags, KernelConfig,
+    LockOwner, OpenFlags, Owner, PollEvents, PollFlags, PollNotifier, RenameFlags, ReplyAttr,
+    ReplyCreate, ReplyData, ReplyDirectory, ReplyEmpty, ReplyEntry, ReplyIoctl, ReplyLock,
+    ReplyLseek, ReplyOpen, ReplyPoll, ReplyStatfs, ReplyWrite, ReplyXattr, Request, RequestId,
+    TimeOrNow, Version, WriteFlags,
 };
 
 use super::dispatch::{Requests, number};
@@ -42,6 +42,7 @@ use super::writes::WriteRequest;
 use crate::filesystem::mount::call::Call;
 use crate::filesystem::mount::connection::abilities::Abilities;
 use crate::filesystem::mount::connection::own_calls::OWN_HANDLE;
+use crate::filesystem::mount::connection::readers::poll_for_request;
 use crate::filesystem::mount::contents::attributes::Change;
 use crate::filesystem::mount::contents::direct::DirectRead;
 use crate::filesystem::mount::contents::files::{Directory, bypasses_cache, can_map};
@@ -133,6 +134,16 @@ impl fuser::Filesystem for Requests {
     fn forget(&self, _: &Request, node: INodeNo, lookups: u64) {
         let daemon = self.daemon();
         daemon.names.forget(number(&daemon, node), lookups);
+        poll_for_request();
+    }
+
+    fn batch_forget(&self, _: &Request, nodes: &[Forget]) {
+        let daemon = self.daemon();
+        for node in nodes {
+            daemon
+                .names
+                .forget(number(&daemon, node.ino()), node.nlookup());
+        }
     }
 
     fn getattr(&self, request: &Request, node: INodeNo, _: Option<FileHandle>, reply: ReplyAttr) {
@@ -500,6 +511,7 @@ impl fuser::Filesystem for Requests {
             });
         }
         reply.ok();
+        poll_for_request();
     }
 
     fn fsync(
@@ -559,6 +571,7 @@ impl fuser::Filesystem for Requests {
     ) {
         self.daemon().contents.release_directory(node.0, handle.0);
         reply.ok();
+        poll_for_request();
     }
 
     fn readdir(

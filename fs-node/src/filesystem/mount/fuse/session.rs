@@ -219,7 +219,11 @@ fn serve(
     let device @ (major, minor) = mount.device;
     let kernel = Arc::new(Kernel {
         notifier: session.notifier(),
-        readers: Readers::new(session.as_fd().try_clone_to_owned()?)?.into(),
+        readers: Readers::new(
+            session.as_fd().try_clone_to_owned()?,
+            daemon.basics.options.poll,
+        )?
+        .into(),
         mount,
         sync_option: SyncOption::new(device, daemon.basics.options.sync),
         root: daemon.basics.filesystem.root(),
