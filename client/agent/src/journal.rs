@@ -287,7 +287,7 @@ mod tests {
 
     #[test]
     fn the_journals_of_released_agents_keep_their_locks() {
-        for release in ["4ddf87b", "0208ed0c", "c9c9d6fb", "471ada41"] {
+        for release in ["4ddf87b", "0208ed0c", "c9c9d6fb", "471ada41", "ed9e852c"] {
             let path = repository(format!("tests/data/released/{release}/journal"));
             let bytes = fs::read(&path).unwrap();
             let boot = bytes.lines().next().unwrap().unwrap();

@@ -4,15 +4,21 @@
 use std::fs;
 use std::path::Path;
 
+use dlm_admin::internal::volumes;
+use fs_core::gfs2::generation::Marks;
 use glockwork_testing::programs::program;
 use glockwork_testing::{recorded, repository};
+use glockwork_volume::mkfs::Uuid;
+use glockwork_volume::{Access, Device};
 use serde_json::Value;
 use tempfile::TempDir;
 use tokio::process::Command;
 
 use tests::process::Servers;
 
-const RELEASES: [&str; 5] = ["71cda8e", "4ddf87b", "0208ed0c", "c9c9d6fb", "471ada41"];
+const RELEASES: [&str; 6] = [
+    "71cda8e", "4ddf87b", "0208ed0c", "c9c9d6fb", "471ada41", "ed9e852c",
+];
 
 /// Copies a release's files to a temporary directory.
 fn unpack(release: &str) -> TempDir {
@@ -98,6 +104,24 @@ async fn a_crashed_volume_has_the_same_files_after_its_replay() {
         let tree = fs_node("inspect volume tree --json").await;
         assert_keeps(&dir.path().join("tree.json"), &tree);
     }
+}
+
+#[tokio::test]
+async fn a_volume_has_the_generation_of_its_record_in_the_servers_log() {
+    let dir = unpack("ed9e852c");
+    let data = dir.path().join("server");
+    let servers = Servers::new(1, &["--data", data.to_str().unwrap()]).await;
+    let endpoints = dlm_client::Servers::parse(&servers.endpoints()).unwrap();
+    let table = volumes::list(&endpoints).await.unwrap();
+    let [record] = &table.records[..] else {
+        panic!("{table:?}");
+    };
+    let device = Device::find(&dir.path().join("recorded"), Access::Read).unwrap();
+    let superblock = device.superblock();
+    assert_eq!(record.uuid, Uuid(superblock.uuid).to_string());
+    assert!(record.generation > 0 && !record.short_lease, "{record:?}");
+    let marks = Marks::find(&device, superblock.master.address).unwrap();
+    assert_eq!(marks.generation(record.id).unwrap(), record.generation);
 }
 
 #[test]

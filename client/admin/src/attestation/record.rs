@@ -467,7 +467,11 @@ mod tests {
 
     #[test]
     fn the_record_of_a_released_node_keeps_every_value() {
-        for (release, writes) in [("c9c9d6fb", Writes::Uncounted), ("471ada41", Writes::Local)] {
+        for (release, writes) in [
+            ("c9c9d6fb", Writes::Uncounted),
+            ("471ada41", Writes::Local),
+            ("ed9e852c", Writes::Local),
+        ] {
             let path = format!(
                 "{}/../../tests/data/released/{release}/session",
                 env!("CARGO_MANIFEST_DIR")
