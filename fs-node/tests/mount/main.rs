@@ -48,6 +48,7 @@ mod old_kernel;
 mod page;
 mod paths;
 mod pause;
+mod polling;
 mod posix;
 mod programs;
 mod python;

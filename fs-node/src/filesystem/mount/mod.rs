@@ -16,8 +16,8 @@
 //! | pin | A reference that prevents all nodes from freeing an inode. It is unrelated to the kernel's pinned pages. |
 //! | pause | The time in which the node's lease has not been renewed, so that its locks may be invalid. Requests wait during a pause. |
 //!
-//! The mount consists of the following parts. **A part imports only the
-//! parts below it in the table**, which a test checks.
+//! The mount consists of the following parts. **A part imports only the parts below it in the table**, which a test
+//! checks.
 //!
 //! | part | type | purpose |
 //! |---|---|---|
