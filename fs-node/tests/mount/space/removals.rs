@@ -1,17 +1,20 @@
 //! Tests that a removed file is freed at its last close, although a kernel still has a stale dentry or an `O_PATH`
-//! descriptor for it, and therefore does not forget the inode.
+//! descriptor for it, and therefore does not forget the inode, or although a node has been asked for it too early.
 
 use std::fs::{self, File};
 use std::io;
 use std::os::fd::AsRawFd;
 use std::os::unix::fs::{FileExt, MetadataExt};
+use std::sync::Arc;
 
+use dlm_locks::glocks::{GlockConfig, GlockError, Glocks, HolderRequest, Objects};
+use dlm_locks::{Client, ConnectOptions, GlockName, GlockType, HolderFlags, Owner, Role, State};
 use glockwork_testing::wait::until;
 use rustix::fs::{Mode, OFlags};
 
-use super::{await_free_blocks, blocks};
+use super::{await_free_blocks, blocks, glocks};
 use crate::checker::calls::Mapping;
-use crate::stage::Stage;
+use crate::stage::{LOCKSPACE, Stage, run};
 
 #[test]
 fn a_stale_dentry_keeps_no_removed_inode() {
@@ -95,5 +98,63 @@ fn a_path_descriptor_never_reaches_the_next_file_in_its_block() {
     assert_eq!(fs::read(one.path("next")).unwrap(), b"new\n");
     drop(old);
     assert_eq!(fs::read(other.path("next")).unwrap(), b"new\n");
+    stage.finish([one, other]);
+}
+
+/// The callbacks of glocks that protect no cached data.
+struct Uncached;
+
+impl Objects for Uncached {
+    fn sync(&self, _: GlockName) {}
+    fn invalidate(&self, _: GlockName, _: State) {}
+}
+
+/// Makes the trylock with which a node tries to free the inode `number`. It must fail, and so calls back the holders.
+fn fail_to_free(stage: &Stage, number: u64) {
+    let runtime = tokio::runtime::Runtime::new().unwrap();
+    let (client, glocks) = runtime.block_on(async {
+        let (servers, name) = (stage.servers(), "late".into());
+        let client = Client::connect(ConnectOptions { servers, name });
+        let client = client.await.unwrap();
+        let lockspace = client.lockspace(LOCKSPACE).await.unwrap();
+        let glocks = Glocks::new(&lockspace, Arc::new(Uncached), GlockConfig::default());
+        (client, glocks)
+    });
+    let kind = GlockType::Iopen;
+    let tried = glocks.lock(HolderRequest {
+        name: GlockName { kind, number },
+        state: State::Ex,
+        flags: HolderFlags::TRY_1CB,
+        owner: Owner(0),
+        role: Role::Operation,
+    });
+    assert!(matches!(tried, Err(GlockError::TryFailed)));
+    runtime.block_on(client.close());
+}
+
+/// A node's attempt to free a removed file can come so late that the file's block already holds a new file. The node
+/// that holds the new file's iopen glock gets only one callback, so it would never hear of the new file's removal.
+#[test]
+fn a_file_is_freed_although_a_node_was_asked_for_it_before_its_removal() {
+    let Some(stage) = Stage::small() else { return };
+    let [one, other] = stage.pair(&[]);
+    let empty = blocks(&one).1;
+    fs::write(one.path("file"), vec![7; 1 << 16]).unwrap();
+    let open = File::open(one.path("file")).unwrap();
+    let number = open.metadata().unwrap().ino();
+    fail_to_free(&stage, number);
+    let is_open = format!("nondisk {}", 1 << 62 | number);
+    until("the node has found the file open", || {
+        glocks(&stage, &is_open) == 1
+    });
+    let iopen = format!("iopen {number:#x}");
+    let is_held = |line: &str| line.starts_with("PR") && line.ends_with(&iopen);
+    let is_released = || !run(&mut stage.dlm(&["locks"])).lines().any(is_held);
+    assert!(!is_released());
+    drop(open);
+    until("the node has released the file", is_released);
+    assert!(fs::read(one.path("file")).unwrap() == vec![7; 1 << 16]);
+    fs::remove_file(other.path("file")).unwrap();
+    await_free_blocks(&stage, &one.dir, empty);
     stage.finish([one, other]);
 }

@@ -320,7 +320,12 @@ impl Sweeper {
         if (is_unverified || orphan.refusals > PAUSES_SHORT)
             && !filesystem.is_unlinked(self.owner, number)?
         {
-            return Ok(Attempt::Done);
+            // Such an attempt by another node may have caused this job. The lock server sends only one callback for
+            // each grant, so if this node kept the iopen glock, it would not hear of the new file's removal.
+            return Ok(match filesystem.evict_idle(number) {
+                true => Attempt::Done,
+                false => Attempt::UsedHere,
+            });
         }
         filesystem.try_to_free(self.owner, number, orphan.formal)
     }
