@@ -18,6 +18,8 @@
 //!     in the first page written.
 //! - A write that begins before its kernel knows of another node's truncation may fail with `EINTR`, or be short. It
 //!   can be retried.
+//! - Since Linux 6.17, a write that extends the last page may also fail with `EINTR` if the file is changed through a
+//!   mapping and the daemon cannot read the write's buffer (`docs/mount-semantics.md`, "Extending a mapped file").
 //! - The file position after an append may be wrong.
 //! - A rename may fail because of its target although its source is gone by then, since the kernel looks the two up one
 //!   after the other. Such a rename changes nothing.

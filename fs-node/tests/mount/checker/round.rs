@@ -46,6 +46,8 @@ pub(super) struct Round {
     pub(super) dirs: [PathBuf; 2],
     pub(super) board: PathBuf,
     pub(super) daemons: Vec<u32>,
+    /// Whether the daemons can inspect the programs' system calls.
+    pub(super) sees_callers: bool,
 }
 
 /// Runs the workload and exits, if this process is one of a round's programs.
@@ -57,8 +59,8 @@ pub(super) fn play_if_asked() {
     let (dir, board) = (round.dirs[number % 2].clone(), Board::open(&round.board));
     let program = Program::new(round.seed, number, dir, board);
     let played = match round.game {
-        Game::Locks => turns::play(&program, true),
-        Game::Turns => turns::play(&program, false),
+        Game::Locks => turns::play(&program, true, round.sees_callers),
+        Game::Turns => turns::play(&program, false, round.sees_callers),
         Game::Appends => appends::play(&program),
         Game::Stores => words::play(&program, true),
         Game::Words => words::play(&program, false),

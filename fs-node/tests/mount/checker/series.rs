@@ -24,6 +24,7 @@ pub(super) struct Series<'a> {
     stage: &'a Stage,
     mounts: [PathBuf; 2],
     daemons: Vec<u32>,
+    sees_callers: bool,
     /// The free blocks before the first round.
     free_blocks: u64,
     only: Option<Game>,
@@ -63,6 +64,7 @@ impl<'a> Series<'a> {
             free_blocks: rustix::fs::statvfs(&mounts[0]).unwrap().f_bfree,
             mounts,
             daemons,
+            sees_callers: true,
             only: only.map(|name| serde_json::from_value(name.into()).expect("a game")),
             calls: BTreeMap::new(),
             violations: Vec::new(),
@@ -73,7 +75,11 @@ impl<'a> Series<'a> {
 
     pub(super) fn on(stage: &'a Stage, mounts: &[Mounted; 2]) -> Self {
         let dirs = mounts.each_ref().map(|mount| mount.dir.clone());
-        Self::new(stage, dirs, mounts.iter().map(Mounted::inner_pid).collect())
+        Self {
+            // A daemon with a wrapper process is in a PID namespace of its own.
+            sees_callers: mounts.iter().all(|it| it.inner_pid() == it.pid()),
+            ..Self::new(stage, dirs, mounts.iter().map(Mounted::inner_pid).collect())
+        }
     }
 
     /// Runs one round. With `starves`, stalls the programs and the daemons.
@@ -87,6 +93,7 @@ impl<'a> Series<'a> {
             game,
             dirs: (self.mounts.each_ref()).map(|mount| mount.join(&name)),
             daemons: self.daemons.clone(),
+            sees_callers: self.sees_callers,
             board: self.stage.path("board"),
         };
         fs::create_dir(&round.dirs[0]).unwrap();

@@ -17,6 +17,7 @@ use super::versions::{COUNTERS, FILE_BYTES_MAX, Versions, Written};
 use super::ways::{Flush, Get, Lock, Measure, Opened, PIECE_BYTES_MAX, Put};
 use crate::caller::Caller;
 use crate::page::PAGE_BYTES;
+use crate::stage::is_linux_before;
 
 const NAME: &str = "file";
 const WRITERS: usize = 4;
@@ -70,6 +71,8 @@ struct Player<'a> {
     /// If `None`, the programs lock the file `outside`, which is not on the volume, and the mounts see no lock.
     lock: Option<Lock>,
     outside: File,
+    /// Whether the daemons can inspect this program's system calls.
+    is_seen: bool,
     size_max: usize,
     length_max: usize,
     changes: Vec<Change>,
@@ -82,12 +85,13 @@ pub(super) fn prepare(dir: &Path) -> io::Result<()> {
 }
 
 /// Runs one program. If `locks`, the programs lock the file itself, and otherwise a file outside the volume.
-pub(super) fn play(program: &Program, locks: bool) -> Checked {
+pub(super) fn play(program: &Program, locks: bool, is_seen: bool) -> Checked {
     let mut player = Player {
         program,
         versions: Versions::open(&program.board),
         lock: locks.then(|| program.pick_shared(&[Lock::Flock, Lock::Fcntl, Lock::Ofd])),
         outside: open_or_create(&program.board.dir.join("turn")).expect("a file"),
+        is_seen,
         // gfs2 stores a small file in its inode's block. With the lowest limit, the file often crosses that size.
         size_max: program.pick_shared(&[2, 8, 8, FILE_BYTES_MAX / PAGE_BYTES]) * PAGE_BYTES,
         length_max: program.pick_shared(&[200, 5000, PIECE_BYTES_MAX]),
@@ -324,11 +328,32 @@ impl Player<'_> {
         (self.versions).change(self.program.side(), bytes, &Written::default(), call)
     }
 
+    /// Returns whether a write-back of the last page may zero a part of this write in the kernel, and the daemon cannot
+    /// restore that part from the program's buffer. The write then fails with `EINTR`, even under a lock.
+    fn may_be_zeroed(&self, way: Put, range: &Range<usize>) -> bool {
+        let size = self.versions.size();
+        let extends_last_page = range.end > size && range.start < size.next_multiple_of(PAGE_BYTES);
+        let is_store = |it: &Change| matches!(it, Change::Put(Put::Store) | Change::FetchAdd);
+        let is_buffer_unreadable = match way {
+            Put::Sendfile | Put::Splice | Put::CopyFileRange => true,
+            Put::Pwrite => !self.is_seen || self.program.caller == Caller::Ring,
+            Put::Write | Put::RwfAppend => !self.is_seen,
+            // These do not copy their data into the page cache with a system call.
+            Put::Direct | Put::Store | Put::Append | Put::AppendReadable => false,
+        };
+        // The daemon cannot tell Linux 6.16 from 6.17.
+        extends_last_page
+            && is_buffer_unreadable
+            && self.changes.iter().any(is_store)
+            && !is_linux_before(6, 16)
+    }
+
     fn put(&self, opened: &Opened, way: Put, range: Range<usize>) -> Checked {
         let (mut file, bytes) = (self.versions.newest(), self.program.bytes(range.len()));
         file.resize(file.len().max(range.end), 0);
         file[range.clone()].copy_from_slice(&bytes);
-        opened.may_be_refused.set(self.lock.is_none());
+        let may_be_refused = self.lock.is_none() || self.may_be_zeroed(way, &range);
+        opened.may_be_refused.set(may_be_refused);
         let put = || opened.put(self.program, way, range.start, &bytes);
         let is_append = matches!(way, Put::Append | Put::AppendReadable);
         let written = Written {
