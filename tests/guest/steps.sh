@@ -43,7 +43,7 @@ installing_starts_nothing() {
     ss -Hltun | diff /tmp/listening -
     fails pidof dlm dlm-server fs-node
     [ "$(find /etc/systemd/system -name '*glockwork*' -o -name 'dlm-server*' -o -name 'fs-node*')" = '' ]
-    man -w dlm-lock dlm-server fs-node-mount mount.fuse{,blk}.glockwork
+    man -w dlm-lock dlm-server fs-node-mount mount.fuse.glockwork
 }
 
 the_servers_form_a_cluster() {
@@ -91,9 +91,10 @@ a_volume_is_mounted_from_fstab() {
     echo 'KERNEL=="vdc", SYMLINK+="disk/by-id/shared"' >/etc/udev/rules.d/90-small.rules
     udevadm control --reload
     udevadm trigger --settle /dev/vdc
-    block mount.md x-systemd.mount-timeout >>/etc/fstab
+    # The old release lacks this option, so the upgrade adds it.
+    block mount.md x-systemd.mount-timeout | sed 's/syncfs,//' >>/etc/fstab
     follow mount.md 'systemctl start'
-    findmnt --list --types fuse.glockwork,fuseblk.glockwork /srv/data
+    findmnt --list --types fuse.glockwork /srv/data
     echo hello >/srv/data/file
 }
 
@@ -158,6 +159,7 @@ END
     server=$(property MainPID dlm-server) agent=$(property MainPID glockwork-agent)
     (cd /host/new && follow upgrading.md 'apt install')
     [ "$(dpkg-query --show --showformat '${Version}' "${packages[@]}")" = 222 ]
+    man -w dlm-lock dlm-server fs-node-mount mount.fuse{,blk}.glockwork
     [[ $(property MainPID dlm-server) != "$server" && $(property MainPID glockwork-agent) != "$agent" ]]
     await is_served
     await dlm agent status
@@ -171,7 +173,10 @@ END
     pgrep -f 'mount.fuse(blk)?.glockwork'
     umount /srv/data
     fails pgrep -f 'mount.fuse(blk)?.glockwork'
+    sed -i '/fuse.glockwork/ s/nofail,/&syncfs,/' /etc/fstab
+    systemctl daemon-reload
     systemctl start /srv/data
+    findmnt --list --types fuseblk.glockwork /srv/data
     while read -r count; do [ "$(<"/srv/data/load-$count")" = "$count" ]; done </tmp/rounds
 
     server=$(property MainPID dlm-server)
@@ -367,8 +372,10 @@ a_service_uses_a_volume_on_shared_lvm() {
     fs-node mkfs -q -j 2 -J 8 /dev/data/files
     fs-node add --fence manual /dev/data/files /srv/data
     findmnt --types fuseblk.glockwork /srv/data
-    systemd-run --unit guests -p After=remote-fs.target -p ExecStop='sh -c "sleep 40; echo last >/srv/data/disk"' \
-        sh -c 'exec sleep infinity >/srv/data/disk'
+    # The service needs a unit file, because a reload of systemd damages the quoted ExecStop of a transient unit.
+    printf '%s\n' '[Unit]' After=remote-fs.target '[Service]' 'ExecStart=sh -c "exec sleep infinity >/srv/data/disk"' \
+        'ExecStop=sh -c "sleep 40; echo last >/srv/data/disk"' >/etc/systemd/system/guests.service
+    systemctl start guests
     # This service outlasts the other, and only its directive orders it.
     printf '%s\n' '[Unit]' RequiresMountsFor=/srv/data/mail '[Service]' Type=oneshot RemainAfterExit=yes \
         'ExecStart=sh -c "echo start >>/srv/data/log"' 'ExecStop=sh -c "sleep 50; echo stop >>/srv/data/log"' \
