@@ -224,12 +224,14 @@ all_is_back_after_a_power_cut() {
     journalctl --boot --unit dlm-server --grep 'fencing: '
 }
 
+# Fails unless the journal says that the unit $1 has started. For a template, any instance counts.
+has_started() { journalctl --quiet --output cat --grep "^(Started|Finished|Reached target) ${1/@./@.+\\.}" --lines 1; }
+
 every_unit_has_started() {
     local unit
     for unit in $(dpkg --listfiles "${packages[@]}" | sed -n 's|.*/systemd/system/||p'); do
-        # Only dlm cluster starts this one, which tests/hosts/run does.
-        [ "$unit" != glockwork-host.service ] || continue
-        journalctl --quiet --output cat --grep "^(Started|Finished) ${unit/@./@.+\\.}" --lines 1
+        # Only `dlm cluster` starts these two units, so tests/guest/shutdown checks them.
+        [[ $unit == glockwork-host.service || $unit == glockwork-shutdown.service ]] || has_started "$unit"
     done
 }
 
@@ -391,6 +393,8 @@ the_shutdown_has_kept_its_order() {
     "${log[@]}" --grep ' 0 logical volume.*now active'
     fails "${log[@]}" --grep 'in use|timed out'
     fails journalctl --grep 'ordering cycle'
+    has_started glockwork-host.service
+    has_started glockwork-shutdown.service
     await systemctl is-active glockwork-mount@srv-data
     grep -x last /srv/data/disk
     await systemctl is-active mail
