@@ -22,9 +22,7 @@ RUN mkdir /outline \
 FROM ${GLOCKWORK_RUST_IMAGE:-rust:1-bookworm} AS build
 # Cargo's profile: dev builds in a third of the time, and runs slower.
 ARG GLOCKWORK_PROFILE=release
-# This leaves out fs-node's feature demo: in the image, its demo and bench start the dlm-server beside it.
-ENV BUILD="cargo build --profile $GLOCKWORK_PROFILE --locked -p dlm-server -p dlm-client -p fs-node --bins \
-    --no-default-features --features dlm-client/default,fs-node/laboratory"
+ENV BUILD="cargo build --profile $GLOCKWORK_PROFILE --locked -p dlm-server -p dlm-client -p fs-node --bins"
 WORKDIR /source
 COPY --from=outline /outline .
 RUN $BUILD

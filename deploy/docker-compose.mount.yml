@@ -9,6 +9,8 @@ x-mounted: &mounted
   security_opt: ["apparmor:${GLOCKWORK_APPARMOR:-unconfined}"]
   environment:
     GLOCKWORK_MOUNT: /mnt
+    # The containers have no loop devices, so syncfs could be reliable only if every change were flushed at once.
+    GLOCKWORK_NOSYNCFS: "true"
   # fs-node must be process 1. The exit of an init would also kill the process that aborts a dead node's mount.
   init: false
   # For the user's programs.

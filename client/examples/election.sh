@@ -3,6 +3,6 @@
 address=$1
 shift
 while true; do
-    dlm lock db -- dlm lock --store "$address" db.address -- "$@"
+    dlm campaign db "$address" -- "$@"
     sleep 1
 done

@@ -7,7 +7,7 @@ mod server;
 use std::path::Path;
 use std::time::Duration;
 
-use dlm_client::{Client, ConnectError, ConnectOptions, Lockspace, Mode, Servers};
+use dlm_locks::{Client, ConnectError, ConnectOptions, Lockspace, Mode, Servers};
 use dlm_server::embedded::{Cluster, Server, Settings};
 use glockwork_testing::server_settings;
 use glockwork_testing::servers::Leases;

@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 
 use clap::{Args, Parser, Subcommand};
-use dlm_server::settings::Flags;
+use dlm_server::settings::Options;
 use glockwork_manual::{CompletionsArguments, ManualArguments};
 
 const SERVER_EXAMPLES: &str = "\
@@ -26,12 +26,12 @@ Examples:
 ///
 /// Without arguments, the server accepts only local clients, at the address that `dlm` and `fs-node` use by default. It
 /// stops on SIGINT or SIGTERM. See docs/servers.md for how to run several servers as a cluster.
-#[derive(Debug, Parser)]
+#[derive(Parser)]
 #[command(version = glockwork_manual::VERSION, max_term_width = 100, args_conflicts_with_subcommands = true)]
 #[command(after_long_help = SERVER_EXAMPLES)]
 pub(crate) struct Cli {
     #[command(flatten)]
-    pub(crate) settings: Flags,
+    pub(crate) settings: Options,
 
     /// Validate the settings, print the effective values and their sources, and exit.
     #[arg(long)]
@@ -104,6 +104,14 @@ mod tests {
     }
 
     #[test]
+    fn only_settings_have_an_environment_variable() {
+        for flag in Cli::command().get_arguments() {
+            let is_setting = !["check", "json"].contains(&flag.get_id().as_str());
+            assert_eq!(flag.get_env().is_some(), is_setting, "{}", flag.get_id());
+        }
+    }
+
+    #[test]
     fn mistakes_are_usage_errors() {
         for bad in [
             &["--what"][..],
@@ -115,7 +123,9 @@ mod tests {
             &["force-single", "--yes"],
             &["--id", "1", "force-single", "--data", "x"],
         ] {
-            let error = Cli::try_parse_from([&["dlm-server"], bad].concat()).unwrap_err();
+            let error = Cli::try_parse_from([&["dlm-server"], bad].concat())
+                .err()
+                .unwrap();
             assert_eq!(error.exit_code(), 2, "{bad:?}");
         }
     }

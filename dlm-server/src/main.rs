@@ -6,16 +6,13 @@ use std::process::{self, ExitCode};
 use std::time::Duration;
 use std::{env, panic, thread};
 
-use clap::{CommandFactory, Parser};
-use dlm_server::embedded;
-use dlm_server::fence::Fencer;
-use dlm_server::internal::is_retired;
-use dlm_server::runtime;
-use dlm_server::settings::{Environment, Loaded, LogFormat, Settings};
-use dlm_server::storage::Forced;
+use clap::{CommandFactory, FromArgMatches};
+use dlm_server::embedded::{self, Settings};
+use dlm_server::settings::{self, Loaded};
+use dlm_server::storage::{self, Forced, is_retired};
 use dlm_server::tls::Tls;
+use glockwork_common::terminal::Stderr;
 use glockwork_manual::ManualArguments;
-use glockwork_views::terminal::Stderr;
 use tracing::{error, info, warn};
 use tracing_subscriber::EnvFilter;
 
@@ -31,31 +28,32 @@ const USAGE: u8 = 2;
 const LAST_LINE_WAIT_MAX: Duration = Duration::from_millis(500);
 
 fn main() -> ExitCode {
-    let mut cli = Cli::parse();
+    // clap's own message would not name the variable.
+    for (name, value) in env::vars_os() {
+        if name.as_encoded_bytes().starts_with(b"DLM_SERVER_") && value.to_str().is_none() {
+            let name = name.display();
+            eprintln!("dlm-server: {name}: the value is not UTF-8; set it again, or unset it");
+            return ExitCode::from(USAGE);
+        }
+    }
+    let matches = Cli::command().get_matches();
+    let mut cli = Cli::from_arg_matches(&matches).unwrap_or_else(|error| error.exit());
     match &cli.command {
         Some(Command::ForceSingle(arguments)) => return force_single(arguments),
-        Some(Command::TryFence(arguments)) => cli.settings.config.clone_from(&arguments.config),
+        Some(Command::TryFence(arguments)) => {
+            cli.settings.config = arguments.config.clone().or(cli.settings.config);
+        }
         Some(Command::Completions(arguments)) => {
             return print(&glockwork_manual::completions(Cli::command(), arguments));
         }
         Some(Command::Manual(arguments)) => return manual(arguments),
         None => {}
     }
-    let environment = match environment() {
-        Ok(environment) => environment,
-        Err(name) => {
-            eprintln!("dlm-server: {name}: the value is not UTF-8; set it again, or unset it");
-            return ExitCode::from(USAGE);
-        }
-    };
-    let config = (cli.settings.config.clone())
-        .or_else(|| Some(environment.get("DLM_SERVER_CONFIG")?.into()));
-    let loaded = match Settings::load(cli.settings, &environment) {
+    let config = cli.settings.config.as_deref();
+    let loaded = match settings::load(&matches, config) {
         Ok(loaded) => loaded,
-        Err(mistakes) => {
-            for mistake in mistakes.0 {
-                eprintln!("dlm-server: {mistake}");
-            }
+        Err(mistake) => {
+            eprintln!("dlm-server: {mistake}");
             return ExitCode::from(USAGE);
         }
     };
@@ -63,7 +61,7 @@ fn main() -> ExitCode {
         return try_fence(&loaded.settings, arguments.machine.as_deref());
     }
     if cli.check {
-        return check(&loaded, config.as_deref(), cli.json);
+        return check(&loaded, config, cli.json);
     }
     serve(&loaded)
 }
@@ -75,9 +73,9 @@ fn check(loaded: &Loaded, config: Option<&Path>, json: bool) -> ExitCode {
     let tls = loaded.settings.tls.as_ref();
     let expiry = tls.and_then(Tls::expiry_warning);
     let unreadable = tls.map_or_else(Vec::new, |tls| unit_user::unreadable(tls.files()));
-    // The fence agents' options are packed into the fence command's arguments, so this covers them too.
     let fence = loaded.settings.fence.as_ref();
-    let may_have_password = fence.is_some_and(|fence| is_for_unit || !fence.args.is_empty());
+    let may_have_password = fence.is_some_and(|fence| is_for_unit || !fence.args.is_empty())
+        || !loaded.settings.fence_agents.is_empty();
     let exposed = config
         .filter(|_| may_have_password)
         .and_then(unit_user::exposed);
@@ -103,14 +101,14 @@ fn check(loaded: &Loaded, config: Option<&Path>, json: bool) -> ExitCode {
 fn serve(loaded: &Loaded) -> ExitCode {
     let settings = &loaded.settings;
     let log = tracing_subscriber::fmt()
-        .with_env_filter(EnvFilter::new(&settings.log))
+        .with_env_filter(EnvFilter::new(&loaded.log))
         .with_writer(Stderr::default)
         // Reporting a failed write would panic, and the server outlives its terminal.
         .log_internal_errors(false)
         .with_ansi(io::stderr().is_terminal());
-    match settings.log_format {
-        LogFormat::Text => log.init(),
-        LogFormat::Json => log.json().flatten_event(true).init(),
+    match loaded.logs_json {
+        false => log.init(),
+        true => log.json().flatten_event(true).init(),
     }
     for note in &loaded.notes {
         warn!("{note}");
@@ -125,7 +123,7 @@ fn serve(loaded: &Loaded) -> ExitCode {
         }));
     }
     let ready = |addr| info!("serving on {}", glockwork_net::address::text(addr));
-    let run = panic::AssertUnwindSafe(|| embedded::run_loaded(loaded, ready, Some(stalled)));
+    let run = panic::AssertUnwindSafe(|| embedded::run_watched(settings, ready, Some(stalled)));
     match panic::catch_unwind(run) {
         Ok(Ok(())) => ExitCode::SUCCESS,
         // The hook has logged the panic.
@@ -144,8 +142,8 @@ fn serve(loaded: &Loaded) -> ExitCode {
 
 /// Lists the hosts of the `[[fence]]` tables that run servers, or returns a warning.
 fn layout(settings: &Settings) -> Result<Vec<String>, &'static str> {
-    match &settings.fence {
-        Some(fence) => Fencer::of(fence).layout(settings.server, &settings.peers),
+    match settings.fencer() {
+        Some(fencer) => fencer.layout(settings.server, &settings.peers),
         None => Ok(Vec::new()),
     }
 }
@@ -158,20 +156,6 @@ fn manual(arguments: &ManualArguments) -> ExitCode {
             ExitCode::FAILURE
         }
     }
-}
-
-/// Returns the environment variables that are valid UTF-8, or the name of a setting's variable that is not.
-fn environment() -> Result<Environment, String> {
-    let variables = env::vars_os().filter_map(|(name, value)| {
-        let name = name.into_string().ok()?;
-        let is_ours = name.starts_with("DLM_SERVER_")
-            || ["GLOCKWORK_LISTEN", "GLOCKWORK_LOG"].contains(&&*name);
-        match value.into_string() {
-            Ok(value) => Some(Ok((name, value))),
-            Err(_) => is_ours.then_some(Err(name)),
-        }
-    });
-    variables.collect()
 }
 
 /// Ends the process after the server's loop has stalled, even if the stall is a blocked write to standard error.
@@ -200,7 +184,7 @@ fn force_single(arguments: &ForceSingle) -> ExitCode {
         );
         return ExitCode::from(USAGE);
     }
-    let forced = runtime::force_single(dir);
+    let forced = storage::force_single(dir);
     if forced.is_ok()
         && let Err(error) = unit_user::give_to_owner(dir)
     {
@@ -233,7 +217,7 @@ fn force_single(arguments: &ForceSingle) -> ExitCode {
 /// Implements `try-fence`: asks the fence agent of each configured host, or only of `name`, for its power status.
 #[tokio::main(flavor = "current_thread")]
 async fn try_fence(settings: &Settings, name: Option<&str>) -> ExitCode {
-    let fencer = settings.fence.as_ref().map(Fencer::of);
+    let fencer = settings.fencer();
     let mut code = None;
     if let Some(fencer) = &fencer {
         for machine in fencer.machines() {

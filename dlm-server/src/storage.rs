@@ -18,23 +18,19 @@
 //!
 //! Two faults cannot be detected from the directory alone: its replacement by an older copy, and the loss of both the
 //! last batch *and* the newer of the mark's two copies. Never restore a server's directory from a backup; let the
-//! server join as a new member. If a leader reveals the loss, `storage/retired.rs` keeps the server from starting.
+//! server join as a new member. If a leader reveals the loss, [`is_retired`] keeps the server from starting.
 //!
 //! # Recovering from a lost majority
 //!
-//! [`force_single_member`] turns a stopped server's storage into that of a one-member cluster.
+//! [`force_single`] turns a stopped server's storage into that of a one-member cluster.
 
-pub mod draft;
-pub mod engine;
+pub(crate) mod draft;
+mod engine;
 mod files;
 mod force;
-pub(crate) mod guarded;
-pub(crate) mod last_run;
 mod mark;
-pub(crate) mod note;
-pub(crate) mod retired;
 
 pub use dlm_machine::storage::*;
-pub use draft::Draft;
+pub use dlm_server_lib::storage::retired::is_retired;
 pub use engine::EngineStorage;
-pub use force::{Forced, force_single_member};
+pub use force::{Forced, force_single};

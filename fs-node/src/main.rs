@@ -1,45 +1,38 @@
 //! The `fs-node` program: parses the command line, sets up logging, and runs the subcommand. The subcommands create,
 //! inspect and mount a shared gfs2 volume, or run benchmarks and the demo.
 //!
-//! Imports point one way: `commands/` uses `laboratory/`, and both use the library, which is `filesystem/`.
-//!
 //! Exit codes: 0 for success, 1 for a failure (with cause and remedy in one line on standard error), 2 for wrong usage,
 //! 130 after a signal.
 
 mod commands;
-mod laboratory;
 
 use std::io::{IsTerminal, Write};
 use std::process::ExitCode;
 
 use clap::CommandFactory;
-use dlm_admin::terminal::Stderr;
 use fs_node::NodeConfig;
+use fs_node_laboratory::program::{ignore_empty_tmpdir, log_filter, runtime};
+use fs_node_laboratory::{bench, demo};
+use glockwork_common::terminal::Stderr;
 use tracing::Level;
+use tracing_subscriber::Layer;
 use tracing_subscriber::filter::Targets;
 use tracing_subscriber::fmt::format::Writer;
 use tracing_subscriber::fmt::time::{FormatTime, SystemTime};
 use tracing_subscriber::layer::SubscriberExt;
 use tracing_subscriber::util::SubscriberInitExt;
-use tracing_subscriber::{EnvFilter, Layer};
 
-use crate::commands::cli::{Cli, Command, DemoArgs, MountArgs, NodeArgs, RunArgs};
+use crate::commands::cli::{Cli, Command, MountArgs, NodeArgs, RunArgs};
 use crate::commands::config::ConfigError;
 use crate::commands::host::background::Caller;
 use crate::commands::host::{sentinel, sync_process};
 use crate::commands::service::{MountConfig, ServiceConfig};
 use crate::commands::spans::Export;
 use crate::commands::{
-    EXIT_INTERRUPTED, add, cli, config, exec, freeze, growth, mount, mount_arguments, offline,
-    service, vouch,
+    add, cli, config, exec, freeze, growth, mount, mount_arguments, offline, service, vouch,
 };
-use crate::laboratory::bench::{self, BenchArgs, BenchOutcome};
-use crate::laboratory::demo::{self, DemoOutcome};
 
 const EXIT_USAGE: u8 = 2;
-
-/// The filter if `RUST_LOG` is not set: errors, and the node's own warnings.
-const LOG_DEFAULT: &str = "error,fs_node=warn";
 
 fn main() -> ExitCode {
     if add::run_as_generator() {
@@ -52,10 +45,7 @@ fn main() -> ExitCode {
             return ExitCode::from(EXIT_USAGE);
         }
     };
-    if std::env::temp_dir().as_os_str().is_empty() {
-        // Treat an empty TMPDIR as unset. The override can fail only if it is called twice.
-        let _ = tempfile::env::override_temp_dir("/tmp".as_ref());
-    }
+    ignore_empty_tmpdir();
     match run(cli.command) {
         Ok(code) => code,
         Err(error) => {
@@ -100,34 +90,6 @@ fn start_tracing(command: &Command, to_syslog: bool) -> anyhow::Result<Option<Ex
     Ok(export)
 }
 
-fn log_filter() -> EnvFilter {
-    let wanted = std::env::var(EnvFilter::DEFAULT_ENV).ok();
-    let wanted = wanted.filter(|text| !text.is_empty());
-    let filter = glockwork_net::log_filter::log_filter(wanted.as_deref().unwrap_or(LOG_DEFAULT));
-    // Other programs read this variable, too, and it may have been set for one of them.
-    let filter = filter.unwrap_or_else(|why| {
-        let _ = writeln!(
-            std::io::stderr(),
-            "fs-node: warning: ignoring RUST_LOG: {why}"
-        );
-        LOG_DEFAULT.into()
-    });
-    EnvFilter::new(with_directories(&filter))
-}
-
-/// Lets a filter name a module without its top directory, as the library's public paths do: `fs_node::mount=debug`.
-fn with_directories(filter: &str) -> String {
-    let mut all = filter.to_owned();
-    for directive in filter.split(',') {
-        if let Some(rest) = directive.strip_prefix("fs_node::") {
-            for directory in ["filesystem", "commands", "laboratory"] {
-                all += &format!(",fs_node::{directory}::{rest}");
-            }
-        }
-    }
-    all
-}
-
 fn run(command: Command) -> anyhow::Result<ExitCode> {
     let detaches =
         matches!(&command, Command::Mount(args) if !args.foreground && !args.fake && !args.remount);
@@ -167,16 +129,11 @@ fn run(command: Command) -> anyhow::Result<ExitCode> {
         Command::Thaw(args) => runtime()?.block_on(freeze::thaw(&args)),
         Command::Vouch(args) => runtime()?.block_on(vouch::vouch(&args)),
         Command::Run(args) => node(&args),
-        #[cfg(feature = "laboratory")]
-        Command::Workload(args) => workload(&args),
         Command::Completions(args) => print(&glockwork_manual::completions(Cli::command(), &args)),
         Command::Manual(args) => print(&glockwork_manual::manual(Cli::command(), &[], &args)?),
         Command::Sentinel => Ok(sentinel::run().map(|()| ExitCode::SUCCESS)?),
         Command::SyncProcess => Ok(sync_process::run().map(|()| ExitCode::SUCCESS)?),
-        Command::LockServer(args) => {
-            demo::child::serve_locks(args.listen, args.allow_faults)?;
-            Ok(ExitCode::SUCCESS)
-        }
+        Command::Child(child) => child.run(),
     }
 }
 
@@ -189,44 +146,27 @@ fn print(text: &str) -> anyhow::Result<ExitCode> {
     }
 }
 
-/// Builds a runtime with one thread. That is enough, because the measured work runs in other threads or processes.
-fn runtime() -> std::io::Result<tokio::runtime::Runtime> {
-    tokio::runtime::Builder::new_current_thread()
-        .enable_all()
-        .build()
+fn bench(args: bench::BenchArgs) -> anyhow::Result<ExitCode> {
+    let ring = args.ring().unwrap_or_else(|error| misused(&error));
+    runtime()?.block_on(bench::run(args, ring))
 }
 
-fn bench(args: BenchArgs) -> anyhow::Result<ExitCode> {
-    Ok(match runtime()?.block_on(bench::run(args))? {
-        BenchOutcome::Finished => ExitCode::SUCCESS,
-        BenchOutcome::Interrupted => ExitCode::from(EXIT_INTERRUPTED),
-    })
-}
-
-fn demo(args: DemoArgs) -> anyhow::Result<ExitCode> {
-    let cluster = args.cluster.clone();
-    let config = config::demo(args).unwrap_or_else(|error| misused(&error));
-    let volume = config.volume.as_deref();
-    let _kept = volume
-        .map(|path| offline::keep_for_demo(path, &cluster))
-        .transpose()?;
-    Ok(match runtime()?.block_on(demo::run(&config))? {
-        DemoOutcome::Passed => ExitCode::SUCCESS,
-        DemoOutcome::Failed => ExitCode::FAILURE,
-        DemoOutcome::Interrupted => ExitCode::from(EXIT_INTERRUPTED),
-    })
+fn demo(args: cli::DemoArgs) -> anyhow::Result<ExitCode> {
+    let config = demo::DemoConfig::new(args.demo, args.volume.clone());
+    let config = config.unwrap_or_else(|error| misused(&error));
+    let keep = |path: std::path::PathBuf| offline::keep_for_demo(&path, &args.cluster);
+    let _kept = args.volume.map(keep).transpose()?;
+    runtime()?.block_on(demo::run(&config))
 }
 
 fn node(args: &RunArgs) -> anyhow::Result<ExitCode> {
-    if args.orders {
-        demo::child::serve_orders(config::node(args), args.rule.hold_rule)?;
-        return Ok(ExitCode::SUCCESS);
-    }
     offline::refuse_during_demo(&args.volume)?;
     let mut config = service_config(config::node(args), &args.node)?;
     config.hold_rule = args.rule.hold_rule;
     if let Some(directory) = &args.mount {
-        let options = config::mount_options(&args.node, &[]);
+        let mut options = config::mount_options(&args.node, &[]);
+        options.syncfs = !args.nosyncfs;
+        options.local_directory_locks = args.local_directory_locks;
         config.mount = Some(MountConfig::new(&args.volume, directory, options)?);
     }
     service::serve(config)
@@ -266,37 +206,9 @@ fn service_config(node: NodeConfig, args: &NodeArgs) -> anyhow::Result<ServiceCo
     }
 }
 
-#[cfg(feature = "laboratory")]
-fn workload(args: &cli::LoadArgs) -> anyhow::Result<ExitCode> {
-    let mut servers = args.endpoints.clone();
-    if let Some(tls) = config::tls(&args.tls)? {
-        servers = servers.with_tls(tls);
-    }
-    let ran = runtime()?.block_on(glockwork_workload::run(&servers, &args.load));
-    ran.or_else(|error| {
-        Stderr::line(format_args!("fs-node: {error}"));
-        Ok(ExitCode::from(error.exit_code()))
-    })
-}
-
 /// Exits with a usage error, as clap does for a single invalid flag.
 fn misused(error: &impl std::fmt::Display) -> ! {
     Cli::command()
         .error(clap::error::ErrorKind::ValueValidation, error)
         .exit()
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_log_filter_needs_no_top_directory() {
-        assert_eq!(with_directories(LOG_DEFAULT), LOG_DEFAULT);
-        let filter = with_directories("warn,fs_node::mount=debug,fs_node::service=info");
-        let targets: Targets = filter.parse().unwrap();
-        assert!(targets.would_enable("fs_node::filesystem::mount::pages", &Level::DEBUG));
-        assert!(targets.would_enable("fs_node::commands::service::serve", &Level::INFO));
-        assert!(!targets.would_enable("fs_node::filesystem::vfs", &Level::INFO));
-    }
 }

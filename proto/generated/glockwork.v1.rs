@@ -245,8 +245,9 @@ pub struct HoldersQuery {
     #[prost(uint64, tag = "1")]
     pub query: u64,
 }
-/// A client's report of the tasks that hold or wait for its glocks. A report contains at most 32768 tasks, glocks and
-/// holders in total. A client without glocks replies with an empty report.
+/// A client's report of the tasks that hold or wait for its glocks. A report contains at most 32768 tasks, glocks,
+/// holders, programs, processes and paths in total, where a path counts once more for each full 64 bytes. A client
+/// without glocks replies with an empty report.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct HoldersReport {
     /// The number of the `HoldersQuery` that this report replies to.
@@ -258,12 +259,64 @@ pub struct HoldersReport {
     /// The glocks that tasks hold or wait for.
     #[prost(message, repeated, tag = "3")]
     pub glocks: ::prost::alloc::vec::Vec<GlockHolders>,
+    /// The name of the client's host, or empty. It has the same limits as a task's name.
+    #[prost(string, tag = "4")]
+    pub host: ::prost::alloc::string::String,
+    /// An identifier that is equal for all clients to which a process id means the same process, or empty. It has the same
+    /// limits as a task's name.
+    #[prost(string, tag = "5")]
+    pub machine: ::prost::alloc::string::String,
+    /// The programs that hold or wait for a mount's file locks.
+    #[prost(message, repeated, tag = "6")]
+    pub programs: ::prost::alloc::vec::Vec<LockProgram>,
+    /// The processes of those programs, and the processes that wait for them or that they wait for.
+    #[prost(message, repeated, tag = "7")]
+    pub processes: ::prost::alloc::vec::Vec<LockProcess>,
+    /// The paths of the files in use.
+    #[prost(message, repeated, tag = "8")]
+    pub paths: ::prost::alloc::vec::Vec<FilePath>,
+}
+/// A program that holds or waits for a `flock` or `fcntl` lock on a mount.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct LockProgram {
+    /// The `owner` of the program's locks.
+    #[prost(uint64, tag = "1")]
+    pub owner: u64,
+    /// The program's name and process id, such as `sqlite3\[812\]`. It has the same limits as a task's name.
+    #[prost(string, tag = "2")]
+    pub name: ::prost::alloc::string::String,
+    /// The id of the thread that has asked for the lock.
+    #[prost(uint32, tag = "3")]
+    pub thread: u32,
+}
+/// A process on a client's host.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct LockProcess {
+    /// The process id.
+    #[prost(uint32, tag = "1")]
+    pub id: u32,
+    /// What the process may do while it waits.
+    #[prost(enumeration = "ProcessKind", tag = "2")]
+    pub kind: i32,
+    /// The id of the child process that it seems to wait for, if any.
+    #[prost(uint32, optional, tag = "3")]
+    pub child: ::core::option::Option<u32>,
+}
+/// The path of a file on a client's host.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct FilePath {
+    /// The file's inode number.
+    #[prost(uint64, tag = "1")]
+    pub inode: u64,
+    /// The path. The server keeps only its last 480 bytes.
+    #[prost(string, tag = "2")]
+    pub path: ::prost::alloc::string::String,
 }
 /// The name of one of a session's tasks.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct TaskName {
-    /// The task's number within the session. Numbers of 2^63 and above are reserved. An agent (`dlm agent`) lists the
-    /// number 0 to indicate that it caches no locks, so that each of its locks is in use by the lock's owner.
+    /// The task's number within the session. An agent (`dlm agent`) lists the number 0 to indicate that it caches no
+    /// locks, so that each of its locks is in use by the lock's owner.
     #[prost(uint64, tag = "1")]
     pub owner: u64,
     /// The task's name: 1 to 64 bytes of UTF-8 without control characters.
@@ -632,6 +685,39 @@ impl Refusal {
         }
     }
 }
+/// What a process may do while it waits.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
+#[repr(i32)]
+pub enum ProcessKind {
+    /// It may continue in another thread or child process.
+    Unspecified = 0,
+    /// It does nothing else.
+    Single = 1,
+    /// It is a `dlm` command.
+    Dlm = 2,
+}
+impl ProcessKind {
+    /// String value of the enum field names used in the ProtoBuf definition.
+    ///
+    /// The values are not transformed in any way and thus are considered stable
+    /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+    pub fn as_str_name(&self) -> &'static str {
+        match self {
+            Self::Unspecified => "PROCESS_KIND_UNSPECIFIED",
+            Self::Single => "PROCESS_KIND_SINGLE",
+            Self::Dlm => "PROCESS_KIND_DLM",
+        }
+    }
+    /// Creates an enum from field names used in the ProtoBuf definition.
+    pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+        match value {
+            "PROCESS_KIND_UNSPECIFIED" => Some(Self::Unspecified),
+            "PROCESS_KIND_SINGLE" => Some(Self::Single),
+            "PROCESS_KIND_DLM" => Some(Self::Dlm),
+            _ => None,
+        }
+    }
+}
 /// The purpose for which a task holds a glock.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
 #[repr(i32)]
@@ -677,6 +763,7 @@ pub mod lock_client {
         missing_docs,
         clippy::wildcard_imports,
         clippy::let_unit_value,
+        clippy::double_must_use,
     )]
     use tonic::codegen::*;
     use tonic::codegen::http::Uri;
@@ -781,6 +868,7 @@ pub mod lock_server {
         missing_docs,
         clippy::wildcard_imports,
         clippy::let_unit_value,
+        clippy::double_must_use,
     )]
     use tonic::codegen::*;
     /// Generated trait containing gRPC methods that should be implemented for use with LockServer.
@@ -1540,6 +1628,7 @@ pub mod link_client {
         missing_docs,
         clippy::wildcard_imports,
         clippy::let_unit_value,
+        clippy::double_must_use,
     )]
     use tonic::codegen::*;
     use tonic::codegen::http::Uri;
@@ -1647,6 +1736,7 @@ pub mod link_server {
         missing_docs,
         clippy::wildcard_imports,
         clippy::let_unit_value,
+        clippy::double_must_use,
     )]
     use tonic::codegen::*;
     /// Generated trait containing gRPC methods that should be implemented for use with LinkServer.
@@ -2204,6 +2294,9 @@ pub struct GraphHolder {
     /// The task's number within its session, or 0 if the holder is no particular task.
     #[prost(uint64, tag = "7")]
     pub owner: u64,
+    /// The path of the locked file on the task's host, if its session reports it.
+    #[prost(string, tag = "8")]
+    pub path: ::prost::alloc::string::String,
 }
 /// A vertex of the lock graph: a task, or a session as a whole.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -2220,6 +2313,13 @@ pub struct GraphTask {
     /// The task's name, if its session reports it.
     #[prost(string, tag = "4")]
     pub name: ::prost::alloc::string::String,
+    /// The path of the file that the task waits for, or else of a file whose lock it holds, if its session reports it.
+    #[prost(string, tag = "5")]
+    pub path: ::prost::alloc::string::String,
+    /// Set if the task is part of a cycle, but a thread or a process outside the cycle may release its locks. Such a cycle
+    /// is only a suspected deadlock.
+    #[prost(bool, tag = "6")]
+    pub may_continue: bool,
 }
 /// An edge of the lock graph: `waiter` cannot continue until `holder` acts.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -2678,6 +2778,7 @@ pub mod inspect_client {
         missing_docs,
         clippy::wildcard_imports,
         clippy::let_unit_value,
+        clippy::double_must_use,
     )]
     use tonic::codegen::*;
     use tonic::codegen::http::Uri;
@@ -3016,6 +3117,7 @@ pub mod inspect_server {
         missing_docs,
         clippy::wildcard_imports,
         clippy::let_unit_value,
+        clippy::double_must_use,
     )]
     use tonic::codegen::*;
     /// Generated trait containing gRPC methods that should be implemented for use with InspectServer.
@@ -3670,6 +3772,16 @@ pub mod inspect_server {
         const NAME: &'static str = SERVICE_NAME;
     }
 }
+/// A log entry that records whether a host's fence agent refers to the wrong machine.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct SetDistrustedCommand {
+    /// The `machine` of the host's `\[[fence]\]` table.
+    #[prost(string, tag = "1")]
+    pub machine: ::prost::alloc::string::String,
+    /// True if the agent has reported the running host as off. False if it has reported the host as on again.
+    #[prost(bool, tag = "2")]
+    pub is_distrusted: bool,
+}
 /// The outcome of a call. If neither field is set, the call succeeded.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ReplyHead {
@@ -3876,8 +3988,7 @@ pub struct JoinRequest {
     #[prost(message, optional, tag = "5")]
     pub attests: ::core::option::Option<Attest>,
     /// The lease that the client wants, in microseconds, if the default is shorter. If this exceeds the server's limit,
-    /// the call fails with PERMISSION_DENIED. While the cluster has a server that is too old to support this field, the
-    /// session gets the default. Only `JoinReply.lease_us` counts.
+    /// the call fails with PERMISSION_DENIED. Only `JoinReply.lease_us` counts.
     #[prost(uint64, tag = "6")]
     pub lease_us: u64,
 }
@@ -4391,10 +4502,9 @@ pub struct ClusterSnapshot {
     /// The nonces of the most recently evicted sessions, oldest first. Older servers do not record them.
     #[prost(bytes = "bytes", repeated, tag = "8")]
     pub evicted: ::prost::alloc::vec::Vec<::prost::bytes::Bytes>,
-    /// The numbers of the servers that, as of their last start, read the duration of each session's lease from the log. An
-    /// older server instead applies its own setting to all sessions.
-    #[prost(uint64, repeated, tag = "9")]
-    pub lease_readers: ::prost::alloc::vec::Vec<u64>,
+    /// The hosts whose fence agents have reported them as off while they were running. The servers do not use these agents.
+    #[prost(string, repeated, tag = "10")]
+    pub distrusted: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 /// A lock server, as the cluster's state records it.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -4594,6 +4704,10 @@ pub struct LogEntry {
     /// For a `join` entry: the lease of the new session, in microseconds. Older servers neither set nor read this field.
     #[prost(uint64, optional, tag = "18")]
     pub lease_us: ::core::option::Option<u64>,
+    /// If set, this field is the entry's command. `command` is then a `goodbye` of session 0, which never exists, so that a
+    /// server of 0.1.4 applies the entry without any effect.
+    #[prost(message, optional, tag = "19")]
+    pub set_distrusted: ::core::option::Option<SetDistrustedCommand>,
     #[prost(
         oneof = "log_entry::Command",
         tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17"
@@ -4933,6 +5047,7 @@ pub mod cluster_client {
         missing_docs,
         clippy::wildcard_imports,
         clippy::let_unit_value,
+        clippy::double_must_use,
     )]
     use tonic::codegen::*;
     use tonic::codegen::http::Uri;
@@ -5289,6 +5404,7 @@ pub mod cluster_server {
         missing_docs,
         clippy::wildcard_imports,
         clippy::let_unit_value,
+        clippy::double_must_use,
     )]
     use tonic::codegen::*;
     /// Generated trait containing gRPC methods that should be implemented for use with ClusterServer.
@@ -6019,6 +6135,7 @@ pub mod lease_client {
         missing_docs,
         clippy::wildcard_imports,
         clippy::let_unit_value,
+        clippy::double_must_use,
     )]
     use tonic::codegen::*;
     use tonic::codegen::http::Uri;
@@ -6129,6 +6246,7 @@ pub mod lease_server {
         missing_docs,
         clippy::wildcard_imports,
         clippy::let_unit_value,
+        clippy::double_must_use,
     )]
     use tonic::codegen::*;
     /// Generated trait containing gRPC methods that should be implemented for use with LeaseServer.
@@ -6321,6 +6439,7 @@ pub mod eviction_client {
         missing_docs,
         clippy::wildcard_imports,
         clippy::let_unit_value,
+        clippy::double_must_use,
     )]
     use tonic::codegen::*;
     use tonic::codegen::http::Uri;
@@ -6435,6 +6554,7 @@ pub mod eviction_server {
         missing_docs,
         clippy::wildcard_imports,
         clippy::let_unit_value,
+        clippy::double_must_use,
     )]
     use tonic::codegen::*;
     /// Generated trait containing gRPC methods that should be implemented for use with EvictionServer.
@@ -7084,6 +7204,7 @@ pub mod peer_client {
         missing_docs,
         clippy::wildcard_imports,
         clippy::let_unit_value,
+        clippy::double_must_use,
     )]
     use tonic::codegen::*;
     use tonic::codegen::http::Uri;
@@ -7190,6 +7311,7 @@ pub mod peer_server {
         missing_docs,
         clippy::wildcard_imports,
         clippy::let_unit_value,
+        clippy::double_must_use,
     )]
     use tonic::codegen::*;
     /// Generated trait containing gRPC methods that should be implemented for use with PeerServer.
@@ -7444,6 +7566,7 @@ pub mod founding_client {
         missing_docs,
         clippy::wildcard_imports,
         clippy::let_unit_value,
+        clippy::double_must_use,
     )]
     use tonic::codegen::*;
     use tonic::codegen::http::Uri;
@@ -7551,6 +7674,7 @@ pub mod founding_server {
         missing_docs,
         clippy::wildcard_imports,
         clippy::let_unit_value,
+        clippy::double_must_use,
     )]
     use tonic::codegen::*;
     /// Generated trait containing gRPC methods that should be implemented for use with FoundingServer.
@@ -7884,6 +8008,7 @@ pub mod fault_client {
         missing_docs,
         clippy::wildcard_imports,
         clippy::let_unit_value,
+        clippy::double_must_use,
     )]
     use tonic::codegen::*;
     use tonic::codegen::http::Uri;
@@ -8032,6 +8157,7 @@ pub mod fault_server {
         missing_docs,
         clippy::wildcard_imports,
         clippy::let_unit_value,
+        clippy::double_must_use,
     )]
     use tonic::codegen::*;
     /// Generated trait containing gRPC methods that should be implemented for use with FaultServer.
@@ -8409,6 +8535,7 @@ pub mod rights_client {
         missing_docs,
         clippy::wildcard_imports,
         clippy::let_unit_value,
+        clippy::double_must_use,
     )]
     use tonic::codegen::*;
     use tonic::codegen::http::Uri;
@@ -8540,6 +8667,7 @@ pub mod rights_server {
         missing_docs,
         clippy::wildcard_imports,
         clippy::let_unit_value,
+        clippy::double_must_use,
     )]
     use tonic::codegen::*;
     /// Generated trait containing gRPC methods that should be implemented for use with RightsServer.
@@ -8810,6 +8938,7 @@ pub mod silence_client {
         missing_docs,
         clippy::wildcard_imports,
         clippy::let_unit_value,
+        clippy::double_must_use,
     )]
     use tonic::codegen::*;
     use tonic::codegen::http::Uri;
@@ -8916,6 +9045,7 @@ pub mod silence_server {
         missing_docs,
         clippy::wildcard_imports,
         clippy::let_unit_value,
+        clippy::double_must_use,
     )]
     use tonic::codegen::*;
     /// Generated trait containing gRPC methods that should be implemented for use with SilenceServer.
@@ -9088,7 +9218,6 @@ pub mod silence_server {
     }
 }
 /// A batch of messages from one server to another. Any message may be lost.
-#[non_exhaustive]
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct BackupFrame {
     /// The number of the sender's cluster, in 16 big-endian bytes.
@@ -9102,7 +9231,6 @@ pub struct BackupFrame {
     pub items: ::prost::alloc::vec::Vec<BackupItem>,
 }
 /// One message of a `BackupFrame`. Exactly one field is set.
-#[non_exhaustive]
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct BackupItem {
     /// From a master to its backup.
@@ -9119,7 +9247,6 @@ pub struct BackupItem {
     pub copies: ::core::option::Option<BackupCopies>,
 }
 /// Identifies a feed, which is a numbered sequence of records from one server process to another.
-#[non_exhaustive]
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct BackupFeed {
     /// The incarnation of the master's process.
@@ -9133,7 +9260,6 @@ pub struct BackupFeed {
     pub number: u64,
 }
 /// Consecutive records of a feed. A message without records asks the receiver to become the backup.
-#[non_exhaustive]
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct BackupRecords {
     /// The feed.
@@ -9148,7 +9274,6 @@ pub struct BackupRecords {
 }
 /// A change to the copy of one session's locks in one slot. If neither `replaces`, `claims` nor `removed` is set, the
 /// backup discards the copy.
-#[non_exhaustive]
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct BackupRecord {
     /// The slot.
@@ -9171,7 +9296,6 @@ pub struct BackupRecord {
     pub removed: ::core::option::Option<u64>,
 }
 /// Acknowledges records.
-#[non_exhaustive]
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct BackupStored {
     /// The feed.
@@ -9186,7 +9310,6 @@ pub struct BackupStored {
     pub valid_from: u64,
 }
 /// Copies of sessions' locks in one slot.
-#[non_exhaustive]
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct BackupCopies {
     /// The slot.
@@ -9200,7 +9323,6 @@ pub struct BackupCopies {
     pub copies: ::prost::alloc::vec::Vec<BackupCopy>,
 }
 /// All locks that one session holds or waits for in one slot.
-#[non_exhaustive]
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct BackupCopy {
     /// The session's number.
@@ -9211,11 +9333,9 @@ pub struct BackupCopy {
     pub claims: ::prost::alloc::vec::Vec<Claim>,
 }
 /// The request of `Backups.Show`.
-#[non_exhaustive]
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ShowBackupRequest {}
 /// The reply of `Backups.Show`.
-#[non_exhaustive]
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ShowBackupReply {
     /// The id of the server that has agreed to be the called server's backup, or 0 if there is none.
@@ -9231,6 +9351,7 @@ pub mod backups_client {
         missing_docs,
         clippy::wildcard_imports,
         clippy::let_unit_value,
+        clippy::double_must_use,
     )]
     use tonic::codegen::*;
     use tonic::codegen::http::Uri;
@@ -9340,6 +9461,7 @@ pub mod backups_server {
         missing_docs,
         clippy::wildcard_imports,
         clippy::let_unit_value,
+        clippy::double_must_use,
     )]
     use tonic::codegen::*;
     /// Generated trait containing gRPC methods that should be implemented for use with BackupsServer.
@@ -9515,7 +9637,6 @@ pub mod backups_server {
     }
 }
 /// The filters for `Waits.List`. A field that is not set does not filter.
-#[non_exhaustive]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct WaitsRequest {
     /// Limits the search to the lockspace with this name, which hides cycles that span several lockspaces. Empty for all
@@ -9540,7 +9661,6 @@ pub struct WaitsRequest {
     pub cycles_only: bool,
 }
 /// The waits that match the filters of a `WaitsRequest`.
-#[non_exhaustive]
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct WaitsReply {
     /// The cycles of waits. The server reports a cycle only if it has seen the same waits in two consecutive snapshots.
@@ -9561,7 +9681,6 @@ pub struct WaitsReply {
     pub incomplete: bool,
 }
 /// A cycle of waits, which is or may be a deadlock.
-#[non_exhaustive]
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct WaitCycle {
     /// How certain it is that the cycle is a deadlock.
@@ -9574,7 +9693,6 @@ pub struct WaitCycle {
 }
 /// A waiter, the resource that it waits for, and one blocker. A waiter with several blockers has one `Wait` for each
 /// blocker.
-#[non_exhaustive]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Wait {
     /// The name of the resource's lockspace.
@@ -9598,7 +9716,6 @@ pub struct Wait {
 }
 /// The waiter or the blocker in a `Wait`: either one task, or a whole session. Fields that the session does not report
 /// are empty.
-#[non_exhaustive]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct WaitParty {
     /// The session's number.
@@ -9629,7 +9746,6 @@ pub struct WaitParty {
     pub may_continue: bool,
 }
 /// How certain it is that a cycle of waits is a deadlock.
-#[non_exhaustive]
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
 #[repr(i32)]
 pub enum CycleKind {
@@ -9667,7 +9783,6 @@ impl CycleKind {
     }
 }
 /// Why a waiter cannot continue.
-#[non_exhaustive]
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
 #[repr(i32)]
 pub enum Obstacle {
@@ -9717,6 +9832,7 @@ pub mod waits_client {
         missing_docs,
         clippy::wildcard_imports,
         clippy::let_unit_value,
+        clippy::double_must_use,
     )]
     use tonic::codegen::*;
     use tonic::codegen::http::Uri;
@@ -9822,6 +9938,7 @@ pub mod waits_server {
         missing_docs,
         clippy::wildcard_imports,
         clippy::let_unit_value,
+        clippy::double_must_use,
     )]
     use tonic::codegen::*;
     /// Generated trait containing gRPC methods that should be implemented for use with WaitsServer.
@@ -9995,12 +10112,330 @@ pub mod waits_server {
         const NAME: &'static str = SERVICE_NAME;
     }
 }
+/// A request for the leader of one election.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct LeaderRequest {
+    /// The name of the election's lockspace. The clients' default is "elections".
+    #[prost(string, tag = "1")]
+    pub lockspace: ::prost::alloc::string::String,
+    /// The name of the election's lock: 1 to 64 bytes.
+    #[prost(bytes = "bytes", tag = "2")]
+    pub name: ::prost::bytes::Bytes,
+    /// The `token` of the previous reply. If it is set, the server waits for a change, for half a second at most. To follow
+    /// an election, repeat the call.
+    #[prost(uint64, optional, tag = "3")]
+    pub known_token: ::core::option::Option<u64>,
+    /// Set between servers. The called server then does not forward the request.
+    #[prost(bool, tag = "4")]
+    pub local: bool,
+}
+/// The leader of an election. All fields are empty if there is no leader.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct LeaderReply {
+    /// The leader's fencing token, which is larger than the token of every earlier leader. 0 if there is no leader.
+    #[prost(uint64, tag = "1")]
+    pub token: u64,
+    /// The value that the leader has published, without the zeros that pad it.
+    #[prost(bytes = "bytes", tag = "2")]
+    pub value: ::prost::bytes::Bytes,
+    /// The name of the leader's session.
+    #[prost(string, tag = "3")]
+    pub session_name: ::prost::alloc::string::String,
+}
+/// Generated client implementations.
+#[cfg(feature = "grpc")]
+pub mod elections_client {
+    #![allow(
+        unused_variables,
+        dead_code,
+        missing_docs,
+        clippy::wildcard_imports,
+        clippy::let_unit_value,
+        clippy::double_must_use,
+    )]
+    use tonic::codegen::*;
+    use tonic::codegen::http::Uri;
+    /// Reports the leaders of elections.
+    #[derive(Debug, Clone)]
+    pub struct ElectionsClient<T> {
+        inner: tonic::client::Grpc<T>,
+    }
+    impl<T> ElectionsClient<T>
+    where
+        T: tonic::client::GrpcService<tonic::body::Body>,
+        T::Error: Into<StdError>,
+        T::ResponseBody: Body<Data = Bytes> + std::marker::Send + 'static,
+        <T::ResponseBody as Body>::Error: Into<StdError> + std::marker::Send,
+    {
+        pub fn new(inner: T) -> Self {
+            let inner = tonic::client::Grpc::new(inner);
+            Self { inner }
+        }
+        pub fn with_origin(inner: T, origin: Uri) -> Self {
+            let inner = tonic::client::Grpc::with_origin(inner, origin);
+            Self { inner }
+        }
+        pub fn with_interceptor<F>(
+            inner: T,
+            interceptor: F,
+        ) -> ElectionsClient<InterceptedService<T, F>>
+        where
+            F: tonic::service::Interceptor,
+            T::ResponseBody: Default,
+            T: tonic::codegen::Service<
+                http::Request<tonic::body::Body>,
+                Response = http::Response<
+                    <T as tonic::client::GrpcService<tonic::body::Body>>::ResponseBody,
+                >,
+            >,
+            <T as tonic::codegen::Service<
+                http::Request<tonic::body::Body>,
+            >>::Error: Into<StdError> + std::marker::Send + std::marker::Sync,
+        {
+            ElectionsClient::new(InterceptedService::new(inner, interceptor))
+        }
+        /// Compress requests with the given encoding.
+        ///
+        /// This requires the server to support it otherwise it might respond with an
+        /// error.
+        #[must_use]
+        pub fn send_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.inner = self.inner.send_compressed(encoding);
+            self
+        }
+        /// Enable decompressing responses.
+        #[must_use]
+        pub fn accept_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.inner = self.inner.accept_compressed(encoding);
+            self
+        }
+        /// Limits the maximum size of a decoded message.
+        ///
+        /// Default: `4MB`
+        #[must_use]
+        pub fn max_decoding_message_size(mut self, limit: usize) -> Self {
+            self.inner = self.inner.max_decoding_message_size(limit);
+            self
+        }
+        /// Limits the maximum size of an encoded message.
+        ///
+        /// Default: `usize::MAX`
+        #[must_use]
+        pub fn max_encoding_message_size(mut self, limit: usize) -> Self {
+            self.inner = self.inner.max_encoding_message_size(limit);
+            self
+        }
+        /// Returns the current leader, as the lock's master knows it. A client may call any server. The call fails with
+        /// UNAVAILABLE while the lock is being recovered, or if the called server cannot reach the lock's master.
+        pub async fn leader(
+            &mut self,
+            request: impl tonic::IntoRequest<super::LeaderRequest>,
+        ) -> std::result::Result<tonic::Response<super::LeaderReply>, tonic::Status> {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/glockwork.v1.Elections/Leader",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("glockwork.v1.Elections", "Leader"));
+            self.inner.unary(req, path, codec).await
+        }
+    }
+}
+/// Generated server implementations.
+#[cfg(feature = "grpc")]
+pub mod elections_server {
+    #![allow(
+        unused_variables,
+        dead_code,
+        missing_docs,
+        clippy::wildcard_imports,
+        clippy::let_unit_value,
+        clippy::double_must_use,
+    )]
+    use tonic::codegen::*;
+    /// Generated trait containing gRPC methods that should be implemented for use with ElectionsServer.
+    #[async_trait]
+    pub trait Elections: std::marker::Send + std::marker::Sync + 'static {
+        /// Returns the current leader, as the lock's master knows it. A client may call any server. The call fails with
+        /// UNAVAILABLE while the lock is being recovered, or if the called server cannot reach the lock's master.
+        async fn leader(
+            &self,
+            request: tonic::Request<super::LeaderRequest>,
+        ) -> std::result::Result<tonic::Response<super::LeaderReply>, tonic::Status>;
+    }
+    /// Reports the leaders of elections.
+    #[derive(Debug)]
+    pub struct ElectionsServer<T> {
+        inner: Arc<T>,
+        accept_compression_encodings: EnabledCompressionEncodings,
+        send_compression_encodings: EnabledCompressionEncodings,
+        max_decoding_message_size: Option<usize>,
+        max_encoding_message_size: Option<usize>,
+    }
+    impl<T> ElectionsServer<T> {
+        pub fn new(inner: T) -> Self {
+            Self::from_arc(Arc::new(inner))
+        }
+        pub fn from_arc(inner: Arc<T>) -> Self {
+            Self {
+                inner,
+                accept_compression_encodings: Default::default(),
+                send_compression_encodings: Default::default(),
+                max_decoding_message_size: None,
+                max_encoding_message_size: None,
+            }
+        }
+        pub fn with_interceptor<F>(
+            inner: T,
+            interceptor: F,
+        ) -> InterceptedService<Self, F>
+        where
+            F: tonic::service::Interceptor,
+        {
+            InterceptedService::new(Self::new(inner), interceptor)
+        }
+        /// Enable decompressing requests with the given encoding.
+        #[must_use]
+        pub fn accept_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.accept_compression_encodings.enable(encoding);
+            self
+        }
+        /// Compress responses with the given encoding, if the client supports it.
+        #[must_use]
+        pub fn send_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.send_compression_encodings.enable(encoding);
+            self
+        }
+        /// Limits the maximum size of a decoded message.
+        ///
+        /// Default: `4MB`
+        #[must_use]
+        pub fn max_decoding_message_size(mut self, limit: usize) -> Self {
+            self.max_decoding_message_size = Some(limit);
+            self
+        }
+        /// Limits the maximum size of an encoded message.
+        ///
+        /// Default: `usize::MAX`
+        #[must_use]
+        pub fn max_encoding_message_size(mut self, limit: usize) -> Self {
+            self.max_encoding_message_size = Some(limit);
+            self
+        }
+    }
+    impl<T, B> tonic::codegen::Service<http::Request<B>> for ElectionsServer<T>
+    where
+        T: Elections,
+        B: Body + std::marker::Send + 'static,
+        B::Error: Into<StdError> + std::marker::Send + 'static,
+    {
+        type Response = http::Response<tonic::body::Body>;
+        type Error = std::convert::Infallible;
+        type Future = BoxFuture<Self::Response, Self::Error>;
+        fn poll_ready(
+            &mut self,
+            _cx: &mut Context<'_>,
+        ) -> Poll<std::result::Result<(), Self::Error>> {
+            Poll::Ready(Ok(()))
+        }
+        fn call(&mut self, req: http::Request<B>) -> Self::Future {
+            match req.uri().path() {
+                "/glockwork.v1.Elections/Leader" => {
+                    #[allow(non_camel_case_types)]
+                    struct LeaderSvc<T: Elections>(pub Arc<T>);
+                    impl<T: Elections> tonic::server::UnaryService<super::LeaderRequest>
+                    for LeaderSvc<T> {
+                        type Response = super::LeaderReply;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::LeaderRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Elections>::leader(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = LeaderSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                _ => {
+                    Box::pin(async move {
+                        let mut response = http::Response::new(
+                            tonic::body::Body::default(),
+                        );
+                        let headers = response.headers_mut();
+                        headers
+                            .insert(
+                                tonic::Status::GRPC_STATUS,
+                                (tonic::Code::Unimplemented as i32).into(),
+                            );
+                        headers
+                            .insert(
+                                http::header::CONTENT_TYPE,
+                                tonic::metadata::GRPC_CONTENT_TYPE,
+                            );
+                        Ok(response)
+                    })
+                }
+            }
+        }
+    }
+    impl<T> Clone for ElectionsServer<T> {
+        fn clone(&self) -> Self {
+            let inner = self.inner.clone();
+            Self {
+                inner,
+                accept_compression_encodings: self.accept_compression_encodings,
+                send_compression_encodings: self.send_compression_encodings,
+                max_decoding_message_size: self.max_decoding_message_size,
+                max_encoding_message_size: self.max_encoding_message_size,
+            }
+        }
+    }
+    /// Generated gRPC service name
+    pub const SERVICE_NAME: &str = "glockwork.v1.Elections";
+    impl<T> tonic::server::NamedService for ElectionsServer<T> {
+        const NAME: &'static str = SERVICE_NAME;
+    }
+}
 /// A request for the records of volumes.
-#[non_exhaustive]
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ListVolumesRequest {}
 /// The records of all volumes. A reply omits the records of lockspaces that the caller has no permission to inspect.
-#[non_exhaustive]
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct VolumeTable {
     /// A number that increases with each change of the records.
@@ -10011,7 +10446,6 @@ pub struct VolumeTable {
     pub records: ::prost::alloc::vec::Vec<VolumeRecord>,
 }
 /// The cluster's record of one volume.
-#[non_exhaustive]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct VolumeRecord {
     /// A random number that identifies the record. The volume's disk stores this number together with `generation`.
@@ -10045,7 +10479,6 @@ pub struct VolumeRecord {
     pub short_lease: bool,
 }
 /// A request to change the records of volumes, as a compare-and-swap on their revision.
-#[non_exhaustive]
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct ChangeVolumesRequest {
     /// The `VolumeTable.revision` on which the change is based. If the records have another revision, nothing is changed.
@@ -10062,7 +10495,6 @@ pub struct ChangeVolumesRequest {
     pub forwarded: bool,
 }
 /// The reply to `Volumes.Change`.
-#[non_exhaustive]
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct ChangeVolumesReply {
     /// The records after the call.
@@ -10071,14 +10503,9 @@ pub struct ChangeVolumesReply {
     /// Whether the change was applied. False if another change was applied first, or if the request contained no change.
     #[prost(bool, tag = "2")]
     pub changed: bool,
-    /// Set if the leader or a majority of the servers is older than 0.1.3. In that case the records cannot be changed, and
-    /// `table` may be outdated.
-    #[prost(bool, tag = "3")]
-    pub unsupported: bool,
 }
 /// The records of volumes in the servers' log. The encoding of this message is appended to the encoding of a `LogEntry`
 /// or a `ClusterSnapshot`. Older servers skip its field as an unknown field.
-#[non_exhaustive]
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct StoredVolumes {
     /// The records of all volumes.
@@ -10094,6 +10521,7 @@ pub mod volumes_client {
         missing_docs,
         clippy::wildcard_imports,
         clippy::let_unit_value,
+        clippy::double_must_use,
     )]
     use tonic::codegen::*;
     use tonic::codegen::http::Uri;
@@ -10225,6 +10653,7 @@ pub mod volumes_server {
         missing_docs,
         clippy::wildcard_imports,
         clippy::let_unit_value,
+        clippy::double_must_use,
     )]
     use tonic::codegen::*;
     /// Generated trait containing gRPC methods that should be implemented for use with VolumesServer.
@@ -10453,7 +10882,6 @@ pub mod volumes_server {
     }
 }
 /// A session's report of how far it has replayed a journal.
-#[non_exhaustive]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ReplayProgress {
     /// The number of the session that is replaying the journal.
@@ -10473,7 +10901,6 @@ pub struct ReplayProgress {
     pub written_bytes: u64,
 }
 /// The reply to `Replays.Progress`.
-#[non_exhaustive]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ReplayProgressReply {
     /// Set if the called server is not the leader, and has therefore ignored the report. It is the leader's address, or
@@ -10490,6 +10917,7 @@ pub mod replays_client {
         missing_docs,
         clippy::wildcard_imports,
         clippy::let_unit_value,
+        clippy::double_must_use,
     )]
     use tonic::codegen::*;
     use tonic::codegen::http::Uri;
@@ -10600,6 +11028,7 @@ pub mod replays_server {
         missing_docs,
         clippy::wildcard_imports,
         clippy::let_unit_value,
+        clippy::double_must_use,
     )]
     use tonic::codegen::*;
     /// Generated trait containing gRPC methods that should be implemented for use with ReplaysServer.
@@ -10776,11 +11205,9 @@ pub mod replays_server {
     }
 }
 /// A request for the failures that a server has seen.
-#[non_exhaustive]
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ListFailuresRequest {}
 /// The reply to `Failures.List`.
-#[non_exhaustive]
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct ListFailuresReply {
     /// The failures, oldest first.
@@ -10789,7 +11216,6 @@ pub struct ListFailuresReply {
 }
 /// A dead session, and the steps of its recovery so far. Each age is the time from the step to this reply, in
 /// microseconds. It is not set if the server has not seen that step.
-#[non_exhaustive]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct SessionFailure {
     /// The session's number.
@@ -10835,6 +11261,7 @@ pub mod failures_client {
         missing_docs,
         clippy::wildcard_imports,
         clippy::let_unit_value,
+        clippy::double_must_use,
     )]
     use tonic::codegen::*;
     use tonic::codegen::http::Uri;
@@ -10946,6 +11373,7 @@ pub mod failures_server {
         missing_docs,
         clippy::wildcard_imports,
         clippy::let_unit_value,
+        clippy::double_must_use,
     )]
     use tonic::codegen::*;
     /// Generated trait containing gRPC methods that should be implemented for use with FailuresServer.
@@ -11124,314 +11552,11 @@ pub mod failures_server {
         const NAME: &'static str = SERVICE_NAME;
     }
 }
-/// A request for the distrusted tables.
-#[non_exhaustive]
-#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct DistrustedRequest {}
-/// The distrusted tables.
-#[non_exhaustive]
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct DistrustedReply {
-    /// The `machine` of each table.
-    #[prost(string, repeated, tag = "1")]
-    pub machines: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
-}
-/// Generated client implementations.
-#[cfg(feature = "grpc")]
-pub mod fence_checks_client {
-    #![allow(
-        unused_variables,
-        dead_code,
-        missing_docs,
-        clippy::wildcard_imports,
-        clippy::let_unit_value,
-    )]
-    use tonic::codegen::*;
-    use tonic::codegen::http::Uri;
-    /// Tells other lock servers which `[[fence]]` tables must not be trusted.
-    #[derive(Debug, Clone)]
-    pub struct FenceChecksClient<T> {
-        inner: tonic::client::Grpc<T>,
-    }
-    impl<T> FenceChecksClient<T>
-    where
-        T: tonic::client::GrpcService<tonic::body::Body>,
-        T::Error: Into<StdError>,
-        T::ResponseBody: Body<Data = Bytes> + std::marker::Send + 'static,
-        <T::ResponseBody as Body>::Error: Into<StdError> + std::marker::Send,
-    {
-        pub fn new(inner: T) -> Self {
-            let inner = tonic::client::Grpc::new(inner);
-            Self { inner }
-        }
-        pub fn with_origin(inner: T, origin: Uri) -> Self {
-            let inner = tonic::client::Grpc::with_origin(inner, origin);
-            Self { inner }
-        }
-        pub fn with_interceptor<F>(
-            inner: T,
-            interceptor: F,
-        ) -> FenceChecksClient<InterceptedService<T, F>>
-        where
-            F: tonic::service::Interceptor,
-            T::ResponseBody: Default,
-            T: tonic::codegen::Service<
-                http::Request<tonic::body::Body>,
-                Response = http::Response<
-                    <T as tonic::client::GrpcService<tonic::body::Body>>::ResponseBody,
-                >,
-            >,
-            <T as tonic::codegen::Service<
-                http::Request<tonic::body::Body>,
-            >>::Error: Into<StdError> + std::marker::Send + std::marker::Sync,
-        {
-            FenceChecksClient::new(InterceptedService::new(inner, interceptor))
-        }
-        /// Compress requests with the given encoding.
-        ///
-        /// This requires the server to support it otherwise it might respond with an
-        /// error.
-        #[must_use]
-        pub fn send_compressed(mut self, encoding: CompressionEncoding) -> Self {
-            self.inner = self.inner.send_compressed(encoding);
-            self
-        }
-        /// Enable decompressing responses.
-        #[must_use]
-        pub fn accept_compressed(mut self, encoding: CompressionEncoding) -> Self {
-            self.inner = self.inner.accept_compressed(encoding);
-            self
-        }
-        /// Limits the maximum size of a decoded message.
-        ///
-        /// Default: `4MB`
-        #[must_use]
-        pub fn max_decoding_message_size(mut self, limit: usize) -> Self {
-            self.inner = self.inner.max_decoding_message_size(limit);
-            self
-        }
-        /// Limits the maximum size of an encoded message.
-        ///
-        /// Default: `usize::MAX`
-        #[must_use]
-        pub fn max_encoding_message_size(mut self, limit: usize) -> Self {
-            self.inner = self.inner.max_encoding_message_size(limit);
-            self
-        }
-        /// Returns the hosts whose tables the called server distrusts. Only lock servers may call it.
-        pub async fn distrusted(
-            &mut self,
-            request: impl tonic::IntoRequest<super::DistrustedRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::DistrustedReply>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/glockwork.v1.FenceChecks/Distrusted",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("glockwork.v1.FenceChecks", "Distrusted"));
-            self.inner.unary(req, path, codec).await
-        }
-    }
-}
-/// Generated server implementations.
-#[cfg(feature = "grpc")]
-pub mod fence_checks_server {
-    #![allow(
-        unused_variables,
-        dead_code,
-        missing_docs,
-        clippy::wildcard_imports,
-        clippy::let_unit_value,
-    )]
-    use tonic::codegen::*;
-    /// Generated trait containing gRPC methods that should be implemented for use with FenceChecksServer.
-    #[async_trait]
-    pub trait FenceChecks: std::marker::Send + std::marker::Sync + 'static {
-        /// Returns the hosts whose tables the called server distrusts. Only lock servers may call it.
-        async fn distrusted(
-            &self,
-            request: tonic::Request<super::DistrustedRequest>,
-        ) -> std::result::Result<tonic::Response<super::DistrustedReply>, tonic::Status>;
-    }
-    /// Tells other lock servers which `[[fence]]` tables must not be trusted.
-    #[derive(Debug)]
-    pub struct FenceChecksServer<T> {
-        inner: Arc<T>,
-        accept_compression_encodings: EnabledCompressionEncodings,
-        send_compression_encodings: EnabledCompressionEncodings,
-        max_decoding_message_size: Option<usize>,
-        max_encoding_message_size: Option<usize>,
-    }
-    impl<T> FenceChecksServer<T> {
-        pub fn new(inner: T) -> Self {
-            Self::from_arc(Arc::new(inner))
-        }
-        pub fn from_arc(inner: Arc<T>) -> Self {
-            Self {
-                inner,
-                accept_compression_encodings: Default::default(),
-                send_compression_encodings: Default::default(),
-                max_decoding_message_size: None,
-                max_encoding_message_size: None,
-            }
-        }
-        pub fn with_interceptor<F>(
-            inner: T,
-            interceptor: F,
-        ) -> InterceptedService<Self, F>
-        where
-            F: tonic::service::Interceptor,
-        {
-            InterceptedService::new(Self::new(inner), interceptor)
-        }
-        /// Enable decompressing requests with the given encoding.
-        #[must_use]
-        pub fn accept_compressed(mut self, encoding: CompressionEncoding) -> Self {
-            self.accept_compression_encodings.enable(encoding);
-            self
-        }
-        /// Compress responses with the given encoding, if the client supports it.
-        #[must_use]
-        pub fn send_compressed(mut self, encoding: CompressionEncoding) -> Self {
-            self.send_compression_encodings.enable(encoding);
-            self
-        }
-        /// Limits the maximum size of a decoded message.
-        ///
-        /// Default: `4MB`
-        #[must_use]
-        pub fn max_decoding_message_size(mut self, limit: usize) -> Self {
-            self.max_decoding_message_size = Some(limit);
-            self
-        }
-        /// Limits the maximum size of an encoded message.
-        ///
-        /// Default: `usize::MAX`
-        #[must_use]
-        pub fn max_encoding_message_size(mut self, limit: usize) -> Self {
-            self.max_encoding_message_size = Some(limit);
-            self
-        }
-    }
-    impl<T, B> tonic::codegen::Service<http::Request<B>> for FenceChecksServer<T>
-    where
-        T: FenceChecks,
-        B: Body + std::marker::Send + 'static,
-        B::Error: Into<StdError> + std::marker::Send + 'static,
-    {
-        type Response = http::Response<tonic::body::Body>;
-        type Error = std::convert::Infallible;
-        type Future = BoxFuture<Self::Response, Self::Error>;
-        fn poll_ready(
-            &mut self,
-            _cx: &mut Context<'_>,
-        ) -> Poll<std::result::Result<(), Self::Error>> {
-            Poll::Ready(Ok(()))
-        }
-        fn call(&mut self, req: http::Request<B>) -> Self::Future {
-            match req.uri().path() {
-                "/glockwork.v1.FenceChecks/Distrusted" => {
-                    #[allow(non_camel_case_types)]
-                    struct DistrustedSvc<T: FenceChecks>(pub Arc<T>);
-                    impl<
-                        T: FenceChecks,
-                    > tonic::server::UnaryService<super::DistrustedRequest>
-                    for DistrustedSvc<T> {
-                        type Response = super::DistrustedReply;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::DistrustedRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as FenceChecks>::distrusted(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = DistrustedSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                _ => {
-                    Box::pin(async move {
-                        let mut response = http::Response::new(
-                            tonic::body::Body::default(),
-                        );
-                        let headers = response.headers_mut();
-                        headers
-                            .insert(
-                                tonic::Status::GRPC_STATUS,
-                                (tonic::Code::Unimplemented as i32).into(),
-                            );
-                        headers
-                            .insert(
-                                http::header::CONTENT_TYPE,
-                                tonic::metadata::GRPC_CONTENT_TYPE,
-                            );
-                        Ok(response)
-                    })
-                }
-            }
-        }
-    }
-    impl<T> Clone for FenceChecksServer<T> {
-        fn clone(&self) -> Self {
-            let inner = self.inner.clone();
-            Self {
-                inner,
-                accept_compression_encodings: self.accept_compression_encodings,
-                send_compression_encodings: self.send_compression_encodings,
-                max_decoding_message_size: self.max_decoding_message_size,
-                max_encoding_message_size: self.max_encoding_message_size,
-            }
-        }
-    }
-    /// Generated gRPC service name
-    pub const SERVICE_NAME: &str = "glockwork.v1.FenceChecks";
-    impl<T> tonic::server::NamedService for FenceChecksServer<T> {
-        const NAME: &'static str = SERVICE_NAME;
-    }
-}
 /// A request for a node's status.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct NodeStatusRequest {}
 /// A filesystem node's status.
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 pub struct NodeStatusReply {
     /// The node's name in the cluster.
     #[prost(string, tag = "1")]
@@ -11479,6 +11604,22 @@ pub struct NodeStatusReply {
     /// The fault that is currently injected into the node's storage.
     #[prost(enumeration = "StoreFault", tag = "15")]
     pub store_fault: i32,
+    /// The name of the node's policy, if `WorkloadPolicy` has no value for it. `policy` is not set then.
+    #[prost(string, tag = "16")]
+    pub other_policy: ::prost::alloc::string::String,
+    /// The node's settings that affect its performance.
+    #[prost(message, repeated, tag = "17")]
+    pub settings: ::prost::alloc::vec::Vec<NodeSetting>,
+}
+/// One setting of a node.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct NodeSetting {
+    /// The setting's name, such as `hold-rule`. Later versions may add names.
+    #[prost(string, tag = "1")]
+    pub name: ::prost::alloc::string::String,
+    /// The setting's value, as text.
+    #[prost(string, tag = "2")]
+    pub value: ::prost::alloc::string::String,
 }
 /// A node's event counts since it started.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
@@ -11607,7 +11748,7 @@ pub struct SetQuotaRequest {
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct SetQuotaReply {}
 /// The parameters of a workload for one node. All fields except `index` must be the same on all nodes.
-#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Workload {
     /// The run number, which identifies the workload in later calls. The caller chooses a different number for each
     /// workload.
@@ -11647,6 +11788,17 @@ pub struct Workload {
     /// means 2.
     #[prost(uint32, tag = "12")]
     pub part_ios: u32,
+    /// The name of the policy, such as `escalate`, if `WorkloadPolicy` has no value for it. Leave `policy` unset then.
+    #[prost(string, tag = "13")]
+    pub other_policy: ::prost::alloc::string::String,
+    /// For WORKLOAD_GROUP_RING: how many files each buffer maps. It must be less than `nodes` and at most `io_pages`, and 0
+    /// means 1.
+    #[prost(uint32, tag = "14")]
+    pub mappings: u32,
+    /// The hold rule while the tasks run: `turns` or `gfs2`. The node returns to its own rule afterwards. If empty, the
+    /// node keeps its own rule.
+    #[prost(string, tag = "15")]
+    pub hold_rule: ::prost::alloc::string::String,
 }
 /// The reply to `Node.PrepareWorkload`.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -11746,7 +11898,8 @@ pub struct WorkloadTally {
     /// The number of successful operations.
     #[prost(uint64, tag = "1")]
     pub ops: u64,
-    /// The latencies of the successful operations, in microseconds.
+    /// The latencies of the successful operations, in microseconds. Each counts from the end of the task's previous
+    /// operation, so it includes the steps that prepare and check the data.
     #[prost(message, optional, tag = "2")]
     pub latency_us: ::core::option::Option<Latencies>,
     /// How often an I/O was restarted from its current position.
@@ -11783,6 +11936,9 @@ pub struct WorkloadTally {
     /// How long the workload ran, in microseconds.
     #[prost(uint64, tag = "13")]
     pub elapsed_us: u64,
+    /// The most consecutive retries of one operation that transferred no data, if the policy does not limit them.
+    #[prost(uint64, tag = "14")]
+    pub retries_in_a_row: u64,
 }
 /// A histogram of latencies. Each value below 64 has its own bucket, whose number is that value. From 64 on, each power
 /// of two is divided into 32 buckets: bucket `b` holds the values whose highest set bit is bit `b / 32 + 4`, and whose
@@ -11852,6 +12008,23 @@ pub struct StopWorkloadRequest {
 /// The empty reply to `Node.StopWorkload`.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct StopWorkloadReply {}
+/// A request to pause a workload's tasks at an event.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct TrapWorkloadRequest {
+    /// The workload's run number, as given in `Workload.run`.
+    #[prost(uint64, tag = "1")]
+    pub run: u64,
+    /// The event at which to pause.
+    #[prost(enumeration = "WorkloadEvent", tag = "2")]
+    pub event: i32,
+}
+/// The reply to `Node.TrapWorkload`.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct TrapWorkloadReply {
+    /// Whether a task is paused at the event.
+    #[prost(bool, tag = "1")]
+    pub caught: bool,
+}
 /// A request to check the data that other nodes have written in a workload.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct VerifyWorkloadRequest {
@@ -11970,8 +12143,10 @@ pub enum WorkloadGroup {
     Tree = 7,
     /// Files are unlinked while they are open.
     Unlinked = 8,
-    /// All other groups except WORKLOAD_GROUP_COUNTERS, together on one volume.
+    /// All other groups except WORKLOAD_GROUP_COUNTERS and WORKLOAD_GROUP_RING, together on one volume.
     Everything = 9,
+    /// Each node does direct I/O on its own file, with a buffer that maps the files of the next `Workload.mappings` nodes.
+    Ring = 10,
 }
 impl WorkloadGroup {
     /// String value of the enum field names used in the ProtoBuf definition.
@@ -11990,6 +12165,7 @@ impl WorkloadGroup {
             Self::Tree => "WORKLOAD_GROUP_TREE",
             Self::Unlinked => "WORKLOAD_GROUP_UNLINKED",
             Self::Everything => "WORKLOAD_GROUP_EVERYTHING",
+            Self::Ring => "WORKLOAD_GROUP_RING",
         }
     }
     /// Creates an enum from field names used in the ProtoBuf definition.
@@ -12005,6 +12181,7 @@ impl WorkloadGroup {
             "WORKLOAD_GROUP_TREE" => Some(Self::Tree),
             "WORKLOAD_GROUP_UNLINKED" => Some(Self::Unlinked),
             "WORKLOAD_GROUP_EVERYTHING" => Some(Self::Everything),
+            "WORKLOAD_GROUP_RING" => Some(Self::Ring),
             _ => None,
         }
     }
@@ -12051,6 +12228,39 @@ impl WorkloadPolicy {
         }
     }
 }
+/// An event in a direct I/O, at which `Node.TrapWorkload` can pause a task.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
+#[repr(i32)]
+pub enum WorkloadEvent {
+    /// In a request, this removes the trap, and lets the paused tasks continue.
+    Unspecified = 0,
+    /// The task has released its glocks for a lock cycle, and has not requested the next one yet.
+    LockCycle = 1,
+    /// The task is about to retry its I/O.
+    Retry = 2,
+}
+impl WorkloadEvent {
+    /// String value of the enum field names used in the ProtoBuf definition.
+    ///
+    /// The values are not transformed in any way and thus are considered stable
+    /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+    pub fn as_str_name(&self) -> &'static str {
+        match self {
+            Self::Unspecified => "WORKLOAD_EVENT_UNSPECIFIED",
+            Self::LockCycle => "WORKLOAD_EVENT_LOCK_CYCLE",
+            Self::Retry => "WORKLOAD_EVENT_RETRY",
+        }
+    }
+    /// Creates an enum from field names used in the ProtoBuf definition.
+    pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+        match value {
+            "WORKLOAD_EVENT_UNSPECIFIED" => Some(Self::Unspecified),
+            "WORKLOAD_EVENT_LOCK_CYCLE" => Some(Self::LockCycle),
+            "WORKLOAD_EVENT_RETRY" => Some(Self::Retry),
+            _ => None,
+        }
+    }
+}
 /// Generated client implementations.
 #[cfg(feature = "grpc")]
 pub mod node_client {
@@ -12060,6 +12270,7 @@ pub mod node_client {
         missing_docs,
         clippy::wildcard_imports,
         clippy::let_unit_value,
+        clippy::double_must_use,
     )]
     use tonic::codegen::*;
     use tonic::codegen::http::Uri;
@@ -12376,6 +12587,32 @@ pub mod node_client {
                 .insert(GrpcMethod::new("glockwork.v1.Node", "StopWorkload"));
             self.inner.unary(req, path, codec).await
         }
+        /// Pauses the workload's tasks at their next event of a kind, so that the caller can inject a fault at that point. The
+        /// trap lapses half a second after the call, so repeat the call until the fault is injected.
+        pub async fn trap_workload(
+            &mut self,
+            request: impl tonic::IntoRequest<super::TrapWorkloadRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::TrapWorkloadReply>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/glockwork.v1.Node/TrapWorkload",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("glockwork.v1.Node", "TrapWorkload"));
+            self.inner.unary(req, path, codec).await
+        }
         /// Checks that this node sees the data that other nodes report having written in the workload. The node reads that
         /// data under its own locks.
         pub async fn verify_workload(
@@ -12413,6 +12650,7 @@ pub mod node_server {
         missing_docs,
         clippy::wildcard_imports,
         clippy::let_unit_value,
+        clippy::double_must_use,
     )]
     use tonic::codegen::*;
     /// Generated trait containing gRPC methods that should be implemented for use with NodeServer.
@@ -12496,6 +12734,15 @@ pub mod node_server {
             request: tonic::Request<super::StopWorkloadRequest>,
         ) -> std::result::Result<
             tonic::Response<super::StopWorkloadReply>,
+            tonic::Status,
+        >;
+        /// Pauses the workload's tasks at their next event of a kind, so that the caller can inject a fault at that point. The
+        /// trap lapses half a second after the call, so repeat the call until the fault is injected.
+        async fn trap_workload(
+            &self,
+            request: tonic::Request<super::TrapWorkloadRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::TrapWorkloadReply>,
             tonic::Status,
         >;
         /// Checks that this node sees the data that other nodes report having written in the workload. The node reads that
@@ -13031,6 +13278,49 @@ pub mod node_server {
                     };
                     Box::pin(fut)
                 }
+                "/glockwork.v1.Node/TrapWorkload" => {
+                    #[allow(non_camel_case_types)]
+                    struct TrapWorkloadSvc<T: Node>(pub Arc<T>);
+                    impl<T: Node> tonic::server::UnaryService<super::TrapWorkloadRequest>
+                    for TrapWorkloadSvc<T> {
+                        type Response = super::TrapWorkloadReply;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::TrapWorkloadRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Node>::trap_workload(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = TrapWorkloadSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
                 "/glockwork.v1.Node/VerifyWorkload" => {
                     #[allow(non_camel_case_types)]
                     struct VerifyWorkloadSvc<T: Node>(pub Arc<T>);
@@ -13116,33 +13406,9 @@ pub mod node_server {
         const NAME: &'static str = SERVICE_NAME;
     }
 }
-/// A request for a node's settings.
-#[non_exhaustive]
-#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct NodeSettingsRequest {}
-/// The reply to `Diagnostics.Settings`.
-#[non_exhaustive]
-#[derive(Clone, PartialEq, ::prost::Message)]
-pub struct NodeSettingsReply {
-    /// The settings.
-    #[prost(message, repeated, tag = "1")]
-    pub settings: ::prost::alloc::vec::Vec<NodeSetting>,
-}
-/// One setting of a node.
-#[non_exhaustive]
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct NodeSetting {
-    /// The setting's name, such as `hold-rule`. Later versions may add names.
-    #[prost(string, tag = "1")]
-    pub name: ::prost::alloc::string::String,
-    /// The setting's value, as text.
-    #[prost(string, tag = "2")]
-    pub value: ::prost::alloc::string::String,
-}
 /// A request to record a node's glock events. The node divides `length_us` into 40 windows, and gives each window an
 /// equal share of `events_max`. When a window has used three quarters of its share, it keeps only long events. The last
 /// window lasts until the call ends.
-#[non_exhaustive]
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct TraceRequest {
     /// The expected length of the recording, in microseconds.
@@ -13153,7 +13419,6 @@ pub struct TraceRequest {
     pub events_max: u64,
 }
 /// The events that have ended since the previous message. All times are in microseconds since the recording began.
-#[non_exhaustive]
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct TraceBatch {
     /// The time at which the node sent this message.
@@ -13170,7 +13435,6 @@ pub struct TraceBatch {
     pub gaps: ::prost::alloc::vec::Vec<TraceGap>,
 }
 /// One use of a glock by a task.
-#[non_exhaustive]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct TraceEvent {
     /// What the task did.
@@ -13193,7 +13457,6 @@ pub struct TraceEvent {
     pub length_us: u64,
 }
 /// The name of a task.
-#[non_exhaustive]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct TraceTask {
     /// The task's number on its node.
@@ -13204,7 +13467,6 @@ pub struct TraceTask {
     pub name: ::prost::alloc::string::String,
 }
 /// A period in which a recording left events out, because their window had used up its share.
-#[non_exhaustive]
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct TraceGap {
     /// When the first of these events ended.
@@ -13218,7 +13480,6 @@ pub struct TraceGap {
     pub events: u64,
 }
 /// What a task did in a trace event.
-#[non_exhaustive]
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
 #[repr(i32)]
 pub enum TraceKind {
@@ -13267,6 +13528,7 @@ pub mod diagnostics_client {
         missing_docs,
         clippy::wildcard_imports,
         clippy::let_unit_value,
+        clippy::double_must_use,
     )]
     use tonic::codegen::*;
     use tonic::codegen::http::Uri;
@@ -13340,31 +13602,6 @@ pub mod diagnostics_client {
             self.inner = self.inner.max_encoding_message_size(limit);
             self
         }
-        /// Returns the node's settings that affect its performance.
-        pub async fn settings(
-            &mut self,
-            request: impl tonic::IntoRequest<super::NodeSettingsRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::NodeSettingsReply>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/glockwork.v1.Diagnostics/Settings",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("glockwork.v1.Diagnostics", "Settings"));
-            self.inner.unary(req, path, codec).await
-        }
         /// Records the node's glock events for as long as the call lasts, and sends them four times a second. A node has one
         /// recording at a time, so a new call ends the previous call.
         pub async fn trace(
@@ -13402,19 +13639,12 @@ pub mod diagnostics_server {
         missing_docs,
         clippy::wildcard_imports,
         clippy::let_unit_value,
+        clippy::double_must_use,
     )]
     use tonic::codegen::*;
     /// Generated trait containing gRPC methods that should be implemented for use with DiagnosticsServer.
     #[async_trait]
     pub trait Diagnostics: std::marker::Send + std::marker::Sync + 'static {
-        /// Returns the node's settings that affect its performance.
-        async fn settings(
-            &self,
-            request: tonic::Request<super::NodeSettingsRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::NodeSettingsReply>,
-            tonic::Status,
-        >;
         /// Server streaming response type for the Trace method.
         type TraceStream: tonic::codegen::tokio_stream::Stream<
                 Item = std::result::Result<super::TraceBatch, tonic::Status>,
@@ -13505,51 +13735,6 @@ pub mod diagnostics_server {
         }
         fn call(&mut self, req: http::Request<B>) -> Self::Future {
             match req.uri().path() {
-                "/glockwork.v1.Diagnostics/Settings" => {
-                    #[allow(non_camel_case_types)]
-                    struct SettingsSvc<T: Diagnostics>(pub Arc<T>);
-                    impl<
-                        T: Diagnostics,
-                    > tonic::server::UnaryService<super::NodeSettingsRequest>
-                    for SettingsSvc<T> {
-                        type Response = super::NodeSettingsReply;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::NodeSettingsRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Diagnostics>::settings(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = SettingsSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
                 "/glockwork.v1.Diagnostics/Trace" => {
                     #[allow(non_camel_case_types)]
                     struct TraceSvc<T: Diagnostics>(pub Arc<T>);
@@ -13717,6 +13902,7 @@ pub mod fence_client {
         missing_docs,
         clippy::wildcard_imports,
         clippy::let_unit_value,
+        clippy::double_must_use,
     )]
     use tonic::codegen::*;
     use tonic::codegen::http::Uri;
@@ -13827,6 +14013,7 @@ pub mod fence_server {
         missing_docs,
         clippy::wildcard_imports,
         clippy::let_unit_value,
+        clippy::double_must_use,
     )]
     use tonic::codegen::*;
     /// Generated trait containing gRPC methods that should be implemented for use with FenceServer.
@@ -14130,6 +14317,7 @@ pub mod agent_client {
         missing_docs,
         clippy::wildcard_imports,
         clippy::let_unit_value,
+        clippy::double_must_use,
     )]
     use tonic::codegen::*;
     use tonic::codegen::http::Uri;
@@ -14246,6 +14434,7 @@ pub mod agent_server {
         missing_docs,
         clippy::wildcard_imports,
         clippy::let_unit_value,
+        clippy::double_must_use,
     )]
     use tonic::codegen::*;
     /// Generated trait containing gRPC methods that should be implemented for use with AgentServer.

@@ -3,9 +3,6 @@
 use dlm_core::cluster::{ClusterOptions, CommandRefusal, Endpoint, ReplayOrder};
 use dlm_core::{LockspaceId, LogIndex, SessionId};
 
-#[doc(hidden)]
-pub use CallOutcome as Answer;
-
 /// How a call ended.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum CallOutcome<T> {

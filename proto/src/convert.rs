@@ -12,7 +12,6 @@ mod fields;
 mod from_server;
 mod graph;
 mod listing;
-mod node;
 mod peer;
 mod reports;
 mod to_server;
@@ -26,17 +25,13 @@ pub use cluster::{
 pub use cluster_state::{parts, snapshot};
 pub use fault_injection::{active_faults, faults_missed, heal_faults, inject_fault};
 pub use fence::{fence_answer, fence_order};
-pub(crate) use fields::required;
 pub use fields::{
-    lockspace_options, mode, mode_or_none, queue, reason, resource_name, role, status, value,
+    lockspace_options, mode, mode_or_none, queue, reason, required, resource_name, role, status,
+    unknown, value,
 };
 pub use from_server::from_server_frame;
 pub use graph::{coverage, graph_resources};
 pub use listing::{event_kind, events, history, locks_page, lockspaces};
-pub use node::{
-    ledgers, node_status, policy, quota_limits, quotas, store_failure, workload, workload_errors,
-    workload_report,
-};
 pub use peer::{introduction, peer_frame, peer_welcome};
 pub use reports::{caches_reply, glocks_page};
 pub(crate) use to_server::claim;

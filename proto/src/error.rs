@@ -12,7 +12,6 @@ use crate::limits::{
     CACHES_PER_REPORT_MAX, FAULT_DELAY_US_MAX, GLOCKS_PER_PAGE_MAX, NAME_BYTES_MAX,
     OPERATIONS_PER_FRAME_MAX, PEER_MESSAGES_MAX, REPORT_ENTRIES_MAX, STORE_DELAY_US_MAX,
 };
-use crate::version::VersionRange;
 
 /// Why a received message is invalid. Each error text states the problem and what the sender can do about it.
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
@@ -41,17 +40,9 @@ pub enum WireError {
     /// A Welcome after the first frame.
     #[error("a second welcome on one stream; the server is broken, connect again")]
     WelcomeAgain,
-    /// The two sides support no common protocol version.
-    #[error(
-        "no common protocol version: the server speaks {ours}, the client {theirs}; \
-         upgrade the older of the two"
-    )]
-    Version {
-        /// The versions of the server, which detected the mismatch.
-        ours: VersionRange,
-        /// The versions of the other side.
-        theirs: VersionRange,
-    },
+    /// A setting that is sent by its name has a value that this version does not have.
+    #[error("this version has no {what} {name:?}; check the name, or upgrade")]
+    Setting { what: &'static str, name: String },
     /// A user-supplied name is too long or empty.
     #[error("a name has {bytes} bytes; give one of 1 to {NAME_BYTES_MAX}")]
     NameLength { bytes: usize },

@@ -20,19 +20,12 @@ pub mod founding;
 pub mod frames;
 pub mod glocks;
 pub mod holders;
-pub mod inbox;
-#[doc(hidden)]
 pub mod internal;
-pub mod lent;
 pub mod limits;
 pub mod link;
 pub mod listing;
-#[cfg(feature = "grpc")]
-pub mod loop_cell;
 pub mod name;
 pub mod node;
-#[cfg(feature = "grpc")]
-pub mod outbox;
 pub mod peer;
 #[cfg(feature = "grpc")]
 pub mod plain;
@@ -58,8 +51,6 @@ pub mod wire {
 
 pub use descriptor::{AGENT_DESCRIPTORS, FENCE_DESCRIPTORS, NODE_DESCRIPTORS, SERVER_DESCRIPTORS};
 pub use error::WireError;
-#[doc(hidden)]
-pub use fault_injection as fault;
 pub use limits::{
     CLAIMS_PER_FRAME_MAX, DEFAULT_ENDPOINT, DEFAULT_PORT, FRAME_BYTES_MAX, GLOCKS_PER_PAGE_MAX,
     LOCKS_PER_PAGE_MAX, OPERATIONS_PER_FRAME_MAX, PEER_MESSAGE_BYTES_MAX, PEER_MESSAGES_MAX,

@@ -21,8 +21,16 @@ pub const OPERATIONS_PER_FRAME_MAX: usize = 2048;
 /// operations, because it may carry two value blocks.
 pub const CLAIMS_PER_FRAME_MAX: usize = OPERATIONS_PER_FRAME_MAX / 2;
 
-/// The maximum total of tasks, glocks and holders in one report from a node.
+/// The maximum total of tasks, glocks, holders, programs, processes and paths in one report from a node.
 pub const REPORT_ENTRIES_MAX: usize = 32_768;
+
+/// The longest path of a file in a report. Paths are only displayed, so a longer one loses its start.
+pub(crate) const PATH_BYTES_MAX: usize = 480;
+
+/// Returns how many entries of a report a path counts as.
+pub(crate) const fn path_entries(path: &str) -> usize {
+    1 + path.len() / NAME_BYTES_MAX
+}
 
 /// The maximum total of glocks and holders in one page of a glock dump. Pages are fetched on demand, so no process has
 /// to buffer a dump of a million glocks.
@@ -50,7 +58,7 @@ pub const PEER_MESSAGE_BYTES_MAX: usize = (64 << 20) + (1 << 10);
 
 /// The size at which a frame between servers is full. A long frame delays the messages after it, including lease
 /// renewals. A single message may exceed this.
-pub const PEER_FRAME_BYTES_FULL: usize = 1 << 20;
+pub(crate) const PEER_FRAME_BYTES_FULL: usize = 1 << 20;
 
 /// The maximum number of messages in one frame between servers.
 pub const PEER_MESSAGES_MAX: usize = 2048;
@@ -60,7 +68,7 @@ pub const PEER_MESSAGES_MAX: usize = 2048;
 /// two values is less than twice this.
 const OPERATION_BYTES_MAX: usize = VALUE_BYTES_MAX + 112;
 
-/// An upper bound on a task, a holder, or a glock without its holders in a report.
+/// An upper bound on an entry of a report.
 const REPORT_ENTRY_BYTES_MAX: usize = 100;
 
 /// An upper bound on a holder, or a glock without its holders, in a page of a dump.

@@ -117,7 +117,6 @@ where
     }
 
     /// Accepts records of up to `bytes`, instead of [`FRAME_BYTES_MAX`].
-    #[doc(hidden)]
     #[must_use]
     pub const fn with_record_bytes_max(mut self, bytes: usize) -> Self {
         self.record_bytes_max = bytes;

@@ -23,7 +23,6 @@ type Spares<T> = RefCell<Vec<Vec<T>>>;
 
 /// A message type whose vectors are pooled.
 pub trait Spared: Sized + 'static {
-    #[doc(hidden)]
     fn spares() -> &'static LocalKey<Spares<Self>>;
 }
 

@@ -7,7 +7,7 @@ use dlm_core::deadlock::{GlockReport, HolderReport, Role};
 use dlm_core::{
     LockspaceId, LockspaceOptions, Mode, Owner, RequestFlags, ResourceName, ValueBlock, ValueLength,
 };
-use proptest::collection::vec;
+use proptest::collection::{btree_map, vec};
 use proptest::option;
 use proptest::prelude::*;
 use proptest::sample::select;
@@ -15,6 +15,7 @@ use proptest::sample::select;
 use crate::caches::{Cache, CacheCounters};
 use crate::glocks::{Glock, GlockHolder, GlocksQuery, GlocksReport, ObjectLines};
 use crate::holders::{HoldersReport, QueryId};
+use crate::internal::details::{Details, FilePath, Process, ProcessKind, Program};
 use crate::name::Name;
 
 fn mode() -> impl Strategy<Value = Mode> {
@@ -59,6 +60,26 @@ fn holder() -> impl Strategy<Value = HolderReport> {
     )
 }
 
+fn details() -> impl Strategy<Value = Details> {
+    let program = (name(), any::<u32>()).prop_map(|(name, thread)| Program { name, thread });
+    let kind = select(&[ProcessKind::Single, ProcessKind::Dlm, ProcessKind::Other][..]);
+    let process = (kind, any::<Option<u32>>()).prop_map(|(kind, child)| Process { kind, child });
+    let path = any::<String>().prop_map(|text| FilePath::lossy(&text));
+    (
+        (option::of(name()), option::of(name())),
+        btree_map(any::<u64>().prop_map(Owner), program, 0..3),
+        btree_map(any::<u32>(), process, 0..3),
+        btree_map(any::<u64>(), path, 0..3),
+    )
+        .prop_map(|((host, machine), programs, processes, paths)| Details {
+            host,
+            machine,
+            programs,
+            processes,
+            paths,
+        })
+}
+
 fn report() -> impl Strategy<Value = HoldersReport> {
     let task = (any::<u64>().prop_map(Owner), name());
     let glock = (any::<u32>(), resource_name(), vec(holder(), 0..4)).prop_map(
@@ -68,13 +89,14 @@ fn report() -> impl Strategy<Value = HoldersReport> {
             holders,
         },
     );
-    (any::<u64>(), vec(task, 0..4), vec(glock, 0..4)).prop_map(|(query, tasks, glocks)| {
-        HoldersReport {
+    (any::<u64>(), vec(task, 0..4), vec(glock, 0..4), details()).prop_map(
+        |(query, tasks, glocks, details)| HoldersReport {
             query: QueryId(query),
             tasks,
             glocks,
-        }
-    })
+            details: Box::new(details),
+        },
+    )
 }
 
 fn glock_holder() -> impl Strategy<Value = GlockHolder> {

@@ -1,16 +1,12 @@
 //! The protocol versions that this build supports, and their negotiation.
-//!
-//! This file and `error.rs` import each other: negotiating two ranges fails with a [`WireError`] that holds both.
 
 use std::fmt;
-
-use crate::error::WireError;
 
 /// The newest protocol version that this build supports.
 pub const PROTOCOL_VERSION: u32 = 1;
 
 /// The oldest protocol version that this build supports.
-pub const PROTOCOL_VERSION_MIN: u32 = 1;
+pub(crate) const PROTOCOL_VERSION_MIN: u32 = 1;
 
 /// The inclusive range of versions that one side supports.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -18,6 +14,10 @@ pub struct VersionRange {
     pub min: u32,
     pub max: u32,
 }
+
+/// The two sides support no common protocol version.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct NoCommonVersion;
 
 impl VersionRange {
     /// The versions that this build supports.
@@ -29,11 +29,11 @@ impl VersionRange {
     /// Returns the newest version that both sides support.
     ///
     /// # Errors
-    /// [`WireError::Version`] if there is none.
-    pub fn newest_common(self, theirs: Self) -> Result<u32, WireError> {
+    /// If there is none.
+    pub fn newest_common(self, theirs: Self) -> Result<u32, NoCommonVersion> {
         let newest = self.max.min(theirs.max);
         if newest < self.min || newest < theirs.min {
-            return Err(WireError::Version { ours: self, theirs });
+            return Err(NoCommonVersion);
         }
         Ok(newest)
     }
@@ -65,15 +65,5 @@ mod tests {
         assert_eq!(common((1, 2), (3, 4)), None);
         assert_eq!(common((3, 4), (1, 2)), None);
         assert_eq!(common((1, 4), (3, 2)), None, "a range without any version");
-    }
-
-    #[test]
-    fn the_error_names_both_sides_in_one_line() {
-        let theirs = VersionRange { min: 7, max: 9 };
-        let text = VersionRange::OURS
-            .newest_common(theirs)
-            .unwrap_err()
-            .to_string();
-        assert!(text.contains("7 to 9") && !text.contains('\n'), "{text}");
     }
 }

@@ -97,12 +97,12 @@ async fn a_lock_outlives_the_death_of_any_server() {
     .await;
 }
 
-/// The demo runs crosswise direct I/O under each of four locking policies. Only `block` does nothing against deadlocks.
+/// The demo runs crosswise direct I/O under each locking policy. Only `block` does nothing against deadlocks.
 #[tokio::test]
 async fn the_demo_deadlocks_only_without_a_policy() {
     let directory = tempfile::tempdir().expect("a directory");
-    let mut demo = Command::new(program("fs-node"));
-    demo.args(["demo", "--json", "--seconds", "2", "--seed", "5"]);
+    let mut demo = Command::new(program("glockwork-demo"));
+    demo.args(["--json", "--stress", "--seconds", "1", "--seed", "5"]);
     let output = demo.current_dir(&directory).kill_on_drop(true).output();
     let output = within(LIMIT, "the demo", output)
         .await
@@ -111,7 +111,7 @@ async fn the_demo_deadlocks_only_without_a_policy() {
     assert!(output.status.success(), "{}: {errors}", output.status);
     let report: Value = serde_json::from_slice(&output.stdout).expect("JSON");
     let runs = report["policies"].as_array().expect("a list");
-    assert_eq!(runs.len(), 4, "{report}");
+    assert_eq!(runs.len(), fs_node::Policy::ALL.len(), "{report}");
     for run in runs {
         assert_eq!(run["data_errors"], 0, "{run}");
         assert_eq!(run["deadlocked"], run["policy"] == "block", "{run}");

@@ -6,7 +6,7 @@
 //! because the survivor held the lock in PR and knew the value.
 
 #[allow(dead_code, reason = "the property test of the core uses more of it")]
-#[path = "../../dlm-server/core/tests/recovery/client.rs"]
+#[path = "../../dlm-server/dlm-core/tests/recovery/client.rs"]
 mod client;
 
 use std::cell::RefCell;

@@ -7,7 +7,7 @@
 
 // Only the core's property tests use the rest of the model.
 #[allow(dead_code)]
-#[path = "../../dlm-server/core/tests/against_model/model/mod.rs"]
+#[path = "../../dlm-server/dlm-core/tests/against_model/model/mod.rs"]
 mod model;
 
 use std::collections::{BTreeMap, BTreeSet};

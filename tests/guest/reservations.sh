@@ -91,9 +91,9 @@ end_cluster() {
 
 new_volume() { fs-node mkfs -qO -j 3 -J 8 -r 32 -t test:data $one; }
 
-# Mounts the device $2 as the node $1, under the command in the other arguments.
+# Mounts the device $2 as the node $1, under the command in the other arguments. $options has its mount options.
 mount_node() {
-    "${@:3}" fs-node mount --foreground --name "$1" "$2" "/mnt/$1" &>"/run/$1.log" &
+    "${@:3}" fs-node mount --foreground -o "${options:-defaults}" --name "$1" "$2" "/mnt/$1" &>"/run/$1.log" &
     await mountpoint -q "/mnt/$1"
 }
 
@@ -213,9 +213,9 @@ test_commands() {
 test_fences() {
     new_cluster
     new_volume
-    echo '-- without reservations, the held write destroys newer data'
+    echo '-- with only the lease, the held write destroys newer data'
     fs-node reservations --off $one
-    outlive $one $two 4096
+    options=fence=lease outlive $one $two 4096
     check_volume $two late
 
     echo '-- with them, the disk refuses it'

@@ -91,8 +91,7 @@ a_volume_is_mounted_from_fstab() {
     echo 'KERNEL=="vdc", SYMLINK+="disk/by-id/shared"' >/etc/udev/rules.d/90-small.rules
     udevadm control --reload
     udevadm trigger --settle /dev/vdc
-    # The old release lacks this option, so the upgrade adds it.
-    block mount.md x-systemd.mount-timeout | sed 's/syncfs,//' >>/etc/fstab
+    block mount.md x-systemd.mount-timeout >>/etc/fstab
     follow mount.md 'systemctl start'
     findmnt --list --types fuse.glockwork /srv/data
     echo hello >/srv/data/file
@@ -173,8 +172,6 @@ END
     pgrep -f 'mount.fuse(blk)?.glockwork'
     umount /srv/data
     fails pgrep -f 'mount.fuse(blk)?.glockwork'
-    sed -i '/fuse.glockwork/ s/nofail,/&syncfs,/' /etc/fstab
-    systemctl daemon-reload
     systemctl start /srv/data
     findmnt --list --types fuseblk.glockwork /srv/data
     while read -r count; do [ "$(<"/srv/data/load-$count")" = "$count" ]; done </tmp/rounds
@@ -219,6 +216,10 @@ all_is_back_after_a_power_cut() {
     fails findmnt /srv/data
     fails systemctl is-active glockwork-lockstart
     systemctl start dlm-server
+    # The sleep fences the agent, but not the mount. The guest has no hardware ID, so it cannot attest for the mount.
+    await systemctl is-active glockwork-lockstart
+    await sh -c 'dlm status | grep "only sleeps"'
+    dlm fence confirm one
     all_is_back
     grep -x synced /srv/data/last
     journalctl --boot --unit dlm-server --grep 'fencing: '
@@ -323,7 +324,8 @@ crash_and_replay() {
     local node daemons=()
     fs-node mkfs -q -O -j 2 -J 8 -t "test:$1" /dev/vdc
     for node in a b; do
-        fs-node mount --foreground --name "$1-$node" "$(losetup --find --show --direct-io=on /dev/vdc)" "/mnt/$node" &
+        fs-node mount --foreground --fence lease --name "$1-$node" \
+            "$(losetup --find --show --direct-io=on /dev/vdc)" "/mnt/$node" &
         daemons+=($!)
         await mountpoint "/mnt/$node"
     done

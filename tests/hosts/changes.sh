@@ -114,12 +114,9 @@ stop_writer() {
     on "$1" 'systemctl stop logger'
 }
 
-rolling() { rolling_from c9c9d6fb 0.1.1; }
-
 copies() {
     local host
-    # The tilde sorts it before any build of today.
-    rolling_from 471ada41 0.1.2~released
+    rolling
     step "the disk goes back to a copy from before the upgrade"
     for host in one two three; do on $host "systemctl stop $mount_unit"; done
     cp --sparse=always "$work/spare" "$work/disk"
@@ -131,11 +128,12 @@ copies() {
     share one two three
 }
 
-rolling_from() {
+rolling() {
     local host line
     on one 'rm -f /srv/data/log-*'
     for host in one two three; do on $host 'rm -f /root/synced'; done
-    install_old_packages "$@"
+    # The tilde sorts it before any build of today.
+    install_old_packages e9b04e29 0.1.4~released
     cp --sparse=always "$work/disk" "$work/spare"
     on one 'dlm cluster init; fs-node add --fence manual /dev/mapper/shared /srv/data'
     for host in two three; do join_through one $host; on $host 'fs-node add /dev/mapper/shared /srv/data'; done

@@ -55,7 +55,8 @@ fail_with_log() { on three "journalctl --unit lock --unit file --unit $mount_uni
 # Runs the line $2 while the server of $1 is stopped, and waits until the server has refused to start, or serves.
 spoil() {
     on "$1" "systemctl stop dlm-server; $2; systemctl start dlm-server"
-    await "$1" "[ \$(systemctl show --value --property NRestarts dlm-server) != 0 ] || dlm health $subnet.${number[$1]}:7170"
+    await "$1" "[ \$(systemctl show --value --property NRestarts dlm-server) != 0 ] ||
+        (dlm health $subnet.${number[$1]}:7170 || :) 2>&1 | grep -E 'serves|belongs to cluster'"
 }
 
 # Restarts leaders until the host $1 leads.

@@ -6,10 +6,9 @@ use std::process::Command;
 use std::sync::mpsc::{Receiver, RecvTimeoutError, Sender, channel};
 use std::time::Duration;
 
-use dlm_client::fault_injection::{Fault, FaultOptions, Member, inject_here};
-use dlm_client::inspect::{self, ServerStatus};
-use dlm_client::{Client, ConnectOptions, HoldTime, Servers};
+use dlm_admin::inspect::{self, ServerStatus};
 use dlm_core::SessionId;
+use dlm_locks::{Client, ConnectOptions, HoldTime, Servers};
 use dlm_server::embedded::Server;
 use fs_node::{
     CACHE_PAGES_DEFAULT, Mapping, Node, NodeConfig, OnWithdraw, Policy, Protection, QuotaMode,
@@ -50,34 +49,10 @@ impl Cluster {
     /// Starts a lock server on a free port, and has `make` create the volume.
     #[must_use]
     pub fn on(make: impl FnOnce(&Path)) -> Self {
-        Self::start(make, false)
-    }
-
-    /// Works like [`Self::new`], with a lock server that allows [`Self::delay_links`].
-    #[must_use]
-    pub fn allowing_faults(files: u64, bytes: u64) -> Self {
-        Self::start(|path| volume::make(path, files, bytes), true)
-    }
-
-    /// Delays each message between the nodes and the lock server by `ms`, in each direction.
-    pub fn delay_links(&self, ms: u64) {
-        let options = FaultOptions {
-            from: Member::Sessions,
-            to: "1".parse().expect("a server's number"),
-            one_way: false,
-            fault: Fault::Delay { us: ms * 1000 },
-            lasts: None,
-        };
-        let injected = self.block_on(inject_here(&self.servers(), options));
-        injected.expect("the server allows faults");
-    }
-
-    fn start(make: impl FnOnce(&Path), allows_faults: bool) -> Self {
         let dir = tempfile::tempdir().expect("a temporary directory");
         make(&dir.path().join("volume"));
         let runtime = Runtime::new().expect("a runtime");
-        let mut settings = server_settings!();
-        settings.faults = allows_faults;
+        let settings = server_settings!();
         let server = runtime
             .block_on(Server::start_with(&settings))
             .expect("a lock server");
@@ -174,7 +149,7 @@ impl Cluster {
     }
 
     #[must_use]
-    pub fn graph(&self) -> dlm_client::graph::GraphSnapshot {
+    pub fn graph(&self) -> dlm_admin::graph::GraphSnapshot {
         let graph = self.block_on(inspect::graph(&self.servers()));
         graph.expect("the lock graph")
     }
@@ -278,7 +253,7 @@ fn graph_text(endpoint: &str) -> String {
         return "no runtime".to_owned();
     };
     match runtime.block_on(inspect::graph(&servers(endpoint))) {
-        Ok(graph) => dlm_client::graph::text::render(&graph),
+        Ok(graph) => dlm_admin::graph::text::render(&graph),
         Err(error) => error.to_string(),
     }
 }

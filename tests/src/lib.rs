@@ -7,7 +7,6 @@ pub mod fuzz;
 pub mod oracle;
 pub mod process;
 pub mod reference;
-pub mod ring;
 pub mod spool;
 pub mod volume;
 

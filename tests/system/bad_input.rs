@@ -40,7 +40,7 @@ const NOBODY: &str = "127.0.0.1:1";
 
 /// Returns the error of running a node on `volume`.
 fn run(volume: &str) -> String {
-    let run = ["run", "--name", "a", "--endpoint", NOBODY];
+    let run = ["run", "--name", "a", "--endpoints", NOBODY];
     refusal(&[&run[..], &["--volume", volume]].concat(), 1)
 }
 

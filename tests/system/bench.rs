@@ -1,4 +1,4 @@
-//! Tests `dlm bench`, the lock benchmark, with lock servers that it starts itself.
+//! Tests `dlm bench`, the lock benchmark, and the tool `compare-locks`, with servers that they start themselves.
 
 use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
@@ -21,11 +21,17 @@ fn dlm() -> Command {
     dlm
 }
 
-async fn bench(arguments: &[&str]) -> Output {
-    let ran = dlm().args(arguments).output();
+fn compare_locks() -> Command {
+    let mut tool = Command::new(program("compare-locks"));
+    tool.kill_on_drop(true);
+    tool
+}
+
+async fn bench(mut command: Command, arguments: &[&str]) -> Output {
+    let ran = command.args(arguments).output();
     within(PATIENCE * 2, "a benchmark", ran)
         .await
-        .expect("dlm runs")
+        .expect("the benchmark runs")
 }
 
 /// Asserts that the run succeeded, and parses its output.
@@ -52,7 +58,7 @@ fn measured<'a>(document: &'a Value, service: &str) -> Vec<&'a str> {
 
 #[tokio::test]
 async fn all_scenarios_are_measured() {
-    let ran = bench(&[&["--start=3"], &SHORT[..]].concat()).await;
+    let ran = bench(dlm(), &[&["--start=3"], &SHORT[..]].concat()).await;
     let document = document(&ran);
     assert_names_its_build(&ran);
     let wanted = [
@@ -88,7 +94,7 @@ async fn all_scenarios_are_measured() {
 #[tokio::test]
 async fn memory_and_failover_scenarios_require_the_start_flag() {
     for arguments in [&["memory"][..], &["failover"], &["failover", "--start=1"]] {
-        let ran = bench(arguments).await;
+        let ran = bench(dlm(), arguments).await;
         let said = String::from_utf8_lossy(&ran.stderr);
         assert_eq!(ran.status.code(), Some(2), "{said}");
         assert!(said.contains("--start 3"), "{said}");
@@ -98,7 +104,7 @@ async fn memory_and_failover_scenarios_require_the_start_flag() {
 #[tokio::test]
 async fn started_servers_exit_with_the_benchmark() {
     // Three servers and the echo server.
-    all_end(&["--start=3"], 4).await;
+    all_end(dlm(), &["--start=3"], 4).await;
 }
 
 #[tokio::test]
@@ -115,7 +121,7 @@ async fn redis_is_measured_too_and_exits_with_the_benchmark() {
         "shared",
         "memory",
     ];
-    let document = document(&bench(&[&arguments, &SHORT[..]].concat()).await);
+    let document = document(&bench(compare_locks(), &[&arguments, &SHORT[..]].concat()).await);
     // Redis has no blocking locks, and so no handoff. It has no shared locks either.
     assert_eq!(measured(&document, "redis"), ["seq", "pipelined"]);
     assert_eq!(
@@ -138,7 +144,7 @@ async fn redis_is_measured_too_and_exits_with_the_benchmark() {
         assert_eq!(row["servers"], 1, "{row}");
     }
     // One server, the echo server and Redis.
-    all_end(&["--start=1", "--peers=redis"], 3).await;
+    all_end(compare_locks(), &["--start=1", "--peers=redis"], 3).await;
 }
 
 #[tokio::test]
@@ -149,14 +155,9 @@ async fn missing_services_are_skipped() {
     std::fs::set_permissions(&fails, PermissionsExt::from_mode(0o755))
         .expect("the script is executable");
     let arguments = ["--start=1", "--peers=redis,etcd", "seq"];
-    let ran = dlm()
-        .args(arguments)
-        .args(SHORT)
-        .env("PATH", programs.path())
-        .output();
-    let ran = within(PATIENCE * 2, "a benchmark", ran)
-        .await
-        .expect("dlm runs");
+    let mut tool = compare_locks();
+    tool.args(SHORT).env("PATH", programs.path());
+    let ran = bench(tool, &arguments).await;
     let said = String::from_utf8_lossy(&ran.stderr);
     let says = |what: &[&str]| {
         said.lines()
@@ -171,15 +172,15 @@ async fn missing_services_are_skipped() {
 }
 
 /// Starts a benchmark, sends it SIGTERM, and asserts that all its child processes exit too.
-async fn all_end(arguments: &[&str], processes: usize) {
-    let mut dlm = dlm();
-    dlm.args(arguments)
+async fn all_end(mut command: Command, arguments: &[&str], processes: usize) {
+    command
+        .args(arguments)
         .args(["conc", "--clients=2", "--seconds=1", "--rounds=600"]);
-    let mut running = dlm
+    let mut running = command
         .stderr(Stdio::piped())
         .stdout(Stdio::null())
         .spawn()
-        .expect("dlm runs");
+        .expect("the benchmark runs");
     let mut said = BufReader::new(running.stderr.take().expect("stderr is piped")).lines();
     read_until(&mut said, "round 1").await;
     let code = end_with_children(&mut running, processes, Signal::TERM).await;

@@ -9,7 +9,7 @@ use serde_json::Value;
 
 /// Runs every workload on two nodes.
 const WORKLOADS: &str = r#"cd /tmp
-dlm-server 2>/dev/null &
+dlm-server --data server 2>/dev/null &
 fs-node mkfs -q -j 2 -J 8 volume 256m
 for n in 1 2; do fs-node run --volume volume --name node$n & done
 for _ in $(seq 300); do [ "$(dlm node list 2>&1 | grep -c works)" = 2 ] && break; sleep .2; done
@@ -63,11 +63,11 @@ fn the_demo_and_the_workloads_need_no_userfaultfd_and_find_a_lost_write() {
     }
     let image = Image::make();
     for user in ["root", "glockwork"] {
-        let report = image.demo(user, "", 0);
+        let report = image.demo(user, "--stress", 0);
         assert_eq!(report["parts"][0]["outcome"], "deadlock", "{report}");
         assert_eq!(report["parts"][1]["outcome"], "livelock", "{report}");
         let runs = report["policies"].as_array().unwrap();
-        assert_eq!(runs.len(), 4);
+        assert_eq!(runs.len(), fs_node::Policy::ALL.len());
         for run in runs {
             assert_eq!(run["data_errors"], 0, "{run}");
             assert_eq!(run["deadlocked"], run["policy"] == "block", "{run}");

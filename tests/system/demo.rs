@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::io::{BufRead, BufReader, Lines};
 use std::path::Path;
-use std::process::{Child, ChildStderr, Command, Output, Stdio};
+use std::process::{Child, ChildStdout, Command, Output, Stdio};
 use std::time::{Duration, Instant};
 
 use glockwork_testing::programs::program;
@@ -83,14 +83,17 @@ fn the_ordered_policy_completes_and_the_block_policy_deadlocks() {
         return;
     }
     let dir = tempfile::tempdir().expect("a directory");
-    let output = run(&dir, &["--json", "--seconds", "2", "--seed", "5"]);
+    let output = run(
+        &dir,
+        &["--json", "--stress", "--seconds", "1", "--seed", "5"],
+    );
     let report = document(&output);
     assert_eq!(report["seed"], 5);
     assert_eq!(report["nodes"], 3);
     for group in ["policies", "same_file"] {
         let policies = report[group].as_array().expect("a list");
         let names: Vec<_> = policies.iter().map(|policy| &policy["policy"]).collect();
-        assert_eq!(names, ["block", "nofault", "try-cycle", "ordered"]);
+        assert_eq!(names, fs_node::Policy::ALL.map(fs_node::Policy::name));
         for policy in policies {
             assert_eq!(policy["data_errors"], 0, "{policy}");
             // The same-file group's buffer lists also map other files, so `block` may or may not deadlock there.
@@ -232,20 +235,40 @@ fn two_nodes_and_five_work_as_well() {
             "8k",
         ];
         let report = document(&run(&dir, &arguments));
+        let ring = report["parts"][0]["node_ops"].as_array().expect("a list");
+        assert_eq!(ring.len().to_string(), nodes);
         assert_eq!(report["policies"].as_array().map(Vec::len), Some(1));
         assert_eq!(report["policies"][0]["data_errors"], 0);
         assert_eq!(report["policies"][0]["fallbacks"], 0);
     }
 }
 
-/// Starts a long demo, and returns it with the rest of its progress once it has done operations.
-fn running(dir: &TempDir) -> (Child, Lines<BufReader<ChildStderr>>) {
-    let mut command = demo(dir, &["--seconds", "60", "--policy", "ordered"]);
-    command.stderr(Stdio::piped()).stdout(Stdio::null());
-    let mut child = command.spawn().expect("the demo starts");
-    let mut progress = BufReader::new(child.stderr.take().expect("piped")).lines();
-    assert!(progress.any(|line| line.is_ok_and(|line| line.contains("operations"))));
-    (child, progress)
+/// Starts a long demo, and returns it with the rest of its output once its first part has ended.
+fn running(dir: &TempDir) -> (Child, Lines<BufReader<ChildStdout>>) {
+    let mut command = demo(dir, &["--seconds", "60", "--policy", "block,ordered"]);
+    let mut child = command
+        .stdout(Stdio::piped())
+        .spawn()
+        .expect("the demo starts");
+    let mut output = BufReader::new(child.stdout.take().expect("piped")).lines();
+    assert!(output.any(|line| line.is_ok_and(|line| line.contains("The lock graph is drawn"))));
+    (child, output)
+}
+
+#[test]
+fn piped_output_has_no_progress_lines_and_no_stress_test() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let output = run(&dir, &["--seconds=1", "--policy=escalate", "--rounds=2"]);
+    let text = String::from_utf8_lossy(&output.stdout);
+    assert!(
+        output.status.success() && output.stderr.is_empty(),
+        "{output:?}"
+    );
+    assert_eq!(text.matches("\n1. ").count(), 2, "{text}");
+    assert!(
+        text.contains("medians") && !text.contains("Stress"),
+        "{text}"
+    );
 }
 
 #[test]
@@ -279,7 +302,7 @@ fn a_demo_that_is_killed_leaves_no_process() {
 fn all_policies_also_run_under_gfs2s_rule_for_holding() {
     let mut demo = Command::new(program("fs-node"));
     let output = demo
-        .args("demo --json --svg /dev/null --hold-rule gfs2".split(' '))
+        .args("demo --json --svg /dev/null --hold-rule gfs2 --stress --seconds 1".split(' '))
         .output()
         .unwrap();
     assert!(output.status.success(), "{output:?}");
@@ -287,7 +310,7 @@ fn all_policies_also_run_under_gfs2s_rule_for_holding() {
     assert_eq!(report["hold_rule"], "gfs2");
     let runs = report["policies"].as_array().unwrap();
     assert!(
-        runs.len() == 4 && runs[1..].iter().all(|it| it["ops"] != 0),
+        runs.len() == fs_node::Policy::ALL.len() && runs[1..].iter().all(|it| it["ops"] != 0),
         "{report}"
     );
 }

@@ -6,7 +6,7 @@
 use std::thread::sleep;
 use std::time::Duration;
 
-use dlm_client::internal::HoldRule;
+use dlm_locks::internal::HoldRule;
 use fs_core::limits::PAGE_BYTES;
 use fs_node::gfs2::Error;
 use fs_node::internal::set_hold_rule;

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use dlm_client::{LockError, Mode};
+use dlm_locks::{LockError, Mode};
 use serde_json::Value;
 use tests::cluster::connect;
 use tests::process::{PATIENCE, Servers, within};

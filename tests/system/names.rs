@@ -4,7 +4,7 @@
 use std::process::Output;
 use std::time::Duration;
 
-use glockwork_proto::node::WorkloadPhase;
+use dlm_admin::nodes::WorkloadPhase;
 use glockwork_testing::needs::has_gfs2_utils;
 use tests::cluster::has_userfaultfd;
 use tests::process::{Nodes, PATIENCE, Servers, within};

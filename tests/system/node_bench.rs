@@ -3,16 +3,17 @@
 
 use std::process::{Output, Stdio};
 
+use dlm_admin::nodes::Policy;
 use glockwork_testing::programs::program;
 use rustix::process::Signal;
 use serde_json::Value;
 use tempfile::TempDir;
 use tests::cluster::has_userfaultfd;
-use tests::process::{PATIENCE, within};
-use tokio::io::{AsyncBufReadExt, BufReader};
+use tests::process::{PATIENCE, until, within};
+use tokio::io::AsyncReadExt;
 use tokio::process::Command;
 
-use crate::bench::{document, end_with_children, read_until};
+use crate::bench::{document, end_with_children};
 
 /// Builds the command, with its temporary files in `temporary`, where the test can check for leftovers.
 fn bench(temporary: &TempDir, arguments: &[&str]) -> Command {
@@ -37,6 +38,12 @@ fn leftovers(temporary: &TempDir) -> Vec<String> {
     names.map(|name| name.to_string_lossy().into()).collect()
 }
 
+fn has_thread(process: u32, name: &str) -> bool {
+    let threads = std::fs::read_dir(format!("/proc/{process}/task")).expect("the process runs");
+    let mut names = threads.flat_map(|thread| std::fs::read_to_string(thread?.path().join("comm")));
+    names.any(|it| it.trim_end() == name)
+}
+
 #[tokio::test]
 async fn every_scenario_has_rows_and_no_files_are_left() {
     if !has_userfaultfd() {
@@ -48,7 +55,7 @@ async fn every_scenario_has_rows_and_no_files_are_left() {
     crate::bench::assert_names_its_build(&ran);
     let rows = document["rows"].as_array().expect("rows");
     let (costs, rows): (Vec<_>, Vec<_>) = rows.iter().partition(|row| row["scenario"] == "cost");
-    assert_eq!(costs.len(), 3 * 4);
+    assert_eq!(costs.len(), 3 * Policy::ALL.len());
     for row in costs {
         let messages = row["lock_messages_per_op"].as_f64().expect("a count");
         assert!(row["nodes"] == 1 || messages > 0.0, "{row}");
@@ -76,6 +83,7 @@ async fn every_scenario_has_rows_and_no_files_are_left() {
         "cross ordered",
         "cross try-cycle",
         "cross nofault",
+        "cross escalate",
     ];
     let scaling = ["scaling own files", "scaling one file, read"].map(|what| [what; 4]);
     let wanted = wanted.into_iter().chain(scaling.into_iter().flatten());
@@ -116,7 +124,7 @@ async fn wrong_arguments_are_reported_and_nothing_is_started() {
         (&["speed"][..], "speed"),
         (&["--rounds=0"], "--rounds"),
         (&["--turn-ms=soon"], "--turn-ms"),
-        (&["--nodes=3"], "--nodes"),
+        (&["--nodes=1"], "--nodes"),
     ] {
         let ran = output(&temporary, arguments).await;
         let said = String::from_utf8_lossy(&ran.stderr);
@@ -144,21 +152,15 @@ async fn a_signal_stops_the_server_and_removes_the_volume() {
             .stderr(Stdio::piped())
             .spawn()
             .expect("fs-node starts");
-        let mut said =
-            BufReader::new(running.stderr.take().expect("standard error is piped")).lines();
-        read_until(&mut said, "round").await;
+        let mut stderr = running.stderr.take().expect("standard error is piped");
+        let id = running.id().expect("the process runs");
+        until("the benchmark runs", async || has_thread(id, "bench")).await;
         assert_eq!(leftovers(&temporary).len(), 1, "the volume's directory");
         // The benchmark's only child is the lock server.
         assert_eq!(end_with_children(&mut running, 1, signal).await, Some(130));
         assert_eq!(leftovers(&temporary), Vec::<String>::new());
-        let mut words = Vec::new();
-        while let Some(line) = said.next_line().await.expect("a line") {
-            words.push(line);
-        }
-        let complaints: Vec<_> = words
-            .iter()
-            .filter(|line| !line.contains("round"))
-            .collect();
-        assert!(complaints.is_empty(), "{complaints:?}");
+        let mut said = String::new();
+        stderr.read_to_string(&mut said).await.expect("text");
+        assert_eq!(said, "", "a pipe gets neither progress nor a complaint");
     }
 }

@@ -3,9 +3,9 @@
 
 use std::time::Duration;
 
-use dlm_client::nodes::{
-    FoundNode, Group, NodeHandle, Phase, Policy, Quota, QuotaLimits, QuotaOwner, Report,
-    StoreFailure, StoreFault, Workload, WorkloadResult,
+use dlm_admin::nodes::{
+    FoundNode, Group, NodeHandle, Policy, Quota, QuotaLimits, QuotaOwner, Report, StoreFailure,
+    StoreFault, Workload, WorkloadPhase, WorkloadResult,
 };
 use tests::cluster::has_userfaultfd;
 use tests::process::{Nodes, PATIENCE, Servers, within};
@@ -30,6 +30,8 @@ pub(crate) const fn workload(run: u64, group: Group, policy: Policy, nodes: usiz
         seed: 1,
         reads_percent: 50,
         length_us: 700_000,
+        mappings: 1,
+        hold_rule: None,
     }
 }
 
@@ -99,7 +101,7 @@ async fn nodes_run_every_workload_together_and_read_what_others_wrote() {
                     assert_eq!(tally.io_errors.count, 0, "{group} {policy}: {tally:?}");
                     assert!(tally.ops > 0 && tally.lock_messages > 0);
                     assert_eq!(result.witness.violations.count, 0, "{:?}", result.witness);
-                    assert!(result.witness.grants > 0);
+                    assert_eq!(result.witness.grants > 0, group != Group::Ring);
                     let reader = &handles[(at + 1) % 3];
                     let found = reader.verify(number, result.ledgers.clone()).await;
                     assert_eq!(found.expect("verified").count, 0, "{group} {policy}");
@@ -135,8 +137,8 @@ async fn stopping_a_workload_with_an_interrupt_ends_its_deadlock() {
         start(&handles, long).await;
         let busy = handles[0].prepare(&long).await.unwrap_err().to_string();
         assert!(busy.contains("busy with run 7"), "{busy}");
-        let asked = dlm_client::Servers::parse(&servers.endpoint(1)).expect("an endpoint");
-        while dlm_client::inspect::graph(&asked)
+        let asked = dlm_locks::Servers::parse(&servers.endpoint(1)).expect("an endpoint");
+        while dlm_admin::inspect::graph(&asked)
             .await
             .expect("a graph")
             .cycles
@@ -150,7 +152,10 @@ async fn stopping_a_workload_with_an_interrupt_ends_its_deadlock() {
         for node in &handles {
             let mut reports = node.watch(7, 0).await.expect("watched");
             while reports.next().await.expect("a report").is_some() {}
-            assert_eq!(node.status().await.expect("a status").phase, Phase::Ended);
+            assert_eq!(
+                node.status().await.expect("a status").phase,
+                WorkloadPhase::Ended
+            );
         }
     })
     .await;

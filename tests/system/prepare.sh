@@ -139,7 +139,7 @@ rm -rf "$python"
 python3 -m venv "$python"
 cp -rL client/python "$python/package"
 "$python/bin/pip" wheel --quiet --no-deps --wheel-dir "$python" "$python/package"
-"$python/bin/pip" install --quiet "$python"/glockwork-*.whl pytest gevent eventlet
+"$python/bin/pip" install --quiet "$(echo "$python"/glockwork-*.whl)[grpc]" pytest gevent eventlet
 export GLOCKWORK_PYTHON=$python/bin/python
 if [[ $required = *,loop* && $required = *,mount* ]]; then
     required=$required,lvmlockd,root

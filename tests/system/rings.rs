@@ -1,114 +1,85 @@
-//! Runs rings of direct I/O ([`tests::ring`]) across filesystem nodes: task i does I/O on file i with a buffer mapped
-//! from file i + 1, which invites a deadlock. Checks which locking policies complete, which deadlock, and that the
-//! cycles in the wait-for graph are real. A *lock cycle* is something else: one I/O releasing its locks to retry in
-//! order.
+//! Runs the workload `ring`, in which each node does direct I/O on its own file with a buffer that maps the next nodes'
+//! files. Checks which locking policies complete, which deadlock, and that the cycles in the wait-for graph are real. A
+//! *lock cycle* is something else: one I/O releasing its locks to retry in order.
 
 use std::collections::BTreeSet;
-use std::time::{Duration, Instant};
 
-use dlm_client::graph::{Edge, GraphSnapshot, Holder, Lock, Task};
+use dlm_admin::graph::{Edge, GraphSnapshot, Holder, Lock, Task, text};
+use dlm_admin::inspect;
 use dlm_core::deadlock::Reason;
-use fs_core::direct_io::Direction;
 use fs_node::Policy;
-use tests::cluster::{Cluster, Watchdog, has_userfaultfd, stop};
-use tests::ring::{FILE_BYTES, Ring};
+use rustix::process::{Pid, Signal, kill_process};
 
-/// The numbers of nodes and of files: AB-BA on two nodes, then rings of 3 to 5 files on two or more nodes.
-const SHAPES: [(usize, usize); 5] = [(2, 2), (3, 3), (2, 4), (4, 4), (3, 5)];
-const LIMIT: Duration = Duration::from_secs(120);
+use crate::workload::{document, finished, on_nodes, stderr, workload};
 
-fn check_rings_complete(policy: Policy) {
-    if !has_userfaultfd() {
-        return;
-    }
-    let mut cycles = 0;
-    for (nodes, files) in SHAPES {
-        for direction in [Some(Direction::Read), Some(Direction::Write), None] {
-            let cluster = Cluster::new(files as u64, FILE_BYTES);
-            let what = format!("a ring of {files} on {nodes} nodes under {policy}, {direction:?}");
-            let _watchdog = Watchdog::start(cluster.endpoint(), what, LIMIT);
-            let members = cluster.nodes(nodes, policy);
-            for tally in Ring::start(&members, files, 20, direction).join() {
-                assert_eq!(tally.ops, 20);
-                if policy == Policy::Ordered {
-                    assert!(!tally.sum.bounced && !tally.sum.fallback, "{tally:?}");
-                    assert!(
-                        tally.lock_cycles_max <= 1,
-                        "one mapping needs at most one lock cycle: {tally:?}"
-                    );
+/// The numbers of nodes and of mappings, and the percentage of reads.
+const SHAPES: [(usize, u64, u8); 4] = [(2, 1, 100), (3, 1, 0), (4, 3, 50), (5, 2, 50)];
+
+fn flags(policy: Policy, (nodes, mappings, reads): (usize, u64, u8)) -> String {
+    format!(
+        "--policy={policy} --nodes={nodes} --mappings={mappings} --reads={reads} --no-save --json"
+    )
+}
+
+#[tokio::test]
+async fn every_ring_completes_and_a_bounded_policy_needs_no_fallback() {
+    on_nodes(5, async |servers, _| {
+        for policy in Policy::ALL.into_iter().filter(|it| !it.may_deadlock()) {
+            let mut cycles = 0;
+            for shape @ (_, mappings, _) in SHAPES {
+                let flags = flags(policy, shape) + " --seconds=1";
+                let output = finished(servers, &Vec::from_iter(flags.split(' '))).await;
+                let run = document(&output);
+                let count = |key: &str| run["total"][key].as_u64().expect(key);
+                assert!(output.status.success(), "{flags}: {}", run["verdict"]);
+                assert!(count("ops") > 0, "{flags}");
+                if policy.is_bounded() {
+                    assert_eq!(count("bounced") + count("fallbacks"), 0, "{flags}");
+                    assert!(count("lock_cycles_max") <= mappings, "{flags}");
                 }
-                cycles += tally.sum.lock_cycles;
+                cycles += count("lock_cycles");
             }
-            stop(members);
+            assert!(
+                cycles > 0 || policy.tests_residency(),
+                "{policy} needed no lock cycle"
+            );
         }
-    }
-    if matches!(policy, Policy::Ordered | Policy::TryCycle) {
-        assert!(cycles > 0, "no ring needed a lock cycle");
-    }
+    })
+    .await;
 }
 
-#[test]
-fn the_ordered_policy_completes_every_ring_without_a_fallback() {
-    check_rings_complete(Policy::Ordered);
-}
-
-#[test]
-fn the_try_cycle_policy_completes_every_ring() {
-    check_rings_complete(Policy::TryCycle);
-}
-
-#[test]
-fn the_nofault_policy_completes_every_ring() {
-    check_rings_complete(Policy::Nofault);
-}
-
-#[test]
-fn the_block_policy_deadlocks_and_the_graph_shows_a_true_cycle() {
-    if !has_userfaultfd() {
-        return;
-    }
-    for (nodes, files) in SHAPES {
-        let cluster = Cluster::new(files as u64, FILE_BYTES);
-        let what = format!("a ring of {files} on {nodes} nodes under block");
-        let _watchdog = Watchdog::start(cluster.endpoint(), what, LIMIT);
-        let members = cluster.nodes(nodes, Policy::Block);
-        let ring = Ring::start(&members, files, u64::MAX, None);
-        let graph = wait_for_cycle(&cluster);
-        check_cycles(&graph, files);
-        let text = dlm_client::graph::text::render(&graph);
-        assert!(
-            text.contains(" in DF for a direct ") && text.contains("its page fault needs inode"),
-            "{text}"
-        );
-        // Confirm that it is a deadlock and not just slow: a task must still be waiting.
-        ring.stop();
-        members.iter().for_each(|node| node.interrupt(true));
-        let tallies = ring.join();
-        let interrupted: usize = tallies.iter().map(|tally| tally.interrupted).sum();
-        assert!(interrupted >= 1, "no task was waiting: {tallies:?}");
-        members.iter().for_each(|node| node.interrupt(false));
-        assert!(
-            cluster.graph().cycles.is_empty(),
-            "a cycle survived the interrupt"
-        );
-        stop(members);
-    }
-}
-
-fn wait_for_cycle(cluster: &Cluster) -> GraphSnapshot {
-    let start = Instant::now();
-    loop {
-        let graph = cluster.graph();
-        if !graph.cycles.is_empty() {
-            return graph;
+#[tokio::test]
+async fn the_block_policy_deadlocks_and_the_graph_shows_a_true_cycle() {
+    on_nodes(5, async |servers, _| {
+        let endpoints = dlm_locks::Servers::parse(&servers.endpoints()).expect("addresses");
+        for shape @ (nodes, ..) in SHAPES {
+            let flags = flags(Policy::Block, shape) + " --seconds=100 --keep-deadlock";
+            let mut command = workload(servers, &Vec::from_iter(flags.split(' ')));
+            let pipe = std::process::Stdio::piped;
+            let mut child = command.stdout(pipe()).stderr(pipe()).spawn().expect("dlm");
+            let mut lines = tokio::io::AsyncBufReadExt::lines(tokio::io::BufReader::new(
+                child.stderr.take().expect("piped"),
+            ));
+            crate::bench::read_until(&mut lines, "is kept until Ctrl-C").await;
+            let graph = inspect::graph(&endpoints).await.expect("the graph");
+            check_cycles(&graph, nodes);
+            let text = text::render(&graph);
+            assert!(
+                text.contains(" in DF for a direct ")
+                    && text.contains("its page fault needs inode"),
+                "{text}"
+            );
+            let pid = child.id().and_then(|id| Pid::from_raw(id.cast_signed()));
+            kill_process(pid.expect("it runs"), Signal::INT).expect("a signal");
+            let output = child.wait_with_output().await.expect("it ends");
+            // Confirm that it was a deadlock and not just slow: a task must still have been waiting.
+            let interrupted = document(&output)["total"]["interrupted"].as_u64();
+            assert!(interrupted >= Some(1), "{}", stderr(&output));
+            let graph = inspect::graph(&endpoints).await.expect("the graph");
+            assert!(graph.cycles.is_empty(), "a cycle survived the interrupt");
         }
-        assert!(
-            start.elapsed() < LIMIT,
-            "no deadlock:\n{}",
-            dlm_client::graph::text::render(&graph)
-        );
-        std::thread::sleep(Duration::from_millis(50));
-    }
+    })
+    .await;
 }
 
 /// Checks every edge of every cycle against the graph's own lock data and the compatibility rules.

@@ -38,6 +38,77 @@ fn scenario(servers: &Servers, text: &str) -> String {
     path.display().to_string()
 }
 
+/// Runs a scenario, and returns its document.
+async fn played(servers: &Servers, text: &str, flags: &[&str]) -> Value {
+    let path = scenario(servers, text);
+    let arguments = [&["--no-save", "--json", "--scenario", &path], flags].concat();
+    document(&finished(servers, &arguments).await)
+}
+
+/// Returns the time of the first event that has this kind, or this text.
+fn time_of(run: &Value, what: &str) -> u64 {
+    let mut events = run["events"].as_array().expect("events").iter();
+    let found = events.find(|it| it["kind"] == what || it["text"].to_string().contains(what));
+    let at_us = found.and_then(|event| event["at_us"].as_u64());
+    at_us.unwrap_or_else(|| panic!("no {what} in {}", run["events"]))
+}
+
+#[tokio::test]
+async fn the_latencies_account_for_all_of_the_tasks_time_in_every_group() {
+    on_nodes(3, async |servers, _| {
+        let stall = "[[at]]\ntime = '100ms'\ndo = 'stall-store'\ntarget = 'node1'\nfor = '500ms'";
+        for group in ["cross", "ring", "counters", "everything"] {
+            let run = played(
+                servers,
+                stall,
+                &["--seconds=1", "--tasks=1", "--group", group],
+            )
+            .await;
+            for node in run["nodes"].as_array().expect("nodes") {
+                let cumulative: Vec<(u64, u64)> =
+                    serde_json::from_value(node["latency_us"].clone()).unwrap();
+                let before = [0].into_iter().chain(cumulative.iter().map(|it| it.1));
+                let buckets = cumulative.iter().zip(before);
+                let sum_us: u64 = buckets
+                    .map(|((us, upto), before)| us * (upto - before))
+                    .sum();
+                assert!(sum_us >= 950_000, "{group}: {node}");
+            }
+        }
+    })
+    .await;
+}
+
+#[tokio::test]
+async fn a_fault_that_begins_late_lasts_its_time_or_the_run_is_not_clean() {
+    on_nodes(2, async |servers, _| {
+        let text = "[[at]]\ntime = '100ms'\ndo = 'resume'\ntarget = 'node1'\n\
+                    [[at]]\ntime = '0s'\ndo = 'pause'\ntarget = 'node1'\n\
+                    [[at]]\ntime = '200ms'\ndo = 'slow-store'\ndelay = '1ms'\ntarget = 'node2'\nfor = '1500ms'";
+        let slow = "--control=sh -c '[ $0 != pause ] || sleep 1.2'";
+        let run = played(servers, text, &["--seconds=4", slow]).await;
+        assert!(time_of(&run, "release-store") - time_of(&run, "slow-store") >= 1_500_000);
+        assert_eq!(run["verdict"]["clean"], true, "{}", run["verdict"]);
+        let verdict = &played(servers, text, &["--seconds=2", slow]).await["verdict"];
+        assert_eq!(verdict["clean"], false, "{verdict}");
+    })
+    .await;
+}
+
+#[tokio::test]
+async fn a_fault_waits_for_its_event_and_an_election_is_in_the_timeline() {
+    on_nodes(2, async |servers, _| {
+        let text = "[workload]\nmappings = 1\n\
+                    [[at]]\ntime = '1s'\non = 'lock-cycle'\nof = 'node2'\ndo = 'cut'\ntarget = 'leader'";
+        let run = played(servers, text, &["--seconds=8"]).await;
+        assert!(time_of(&run, "paused at a lock-cycle") <= time_of(&run, "cut"));
+        assert!(time_of(&run, "cut") < time_of(&run, "won the election"));
+        let verdict = &played(servers, text, &["--seconds=2", "--policy=nofault"]).await["verdict"];
+        assert!(verdict.to_string().contains("waited for a lock-cycle on node2"), "{verdict}");
+    })
+    .await;
+}
+
 fn check_files_of_split(kept: &Path) {
     let (report, plot) = (read(kept, "report.txt"), read(kept, "ops.svg"));
     for (in_report, in_plot) in [

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use dlm_client::nodes::{Group, Policy, Workload};
+use dlm_admin::nodes::{Group, Policy, Workload};
 use opentelemetry_proto::tonic::trace::v1::Span;
 use tests::cluster::has_userfaultfd;
 use tests::collector::{Collector, text};

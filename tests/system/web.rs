@@ -5,7 +5,7 @@ use std::io::{Write, read_to_string};
 use std::net::{SocketAddr, TcpStream};
 use std::process::Command;
 
-use dlm_client::{Client, Lockspace, Mode};
+use dlm_locks::{Client, Lockspace, Mode};
 use dlm_server::embedded::{Server, Settings};
 use glockwork_testing::child::Process;
 use glockwork_testing::net::free_address;
@@ -280,7 +280,7 @@ fn no_http_path_reveals_a_fencing_token() {
         .0
         .to_string();
     let get = |path| {
-        let at = stage.server.as_ref().and_then(Server::http_addr);
+        let at = stage.server.as_ref().and_then(|server| server.http_addr());
         let mut stream = TcpStream::connect(at.expect("a page")).unwrap();
         write!(stream, "GET {path} HTTP/1.1\r\nHost: a\r\n\r\n").unwrap();
         read_to_string(stream).unwrap()

@@ -38,7 +38,7 @@ pub(crate) async fn on_nodes_with(
     .await;
 }
 
-fn workload(servers: &Servers, arguments: &[&str]) -> Command {
+pub(crate) fn workload(servers: &Servers, arguments: &[&str]) -> Command {
     let mut command = Command::new(program("dlm"));
     command
         .args(["--endpoints", &servers.endpoints(), "workload"])
@@ -103,7 +103,6 @@ async fn a_run_is_printed_kept_and_read_again_and_policies_are_compared() {
             "config.toml",
             "ops.svg",
             "latency.svg",
-            "latency.png",
             "costs.svg",
         ] {
             assert!(kept.join(file).exists(), "{file}");
@@ -177,7 +176,7 @@ async fn a_kept_deadlock_outlasts_its_run_until_an_interrupt_and_is_saved_with_i
         sleep(Duration::from_secs(4)).await;
         let endpoints = servers.endpoints().parse().unwrap();
         until("the graph shows it", async || {
-            let graph = dlm_client::inspect::graph(&endpoints).await;
+            let graph = dlm_admin::inspect::graph(&endpoints).await;
             graph.is_ok_and(|it| it.proven().next().is_some())
         })
         .await;

@@ -55,7 +55,7 @@ pub enum HealthError {
 }
 
 /// Checks that the program at the first address is serving. `service` names one of its gRPC services; an empty name
-/// checks the whole program.
+/// checks the whole program. If `at` names a cluster, a lock server must also belong to that cluster.
 ///
 /// # Errors
 /// [`HealthError`] if it is not serving.
@@ -86,8 +86,17 @@ async fn try_check(servers: &Servers, service: &str) -> Result<(), HealthError> 
     let question = HealthCheckRequest {
         service: service.to_owned(),
     };
-    match HealthClient::new(channel).check(question).await {
-        Ok(reply) if reply.get_ref().status == ServingStatus::Serving as i32 => Ok(()),
+    match HealthClient::new(channel.clone()).check(question).await {
+        Ok(reply) if reply.get_ref().status == ServingStatus::Serving as i32 => {
+            match internal::check_server(&channel, servers).await {
+                // A node or a container fencer has no service that tells the cluster's id.
+                Err(status) if status.code() != Code::Unimplemented => {
+                    let why = rpc_failure(&status);
+                    Err(HealthError::NotServing { at, why })
+                }
+                _ => Ok(()),
+            }
+        }
         Ok(_) => {
             let why = NOT_YET.into();
             Err(HealthError::NotServing { at, why })

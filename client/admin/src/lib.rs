@@ -26,4 +26,4 @@ pub mod rights;
 
 mod service;
 
-pub use glockwork_views::{events, graph, names, pattern, terminal};
+pub use glockwork_views::{events, graph, names, pattern};

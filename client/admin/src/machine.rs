@@ -4,13 +4,15 @@
 //! "A line for the user" means that an error's text is one line, ready to print.
 
 use std::collections::BTreeMap;
-use std::fs::{self, File, OpenOptions, Permissions};
+use std::env;
+use std::fs::{self, File, Permissions};
 use std::io::{self, ErrorKind, Write};
 use std::os::unix::fs::{MetadataExt, OpenOptionsExt, PermissionsExt, fchown};
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::process::Command;
-use std::{env, process};
 
+use atomic_write_file::AtomicWriteFile;
+use atomic_write_file::unix::OpenOptionsExt as _;
 use glockwork_proto::text_file::{self, NOT_UTF8, Unreadable};
 
 /// The directory with the settings of the systemd units that our Debian packages install.
@@ -148,25 +150,16 @@ pub fn replace(
     group: Option<u32>,
     mode: u32,
 ) -> io::Result<()> {
-    let draft = PathBuf::from(format!("{}.{}", path.display(), process::id()));
-    let write = || {
-        let mut options = OpenOptions::new();
-        let mut file = options
-            .write(true)
-            .create(true)
-            .truncate(true)
-            .mode(0o600)
-            .open(&draft)?;
-        fchown(&file, user, group)?;
-        file.set_permissions(Permissions::from_mode(mode))?;
-        file.write_all(text.as_bytes())?;
-        file.sync_all()?;
-        fs::rename(&draft, path)?;
-        File::open(path.with_file_name("."))?.sync_all()
-    };
-    write().inspect_err(|_| {
-        let _ = fs::remove_file(&draft);
-    })
+    // The new file stays private until it has its owner. The commit syncs the file and its directory.
+    let mut file = AtomicWriteFile::options()
+        .mode(0o600)
+        .preserve_mode(false)
+        .preserve_owner(false)
+        .open(path)?;
+    fchown(file.as_file(), user, group)?;
+    file.set_permissions(Permissions::from_mode(mode))?;
+    file.write_all(text.as_bytes())?;
+    file.commit()
 }
 
 /// Deletes a file or a whole directory, if it exists.

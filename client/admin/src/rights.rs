@@ -5,25 +5,22 @@
 //! permission is called a [`Right`].
 
 use std::collections::HashMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use dlm_core::cluster::Endpoint;
-use glockwork_net::address::certified_host;
 use glockwork_net::{ConnectInfo, user};
 use glockwork_proto::wire::rights_client::RightsClient;
 use glockwork_proto::wire::{CheckRightReply, CheckRightRequest};
-use rustls::client::verify_server_name;
-use rustls::pki_types::{CertificateDer, ServerName};
-use rustls::server::ParsedCertificate;
+use parking_lot::Mutex;
 use tokio::task::{JoinSet, spawn_blocking};
 use tokio::time::{Instant, sleep, timeout};
 use tonic::transport::server::TcpConnectInfo;
-use tonic::{Code, Request, Status};
+use tonic::{Request, Status};
 
 pub use glockwork_proto::wire::check_right_request::Right;
 
-use crate::inspect::{self, InspectError};
+use crate::inspect::InspectError;
 use dlm_locks::error::{Tried, rpc_failure};
 use dlm_locks::{Servers, internal};
 
@@ -81,9 +78,15 @@ async fn ask_all(
         let Ok(transport) = internal::transport(endpoint, servers.tls()) else {
             continue;
         };
-        let mut client = RightsClient::new(transport.connect_lazy());
-        let (endpoint, request) = (endpoint.to_string(), request.clone());
-        asking.spawn(async move { (endpoint, timeout(ANSWER_MAX, client.check(request)).await) });
+        let (channel, servers, request) =
+            (transport.connect_lazy(), servers.clone(), request.clone());
+        let ask = async move {
+            // A server of another cluster has other rules, or grants everything.
+            internal::check_server(&channel, &servers).await?;
+            RightsClient::new(channel).check(request).await
+        };
+        let endpoint = endpoint.to_string();
+        asking.spawn(async move { (endpoint, timeout(ANSWER_MAX, ask).await) });
     }
     let mut failures = Vec::new();
     while let Some(Ok((endpoint, answer))) = asking.join_next().await {
@@ -182,43 +185,22 @@ impl AccessChecker {
         {
             Ok(reply) if reply.granted => Ok(()),
             Ok(reply) => Err(Status::permission_denied(reply.denial)),
-            Err(failures)
-                if lack_rights_service(&failures)
-                    && self.without_rules(right, certificate).await =>
-            {
-                Ok(())
-            }
             Err(failures) => Err(Status::failed_precondition(no_answer_message(&failures))),
         }
-    }
-
-    /// Decides whether a caller has a permission if the servers are too old to have the `Rights` service. Such servers
-    /// give every certificate the read-only permission `Look`. A caller certified for a server's host may also fence,
-    /// since it could impersonate that server anyway.
-    async fn without_rules(&self, right: Right, certificate: &CertificateDer<'_>) -> bool {
-        let is_certified_for = |endpoint: &Endpoint| {
-            let host = ServerName::try_from(certified_host(endpoint.as_str())).ok()?;
-            verify_server_name(&ParsedCertificate::try_from(certificate).ok()?, &host).ok()
-        };
-        let mut endpoints = self.servers.endpoints().iter();
-        let allowed = right == Right::Look
-            || right == Right::Fence && endpoints.any(|one| is_certified_for(one).is_some());
-        // Any other gRPC program lacks the `Rights` service too, so check that this is a lock server.
-        allowed && inspect::cluster(&self.servers).await.is_ok()
     }
 
     async fn answer(
         &self,
         query: CheckRightRequest,
     ) -> Result<CheckRightReply, Vec<(String, Status)>> {
-        if let Some((at, reply)) = self.cache().answers.get(&query)
+        if let Some((at, reply)) = self.cache.lock().answers.get(&query)
             && at.elapsed() < CACHE_TIME
         {
             return Ok(reply.clone());
         }
-        let learned = self.cache().servers.clone();
+        let learned = self.cache.lock().servers.clone();
         let (from, reply) = ask_all(&self.servers, &learned, query.clone()).await?;
-        let mut cache = self.cache();
+        let mut cache = self.cache.lock();
         cache.servers = reply
             .endpoints
             .iter()
@@ -231,27 +213,13 @@ impl AccessChecker {
         cache.answers.insert(query, (Instant::now(), reply.clone()));
         Ok(reply)
     }
-
-    fn cache(&self) -> MutexGuard<'_, Cache> {
-        self.cache.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-}
-
-fn lack_rights_service(failures: &[(String, Status)]) -> bool {
-    failures
-        .iter()
-        .any(|(_, status)| status.code() == Code::Unimplemented)
 }
 
 fn no_answer_message(failures: &[(String, Status)]) -> String {
     let describe = |(at, status): &(String, Status)| (at.clone(), rpc_failure(status));
     let tried = Tried(failures.iter().map(describe).collect());
     // The advice comes first, since a server keeps only the start of its fence command's output.
-    let advice = if lack_rights_service(failures) {
-        "upgrade the lock servers"
-    } else {
-        "give the fencer or node reachable --endpoints (GLOCKWORK_ENDPOINTS)"
-    };
+    let advice = "give the fencer or node reachable --endpoints (GLOCKWORK_ENDPOINTS)";
     format!("no lock server replied to the access check; {advice}; asked {tried}")
 }
 

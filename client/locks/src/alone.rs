@@ -3,7 +3,7 @@
 
 use std::collections::BTreeMap;
 use std::future::poll_fn;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 use dlm_core::cluster::limits::LOCKSPACES_OF_SESSION_MAX;
 use dlm_core::cluster::{ClusterOptions, CommandRefusal, Name};
@@ -13,6 +13,7 @@ use dlm_core::outputs::Outputs;
 use dlm_core::{Limits, LockId, LockTable, LockspaceId, Mode, OpId, ResourceName, SessionId};
 use glock_core::numbered::IdMap;
 use glock_core::session::{Completion, Failure, LockNotice, Outcome, Request, Tag};
+use parking_lot::Mutex;
 use tokio::task::coop::consume_budget;
 
 use crate::clock;
@@ -75,14 +76,9 @@ impl LocalTable {
         table
     }
 
-    fn state(&self) -> MutexGuard<'_, State> {
-        // A panic of the table ends the session, and a listing only reads, so poisoning is harmless.
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Lists a lockspace's locks by resource, each in queue order.
     pub(crate) fn list(&self, lockspace: &str) -> Vec<LocalLock> {
-        let (state, now) = (self.state(), clock::now());
+        let (state, now) = (self.0.lock(), clock::now());
         let opened = state.lockspaces.get(lockspace).into_iter();
         let resources = opened.flat_map(|&(id, _)| state.locks.detail(Some(id)));
         let locks = resources.flat_map(|resource| {
@@ -100,7 +96,7 @@ impl LocalTable {
     }
 
     fn open(&self, session: SessionId, name: Name, wanted: Option<ClusterOptions>) -> Outcome {
-        let State { locks, lockspaces } = &mut *self.state();
+        let State { locks, lockspaces } = &mut *self.0.lock();
         let (name, count) = (String::from(name), lockspaces.len());
         if count >= LOCKSPACES_OF_SESSION_MAX && !lockspaces.contains_key(&name) {
             return refusal(CommandRefusal::LockspacesOfSession);
@@ -121,7 +117,7 @@ impl LocalTable {
     }
 
     fn operate(&self, operation: &Operation) -> Outputs {
-        let (locks, now) = (&mut self.state().locks, clock::now());
+        let (locks, now) = (&mut self.0.lock().locks, clock::now());
         let mut outputs = Outputs::default();
         locks.operate(now, operation, &mut outputs);
         locks.finish(now, &mut outputs);
@@ -241,7 +237,7 @@ impl LocalDriver {
 
     /// Finds the locks that a bulk operation has removed, because no event names them.
     fn purged(&mut self, op: OpId, locks: u64) -> Result<(), String> {
-        let is_gone = |lock| self.table.state().locks.lock(self.session, lock).is_none();
+        let is_gone = |lock| self.table.0.lock().locks.lock(self.session, lock).is_none();
         self.listeners
             .extract_if(|&lock, _| is_gone(lock))
             .try_for_each(|(_, listener)| listener.gone())?;

@@ -45,7 +45,7 @@ mod events;
 
 use std::sync::Arc;
 
-use dlm_core::link::{EverywhereKind, OperationKind};
+use dlm_core::link::{BulkOperation, OperationKind};
 use dlm_core::{LockId, Mode, Owner, Refusal, RequestFlags, ResourceName, ValueBlock};
 use glock_core::session::Request;
 
@@ -172,7 +172,7 @@ impl Asts {
     /// # Errors
     /// As [`Asts::request`].
     pub fn owner_ended(&self, owner: Owner) -> Result<Ticket, LockError> {
-        self.submit(Request::Bulk(EverywhereKind::OwnerEnded { owner }))
+        self.submit(Request::Bulk(BulkOperation::OwnerEnded { owner }))
     }
 
     /// Releases the session's orphans in a lockspace: all, or those of `owner`.
@@ -185,7 +185,7 @@ impl Asts {
         owner: Option<Owner>,
     ) -> Result<Ticket, LockError> {
         let lockspace = lockspace.id;
-        self.submit(Request::Bulk(EverywhereKind::PurgeOrphans {
+        self.submit(Request::Bulk(BulkOperation::PurgeOrphans {
             lockspace,
             owner,
         }))
@@ -198,7 +198,7 @@ impl Asts {
     pub async fn barrier(&self, lockspace: &Lockspace) -> Result<(), LockError> {
         // A purge is sent to every master of our locks, after all earlier operations. No task has this owner id, so the
         // purge removes nothing.
-        let kind = EverywhereKind::PurgeOrphans {
+        let kind = BulkOperation::PurgeOrphans {
             lockspace: lockspace.id,
             owner: Some(Owner(u64::MAX)),
         };

@@ -8,9 +8,10 @@
 use std::collections::HashMap;
 use std::fmt;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
+use std::sync::{Arc, OnceLock};
 
 use dlm_core::{Owner, ResourceName, Token};
+use parking_lot::Mutex;
 
 use crate::error::LockError;
 use crate::glocks::{BareHold, GlockConfig, GlockError, GlockName, GlockType, Glocks};
@@ -295,7 +296,7 @@ impl Names {
             hooks: Arc::new(hooks),
             unused: None,
         };
-        self.entries().insert(number, entry);
+        self.entries.lock().insert(number, entry);
         GlockName {
             kind: GlockType::Nondisk,
             number,
@@ -303,20 +304,15 @@ impl Names {
     }
 
     fn unused(&self, name: GlockName, glocks: Glocks) {
-        if let Some(entry) = self.entries().get_mut(&name.number) {
+        if let Some(entry) = self.entries.lock().get_mut(&name.number) {
             entry.unused = Some(glocks);
         }
     }
 
     fn hooks(&self, name: GlockName) -> Option<Arc<CacheHooks>> {
-        let entries = self.entries();
+        let entries = self.entries.lock();
         let entry = entries.get(&name.number)?;
         Some(Arc::clone(&entry.hooks))
-    }
-
-    fn entries(&self) -> MutexGuard<'_, HashMap<u64, Entry>> {
-        // No panic can leave an update half done.
-        self.entries.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
@@ -338,13 +334,13 @@ impl Objects for Names {
     }
 
     fn resource(&self, name: GlockName) -> ResourceName {
-        let entries = self.entries();
+        let entries = self.entries.lock();
         let entry = entries.get(&name.number);
         entry.map_or_else(|| name.resource(), |entry| entry.resource.clone())
     }
 
     fn freed(&self, name: GlockName) {
-        let mut entries = self.entries();
+        let mut entries = self.entries.lock();
         let gone = match entries.get(&name.number) {
             Some(entry) if entry.unused.is_some() => entries.remove(&name.number),
             _ => None,

@@ -4,16 +4,15 @@
 //! stream of lock operations prefers a *plain link*, a lighter connection that carries its frames without gRPC.
 
 use std::collections::HashMap;
-use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
-use std::time::Duration;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};
 use std::{env, io};
 
 use dlm_core::Tick;
 use dlm_core::cluster::Endpoint;
 use glock_core::session::call::{Call, CallAnswer};
 use glockwork_net::{Dialer, Io};
-use glockwork_proto::cluster::Answer;
+use glockwork_proto::cluster::CallOutcome;
 use glockwork_proto::internal::carriers::keys::PAUSES_KEY;
 use glockwork_proto::internal::relay;
 use glockwork_proto::wire::call_asked::Kind;
@@ -21,11 +20,12 @@ use glockwork_proto::wire::cluster_client::ClusterClient;
 use glockwork_proto::wire::lease_client::LeaseClient;
 use glockwork_proto::wire::{KeepAliveReply, KeepAliveRequest};
 use glockwork_proto::{WireError, convert, render};
+use parking_lot::Mutex;
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::metadata::MetadataValue;
 use tonic::transport::{Channel, Uri};
-use tonic::{Code, Request, Response, Status, Streaming};
+use tonic::{Request, Response, Status, Streaming};
 
 use crate::cluster_id::{check_cluster, cluster_id, keeps_id_secret, names_cluster};
 use crate::endpoints;
@@ -257,19 +257,7 @@ async fn call_unchecked(
                     .metadata_mut()
                     .insert(PAUSES_KEY, MetadataValue::from_static("1"));
             }
-            let answer = decode_reply(client.join(request).await, convert::join_reply)?;
-            if let CallAnswer::Joined { lease_us, .. } = answer
-                && lease_us < to.joiner.lease_us
-            {
-                tracing::warn!(
-                    target: "dlm_client::connect",
-                    "the lease is {:?} instead of {:?}, because a lock server runs an earlier version or has never \
-                     been started; upgrade or remove it, and join again",
-                    Duration::from_micros(lease_us),
-                    Duration::from_micros(to.joiner.lease_us),
-                );
-            }
-            Ok(answer)
+            decode_reply(client.join(request).await, convert::join_reply)
         }
         Kind::KeepAlive(request) if target.is_some() => {
             decode_reply(client.keep_alive(request).await, convert::keepalive_reply)
@@ -298,10 +286,10 @@ async fn call_unchecked(
 
 fn decode_reply<W, T>(
     reply: Result<Response<W>, Status>,
-    read: impl FnOnce(W) -> Result<Answer<T>, WireError>,
+    read: impl FnOnce(W) -> Result<CallOutcome<T>, WireError>,
 ) -> Result<CallAnswer, CallFailure>
 where
-    CallAnswer: From<Answer<T>>,
+    CallAnswer: From<CallOutcome<T>>,
 {
     let answer =
         read(reply?.into_inner()).map_err(|error| CallFailure::Failed(error.to_string()))?;
@@ -310,13 +298,12 @@ where
 
 type KeepaliveStream = (mpsc::Sender<KeepAliveRequest>, Streaming<KeepAliveReply>);
 
-/// Sends keepalives over a stream that stays open. A server without that service gets one call for each keepalive.
+/// Sends keepalives over a stream that stays open.
 #[derive(Default)]
 struct Keepalives {
     /// A stream on which every request has got its reply. A keepalive takes the stream out, and puts it back only after
     /// its own reply, so **no keepalive gets the reply to an earlier keepalive**, which would make the lease too long.
     idle: Mutex<Option<Box<KeepaliveStream>>>,
-    by_calls: AtomicBool,
 }
 
 impl Keepalives {
@@ -325,7 +312,7 @@ impl Keepalives {
         to: &Connection,
         request: KeepAliveRequest,
     ) -> Result<Response<KeepAliveReply>, Status> {
-        let idle = self.idle().take();
+        let idle = self.idle.lock().take();
         if let Some(stream) = idle
             && stream.0.try_send(request.clone()).is_ok()
             && let Ok(reply) = self.reply(stream).await
@@ -341,23 +328,13 @@ impl Keepalives {
         to: &Connection,
         request: KeepAliveRequest,
     ) -> Result<Response<KeepAliveReply>, Status> {
-        let channel = to.channel.clone();
-        if !self.by_calls.load(Ordering::Relaxed) {
-            let (requests, queue) = mpsc::channel(1);
-            requests
-                .try_send(request.clone())
-                .expect("a new channel has room for one");
-            let mut client = LeaseClient::new(channel.clone());
-            match client.keep_alive(ReceiverStream::new(queue)).await {
-                Ok(replies) => return self.reply(Box::new((requests, replies.into_inner()))).await,
-                Err(status) if status.code() == Code::Unimplemented => {}
-                Err(status) => return Err(status),
-            }
-        }
-        let reply = ClusterClient::new(channel).keep_alive(request).await;
-        // Retry the stream after a failure, because the server may come back upgraded.
-        self.by_calls.store(reply.is_ok(), Ordering::Relaxed);
-        reply
+        let (requests, queue) = mpsc::channel(1);
+        requests
+            .try_send(request)
+            .expect("a new channel has room for one");
+        let mut client = LeaseClient::new(to.channel.clone());
+        let replies = client.keep_alive(ReceiverStream::new(queue)).await?;
+        self.reply(Box::new((requests, replies.into_inner()))).await
     }
 
     async fn reply(
@@ -366,12 +343,8 @@ impl Keepalives {
     ) -> Result<Response<KeepAliveReply>, Status> {
         let reply = stream.1.message().await?;
         let reply = reply.ok_or_else(|| Status::unavailable("the lock server is stopping"))?;
-        *self.idle() = Some(stream);
+        *self.idle.lock() = Some(stream);
         Ok(Response::new(reply))
-    }
-
-    fn idle(&self) -> MutexGuard<'_, Option<Box<KeepaliveStream>>> {
-        self.idle.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use dlm_core::cluster::{Attest, Endpoint, Name, Timing, Versions};
-use dlm_core::link::EverywhereKind;
+use dlm_core::link::BulkOperation;
 use dlm_core::{Owner, SessionId, Tick};
 use glock_core::session::{Config, SavedSession, SessionMachine};
 use glockwork_proto::VersionRange;
@@ -122,7 +122,7 @@ pub fn is_expired(client: &Client) -> bool {
 }
 
 /// Asks the leader whether an operator has evicted this session, which may have ended long ago. Waits until a leader
-/// replies. Returns `None` if the leader is of an earlier version, or denies the call.
+/// replies. Returns `None` if the leader denies the call.
 pub async fn was_evicted(client: &Client) -> Option<bool> {
     match client.table {
         Some(_) => Some(false),
@@ -130,7 +130,7 @@ pub async fn was_evicted(client: &Client) -> Option<bool> {
     }
 }
 
-/// Returns the id of the session's cluster. Returns `None` if its servers do not tell, or if the CA file has the id.
+/// Returns the id of the session's cluster. Returns `None` if its servers deny the call, or if the CA file has the id.
 #[must_use]
 pub const fn cluster_of(client: &Client) -> Option<u128> {
     client.cluster
@@ -362,7 +362,7 @@ impl Task {
     pub async fn end(self) -> Result<u32, LockError> {
         let owner = self.owner;
         let session = &self.client.session;
-        session.purge(EverywhereKind::OwnerEnded { owner }).await
+        session.purge(BulkOperation::OwnerEnded { owner }).await
     }
 }
 

@@ -33,7 +33,7 @@ const REST_WAIT_MAX: Duration = Duration::from_millis(50);
 /// # Errors
 /// If the call fails, or the server has no cluster yet.
 pub async fn cluster_id(channel: Channel) -> Result<u128, Status> {
-    // Use an `Introduction` from a nonexistent server. Servers of all versions reply to it, and do not record it,
+    // Use an `Introduction` from a nonexistent server. A server replies to it, and does not record it,
     // because its sender is not one of their peers.
     let stranger = wire::Introduction {
         server: glockwork_proto::internal::NOT_A_SERVER,
@@ -70,10 +70,10 @@ pub async fn check_cluster(channel: &Channel, tls: Option<&Tls>) -> Result<(), S
     )))
 }
 
-/// Returns whether the error of [`cluster_id`] means that this client cannot learn the server's id. Before version
-/// 0.1.4, a server with access rules tells it only to other servers.
+/// Returns whether the error of [`cluster_id`] means that this client cannot learn the server's id. A server tells
+/// it only to a certificate that may look at some lockspace.
 pub(crate) fn keeps_id_secret(status: &Status) -> bool {
-    matches!(status.code(), Code::PermissionDenied | Code::Unimplemented)
+    status.code() == Code::PermissionDenied
 }
 
 /// Returns whether the CA file names the cluster.

@@ -5,8 +5,8 @@ use std::fmt;
 
 use dlm_core::cluster::{CommandRefusal, TextRefusal};
 use dlm_core::{Mode, Refusal};
-use glock_core::session::{ENDPOINTS_MAX, Loss};
-use glockwork_proto::internal::carriers::denial::{has_released_words, is_denial};
+use glock_core::session::ENDPOINTS_MAX;
+use glockwork_proto::internal::carriers::denial::is_denial;
 use thiserror::Error;
 use tonic::Status;
 
@@ -35,11 +35,7 @@ pub enum ConnectError {
     #[error("the client's name is invalid: {0}")]
     Name(#[source] TextRefusal),
     /// The certificates are unusable, or the servers' rules deny them a permission or a lease.
-    #[error(
-        "{}{why}{}",
-        if has_released_words(why) { "" } else { "TLS is not possible: " },
-        advice(why, "; give readable PEM files")
-    )]
+    #[error("{why}")]
     Tls {
         /// The problem with the certificates, or the server's denial.
         why: String,
@@ -121,17 +117,8 @@ pub struct SessionLost {
     pub servers: String,
     /// Why the session ended.
     pub why: String,
-}
-
-/// Returns whether an error's text says that a session's lease has run out or the cluster has declared it dead, and not
-/// that its owner has ended it.
-#[must_use]
-#[doc(hidden)]
-#[deprecated = "a shortened text misleads it; use `internal::is_expired`"]
-pub fn has_expired(why: &str) -> bool {
-    [Loss::Lease, Loss::Dead]
-        .iter()
-        .any(|loss| why.contains(&loss.to_string()))
+    /// Whether its lease has run out or the cluster has declared it dead. In these cases, a new session may succeed.
+    pub is_expired: bool,
 }
 
 /// Why [`crate::Lockspace::try_request`] did not get its lock.

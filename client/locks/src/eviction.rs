@@ -8,8 +8,8 @@ use glockwork_proto::internal::relay;
 use glockwork_proto::wire::eviction_client::EvictionClient;
 use glockwork_proto::wire::{CheckEvictionReply, CheckEvictionRequest};
 use tokio::time::{sleep, timeout};
+use tonic::Status;
 use tonic::transport::Uri;
-use tonic::{Code, Status};
 
 use crate::cluster_id::check_server;
 use crate::endpoints::{Servers, transport};
@@ -19,16 +19,13 @@ use crate::limits::LATE_ANSWER_MAX;
 /// The pause before the next round, if no server has returned a result.
 const ASK_AGAIN: Duration = Duration::from_millis(500);
 
-/// Asks one server after the other until the leader replies. Returns `None` if the call is denied, or the cluster is of
-/// an earlier version that lacks it. See [`crate::internal::was_evicted`].
+/// Asks one server after the other until the leader replies. Returns `None` if the call is denied.
+/// See [`crate::internal::was_evicted`].
 pub(crate) async fn ask(servers: &Servers, nonce: u128) -> Option<bool> {
     loop {
-        // An old server does not implement the call. A new server sets `head` in its reply if it cannot serve the call
-        // itself.
-        let (mut any_old, mut any_new) = (false, false);
         for endpoint in servers.endpoints() {
             let mut reply = check(servers, endpoint, Uri::default(), nonce).await;
-            any_new |= reply.is_ok();
+            // A server sets `head` in its reply if it cannot serve the call itself.
             let head = reply.as_ref().ok().and_then(|reply| reply.head.as_ref());
             let leader = head.and_then(|head| Endpoint::new(head.leader.clone()?).ok());
             if let Some(leader) = &leader {
@@ -41,15 +38,8 @@ pub(crate) async fn ask(servers: &Servers, nonce: u128) -> Option<bool> {
             match reply {
                 Ok(reply) if reply.head.is_none() => return Some(reply.evicted),
                 Err(status) if denial(&status).is_some() => return None,
-                Err(status) if status.code() == Code::Unimplemented => match leader {
-                    Some(_) => return None,
-                    None => any_old = true,
-                },
                 Ok(_) | Err(_) => {}
             }
-        }
-        if any_old && !any_new {
-            return None;
         }
         sleep(ASK_AGAIN).await;
     }

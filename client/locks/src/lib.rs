@@ -24,6 +24,7 @@
 //! - [`Lockspace::lock`] takes a lock in one of six [modes](Mode). Locks have values ([`Guard::value`]) and blocking
 //!   callbacks ([`Guard::blocked`]), and can outlive their task ([`Lockspace::adopt`]).
 //! - [`Lockspace::cached`] keeps a lock between uses, for programs that cache data under it.
+//! - [`election`] elects a leader among several programs, and tells others who leads.
 //! - [`asts`] is an event interface in the style of fs/dlm's C library.
 //! - [`glocks`] are the cached locks of a cluster filesystem, with hooks to write back and invalidate.
 //!
@@ -42,6 +43,7 @@
 
 pub mod asts;
 pub mod cached;
+pub mod election;
 pub mod error;
 pub mod glocks;
 pub mod limits;
@@ -76,6 +78,7 @@ pub use dlm_core::{
     LockId, LockspaceId, LockspaceOptions, Mode, Owner, Refusal, RequestFlags, ResourceName,
     SessionId, Status, StatusFlags, Token, ValueBlock, ValueLength,
 };
+pub use election::{Election, ElectionError, Leader, Leadership, Observer};
 pub use endpoints::Servers;
 pub use error::{ConnectError, LockError, SessionLost, Tried, TryLockError};
 pub use glocks::{GlockName, GlockType, GlockValue, HoldTime, HolderFlags, Release, Role, State};
@@ -100,8 +103,6 @@ pub mod internal {
     pub use crate::cluster_id::{check_cluster, check_server, cluster_id, survey};
     pub use crate::command::Report;
     pub use crate::endpoints::{only, transport, with_cluster_id};
-    #[allow(deprecated)]
-    pub use crate::error::has_expired;
     pub use crate::joining::{Drawn, draw};
     pub use crate::line::Line;
     pub use crate::progress::report_replay_progress;

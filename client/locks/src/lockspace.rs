@@ -4,7 +4,7 @@
 use std::sync::Arc;
 
 use dlm_core::cluster::{ClusterOptions, CommandRefusal, Name};
-use dlm_core::link::EverywhereKind;
+use dlm_core::link::BulkOperation;
 use dlm_core::{LockspaceId, LockspaceOptions, Mode, Owner, RequestFlags, ResourceName, SessionId};
 use glock_core::session::Request;
 
@@ -259,7 +259,7 @@ impl Lockspace {
     /// [`LockError::QueueFull`], [`LockError::InFlight`] or [`LockError::SessionLost`].
     pub async fn purge_orphans(&self, owner: Option<Owner>) -> Result<u32, LockError> {
         let lockspace = self.id;
-        let kind = EverywhereKind::PurgeOrphans { lockspace, owner };
+        let kind = BulkOperation::PurgeOrphans { lockspace, owner };
         self.client.session.purge(kind).await
     }
 
@@ -277,7 +277,7 @@ impl Lockspace {
         if GlockTable::all(&session.shared).iter().any(uses) {
             return Err(LockError::GlocksInUse);
         }
-        let kind = EverywhereKind::LeaveLockspace { lockspace };
+        let kind = BulkOperation::LeaveLockspace { lockspace };
         session.purge(kind).await
     }
 

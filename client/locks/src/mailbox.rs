@@ -14,7 +14,7 @@ use dlm_core::cluster::Endpoint;
 use dlm_core::link::FromServer;
 use glock_core::session::StreamId;
 use glock_core::session::call::{CallAnswer, CallId};
-use glockwork_proto::loop_cell::{Inline, LoopCell, Queues};
+use glockwork_net::loop_cell::{Inline, LoopCell, Queues};
 use tokio::task::yield_now;
 
 use crate::channels::CallFailure;

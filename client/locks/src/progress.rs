@@ -10,21 +10,22 @@ use tokio::time::timeout;
 use tonic::transport::Channel;
 
 use crate::client::{Client, attestation};
-use crate::endpoints::transport;
+use crate::cluster_id::check_server;
+use crate::endpoints::{Servers, transport};
 use crate::limits::LATE_ANSWER_MAX;
 
 /// Reports the bytes that were read and written for the journal of `dead`. The report goes to all servers at once,
 /// because one server has often died together with that session. The caller repeats the report, so failures are
 /// ignored.
 pub async fn report_replay_progress(client: &Client, dead: SessionId, [read, written]: [u64; 2]) {
-    let (own, servers, mut progress) = (
-        attestation(client),
-        client.servers(),
-        ReplayProgress::default(),
-    );
-    (progress.session, progress.dead) = (own.session.0, dead.0);
-    (progress.read_bytes, progress.written_bytes) = (read, written);
-    progress.nonce = own.nonce.to_be_bytes().to_vec().into();
+    let (own, servers) = (attestation(client), client.servers());
+    let progress = ReplayProgress {
+        session: own.session.0,
+        nonce: own.nonce.to_be_bytes().to_vec().into(),
+        dead: dead.0,
+        read_bytes: read,
+        written_bytes: written,
+    };
     let mut calls = JoinSet::new();
     for dialer in servers
         .endpoints()
@@ -33,7 +34,7 @@ pub async fn report_replay_progress(client: &Client, dead: SessionId, [read, wri
     {
         calls.spawn(timeout(
             LATE_ANSWER_MAX,
-            send(dialer.connect_lazy(), progress.clone()),
+            send(dialer.connect_lazy(), servers.clone(), progress.clone()),
         ));
     }
     while let Some(ended) = calls.join_next().await {
@@ -43,7 +44,8 @@ pub async fn report_replay_progress(client: &Client, dead: SessionId, [read, wri
     }
 }
 
-async fn send(channel: Channel, progress: ReplayProgress) -> Option<()> {
+async fn send(channel: Channel, servers: Servers, progress: ReplayProgress) -> Option<()> {
+    check_server(&channel, &servers).await.ok()?;
     let reply = ReplaysClient::new(channel.clone())
         .progress(progress.clone())
         .await;

@@ -2,12 +2,12 @@
 //! that the lock has read.
 
 use std::collections::BTreeSet;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::task::{Context, Poll, Waker};
 
 use dlm_core::link::OperationKind;
 use dlm_core::{LockId, Mode, RequestFlags, Status, StatusFlags, Token, ValueBlock};
 use glock_core::session::Completion;
+use parking_lot::Mutex;
 use tokio::sync::oneshot;
 
 /// A resource's value block as a lock read it.
@@ -133,37 +133,37 @@ impl RawLock {
     }
 
     pub(crate) fn lock(&self) -> LockId {
-        self.state().lock
+        self.state.lock().lock
     }
 
     pub(crate) fn flags(&self) -> StatusFlags {
-        self.state().flags
+        self.state.lock().flags
     }
 
     pub(crate) fn value(&self) -> Option<Value> {
-        self.state().value.clone()
+        self.state.lock().value.clone()
     }
 
     pub(crate) fn is_lost(&self) -> bool {
-        self.state().lost
+        self.state.lock().lost
     }
 
     pub(crate) fn mode(&self) -> Option<Mode> {
-        self.state().mode
+        self.state.lock().mode
     }
 
     pub(crate) fn token(&self) -> Token {
-        self.state().token
+        self.state.lock().token
     }
 
     /// Returns whether the operation in progress can be cancelled.
     pub(crate) fn waits(&self) -> bool {
-        self.state().busy == Busy::Waits
+        self.state.lock().busy == Busy::Waits
     }
 
     /// Records a new operation and returns the receiver of its status. If the lock is lost, the receiver is closed.
     pub(crate) fn begin(&self, busy: Busy) -> oneshot::Receiver<Status> {
-        let mut state = self.state();
+        let mut state = self.state.lock();
         if !state.lost {
             state.busy = busy;
         }
@@ -172,19 +172,14 @@ impl RawLock {
 
     /// Returns a receiver for the status of the operation in progress, if there is one.
     pub(crate) fn watch_pending(&self) -> Option<oneshot::Receiver<Status>> {
-        let mut state = self.state();
+        let mut state = self.state.lock();
         (state.busy != Busy::No).then(|| state.listen())
-    }
-
-    fn state(&self) -> MutexGuard<'_, RawState> {
-        // No panic can leave the state half changed.
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Applies a reply. Returns an unlock if the lock is held and its guard was dropped.
     pub(crate) fn done(&self, done: Completion) -> Option<OperationKind> {
         let value = done.value.map(|block| Value::new(block, done.flags));
-        let mut state = self.state();
+        let mut state = self.state.lock();
         state.busy = Busy::No;
         state.mode = done.mode;
         if !matches!(done.status, Status::Refused(_)) {
@@ -209,18 +204,18 @@ impl RawLock {
     }
 
     pub(crate) fn blocking(&self, mode: Mode) {
-        let mut state = self.state();
+        let mut state = self.state.lock();
         state.blocked.insert(mode);
         state.wake();
     }
 
     pub(crate) fn weakened(&self, mode: Mode) {
-        self.state().mode = Some(mode);
+        self.state.lock().mode = Some(mode);
     }
 
     /// Marks the lock as gone and wakes all its waiters.
     pub(crate) fn lost(&self) {
-        let mut state = self.state();
+        let mut state = self.state.lock();
         state.lost = true;
         state.mode = None;
         state.busy = Busy::No;
@@ -233,7 +228,7 @@ impl RawLock {
         reader: CallbackReader,
         context: &mut Context<'_>,
     ) -> Poll<Option<Mode>> {
-        let mut state = self.state();
+        let mut state = self.state.lock();
         if state.lost || state.abandoned {
             return Poll::Ready(None);
         }
@@ -249,7 +244,7 @@ impl RawLock {
     /// Records that the guard was dropped, and returns the operation to send. If an operation is in progress,
     /// [`RawLock::done`] unlocks after its reply.
     pub(crate) fn abandon(&self) -> Option<OperationKind> {
-        let mut state = self.state();
+        let mut state = self.state.lock();
         let lock = state.lock;
         state.wake();
         let first = !std::mem::replace(&mut state.abandoned, true);

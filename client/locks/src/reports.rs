@@ -14,7 +14,7 @@ use tokio::sync::mpsc;
 use tokio::task::spawn_blocking;
 use tokio::time::timeout;
 
-use crate::glocks::{self, Dump, GlockTable};
+use crate::glocks::{self, Description, Dump, GlockTable};
 use crate::limits::GLOCKS_QUERIES_MAX;
 use crate::mailbox::TaskSender;
 use crate::session::Shared;
@@ -78,18 +78,20 @@ fn answer(shared: &Shared, query: Query, dump: &mut Dump) -> ToServerFrame {
 
 /// Reports all tasks and glock tables of the session; a client without any reports nothing.
 fn holders(shared: &Shared, query: QueryId) -> HoldersReport {
-    let mut tasks = Vec::from_iter(shared.tasks().clone());
+    let mut description = Description {
+        tasks: shared.tasks().clone(),
+        ..Description::default()
+    };
     let mut glocks = Vec::new();
     for table in GlockTable::all(shared) {
-        let (named, held) = table.report();
-        tasks.extend(named);
-        glocks.extend(held);
+        glocks.extend(table.report(&mut description));
     }
     // More would not fit into a frame. Free the rest here rather than on a runtime thread.
     glocks.truncate(REPORT_ENTRIES_MAX);
     HoldersReport {
         query,
-        tasks,
+        tasks: Vec::from_iter(description.tasks),
         glocks,
+        details: Box::new(description.details),
     }
 }

@@ -3,15 +3,16 @@
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError, Weak};
+use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
 use dlm_core::cluster;
-use dlm_core::link::EverywhereKind;
+use dlm_core::link::BulkOperation;
 use dlm_core::{LockId, LockspaceId, Owner, SessionId, Tick};
 use glock_core::session::{Loss, Request};
 use glockwork_proto::Name;
 use glockwork_proto::trace::TraceContext;
+use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::{Notify, oneshot, watch};
 use tokio::time::sleep;
 
@@ -90,14 +91,6 @@ impl From<String> for Ending {
     }
 }
 
-/// Why a session has ended. This is a separate type because [`SessionLost`] is part of the released API, and cannot get
-/// another field.
-#[derive(Debug)]
-struct Lost {
-    error: SessionLost,
-    is_expired: bool,
-}
-
 /// State shared by the driver, its streams and the session's handles.
 pub(crate) struct Shared {
     /// The endpoints that the client was given.
@@ -119,7 +112,7 @@ pub(crate) struct Shared {
     /// The usable length of a lease, in microseconds.
     lease_held: AtomicU64,
     pub(crate) has_unserved_slots: AtomicBool,
-    lost: OnceLock<Lost>,
+    lost: OnceLock<SessionLost>,
     ended: watch::Sender<bool>,
     glocks: Mutex<Vec<Weak<dyn GlockListener>>>,
     /// The queues of completion and blocking events (ASTs).
@@ -195,7 +188,7 @@ impl Session {
     /// Skips the clock, for a caller that is notified of the session's end anyway. This is safe because the driver
     /// checks the lease before it sends.
     pub(crate) fn check_room_without_clock(&self) -> Result<(), NoRoom> {
-        self.check_room_unless(self.shared.lost.get().map(|lost| &lost.error))
+        self.check_room_unless(self.shared.lost.get())
     }
 
     fn check_room_unless(&self, lost: Option<&SessionLost>) -> Result<(), NoRoom> {
@@ -229,7 +222,7 @@ impl Session {
     }
 
     /// Runs a bulk operation and returns how many locks it removed.
-    pub(crate) async fn purge(&self, kind: EverywhereKind) -> Result<u32, LockError> {
+    pub(crate) async fn purge(&self, kind: BulkOperation) -> Result<u32, LockError> {
         self.call(Request::Bulk(kind), ReplyTo::Purged).await
     }
 
@@ -303,11 +296,11 @@ impl Shared {
         if self.lost.get().is_none() && now.0 >= self.ends_at.load(Ordering::Acquire) {
             self.mark_lease_lost();
         }
-        self.lost.get().map(|lost| &lost.error)
+        self.lost.get()
     }
 
     pub(crate) fn is_expired(&self) -> bool {
-        self.lost().is_some() && self.lost.get().is_some_and(|lost| lost.is_expired)
+        self.lost().is_some_and(|lost| lost.is_expired)
     }
 
     #[cold]
@@ -317,9 +310,12 @@ impl Shared {
 
     fn mark_lost(&self, Ending { why, is_expired }: Ending) {
         let servers = self.servers.clone();
-        let error = SessionLost { servers, why };
         // Keep the first reason, which is the real cause.
-        let _ = self.lost.set(Lost { error, is_expired });
+        let _ = self.lost.set(SessionLost {
+            servers,
+            why,
+            is_expired,
+        });
     }
 
     /// Returns the error for a request that will never get a reply.
@@ -327,6 +323,7 @@ impl Shared {
         let unknown = || SessionLost {
             servers: self.servers.clone(),
             why: "its event loop has stopped".to_owned(),
+            is_expired: false,
         };
         self.lost().cloned().unwrap_or_else(unknown)
     }
@@ -344,7 +341,7 @@ impl Shared {
             glocks.session_lost();
         }
         self.replays.end();
-        for queue in locked(&self.asts).drain(..) {
+        for queue in self.asts.lock().drain(..) {
             queue.upgrade().inspect(|queue| queue.end());
         }
     }
@@ -376,13 +373,13 @@ impl Shared {
 
     /// Returns the session's glock tables.
     pub(crate) fn glocks(&self) -> Vec<Arc<dyn GlockListener>> {
-        let mut registered = locked(&self.glocks);
+        let mut registered = self.glocks.lock();
         registered.retain(|glocks| glocks.strong_count() > 0);
         registered.iter().filter_map(Weak::upgrade).collect()
     }
 
     pub(crate) fn register(&self, glocks: Arc<dyn GlockListener>) {
-        let mut registered = locked(&self.glocks);
+        let mut registered = self.glocks.lock();
         registered.retain(|glocks| glocks.strong_count() > 0);
         registered.push(Arc::downgrade(&glocks));
         drop(registered);
@@ -392,7 +389,7 @@ impl Shared {
     }
 
     pub(crate) fn register_asts(&self, queue: &Arc<AstQueue>) {
-        let mut registered = locked(&self.asts);
+        let mut registered = self.asts.lock();
         registered.retain(|queue| queue.strong_count() > 0);
         registered.push(Arc::downgrade(queue));
         drop(registered);
@@ -403,13 +400,8 @@ impl Shared {
 
     /// Locks the names of the tasks that belong to no glock table.
     pub(crate) fn tasks(&self) -> MutexGuard<'_, BTreeMap<Owner, Name>> {
-        locked(&self.tasks)
+        self.tasks.lock()
     }
-}
-
-/// Ignores poisoning: no panic can leave one of these lists half changed.
-fn locked<T>(list: &Mutex<T>) -> MutexGuard<'_, T> {
-    list.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 /// Message counts since the session began.
@@ -469,7 +461,7 @@ pub(crate) struct Replays {
 impl Replays {
     pub(crate) fn put(&self, order: cluster::ReplayOrder) {
         let (dead, name) = (order.dead, order.name.into());
-        let mut waiting = locked(&self.waiting);
+        let mut waiting = self.waiting.lock();
         let of_lockspace = waiting.entry(order.lockspace).or_default();
         of_lockspace.push_back(ReplayOrder { dead, name });
         drop(waiting);
@@ -477,7 +469,7 @@ impl Replays {
     }
 
     fn take(&self, lockspace: LockspaceId) -> Option<ReplayOrder> {
-        let mut waiting = locked(&self.waiting);
+        let mut waiting = self.waiting.lock();
         waiting.get_mut(&lockspace)?.pop_front()
     }
 

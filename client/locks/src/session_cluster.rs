@@ -8,10 +8,10 @@
 //! `dlm-server force-single` has made a new cluster from the old one, which ends all sessions.
 
 use std::collections::BTreeSet;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use dlm_core::cluster::Endpoint;
 use glockwork_proto::internal::is_successor;
+use parking_lot::Mutex;
 use tonic::Status;
 
 use crate::cluster_id::foreign;
@@ -37,17 +37,13 @@ impl SessionCluster {
         }))
     }
 
-    fn state(&self) -> MutexGuard<'_, State> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     pub(crate) fn id(&self) -> Option<u128> {
-        self.state().id
+        self.0.lock().id
     }
 
     pub(crate) fn set_members(&self, members: BTreeSet<Endpoint>) {
         if !members.is_empty() {
-            let mut state = self.state();
+            let mut state = self.0.lock();
             state.replaced.retain(|server| members.contains(server));
             state.members = members;
         }
@@ -55,12 +51,12 @@ impl SessionCluster {
 
     /// Adds the servers of a map that may have only the changed slots.
     pub(crate) fn add_members(&self, more: BTreeSet<Endpoint>) {
-        self.state().members.extend(more);
+        self.0.lock().members.extend(more);
     }
 
     /// Decides whether the session may call a server that belongs to the cluster `theirs`.
     pub(crate) fn admit(&self, server: &Endpoint, theirs: u128) -> Result<(), Status> {
-        let mut state = self.state();
+        let mut state = self.0.lock();
         let ours = *state.id.get_or_insert(theirs);
         if theirs == ours {
             state.replaced.remove(server);

@@ -11,7 +11,7 @@ use glockwork_net::{Incoming, Listener, Port};
 use tokio::net::{TcpListener, TcpStream};
 use tonic::transport::Server;
 
-use crate::error::ConnectError;
+use crate::error::{ConnectError, advice};
 
 /// The interval at which a port from `listen` pings an idle caller, and the timeout for the caller's reply. A vanished
 /// caller must not tie up a file descriptor.
@@ -73,7 +73,9 @@ impl Tls {
 }
 
 fn unusable(errors: Vec<TlsError>) -> ConnectError {
-    let why = errors[0].to_string();
+    let cause = errors[0].to_string();
+    let advice = advice(&cause, "; give readable PEM files");
+    let why = format!("TLS is not possible: {cause}{advice}");
     ConnectError::Tls { why }
 }
 

@@ -5,11 +5,11 @@
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use dlm_core::link::{OperationKind, ToServer};
 use dlm_core::{LockId, OpId};
 use glockwork_proto::trace::TraceContext;
+use parking_lot::Mutex;
 
 use crate::limits::TRACES_MAX;
 
@@ -62,7 +62,7 @@ impl Traces {
             OperationKind::Request { .. } | OperationKind::Convert { .. }
         );
         if may_wait {
-            let mut contexts = self.contexts();
+            let mut contexts = self.contexts.lock();
             contexts.by_lock.insert(kind.lock(), trace);
             if contexts.by_lock.len() > TRACES_MAX {
                 contexts.by_lock.pop_first();
@@ -76,7 +76,7 @@ impl Traces {
         if self.is_empty() {
             return;
         }
-        let mut contexts = self.contexts();
+        let mut contexts = self.contexts.lock();
         if let Some(trace) = contexts.by_lock.remove(&lock) {
             contexts.by_op.insert(op, trace);
             if contexts.by_op.len() > TRACES_MAX {
@@ -91,7 +91,7 @@ impl Traces {
         if self.is_empty() {
             return;
         }
-        let mut contexts = self.contexts();
+        let mut contexts = self.contexts.lock();
         contexts.by_op.remove(&op);
         self.recount(&contexts);
     }
@@ -101,7 +101,7 @@ impl Traces {
         if self.is_empty() {
             return Vec::new();
         }
-        let contexts = self.contexts();
+        let contexts = self.contexts.lock();
         let ops = messages.iter().filter_map(ToServer::op);
         ops.filter_map(|op| Some((op, *contexts.by_op.get(&op)?)))
             .collect()
@@ -115,11 +115,6 @@ impl Traces {
     fn recount(&self, contexts: &Contexts) {
         let count = contexts.by_lock.len() + contexts.by_op.len();
         self.count.store(count, Ordering::Relaxed);
-    }
-
-    fn contexts(&self) -> MutexGuard<'_, Contexts> {
-        // No panic can leave the map half changed.
-        self.contexts.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
@@ -177,7 +172,7 @@ mod tests {
             traces.record(&convert(lock), trace);
             traces.assign_op(LockId(lock), OpId(lock));
         }
-        assert_eq!(traces.contexts().by_op.len(), TRACES_MAX);
+        assert_eq!(traces.contexts.lock().by_op.len(), TRACES_MAX);
         assert_eq!(traces.for_messages(&[sent(0)]), []);
     }
 

@@ -1,7 +1,4 @@
-"""Uses the package as its users do, against a real lock server and two agents.
-
-GLOCKWORK_PROGRAMS names the directory of dlm and dlm-server, if they are not in PATH.
-"""
+"""Uses locks as programs do, against a real lock server and two agents."""
 
 from __future__ import annotations
 
@@ -11,122 +8,18 @@ import contextvars
 import functools
 import json
 import os
-import shutil
 import signal
 import socket
-import subprocess
-import sys
-import tempfile
-import textwrap
 import threading
 import time
 from collections.abc import AsyncIterator, Callable, Generator, Iterator
 from concurrent.futures import ThreadPoolExecutor
-from pathlib import Path
 from typing import Any
 
 import pytest
+from stage import LEASE_SECONDS, PATIENCE_SECONDS, Cluster, agent, go_on, line, take, until
 
-from glockwork import locks
-
-LEASE_SECONDS = 5
-PATIENCE_SECONDS = 60
-
-
-def until(condition: Callable[[], object]) -> None:
-    deadline = time.monotonic() + PATIENCE_SECONDS
-    while not condition():
-        assert time.monotonic() < deadline
-        time.sleep(0.02)
-
-
-def program(name: str) -> str:
-    found = shutil.which(name, path=os.environ.get("GLOCKWORK_PROGRAMS"))
-    assert found, f"set GLOCKWORK_PROGRAMS to the directory of {name}"
-    return found
-
-
-class Cluster:
-    """A lock server, and the agents "one" and "two"."""
-
-    def __init__(self, directory: Path) -> None:
-        self.directory = directory
-        self.processes: list[subprocess.Popen[str]] = []
-        with socket.create_server(("127.0.0.1", 0)) as free:
-            self.endpoint = f"127.0.0.1:{free.getsockname()[1]}"
-        self.environment = {**os.environ, "GLOCKWORK_ENDPOINTS": self.endpoint}
-
-    def start(self, *line: str, **arguments: Any) -> subprocess.Popen[str]:
-        self.processes.append(subprocess.Popen(line, env=self.environment, text=True, **arguments))
-        return self.processes[-1]
-
-    def start_server(self) -> None:
-        flags = ["--listen", self.endpoint, "--session-lease-ms", f"{LEASE_SECONDS}000", "--log", "warn"]
-        self.server = self.start(program("dlm-server"), "--data", str(self.directory / "data"), *flags)
-
-    def start_agent(self, name: str) -> subprocess.Popen[str]:
-        flags = ["--directory", str(self.directory / name)]
-        agent = self.start(program("dlm"), "agent", "--name", name, *flags)
-        until(lambda: (said := self.dlm("agent", "status", *flags)) and "session     none" not in said)
-        return agent
-
-    def dlm(self, *words: str) -> str:
-        line = [program("dlm"), *words]
-        return subprocess.run(line, env=self.environment, text=True, capture_output=True, check=False).stdout
-
-    def python(self, code: str, agent: str = "one", first: str = "") -> subprocess.Popen[str]:
-        self.environment["GLOCKWORK_AGENT"] = str(self.directory / agent)
-        code = f"{first}\nimport os, sys, time\nfrom glockwork import locks\n{textwrap.dedent(code)}"
-        return self.start(sys.executable, "-uc", code, stdin=subprocess.PIPE, stdout=subprocess.PIPE)
-
-    def is_free(self, name: str) -> bool:
-        try:
-            with locks.hold(name, timeout=0, directory=self.directory / "two"):
-                return True
-        except locks.LockBusy:
-            return False
-
-    def waiters(self) -> int:
-        return self.dlm("locks", "--waiting", "--json").count('"waiting"')
-
-
-@pytest.fixture
-def cluster(monkeypatch: pytest.MonkeyPatch) -> Iterator[Cluster]:
-    # A socket's path has at most 107 bytes, and pytest's directories are long.
-    with tempfile.TemporaryDirectory() as directory:
-        cluster = Cluster(Path(directory))
-        monkeypatch.setenv("GLOCKWORK_AGENT", f"{directory}/one")
-        signal.alarm(2 * PATIENCE_SECONDS)
-        signal.signal(signal.SIGALRM, lambda *_: pytest.fail("the test hangs"))
-        try:
-            cluster.start_server()
-            cluster.start_agent("one")
-            cluster.start_agent("two")
-            yield cluster
-        finally:
-            signal.alarm(0)
-            for process in cluster.processes:
-                process.kill()
-                process.wait()
-
-
-def agent(cluster: Cluster) -> subprocess.Popen[str]:
-    return cluster.processes[1]
-
-
-def line(process: subprocess.Popen[str]) -> str:
-    assert process.stdout
-    return process.stdout.readline().strip()
-
-
-def go_on(process: subprocess.Popen[str]) -> None:
-    assert process.stdin
-    print(file=process.stdin, flush=True)
-
-
-def take(name: str = "a", **arguments: Any) -> locks.Lock:
-    with locks.hold(name, **arguments) as lock:
-        return lock
+from glockwork import _client, locks
 
 
 def test_a_lock_excludes_others_and_passes_its_value_on(cluster: Cluster) -> None:
@@ -158,9 +51,13 @@ def test_a_killed_writer_leaves_no_valid_value(cluster: Cluster) -> None:
 
 
 def test_mistakes_are_named(cluster: Cluster) -> None:
-    for size in (33, 5000):
-        with pytest.raises(ValueError, match="value"), locks.hold("a") as lock:
-            lock.store(bytes(size))
+    with locks.hold("a", mode="NL"):
+        with locks.hold("a") as lock:
+            lock.store(b"k" * 32)
+            for size in (33, 5000):
+                with pytest.raises(ValueError, match="hold only 32"):
+                    lock.store(bytes(size))
+        assert take().value == b"k" * 32
     for name, lockspace in [("", "default"), ("x" * 65, "default"), ("a", "x" * 65)]:
         with pytest.raises(ValueError, match="1 to 64 bytes"):
             take(name, lockspace=lockspace)
@@ -380,21 +277,25 @@ def test_green_threads_take_turns(cluster: Cluster, patch: str) -> None:
 def test_a_stalled_program_keeps_a_lock_that_the_agent_has_kept(cluster: Cluster) -> None:
     code = """
         import ctypes
-        with locks.hold("{}", on_lost=lambda: print("lost")) as lock:
+        with locks.hold("{}") as lock:
             print("held")
             {}
             lock.check()
+            time.sleep(0.5)
         print("kept")
     """
     keeps_gil = cluster.python(code.format("a", f"ctypes.PyDLL(None).sleep({LEASE_SECONDS + 1})"))
     stopped = cluster.python(code.format("b", "input()"))
+    spin = f"for _ in range({LEASE_SECONDS + 1}): ctypes.PyDLL(None).sleep(1)"
+    crowd = "import threading\nthreading.Thread(target=lambda: [0 for _ in iter(int, 1) if 0], daemon=True).start()"
+    busy = cluster.python(code.format("c", spin), first=crowd)
     assert line(stopped) == "held"
     stopped.send_signal(signal.SIGSTOP)
     go_on(stopped)
     assert [line(keeps_gil), line(keeps_gil)] == ["held", "kept"]
     time.sleep(1)
     stopped.send_signal(signal.SIGCONT)
-    assert line(stopped) == "kept"
+    assert [line(stopped), line(busy), line(busy)] == ["kept", "held", "kept"]
 
 
 def test_a_hanging_agent_costs_the_lock(cluster: Cluster) -> None:
@@ -506,15 +407,65 @@ def test_a_call_without_a_timeout_outlasts_any_outage(
     for process in (agent(cluster), cluster.server):
         process.terminate()
         process.wait()
-    real_now, began = locks._now, locks._now()
+    monkeypatch.setattr(_client, "_WARNING_SECONDS", 0.2)
     with ThreadPoolExecutor() as pool:
-        # An hour passes in each second.
-        monkeypatch.setattr(locks, "_now", lambda: real_now() + 3600 * (real_now() - began))
         waiter = pool.submit(take)
         until(lambda: waiter.done() or "still waiting" in caplog.text)
+        # An hour has passed.
+        for stream in _client.client_of(None).streams.values():
+            stream._began -= 3600
         time.sleep(0.5)
-        monkeypatch.setattr(locks, "_now", real_now)
-        time.sleep(0.2)
         cluster.start_server()
         cluster.start_agent("one")
         assert waiter.result().token
+
+
+def test_many_locks_share_one_thread_and_one_socket_and_survive_a_restart(cluster: Cluster) -> None:
+    count = 10_000 if os.environ.get("GLOCKWORK_LONG") else 600
+    holder = cluster.python(f"""
+        import contextlib
+        usage = lambda: [len(os.listdir(f"/proc/self/{{kind}}")) for kind in ("task", "fd")]
+        with contextlib.ExitStack() as stack:
+            stack.enter_context(locks.hold("first"))
+            before = usage()
+            [stack.enter_context(locks.hold(str(number))) for number in range(300)]
+            # A debug build of the agent could not take all of these back within a lease.
+            with contextlib.ExitStack() as more:
+                [more.enter_context(locks.hold(str(number))) for number in range(300, {count})]
+                after = usage()
+            print(after == before)
+            input()
+        print("released")
+    """)
+    assert line(holder) == "True"
+    agent(cluster).kill()
+    agent(cluster).wait()
+    cluster.start_agent("one")
+    assert not cluster.is_free("7")
+    go_on(holder)
+    assert line(holder) == "released" and not cluster.locked_names()
+
+
+def test_a_ticket_takes_over_only_the_lock_that_it_was_issued_for(cluster: Cluster) -> None:
+    request = {"lockspace": "", "name": list(b"a"), "mode": 4, "ticket": [], "task": 0}
+
+    def call(**changes: object) -> Any:
+        """Sends a request as version 0.1.4 does, and breaks the stream after the first reply."""
+        with socket.socket(socket.AF_UNIX) as connection, connection.makefile() as replies:
+            connection.connect(str(cluster.directory / "one/hold"))
+            connection.sendall(json.dumps({**request, **changes}).encode() + b"\n")
+            return json.loads(replies.readline())
+
+    grant = call()
+    request["ticket"] = grant["ticket"]
+    for restarts in (False, True):
+        if restarts:
+            agent(cluster).kill()
+            agent(cluster).wait()
+            cluster.start_agent("one")
+        others: list[dict[str, object]] = [{"name": list(b"b")}, {"lockspace": "other"}, {"mode": 6}, {"mode": 3}]
+        for other in others:
+            assert call(**other).get("end") == "invalid", other
+        assert call(ticket=[*grant["ticket"][:15], grant["ticket"][15] ^ 1]).get("end") == "lost"
+        for reply in [call(), call(lockspace="default", mode=2), call(name=[], mode=0)]:
+            assert reply.get("token") == grant["token"]

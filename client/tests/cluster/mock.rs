@@ -7,22 +7,25 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
-use dlm_client::{Client, ConnectError, Mode, Servers, Status, StatusFlags, Token};
 use dlm_core::cluster::{CommandRefusal, Endpoint};
 use dlm_core::link::{
-    Done, Event, EverywhereKind, FromServer, MasterPlace, OperationKind, PlaceOrigin, SlotMap,
+    BulkOperation, Done, Event, FromServer, MasterPlace, OperationKind, PlaceOrigin, SlotMap,
     SlotPlace, ToServer, Welcome,
 };
 use dlm_core::{Epoch, Incarnation, LogIndex, ServerId, SlotId};
-use glockwork_proto::cluster::{Alive, Answer, Joined, Opened};
+use dlm_locks::{Client, ConnectError, Mode, Servers, Status, StatusFlags, Token};
+use glockwork_proto::cluster::{Alive, CallOutcome, Joined, Opened};
 use glockwork_proto::link::FromServerFrame;
 use glockwork_proto::wire::cluster_server::{Cluster, ClusterServer};
+use glockwork_proto::wire::founding_server::{Founding, FoundingServer};
+use glockwork_proto::wire::lease_server::{Lease, LeaseServer};
 use glockwork_proto::wire::link_server::{Link, LinkServer};
 use glockwork_proto::{convert, render, wire};
 use tokio::net::TcpListener;
 use tokio::sync::{mpsc, watch};
 use tokio_stream::StreamExt;
 use tokio_stream::wrappers::{ReceiverStream, TcpListenerStream};
+use tonic::codegen::BoxStream;
 use tonic::transport::{Server, ServerTlsConfig};
 use tonic::{Request, Response, Status as RpcStatus, Streaming};
 
@@ -92,6 +95,8 @@ impl MockServer {
         }
         let serving = server
             .add_service(ClusterServer::new(Service(Arc::clone(&mock))))
+            .add_service(FoundingServer::new(Service(Arc::clone(&mock))))
+            .add_service(LeaseServer::new(Service(Arc::clone(&mock))))
             .add_service(LinkServer::new(Service(Arc::clone(&mock))))
             .serve_with_incoming(TcpListenerStream::new(listener));
         tokio::spawn(serving);
@@ -141,14 +146,14 @@ impl MockServer {
         }
     }
 
-    async fn answer<T>(&self, done: T) -> Answer<T> {
+    async fn answer<T>(&self, done: T) -> CallOutcome<T> {
         if self.silent.load(Ordering::SeqCst) {
             std::future::pending::<()>().await;
         }
         let leader = *self.leader.lock().unwrap();
         let endpoint = |addr: SocketAddr| Endpoint::lossy(&addr.to_string());
-        leader.map_or(Answer::Done(done), |leader| {
-            Answer::Leader(leader.map(endpoint))
+        leader.map_or(CallOutcome::Done(done), |leader| {
+            CallOutcome::Leader(leader.map(endpoint))
         })
     }
 
@@ -211,9 +216,9 @@ fn name_of(message: &ToServer) -> Option<&'static str> {
             OperationKind::Cancel { .. } => "cancel",
         },
         ToServer::Everywhere { kind, .. } => match kind {
-            EverywhereKind::OwnerEnded { .. } => "owner ended",
-            EverywhereKind::PurgeOrphans { .. } => "purge",
-            EverywhereKind::LeaveLockspace { .. } => "leave",
+            BulkOperation::OwnerEnded { .. } => "owner ended",
+            BulkOperation::PurgeOrphans { .. } => "purge",
+            BulkOperation::LeaveLockspace { .. } => "leave",
         },
         _ => return None,
     })
@@ -229,7 +234,7 @@ impl Cluster for Service {
         let name = request.into_inner().name;
         self.0.record(format!("join {name}"));
         let joined = Joined {
-            session: dlm_client::SessionId(7),
+            session: dlm_locks::SessionId(7),
             joined: JOINED,
             version: 1,
             lease_us: self.0.lease_us.load(Ordering::SeqCst),
@@ -261,13 +266,13 @@ impl Cluster for Service {
     ) -> Reply<wire::OpenLockspaceReply> {
         self.0.record(format!("open {}", request.into_inner().name));
         let opened = Opened {
-            lockspace: dlm_client::LockspaceId(3),
+            lockspace: dlm_locks::LockspaceId(3),
             options: dlm_core::cluster::ClusterOptions::default(),
-            replays: vec![dlm_client::SessionId(2)],
+            replays: vec![dlm_locks::SessionId(2)],
         };
         let lockspace_refusal = self.0.lockspace_refusal.lock().unwrap().clone();
         let answer = match lockspace_refusal {
-            Some(why) => Answer::Refused(why),
+            Some(why) => CallOutcome::Refused(why),
             None => self.0.answer(opened).await,
         };
         Ok(Response::new(render::open_lockspace_reply(answer)))
@@ -319,6 +324,39 @@ impl Cluster for Service {
 
     async fn evict(&self, _: Request<wire::EvictRequest>) -> Reply<wire::PlainReply> {
         Err(RpcStatus::unimplemented(""))
+    }
+}
+
+#[tonic::async_trait]
+impl Founding for Service {
+    async fn introduce(&self, _: Request<wire::Introduction>) -> Reply<wire::Introduction> {
+        Ok(Response::new(wire::Introduction {
+            server: 1,
+            identity: render::identity(0),
+            cluster: Some(render::identity(1)),
+            ..wire::Introduction::default()
+        }))
+    }
+}
+
+#[tonic::async_trait]
+impl Lease for Service {
+    type KeepAliveStream = BoxStream<wire::KeepAliveReply>;
+
+    async fn keep_alive(
+        &self,
+        requests: Request<Streaming<wire::KeepAliveRequest>>,
+    ) -> Reply<Self::KeepAliveStream> {
+        let mock = Arc::clone(&self.0);
+        let replies = requests.into_inner().then(move |request| {
+            let service = Self(Arc::clone(&mock));
+            async move {
+                Ok(Cluster::keep_alive(&service, Request::new(request?))
+                    .await?
+                    .into_inner())
+            }
+        });
+        Ok(Response::new(Box::pin(replies)))
     }
 }
 

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use dlm_client::{CommandRefusal, ConnectError, LockError, Lockspace, Mode, Servers, SessionId};
+use dlm_locks::{CommandRefusal, ConnectError, LockError, Lockspace, Mode, Servers, SessionId};
 use glockwork_testing::net::free_address;
 use glockwork_testing::servers::needs_real_time;
 

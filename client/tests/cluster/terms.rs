@@ -3,11 +3,11 @@
 
 use std::time::Duration;
 
-use dlm_client::{Client, ConnectError, ConnectOptions, Servers, inspect};
+use dlm_admin::inspect;
 use dlm_core::ServerId;
 use dlm_locks::internal::{Terms, connect, was_evicted};
+use dlm_locks::{Client, ConnectError, ConnectOptions, Servers};
 
-use super::mock::MockServer;
 use crate::{serve_cluster, within};
 
 async fn join(servers: &Servers, lease_s: u64) -> Result<Client, ConnectError> {
@@ -77,11 +77,4 @@ async fn confirming_a_fence_fails_for_a_live_session_but_not_for_a_purged_one() 
             .is_empty()
     );
     confirm().await.unwrap();
-}
-
-#[tokio::test]
-async fn an_older_server_cannot_tell_whether_it_evicted_a_session() {
-    let mock = MockServer::start().await;
-    let client = join(&mock.servers(), 3600).await.unwrap();
-    assert_eq!(within(was_evicted(&client)).await, None);
 }

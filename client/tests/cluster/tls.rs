@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use dlm_client::{ConnectError, Mode, Tls};
+use dlm_locks::{ConnectError, Mode, Tls};
 use rcgen::{BasicConstraints, CertificateParams, DnType, IsCa, Issuer, KeyPair};
 use tonic::transport::{Certificate, Identity, ServerTlsConfig};
 

@@ -1,6 +1,6 @@
 //! Tests of `dlm caches`, which lists the nodes' glock counters.
 
-use dlm_client::State;
+use dlm_locks::State;
 use glockwork_testing::wait::PATIENCE;
 use serde_json::Value;
 

@@ -2,7 +2,7 @@
 
 use std::fs::{self, File};
 
-use dlm_client::Mode;
+use dlm_locks::Mode;
 use glockwork_testing::needs::has_program;
 use rustix::fs::{FlockOperation, flock};
 use rustix::process::{Pid, Signal, kill_process};

@@ -2,8 +2,8 @@
 //! while the slots (shards of the lock table) of a stopped server move to new masters.
 
 use dlm_admin::nodes::{announce_mount, find, find_mounts};
-use dlm_client::{Mode, Servers};
 use dlm_core::ServerId;
+use dlm_locks::{Mode, Servers};
 use glockwork_proto::node::{NODE_AT, nodes_lockspace};
 
 use crate::{join, serve_cluster};

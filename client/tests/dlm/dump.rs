@@ -4,8 +4,8 @@
 use std::path::Path;
 use std::sync::Arc;
 
-use dlm_client::glocks::{GlockConfig, Glocks, Holder, HolderRequest, Objects};
-use dlm_client::{Client, GlockName, HolderFlags, Mode, Owner, Role, State};
+use dlm_locks::glocks::{GlockConfig, Glocks, Holder, HolderRequest, Objects};
+use dlm_locks::{Client, GlockName, HolderFlags, Mode, Owner, Role, State};
 use glockwork_testing::needs::has_program;
 use glockwork_testing::wait::PATIENCE;
 use tokio::process::Command;

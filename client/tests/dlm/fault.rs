@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use dlm_client::Mode;
+use dlm_locks::Mode;
 use glockwork_testing::servers::Leases;
 use glockwork_testing::wait::PATIENCE;
 use tokio::time::timeout;

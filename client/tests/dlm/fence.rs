@@ -148,6 +148,11 @@ async fn without_a_container_the_fencer_waits_for_lease_expiry_or_refuses() {
         "node1 is fenced: it has no container, and its lease has expired.\n"
     );
     assert!(before.elapsed() >= Duration::from_millis(300));
+    let writer = [EXPIRED[0], ("GLOCKWORK_MAY_WRITE", "yes")];
+    let said = fencer.refuses("7", "node1", &writer).await;
+    assert!(said.contains("dlm fence confirm"), "{said}");
+    let reader = [EXPIRED[0], ("GLOCKWORK_MAY_WRITE", "no")];
+    fencer.fences("7", "node1", &reader).await;
     let strict = Fencer::start(&engine, &["--cluster", "one", "--others", "refuse"]).await;
     let said = strict.refuses("7", "node1", &EXPIRED).await;
     assert!(said.contains("io.glockwork.node=node1"), "{said}");

@@ -5,7 +5,8 @@ use std::io::Read;
 use std::process::{ExitStatus, Output, Stdio};
 use std::time::{Duration, Instant};
 
-use dlm_client::{Guard, Mode, Servers, inspect};
+use dlm_admin::inspect;
+use dlm_locks::{Guard, Mode, Servers};
 use dlm_server::embedded::{Server, Settings};
 use glockwork_testing::server_settings;
 use glockwork_testing::servers::Leases;

@@ -3,7 +3,8 @@
 
 use std::fs;
 
-use dlm_client::{Mode, Role, State, graph, inspect};
+use dlm_admin::{graph, inspect};
+use dlm_locks::{Mode, Role, State};
 use glockwork_testing::wait::PATIENCE;
 use serde_json::Value;
 use tokio::time::timeout;
@@ -130,7 +131,7 @@ async fn graph_exits_cleanly_if_its_reader_closes_the_pipe() {
 struct Scene {
     _server: dlm_server::embedded::Server,
     endpoint: String,
-    _guards: Vec<dlm_client::Guard>,
+    _guards: Vec<dlm_locks::Guard>,
     waiting: tokio::task::JoinHandle<()>,
 }
 

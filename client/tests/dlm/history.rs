@@ -1,6 +1,6 @@
 //! Tests of `dlm history`, which shows a resource's recent events.
 
-use dlm_client::{Mode, State};
+use dlm_locks::{Mode, State};
 use serde_json::Value;
 
 use super::fixture::{fails, run, succeeds, wait_for_output};

@@ -3,7 +3,7 @@
 
 use std::net::TcpListener;
 
-use dlm_client::inspect;
+use dlm_admin::inspect;
 use rustix::process::{Signal, kill_process};
 
 use super::fixture::{Held, pid_of, run, servers, spawn, succeeds, wait_for_counts};

@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use dlm_client::inspect;
+use dlm_admin::inspect;
 use dlm_server::embedded::Server;
 use glockwork_testing::servers::Leases;
 use rustix::process::{Pid, Signal, kill_process};
@@ -156,7 +156,7 @@ async fn sigstop_to_either_the_job_or_the_command_stops_both() {
 async fn job_that_is_stopped_while_it_waits_blocks_no_other_waiter() {
     let mut shell = Shell::start().await;
     let lockspace = open(&shell.endpoint, "holder", "default").await;
-    let _held = lockspace.lock("a", dlm_client::Mode::Ex).await.unwrap();
+    let _held = lockspace.lock("a", dlm_locks::Mode::Ex).await.unwrap();
     shell.terminal.type_keys("$dlm lock a -- true\n");
     wait_for_counts(&shell.endpoint, 2, 1).await;
     shell.interact(CTRL_Z, "[status 148]").await;

@@ -1,7 +1,7 @@
 //! Tests of `dlm locks`, `dlm lockspaces`, `dlm purge`, the completions and the manual.
 
-use dlm_client::asts::{Ast, AstEvents, Asts};
-use dlm_client::{Lockspace, Mode, Owner, RequestFlags};
+use dlm_locks::asts::{Ast, AstEvents, Asts};
+use dlm_locks::{Lockspace, Mode, Owner, RequestFlags};
 use serde_json::Value;
 
 use super::fixture::{
@@ -48,7 +48,7 @@ impl Session {
 
     /// Converts the lock to NL and stores a value.
     async fn store(&mut self, lock: u64, value: &[u8]) {
-        let (lock, flags) = (dlm_client::LockId(lock), RequestFlags::VALBLK);
+        let (lock, flags) = (dlm_locks::LockId(lock), RequestFlags::VALBLK);
         let asked = self
             .asts
             .convert(lock, Mode::Nl, flags, Owner(0), Some(value));

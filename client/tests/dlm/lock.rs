@@ -3,7 +3,8 @@
 
 use std::time::Duration;
 
-use dlm_client::{LockError, Mode, inspect};
+use dlm_admin::inspect;
+use dlm_locks::{LockError, Mode};
 use tokio::io::AsyncWriteExt;
 use tokio::process::Command;
 use tokio::time::sleep;

@@ -1,7 +1,8 @@
 //! Tests how `dlm` handles empty lock names and environment variables, how its listings ("views") show names that
 //! are not ASCII, and which sessions a host's name stands for.
 
-use dlm_client::{Mode, ResourceName, names};
+use dlm_admin::names;
+use dlm_locks::{Mode, ResourceName};
 use glockwork_testing::servers::Leases;
 
 use super::fixture::{dlm, run, spawn, succeeds, wait_for_counts};

@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use dlm_client::inspect;
+use dlm_admin::inspect;
 use rustix::process::Signal;
 use tokio::time::sleep;
 

@@ -3,8 +3,8 @@
 
 use std::sync::Arc;
 
-use dlm_client::glocks::{GlockConfig, GlockError, Glocks, Holder, HolderRequest, Objects};
-use dlm_client::{Client, GlockName, HolderFlags, Role, State};
+use dlm_locks::glocks::{GlockConfig, GlockError, Glocks, Holder, HolderRequest, Objects};
+use dlm_locks::{Client, GlockName, HolderFlags, Role, State};
 
 use crate::join;
 
@@ -19,7 +19,7 @@ impl Objects for Nothing {
 /// A node with one task.
 pub(crate) struct Node {
     glocks: Glocks,
-    task: dlm_client::Owner,
+    task: dlm_locks::Owner,
     client: Client,
 }
 

@@ -3,7 +3,7 @@
 
 use std::fs;
 
-use dlm_client::State;
+use dlm_locks::State;
 use rustix::termios::{LocalModes, tcgetattr};
 
 use super::fixture::{run, succeeds, wait_for_output};

@@ -1,6 +1,6 @@
 //! Tests of `dlm watch`, which prints lock events live.
 
-use dlm_client::{Mode, State};
+use dlm_locks::{Mode, State};
 use rustix::process::{Signal, kill_process};
 use serde_json::Value;
 use tokio::io::{BufReader, Lines, copy_bidirectional};

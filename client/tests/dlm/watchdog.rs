@@ -3,7 +3,8 @@
 
 use std::time::Duration;
 
-use dlm_client::{Mode, inspect};
+use dlm_admin::inspect;
+use dlm_locks::Mode;
 use rustix::process::{Pid, Signal, kill_process};
 use tokio::time::sleep;
 

@@ -1,8 +1,8 @@
 //! Tests of the client's low-level lock interface, which delivers completions and blocking callbacks as a stream of
 //! events, like the ASTs of Linux' fs/dlm.
 
-use dlm_client::asts::{Ast, AstEvents, Ticket};
-use dlm_client::{LockError, LockId, Mode, Owner, Refusal, RequestFlags, Status, Value};
+use dlm_locks::asts::{Ast, AstEvents, Ticket};
+use dlm_locks::{LockError, LockId, Mode, Owner, Refusal, RequestFlags, Status, Value};
 use tokio_stream::StreamExt;
 
 use super::fixture::{client, lockspace, server};
@@ -189,7 +189,7 @@ async fn session_ends_if_the_lock_under_a_cached_glock_is_purged() {
     let server = server().await;
     let space = lockspace(&server, "a").await;
     let cached = space.cached("x").unwrap();
-    drop(cached.lock(dlm_client::Access::Exclusive).await.unwrap());
+    drop(cached.lock(dlm_locks::Access::Exclusive).await.unwrap());
     let (asts, mut events) = space.client().asts();
     // The locks of cached glocks belong to owner 0.
     asts.owner_ended(Owner(0)).unwrap();

@@ -4,7 +4,7 @@
 use std::sync::{Arc, Mutex};
 use std::task::Poll;
 
-use dlm_client::{Access, CacheHooks, LockError, Lockspace, Mode};
+use dlm_locks::{Access, CacheHooks, LockError, Lockspace, Mode};
 
 use super::fixture::{lockspace, server, two_sessions};
 use crate::{SHORT_LEASES, eventually, serve_with, within};
@@ -132,7 +132,7 @@ async fn leaving_the_lockspace_writes_back_first() {
 
     // A glock table must be released by its owner before the session can leave.
     let node = super::fixture::Node::start(&server, "node").await;
-    drop(node.lock(dlm_client::State::Ex).await.unwrap());
+    drop(node.lock(dlm_locks::State::Ex).await.unwrap());
     let space = node.client.lockspace("volume").await.unwrap();
     assert_eq!(space.clone().leave().await, Err(LockError::GlocksInUse));
     node.release_all().await;

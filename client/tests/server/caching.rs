@@ -3,8 +3,8 @@
 
 use std::time::Duration;
 
-use dlm_client::glocks::{GlockConfig, GlockError};
-use dlm_client::{GlockName, HoldTime, HolderFlags, Owner, Release, Role, State};
+use dlm_locks::glocks::{GlockConfig, GlockError};
+use dlm_locks::{GlockName, HoldTime, HolderFlags, Owner, Release, Role, State};
 use dlm_server::embedded::Server;
 
 use super::fixture::{Hooks, Node, PLAIN, inode, request, server, two_nodes};
@@ -188,7 +188,7 @@ async fn the_dump_names_tasks_and_objects() {
     let node = Node::start(&server, "a").await;
     let owner = node.glocks.task("writer");
     assert_ne!(owner, Owner(0));
-    let request = dlm_client::glocks::HolderRequest {
+    let request = dlm_locks::glocks::HolderRequest {
         owner,
         role: Role::Fault,
         ..request(State::Ex, PLAIN)

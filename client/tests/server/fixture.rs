@@ -3,10 +3,11 @@
 
 use std::sync::{Arc, Mutex};
 
-use dlm_client::glocks::{GlockConfig, GlockError, Glocks, Holder, HolderRequest, Objects};
-use dlm_client::{
+use dlm_admin::inspect;
+use dlm_locks::glocks::{GlockConfig, GlockError, Glocks, Holder, HolderRequest, Objects};
+use dlm_locks::{
     Client, ClusterOptions, GlockName, HolderFlags, Lockspace, Owner, Role, Servers, SessionId,
-    State, inspect,
+    State,
 };
 use dlm_server::embedded::Server;
 use tokio::runtime::Runtime;

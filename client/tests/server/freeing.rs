@@ -4,8 +4,8 @@ use std::collections::BTreeSet;
 use std::ops::Range;
 use std::sync::{Arc, Condvar, Mutex};
 
-use dlm_client::glocks::{GlockConfig, Glocks, Objects};
-use dlm_client::{Client, GlockName, State};
+use dlm_locks::glocks::{GlockConfig, Glocks, Objects};
+use dlm_locks::{Client, GlockName, State};
 use dlm_server::embedded::Server;
 
 use super::fixture::{Node, inode, lockspace, server};

@@ -1,8 +1,8 @@
 //! Tests of a glock's value (the lock value block of its DLM lock), which one node sets and others read.
 
-use dlm_client::glocks::{GlockConfig, GlockError, HolderRequest, VALUE_BYTES};
-use dlm_client::{ClusterOptions, GlockName, GlockType, GlockValue, LockspaceOptions};
-use dlm_client::{State, ValueLength};
+use dlm_locks::glocks::{GlockConfig, GlockError, HolderRequest, VALUE_BYTES};
+use dlm_locks::{ClusterOptions, GlockName, GlockType, GlockValue, LockspaceOptions};
+use dlm_locks::{State, ValueLength};
 use tokio::runtime::Runtime;
 
 use super::fixture::{

@@ -3,8 +3,8 @@
 
 use std::time::Duration;
 
-use dlm_client::glocks::{GlockError, Holder, HolderRequest};
-use dlm_client::{GlockName, State};
+use dlm_locks::glocks::{GlockError, Holder, HolderRequest};
+use dlm_locks::{GlockName, State};
 
 use super::fixture::{Node, inode, two_nodes};
 use crate::within;

@@ -3,9 +3,9 @@
 
 use std::collections::BTreeSet;
 
-use dlm_client::glocks::{Glocks, HolderRequest};
-use dlm_client::inspect::{self, NodeGlocks};
-use dlm_client::{GlockName, State};
+use dlm_admin::inspect::{self, NodeGlocks};
+use dlm_locks::glocks::{Glocks, HolderRequest};
+use dlm_locks::{GlockName, State};
 use dlm_server::embedded::Server;
 use glockwork_proto::GLOCKS_PER_PAGE_MAX;
 
@@ -87,11 +87,7 @@ async fn dump_merges_two_glock_caches_of_one_session() {
     let a = Node::start(&server, "a").await;
     let lockspace = a.client.lockspace("volume").await.unwrap();
     let hooks = std::sync::Arc::clone(&a.hooks);
-    let other = Glocks::new(
-        &lockspace,
-        hooks,
-        dlm_client::glocks::GlockConfig::default(),
-    );
+    let other = Glocks::new(&lockspace, hooks, dlm_locks::glocks::GlockConfig::default());
     for number in 0..6 {
         let table = if number % 2 == 0 { &a.glocks } else { &other };
         cache(table, number).await;
@@ -129,7 +125,7 @@ async fn dump_of_an_unknown_session_or_lockspace_fails() {
 async fn a_dump_is_not_made_on_the_thread_that_renews_the_lease() {
     use std::thread::{ThreadId, current};
 
-    use dlm_client::glocks::{GlockConfig, Objects};
+    use dlm_locks::glocks::{GlockConfig, Objects};
 
     struct Elsewhere(ThreadId);
     impl Objects for Elsewhere {

@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use dlm_client::{LockError, Lockspace, Mode, Refusal, RequestFlags};
+use dlm_locks::{LockError, Lockspace, Mode, Refusal, RequestFlags};
 use tokio_stream::StreamExt;
 
 use super::fixture::{lockspace, server, two_sessions};
@@ -53,7 +53,7 @@ async fn holder_gets_a_blocking_callback_with_the_wanted_mode() {
     let try_callback = RequestFlags::NOQUEUE | RequestFlags::NOQUEUEBAST;
     let c = lockspace(&server, "c").await;
     let tried = c
-        .request("x", Mode::Ex, try_callback, dlm_client::Owner(0))
+        .request("x", Mode::Ex, try_callback, dlm_locks::Owner(0))
         .await;
     assert_eq!(tried.err(), Some(LockError::TryFailed));
     assert_eq!(within(held.callbacks().next()).await, Some(Mode::Ex));

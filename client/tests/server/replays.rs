@@ -1,6 +1,6 @@
 //! Tests that the lock service keeps a dead node's locks until another node has replayed its filesystem journal.
 
-use dlm_client::{ClusterOptions, CommandRefusal, LockError, Lockspace, Mode, ReplayOrder};
+use dlm_locks::{ClusterOptions, CommandRefusal, LockError, Lockspace, Mode, ReplayOrder};
 use dlm_server::embedded::Server;
 use tokio::runtime::Runtime;
 

@@ -1,7 +1,7 @@
 //! Tests of how a client's session with a real lock server ends, and of failures to connect.
 
-use dlm_client::glocks::{GlockConfig, GlockError};
-use dlm_client::{ConnectError, LockError, Mode, Servers, State};
+use dlm_locks::glocks::{GlockConfig, GlockError};
+use dlm_locks::{ConnectError, LockError, Mode, Servers, State};
 use glockwork_testing::net::free_address;
 
 use super::fixture::{FILE, Hooks, Node, client, lockspace, request, server, two_nodes};
@@ -136,7 +136,7 @@ async fn blocked_thread_gets_session_lost() {
     let (_server, holds, waits) = two_nodes().await;
     let _held = holds.lock(State::Ex).await.unwrap();
     let glocks = waits.glocks.clone();
-    let request = request(State::Ex, dlm_client::HolderFlags::empty());
+    let request = request(State::Ex, dlm_locks::HolderFlags::empty());
     let thread = std::thread::spawn(move || glocks.lock(request).map(drop));
     waits.wait_for_dump("f:W").await;
     waits.client.clone().close().await;

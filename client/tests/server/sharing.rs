@@ -5,8 +5,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
-use dlm_client::glocks::{GlockError, HolderRequest};
-use dlm_client::{HolderFlags, Role, State};
+use dlm_locks::glocks::{GlockError, HolderRequest};
+use dlm_locks::{HolderFlags, Role, State};
 use glockwork_proto::wire::inspect_client::InspectClient;
 use glockwork_proto::wire::{self, GraphRequest};
 use tonic::transport::Endpoint;

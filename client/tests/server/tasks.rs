@@ -3,8 +3,9 @@
 
 use std::sync::{Arc, Mutex, mpsc};
 
-use dlm_client::glocks::{GlockConfig, Glocks, Objects};
-use dlm_client::{ClusterOptions, GlockName, Mode, State, inspect};
+use dlm_admin::inspect;
+use dlm_locks::glocks::{GlockConfig, Glocks, Objects};
+use dlm_locks::{ClusterOptions, GlockName, Mode, State};
 use tokio::runtime::{Builder, Runtime};
 
 use super::fixture::{

@@ -1,8 +1,8 @@
 //! Tests of the client's fs/dlm features against a real server: lock value blocks, orphan locks, tasks (lock owners),
 //! lockspace options, and leaving a lockspace.
 
-use dlm_client::{CommandRefusal, LockError, LockspaceOptions, Mode, Owner, Refusal};
-use dlm_client::{RequestFlags, StatusFlags, Value, ValueBlock, ValueLength};
+use dlm_locks::{CommandRefusal, LockError, LockspaceOptions, Mode, Owner, Refusal};
+use dlm_locks::{RequestFlags, StatusFlags, Value, ValueBlock, ValueLength};
 
 use super::fixture::{client, server, two_sessions};
 use crate::within;

@@ -6,8 +6,8 @@
 
 use std::time::Duration;
 
-use dlm_client::glocks::{GlockError, HolderRequest};
-use dlm_client::{GlockName, GlockType, HolderFlags, State};
+use dlm_locks::glocks::{GlockError, HolderRequest};
+use dlm_locks::{GlockName, GlockType, HolderFlags, State};
 
 use super::fixture::{FILE, Node, PLAIN, request, two_nodes};
 use crate::{eventually, within};
@@ -28,7 +28,7 @@ const fn iopen(state: State, flags: HolderFlags) -> HolderRequest {
 fn spawn_request(
     node: &Node,
     request: HolderRequest,
-) -> tokio::task::JoinHandle<Result<dlm_client::glocks::Holder, GlockError>> {
+) -> tokio::task::JoinHandle<Result<dlm_locks::glocks::Holder, GlockError>> {
     let glocks = node.glocks.clone();
     let hour = Duration::from_secs(3600);
     tokio::task::spawn_blocking(move || glocks.lock_within(request, hour))

@@ -1,50 +1,25 @@
-//! Tests of the settings as a whole: precedence, conflicts and display.
+//! Tests of the settings as a whole: precedence, conflicts and display. `tests/server/program.rs` covers the
+//! environment.
 
 use std::fs;
-use std::path::Path;
-use std::time::Duration;
 
-use clap::Parser;
 use tempfile::TempDir;
 
 use super::*;
 
-mod tls;
-
-#[derive(Debug, Parser)]
-struct Program {
-    #[command(flatten)]
-    flags: Flags,
+fn settings(flags: &[&str]) -> Settings {
+    from_flags(flags).unwrap().settings
 }
 
-fn load(arguments: &[&str], environment: &[(&str, &str)]) -> Result<Loaded, Mistakes> {
-    let arguments = std::iter::once(&"dlm-server").chain(arguments);
-    let program = Program::try_parse_from(arguments).expect("known flags");
-    let owned = |(name, value): &(&str, &str)| ((*name).to_owned(), (*value).to_owned());
-    Settings::load(program.flags, &environment.iter().map(owned).collect())
-}
-
-fn settings(arguments: &[&str]) -> Settings {
-    load(arguments, &[])
-        .unwrap_or_else(|why| panic!("{why}"))
-        .settings
-}
-
-/// Returns the error messages, and checks that each is a single line.
-fn refused(arguments: &[&str]) -> Vec<String> {
-    let mistakes = load(arguments, &[]).unwrap_err();
-    let lines: Vec<String> = mistakes.0.iter().map(ToString::to_string).collect();
-    assert!(lines.iter().all(|line| !line.contains('\n')), "{lines:?}");
-    assert_eq!(mistakes.to_string().lines().count(), lines.len());
-    lines
-}
-
-/// Asserts that there is exactly one error, which starts with `begins` and contains `has`.
+/// Asserts that the error is one line, which starts with `begins` and contains `has`.
 #[track_caller]
-fn refused_for(arguments: &[&str], begins: &str, has: &str) {
-    let lines = refused(arguments);
-    let fits = lines.len() == 1 && lines[0].starts_with(begins) && lines[0].contains(has);
-    assert!(fits, "{arguments:?}: {lines:#?}");
+fn refused_for(flags: &[&str], begins: &str, has: &str) {
+    let line = from_flags(flags).unwrap_err().to_string();
+    let fits = line.starts_with(begins) && line.contains(has);
+    assert!(
+        fits && !line.contains('\n') && !line.contains("secret"),
+        "{flags:?}: {line}"
+    );
 }
 
 struct Files(TempDir);
@@ -59,89 +34,153 @@ impl Files {
         fs::write(&path, text).unwrap();
         path.display().to_string()
     }
+
+    /// Returns the TLS flags for a certificate that is its own authority.
+    fn tls(&self, host: &str) -> [String; 3] {
+        let made = rcgen::generate_simple_self_signed([host.into()]).unwrap();
+        let (cert, key) = (made.cert.pem(), made.signing_key.serialize_pem());
+        [("cert", &cert), ("key", &key), ("ca", &cert)]
+            .map(|(name, text)| format!("--tls-{name}={}", self.write(name, text)))
+    }
 }
 
 #[test]
 fn the_default_is_a_lone_server() {
-    let loaded = load(&[], &[]).unwrap();
+    let loaded = from_flags::<&str>(&[]).unwrap();
     let alone = Settings::alone("127.0.0.1:7170".parse().unwrap());
     assert_eq!(format!("{:?}", loaded.settings), format!("{alone:?}"));
     assert_eq!(loaded.notes, Vec::<String>::new());
 }
 
 #[test]
-fn precedence_is_flag_then_environment_then_file_then_default() {
+fn a_flag_replaces_the_value_in_the_file() {
     let files = Files::new();
-    let file = files.write(
-        "a.toml",
-        "id = 2\nlog = \"warn\"\nlisten = \"127.0.0.1:2\"\n",
-    );
-    let environment = [
-        ("DLM_SERVER_CONFIG", file.as_str()),
-        ("DLM_SERVER_LOG", "error"),
-        ("DLM_SERVER_LISTEN", "127.0.0.1:3"),
-    ];
-    let loaded = load(&["--listen", "127.0.0.1:4"], &environment).unwrap();
-    let settings = loaded.settings;
-    assert_eq!(settings.server, ServerId(2));
-    assert_eq!(settings.log, "error");
-    assert_eq!(settings.listen.port(), 4);
-    let json = loaded.effective.json();
-    let source = |key: &str| json["settings"][key]["source"].as_str().unwrap().to_owned();
-    assert_eq!(source("id"), format!("{file}:1"));
-    assert_eq!(source("log"), "DLM_SERVER_LOG");
-    assert_eq!(source("listen"), "--listen");
-    assert_eq!(source("join"), "default");
+    let text = "\u{feff}allow-faults = true\r\npeer = ['2=a:1']\r\nid = 0\r\nsession-lease-ms-max = '9s'\r\n";
+    let config = format!("--config={}", files.write("a.toml", text));
+    let kept = settings(&[&config, "--id=3", "--data=d"]);
+    assert!(kept.faults && kept.peers.contains_key(&ServerId(2)));
+    assert_eq!(kept.session_limits.lease_us_max, 9_000_000);
+    let replaced = settings(&[
+        &config,
+        "--id=3",
+        "--data=d",
+        "--allow-faults=FALSE",
+        "--peer=1=b:1",
+    ]);
+    assert!(!replaced.faults && !replaced.peers.contains_key(&ServerId(2)));
 }
 
 #[test]
-fn a_flag_can_turn_off_a_switch_from_the_file() {
-    let files = Files::new();
-    let file = files.write("a.toml", "allow-faults = true\n");
-    assert!(settings(&["--config", &file]).faults);
-    assert!(!settings(&["--config", &file, "--allow-faults=false"]).faults);
-}
-
-#[test]
-fn all_mistakes_are_reported_at_once() {
-    let files = Files::new();
-    let file = files.write("a.toml", "listn = \"x\"\nfence-seconds = \"x\"\n");
-    let arguments = [
+fn a_wrong_flag_is_named() {
+    for flag in [
         "--id=0",
         "--listen=here",
-        "--peer=x",
+        "--peer=",
         "--peer=2=dlm2",
+        "--join=yes",
         "--log=a=loud",
-    ];
-    let more = [
         "--data=/etc/passwd",
-        "--fence-command=no-such-program-anywhere",
         "--session-lease-ms=1",
-        "--tls-cert=no/such/file.pem",
-        "--metrics-listen=there",
-        "--config",
-        &file,
-    ];
-    let lines = refused(&[&arguments[..], &more].concat());
-    for begins in [
-        &format!("{file}:1: "),
-        &format!("{file}:2: "),
-        "--id: ",
-        "--listen: ",
-        "--peer: \"x\"",
-        "--peer: \"dlm2\"",
-        "--log: ",
-        "--data: ",
-        "--fence-command: ",
-        "--session-lease-ms: ",
-        "tls-key (not set): ",
-        "tls-ca (not set): ",
-        "--metrics-listen: ",
+        "--metrics-listen=127.0.0.1:7170",
     ] {
-        let said = lines.iter().filter(|line| line.starts_with(begins)).count();
-        assert_eq!(said, 1, "{begins}: {lines:#?}");
+        let (name, _) = flag.split_once('=').unwrap();
+        refused_for(&[flag], name, ": ");
     }
-    assert_eq!(lines.len(), 13, "{lines:#?}");
+    refused_for(&["--config=no/such.toml"], "no/such.toml: cannot read", "");
+}
+
+#[test]
+fn a_wrong_file_gets_its_line_and_cause() {
+    let files = Files::new();
+    let tables = [
+        ("", "id = ", "not TOML"),
+        ("id = 1\n", "id = 2", "not TOML"),
+        ("", "data = \u{201c}a\u{201d}", "typographic quote"),
+        ("", "listn = 'x'", "did you mean `listen`?"),
+        ("", "config = 'x'", "there is no setting `config`"),
+        ("", "id = '3'", "must be a number"),
+        ("", "id = 0", "numbers start at 1"),
+        ("", "join = 1", "expected a boolean"),
+        ("", "peer = '1=a:1'", "expected a list"),
+        ("", "session-lease-ms-max = '9'", "with a unit"),
+        ("", "session-lease-ms-max = 0", "from 1 to"),
+        ("", "servers = []", "need TLS"),
+        ("", "[access]", "double brackets"),
+        ("", "[[access]]", "missing field `name`"),
+        ("", "[[access]]\nname = '*'", "need TLS"),
+        (RULE, "admn = true", "did you mean `admin`?"),
+        (RULE, "sessions-max = 4097", "from 1 to 4096"),
+        (FENCE, "action = 'status'", "`action` must be"),
+        (FENCE, "options.action = 'status'", "would keep the agent"),
+        (FENCE, "options.plug = \"1\\naction=status\"", "one line"),
+        (FENCE, "options.' action' = 'on'", "a word"),
+        (FENCE, "options = 'password=secret'", "must be a table"),
+        (FENCE, &FENCE.replace("one", "ONE"), "has a table already"),
+        (FENCE, &FENCE.replace("one", "two"), "runs server 1 already"),
+        ("[[fence]]\n", "agent = 'fence_none'", "no executable"),
+    ];
+    for (before, wrong, cause) in tables {
+        let file = files.write("a.toml", &format!("# A remark.\n{before}{wrong}\n"));
+        let line = before.lines().count() + 2;
+        refused_for(&["--config", &file], &format!("{file}:{line}: "), cause);
+    }
+    let many = String::from_iter((0..25_000).map(|n| format!("key{n:05} = 'other'\n")));
+    let file = files.write("a.toml", &many);
+    refused_for(&["--config", &file], &format!("{file}:1: "), "`key00000`");
+}
+
+const RULE: &str = "[[access]]\nname = 'node*'\nlockspaces = ['*']\n";
+const FENCE: &str = "[[fence]]\nmachine = 'one'\nagent = 'true'\nserver = 1\n";
+
+#[test]
+fn each_suspicious_setting_gets_one_warning() {
+    for (flags, begins) in [
+        (&["--log=info,debgu"][..], "--log: \"debgu\" is neither"),
+        (&["--data=~/dlm"], "--data: the directory is literally"),
+        (
+            &["--fence-command=true"],
+            "--fence-command: a server without",
+        ),
+        (&["--data=d", "--advertise=a:1"], "listen (not set): others"),
+        (
+            &[&THREE[..4], &["--id=4"]].concat(),
+            "--id: server 4 is not in",
+        ),
+        (&["--config=/dev/null"], "/dev/null sets nothing"),
+    ] {
+        let notes = from_flags(flags).unwrap().notes;
+        assert!(
+            notes.len() == 1 && notes[0].starts_with(begins),
+            "{notes:?}"
+        );
+    }
+}
+
+#[test]
+fn only_a_server_on_loopback_runs_without_a_data_directory() {
+    for host in [
+        "192.0.2.9",
+        "0.0.0.0",
+        "[::]",
+        "[2001:db8::1]",
+        "[::ffff:192.0.2.9]",
+    ] {
+        for name in ["--listen", "--http-listen", "--metrics-listen"] {
+            let flag = format!("{name}={host}:1");
+            let flags = ["--data=d", &flag, "--insecure", "--advertise=localhost:1"];
+            refused_for(&flags[1..], name, "--data");
+            settings(&flags);
+        }
+    }
+    for host in ["192.0.2.9", "[2001:db8::1]", "dlm1", "localhost.example"] {
+        refused_for(&[&format!("--advertise={host}:1")], "--advertise", "--data");
+    }
+    for host in ["127.0.0.1", "127.9.9.9", "[::1]", "[::ffff:127.0.0.1]"] {
+        settings(&[
+            &format!("--listen={host}:1"),
+            &format!("--http-listen={host}:2"),
+        ]);
+    }
 }
 
 /// The flags of server 2 in a cluster of three.
@@ -201,16 +240,8 @@ fn inconsistent_peers_are_refused() {
 #[test]
 fn plain_text_needs_loopback_or_insecure() {
     refused_for(&["--listen=10.0.0.1:7170"], "--listen", "--insecure");
-    assert!(settings(&["--listen=10.0.0.1:7170", "--insecure"]).insecure);
-    settings(&["--listen=[::1]:7170"]);
-    settings(&["--listen=[::ffff:127.0.0.1]:7170"]);
-    refused_for(
-        &["--listen=0.0.0.0:7170", "--insecure"],
-        "--listen",
-        "--advertise",
-    );
-    let known = settings(&["--listen=0.0.0.0:7170", "--insecure", "--advertise=a:1"]);
-    assert_eq!(known.advertise.as_str(), "a:1");
+    settings(&["--listen=10.0.0.1:7170", "--insecure", "--data=d"]);
+    refused_for(&["--listen=0.0.0.0:7170"], "--listen", "--advertise");
 }
 
 #[test]
@@ -218,8 +249,8 @@ fn a_free_port_is_advertised_when_it_is_known() {
     let bound = "127.0.0.1:5555".parse().unwrap();
     let free = settings(&["--listen=127.0.0.1:0"]);
     assert_eq!(free.advertised(bound).as_str(), "127.0.0.1:5555");
-    let named = settings(&["--listen=127.0.0.1:0", "--advertise=a:1"]);
-    assert_eq!(named.advertised(bound).as_str(), "a:1");
+    let named = settings(&["--listen=127.0.0.1:0", "--advertise=localhost:1"]);
+    assert_eq!(named.advertised(bound).as_str(), "localhost:1");
 }
 
 #[test]
@@ -254,13 +285,6 @@ fn fence_and_lease_settings_are_applied_and_validated() {
     );
 }
 
-#[test]
-fn rules_without_tls_are_refused() {
-    let files = Files::new();
-    let file = files.write("a.toml", "\n[[access]]\nname = \"*\"\n");
-    refused_for(&["--config", &file], &format!("{file}:2"), "need TLS");
-}
-
 /// The printed settings are a valid file that yields the same settings.
 #[test]
 fn printed_settings_load_as_a_file() {
@@ -274,9 +298,9 @@ fn printed_settings_load_as_a_file() {
         ],
     ]
     .concat();
-    let first = load(&arguments, &[]).unwrap();
+    let first = from_flags(&arguments).unwrap();
     let file = files.write("a.toml", &first.effective.to_string());
-    let second = load(&["--config", &file], &[]).unwrap_or_else(|why| panic!("{why}"));
+    let second = from_flags(&["--config", &file]).unwrap();
     assert_eq!(
         format!("{:?}", second.settings),
         format!("{:?}", first.settings)
@@ -284,15 +308,19 @@ fn printed_settings_load_as_a_file() {
 }
 
 #[test]
-fn the_fence_commands_arguments_are_never_shown() {
-    let effective = load(&["--fence-command=true -P secret"], &[])
-        .unwrap()
-        .effective;
+fn the_fence_commands_arguments_and_the_agents_options_are_never_shown() {
+    let files = Files::new();
+    let table = format!("{FENCE}options = {{ password = 'secret', plug = 3, ssl = true }}");
+    let file = files.write("a.toml", &table);
+    let loaded = from_flags(&["--fence-command=true -P secret", "--config", &file]).unwrap();
+    let options = [("password", "secret"), ("plug", "3"), ("ssl", "1")];
+    let options = options.map(|(name, value)| (name.into(), value.into()));
+    assert_eq!(loaded.settings.fence_agents[0].options, options);
+    let effective = loaded.effective;
     let shown = format!("{effective} {effective:?} {}", effective.json());
     assert!(!shown.contains("secret"), "{shown}");
     // A copy of the printed settings must not run the command without its arguments.
-    let files = Files::new();
-    let file = files.write("a.toml", &effective.to_string());
+    let file = files.write("a.toml", shown.split("[[fence]]").next().unwrap());
     refused_for(&["--config", &file], &file, "write them again");
     for line in [
         "true 'secret",
@@ -300,47 +328,81 @@ fn the_fence_commands_arguments_are_never_shown() {
         "P=secret true",
         "no-such-program secret",
     ] {
-        let said = value::command(line).unwrap_err();
-        assert!(!said.contains("secret"), "{said}");
+        refused_for(&["--fence-command", line], "--fence-command", "");
     }
 }
 
-/// The example file mentions all settings, and is valid except that its TLS files do not exist here.
+/// The example file is valid except that its TLS files do not exist here, and it and the manual mention all settings.
 #[test]
-fn the_example_file_is_valid_and_complete() {
-    let text = include_str!("../../../docs/dlm-server.toml");
-    let contents = file::parse("dlm-server.toml", text);
-    assert_eq!(contents.mistakes, []);
-    let commented = [
-        Key::FenceCommand,
-        Key::FenceSeconds,
-        Key::MetricsListen,
-        Key::OtlpEndpoint,
-    ];
-    for key in Key::ALL {
-        let there = contents.layer.contains_key(&key);
-        assert_eq!(there, !commented.contains(&key), "{key}");
-        assert!(text.contains(&format!("{key} = ")), "{key}");
+fn the_example_file_is_valid_and_every_setting_is_documented() {
+    let (files, text) = (Files::new(), include_str!("../../../docs/dlm-server.toml"));
+    let config = format!("--config={}", files.write("a.toml", text));
+    let tls = files.tls("dlm1.example");
+    let loaded = from_flags(&[&config, &tls[0], &tls[1], &tls[2]]).unwrap();
+    assert_eq!(loaded.settings.timing, Timing::DEFAULT);
+    assert_eq!((loaded.settings.peers.len(), loaded.notes), (3, vec![]));
+    let (manual, shown) = (
+        include_str!("../../../docs/servers.md"),
+        loaded.effective.json(),
+    );
+    let command = Options::augment_args(Command::new("dlm-server"));
+    for flag in command.get_arguments().skip(1) {
+        let name = flag.get_long().unwrap();
+        assert!(text.contains(&format!("{name} = ")), "{name}");
+        let is_its_row = |row: &str| row.starts_with("| `") && row.contains(&format!("`{name}`"));
+        assert!(manual.lines().any(is_its_row), "{name}");
+        assert!(shown["settings"][name].is_object(), "{name}");
     }
-    assert_eq!(contents.rules.len(), 2);
-    let mut given = contents.layer.clone();
-    given.retain(|key, _| ![Key::TlsCert, Key::TlsKey, Key::TlsCa].contains(key));
-    let insecure = layer::Given::one("true".into(), Source::Flag(Key::Insecure));
-    given.insert(Key::Insecure, insecure);
-    let (settings, _) = resolve::resolve(given, file::FileContents::default()).unwrap();
-    assert_eq!(settings.timing, Timing::DEFAULT);
-    assert_eq!(settings.peers.len(), 3);
 }
 
 #[test]
-fn every_setting_is_documented() {
-    let document = include_str!("../../../docs/servers.md");
-    let rows: Vec<&str> = document
-        .lines()
-        .filter(|line| line.starts_with("| `"))
-        .collect();
-    for key in Key::ALL {
-        let name = format!("`{key}`");
-        assert!(rows.iter().any(|row| row.contains(&name)), "{key}");
-    }
+fn tls_needs_all_three_files_rules_and_a_fitting_certificate() {
+    let files = Files::new();
+    let [cert, key, ca] = &files.tls("127.0.0.1");
+    let config = &format!("--config={}", files.write("a.toml", RULE));
+    refused_for(&[cert, key, ca], "--tls-ca", "[[access]]");
+    refused_for(&[cert, ca, config], "tls-key (not set)", "set this one too");
+    refused_for(
+        &["--tls-cert=no", key, ca, config],
+        "--tls-cert",
+        "cannot read",
+    );
+    refused_for(
+        &[cert, "--tls-key=no", ca, config],
+        "--tls-key",
+        "cannot read",
+    );
+    refused_for(
+        &[cert, key, "--tls-ca=no", config],
+        "--tls-ca",
+        "cannot read",
+    );
+    let with = |more: &[&'static str]| [&[cert.as_str(), key, ca, config], more].concat();
+    refused_for(&with(&["--insecure"]), "--insecure", "TLS is set up");
+    refused_for(
+        &with(&["--advertise=localhost:1"]),
+        "--tls-cert",
+        "at localhost",
+    );
+    refused_for(&with(&THREE), "--tls-cert", "`servers`");
+}
+
+#[test]
+fn all_parts_of_a_rule_are_shown_but_never_the_key() {
+    let files = Files::new();
+    let [cert, key, ca] = &files.tls("127.0.0.1");
+    let rule =
+        format!("{RULE}look = ['a,b']\norders = ['b']\nsessions = ['c']\nsessions-max = 1_000");
+    let config = &format!("--config={}", files.write("a.toml", &rule));
+    let first = from_flags(&[cert, key, ca, config]).unwrap();
+    assert!(first.notes[0].contains("a.toml:1: \"a,b\" is one name"));
+    assert!(!format!("{first:?}").contains("BEGIN"));
+    assert_eq!(first.effective.json()["access"][0]["sessions-max"], 1000);
+    let caller = first.settings.access.caller(&["node7".into()]);
+    assert_eq!(caller.lockspace("vol"), Ok(()));
+    let shown = files.write("b.toml", &first.effective.to_string());
+    assert_eq!(
+        settings(&["--config", &shown]).access,
+        first.settings.access
+    );
 }

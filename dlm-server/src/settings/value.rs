@@ -1,43 +1,20 @@
 //! Parsers for single settings. Each error is one line that explains what to write, without the setting's name.
 
-use std::env;
 use std::fmt::Display;
-use std::net::{IpAddr, SocketAddr};
-use std::os::unix::fs::PermissionsExt;
-use std::path::{Path, PathBuf};
+use std::net::IpAddr;
+use std::path::PathBuf;
 
 use dlm_core::ServerId;
 use dlm_core::cluster::Endpoint;
+use dlm_server_lib::durations::LEASE_MS_MAX;
+use glockwork_common::whole::{milliseconds, seconds};
 use glockwork_net::address;
-use glockwork_views::internal::whole::{milliseconds, seconds};
-
-use super::durations::LEASE_MS_MAX;
-
-pub(super) const LOG_DEFAULT: &str = "info,raft_engine=warn";
 
 /// The longest time limit for a fence command: a day, enough for an operator to pull the plug by hand.
-pub(super) const FENCE_SECONDS_MAX: u64 = 86_400;
+const FENCE_SECONDS_MAX: u64 = 86_400;
 
 /// What `--check` prints in place of the fence command's arguments, which often hold a password.
 pub(super) const HIDDEN: &str = " (arguments hidden)";
-
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub enum LogFormat {
-    #[default]
-    Text,
-    /// One JSON document per line.
-    Json,
-}
-
-impl LogFormat {
-    #[must_use]
-    pub const fn name(self) -> &'static str {
-        match self {
-            Self::Text => "text",
-            Self::Json => "json",
-        }
-    }
-}
 
 pub(super) fn server(text: &str) -> Result<ServerId, String> {
     match text.parse() {
@@ -88,10 +65,6 @@ pub(super) fn endpoint(text: &str) -> Result<Endpoint, String> {
     Endpoint::new(text).map_err(|why| wrong(&why))
 }
 
-pub(super) fn endpoint_of(address: SocketAddr) -> Endpoint {
-    Endpoint::lossy(&address::text(address))
-}
-
 pub(super) fn peer(text: &str) -> Result<(ServerId, Endpoint), String> {
     let (number, at) = text
         .split_once('=')
@@ -121,10 +94,11 @@ fn invalid(text: &str, advice: &str) -> String {
     format!("\"{text}\" is invalid; {advice}")
 }
 
-pub(super) fn log_format(text: &str) -> Result<LogFormat, String> {
+/// Parses the log's format.
+pub(super) fn is_json(text: &str) -> Result<bool, String> {
     match text.to_ascii_lowercase().as_str() {
-        "text" => Ok(LogFormat::Text),
-        "json" => Ok(LogFormat::Json),
+        "text" => Ok(false),
+        "json" => Ok(true),
         _ => Err(format!("\"{text}\" is neither text nor json")),
     }
 }
@@ -167,13 +141,7 @@ pub(super) fn command(text: &str) -> Result<(PathBuf, Vec<String>), String> {
     let mut words = words.into_iter();
     let program = words.next().map(PathBuf::from);
     let program = program.ok_or("the command is empty; write PROGRAM ARG...")?;
-    let found = if program.components().count() > 1 {
-        is_program(&program)
-    } else {
-        let paths = env::var_os("PATH").unwrap_or_default();
-        env::split_paths(&paths).any(|directory| is_program(&directory.join(&program)))
-    };
-    if !found {
+    if which::which(&program).is_err() {
         // The first word may be `PASSWORD=...`, or the whole line in quotes.
         let program = program.to_string_lossy();
         let shown = match program.split_once(|c: char| c == '=' || c.is_whitespace()) {
@@ -185,22 +153,6 @@ pub(super) fn command(text: &str) -> Result<(PathBuf, Vec<String>), String> {
         ));
     }
     Ok((program, words.collect()))
-}
-
-/// Finds a fence agent. Distributions install agents in a directory that only root has in its `PATH`.
-pub(super) fn agent(text: &str) -> Result<PathBuf, String> {
-    let paths = env::var_os("PATH").unwrap_or_default();
-    let directories = env::split_paths(&paths).chain(["/usr/sbin".into()]);
-    let mut found = directories.map(|directory| directory.join(text));
-    let found = found.find(|path| is_program(path) && path.to_str().is_some());
-    found.ok_or_else(|| {
-        format!("there is no executable program {text:?}; install fence-agents, or give the agent's full path")
-    })
-}
-
-fn is_program(path: &Path) -> bool {
-    path.metadata()
-        .is_ok_and(|found| found.is_file() && found.permissions().mode() & 0o111 != 0)
 }
 
 #[cfg(test)]
@@ -254,7 +206,7 @@ mod tests {
     #[test]
     fn commands_are_split_and_their_program_must_exist() {
         let (program, args) = command("sh -c 'fence \"$1\"' --").unwrap();
-        assert_eq!(program, Path::new("sh"));
+        assert_eq!(program, PathBuf::from("sh"));
         assert_eq!(args, ["-c", "fence \"$1\"", "--"]);
         assert!(command("/bin/sh").is_ok());
         for bad in [
@@ -283,9 +235,9 @@ mod tests {
         ] {
             assert!(collector(bad).is_err(), "{bad}");
         }
-        assert_eq!(log_format("json"), Ok(LogFormat::Json));
-        assert_eq!(log_format("JSON"), Ok(LogFormat::Json));
-        assert!(log_format("xml").is_err());
+        assert_eq!(is_json("json"), Ok(true));
+        assert_eq!(is_json("JSON"), Ok(true));
+        assert!(is_json("xml").is_err());
     }
 
     #[test]

@@ -5,29 +5,28 @@
 //! created, before any write is acknowledged. So if the file exists, the server has promised nothing yet, and a storage
 //! left incomplete by a crash can be created again.
 
+use std::ffi::OsStr;
 use std::fs::{self, File};
-use std::io::{self, Write as _};
-use std::path::{Path, PathBuf};
+use std::io;
+use std::path::Path;
 
 use dlm_core::ServerId;
+use dlm_machine::members::ServerIdentity;
+use dlm_server_lib::storage::note;
 
 use super::format::{DRAFT_FILE, digest};
 use super::{StorageError, identity};
-use crate::members::ServerIdentity;
 
 pub(super) const FILE: &str = DRAFT_FILE;
-
-/// The temporary name while the file is written.
-pub(super) const NEW: &str = "founding.new";
 
 const FORMAT: u32 = 1;
 
 /// A new server's identity, without a cluster yet.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Draft {
-    pub server: ServerId,
+pub(crate) struct Draft {
+    pub(crate) server: ServerId,
     /// The random number that identifies its storage.
-    pub server_identity: ServerIdentity,
+    pub(crate) server_identity: ServerIdentity,
 }
 
 impl Draft {
@@ -37,7 +36,7 @@ impl Draft {
     /// # Errors
     /// [`StorageError::Exists`] if the directory is in use (if it has a storage, open that), [`StorageError::Drafted`]
     /// if the identity belongs to another server, [`StorageError::Identity`] if the file is damaged, and I/O errors.
-    pub fn find_or_draw(
+    pub(crate) fn find_or_draw(
         dir: &Path,
         server: ServerId,
         random: [u8; 16],
@@ -104,15 +103,9 @@ impl Draft {
 
     /// Writes the file atomically.
     fn save(&self, dir: &Path) -> Result<(), StorageError> {
-        let (new, file) = (dir.join(NEW), dir.join(FILE));
-        let save = || -> io::Result<()> {
-            let mut writer = File::create(&new)?;
-            writer.write_all(self.render().as_bytes())?;
-            writer.sync_all()?;
-            fs::rename(&new, &file)?;
-            sync_with_parents(dir)
-        };
-        save()
+        let file = dir.join(FILE);
+        note::replace(&file, self.render().as_bytes(), 0o666)
+            .and_then(|()| note::sync_with_parents(dir))
             .map_err(|source| StorageError::io(format!("cannot write {}", file.display()), source))
     }
 
@@ -126,26 +119,21 @@ impl Draft {
     }
 }
 
-/// Syncs `dir` and its parent, so that a new directory also survives a crash.
-pub(super) fn sync_with_parents(dir: &Path) -> io::Result<()> {
-    let dir: PathBuf = fs::canonicalize(dir)?;
-    File::open(&dir)?.sync_all()?;
-    match dir.parent().map(File::open) {
-        // The parent may belong to another user and be unreadable.
-        None | Some(Err(_)) => Ok(()),
-        Some(Ok(parent)) => parent.sync_all(),
-    }
-}
-
 /// Checks that `dir` contains at most a draft and its temporary file.
 pub(super) fn is_alone(dir: &Path) -> io::Result<bool> {
     for entry in fs::read_dir(dir)? {
         let name = entry?.file_name();
-        if name != FILE && name != NEW {
+        if name != FILE && !is_temporary(&name, FILE) {
             return Ok(false);
         }
     }
     Ok(true)
+}
+
+/// Returns whether `name` is a temporary file that a crash has left while `file` was written.
+pub(super) fn is_temporary(name: &OsStr, file: &str) -> bool {
+    let name = name.to_string_lossy();
+    name.starts_with(&format!(".{file}.")) || name == format!("{file}.new")
 }
 
 fn parse(text: &str) -> Option<Draft> {
@@ -196,7 +184,9 @@ mod tests {
         let refused = draw(dir.path(), 1, 1).expect_err("in use");
         assert!(matches!(refused, StorageError::Exists { .. }));
         fs::remove_file(dir.path().join("letter")).expect("removed");
-        fs::write(dir.path().join(NEW), b"foun").expect("written");
+        for leftover in ["founding.new", ".founding.a1B2c3"] {
+            fs::write(dir.path().join(leftover), b"foun").expect("written");
+        }
         let draft = draw(dir.path(), 1, 1).expect("a crash's leftover is ignored");
         create(dir.path(), draft).expect("created");
         let refused = draw(dir.path(), 1, 1).expect_err("has a storage");
@@ -231,6 +221,7 @@ mod tests {
         // Simulate a crash before the identity file is in place.
         fs::write(dir.join(FILE), &text).expect("written");
         fs::rename(dir.join(identity::FILE), dir.join("identity.new")).expect("renamed");
+        fs::write(dir.join(".identity.a1B2c3"), b"form").expect("written");
         let refused = EngineStorage::open(dir).expect_err("not made");
         assert!(matches!(refused, StorageError::NotCreated { .. }));
         assert_eq!(draw(dir, 1, 2).expect("found"), draft);

@@ -77,7 +77,7 @@ impl MessageExt for Entries {
 }
 
 impl EngineStorage {
-    /// Creates a new server's storage in a directory that is empty or holds this server's [`Draft`] (its preliminary
+    /// Creates a new server's storage in a directory that is empty or holds this server's `Draft` (its preliminary
     /// identity file). A crash midway leaves a directory without an identity, which cannot be opened. If it has a
     /// draft, creation can be repeated.
     ///
@@ -293,10 +293,15 @@ fn remove_half_made(dir: &Path) -> io::Result<()> {
     if dir.join(identity::FILE).exists() {
         return Ok(());
     }
+    for entry in fs::read_dir(dir)? {
+        let entry = entry?;
+        if draft::is_temporary(&entry.file_name(), identity::FILE) {
+            fs::remove_file(entry.path())?;
+        }
+    }
     let removals = [
         fs::remove_dir_all(dir.join(LOG)),
         fs::remove_file(dir.join(mark::FILE)),
-        fs::remove_file(dir.join(identity::NEW)),
     ];
     for removal in removals {
         match removal {

@@ -12,12 +12,15 @@
 
 use std::path::Path;
 
+use dlm_core::cluster::Command;
+use dlm_server_lib::storage::note::{self, FORMER_CLUSTERS, RETIRED};
+use glockwork_proto::internal::successor;
+use glockwork_proto::render;
 use raft::eraftpb::{Entry, EntryType};
 
 use super::identity::{ClusterId, Identity};
-use super::note::{self, FORMER_CLUSTERS, RETIRED};
 use super::{EngineStorage, HardState, Storage, StorageError, Write};
-use crate::members::{Member, Members};
+use dlm_machine::members::{Member, Members};
 
 /// The result of forcing a single member.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -30,6 +33,17 @@ pub struct Forced {
     pub index: u64,
 }
 
+/// Turns a stopped server's storage into that of a new one-member cluster. At the next
+/// start all sessions are dead, and all ids and epochs jump far beyond any that the lost servers may have used.
+///
+/// # Errors
+/// If the storage cannot be opened or written, or has never heard from its cluster.
+pub fn force_single(dir: &Path) -> Result<Forced, StorageError> {
+    let former = EngineStorage::open(dir)?.1.identity.cluster.0;
+    let cluster = ClusterId(successor(former, dlm_server_lib::random_number() as u64));
+    force_single_member(dir, cluster, render::command(&Command::ForceNewEpochs))
+}
+
 /// Turns a stopped server's storage into that of a one-member cluster. `command` is the payload of the appended entry,
 /// and must raise every slot's epoch. `cluster` must be a new random number.
 ///
@@ -38,7 +52,7 @@ pub struct Forced {
 /// # Errors
 /// As [`EngineStorage::open`] and [`Storage::write`]. A server that has not heard from its cluster yet
 /// ([`Founding::Join`](super::Founding)) has no state to continue from, and gets [`StorageError::NotCreated`].
-pub fn force_single_member(
+pub(super) fn force_single_member(
     dir: &Path,
     cluster: ClusterId,
     command: Vec<u8>,
@@ -109,9 +123,9 @@ mod tests {
     use dlm_core::{ServerId, Tick};
 
     use super::*;
-    use crate::members::{MemberChange, ServerIdentity};
-    use crate::replica::{Action, Config, Context, Event, MessageRefusal, Replica, Role};
     use crate::storage::Founding;
+    use dlm_machine::members::{MemberChange, ServerIdentity};
+    use dlm_machine::replica::{Action, Config, Context, Event, MessageRefusal, Replica, Role};
 
     /// A replica and its storage, for the lifetime of one process.
     struct Server {

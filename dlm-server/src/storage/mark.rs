@@ -12,7 +12,7 @@ use std::path::{Path, PathBuf};
 use super::StorageError;
 use super::files::Files;
 use super::format::digest;
-use crate::members::ServerIdentity;
+use dlm_machine::members::ServerIdentity;
 
 pub(super) const FILE: &str = "mark";
 

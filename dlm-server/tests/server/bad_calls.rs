@@ -3,7 +3,7 @@
 
 use dlm_core::cluster::{ClusterOptions, CommandRefusal};
 use dlm_core::{LockspaceId, LockspaceOptions, Mode, SessionId};
-use glockwork_proto::cluster::Answer;
+use glockwork_proto::cluster::CallOutcome;
 use glockwork_proto::wire::cluster_client::ClusterClient;
 use glockwork_proto::wire::founding_client::FoundingClient;
 use glockwork_proto::{VersionRange, convert, wire};
@@ -45,7 +45,7 @@ async fn calls_for_an_unknown_session_are_refused() {
     let mut client = ClusterClient::new(channel.clone());
     let session = 999;
     let mut unknown = SessionCalls::new(&channel, SessionId(session), nonce());
-    let refused = Answer::Refused(CommandRefusal::NoSuchSession);
+    let refused = CallOutcome::Refused(CommandRefusal::NoSuchSession);
     assert_eq!(unknown.keep_alive().await, refused_as(&refused));
     assert_eq!(unknown.goodbye().await, refused);
     let reply = client.evict(wire::EvictRequest { session }).await;
@@ -54,7 +54,7 @@ async fn calls_for_an_unknown_session_are_refused() {
     assert_eq!(plain(client.confirm_fence(confirm).await), refused);
     assert_eq!(unknown.leave(LockspaceId(1)).await, refused);
     let answer = unknown.replayed(session, LockspaceId(1)).await;
-    assert!(matches!(answer, Answer::Refused(_)), "{answer:?}");
+    assert!(matches!(answer, CallOutcome::Refused(_)), "{answer:?}");
 }
 
 /// Only the session itself may act on its locks, its lease and its lockspaces.
@@ -64,7 +64,7 @@ async fn calls_with_a_session_id_but_the_wrong_nonce_are_refused() {
     let mut a = Raw::join(&server, "a").await;
     a.hold(1, "r", Mode::Ex).await;
     let mut other = SessionCalls::new(&channel(&server).await, a.session, nonce());
-    let refused = Answer::Refused(CommandRefusal::NotYours);
+    let refused = CallOutcome::Refused(CommandRefusal::NotYours);
     assert_eq!(other.keep_alive().await, refused_as(&refused));
     let answer = other.open("other", None).await.unwrap();
     assert_eq!(answer, refused_as(&refused));
@@ -76,9 +76,9 @@ async fn calls_with_a_session_id_but_the_wrong_nonce_are_refused() {
     a.goodbye().await;
 }
 
-fn refused_as<T>(answer: &Answer<()>) -> Answer<T> {
+fn refused_as<T>(answer: &CallOutcome<()>) -> CallOutcome<T> {
     match answer {
-        Answer::Refused(why) => Answer::Refused(why.clone()),
+        CallOutcome::Refused(why) => CallOutcome::Refused(why.clone()),
         other => panic!("{other:?}"),
     }
 }
@@ -143,7 +143,7 @@ async fn invalid_membership_changes_are_refused() {
     ] {
         let request = wire::RemoveServerRequest { server: number };
         let reply = client.remove_server(request).await;
-        assert_eq!(plain(reply), Answer::Refused(why));
+        assert_eq!(plain(reply), CallOutcome::Refused(why));
     }
     let request = wire::RemoveServerRequest { server: 0 };
     let reply = client.remove_server(request).await;
@@ -162,9 +162,9 @@ async fn joins_with(
     };
     let reply = client.join(request).await.unwrap().into_inner();
     match convert::join_reply(reply).unwrap() {
-        Answer::Done(joined) => Ok(joined.version),
-        Answer::Refused(why) => Err(why),
-        Answer::Leader(at) => panic!("another server leads: {at:?}"),
+        CallOutcome::Done(joined) => Ok(joined.version),
+        CallOutcome::Refused(why) => Err(why),
+        CallOutcome::Leader(at) => panic!("another server leads: {at:?}"),
     }
 }
 

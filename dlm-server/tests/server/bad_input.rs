@@ -8,13 +8,12 @@
 //! claims: the sessions' reports of their locks. `Raw` is a test client that speaks the wire protocol directly.
 
 use dlm_core::link::{Event, OperationKind, StreamRefusal, ToServer};
-use dlm_core::recovery::{Claim, Stands};
+use dlm_core::recovery::{Claim, ClaimedState};
 use dlm_core::{
     Epoch, LockId, LockspaceId, Mode, Owner, Refusal, RequestFlags, SessionId, SlotId, Status,
     Token,
 };
-use dlm_server::ServeError;
-use dlm_server::embedded::Server;
+use dlm_server::embedded::{ServeError, Server, Settings};
 use glockwork_proto::{FRAME_BYTES_MAX, OPERATIONS_PER_FRAME_MAX, REPORT_ENTRIES_MAX, wire};
 use tokio_stream::StreamExt;
 use tonic::Code;
@@ -301,7 +300,7 @@ async fn unsolicited_claims_and_acknowledgements_have_no_effect() {
         name: resource("r"),
         owner: Owner(0),
         flags: RequestFlags::empty(),
-        stands: Stands::Granted {
+        stands: ClaimedState::Granted {
             mode: Mode::Ex,
             unanswered: None,
         },
@@ -345,6 +344,14 @@ async fn starting_on_a_port_in_use_fails() {
     let error = Server::start(server.addr()).await.unwrap_err();
     assert!(matches!(error, ServeError::AddressInUse { addr } if addr == server.addr()));
     assert!(error.to_string().contains("--listen"), "{error}");
+}
+
+#[tokio::test]
+async fn an_embedded_server_that_other_hosts_can_reach_needs_a_data_directory() {
+    let alone = Settings::alone(([127, 0, 0, 1], 0).into());
+    let advertise = dlm_core::cluster::Endpoint::lossy("dlm1.example:7170");
+    let error = Server::start_with(&Settings { advertise, ..alone }).await;
+    assert!(matches!(error, Err(ServeError::NeedsData(_))), "{error:?}");
 }
 
 /// Opens a stream with the given first frame, and returns how it ended. Asserts that a live session is unaffected.

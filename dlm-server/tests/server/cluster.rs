@@ -10,14 +10,11 @@ use std::time::{Duration, SystemTime};
 
 use dlm_core::cluster::{ClusterOptions, Timing};
 use dlm_core::{Mode, ServerId, SessionId};
-use dlm_server::error::ServeError;
+use dlm_server::embedded::{Cluster, ServeError, Server, Settings};
 use dlm_server::fence::FenceCommand;
 use dlm_server::founding::FoundingError;
-use dlm_server::internal::is_retired;
-use dlm_server::runtime::{Cluster, Server, force_single};
-use dlm_server::settings::Settings;
-use dlm_server::storage::EngineStorage;
-use glockwork_proto::cluster::Answer;
+use dlm_server::storage::{EngineStorage, force_single, is_retired};
+use glockwork_proto::cluster::CallOutcome;
 use glockwork_proto::wire::cluster_client::ClusterClient;
 use glockwork_proto::{render, wire};
 use glockwork_testing::server_settings;
@@ -362,7 +359,7 @@ async fn mount_and_vanish(cluster: &Cluster) {
             .await;
         let session = SessionId(joined.map_or(0, |reply| reply.get_ref().session));
         let mut calls = SessionCalls::new(&channel, session, nonce);
-        if let Ok(Answer::Done(_)) = calls
+        if let Ok(CallOutcome::Done(_)) = calls
             .open("volume", Some(render::cluster_options(options)))
             .await
         {

@@ -14,7 +14,7 @@ use tokio::time::timeout;
 
 use crate::raw::{ANY_PORT, PATIENCE, Raw, Received, deadlock};
 
-async fn serve_with_page() -> (Server, SocketAddr) {
+pub(crate) async fn serve_with_page() -> (Server, SocketAddr) {
     let settings = Settings {
         http_listen: Some(ANY_PORT),
         ..server_settings!()
@@ -36,7 +36,7 @@ async fn raw_request(at: SocketAddr, request: &str) -> String {
     timeout(PATIENCE, asking).await.expect("in time").unwrap()
 }
 
-async fn get(at: SocketAddr, path: &str) -> String {
+pub(crate) async fn get(at: SocketAddr, path: &str) -> String {
     raw_request(at, &format!("GET {path} HTTP/1.1\r\nHost: a\r\n\r\n")).await
 }
 

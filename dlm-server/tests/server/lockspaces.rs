@@ -2,13 +2,13 @@
 //! semantics are those of Linux's fs/dlm. `Raw` is a test client with one session.
 
 use dlm_core::cluster::CommandRefusal;
-use dlm_core::link::{Event, EverywhereKind, OperationKind};
+use dlm_core::link::{BulkOperation, Event, OperationKind};
 use dlm_core::{
     LockId, LockspaceOptions, Mode, Owner, Refusal, RequestFlags, Status, StatusFlags, ValueBlock,
     ValueLength,
 };
 use dlm_server::embedded::Server;
-use glockwork_proto::cluster::Answer;
+use glockwork_proto::cluster::CallOutcome;
 use glockwork_proto::listing::LockedResource;
 use glockwork_proto::wire::inspect_client::InspectClient;
 use glockwork_proto::wire::lock_client::LockClient;
@@ -86,99 +86,33 @@ async fn the_creator_of_a_lockspace_sets_its_options() {
     assert_eq!(read.flags, StatusFlags::empty());
 }
 
-#[tokio::test]
-async fn a_value_block_is_invalid_after_the_session_of_its_ex_holder_ends() {
-    let (server, mut a, mut b) = two_sessions().await;
-    b.hold(1, "r", Mode::Nl).await;
-    request(&mut a, 1, Mode::Ex, VALBLK, 0).await;
-    a.received().await;
-    a.goodbye().await;
-    b.convert(1, Mode::Pr, VALBLK).await;
-    let mut event = b.event().await;
-    if matches!(event, Event::Queued { .. }) {
-        event = b.event().await;
-    }
-    let Event::Done(done) = event else {
-        panic!("expected a grant: {event:?}");
-    };
-    assert_eq!(done.status, Status::Granted);
-    let listed = listed(&server, "test").await;
-    let flagged = done.flags.contains(StatusFlags::VALNOTVALID);
-    assert_eq!(
-        (listed[0].value_valid, flagged),
-        (false, done.value.is_some())
-    );
-}
-
-/// Releases the session's locks over its stream, then leaves the lockspace with a call to the cluster.
-async fn leave(client: &mut Raw) -> (u32, Answer<()>) {
-    let lockspace = client.lockspace;
-    client
-        .send_everywhere(EverywhereKind::LeaveLockspace { lockspace })
-        .await;
-    let gone = client.purged().await;
-    (gone, client.session_calls().leave(lockspace).await)
-}
-
-#[tokio::test]
-async fn leaving_releases_locks_and_the_last_leave_ends_the_lockspace() {
-    let (_server, mut a, mut b) = two_sessions().await;
-    let lockspace = a.lockspace;
-    request(&mut a, 1, Mode::Ex, PERSISTENT, 1).await;
-    a.received().await;
-    b.request(1, "r", Mode::Ex).await;
-    assert_eq!(a.received().await, Received::Blocking(1, Mode::Ex));
-    assert_eq!(leave(&mut a).await, (1, Answer::Done(())));
-    b.granted(1, Mode::Ex).await;
-    a.request(2, "r", Mode::Nl).await;
-    let refused = Status::Refused(Refusal::NoSuchLockspace);
-    assert_eq!(a.received().await, Received::Done(2, refused, None));
-    let not_open = Answer::Refused(CommandRefusal::LockspaceNotOpen);
-    assert_eq!(a.session_calls().leave(lockspace).await, not_open);
-
-    assert_eq!(leave(&mut b).await, (1, Answer::Done(())));
-    let other = cluster_options(options(128, false));
-    assert_eq!(b.open("test", Some(other)).await, Ok(other));
-    assert_ne!(b.lockspace, lockspace, "a reopened lockspace has a new id");
-}
-
 /// A client may be gone before it can release its locks over the stream.
 #[tokio::test]
 async fn the_leave_call_alone_releases_the_locks() {
     let (_server, mut a, mut b) = two_sessions().await;
     a.hold(1, "r", Mode::Ex).await;
-    assert_eq!(a.session_calls().leave(a.lockspace).await, Answer::Done(()));
+    assert_eq!(
+        a.session_calls().leave(a.lockspace).await,
+        CallOutcome::Done(())
+    );
     assert!(b.could_get("r", Mode::Ex).await);
 }
 
 #[tokio::test]
-async fn persistent_locks_of_an_ended_owner_become_orphans_that_can_be_adopted_or_purged() {
+async fn a_session_learns_of_each_orphan_that_another_client_purges() {
     let server = serve().await;
     let mut a = Raw::join(&server, "a").await;
-    for (lock, mode) in [(1, Mode::Pr), (2, Mode::Pr), (3, Mode::Nl)] {
-        request(&mut a, lock, mode, PERSISTENT, 5).await;
+    for lock in [1, 2] {
+        request(&mut a, lock, Mode::Pr, PERSISTENT, 5).await;
         a.received().await;
     }
     let owner = Owner(5);
-    a.send_everywhere(EverywhereKind::OwnerEnded { owner })
-        .await;
-    for lock in 1..=3 {
-        let lock = LockId(lock);
+    a.send_everywhere(BulkOperation::OwnerEnded { owner }).await;
+    for lock in [1, 2].map(LockId) {
         assert_eq!(a.event().await, Event::Orphaned { lock, owner });
     }
     assert_eq!(a.purged().await, 0);
 
-    request(&mut a, 9, Mode::Pr, RequestFlags::ORPHAN, 6).await;
-    let adopted = Received::Done(1, Status::Adopted, Some(Mode::Pr));
-    assert_eq!(a.received().await, adopted, "under the orphan's own number");
-    let purge = EverywhereKind::PurgeOrphans {
-        lockspace: a.lockspace,
-        owner: Some(Owner(77)),
-    };
-    a.send_everywhere(purge).await;
-    assert_eq!(a.purged().await, 0);
-
-    // If another client purges the orphans, the session gets an event for each lost lock.
     let mut client = LockClient::new(channel(&server).await);
     let purge = |session| wire::PurgeRequest {
         lockspace: "test".into(),
@@ -187,10 +121,9 @@ async fn persistent_locks_of_an_ended_owner_become_orphans_that_can_be_adopted_o
     };
     let purged = client.purge(purge(a.session.0)).await.unwrap();
     assert_eq!(purged.into_inner().locks, 2);
-    for lock in [2, 3].map(LockId) {
+    for lock in [1, 2].map(LockId) {
         assert_eq!(a.event().await, Event::OrphanPurged { lock });
     }
-    a.release(1).await;
     let nobody = client.purge(purge(999)).await.unwrap_err();
     assert_eq!(nobody.code(), Code::NotFound);
 }
@@ -201,8 +134,7 @@ async fn orphans_are_released_when_their_session_ends() {
     request(&mut a, 1, Mode::Ex, PERSISTENT, 5).await;
     a.received().await;
     let owner = Owner(5);
-    a.send_everywhere(EverywhereKind::OwnerEnded { owner })
-        .await;
+    a.send_everywhere(BulkOperation::OwnerEnded { owner }).await;
     let lock = LockId(1);
     assert_eq!(a.event().await, Event::Orphaned { lock, owner });
     assert!(!b.could_get("r", Mode::Cr).await, "an orphan is held");

@@ -5,6 +5,7 @@ mod bad_calls;
 mod bad_input;
 mod cluster;
 mod http;
+mod local_users;
 mod lockspaces;
 mod program;
 mod raw;

@@ -1,8 +1,10 @@
 //! Tests of the exit codes and output of `dlm-server`, the lock server's executable.
 
+use std::ffi::OsStr;
 use std::fs;
 use std::io::{BufRead, BufReader};
 use std::net::{SocketAddr, TcpStream};
+use std::os::unix::ffi::OsStrExt;
 use std::os::unix::fs::PermissionsExt;
 use std::process::{Command, Stdio};
 
@@ -17,8 +19,6 @@ fn program(arguments: &[&str]) -> Command {
     let mut command = Command::new(env!("CARGO_BIN_EXE_dlm-server"));
     command
         .args(arguments)
-        .env_remove("GLOCKWORK_LISTEN")
-        .env_remove("GLOCKWORK_LOG")
         .env_remove("DLM_SERVER_CONFIG")
         .stdin(Stdio::null())
         .stdout(Stdio::piped())
@@ -47,27 +47,35 @@ fn a_usage_error_exits_with_2_and_help_with_0() {
 }
 
 #[test]
-fn each_invalid_setting_is_reported_on_its_own_line() {
-    let output = program(&["--listen", "here", "--id", "0", "--peer", "2"])
-        .env("DLM_SERVER_LOG", "dlm_server=loud")
-        .output()
-        .unwrap();
-    assert_eq!(output.status.code(), Some(2));
-    assert!(output.stdout.is_empty());
-    let text = String::from_utf8(output.stderr).unwrap();
-    for begins in ["--listen: ", "--id: ", "--peer: ", "DLM_SERVER_LOG: "] {
-        let begins = format!("dlm-server: {begins}");
-        assert!(text.lines().any(|line| line.starts_with(&begins)), "{text}");
+fn an_invalid_variable_is_named_in_one_line() {
+    for (name, value) in [
+        ("DLM_SERVER_LOG", &b"dlm_server=loud"[..]),
+        ("DLM_SERVER_INSECURE", b"yes"),
+        ("DLM_SERVER_DATA", b"b\xfcro"),
+        ("DLM_SERVER_ADVERTISE", b"dlm1.example:7170"),
+    ] {
+        let value = OsStr::from_bytes(value);
+        let output = program(&["--check"]).env(name, value).output().unwrap();
+        assert_eq!((output.status.code(), output.stdout), (Some(2), vec![]));
+        let text = String::from_utf8(output.stderr).unwrap();
+        let is_named = text.starts_with(&format!("dlm-server: {name}: "));
+        assert!(is_named && text.lines().count() == 1, "{text}");
     }
-    let all_ours = text.lines().all(|line| line.starts_with("dlm-server: "));
-    assert!(all_ours, "{text}");
 }
 
 #[test]
-fn check_prints_the_effective_settings_and_exits() {
+fn a_flag_overrides_the_environment_which_overrides_the_file() {
+    let file = tempfile::NamedTempFile::new().unwrap();
+    let text = "data = 'd'\nsession-lease-ms = 6000\nlisten = '127.0.0.1:3'\npeer = ['3=c:3']\n";
+    fs::write(&file, text).unwrap();
     let output = program(&["--check", "--listen", "127.0.0.1:1"])
-        .env("DLM_SERVER_SESSION_LEASE_MS", "7000")
+        .env("DLM_SERVER_CONFIG", file.path())
+        .env("DLM_SERVER_LISTEN", "127.0.0.1:2")
+        .env("DLM_SERVER_SESSION_LEASE_MS", "7s")
+        .env("DLM_SERVER_PEER", "1=127.0.0.1:1, 2=b:2,\r")
+        .env("DLM_SERVER_DATA", "")
         .env("DLM_SERVER_LISTN", "x")
+        .env("DLM_SERVER_SERVICE_HOST", "x")
         .output()
         .unwrap();
     assert_eq!(output.status.code(), Some(0));
@@ -75,13 +83,16 @@ fn check_prints_the_effective_settings_and_exits() {
     for line in [
         "listen = \"127.0.0.1:1\"  # --listen",
         "session-lease-ms = 7000  # DLM_SERVER_SESSION_LEASE_MS",
+        "peer = [\"1=127.0.0.1:1\",\"2=b:2\"]  # DLM_SERVER_PEER",
+        &format!("data = \"d\"  # {}:1", file.path().display()),
         "log = \"info,raft_engine=warn\"  # default",
-        "# data is not set",
+        "# tls-key is not set",
     ] {
         assert!(shown.lines().any(|one| one == line), "{line}: {shown}");
     }
-    let text = String::from_utf8(output.stderr).unwrap();
-    assert!(text.contains("DLM_SERVER_LISTN"), "{text}");
+    let warning =
+        "dlm-server: DLM_SERVER_LISTN is not a setting; did you mean DLM_SERVER_LISTEN?\n";
+    assert_eq!(String::from_utf8(output.stderr).unwrap(), warning);
 
     let output = program(&["--check", "--json", "--id", "3"])
         .output()

@@ -7,11 +7,11 @@ use std::time::Duration;
 use dlm_core::cluster::{ClusterOptions, CommandRefusal, Endpoint};
 use dlm_core::link::{Hello, StreamRefusal};
 use dlm_core::{Mode, ServerId};
-use dlm_server::access::{Access, Pattern, Rule};
+use dlm_server::access::{Grants, Pattern, Policy, Rule};
 use dlm_server::embedded::{Server, Settings};
 use dlm_server::storage::EngineStorage;
 use dlm_server::tls::{Tls, TlsFiles, to_server};
-use glockwork_proto::cluster::Answer;
+use glockwork_proto::cluster::CallOutcome;
 use glockwork_proto::internal::relay;
 use glockwork_proto::wire::cluster_client::ClusterClient;
 use glockwork_proto::wire::founding_client::FoundingClient;
@@ -67,13 +67,14 @@ impl Authority {
     }
 }
 
-fn access() -> Access {
+fn access() -> Policy {
     let rule = |name: &str, lockspaces: &[&str], admin| Rule {
         name: Pattern::new(name),
         lockspaces: lockspaces.iter().map(|one| Pattern::new(one)).collect(),
         admin,
+        grants: Grants::default(),
     };
-    Access::ByCertificate {
+    Policy::ByCertificate {
         rules: vec![
             rule("node*", &["a*"], false),
             rule("operator", &["*"], true),
@@ -193,9 +194,12 @@ async fn a_session_is_bound_to_the_certificate_that_joined() {
     let other = connect(server.addr(), &authority.issue("node8", &[])).await;
     let mut calls = SessionCalls::new(&other, a.session, a.nonce);
     let why = CommandRefusal::NotYours;
-    assert_eq!(calls.keep_alive().await, Answer::Refused(why.clone()));
-    assert_eq!(calls.leave(a.lockspace).await, Answer::Refused(why.clone()));
-    assert_eq!(calls.goodbye().await, Answer::Refused(why));
+    assert_eq!(calls.keep_alive().await, CallOutcome::Refused(why.clone()));
+    assert_eq!(
+        calls.leave(a.lockspace).await,
+        CallOutcome::Refused(why.clone())
+    );
+    assert_eq!(calls.goodbye().await, CallOutcome::Refused(why));
     let first = first_frame(Hello {
         generation: 100,
         ..hello(a.session, a.nonce)
@@ -206,7 +210,7 @@ async fn a_session_is_bound_to_the_certificate_that_joined() {
     let again = connect(server.addr(), &own).await;
     let mut calls = SessionCalls::new(&again, a.session, a.nonce);
     let answer = calls.keep_alive().await;
-    assert!(matches!(answer, Answer::Done(_)), "{answer:?}");
+    assert!(matches!(answer, CallOutcome::Done(_)), "{answer:?}");
     a.goodbye().await;
 }
 
@@ -266,9 +270,9 @@ async fn only_an_operator_with_the_nonce_attests_for_another_certificate_after_a
         loop {
             let reply = calls.join(request.clone()).await;
             match reply.map(|reply| convert::join_reply(reply.into_inner()).unwrap()) {
-                Ok(Answer::Done(_)) => return Ok(()),
-                Ok(Answer::Refused(why)) => return Err(why),
-                Ok(Answer::Leader(_)) | Err(_) => sleep(Duration::from_millis(20)).await,
+                Ok(CallOutcome::Done(_)) => return Ok(()),
+                Ok(CallOutcome::Refused(why)) => return Err(why),
+                Ok(CallOutcome::Leader(_)) | Err(_) => sleep(Duration::from_millis(20)).await,
             }
         }
     };

@@ -4,7 +4,7 @@
 use std::fmt;
 use std::time::Duration;
 
-use dlm_core::link::EverywhereKind;
+use dlm_core::link::BulkOperation;
 use dlm_core::{Mode, Owner, RequestFlags, ServerId};
 use dlm_server::embedded::Server;
 use glockwork_proto::wire::inspect_client::InspectClient;
@@ -173,12 +173,12 @@ async fn a_mass_release_reports_256_events_and_counts_the_rest_as_missed() {
     }
     let mut watcher = watch(&server).await;
     // The other owner's locks are unaffected, so no event about them is reported or missed.
-    let one = EverywhereKind::OwnerEnded { owner: Owner(2) };
+    let one = BulkOperation::OwnerEnded { owner: Owner(2) };
     a.send_everywhere(one).await;
     assert_eq!(a.purged().await, 1);
     watcher.until(|it| !it.events.is_empty()).await;
     assert!(watcher.events[0].ended && watcher.events[0].lock == LOCKS + 1);
-    let many = EverywhereKind::OwnerEnded { owner: Owner(1) };
+    let many = BulkOperation::OwnerEnded { owner: Owner(1) };
     a.send_everywhere(many).await;
     assert_eq!(a.purged().await as u64, LOCKS);
     watcher

@@ -15,7 +15,7 @@ use std::sync::{Mutex, Once, RwLock};
 use std::time::Duration;
 use std::{fs, iter, thread};
 
-use fs_node::{Node, Outcome, Route};
+use fs_node_filesystem::{Node, Outcome, Route};
 
 use crate::halting::{self, NODE_THREADS, STOPPED, die_of, in_node};
 use crate::process::{Errno, IN_NODE, STARTED, fail, is_forked, locked, may_have_files, say};
@@ -233,12 +233,12 @@ fn stop() {
 /// Returns [`COUNTS`], followed by the retries and milliseconds of the longest series of retries without progress, and
 /// by the number of buffered I/Os for each reason.
 fn final_counts(node: &Node) -> Vec<u64> {
-    let live = fs_node::internal::retries(node).counts();
+    let live = fs_node_filesystem::internal::retries(node).counts();
     let mut counts = locked(&COUNTS).to_vec();
     // An interrupted I/O has no outcome, but its retries count too.
     counts[1] = counts[1].max(live.retries);
     counts.extend([live.longest.retries, live.longest.length.as_millis() as u64]);
-    counts.extend(fs_node::internal::buffered_counts(node));
+    counts.extend(fs_node_filesystem::internal::buffered_counts(node));
     counts
 }
 

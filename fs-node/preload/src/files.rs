@@ -13,7 +13,7 @@ use std::sync::atomic::{AtomicI32, Ordering};
 use std::sync::{Arc, Mutex};
 use std::{fs, io, mem};
 
-use fs_node::{Open, Task, UserBuf};
+use fs_node_filesystem::{Open, Task, UserBuf};
 use libc::{EBADF, EINVAL, ENOTSUP, O_APPEND, O_DIRECT, O_RDONLY, O_WRONLY};
 
 use crate::ending;

@@ -4,7 +4,7 @@
 use std::ffi::c_int;
 use std::sync::Mutex;
 
-use fs_node::{Mapping, Node, NodeError, Protection, Share, Task};
+use fs_node_filesystem::{Mapping, Node, NodeError, Protection, Share, Task};
 use libc::{EINVAL, ENOTSUP};
 
 use crate::files::{File, Way, unsigned};

@@ -10,7 +10,8 @@ use std::path::Path;
 
 use dlm_locks::internal::HoldRule;
 use dlm_locks::{Servers, Tls};
-use fs_node::{CACHE_PAGES_DEFAULT, Node, NodeConfig, OnWithdraw, Task};
+use fs_node_filesystem::node::{Cancel, Fence};
+use fs_node_filesystem::{CACHE_PAGES_DEFAULT, Node, NodeConfig, OnWithdraw, Task};
 use tracing_subscriber::EnvFilter;
 
 use crate::halting::in_node;
@@ -81,7 +82,11 @@ fn start() -> Result<(Node, UnixStream), Box<dyn Error>> {
     let rule: HoldRule = needed("HOLD_RULE")?.parse()?;
     let volume = setting("VOLUME").ok_or("no volume is set")?;
     pins::spare(volume)?;
-    let node = Node::start(NodeConfig {
+    let fence = match setting("TRUSTS_LEASE") {
+        Some(_) => Fence::Lease,
+        None => Fence::IfNeeded,
+    };
+    let config = NodeConfig {
         name: needed("NAME")?.into(),
         volume: volume.into(),
         servers,
@@ -93,8 +98,9 @@ fn start() -> Result<(Node, UnixStream), Box<dyn Error>> {
         quotas: needed("QUOTA")?.parse()?,
         allow_faults: false,
         on_withdraw: OnWithdraw::new(|why| fail(why)),
-    })?;
-    fs_node::internal::set_hold_rule(&node, rule);
+    };
+    let node = Node::start_with_fence(config, fence, &Cancel::default())?;
+    fs_node_filesystem::internal::set_hold_rule(&node, rule);
     // If the supervisor has exited, the watcher thread detects that.
     let _ = writeln!(&supervisor, "joined");
     ending::start_watcher()?;

@@ -5,8 +5,8 @@ use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
 use std::{fs, mem};
 
-use fs_node::gfs2::namespace::{Content, New};
-use fs_node::{Open, Task};
+use fs_node_filesystem::gfs2::namespace::{Content, New};
+use fs_node_filesystem::{Open, Task};
 use libc::{EISDIR, ENOTSUP, O_CREAT, O_EXCL, S_IFDIR, S_IFMT, S_IFREG};
 
 use crate::files::{self, Opened};
@@ -88,7 +88,7 @@ pub(crate) fn create(
 ) -> Result<c_int, Errno> {
     let (parent, name) = split(task, path, libc::EEXIST)?;
     let (new, umask) = new_inode(content, mode)?;
-    fs_node::internal::create_and_open(task, parent, name, &new, umask)?;
+    fs_node_filesystem::internal::create_and_open(task, parent, name, &new, umask)?;
     Ok(0)
 }
 
@@ -111,7 +111,8 @@ fn open_entry(
             }
         }
         let (new, umask) = new_inode(Content::Regular, mode)?;
-        let created = fs_node::internal::create_and_open(task, parent, name, &new, umask);
+        let created =
+            fs_node_filesystem::internal::create_and_open(task, parent, name, &new, umask);
         match created.map_err(Errno::from) {
             Err(Errno(libc::EEXIST)) if !is_exclusive => {}
             created => return Ok((created?.expect("a regular file is opened"), true)),
@@ -147,7 +148,7 @@ pub(crate) fn open(task: &Task, path: &Path, flags: c_int, mode: u32) -> Result<
     }
     require(!has(libc::O_DIRECTORY), libc::ENOTDIR)?;
     if let Some(top) = process::setting("DIRECTORY") {
-        fs_node::internal::set_path(&open, top.join(path).display().to_string());
+        fs_node_filesystem::internal::set_path(&open, top.join(path).display().to_string());
     }
     // Another node may already have written to a new file.
     if has(libc::O_TRUNC) && !is_new {

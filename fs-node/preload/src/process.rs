@@ -11,7 +11,7 @@ use std::path::Path;
 use std::sync::{Mutex, MutexGuard, OnceLock, PoisonError};
 use std::{env, process};
 
-use fs_node::{IoError, Node};
+use fs_node_filesystem::{IoError, Node};
 
 /// The id of the process that loaded the library, and the environment variables set by `fs-node exec`, the
 /// *supervisor*.

@@ -1,5 +1,6 @@
 //! Declares the command line of `fs-node` for clap: its commands, flags and help texts.
 
+mod fence;
 mod values;
 
 use std::ffi::OsString;
@@ -8,25 +9,22 @@ use std::path::PathBuf;
 
 use clap::{Args, Parser, Subcommand, ValueEnum};
 use dlm_admin::internal::help::Group;
-use dlm_admin::internal::whole::{milliseconds, seconds};
 use dlm_locks::Servers;
 use fs_node::node::Sharing;
 use fs_node::{Policy, QuotaMode};
+use fs_node_laboratory::nodes::RuleArgs;
+use fs_node_laboratory::{bench, demo};
+use glockwork_common::whole::{milliseconds, seconds};
 use glockwork_manual::{CompletionsArguments, ManualArguments};
 use glockwork_volume::inspect::Inspect;
 use glockwork_volume::mkfs::{Mkfs, Uuid};
 use glockwork_volume::quotacheck::Quotacheck;
 use glockwork_volume::replay::Replay;
 
-use self::values::{
-    count, endpoint, io_bytes, journal_mebibytes, seconds_or_forever, volume_bytes,
-};
+pub(crate) use self::fence::FenceChoice;
+use self::fence::{FAILURES, FenceArgs};
+use self::values::{count, endpoint, journal_mebibytes, seconds_or_forever, volume_bytes};
 use super::examples;
-use crate::laboratory::bench::BenchArgs;
-use crate::laboratory::link_delay::LinkDelay;
-use crate::laboratory::nodes::RuleArgs;
-use crate::laboratory::workload::layout::{FILES_MAX, NODES_MAX, TASKS_MAX};
-use dlm_locks::internal::HoldRule;
 
 pub(crate) const GROUPS: [Group; 3] = [
     (
@@ -48,17 +46,13 @@ pub(crate) const GROUPS: [Group; 3] = [
             "vouch",
         ],
     ),
-    (
-        "Direct I/O commands",
-        &["demo", "exec", "run", "workload", "bench"],
-    ),
+    ("Direct I/O commands", &["demo", "exec", "run", "bench"]),
 ];
 
 // The headings of the options in `--help`. They appear in the order of their first use. Prefer `help_heading` on each
 // option, because `next_help_heading` also applies to all later fields, even those outside a flattened struct.
 const CLUSTER: &str = "Cluster";
 const NO_CLUSTER: &str = "Mounting without a cluster";
-const FAILURES: &str = "Failure handling";
 const PERFORMANCE: &str = "Performance";
 const COMMANDS: &str = "Node commands";
 const TLS: &str = "TLS";
@@ -82,8 +76,8 @@ pub(crate) enum Command {
     #[command(after_long_help = examples::EXEC)]
     Exec(Box<ExecArgs>),
     /// Measure a node's overhead, using a temporary lock server, volume and nodes
-    #[command(after_long_help = crate::laboratory::bench::HELP)]
-    Bench(BenchArgs),
+    #[command(after_long_help = bench::HELP)]
+    Bench(bench::BenchArgs),
     #[command(after_long_help = examples::MKFS)]
     Mkfs(Box<Offline<Mkfs>>),
     #[command(after_long_help = examples::INSPECT)]
@@ -128,20 +122,14 @@ pub(crate) enum Command {
     /// Run a node that shares a volume with other nodes and accepts node commands over gRPC
     #[command(after_long_help = examples::RUN)]
     Run(Box<RunArgs>),
-    /// Run a workload on the cluster's nodes in parallel; the same as dlm workload
-    #[cfg(feature = "laboratory")]
-    #[command(after_long_help = examples::WORKLOAD)]
-    #[command(mut_subcommand("report", |report| report.after_long_help(examples::REPORT)))]
-    Workload(Box<LoadArgs>),
     /// Print the completion script for a shell
     #[command(after_long_help = "Example:\n  source <(fs-node completions bash)")]
     Completions(CompletionsArguments),
     /// Print a manual page in roff format
     #[command(after_long_help = "Example:\n  fs-node manual mount | man -l -")]
     Manual(ManualArguments),
-    /// Run the demo's lock server
-    #[command(hide = true)]
-    LockServer(LockServerArgs),
+    #[command(flatten)]
+    Child(demo::Child),
     /// Clean up a mount after its daemon has died. Each mount starts this process
     #[command(hide = true)]
     Sentinel,
@@ -174,12 +162,7 @@ pub(crate) struct Offline<T: Args> {
 pub(crate) struct ClusterArgs {
     /// Ask these lock servers, separated by commas [default: 127.0.0.1:7170, if a journal shows that a node has the
     /// volume mounted]
-    #[arg(
-        long,
-        alias = "endpoint",
-        env = "GLOCKWORK_ENDPOINTS",
-        value_name = "HOST:PORT,..."
-    )]
+    #[arg(long, env = "GLOCKWORK_ENDPOINTS", value_name = "HOST:PORT,...")]
     pub(crate) endpoints: Option<Servers>,
     /// Look for the volume's nodes in this lockspace [default: the filesystem's name]
     #[arg(long, env = "GLOCKWORK_LOCKSPACE")]
@@ -250,58 +233,14 @@ pub(crate) struct GrowthArgs {
 
 /// Flags of `demo`.
 #[derive(Debug, Args)]
+#[group(skip)]
 pub(crate) struct DemoArgs {
-    /// Run the stress test on this many nodes, each in its own process
-    #[arg(long, default_value_t = 3, value_name = "N", value_parser = count::<2, NODES_MAX>)]
-    pub(crate) nodes: usize,
-    /// Duration of each part of the demo and of each policy's stress test, in seconds [default: 3 for a part, 1 for a
-    /// stress test]
-    #[arg(long, value_name = "S", value_parser = seconds(1..=86_400_u64))]
-    pub(crate) seconds: Option<u64>,
-    /// Run these policies: block, nofault, try-cycle, ordered [default: all]
-    #[arg(long, value_name = "POLICY", value_delimiter = ',')]
-    pub(crate) policy: Vec<Policy>,
-    /// Seed for the random number generator
-    #[arg(long, default_value_t = 1)]
-    pub(crate) seed: u64,
-    /// Number of files in the stress test [default: twice the number of nodes, but at least 6]
-    #[arg(long, value_name = "N", value_parser = count::<2, FILES_MAX>)]
-    pub(crate) files: Option<usize>,
-    /// Size of each I/O in the stress test; must be a multiple of the page size
-    #[arg(long, default_value = "32k", value_name = "BYTES", value_parser = io_bytes)]
-    pub(crate) io_size: usize,
-    /// Number of tasks (threads) per node in the stress test
-    #[arg(long, default_value_t = 2, value_name = "N", value_parser = count::<1, TASKS_MAX>)]
-    pub(crate) tasks: usize,
+    #[command(flatten)]
+    pub(crate) demo: demo::DemoArgs,
     /// Use the unmounted gfs2 volume in this file or block device; it needs a journal for each node. The workload
     /// creates its own files and touches no others [default: a file in a temporary directory]
-    #[arg(long, value_name = "PATH")]
+    #[arg(long, value_name = "PATH", conflicts_with = "skip_write_backs")]
     pub(crate) volume: Option<PathBuf>,
-    /// Write the deadlock's lock graph to this file, and the timeline of one I/O to glockwork-story.svg in the same
-    /// directory
-    #[arg(long, default_value = crate::laboratory::demo::SVG_DEFAULT, value_name = "FILE")]
-    pub(crate) svg: PathBuf,
-    /// Print one JSON document instead of the table
-    #[arg(long)]
-    pub(crate) json: bool,
-    /// Use a fixed minimum hold time for glocks [default: adaptive, starting at 2 ms]
-    #[arg(long, value_name = "MS", value_parser = milliseconds(0..=10_000))]
-    pub(crate) hold_ms: Option<u64>,
-    /// Use this hold rule for the whole demo. The rule decides how long a node keeps a glock that another node wants:
-    /// "turns" gives the nodes alternating time slices, and "gfs2" behaves like the kernel [default: gfs2 in the first
-    /// four parts, then turns]
-    #[arg(long, env = "GLOCKWORK_HOLD_RULE", value_name = "RULE")]
-    pub(crate) hold_rule: Option<HoldRule>,
-    /// Delay each message between a node and the lock server by this many milliseconds in each direction, in the
-    /// whole demo [default: 5, but none in the first part and in the stress test]
-    #[arg(long = "delay-ms", value_name = "MS")]
-    pub(crate) delay: Option<LinkDelay>,
-    /// Also print wide tables with all counters
-    #[arg(long)]
-    pub(crate) counters: bool,
-    /// Discard dirty pages at each glock demotion, to test that the data checks detect the loss
-    #[arg(long, hide = true, conflicts_with = "volume")]
-    pub(crate) skip_write_backs: bool,
     #[command(flatten)]
     pub(crate) cluster: ClusterArgs,
 }
@@ -314,8 +253,8 @@ pub(crate) struct ExecArgs {
     /// The program and its arguments
     #[arg(last = true, required = true)]
     pub(crate) command: Vec<OsString>,
-    /// Use this direct I/O policy: block, nofault, try-cycle, ordered
     #[arg(long, default_value_t = Policy::Ordered)]
+    #[arg(help = format!("Use this direct I/O policy: {}", Policy::names()))]
     pub(crate) policy: Policy,
     /// Make the volume appear to the program at this path, which must not exist on the host
     #[arg(long, value_name = "DIR", default_value = "/glockwork")]
@@ -323,19 +262,16 @@ pub(crate) struct ExecArgs {
     /// Set the quota mode, which should match the volume's other nodes: off, account, on
     #[arg(long, env = "GLOCKWORK_QUOTA", value_name = "MODE", default_value_t = QuotaMode::Off)]
     pub(crate) quota: QuotaMode,
-    /// Connect to these lock servers, separated by commas. The cluster's other servers are discovered automatically
-    #[arg(long, env = "GLOCKWORK_ENDPOINTS", default_value = dlm_locks::DEFAULT_ENDPOINT, value_name = "HOST:PORT,...")]
-    #[arg(help_heading = CLUSTER)]
-    pub(crate) endpoints: Servers,
+    #[command(flatten)]
+    pub(crate) servers: ServerArgs,
     /// Use this node name in the cluster and for its fence command [default: HOST:PID]
     #[arg(long, env = "GLOCKWORK_NODE_NAME", help_heading = CLUSTER)]
     pub(crate) name: Option<String>,
     /// Use this lockspace for the volume [default: the filesystem's name in the superblock]
     #[arg(long, env = "GLOCKWORK_LOCKSPACE", help_heading = CLUSTER)]
     pub(crate) lockspace: Option<String>,
-    /// Require fencing. Use this if the volume's other nodes run with --fenced
-    #[arg(long, env = "GLOCKWORK_FENCED", help_heading = FAILURES)]
-    pub(crate) fenced: bool,
+    #[command(flatten)]
+    pub(crate) fence: FenceArgs,
     /// Use a fixed minimum hold time for glocks [default: adaptive, starting at 2 ms]
     #[arg(long, value_name = "MS", value_parser = milliseconds(0..=10_000), help_heading = PERFORMANCE)]
     pub(crate) hold_ms: Option<u64>,
@@ -357,23 +293,24 @@ pub(crate) struct RunArgs {
     /// Also mount the volume on this directory, for as long as the node runs
     #[arg(long, env = "GLOCKWORK_MOUNT", value_name = "DIR")]
     pub(crate) mount: Option<PathBuf>,
-    /// Use this direct I/O policy: block, nofault, try-cycle, ordered
     #[arg(long, default_value_t = Policy::Ordered)]
+    #[arg(help = format!("Use this direct I/O policy: {}", Policy::names()))]
     pub(crate) policy: Policy,
-    /// Connect to these lock servers, separated by commas. The cluster's other servers are discovered automatically
-    #[arg(long, alias = "endpoint", env = "GLOCKWORK_ENDPOINTS", default_value = dlm_locks::DEFAULT_ENDPOINT, value_name = "HOST:PORT,...")]
-    #[arg(help_heading = CLUSTER)]
-    pub(crate) endpoints: Servers,
+    #[command(flatten)]
+    pub(crate) servers: ServerArgs,
     /// Use this node name, which must be unique among the running nodes
     #[arg(long, env = "GLOCKWORK_NODE_NAME", default_value = "node", help_heading = CLUSTER)]
     pub(crate) name: String,
+    /// With --mount: let syncfs (sync -f) return before the mount's changes are durable, as for fs-node mount
+    #[arg(long, env = "GLOCKWORK_NOSYNCFS", help_heading = FAILURES)]
+    pub(crate) nosyncfs: bool,
+    /// With --mount: allow flock on directories, although such a lock excludes only programs on this host
+    #[arg(long, help_heading = CLUSTER)]
+    pub(crate) local_directory_locks: bool,
     #[command(flatten)]
     pub(crate) node: NodeArgs,
     #[command(flatten, next_help_heading = PERFORMANCE)]
     pub(crate) rule: RuleArgs,
-    /// Read the demo's commands from standard input
-    #[arg(long, hide = true)]
-    pub(crate) orders: bool,
 }
 
 /// Flags of `mount`.
@@ -405,13 +342,7 @@ pub(crate) struct MountArgs {
     #[arg(long, hide = true, value_name = "CLAIM")]
     pub(crate) recorded: Option<u64>,
     /// Connect to these lock servers, separated by commas [default: 127.0.0.1:7170]
-    #[arg(
-        long,
-        alias = "endpoint",
-        env = "GLOCKWORK_ENDPOINTS",
-        value_name = "HOST:PORT,...",
-        help_heading = CLUSTER
-    )]
+    #[arg(long, env = "GLOCKWORK_ENDPOINTS", value_name = "HOST:PORT,...", help_heading = CLUSTER)]
     pub(crate) endpoints: Option<Servers>,
     /// Use this node name in the cluster and for its fence command [default: HOST:PID]
     #[arg(long, env = "GLOCKWORK_NODE_NAME", help_heading = CLUSTER)]
@@ -443,14 +374,21 @@ pub(crate) struct MountArgs {
     #[arg(help_heading = FAILURES)]
     pub(crate) lease: Option<u32>,
     /// Rejoin automatically if the cluster declares this node dead. If changes were lost, a new mount replaces the old
-    /// mount, and programs see the same effects as after a crash. A program that has lost a lock file gets EIO until
-    /// it is restarted
+    /// mount, and programs see the same effects as after a crash
     #[arg(long, conflicts_with_all = ["alone", "read_only"], help_heading = FAILURES)]
     pub(crate) rejoin: bool,
-    /// Make syncfs (sync -f) wait until the mount's changes are durable, as sync does. The filesystem type becomes
-    /// fuseblk.glockwork instead of fuse.glockwork. Needs root
-    #[arg(long, help_heading = FAILURES)]
-    pub(crate) syncfs: bool,
+    /// Make syncfs (sync -f) wait until the mount's changes are durable. This is the default
+    #[arg(id = "syncfs", long = "syncfs", overrides_with = "nosyncfs", help_heading = FAILURES)]
+    _syncfs: bool,
+    /// Let syncfs (sync -f) return before the mount's changes are durable, so that only fsync is reliable. A mount
+    /// without root or without loop devices then does not have to flush each change. The filesystem type becomes
+    /// fuse.glockwork instead of fuseblk.glockwork
+    #[arg(long, overrides_with = "syncfs", help_heading = FAILURES)]
+    pub(crate) nosyncfs: bool,
+    /// Allow flock on directories, although such a lock excludes only programs on this host. Without this option, the
+    /// lock fails with ENOLCK. A mount with --alone does not need the option
+    #[arg(long, help_heading = CLUSTER)]
+    pub(crate) local_directory_locks: bool,
     /// Disable the kernel's dentry cache. Path lookups are slower, but they never have to wait for a cached dentry to
     /// expire after another node has changed the name
     #[arg(long, help_heading = PERFORMANCE)]
@@ -538,15 +476,6 @@ pub(crate) struct AddArgs {
     pub(crate) options: Vec<String>,
 }
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
-pub(crate) enum FenceChoice {
-    /// Keep a dead host's files locked until the host has rebooted, or until you run dlm fence confirm
-    Manual,
-    /// Release a dead host's locks when its lease expires. A host that was only paused, or a delayed write, can then
-    /// corrupt the volume
-    Lease,
-}
-
 /// Flags of `remove`.
 #[derive(Debug, Args)]
 #[group(required = true, multiple = false)]
@@ -619,10 +548,8 @@ pub(crate) struct FreezeArgs {
 pub(crate) struct FrozenArgs {
     /// File or block device with a gfs2 volume
     pub(crate) volume: PathBuf,
-    /// Connect to these lock servers, separated by commas. The cluster's other servers are discovered automatically
-    #[arg(long, env = "GLOCKWORK_ENDPOINTS", default_value = dlm_locks::DEFAULT_ENDPOINT, value_name = "HOST:PORT,...")]
-    #[arg(help_heading = CLUSTER)]
-    pub(crate) endpoints: Servers,
+    #[command(flatten)]
+    pub(crate) servers: ServerArgs,
     /// Look for the volume's nodes in this lockspace [default: the filesystem's name]
     #[arg(long, env = "GLOCKWORK_LOCKSPACE", help_heading = CLUSTER)]
     pub(crate) lockspace: Option<String>,
@@ -648,10 +575,8 @@ pub(crate) struct NodeArgs {
     /// Use this lockspace for the volume [default: the filesystem's name in the superblock]
     #[arg(long, env = "GLOCKWORK_LOCKSPACE", help_heading = CLUSTER)]
     pub(crate) lockspace: Option<String>,
-    /// Release a dead node's locks only after the cluster's fence command succeeds or an operator confirms that the
-    /// node has stopped. Lease expiry alone cannot stop a write that the storage has already received
-    #[arg(long, env = "GLOCKWORK_FENCED", help_heading = FAILURES)]
-    pub(crate) fenced: bool,
+    #[command(flatten)]
+    pub(crate) fence: FenceArgs,
     /// Use a fixed minimum hold time for glocks [default: adaptive, starting at 2 ms; a mount uses 10 ms for files with
     /// cached pages and for directories that it keeps changing]
     #[arg(long, value_name = "MS", value_parser = milliseconds(0..=10_000), help_heading = PERFORMANCE)]
@@ -689,19 +614,13 @@ pub(crate) struct NodeArgs {
     pub(crate) allow_faults: bool,
 }
 
-/// Flags of `workload`.
-#[cfg(feature = "laboratory")]
+/// The lock servers of a command that cannot work without them.
 #[derive(Debug, Args)]
-pub(crate) struct LoadArgs {
+pub(crate) struct ServerArgs {
     /// Connect to these lock servers, separated by commas. The cluster's other servers are discovered automatically
     #[arg(long, env = "GLOCKWORK_ENDPOINTS", default_value = dlm_locks::DEFAULT_ENDPOINT, value_name = "HOST:PORT,...")]
+    #[arg(help_heading = CLUSTER)]
     pub(crate) endpoints: Servers,
-    /// TLS for connections to the lock servers and the nodes.
-    #[command(flatten)]
-    pub(crate) tls: TlsArgs,
-    /// The workload.
-    #[command(flatten)]
-    pub(crate) load: glockwork_workload::WorkloadArguments,
 }
 
 /// TLS flags that several commands share.
@@ -723,17 +642,6 @@ pub(crate) struct TlsArgs {
         help_heading = TLS
     )]
     pub(crate) tls_key: Option<PathBuf>,
-}
-
-/// Flags of `lock-server`.
-#[derive(Debug, Args)]
-pub(crate) struct LockServerArgs {
-    /// Listen on this address
-    #[arg(long, value_name = "ADDRESS")]
-    pub(crate) listen: SocketAddr,
-    /// Allow injected network faults, such as a link delay
-    #[arg(long)]
-    pub(crate) allow_faults: bool,
 }
 
 /// Pairs each unknown variable in `set` with the unset variable of `run` that it probably misspells.

@@ -1,4 +1,4 @@
-//! Checks the command-line flags of `fs-node` against each other, and turns them into settings for a node or the demo.
+//! Checks the command-line flags of `fs-node` against each other, and turns them into settings for a node.
 
 use std::net::SocketAddr;
 use std::path::Path;
@@ -9,30 +9,12 @@ use dlm_locks::{ConnectError, DEFAULT_ENDPOINT, HoldTime, Servers, Tls};
 use fs_node::mount::MountOptions;
 use fs_node::{CACHE_PAGES_DEFAULT, NodeConfig, OnWithdraw, Policy, QuotaMode};
 
-use crate::commands::cli::{DemoArgs, MountArgs, NodeArgs, RunArgs, Switch, TlsArgs};
+use crate::commands::cli::{MountArgs, NodeArgs, RunArgs, Switch, TlsArgs};
 use crate::commands::service::ServiceConfig;
-use crate::laboratory::demo::DemoConfig;
-use crate::laboratory::workload::layout::{Layout, PAGE_BYTES};
 
-/// 8 GiB, so that the demo runs on a laptop.
-const DEMO_VOLUME_BYTES_MAX: u64 = 8 << 30;
-/// The demo's minimum default number of files. With fewer, the buffers of one vectored I/O could not span three files
-/// of other nodes.
-const FILES_DEFAULT_MIN: usize = 6;
 /// An invalid combination of flags.
 #[derive(Clone, Debug, thiserror::Error)]
 pub(crate) enum ConfigError {
-    /// A node would have nothing to do I/O on.
-    #[error(
-        "{files} files are too few for {nodes} nodes; give --files {nodes} or more, or fewer --nodes"
-    )]
-    Files { files: usize, nodes: usize },
-    /// The volume would be huge.
-    #[error(
-        "the volume would take {mib} MiB, but the demo's limit is {} MiB; give a smaller \
-         --io-size, --tasks or --files", DEMO_VOLUME_BYTES_MAX >> 20
-    )]
-    Volume { mib: u64 },
     #[error(
         "--listen: other hosts can reach {listen}, and without TLS anyone can send commands; set up TLS with \
          --tls-ca, --tls-cert and --tls-key, or allow it with --insecure"
@@ -51,43 +33,9 @@ pub(crate) enum ConfigError {
     Tls(#[from] ConnectError),
 }
 
-/// Checks the flags of `demo` against each other, and fills in defaults.
-pub(crate) fn demo(args: DemoArgs) -> Result<DemoConfig, ConfigError> {
-    let files = args
-        .files
-        .unwrap_or_else(|| (2 * args.nodes).max(FILES_DEFAULT_MIN));
-    let nodes = args.nodes;
-    if files < nodes {
-        return Err(ConfigError::Files { files, nodes });
-    }
-    let layout = Layout::of_two_parts(nodes, args.tasks, files, args.io_size / PAGE_BYTES);
-    let bytes = layout.inode_bytes() * layout.files as u64;
-    if args.volume.is_none() && bytes > DEMO_VOLUME_BYTES_MAX {
-        return Err(ConfigError::Volume { mib: bytes >> 20 });
-    }
-    let asked = args.policy;
-    let policies = Policy::ALL
-        .into_iter()
-        .filter(|policy| asked.is_empty() || asked.contains(policy));
-    Ok(DemoConfig {
-        layout,
-        length: args.seconds.map(Duration::from_secs),
-        policies: policies.collect(),
-        seed: args.seed,
-        volume: args.volume,
-        svg: args.svg,
-        json: args.json,
-        hold_ms: args.hold_ms,
-        hold_rule: args.hold_rule,
-        delay: args.delay,
-        counters: args.counters,
-        skips_write_backs: args.skip_write_backs,
-    })
-}
-
 /// Builds the node's settings for the `run` command.
 pub(crate) fn node(args: &RunArgs) -> NodeConfig {
-    let (name, servers) = (args.name.clone(), args.endpoints.clone());
+    let (name, servers) = (args.name.clone(), args.servers.endpoints.clone());
     NodeConfig {
         policy: args.policy,
         hold: args
@@ -154,7 +102,7 @@ fn common_node(name: String, volume: &Path, servers: Servers, args: &NodeArgs) -
         name,
         servers,
         lockspace: args.lockspace.clone(),
-        fenced: args.fenced,
+        fenced: args.fence.is_forced(),
         hold: args
             .hold_ms
             .map_or_else(HoldTime::default, |ms| HoldTime::fixed(ms * 1000)),
@@ -181,6 +129,7 @@ pub(crate) fn service(mut node: NodeConfig, args: &NodeArgs) -> Result<ServiceCo
     }
     Ok(ServiceConfig {
         node,
+        fence: args.fence.choice(),
         listen,
         advertise: args.advertise.clone(),
         http_listen: args.http_listen,
@@ -203,57 +152,6 @@ mod tests {
 
     use super::*;
     use crate::commands::cli::{Cli, Command};
-
-    fn demo(flags: &[&str]) -> Result<DemoConfig, String> {
-        let words = ["fs-node", "demo"].iter().chain(flags);
-        let cli = Cli::try_parse_from(words).map_err(|error| error.to_string())?;
-        match cli.command {
-            Command::Demo(args) => super::demo(*args).map_err(|error| error.to_string()),
-            other => panic!("{other:?}"),
-        }
-    }
-
-    #[test]
-    fn the_demo_defaults_to_three_nodes_and_at_least_six_files() {
-        let config = demo(&[]).unwrap();
-        assert_eq!(config.layout.nodes, 3);
-        assert_eq!(config.layout.files, 6);
-        assert_eq!(config.policies, Policy::ALL);
-        assert_eq!(demo(&["--nodes", "2"]).unwrap().layout.files, 6);
-        assert_eq!(demo(&["--nodes", "5"]).unwrap().layout.files, 10);
-    }
-
-    #[test]
-    fn policies_run_in_a_fixed_order() {
-        let config = demo(&["--policy", "ordered,block", "--policy", "nofault"]).unwrap();
-        assert_eq!(
-            config.policies,
-            [Policy::Block, Policy::Nofault, Policy::Ordered]
-        );
-    }
-
-    #[test]
-    fn errors_for_bad_flags_name_the_valid_values() {
-        for (flags, says) in [
-            (&["--nodes", "1"][..], "2..=16"),
-            (&["--nodes", "17"], "2..=16"),
-            (&["--policy", "hope"], "block, nofault, try-cycle, ordered"),
-            (&["--io-size", "5000"], "multiple of 4096"),
-            (&["--io-size", "8m"], "4k to 4m"),
-            (&["--io-size", "32q"], "such as 32k"),
-            (&["--files", "2"], "--files 3 or more"),
-            (&["--tasks", "0"], "1..=32"),
-            (&["--seconds", "0"], "from 1 to 86400"),
-            (&["--delay-ms", "101"], "from 0 to 100"),
-            (
-                &["--io-size", "4m", "--tasks", "32", "--files", "64"],
-                "smaller --io-size",
-            ),
-        ] {
-            let error = demo(flags).unwrap_err();
-            assert!(error.contains(says), "{flags:?}: {error}");
-        }
-    }
 
     #[test]
     fn wildcard_listen_address_needs_insecure_and_advertise() {

@@ -97,17 +97,6 @@ Examples:
   fs-node run --volume volume.img --name node1
   fs-node run --volume volume.img --name node2 --mount /mnt";
 
-#[cfg(feature = "laboratory")]
-pub(super) const WORKLOAD: &str = "\
-Examples:
-  fs-node workload --policy ordered --seconds 30
-  fs-node workload --compare --seconds 10   # all policies, side by side";
-
-#[cfg(feature = "laboratory")]
-pub(super) const REPORT: &str = "\
-Examples:
-  fs-node workload report runs/*   # compare all saved runs";
-
 pub(super) const EXEC: &str = "\
 The program can use threads, and can call open, stat, mkdir, unlink, ftruncate, fallocate, mmap, msync, fsync, and \
 the read and write families. All other calls on the volume's files fail. The command exits with the program's status.

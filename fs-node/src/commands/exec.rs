@@ -9,27 +9,27 @@
 use std::ffi::{OsStr, OsString};
 use std::os::unix::fs::FileExt;
 use std::os::unix::process::ExitStatusExt;
-use std::path::{Path, PathBuf, absolute};
+use std::path::{PathBuf, absolute};
 use std::process::ExitCode;
 use std::time::Duration;
 use std::{env, fs};
 
 use anyhow::{anyhow, bail, ensure};
-use dlm_admin::terminal::Stderr;
 use fs_node::internal::{RetrySeries, WhyBuffered};
+use fs_node::node::Fence;
+use fs_node_laboratory::program::EXIT_INTERRUPTED;
+use glockwork_common::signals::{INTERRUPTS, Signals};
+use glockwork_common::terminal::Stderr;
 use glockwork_volume::{Access, Device};
 use rustix::process::{Pid, Signal, geteuid, kill_process};
 use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
 use tokio::net::{UnixListener, UnixStream};
 use tokio::process::{Child, Command};
-use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 
-use super::EXIT_INTERRUPTED;
 use super::cli::ExecArgs;
-use crate::laboratory::demo::process::interruption;
 
 const LIBRARY: &str = "libglockwork_preload.so";
 /// How long a program may take to end by itself after a signal.
@@ -66,7 +66,7 @@ pub(crate) async fn exec(args: &ExecArgs, log: &str) -> anyhow::Result<ExitCode>
     fs_node::userfaultfd_available()?;
     let socket = format!("glockwork-exec-{:016x}", dlm_locks::internal::draw()?.seed);
     let listener = UnixListener::bind(format!("\0{socket}"))?;
-    let interrupted = interruption()?;
+    let interrupts = Signals::listen_even_if_ignored(&INTERRUPTS)?;
     let gate = args.await_start.then(start_signal).transpose()?;
     let mut child = start(args, &socket, log)?;
     let (leave, leaving) = watch::channel(());
@@ -79,7 +79,7 @@ pub(crate) async fn exec(args: &ExecArgs, log: &str) -> anyhow::Result<ExitCode>
     let code = tokio::select! {
         biased;
         () = accept => bail!("cannot accept connections from the program's nodes; raise the limit on open files"),
-        code = wait(&mut child, interrupted) => code?,
+        code = wait(&mut child, interrupts) => code?,
     };
     drop((listener, leave));
     let endings = timeout(LEAVE_MAX, nodes.join_all()).await;
@@ -97,16 +97,16 @@ pub(crate) async fn exec(args: &ExecArgs, log: &str) -> anyhow::Result<ExitCode>
 
 /// Returns a flag that SIGCONT sets. That signal can go to a whole process group without harm.
 fn start_signal() -> std::io::Result<watch::Receiver<bool>> {
-    let mut signals = signal(SignalKind::from_raw(libc::SIGCONT))?;
+    let mut signals = Signals::listen_even_if_ignored(&[Signal::CONT])?;
     let (set, flag) = watch::channel(false);
-    tokio::spawn(async move { set.send(signals.recv().await.is_some()) });
+    tokio::spawn(async move { set.send(signals.next().await == Signal::CONT) });
     Ok(flag)
 }
 
-async fn wait(child: &mut Child, interrupted: impl Future<Output = ()>) -> anyhow::Result<u8> {
+async fn wait(child: &mut Child, mut interrupts: Signals) -> anyhow::Result<u8> {
     tokio::select! {
         biased;
-        () = interrupted => {}
+        _ = interrupts.next() => {}
         status = child.wait() => {
             let status = status?;
             return Ok(status.code().unwrap_or_else(|| 128 + status.signal().unwrap_or(0)) as u8);
@@ -254,10 +254,16 @@ fn start(args: &ExecArgs, socket: &str, log: &str) -> anyhow::Result<Child> {
         ),
         (
             "ENDPOINTS",
-            Some(dlm_locks::internal::with_cluster_id(&args.endpoints)),
+            Some(dlm_locks::internal::with_cluster_id(
+                &args.servers.endpoints,
+            )),
         ),
         ("POLICY", Some(args.policy.to_string())),
-        ("FENCED", Some(args.fenced.to_string())),
+        ("FENCED", Some(args.fence.is_forced().to_string())),
+        (
+            "TRUSTS_LEASE",
+            (args.fence.choice() == Fence::Lease).then(String::new),
+        ),
         ("QUOTA", Some(args.quota.to_string())),
         ("LOCKSPACE", args.lockspace.clone()),
         ("AWAIT_START", args.await_start.then(String::new)),
@@ -291,11 +297,7 @@ fn libraries() -> anyhow::Result<OsString> {
 
 /// Returns whether a 64-bit ELF program lacks an interpreter, or `None` for any other file. See elf(5).
 fn is_static(program: &OsStr) -> Option<bool> {
-    let directories = env::var_os("PATH")
-        .filter(|_| Path::new(program).components().count() == 1)
-        .unwrap_or_default();
-    let file = env::split_paths(&directories)
-        .find_map(|directory| fs::File::open(directory.join(program)).ok())?;
+    let file = fs::File::open(which::which(program).ok()?).ok()?;
     let field = |at: u64, bytes: usize| {
         let mut value = [0; 8];
         file.read_exact_at(&mut value[..bytes], at).ok()?;

@@ -33,6 +33,3 @@ pub(crate) mod requests;
 pub(crate) mod service;
 pub(crate) mod spans;
 pub(crate) mod vouch;
-
-/// The exit code that shells use for Ctrl-C.
-pub(crate) const EXIT_INTERRUPTED: u8 = 130;

@@ -37,7 +37,8 @@ pub(crate) fn mount(
     }
     options.async_direct_io = args.async_direct_io;
     options.may_rejoin = args.rejoin;
-    options.syncfs = args.syncfs;
+    options.syncfs = !args.nosyncfs;
+    options.local_directory_locks = args.local_directory_locks;
     let runtime_directory = match rustix::process::geteuid().is_root() {
         true => Some("/run".into()),
         false => std::env::var_os("XDG_RUNTIME_DIR"),
@@ -126,9 +127,9 @@ pub(crate) fn umount(args: &UmountArgs) -> anyhow::Result<ExitCode> {
     );
     let is_dead = |identity| daemons::is_dead(&at, identity);
     let was_dead = daemon.is_none() && identity.as_deref().is_some_and(is_dead);
-    if identity.is_some() {
-        let table = directory::table("/proc/self".as_ref());
-        let copies = table.iter().filter(|entry| entry.identity == identity);
+    if let Some(identity) = &identity {
+        let all = directory::identities("/proc/self".as_ref());
+        let copies = all.iter().filter(|other| *other == identity);
         let is_bound = copies.count() > 1;
         let mut flags = UnmountFlags::empty();
         flags.set(UnmountFlags::DETACH, args.lazy);

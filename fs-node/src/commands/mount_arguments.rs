@@ -39,8 +39,7 @@ pub(crate) fn rewrite(mut words: Vec<OsString>) -> Result<Vec<OsString>, String>
         .first()
         .and_then(|path| Path::new(path).file_name()?.to_str());
     let command: &[&str] = match program {
-        Some("mount.fuse.glockwork") => &["fs-node", "mount"],
-        Some("mount.fuseblk.glockwork") => &["fs-node", "mount", "--syncfs"],
+        Some("mount.fuse.glockwork" | "mount.fuseblk.glockwork") => &["fs-node", "mount"],
         Some("umount.fuse.glockwork" | "umount.fuseblk.glockwork") => {
             &["fs-node", "umount", "--lenient"]
         }

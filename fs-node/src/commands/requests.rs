@@ -7,8 +7,8 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use anyhow::{anyhow, bail};
-use dlm_admin::terminal::Stderr;
 use fs_node::internal::{Answered, Asked, Listing, Wait};
+use glockwork_common::terminal::Stderr;
 
 use crate::commands::cli::RequestsArgs;
 use crate::commands::host::daemons::{Daemon, Field};

@@ -9,7 +9,7 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use dlm_admin::attestation;
-use dlm_admin::terminal::Stderr;
+use glockwork_common::terminal::Stderr;
 
 use crate::commands::cli::VouchArgs;
 

@@ -1,6 +1,8 @@
 //! Tests files opened with `O_APPEND`, whose I/O bypasses the kernel's cache on a shared volume. A *site* is one
 //! directory seen through two mounts, and a *side* selects the mount.
 
+mod former_end;
+mod records;
 mod rings;
 
 use std::fs::{self, File};
@@ -180,7 +182,12 @@ fn a_write_with_rwf_noappend_lands_at_its_offset() {
             }
         }
         logs[1].write_all(b"Z").unwrap();
-        assert_eq!(site.read("log"), b"aXcabcabc\0\0YZ");
+        // This offset is the size that the kernel has cached.
+        assert_eq!(
+            pwritev2(&logs[0], &[IoSlice::new(b"z")], 12, NOAPPEND),
+            Ok(1)
+        );
+        assert_eq!(site.read("log"), b"aXcabcabc\0\0Yz");
     });
 }
 

@@ -236,7 +236,10 @@ fn other_users_mount_through_fusermount() {
     let found = is_setuid
         .then_some(())
         .ok_or("no fusermount3 with the setuid bit");
-    let Some(stage) = has("fusermount", found).then(Stage::new).flatten() else {
+    let Some(stage) = has("fusermount", found)
+        .then(|| Stage::of_user(65534))
+        .flatten()
+    else {
         return;
     };
     script(
@@ -351,7 +354,7 @@ fn a_failed_mount_stays_and_says_why() {
     let mut command = stage.fs_node(&["mount", "--foreground", "--name=one"]);
     command.args(["--http-listen", http, "volume", "one"]);
     let one = stage.mount_by("one", command.env("NOTIFY_SOCKET", stage.path("systemd")));
-    assert_eq!(receive(&systemd), "READY=1");
+    assert_eq!(receive(&systemd), "READY=1\n");
     fs::write(one.path("file"), "data").unwrap();
     let metrics = || get(http, "/metrics").unwrap();
     assert!(metrics().contains("glockwork_node_mount_requests_total{kind=\"write\"} 1"));

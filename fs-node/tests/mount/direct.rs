@@ -2,6 +2,8 @@
 //! `--async-direct-io`. A *site* is one directory seen through two mounts, and a *side* selects the mount. `Meters`
 //! reads the mounts' metrics.
 
+pub(crate) mod lost_reads;
+
 use std::fs::{self, File};
 use std::io::{Read, Write};
 use std::ops::Range;

@@ -7,8 +7,9 @@ use std::ffi::OsStr;
 use std::fs::{self, File};
 use std::ops::Sub;
 use std::os::unix::fs::FileExt;
+use std::path::Path;
 use std::sync::mpsc::{Sender, channel};
-use std::sync::{Arc, Mutex};
+use std::sync::{Arc, Mutex, MutexGuard};
 use std::thread;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
@@ -61,6 +62,8 @@ struct State {
 
 pub(crate) struct FarDisk {
     state: Arc<Mutex<State>>,
+    /// No delayed reply is sent while this is locked.
+    gate: Arc<Mutex<()>>,
     _session: BackgroundSession,
 }
 
@@ -70,12 +73,21 @@ impl FarDisk {
         let (image, dir) = (stage.path("image"), stage.path("far"));
         let mut mkfs = stage.fs_node(&["mkfs", "-q", "-t", &format!("test:{LOCKSPACE}")]);
         run(mkfs.args(flags).arg(&image).arg(size));
-        fs::create_dir(&dir).unwrap();
+        stage.volume = dir.join("disk");
+        Self::of_image(&image, &dir)
+    }
+
+    /// Serves `image` as the file `disk` in the new directory `dir`.
+    pub(crate) fn of_image(image: &Path, dir: &Path) -> Self {
+        fs::create_dir(dir).unwrap();
         let (state, (answers, due)) = (Arc::<Mutex<State>>::default(), channel::<Answer>());
         state.lock().unwrap().delay = DELAY;
+        let gate = Arc::<Mutex<()>>::default();
+        let passage = Arc::clone(&gate);
         thread::spawn(move || {
             for (at, answer) in due {
                 thread::sleep(at.saturating_duration_since(Instant::now()));
+                drop(passage.lock());
                 answer();
             }
         });
@@ -85,11 +97,16 @@ impl FarDisk {
             state: Arc::clone(&state),
             answers,
         };
-        stage.volume = dir.join("disk");
         Self {
             state,
+            gate,
             _session: fuser::spawn_mount(disk, dir, &Config::default()).unwrap(),
         }
+    }
+
+    /// Holds back the replies until the result is dropped.
+    pub(crate) fn hold(&self) -> MutexGuard<'_, ()> {
+        self.gate.lock().unwrap()
     }
 
     pub(crate) fn counts(&self) -> Counts {

@@ -45,6 +45,7 @@ fn no_acknowledged_byte_is_lost_under_any_fault() {
     let count = if is_long() { 200 } else { ROUND };
     let faults = faults::draw(&mut StdRng::seed_from_u64(seed), count);
     let plan = Plan {
+        server_user: None,
         servers: SERVERS,
         size: "256m",
         session_lease_ms: LEASE_MS,

@@ -1,6 +1,8 @@
 //! Tests `dlm-server try-fence` and real fencing with the unmodified fence agents of `ClusterLabs`. A fence agent is a
 //! program that powers a machine off. `try-fence` checks an agent's settings by asking it for the status.
 
+mod defaults;
+
 use std::fs;
 use std::os::unix::fs::PermissionsExt;
 use std::process::Command;

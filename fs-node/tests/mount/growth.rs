@@ -28,9 +28,14 @@ pub(crate) fn enlarge(path: &Path, mib: u64) {
     file.set_len(mib << 20).unwrap();
 }
 
+pub(crate) fn try_size_mib(dir: &Path) -> std::io::Result<u64> {
+    let numbers = rustix::fs::statvfs(dir)?;
+    // `statfs` leaves out the reserve, which is 1/32 of a small volume.
+    Ok((numbers.f_blocks * numbers.f_frsize / 31 * 32) >> 20)
+}
+
 fn size_mib(dir: &Path) -> u64 {
-    let numbers = rustix::fs::statvfs(dir).unwrap();
-    (numbers.f_blocks * numbers.f_frsize) >> 20
+    try_size_mib(dir).unwrap()
 }
 
 #[test]

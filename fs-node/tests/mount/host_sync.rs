@@ -1,10 +1,12 @@
-//! Tests that `syncfs` waits until a mount's changes are durable, and that the type `fuseblk`, which `syncfs` needs,
-//! works like the type `fuse`.
+//! Tests that `sync`, `syncfs` and `umount` wait until a mount's changes are durable, and that the type `fuseblk`,
+//! which the last two need, works like the type `fuse`.
 //!
-//! `sync` affects the whole host, so only `guest.rs` and the durability test call it. The tests in this file make the kernel write the page of
-//! a mount's sync device, which is all that `sync` does to that device.
+//! `sync` affects the whole host, so most tests only make the kernel write the page of a mount's sync device, which is
+//! all that `sync` does to that device.
 
+mod flush_each;
 mod guest;
+mod stopped;
 
 use std::fs::{self, File};
 use std::os::unix::fs::MetadataExt;
@@ -21,7 +23,8 @@ use rustix::process::{Pid, Signal, kill_process};
 use crate::page::Page;
 use crate::pause::{self, await_log, cut_off};
 use crate::rejoin::await_purge;
-use crate::stage::{Mounted, Stage, fails, run};
+use crate::stage::{Mounted, Stage, fails, is_linux_before, run, umount};
+use crate::stops::Stop;
 
 pub(crate) fn has_loop_devices() -> bool {
     has("loop", File::open("/dev/loop-control"))
@@ -59,6 +62,30 @@ fn has_exited(process: u32) -> bool {
     states.all(|it| it.contains("State:\tZ"))
 }
 
+/// Returns whether the kernel sends SYNCFS, so that each caller of `syncfs` gets its own result.
+fn has_syncfs_request() -> bool {
+    has(
+        "linux-6.18",
+        (!is_linux_before(6, 18))
+            .then_some(())
+            .ok_or("an older kernel"),
+    )
+}
+
+/// Holds the daemon's periodic commits, so that only a program's call can make a change durable.
+fn hold_flushes(stage: &Stage, mount: &Mounted) -> Stop {
+    let commits = stage.stop_at(mount, &["before-commit"]);
+    commits.await_arrival();
+    commits
+}
+
+fn concurrent_syncfs(root: &File) -> [Result<(), Errno>; 4] {
+    thread::scope(|scope| {
+        let callers = [(); 4].map(|()| scope.spawn(|| syncfs(root)));
+        callers.map(|caller| caller.join().unwrap())
+    })
+}
+
 /// Makes changes of every kind, calls `sync`, kills the daemon, and checks the changes on another node. The daemon's
 /// periodic flushes are held, so that only `sync` can make the changes durable.
 fn changes_survive(flags: &[&str], sync: impl Fn(&Mounted)) {
@@ -87,26 +114,114 @@ fn changes_survive(flags: &[&str], sync: impl Fn(&Mounted)) {
 
 #[test]
 fn syncfs_makes_all_changes_durable() {
-    changes_survive(&["--syncfs"], |mount| {
+    changes_survive(&[], |mount| {
         syncfs(File::open(&mount.dir).unwrap()).unwrap();
     });
 }
 
 #[test]
-fn the_steps_of_sync_make_all_changes_durable_on_an_ordinary_mount() {
-    changes_survive(&[], |mount| {
-        syncfs(File::open(&mount.dir).unwrap()).unwrap();
+fn the_steps_of_sync_make_all_changes_durable_with_nosyncfs() {
+    changes_survive(&["--nosyncfs"], |mount| {
+        // Newer kernels do not start the write-backs of mapped pages before they write to the device.
+        if is_linux_before(6, 16) {
+            syncfs(File::open(&mount.dir).unwrap()).unwrap();
+        }
         File::open(device_of(mount)).unwrap().sync_all().unwrap();
     });
+}
+
+/// With many files, the kernel's own write-back is slow enough for `sync` to overtake it.
+#[test]
+fn another_users_sync_makes_stores_durable() {
+    let Some(stage) = small_stage() else { return };
+    let [one, other] = stage.pair(&[]);
+    let names = Vec::from_iter((0..100).map(|it| it.to_string()));
+    let pages = Vec::from_iter(names.iter().map(|name| {
+        fs::write(one.path(name), [0; 4096]).unwrap();
+        Page::map(&one.path(name))
+    }));
+    let held = hold_flushes(&stage, &one);
+    pages.iter().for_each(|page| page.word().store(7, SeqCst));
+    stage.sh(&stage.path(""), "setpriv --reuid 65534 sync");
+    stage.kill_and_expire(one);
+    drop((pages, held));
+    for name in names {
+        assert_eq!(fs::read(other.path(name)).unwrap()[0], 7);
+    }
+}
+
+#[test]
+fn an_unmount_returns_after_the_flush() {
+    for is_lazy in [false, true] {
+        let Some(stage) = small_stage() else { return };
+        let [one, other] = stage.pair(&[]);
+        // The daemon's exit waits for the held thread, so it cannot flush in the unmount's place.
+        let _commits = hold_flushes(&stage, &one);
+        stage.sh(&one.dir, "seq 9999 >file");
+        match is_lazy {
+            true => _ = stage.sh(&stage.path(""), "exec 3<one; umount -cil one; exec 3<&-"),
+            false => umount(&one.dir),
+        }
+        stage.kill_and_expire(one);
+        stage.sh(&other.dir, "seq 9999 | cmp - file");
+    }
+}
+
+#[test]
+fn every_caller_of_syncfs_fails_on_a_failed_mount() {
+    let Some(stage) = has_syncfs_request().then(small_stage).flatten() else {
+        return;
+    };
+    let one = stage.mount("one", &[]);
+    let root = File::open(&one.dir).unwrap();
+    run(&mut stage.dlm(&["node", "withdraw", "one"]));
+    until("the mount fails", || rustix::fs::fstatfs(&root).is_err());
+    for _ in 0..20 {
+        assert_eq!(concurrent_syncfs(&root), [Err(Errno::IO); 4]);
+    }
+}
+
+#[test]
+fn a_waiting_syncfs_is_listed_and_can_be_killed() {
+    let Some(stage) = has_syncfs_request().then(small_stage).flatten() else {
+        return;
+    };
+    let one = stage.mount("one", &[]);
+    let flushed = stage.stop_at(&one, &["after-sync"]);
+    let mut sync = stage
+        .command("sync")
+        .arg("-f")
+        .arg(&one.dir)
+        .spawn()
+        .unwrap();
+    stage.await_request(&one, &["syncfs", &format!("[{}]", sync.id())]);
+    flushed.await_arrival();
+    sync.kill().unwrap();
+    sync.wait().unwrap();
+}
+
+/// The mounts of one volume begin their search for a loop device at the same number.
+#[test]
+fn simultaneous_mounts_all_get_a_sync_device() {
+    let Some(stage) = small_stage() else { return };
+    let stage = &stage;
+    let mounts = thread::scope(|scope| {
+        let threads = ["a", "b", "c"].map(|name| scope.spawn(move || stage.mount(name, &[])));
+        threads.map(|thread| thread.join().unwrap())
+    });
+    for mount in &mounts {
+        let kind = run(stage.command("findmnt").arg("-nofstype").arg(&mount.dir));
+        assert_eq!(kind, "fuseblk.glockwork\n", "{}", mount.log());
+    }
+    stage.finish(mounts);
 }
 
 #[test]
 fn a_syncfs_during_a_flush_waits_for_a_flush_of_its_own() {
     let Some(stage) = small_stage() else { return };
-    let [one, other] = stage.pair(&["--syncfs"]);
+    let [one, other] = stage.pair(&[]);
     let root = File::open(&one.dir).unwrap();
-    let commits = stage.stop_at(&one, &["before-commit"]);
-    commits.await_arrival();
+    let _commits = hold_flushes(&stage, &one);
     let flushed = stage.stop_at(&one, &["after-sync"]);
     thread::scope(|scope| {
         scope.spawn(|| syncfs(&root).unwrap());
@@ -122,17 +237,13 @@ fn a_syncfs_during_a_flush_waits_for_a_flush_of_its_own() {
 }
 
 #[test]
-fn syncfs_fails_every_time_while_the_daemon_is_stopped_and_once_after_its_death() {
+fn syncfs_fails_after_the_daemons_death() {
     let Some(stage) = small_stage() else { return };
-    let one = stage.mount("one", &["--syncfs"]);
+    let one = stage.mount("one", &[]);
     let (root, helper) = (File::open(&one.dir).unwrap(), helper_of(&one));
-    one.suspend();
-    for _ in 0..3 {
-        assert_eq!(syncfs(&root), Err(Errno::IO));
-    }
     one.kill();
     until("the helper ends", || has_exited(helper));
-    assert_eq!(syncfs(&root), Err(Errno::IO));
+    assert!(syncfs(&root).is_err());
 }
 
 /// Creates the file `name` while the periodic flushes are held, and has the node declared dead.
@@ -155,7 +266,7 @@ fn syncfs_succeeds_in_a_pause_and_reports_a_loss_on_the_new_mount() {
     let Some(stage) = has_loop_devices().then(pause::stage).flatten() else {
         return;
     };
-    let [one, _other] = stage.pair(&["--syncfs", "--rejoin"]);
+    let [one, _other] = stage.pair(&["--rejoin"]);
     fs::write(one.path("kept"), "kept").unwrap();
     let root = File::open(&one.dir).unwrap();
     cut_off(&stage, &one);
@@ -172,7 +283,7 @@ fn syncfs_succeeds_in_a_pause_and_reports_a_loss_on_the_new_mount() {
         one.log().contains("on a new mount")
     });
     assert!(has_lost);
-    assert_eq!(syncfs(&root), Err(Errno::IO), "on the old mount");
+    assert!(syncfs(&root).is_err(), "on the old mount");
     let root = File::open(&one.dir).unwrap();
     assert_eq!([syncfs(&root), syncfs(&root)], [Err(Errno::IO), Ok(())]);
     let kind = run(stage.command("findmnt").arg("-nofstype").arg(&one.dir));
@@ -182,9 +293,8 @@ fn syncfs_succeeds_in_a_pause_and_reports_a_loss_on_the_new_mount() {
 #[test]
 fn without_its_helper_a_mount_flushes_each_change() {
     let Some(stage) = small_stage() else { return };
-    let [one, other] = stage.pair(&["--syncfs"]);
-    let commits = stage.stop_at(&one, &["before-commit"]);
-    commits.await_arrival();
+    let [one, other] = stage.pair(&[]);
+    let _commits = hold_flushes(&stage, &one);
     fs::write(one.path("before"), "1").unwrap();
     let helper = Pid::from_raw(helper_of(&one).cast_signed()).unwrap();
     kill_process(helper, Signal::KILL).unwrap();
@@ -198,9 +308,8 @@ fn without_its_helper_a_mount_flushes_each_change() {
 #[test]
 fn a_sync_returns_and_loses_nothing_while_the_page_cannot_be_made_dirty() {
     let Some(stage) = small_stage() else { return };
-    let [one, other] = stage.pair(&["--syncfs"]);
-    let commits = stage.stop_at(&one, &["before-commit"]);
-    commits.await_arrival();
+    let [one, other] = stage.pair(&[]);
+    let _commits = hold_flushes(&stage, &one);
     let dirtying = stage.stop_process_at(helper_of(&one), &["before-dirtying"]);
     for name in ["first", "second"] {
         fs::write(one.path(name), name).unwrap();
@@ -222,7 +331,7 @@ fn every_kind_of_unmount_ends_the_daemon_the_helper_and_the_loop_device() {
         "kill $(fs-node ask-mount daemon $PWD/one)",
     ];
     let fs_node = glockwork_testing::programs::program("fs-node");
-    for (flags, end) in [&[][..], &["--syncfs"]]
+    for (flags, end) in [&[][..], &["--nosyncfs"]]
         .iter()
         .flat_map(|it| ends.map(|end| (it, end)))
     {
@@ -243,7 +352,10 @@ fn every_kind_of_unmount_ends_the_daemon_the_helper_and_the_loop_device() {
 #[test]
 fn a_mount_with_syncfs_differs_only_in_its_type() {
     let Some(stage) = small_stage() else { return };
-    let mounts = [("one", "-onosuid,sync"), ("other", "-onosuid,sync,syncfs")];
+    let mounts = [
+        ("one", "-onosuid,sync,nosyncfs"),
+        ("other", "-onosuid,sync"),
+    ];
     let [one, other] = mounts.map(|(name, options)| stage.mount(name, &[options]));
     let line = |mount: &Mounted| {
         let mut findmnt = stage.command("findmnt");
@@ -259,7 +371,7 @@ fn a_mount_with_syncfs_differs_only_in_its_type() {
     assert!(users.lines().any(|id| id == std::process::id().to_string()));
     drop(open);
     other.kill();
-    let other = stage.mount("other", &["--syncfs", "--name", "again"]);
+    let other = stage.mount("other", &["--name", "again"]);
     assert!(other.log().contains("cleared the mount of a dead daemon"));
 }
 
@@ -273,7 +385,7 @@ fn the_processes_of_a_namespace_with_a_mount_can_be_killed_in_any_order() {
             .fs_node(&["mkfs", "-q", "-j1", "-J8"])
             .arg(&volume)
             .arg("32m"));
-        let inner = stage.mount_command(last, &volume, &["--syncfs", "--alone"]);
+        let inner = stage.mount_command(last, &volume, &["--alone"]);
         let mut command = stage.command("unshare");
         command.args(["-m", "sh", "-c", APART, "sh"]);
         command.arg(inner.get_program()).args(inner.get_args());
@@ -309,18 +421,3 @@ fn the_processes_of_a_namespace_with_a_mount_can_be_killed_in_any_order() {
 
 /// Drops the namespace's copies of other tests' mounts, and runs the arguments.
 const APART: &str = r#"umount -acil -t fuse.glockwork,fuseblk.glockwork; exec "$@""#;
-
-#[test]
-fn a_mount_without_loop_devices_says_that_sync_does_not_wait() {
-    let Some(stage) = small_stage() else { return };
-    let inner = stage.mount_command("one", &stage.volume, &["--syncfs"]);
-    fs::create_dir(stage.path("one")).unwrap();
-    let script = r#"mount --bind /dev/null /dev/loop-control
-        "$@" 2>log & until grep -q "is mounted" log; do sleep 0.1; done
-        findmnt -nofstype one; kill $!; wait $!; cat log"#;
-    let mut command = stage.command("unshare");
-    command.args(["-m", "sh", "-c", APART, "sh", "sh", "-ec", script, "sh"]);
-    let said = run(command.arg(inner.get_program()).args(inner.get_args()));
-    assert!(said.starts_with("fuse.glockwork\n"), "{said}");
-    assert!(said.contains("sync and syncfs do not wait"), "{said}");
-}

@@ -111,6 +111,27 @@ fn the_volume_is_the_upper_layer_of_an_overlay() {
     );
 }
 
+/// The kernel uses these files without an open handle. The daemon would free them after a second.
+#[test]
+fn a_removed_file_stays_in_its_bind_mount_and_below_an_overlay() {
+    run_in_namespace(
+        r#"mkdir one/image one/upper one/work root
+        for name in edited removed moved linked image/jar; do echo $name >one/$name; done
+        ln one/linked one/second
+        for name in edited removed moved linked; do touch $name; mount --bind one/$name $name; done
+        cat other/edited other/removed other/moved
+        mount -t overlay -o lowerdir=one/image,upperdir=one/upper,workdir=one/work overlay root
+        exec 3<root/jar
+        chmod 600 root/jar
+        sed -i s/e/E/ one/edited
+        mv one/moved one/image/elsewhere
+        rm root/jar one/removed one/image/elsewhere one/linked one/second
+        sleep 3
+        for name in $(seq 40); do echo other >one/$name; done
+        test "$(cat edited removed moved linked - <&3 | xargs)" = "edited removed moved linked image/jar""#,
+    );
+}
+
 #[test]
 fn both_nodes_see_the_whiteout_of_a_rename() {
     on_two_mounts(|site| {

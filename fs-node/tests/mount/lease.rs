@@ -265,9 +265,10 @@ fn an_offline_command_that_is_stopped_past_its_lease_is_ended() {
 #[test]
 fn a_mount_of_a_block_device_warns_once_if_it_has_no_fence() {
     for (server_flags, flags, lines) in [
-        (&[][..], &[][..], 1),
+        (&[][..], &["--fence", "lease"][..], 1),
+        (&[], &[], 0),
         (&[], &["--fenced"], 0),
-        (&["--fence-command", "true"], &[], 0),
+        (&["--fence-command", "true"], &["--fence", "lease"], 0),
         (&[], &["--alone"], 0),
     ] {
         let plan = Plan {

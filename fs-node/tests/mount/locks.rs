@@ -3,6 +3,7 @@
 //! `get` is `F_GETLK`, `ofd` is `F_OFD_SETLK`, and `f.2` is a second descriptor of `f`. `does` expects success, `gets`
 //! a given answer, and `begins` and `ends` split a blocking call.
 
+pub(crate) mod directories;
 mod program;
 
 use std::os::unix::fs::MetadataExt;

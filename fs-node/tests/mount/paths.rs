@@ -303,6 +303,41 @@ fn directories_can_be_renamed_after_a_burst_of_racing_exchanges() {
 }
 
 #[test]
+fn a_directory_that_the_other_node_moves_away_from_a_rename_or_rmdir_stays_usable() {
+    let Some(stage) = Stage::small() else { return };
+    let [one, other] = stage.pair(&[]);
+    for round in 0..90 {
+        let [old, new, spare] = ["old", "new", "spare"].map(|name| format!("{name}{round}"));
+        fs::create_dir(one.path(&old)).unwrap();
+        fs::create_dir(one.path(&spare)).unwrap();
+        let open = File::open(one.path(&old)).unwrap();
+        let inode = open.metadata().unwrap().ino();
+        let (from, to) = (other.path(&old), other.path(&new));
+        let result = thread::scope(|scope| {
+            // Either node may come first.
+            scope.spawn(|| fs::rename(&from, &to).and_then(|()| fs::create_dir(&from)));
+            thread::sleep(Duration::from_micros(round * 50));
+            match round % 3 {
+                0 => fs::remove_dir(one.path(&old)),
+                _ => fs::rename(one.path(&spare), one.path(&old)),
+            }
+        });
+        assert!(round % 3 == 0 || result.is_ok(), "{result:?}");
+        if to.metadata().is_ok_and(|it| it.ino() == inode) {
+            sys::mkdirat(&open, "child", Mode::RWXU).unwrap();
+        }
+    }
+    // Without a race, the program sees no error although the daemon's record of the name is outdated.
+    stage.sh(&one.dir, "mkdir old spare");
+    let open = File::open(one.path("old")).unwrap();
+    fs::rename(other.path("old"), other.path("new")).unwrap();
+    fs::rename(one.path("spare"), one.path("old")).unwrap();
+    sys::mkdirat(&open, "child", Mode::RWXU).unwrap();
+    drop(open);
+    stage.finish([one, other]);
+}
+
+#[test]
 fn a_replaced_file_loses_a_link_after_the_other_node_has_moved_it() {
     on_two_mounts(|site| {
         site.sh(0, "echo text >kept; ln kept old; touch fresh");
@@ -429,7 +464,7 @@ pub(crate) fn find_moved_directory_beside_rename(mount: fn(&Stage) -> [Mounted; 
         waiting.await_arrival();
         scope.spawn(|| stage.sh(&one.dir, "mv right/a right/b"));
         if one.pid() == one.inner_pid() {
-            stage.await_request(&one, &["right/a", "held by third"]);
+            stage.await_request(&one, &["right/a", "/right in EX"]);
         } else {
             // The daemon cannot tell the two programs apart, so it delays the rename before that has any lock.
             until("the rename waits too", || waiting.arrivals() == 2);

@@ -232,6 +232,10 @@ fn waiting_programs_can_be_killed_and_leave_nothing_behind() {
         start("dd if=/dev/zero of=one/synced bs=512 oflag=sync"),
         start("flock one/locked true"),
     ];
+    // A pending creation would keep the directory locked, so that `touch` would wait for `dd` and not for the daemon.
+    until("dd has written", || {
+        fs::metadata(one.path("synced")).is_ok_and(|it| it.len() > 0)
+    });
     let read = File::open(read).unwrap();
     stage.crash_server(0, || {
         // This program blocks even before the pause, because it needs the lock server.

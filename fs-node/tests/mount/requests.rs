@@ -5,10 +5,12 @@ use std::io::{BufRead, BufReader};
 use std::os::unix::process::CommandExt;
 use std::process::Stdio;
 use std::thread;
+use std::time::Duration;
 
 use glockwork_testing::child::Killed;
 use glockwork_testing::wait::until;
 use rustix::fs::FlockOperation::LockExclusive;
+use rustix::process::Signal;
 
 use crate::costs::Meters;
 use crate::pause::{await_log, lock};
@@ -47,6 +49,19 @@ fn a_mount_names_the_lock_or_the_kernel_that_a_request_waits_for() {
     drop(stop);
     assert!(writer.wait().unwrap().success());
     stage.finish([one, other]);
+}
+
+#[test]
+fn an_injected_stall_is_named_as_a_wait_for_the_disk() {
+    let Some(stage) = Stage::small() else { return };
+    let one = stage.mount("one", &["--allow-faults"]);
+    run(&mut stage.dlm(&["node", "store", "one", "stall"]));
+    let script = "echo x >one/file; sync one/file";
+    let mut writer = stage.command("sh").args(["-c", script]).spawn().unwrap();
+    stage.await_request(&one, &["a disk request"]);
+    run(&mut stage.dlm(&["node", "store", "one", "works"]));
+    assert!(writer.wait().unwrap().success());
+    stage.finish([one]);
 }
 
 #[test]
@@ -168,4 +183,26 @@ fn a_mount_turns_the_ninth_follower_away() {
         succeeds(&mut stage.fs_node(&["requests", "one"]))
     });
     stage.finish([one]);
+}
+
+#[test]
+fn a_directory_change_that_lets_readers_pass_is_always_listed_with_its_glock() {
+    let Some(stage) = Stage::small() else { return };
+    let [one, other] = stage.pair(&[]);
+    stage.sh(&one.dir, "mkdir shared");
+    stage.sh(&other.dir, "ls shared");
+    stage.sh(&one.dir, "ls shared");
+    other.suspend();
+    let mut writer = stage.command("mkdir");
+    let mut writer = writer.arg("one/shared/new").spawn().unwrap();
+    stage.await_request(&one, &["mkdir", "/shared in EX"]);
+    for _ in 0..10 {
+        // The writer pauses for most of this time.
+        thread::sleep(Duration::from_millis(300));
+        let list = run(stage.fs_node(&["requests"]).arg(&one.dir));
+        assert!(list.contains("/shared in EX"), "{list}");
+    }
+    other.signal(Signal::CONT);
+    assert!(writer.wait().unwrap().success());
+    stage.finish([one, other]);
 }

@@ -12,7 +12,7 @@ use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
 use dlm_locks::internal::Terms;
-use fs_node::node::{Cancel, Sharing};
+use fs_node::node::{Cancel, Fence, Sharing};
 use fs_node::{Node, NodeConfig};
 use glockwork_testing::child::{Killed, Process};
 use glockwork_testing::machine::{disguise, may_disguise};
@@ -226,7 +226,13 @@ fn an_embedded_node_that_stops_without_servers_reports_its_losses_and_restarts_w
             pause_max: Duration::MAX,
             ..Terms::default()
         };
-        Node::start_on_terms(config, Sharing::Cluster, terms, &Cancel::default()).unwrap()
+        Node::try_start(
+            config,
+            Fence::default(),
+            Some((Sharing::Cluster, terms)),
+            &Cancel::default(),
+        )
+        .unwrap()
     };
     let node = start();
     let task = node.task("writes");

@@ -441,7 +441,7 @@ fn a_new_mount_finds_the_rest_of_a_nearly_full_volume_with_few_messages() {
     };
     disk.while_near(|| {
         let mount = stage.mount("one", &[]);
-        stage.sh(&mount.dir, "fallocate -l 8000m filler");
+        stage.sh(&mount.dir, "fallocate -l 7750m filler");
         mount.unmount();
     });
     let (meters, mounts) = Meters::on_pair(&stage, &[]);

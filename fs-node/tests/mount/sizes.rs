@@ -2,6 +2,10 @@
 //! asking the daemon. A *site* is one directory seen through two mounts. Even *sides* (threads) use one mount, odd
 //! sides the other.
 
+mod from_end;
+mod placeholder;
+mod rewrites;
+
 use std::fs::{self, File};
 use std::hint::spin_loop;
 use std::io::{self, IoSlice, Seek, SeekFrom, Write};
@@ -23,7 +27,7 @@ use crate::caller::Caller;
 use crate::checker::calls::Mapping;
 use crate::page::PAGE_BYTES;
 use crate::python::Python;
-use crate::site::{NO_HOLD, Site, on_two_mounts, on_two_mounts_with, together};
+use crate::site::{Site, on_two_mounts, together};
 use crate::stage::{Stage, appender};
 
 /// The number of threads. Sides 0 and 1 do the work. Two more read the file's start without a lock, and the rest keep
@@ -492,57 +496,4 @@ fn silent_calls_see_the_size_after_fstat() {
 #[test]
 fn silent_calls_see_the_size_after_a_page_fault() {
     on_two_mounts(|site| silent_calls_follow(site, "load(0)"));
-}
-
-/// The kernel puts up to 256 pages of memory into one request, and counts the pages of each iovec separately.
-#[test]
-fn an_appending_writev_of_256_pages_stays_whole() {
-    on_two_mounts_with(NO_HOLD, |site| {
-        for (pieces, bytes) in [(256, 1), (128, PAGE_BYTES), (1, 255 * PAGE_BYTES)] {
-            let name = format!("{pieces} pieces");
-            together::<2, _>(|side, _| {
-                let path = site.path(side, &name);
-                let mut file = File::options()
-                    .create(true)
-                    .append(true)
-                    .open(path)
-                    .unwrap();
-                for number in 0..20 {
-                    let memory = vec![(2 * number + side) as u8; bytes + PAGE_BYTES];
-                    // A piece that begins in the last byte of a page touches the most pages.
-                    let start = PAGE_BYTES - 1 - memory.as_ptr().addr() % PAGE_BYTES;
-                    let record = vec![IoSlice::new(&memory[start..][..bytes]); pieces];
-                    assert_eq!(file.write_vectored(&record).unwrap(), pieces * bytes);
-                }
-            });
-            let found = site.read(&name);
-            assert_eq!(found.len(), 40 * pieces * bytes);
-            let is_whole = |record: &[u8]| record[1..] == record[..record.len() - 1];
-            assert!(found.chunks(pieces * bytes).all(is_whole), "{name}");
-        }
-    });
-}
-
-/// The kernel turns `SEEK_END` into an offset before it tells the daemon of the lock.
-#[test]
-fn a_lock_at_the_end_uses_the_cached_size_until_fstat() {
-    on_two_mounts(|site| {
-        let Some(mut python) = Python::start(site.stage) else {
-            return;
-        };
-        let paths = [0, 1].map(|side| site.path(side, "file"));
-        python.run(&format!(
-            "a, b = (os.open(it, os.O_RDWR | os.O_CREAT) for it in {paths:?})"
-        ));
-        let lock = |file| {
-            format!("fcntl.lockf({file}, fcntl.LOCK_EX | fcntl.LOCK_NB, 10, 0, os.SEEK_END)")
-        };
-        python.run(&format!("os.write(a, bytes(1000)); {}", lock("a")));
-        assert_eq!(python.ask(&lock("b")), "None", "update the manual's limit");
-        python.run(&format!(
-            "os.write(a, bytes(1000)); {}; os.fstat(b)",
-            lock("a")
-        ));
-        assert_eq!(python.ask(&lock("b")), "EAGAIN");
-    });
 }

@@ -13,7 +13,7 @@ use std::{io, thread};
 use dlm_locks::{HoldTime, Servers};
 use fs_node::{CACHE_PAGES_DEFAULT, NodeConfig, OnWithdraw, Policy, QuotaMode};
 use glockwork_testing::child::Killed;
-use glockwork_testing::gfs2_utils::mentions_progress;
+use glockwork_testing::gfs2_utils::{mentions_progress, without_sync};
 use glockwork_testing::lease_faults::LeaseFaults;
 use glockwork_testing::needs::{SmallDisk, has, has_gfs2_utils};
 use glockwork_testing::net::free_addresses;
@@ -43,6 +43,8 @@ pub(crate) struct Plan {
     /// Whether the mounts' clocks can skip. Each reading then takes a system call.
     pub(crate) can_skip: bool,
     pub(crate) server_flags: &'static [&'static str],
+    /// The user that runs the lock servers, instead of the test's user. Only that user and root may then mount.
+    pub(crate) server_user: Option<u32>,
     pub(crate) watchdog_seconds: u64,
 }
 
@@ -54,6 +56,7 @@ impl Default for Plan {
             session_lease_ms: LONG_LEASE_MS,
             can_skip: false,
             server_flags: &[],
+            server_user: None,
             watchdog_seconds: 240,
         }
     }
@@ -83,6 +86,17 @@ impl Stage {
             size: "64m",
             ..Plan::default()
         })
+    }
+
+    /// Works like [`Self::small`], for a test that mounts as another user.
+    pub(crate) fn of_user(user: u32) -> Option<Self> {
+        has_root("acts as another user").then(|| {
+            Self::with(Plan {
+                size: "64m",
+                server_user: Some(user),
+                ..Plan::default()
+            })
+        })?
     }
 
     /// Works like [`Self::small`], for a test that ends the lease of a living mount.
@@ -345,7 +359,7 @@ impl Stage {
     /// Checks that `fsck.gfs2` reports nothing but its progress: some findings leave its status 0.
     pub(crate) fn fsck(&self) {
         let script = format!("fsck.gfs2 -n '{}' 2>&1", self.volume.display());
-        let said = self.sh(self.dir.path(), &script);
+        let said = run(without_sync(&mut self.command("sh")).args(["-ec", &script]));
         for line in said.split(['\r', '\n']).filter(|line| !line.is_empty()) {
             assert!(mentions_progress(line), "{said}");
         }
@@ -427,7 +441,15 @@ impl Stage {
     fn start_server(&self, index: usize) -> Child {
         let id = (index + 1).to_string();
         let mut command = server(Leases::Of(self.plan.session_lease_ms), |it| {
-            self.command(it)
+            let Some(user) = self.plan.server_user else {
+                return self.command(it);
+            };
+            // The capability lets the server use the stage's directory.
+            let mut command = self.command("setpriv");
+            command.arg(format!("--reuid={user}"));
+            command.args(["--inh-caps=+dac_override", "--ambient-caps=+dac_override"]);
+            command.arg(it);
+            command
         });
         command
             .args(["--listen", &self.addresses[index]])

@@ -1,4 +1,4 @@
-//! Holds a daemon's threads at its *stop points* (`filesystem/stop_points.rs`), which only a debug build has.
+//! Holds a daemon's threads at its *stop points* (`stop_points.rs`), which only a debug build has.
 
 use std::fs::{self, File};
 use std::path::PathBuf;

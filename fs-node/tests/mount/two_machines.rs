@@ -29,6 +29,8 @@ fn the_manuals_two_machines_share_a_volume_and_wait_for_a_fence() {
     let (host, here) = (address.split(':').next().unwrap(), here.display());
     let programs = program("dlm").with_file_name("");
     let mut script = format!("PATH={}:$PATH; mkdir one two\n", programs.display());
+    // Unlike a shared disk, a loop device over a local image is not fenced by default.
+    script += "export GLOCKWORK_FENCED=true\n";
     // One machine stands for both, each with a device and a directory of its own.
     for (machine, line) in block
         .unwrap()

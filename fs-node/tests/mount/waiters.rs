@@ -106,6 +106,17 @@ fn a_killed_program_stops_waiting_for_a_glock_and_changes_nothing() {
             until(call, || !fs::exists(format!("/proc/{child}")).unwrap());
             assert_eq!(next(), libc::SIGKILL.to_string(), "{call}");
         }
+        // Python handles SIGINT and ignores SIGPIPE. With SIGINT pending, the kernel queues SIGTERM as it is.
+        writeln!(input, "{}", CALLS[0]).unwrap();
+        let child = next();
+        for signal in [Signal::INT, Signal::PIPE, Signal::WINCH, Signal::TERM] {
+            stage.await_request(&one, &[&format!("[{child}]")]);
+            kill_process(Pid::from_raw(child.parse().unwrap()).unwrap(), signal).unwrap();
+        }
+        until("SIGTERM ends the wait", || {
+            !fs::exists(format!("/proc/{child}")).unwrap()
+        });
+        assert_eq!(next(), libc::SIGTERM.to_string());
 
         other.signal(Signal::CONT);
         assert!(patient.wait().unwrap().success());

@@ -12,8 +12,8 @@ use fs_core::gfs2::quota::{self, Pending, QuotaId};
 use fs_core::gfs2::space::{Index, Space};
 use fs_core::gfs2::{Blocks, Changes, Error, System, Transaction};
 
-use crate::inspect::{table, write_json};
-use crate::quotas::{self, Document, HEADS, Quota};
+use crate::inspect::write_json;
+use crate::quotas::{self, Document, Quota};
 use crate::replay::{Overlay, now, replay};
 use crate::{Access, Device, ReportError, VolumeError};
 
@@ -65,8 +65,7 @@ impl Quotacheck {
         let done = if self.dry_run { "are" } else { "were" };
         writeln!(out, "{} of {all} quotas {done} wrong", wrong.len())?;
         if !wrong.is_empty() {
-            let rows: Vec<_> = wrong.iter().map(Document::row).collect();
-            table(out, HEADS, &rows)?;
+            write!(out, "{}", quotas::table(&wrong))?;
         }
         Ok(())
     }

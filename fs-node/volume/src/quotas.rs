@@ -7,6 +7,8 @@ use fs_core::gfs2::disk::{Geometry, QuotaRecord};
 use fs_core::gfs2::quota::{self, Pending, QuotaId};
 use fs_core::gfs2::space::Index;
 use fs_core::gfs2::{Blocks, Corrupt, Error, System};
+use glockwork_common::size;
+use glockwork_common::table::Table;
 use serde::Serialize;
 
 /// The recorded and the actual usage of a user or group, in blocks.
@@ -88,7 +90,7 @@ impl Document {
 
     /// Formats a table row: the owner, the actual usage, the two limits, and remarks.
     pub(crate) fn row(&self) -> [String; 5] {
-        let limit = |bytes: Option<u64>| bytes.map_or_else(|| "-".into(), crate::inspect::size);
+        let limit = |bytes: Option<u64>| bytes.map_or_else(|| "-".into(), size::brief);
         let is_over = |limit: Option<u64>| {
             limit.is_some_and(|limit| self.bytes > limit.try_into().unwrap_or(i64::MAX))
         };
@@ -112,8 +114,14 @@ impl Document {
 /// Formats a byte count. Recorded usage can be negative if blocks were freed whose allocation was never counted.
 fn signed(bytes: i64) -> String {
     let sign = if bytes < 0 { "-" } else { "" };
-    format!("{sign}{}", crate::inspect::size(bytes.unsigned_abs()))
+    format!("{sign}{}", size::brief(bytes.unsigned_abs()))
 }
 
-/// The column headings for [`Document::row`].
-pub(crate) const HEADS: [&str; 5] = ["<QUOTA OF", "USED", "WARNING", "LIMIT", "<"];
+/// Returns a table with a row for each quota.
+pub(crate) fn table(documents: &[Document]) -> Table {
+    let mut table = Table::new(&["<QUOTA OF", ">USED", ">WARNING", ">LIMIT", "<"]);
+    documents
+        .iter()
+        .for_each(|document| table.row(document.row()));
+    table
+}

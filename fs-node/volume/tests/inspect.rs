@@ -124,8 +124,8 @@ fn text_output_has_the_expected_format() {
 const SUMMARY: &str = "
 volume        NAME
 format        gfs2, 1802
-size          64 MiB, 16,384 blocks of 4,096 bytes
-used          28 MiB of 63.9 MiB (43 %), 758 inodes
+size          64.0 MiB, 16,384 blocks of 4,096 bytes
+used          28.0 MiB of 63.9 MiB (43 %), 758 inodes
 groups        2 resource groups
 journals      1; dirty: 0
 locks         lock_nolock
@@ -166,7 +166,7 @@ attributes    in block 5456
 "#;
 
 const EXTENTS: &str = "
-inode 3742: 488.2 KiB
+inode 3742: 488.3 KiB
 FILE BLOCK      BLOCKS  VOLUME BLOCK
          0          25          3743
         25          48          hole
@@ -177,7 +177,7 @@ const TREE: &str = "
      INODE        SIZE  NAME
       2339              /
       4114                dir_empty/
-      6406    97.6 KiB    mmapped
+      6406    97.7 KiB    mmapped
       4376                flags/
       6396       104 B      immapp
       4381                  topdir/
@@ -185,7 +185,7 @@ const TREE: &str = "
       4382                  syncdir/
       6395       103 B      sync
       4377                  jdir/
-      6361     120 KiB        magic
+      6361   120.0 KiB        magic
 ";
 
 #[test]

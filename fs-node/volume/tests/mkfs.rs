@@ -1,6 +1,6 @@
 //! Tests `fs-node mkfs` on image files.
 
-use std::os::unix::fs::FileExt;
+use std::os::unix::fs::{FileExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
@@ -34,6 +34,19 @@ fn assert_passes_fsck(volume: &Path) {
 }
 
 #[test]
+fn only_its_owner_can_read_a_new_image() {
+    let directory = tempfile::tempdir().expect("a directory");
+    let path = directory.path().join("image");
+    let mode = || path.metadata().expect("an image").permissions().mode() & 0o777;
+    mkfs(&path, "32m -J 8").expect("a volume");
+    assert_eq!(mode(), 0o600);
+
+    std::fs::set_permissions(&path, PermissionsExt::from_mode(0o660)).expect("a mode");
+    mkfs(&path, "-O -J 8").expect("a volume");
+    assert_eq!(mode(), 0o660, "the operator's choice stays");
+}
+
+#[test]
 fn a_file_becomes_a_volume() {
     let directory = tempfile::tempdir().expect("a directory");
     let path = directory.path().join("shared.img");
@@ -48,7 +61,7 @@ fn a_file_becomes_a_volume() {
     let expected = format!(
         "volume        {}
 format        gfs2, 1802
-size          64 MiB, 16,384 blocks of 4,096 bytes
+size          64.0 MiB, 16,384 blocks of 4,096 bytes
 groups        3 resource groups
 journals      2 of 8 MiB
 locks         lock_dlm, table glockwork:shared-1b4e28ba

@@ -4,12 +4,15 @@
 //! Every clock reading checks the counter, so no thread can get a stale time after a pause. The two clocks are compared
 //! only if the counter has advanced by [`COMPARE_US`] since the last comparison.
 
+use std::sync::LazyLock;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{LazyLock, Mutex, PoisonError};
 use std::time::Duration;
 use std::{array, fs, thread};
 
-use crate::{boot_us, cpu};
+use parking_lot::Mutex;
+
+use crate::boot::boot_us;
+use crate::cpu;
 
 const COMPARE_US: f64 = 20_000.0;
 
@@ -23,6 +26,14 @@ const DRIFT_MAX: f64 = 0.25;
 const INTERVALS: usize = 15;
 
 static WATCH: LazyLock<Option<Watch>> = LazyLock::new(|| is_second_clock().then(Watch::start));
+
+/// Reads the clock of a process that grants leases: boot time, plus the pauses that the time stamp counter shows. A
+/// pause counts from the first reading after it.
+#[must_use]
+#[inline]
+pub fn grantor_us() -> u64 {
+    boot_us() + paused_us()
+}
 
 #[inline]
 pub(crate) fn paused_us() -> u64 {
@@ -83,7 +94,7 @@ impl Watch {
 
     #[cold]
     fn compare(&self) {
-        let mut meter = self.meter.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut meter = self.meter.lock();
         if !self.is_due() {
             return;
         }

@@ -5,10 +5,8 @@
 //! pauses a virtual machine. So in a virtual machine on x86-64, this crate compares it with two other clocks: the CPU's
 //! time stamp counter and the real-time clock (RTC). If the hypervisor stops those clocks too, the guest cannot detect
 //! the pause.
-//!
-//! This file, `counter.rs` and `rtc.rs` import each other, because each clock measures the pauses of the previous
-//! clock.
 
+mod boot;
 mod counter;
 mod cpu;
 mod rtc;
@@ -16,28 +14,11 @@ mod skip;
 
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use rustix::time::{ClockId, clock_gettime};
-
-const US_PER_S: u64 = 1_000_000;
+pub use boot::boot_us;
+pub use counter::grantor_us;
 
 /// Set once both pause detectors are initialized, if the time stamp counter is not in use.
 static ONLY_RTC: AtomicBool = AtomicBool::new(false);
-
-/// Reads boot time (`CLOCK_BOOTTIME`), which the kernel's timers and other processes use.
-#[must_use]
-#[inline]
-pub fn boot_us() -> u64 {
-    let now = clock_gettime(ClockId::Boottime);
-    now.tv_sec.unsigned_abs() * US_PER_S + now.tv_nsec.unsigned_abs() / 1000
-}
-
-/// Reads the clock of a process that grants leases: boot time, plus the pauses that the time stamp counter shows. A
-/// pause counts from the first reading after it.
-#[must_use]
-#[inline]
-pub fn grantor_us() -> u64 {
-    boot_us() + counter::paused_us()
-}
 
 /// Reads the clock of a process that only holds leases: boot time plus [`holder_paused_us`].
 #[must_use]

@@ -10,7 +10,9 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::thread;
 use std::time::{Duration, UNIX_EPOCH};
 
-use crate::{US_PER_S, cpu, grantor_us};
+use crate::boot::US_PER_S;
+use crate::counter::grantor_us;
+use crate::cpu;
 
 const READ_EVERY: Duration = Duration::from_millis(200);
 

@@ -18,7 +18,7 @@ const GENERATED: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../generated");
 const ONLY_WITH_GRPC: &str = r#"#[cfg(feature = "grpc")]"#;
 
 /// The services of a lock server.
-const SERVER: [&str; 15] = [
+const SERVER: [&str; 16] = [
     "lock.proto",
     "link.proto",
     "inspect.proto",
@@ -30,6 +30,7 @@ const SERVER: [&str; 15] = [
     "silence.proto",
     "backup.proto",
     "waits.proto",
+    "election.proto",
     "volumes.proto",
     "replays.proto",
     "failures.proto",
@@ -41,49 +42,6 @@ const NODE: [&str; 2] = ["node.proto", "diagnostics.proto"];
 const FENCE: [&str; 1] = ["fence.proto"];
 /// The services of a machine's agent.
 const AGENT: [&str; 1] = ["hold.proto"];
-
-/// The types that may grow after their release.
-const GROWING: &[&str] = &[
-    "WaitsRequest",
-    "WaitsReply",
-    "WaitCycle",
-    "CycleKind",
-    "Wait",
-    "Obstacle",
-    "WaitParty",
-    "ListVolumesRequest",
-    "VolumeTable",
-    "VolumeRecord",
-    "ChangeVolumesRequest",
-    "ChangeVolumesReply",
-    "StoredVolumes",
-    "ReplayProgress",
-    "ReplayProgressReply",
-    "BackupFrame",
-    "BackupItem",
-    "BackupFeed",
-    "BackupRecords",
-    "BackupRecord",
-    "BackupStored",
-    "BackupCopies",
-    "BackupCopy",
-    "ShowBackupRequest",
-    "ShowBackupReply",
-    "ListFailuresRequest",
-    "ListFailuresReply",
-    "SessionFailure",
-    "NodeSettingsRequest",
-    "NodeSettingsReply",
-    "NodeSetting",
-    "TraceRequest",
-    "TraceBatch",
-    "TraceKind",
-    "TraceEvent",
-    "TraceTask",
-    "TraceGap",
-    "DistrustedRequest",
-    "DistrustedReply",
-];
 
 fn main() -> ExitCode {
     let done = match &Vec::from_iter(env::args_os().skip(1))[..] {
@@ -121,16 +79,11 @@ fn generate(out: &Path) -> Result<(), Box<dyn Error>> {
         fs::write(out.join(name), prost::Message::encode_to_vec(&described))?;
     }
 
-    let builder = GROWING
-        .iter()
-        .fold(tonic_prost_build::configure(), |builder, name| {
-            builder.type_attribute(format!(".glockwork.v1.{name}"), "#[non_exhaustive]")
-        });
-    builder
+    tonic_prost_build::configure()
         .out_dir(out)
         // Names are `Bytes`: a slice of the frame's own buffer, without an allocation for each.
         .bytes(".")
-        // prost derives these only for messages without repeated messages, and this one was released with them.
+        // prost derives these only for messages without repeated messages.
         .type_attribute(".glockwork.v1.ServerReport", "#[derive(Eq, Hash)]")
         .client_mod_attribute(".", ONLY_WITH_GRPC)
         .server_mod_attribute(".", ONLY_WITH_GRPC)

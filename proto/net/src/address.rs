@@ -6,9 +6,9 @@
 use std::io;
 use std::net::{Ipv6Addr, SocketAddr, SocketAddrV6};
 use std::os::unix::net::UnixDatagram;
-use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use rustix::net::netdevice::{index_to_name, name_to_index};
 use socket2::SockRef;
 use tokio::net::{TcpSocket, TcpStream};
@@ -89,7 +89,7 @@ pub fn note_zone(endpoint: &str) {
     let Some((ip, Some(zone))) = split(endpoint).and_then(|(host, _)| ipv6(host)) else {
         return;
     };
-    let mut given = GIVEN.lock().unwrap_or_else(PoisonError::into_inner);
+    let mut given = GIVEN.lock();
     let entry = (ip, zone.to_owned());
     if !given.contains(&entry) {
         given.insert(0, entry);
@@ -132,7 +132,7 @@ async fn resolve(host: &str, port: u16) -> io::Result<Vec<SocketAddr>> {
     if !ip.is_unicast_link_local() {
         return Ok(vec![(ip, port).into()]);
     }
-    let given = GIVEN.lock().unwrap_or_else(PoisonError::into_inner);
+    let given = GIVEN.lock();
     let zone = local_zone(&given, ip, zone).ok_or_else(|| {
         io::Error::other(format!(
             "a link-local address needs an interface; write it as in [{ip}%eth0]:{port}"
@@ -159,7 +159,6 @@ pub async fn connect(host: &str, port: u16) -> io::Result<TcpStream> {
 }
 
 /// Works like [`connect`], with packets as large as the interfaces allow.
-#[doc(hidden)]
 pub async fn connect_with_full_packets(host: &str, port: u16) -> io::Result<TcpStream> {
     connect_with(host, port, None).await
 }

@@ -147,7 +147,6 @@ impl Dialer {
 
     /// Adds one to `count` for each connection that the dialer begins to open. A channel reconnects without notice, so
     /// its user needs this to tell whether two calls have reached the same process.
-    #[doc(hidden)]
     #[must_use]
     pub fn counted(mut self, count: Arc<AtomicU64>) -> Self {
         let open = self.open;
@@ -217,7 +216,6 @@ impl Dialer {
     }
 
     /// Works like [`link`](Self::link), for a plain link from one lock server to another.
-    #[doc(hidden)]
     pub async fn server_link(&self) -> io::Result<Option<Socket>> {
         self.link_with(SERVER_LINK_PREFACE).await
     }

@@ -22,6 +22,7 @@ use crate::listener::{Arrival, Listener, OPENING_MAX, Port};
 use crate::pacing::Turns;
 use crate::socket::{Io, Socket, dismiss};
 use crate::tls::{Credentials, cause};
+use crate::user::UntrustedUser;
 
 /// How many new connections proceed in one iteration of the event loop. The number is small, so that established
 /// clients have priority.
@@ -38,6 +39,8 @@ pub struct ConnectInfo<T> {
     pub socket: T,
     /// The caller's verified certificate, if the port has TLS.
     pub certificate: Option<Arc<CertificateDer<'static>>>,
+    /// Set if the port has no TLS, and the caller is an untrusted user on loopback.
+    pub untrusted_user: Option<UntrustedUser>,
 }
 
 /// A connection that is ready for HTTP/2.
@@ -114,6 +117,7 @@ impl<S: Connected> Incoming<S> {
 impl<S: Connected<ConnectInfo: Unpin> + Io> Incoming<S> {
     /// Spawns the task that opens a new connection. It yields the connection, unless that fails or is a plain link.
     fn begin(&mut self, arrival: Arrival) {
+        let untrusted_user = arrival.untrusted_user();
         let Arrival {
             socket,
             remote,
@@ -139,7 +143,10 @@ impl<S: Connected<ConnectInfo: Unpin> + Io> Incoming<S> {
             let mut permit = permit;
             let opened = timeout(within, open(socket, tls, port, &mut permit)).await;
             match opened {
-                Ok(Ok((io, read_ahead, info))) => {
+                Ok(Ok((io, read_ahead, mut info))) => {
+                    if info.certificate.is_none() {
+                        info.untrusted_user = untrusted_user.await;
+                    }
                     let mut accepted = Socket::new(io, (info, permit));
                     if !is_from_server(&read_ahead) {
                         openings.wait().await;
@@ -214,6 +221,7 @@ async fn open<S: Connected + Io>(
     let mut info = ConnectInfo {
         socket: socket.connect_info(),
         certificate: None,
+        untrusted_user: None,
     };
     let mut io: Box<dyn Io> = Box::new(socket);
     if let Some(tls) = tls {

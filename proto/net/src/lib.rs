@@ -3,21 +3,25 @@
 //! tonic can make connections itself, but it reads certificates only once, retries a failed `accept` without a pause,
 //! and reports a wrong port or a refused certificate as a broken pipe. So [`Incoming`] and [`Dialer`] hand it
 //! connections that are already known to work.
+//!
+//! The queues between a connection and an event loop are here too: [`loop_cell`] for inputs, and [`outbox`] for outputs.
 
 pub mod address;
 pub mod files;
 pub mod log;
 #[cfg(feature = "log-filter")]
 pub mod log_filter;
+pub mod loop_cell;
 pub mod metrics;
-pub mod size;
-pub mod systemd;
+pub mod outbox;
 pub mod tls;
 pub mod user;
 
 mod dialer;
 mod greeting;
+mod inbox;
 mod incoming;
+mod lent;
 mod listener;
 mod pacing;
 mod places;
@@ -31,7 +35,6 @@ pub use pacing::{Paced, Turns};
 pub use socket::Io;
 
 /// Items that Glockwork's own packages share, but that are not part of the public API. They may change in any version.
-#[doc(hidden)]
 pub mod internal {
     pub use crate::tls::cluster::TrustedCluster;
 }

@@ -12,6 +12,7 @@ use std::time::Duration;
 
 use rustix::net::{SendFlags, send};
 use tokio::net::{TcpListener, TcpStream};
+use tokio::task::spawn_blocking;
 use tokio::time::{Sleep, sleep, timeout};
 
 use crate::files::{self, Permit, Share};
@@ -19,7 +20,7 @@ use crate::greeting::{self, Protocol};
 use crate::log::Bounded;
 use crate::places::{Party, Places};
 use crate::socket::dismiss;
-use crate::user;
+use crate::user::{self, UntrustedUser};
 
 /// How long accepting pauses if there is no free file descriptor.
 const PAUSE: Duration = Duration::from_millis(25);
@@ -194,6 +195,28 @@ impl Listener {
 }
 
 impl Arrival {
+    /// Finds out whether the caller is an untrusted user on loopback. Await the result only after the caller has sent
+    /// something, because the search for a closed socket reads the list of all sockets.
+    pub fn untrusted_user(&self) -> impl Future<Output = Option<UntrustedUser>> + use<> {
+        let (local, remote, party) = (self.socket.local_addr(), self.remote, self.permit.party);
+        async move {
+            let found = match (local, party) {
+                (Ok(local), _) if !user::is_on_loopback(local, remote) => return None,
+                (_, Party::Trusted(_)) => return None,
+                (_, Party::User(user)) => Some(user),
+                (Ok(local), _) => {
+                    let search = spawn_blocking(move || user::find(local, remote));
+                    search.await.unwrap_or(None)
+                }
+                (Err(_), _) => None,
+            };
+            match found {
+                Some(user) if user::is_trusted(user) => None,
+                _ => Some(UntrustedUser(found)),
+            }
+        }
+    }
+
     /// Returns the socket, unless the caller sends nothing or uses a protocol other than HTTP. In that case, reports
     /// the reason to the caller and the log. Keep the permit as long as the socket.
     pub async fn http(mut self) -> Option<(TcpStream, Permit)> {

@@ -1,8 +1,10 @@
 //! Logs warnings about connections and certificates, at a limited rate.
 
 use std::net::{IpAddr, SocketAddr};
-use std::sync::{Arc, Mutex, OnceLock, PoisonError};
+use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
+
+use parking_lot::Mutex;
 
 /// Within this time a port logs each pair of host and reason once, and [`LINES_MAX`] lines in all.
 const WINDOW: Duration = Duration::from_secs(10);
@@ -42,7 +44,7 @@ impl Bounded {
     }
 
     pub(crate) fn warn(&self, host: Option<IpAddr>, what: &str, why: &str) {
-        let mut recent = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut recent = self.0.lock();
         match recent.admit(Instant::now(), host, why) {
             None => {}
             Some(0) => warn(&format!("{what}: {why}")),

@@ -20,9 +20,10 @@ const SYNONYMS: [(&str, &str); 10] = [
 ];
 
 /// The crates that log in our programs.
-const CRATES: [&str; 14] = [
+const CRATES: [&str; 15] = [
     "dlm_client",
     "dlm_server",
+    "dlm_server_lib",
     "fs_node",
     "glockwork_net",
     "glockwork_proto",

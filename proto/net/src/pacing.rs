@@ -11,9 +11,10 @@ use std::collections::VecDeque;
 use std::future::poll_fn;
 use std::pin::Pin;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::sync::{Arc, Weak};
 use std::task::{Context, Poll, Wake, Waker};
 
+use parking_lot::Mutex;
 use tokio::runtime::Handle;
 use tokio_stream::Stream;
 
@@ -70,13 +71,9 @@ impl Turns {
         self.pace(once).await;
     }
 
-    fn line(&self) -> MutexGuard<'_, Line> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Wakes the next batch, then reschedules itself behind that batch in the runtime's queue.
     fn serve(&self, context: &Context<'_>) -> Poll<()> {
-        let mut line = self.line();
+        let mut line = self.0.lock();
         let count = line.at_once.min(line.waiting.len());
         line.free = line.at_once - count;
         let next: Vec<_> = line.waiting.drain(..count).collect();
@@ -107,7 +104,7 @@ impl Wake for QueuedWaker {
         let Some(queue) = self.line.upgrade().map(Turns) else {
             return;
         };
-        let mut line = queue.line();
+        let mut line = queue.0.lock();
         // Outside a runtime, no task could serve the queue.
         if line.free > 0 || Handle::try_current().is_err() {
             line.free = line.free.saturating_sub(1);

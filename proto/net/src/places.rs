@@ -13,7 +13,9 @@
 use std::collections::BTreeMap;
 use std::fmt;
 use std::net::IpAddr;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
+
+use parking_lot::Mutex;
 
 /// A party counts as having only a few connections if it has less than 1/128 of the places. The threshold is clamped to
 /// these bounds.
@@ -55,7 +57,7 @@ struct Taken {
 impl Places {
     /// Takes one of `size` places, unless the party has reached its limit.
     pub(crate) fn take(&self, party: Party, size: u64) -> Option<Place> {
-        let mut taken = self.taken();
+        let mut taken = self.0.lock();
         let has = taken.by.get(&party).copied().unwrap_or(0);
         let free = size.saturating_sub(taken.all);
         let has_few = has < (size / 128).clamp(FEW_MIN, FEW_MAX).min(size.div_ceil(2));
@@ -70,10 +72,6 @@ impl Places {
             Place(self.clone(), party)
         })
     }
-
-    fn taken(&self) -> MutexGuard<'_, Taken> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
-    }
 }
 
 /// Counts one connection as open until it is dropped.
@@ -82,7 +80,7 @@ pub(crate) struct Place(Places, Party);
 
 impl Drop for Place {
     fn drop(&mut self) {
-        let mut taken = self.0.taken();
+        let mut taken = self.0.0.lock();
         taken.all -= 1;
         if let Some(has @ 2..) = taken.by.remove(&self.1) {
             taken.by.insert(self.1, has - 1);
@@ -112,7 +110,7 @@ mod tests {
                 assert!(taken.len() as u64 >= size * 3 / 4 - 1, "{size}");
                 assert!(places.take(Party::User(2), size).is_some(), "{size}");
                 drop(taken);
-                assert!(places.taken().all == 0 && places.taken().by.is_empty());
+                assert!(places.0.lock().all == 0 && places.0.lock().by.is_empty());
             }
         }
     }

@@ -5,10 +5,10 @@
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr, ToSocketAddrs};
-use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 use std::{io, thread};
 
+use parking_lot::Mutex;
 use tokio::sync::watch;
 use tokio::time::timeout;
 
@@ -70,7 +70,7 @@ async fn addresses(mut known: watch::Receiver<Host>, port: u16) -> io::Result<Ve
 /// Starts a lookup if it `is_needed` and none is under way, and returns whether it did. The lookup has its own thread,
 /// so that it outlasts its caller's timeout and does not delay the runtime's shutdown.
 fn look_up(host: &str, is_needed: fn(&Host) -> bool) -> (watch::Receiver<Host>, bool) {
-    let mut hosts = HOSTS.lock().unwrap_or_else(PoisonError::into_inner);
+    let mut hosts = HOSTS.lock();
     if hosts.len() >= HOSTS_MAX && !hosts.contains_key(host) {
         hosts.pop_last();
     }

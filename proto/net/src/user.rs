@@ -3,6 +3,7 @@
 //! Once no process has a socket open, the kernel reports it as root's, with inode 0. Any user could impersonate root by
 //! sending a request and closing at once, so the user of such a socket counts as unknown.
 
+use std::fmt;
 use std::fs::File;
 use std::io::{BufRead, BufReader};
 use std::net::{IpAddr, SocketAddr};
@@ -23,6 +24,20 @@ const REQUEST_BYTES: u32 = 16 + 56;
 const STATE_AT: usize = 16 + 1;
 const USER_AT: usize = 16 + 64;
 const INODE_AT: usize = 16 + 68;
+
+/// A caller on loopback who is neither root nor the user of this process. The user's id is `None` if the kernel does
+/// not report it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct UntrustedUser(pub Option<u32>);
+
+impl fmt::Display for UntrustedUser {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self.0 {
+            Some(user) => write!(f, "user {user}"),
+            None => f.write_str("an unknown user"),
+        }
+    }
+}
 
 /// The kernel's information about one socket.
 #[derive(Clone, Copy, Debug)]

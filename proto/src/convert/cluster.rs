@@ -348,7 +348,13 @@ pub fn command(bytes: &[u8]) -> Result<Command, WireError> {
 pub fn entry(bytes: &[u8]) -> Result<(Command, Option<u64>), WireError> {
     let what = "entry of the log";
     let entry = wire::LogEntry::decode(bytes).map_err(|_| WireError::Bytes { what })?;
-    let command = log_command(required("a command", entry.command)?)?;
+    let command = match entry.set_distrusted {
+        Some(one) => Command::SetDistrusted {
+            machine: one.machine,
+            is_distrusted: one.is_distrusted,
+        },
+        None => log_command(required("a command", entry.command)?)?,
+    };
     Ok((command, entry.lease_us))
 }
 

@@ -3,7 +3,7 @@
 
 use dlm_core::cluster::{
     ClusterState, Death, EndedLockspace, Fence, Fenced, Life, Lockspace, LockspaceNumbers, Master,
-    Origin, Parts, Phase, Process, Role, Server, Session, SessionLease, Slot, Versions,
+    Origin, Parts, Process, Role, Server, Session, SessionLease, SessionPhase, Slot, Versions,
 };
 use dlm_core::{Epoch, Incarnation, LockspaceBase, LockspaceId, LogIndex, ServerId, SessionId};
 use prost::Message;
@@ -88,9 +88,9 @@ fn server(wire: wire::ServerState) -> Result<(ServerId, Server), WireError> {
     Ok((ServerId(wire.server), server))
 }
 
-fn phase(wire: Option<wire::DeadState>) -> Result<Phase, WireError> {
+fn phase(wire: Option<wire::DeadState>) -> Result<SessionPhase, WireError> {
     let Some(dead) = wire else {
-        return Ok(Phase::Live);
+        return Ok(SessionPhase::Live);
     };
     let (at, why) = (LogIndex(dead.at), death(dead.why)?);
     let Some(fenced) = fenced(dead.fenced)? else {
@@ -100,11 +100,11 @@ fn phase(wire: Option<wire::DeadState>) -> Result<Phase, WireError> {
             .transpose()?;
         let failures = dead.fence_failures;
         let fence = Fence { failures, failure };
-        return Ok(Phase::Dead { at, why, fence });
+        return Ok(SessionPhase::Dead { at, why, fence });
     };
     let replays = dead.replays.into_iter();
     let replays = replays.map(|one| (LockspaceId(one.lockspace), one.by.map(SessionId)));
-    Ok(Phase::Fenced {
+    Ok(SessionPhase::Fenced {
         at,
         why,
         fenced,
@@ -182,13 +182,15 @@ pub fn snapshot(bytes: &[u8]) -> Result<ClusterState, WireError> {
     let leases: Vec<_> = leases.collect();
     let evicted = wire.evicted.iter().map(|one| nonce(one));
     let evicted = evicted.collect::<Result<Vec<_>, _>>()?;
-    let readers: Vec<_> = wire.lease_readers.iter().copied().map(ServerId).collect();
+    let distrusted = wire.distrusted.clone();
     let mut state = ClusterState::from_parts(parts(wire)?)
         .map_err(|violation| WireError::State { violation })?;
     for (session, lease) in leases {
         state.restore_lease(session, lease);
     }
-    state.restore_lease_readers(readers);
+    for machine in distrusted {
+        state.set_distrusted(machine, true);
+    }
     crate::internal::carriers::pausable::restore(&mut state, bytes);
     for nonce in evicted {
         state.remember_eviction(nonce);

@@ -49,11 +49,16 @@ pub fn lockspace_options(wire: wire::LockspaceOptions) -> Result<LockspaceOption
 }
 
 /// Builds the error for a number that the enumeration `what` does not have.
-pub(super) const fn unknown(what: &'static str, value: i32) -> WireError {
+#[must_use]
+pub const fn unknown(what: &'static str, value: i32) -> WireError {
     WireError::Enumeration { what, value }
 }
 
-pub(crate) fn required<T>(what: &'static str, field: Option<T>) -> Result<T, WireError> {
+/// Returns a message field that the sender must set.
+///
+/// # Errors
+/// If it is not set.
+pub fn required<T>(what: &'static str, field: Option<T>) -> Result<T, WireError> {
     field.ok_or(WireError::Missing { what })
 }
 

@@ -11,7 +11,8 @@ use crate::caches::{Cache, CacheCounters, Caches, SessionCache};
 use crate::error::WireError;
 use crate::glocks::{Glock, GlockHolder, GlocksPage, GlocksQuery, GlocksReport, ObjectLines};
 use crate::holders::{HoldersReport, QueryId};
-use crate::limits::{CACHES_PER_REPORT_MAX, GLOCKS_PER_PAGE_MAX, REPORT_ENTRIES_MAX};
+use crate::internal::details::{Details, FilePath, Process, ProcessKind, Program};
+use crate::limits::{CACHES_PER_REPORT_MAX, GLOCKS_PER_PAGE_MAX, REPORT_ENTRIES_MAX, path_entries};
 use crate::name::Name;
 use crate::wire;
 
@@ -88,16 +89,46 @@ fn holder(wire: wire::GlockHolder) -> Result<GlockHolder, WireError> {
 
 pub(super) fn holders_report(wire: wire::HoldersReport) -> Result<HoldersReport, WireError> {
     let holders: usize = wire.glocks.iter().map(|glock| glock.holders.len()).sum();
-    let count = wire.tasks.len() + wire.glocks.len() + holders;
+    let paths: usize = wire.paths.iter().map(|it| path_entries(&it.path)).sum();
+    let described = wire.tasks.len() + wire.programs.len() + wire.processes.len() + paths;
+    let count = wire.glocks.len() + holders + described;
     if count > REPORT_ENTRIES_MAX {
         return Err(WireError::ReportTooLong { count });
     }
     let task = |task: wire::TaskName| Ok((Owner(task.owner), Name::new(task.name)?));
+    let name_or_none = |name: String| (!name.is_empty()).then(|| Name::new(name)).transpose();
+    let path = |it: &wire::FilePath| (it.inode, FilePath::lossy(&it.path));
     Ok(HoldersReport {
         query: QueryId(wire.query),
         tasks: repeated(wire.tasks, task)?,
         glocks: repeated(wire.glocks, glock_holders)?,
+        details: Box::new(Details {
+            host: name_or_none(wire.host)?,
+            machine: name_or_none(wire.machine)?,
+            programs: wire
+                .programs
+                .into_iter()
+                .map(program)
+                .collect::<Result<_, _>>()?,
+            processes: wire.processes.iter().map(process).collect(),
+            paths: wire.paths.iter().map(path).collect(),
+        }),
     })
+}
+
+fn program(wire: wire::LockProgram) -> Result<(Owner, Program), WireError> {
+    let (name, thread) = (Name::new(wire.name)?, wire.thread);
+    Ok((Owner(wire.owner), Program { name, thread }))
+}
+
+fn process(wire: &wire::LockProcess) -> (u32, Process) {
+    let kind = match wire.kind() {
+        wire::ProcessKind::Unspecified => ProcessKind::Other,
+        wire::ProcessKind::Single => ProcessKind::Single,
+        wire::ProcessKind::Dlm => ProcessKind::Dlm,
+    };
+    let child = wire.child;
+    (wire.id, Process { kind, child })
 }
 
 fn glock_holders(wire: wire::GlockHolders) -> Result<GlockReport, WireError> {
@@ -184,6 +215,21 @@ mod tests {
             silent: vec![(SessionId(4), "node2".into())],
         };
         assert_eq!(caches_reply(render::caches_reply(all.clone())), all);
+    }
+
+    #[test]
+    fn a_report_with_too_many_paths_is_truncated_to_fit_a_frame() {
+        for bytes in [1, 63, 64, 1000] {
+            let path = FilePath::lossy(&"x".repeat(bytes));
+            let mut frame = crate::link::ToServerFrame::default();
+            let paths = &mut frame.holders.insert(HoldersReport::default()).details.paths;
+            paths.extend((0..=REPORT_ENTRIES_MAX as u64).map(|at| (!at, path.clone())));
+            let mut wire = render::to_server_frame(frame).holders.unwrap();
+            assert!(prost::Message::encoded_len(&wire) <= 100 * REPORT_ENTRIES_MAX);
+            assert!(holders_report(wire.clone()).is_ok());
+            wire.paths.push(wire.paths[0].clone());
+            assert!(holders_report(wire).is_err());
+        }
     }
 
     #[test]

@@ -3,8 +3,8 @@
 //! **Common frames never reach this file, because `frames/to_server.rs` decodes them directly from their bytes.** This
 //! file decodes all other frames, and reports what is wrong with a malformed frame.
 
-use dlm_core::link::{EverywhereKind, Hello, OperationKind, ToServer};
-use dlm_core::recovery::{Claim, KnownValue, Stands};
+use dlm_core::link::{BulkOperation, Hello, OperationKind, ToServer};
+use dlm_core::recovery::{Claim, ClaimedState, KnownValue};
 use dlm_core::{
     Epoch, Incarnation, LockId, LockspaceId, OpId, Owner, Refusal, RequestFlags, ResourceName,
     SessionId, Token, ValueBlock,
@@ -181,18 +181,18 @@ fn given_value(bytes: Option<Bytes>) -> Refusable<Option<ValueBlock>> {
     bytes.map(|bytes| ValueBlock::new(&bytes)).transpose()
 }
 
-fn everywhere(wire: &wire::everywhere_operation::Kind) -> EverywhereKind {
+fn everywhere(wire: &wire::everywhere_operation::Kind) -> BulkOperation {
     use wire::everywhere_operation::Kind;
 
     match wire {
-        Kind::OwnerEnded(ended) => EverywhereKind::OwnerEnded {
+        Kind::OwnerEnded(ended) => BulkOperation::OwnerEnded {
             owner: Owner(ended.owner),
         },
-        Kind::PurgeOrphans(purge) => EverywhereKind::PurgeOrphans {
+        Kind::PurgeOrphans(purge) => BulkOperation::PurgeOrphans {
             lockspace: LockspaceId(purge.lockspace),
             owner: purge.owner.map(Owner),
         },
-        Kind::LeaveLockspace(leave) => EverywhereKind::LeaveLockspace {
+        Kind::LeaveLockspace(leave) => BulkOperation::LeaveLockspace {
             lockspace: LockspaceId(leave.lockspace),
         },
     }
@@ -216,25 +216,25 @@ pub(crate) fn claim(wire: wire::Claim) -> Result<Claim, WireError> {
     })
 }
 
-fn stands(wire: &wire::claim::Stands) -> Result<Stands, WireError> {
+fn stands(wire: &wire::claim::Stands) -> Result<ClaimedState, WireError> {
     Ok(match wire {
-        wire::claim::Stands::Held(held) => Stands::Granted {
+        wire::claim::Stands::Held(held) => ClaimedState::Granted {
             mode: mode(held.mode)?,
             unanswered: held.unanswered.map(OpId),
         },
-        wire::claim::Stands::Converting(converting) => Stands::Converting {
+        wire::claim::Stands::Converting(converting) => ClaimedState::Converting {
             held: mode(converting.held)?,
             wanted: mode(converting.wanted)?,
             op: OpId(converting.op),
             serial: converting.serial,
             given: converting.given.as_deref().map(value).transpose()?,
         },
-        wire::claim::Stands::Waiting(waiting) => Stands::Waiting {
+        wire::claim::Stands::Waiting(waiting) => ClaimedState::Waiting {
             wanted: mode(waiting.wanted)?,
             op: OpId(waiting.op),
             serial: waiting.serial,
         },
-        wire::claim::Stands::Unlocked(unlocked) => Stands::Unlocked {
+        wire::claim::Stands::Unlocked(unlocked) => ClaimedState::Unlocked {
             op: OpId(unlocked.op),
             ends: unlocked.ends.map(OpId),
         },

@@ -316,6 +316,7 @@ pub fn command(command: &Command) -> Vec<u8> {
 pub fn entry(command: &Command, lease_us: Option<u64>) -> Vec<u8> {
     use log_entry::Command as Wire;
 
+    let mut set_distrusted = None;
     let wire = match command {
         Command::ServerAdded {
             server,
@@ -364,9 +365,24 @@ pub fn entry(command: &Command, lease_us: Option<u64>) -> Vec<u8> {
             Wire::SlotEpochExhausted(on_slot(slot, epoch, None))
         }
         Command::ForceNewEpochs => Wire::ForceNewEpochs(wire::ForceNewEpochsCommand {}),
+        Command::SetDistrusted {
+            machine,
+            is_distrusted,
+        } => {
+            set_distrusted = Some(wire::SetDistrustedCommand {
+                machine: machine.clone(),
+                is_distrusted: *is_distrusted,
+            });
+            Wire::Goodbye(0)
+        }
     };
     let command = Some(wire);
-    wire::LogEntry { command, lease_us }.encode_to_vec()
+    wire::LogEntry {
+        command,
+        lease_us,
+        set_distrusted,
+    }
+    .encode_to_vec()
 }
 
 pub(super) fn started(started: &ServerStarted) -> wire::ServerStartedCommand {

@@ -1,8 +1,8 @@
 //! Encodes the lock servers' replicated state (servers, sessions, lockspaces, shards) as a snapshot or status reply.
 
 use dlm_core::cluster::{
-    ClusterState, Death, Fenced, Life, Lockspace, LockspaceNumbers, Master, Origin, Phase, Replays,
-    Role, Server, Session, SessionLease, Slot, Versions,
+    ClusterState, Death, Fenced, Life, Lockspace, LockspaceNumbers, Master, Origin, Replays, Role,
+    Server, Session, SessionLease, SessionPhase, Slot, Versions,
 };
 use dlm_core::{LockspaceBase, ServerId};
 use prost::Message;
@@ -89,17 +89,17 @@ fn replays(replays: &Replays) -> Vec<wire::ReplayState> {
     replay.collect()
 }
 
-fn dead(phase: &Phase) -> Option<wire::DeadState> {
+fn dead(phase: &SessionPhase) -> Option<wire::DeadState> {
     Some(match phase {
-        Phase::Live => return None,
-        Phase::Dead { at, why, fence } => wire::DeadState {
+        SessionPhase::Live => return None,
+        SessionPhase::Dead { at, why, fence } => wire::DeadState {
             at: at.0,
             why: death(*why).into(),
             fence_failures: fence.failures,
             fence_failure: fence.failure.clone().map(String::from).unwrap_or_default(),
             ..Default::default()
         },
-        Phase::Fenced {
+        SessionPhase::Fenced {
             at,
             why,
             fenced: by,
@@ -171,7 +171,7 @@ fn state(state: &ClusterState) -> wire::ClusterSnapshot {
         lockspaces: lockspaces.map(|(id, one)| lockspace(id.0, one)).collect(),
         slots: state.slots().map(|(_, one)| slot(one)).collect(),
         evicted: state.evictions().map(u128_bytes).collect(),
-        lease_readers: state.lease_readers().map(|server| server.0).collect(),
+        distrusted: state.distrusted().iter().cloned().collect(),
     }
 }
 

@@ -200,6 +200,7 @@ fn graph_holder(
         pins: holder.pins,
         age_us: holder.age_us,
         owner: holder.owner.0,
+        path: String::new(),
     }
 }
 
@@ -209,6 +210,7 @@ fn graph_edge(edge: &Edge, index: &TaskIndex<'_>, names: &Names) -> wire::GraphE
         session_name: names.session(task.session),
         owner: task.owner.0,
         name: index.task(task.session, task.owner),
+        ..wire::GraphTask::default()
     };
     wire::GraphEdge {
         waiter: Some(task(edge.waiter)),

@@ -7,7 +7,9 @@ use super::fields::{self, name_bytes};
 use crate::caches::{Cache, CacheCounters, Caches};
 use crate::glocks::{Glock, GlockHolder, GlocksPage, GlocksQuery, GlocksReport};
 use crate::holders::HoldersReport;
-use crate::limits::REPORT_ENTRIES_MAX;
+use crate::internal::details::{Process, ProcessKind};
+use crate::limits::{REPORT_ENTRIES_MAX, path_entries};
+use crate::name::Name;
 use crate::wire;
 
 #[must_use]
@@ -78,6 +80,8 @@ pub(super) fn holders_report(report: &HoldersReport) -> wire::HoldersReport {
         }
         None => false,
     };
+    let details = &report.details;
+    let name_or_empty = |name: &Option<Name>| name.as_ref().map_or("", Name::as_str).into();
     wire::HoldersReport {
         query: report.query.0,
         glocks: report
@@ -96,6 +100,46 @@ pub(super) fn holders_report(report: &HoldersReport) -> wire::HoldersReport {
                 name: name.as_str().into(),
             })
             .collect(),
+        host: name_or_empty(&details.host),
+        machine: name_or_empty(&details.machine),
+        programs: details
+            .programs
+            .iter()
+            .take_while(|_| fits(1))
+            .map(|(owner, program)| wire::LockProgram {
+                owner: owner.0,
+                name: program.name.as_str().into(),
+                thread: program.thread,
+            })
+            .collect(),
+        processes: details
+            .processes
+            .iter()
+            .take_while(|_| fits(1))
+            .map(process)
+            .collect(),
+        paths: details
+            .paths
+            .iter()
+            .take_while(|(_, path)| fits(path_entries(path.as_str())))
+            .map(|(&inode, path)| wire::FilePath {
+                inode,
+                path: path.as_str().into(),
+            })
+            .collect(),
+    }
+}
+
+fn process((&id, process): (&u32, &Process)) -> wire::LockProcess {
+    let kind = match process.kind {
+        ProcessKind::Single => wire::ProcessKind::Single,
+        ProcessKind::Dlm => wire::ProcessKind::Dlm,
+        ProcessKind::Other => wire::ProcessKind::Unspecified,
+    };
+    wire::LockProcess {
+        id,
+        kind: kind.into(),
+        child: process.child,
     }
 }
 

@@ -2,8 +2,8 @@
 //! This is the fallback: `frames/to_server.rs` has a faster encoder for the common frames.
 
 use dlm_core::OpId;
-use dlm_core::link::{EverywhereKind, Hello, OperationKind, ToServer};
-use dlm_core::recovery::{Claim, KnownValue, Stands};
+use dlm_core::link::{BulkOperation, Hello, OperationKind, ToServer};
+use dlm_core::recovery::{Claim, ClaimedState, KnownValue};
 
 use super::fields::{self, name_bytes, u128_bytes, value_bytes};
 use super::reports::holders_report;
@@ -157,24 +157,22 @@ fn operation(kind: OperationKind) -> wire::slot_operation::Kind {
     }
 }
 
-fn everywhere(op: OpId, kind: EverywhereKind) -> wire::EverywhereOperation {
+fn everywhere(op: OpId, kind: BulkOperation) -> wire::EverywhereOperation {
     use wire::everywhere_operation::Kind;
 
     let kind = match kind {
-        EverywhereKind::OwnerEnded { owner } => {
+        BulkOperation::OwnerEnded { owner } => {
             Kind::OwnerEnded(wire::OwnerEnded { owner: owner.0 })
         }
-        EverywhereKind::PurgeOrphans { lockspace, owner } => {
+        BulkOperation::PurgeOrphans { lockspace, owner } => {
             Kind::PurgeOrphans(wire::PurgeOrphans {
                 lockspace: lockspace.0,
                 owner: owner.map(|owner| owner.0),
             })
         }
-        EverywhereKind::LeaveLockspace { lockspace } => {
-            Kind::LeaveLockspace(wire::LeaveLockspace {
-                lockspace: lockspace.0,
-            })
-        }
+        BulkOperation::LeaveLockspace { lockspace } => Kind::LeaveLockspace(wire::LeaveLockspace {
+            lockspace: lockspace.0,
+        }),
     };
     wire::EverywhereOperation {
         op: op.0,
@@ -200,13 +198,13 @@ pub(crate) fn claim(claim: Claim) -> wire::Claim {
     }
 }
 
-fn stands(stands: Stands) -> wire::claim::Stands {
+fn stands(stands: ClaimedState) -> wire::claim::Stands {
     match stands {
-        Stands::Granted { mode, unanswered } => wire::claim::Stands::Held(wire::ClaimHeld {
+        ClaimedState::Granted { mode, unanswered } => wire::claim::Stands::Held(wire::ClaimHeld {
             mode: fields::mode(mode).into(),
             unanswered: unanswered.map(|op| op.0),
         }),
-        Stands::Converting {
+        ClaimedState::Converting {
             held,
             wanted,
             op,
@@ -219,14 +217,14 @@ fn stands(stands: Stands) -> wire::claim::Stands {
             serial,
             given: given.as_ref().map(value_bytes),
         }),
-        Stands::Waiting { wanted, op, serial } => {
+        ClaimedState::Waiting { wanted, op, serial } => {
             wire::claim::Stands::Waiting(wire::ClaimWaiting {
                 wanted: fields::mode(wanted).into(),
                 op: op.0,
                 serial,
             })
         }
-        Stands::Unlocked { op, ends } => wire::claim::Stands::Unlocked(wire::ClaimUnlocked {
+        ClaimedState::Unlocked { op, ends } => wire::claim::Stands::Unlocked(wire::ClaimUnlocked {
             op: op.0,
             ends: ends.map(|op| op.0),
         }),

@@ -2,10 +2,10 @@
 
 use dlm_core::cluster::{Endpoint, Versions};
 use dlm_core::link::{
-    Done, Event, EverywhereKind, FromServer, Hello, MasterPlace, OperationKind, PlaceOrigin,
+    BulkOperation, Done, Event, FromServer, Hello, MasterPlace, OperationKind, PlaceOrigin,
     SlotMap, SlotPlace, StreamRefusal, ToServer, Welcome,
 };
-use dlm_core::recovery::{Claim, KnownValue, Stands};
+use dlm_core::recovery::{Claim, ClaimedState, KnownValue};
 use dlm_core::{
     Epoch, Incarnation, LockId, LockspaceId, LogIndex, OpId, Owner, Refusal, ServerId, SessionId,
     SlotId, Status, StatusFlags, Token,
@@ -89,25 +89,25 @@ fn operation_kind() -> impl Strategy<Value = OperationKind> {
     ]
 }
 
-fn everywhere_kind() -> impl Strategy<Value = EverywhereKind> {
+fn everywhere_kind() -> impl Strategy<Value = BulkOperation> {
     let owner = || any::<u64>().prop_map(Owner);
     let lockspace = || any::<u32>().prop_map(LockspaceId);
     prop_oneof![
-        owner().prop_map(|owner| EverywhereKind::OwnerEnded { owner }),
+        owner().prop_map(|owner| BulkOperation::OwnerEnded { owner }),
         (lockspace(), option::of(owner()))
-            .prop_map(|(lockspace, owner)| EverywhereKind::PurgeOrphans { lockspace, owner }),
-        lockspace().prop_map(|lockspace| EverywhereKind::LeaveLockspace { lockspace }),
+            .prop_map(|(lockspace, owner)| BulkOperation::PurgeOrphans { lockspace, owner }),
+        lockspace().prop_map(|lockspace| BulkOperation::LeaveLockspace { lockspace }),
     ]
 }
 
 /// Generates the state of a claim: a lock that a session reports to a new master during recovery.
-fn stands() -> impl Strategy<Value = Stands> {
+fn stands() -> impl Strategy<Value = ClaimedState> {
     let serial = || option::of(any::<u64>());
     prop_oneof![
         (mode(), option::of(op()))
-            .prop_map(|(mode, unanswered)| Stands::Granted { mode, unanswered }),
+            .prop_map(|(mode, unanswered)| ClaimedState::Granted { mode, unanswered }),
         (mode(), mode(), op(), serial(), value()).prop_map(|(held, wanted, op, serial, given)| {
-            Stands::Converting {
+            ClaimedState::Converting {
                 held,
                 wanted,
                 op,
@@ -115,12 +115,12 @@ fn stands() -> impl Strategy<Value = Stands> {
                 given,
             }
         }),
-        (mode(), op(), serial()).prop_map(|(wanted, op, serial)| Stands::Waiting {
+        (mode(), op(), serial()).prop_map(|(wanted, op, serial)| ClaimedState::Waiting {
             wanted,
             op,
             serial
         }),
-        (op(), option::of(op())).prop_map(|(op, ends)| Stands::Unlocked { op, ends }),
+        (op(), option::of(op())).prop_map(|(op, ends)| ClaimedState::Unlocked { op, ends }),
     ]
 }
 

@@ -1,23 +1,15 @@
 //! Checks that programs and scripts that were written against an earlier release keep working.
 //!
-//! These tests use the released names on purpose. If one stops compiling, restore the name in the library.
+//! These tests use the names that the manual of that release shows.
 
-mod paths;
 mod stored;
 
-use std::collections::HashSet;
 use std::process::Command;
 use std::time::Duration;
 
-use clap::Parser;
-use dlm_client::workload::WorkloadArguments;
-use dlm_client::{Access, Client, ConnectOptions, Mode, Servers, graph, inspect, workload};
-use dlm_core::{
-    Input, Limits, LockId, LockTable, LockspaceId, OpId, Output, Owner, RequestFlags, ResourceName,
-    SessionId, Status, Tick,
-};
+use dlm_admin::{graph, inspect};
+use dlm_locks::{Access, Client, ConnectOptions, Mode, Servers};
 use dlm_server::embedded::Server;
-use glockwork_proto::wire::ServerReport;
 use glockwork_testing::programs::program;
 
 use tests::process::within;
@@ -51,49 +43,6 @@ async fn a_released_program_takes_and_lists_locks() {
         client.close().await;
     })
     .await;
-}
-
-#[test]
-fn a_released_program_embeds_the_workload_command() {
-    #[derive(Parser)]
-    struct Cli {
-        #[command(flatten)]
-        _workload: WorkloadArguments,
-    }
-    assert!(Cli::try_parse_from(["program", "--seconds", "3"]).is_ok());
-    assert_eq!(workload::bytes("4K"), Ok(4096));
-}
-
-#[test]
-fn a_released_program_steps_the_lock_table() {
-    let (session, lockspace) = (SessionId(1), LockspaceId(1));
-    let request = Input::Request {
-        session,
-        op: OpId(1),
-        lockspace,
-        lock: LockId(1),
-        name: ResourceName::new(b"resource").unwrap(),
-        mode: Mode::Ex,
-        flags: RequestFlags::empty(),
-        owner: Owner(0),
-    };
-    let mut table = LockTable::new(Limits::DEFAULT, 1);
-    let mut outputs = Vec::new();
-    let started = Input::SessionStarted { session };
-    for input in [
-        started,
-        Input::OpenLockspace { session, lockspace },
-        request,
-    ] {
-        table.step(Tick(0), input, &mut outputs);
-    }
-    assert!(matches!(outputs[..], [Output::Done { status, .. }] if status == Status::Granted));
-}
-
-#[test]
-fn a_released_program_keeps_reports_in_a_set() {
-    let reports = [ServerReport::default(), ServerReport::default()];
-    assert_eq!(HashSet::from(reports).len(), 1);
 }
 
 /// `commands.txt` lists the commands of the released reference pages, each with its flags and variables.

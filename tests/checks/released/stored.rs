@@ -5,7 +5,10 @@ use std::fs;
 use std::path::Path;
 
 use dlm_admin::internal::volumes;
+use dlm_locks::GlockName;
+use fs_core::gfs2::Blocks;
 use fs_core::gfs2::generation::Marks;
+use fs_core::internal::rollback::Count;
 use glockwork_testing::programs::program;
 use glockwork_testing::{recorded, repository};
 use glockwork_volume::mkfs::Uuid;
@@ -16,8 +19,8 @@ use tokio::process::Command;
 
 use tests::process::Servers;
 
-const RELEASES: [&str; 6] = [
-    "71cda8e", "4ddf87b", "0208ed0c", "c9c9d6fb", "471ada41", "ed9e852c",
+const RELEASES: [&str; 7] = [
+    "71cda8e", "4ddf87b", "0208ed0c", "c9c9d6fb", "471ada41", "ed9e852c", "e9b04e29",
 ];
 
 /// Copies a release's files to a temporary directory.
@@ -108,20 +111,34 @@ async fn a_crashed_volume_has_the_same_files_after_its_replay() {
 
 #[tokio::test]
 async fn a_volume_has_the_generation_of_its_record_in_the_servers_log() {
-    let dir = unpack("ed9e852c");
-    let data = dir.path().join("server");
-    let servers = Servers::new(1, &["--data", data.to_str().unwrap()]).await;
-    let endpoints = dlm_client::Servers::parse(&servers.endpoints()).unwrap();
-    let table = volumes::list(&endpoints).await.unwrap();
-    let [record] = &table.records[..] else {
-        panic!("{table:?}");
-    };
-    let device = Device::find(&dir.path().join("recorded"), Access::Read).unwrap();
-    let superblock = device.superblock();
-    assert_eq!(record.uuid, Uuid(superblock.uuid).to_string());
-    assert!(record.generation > 0 && !record.short_lease, "{record:?}");
-    let marks = Marks::find(&device, superblock.master.address).unwrap();
-    assert_eq!(marks.generation(record.id).unwrap(), record.generation);
+    for release in ["ed9e852c", "e9b04e29"] {
+        let dir = unpack(release);
+        let data = dir.path().join("server");
+        let servers = Servers::new(1, &["--data", data.to_str().unwrap()]).await;
+        let endpoints = dlm_locks::Servers::parse(&servers.endpoints()).unwrap();
+        let table = volumes::list(&endpoints).await.unwrap();
+        let [record] = &table.records[..] else {
+            panic!("{table:?}");
+        };
+        let device = Device::find(&dir.path().join("recorded"), Access::Read).unwrap();
+        let superblock = device.superblock();
+        assert_eq!(record.uuid, Uuid(superblock.uuid).to_string());
+        assert!(record.generation > 0 && !record.short_lease, "{record:?}");
+        let marks = Marks::find(&device, superblock.master.address).unwrap();
+        assert_eq!(marks.generation(record.id).unwrap(), record.generation);
+    }
+}
+
+#[test]
+fn a_volume_keeps_the_write_counter_of_its_journal() {
+    let dir = unpack("e9b04e29");
+    let path = dir.path().join("volume");
+    let device = Device::find(&path, Access::Read).unwrap();
+    let marks = Marks::find(&device, device.superblock().master.address).unwrap();
+    let at = marks.address(0).unwrap();
+    let block = device.read(at, GlockName::inode(at)).unwrap();
+    let count = Count::decode(&block).expect("a counter");
+    assert!(count.value > 0 && count.flushed <= count.value, "{count:?}");
 }
 
 #[test]

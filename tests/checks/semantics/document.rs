@@ -63,7 +63,15 @@ fn named_tests(document: &str) -> Vec<String> {
 fn every_cited_test_exists() {
     let document = manual();
     let mut known = BTreeSet::new();
-    for directory in ["client", "dlm-server", "fs-node", "proto", "tests"] {
+    for directory in [
+        "client",
+        "common",
+        "deploy",
+        "dlm-server",
+        "fs-node",
+        "proto",
+        "tests",
+    ] {
         functions(&repository(directory), &mut known);
     }
     let names = named_tests(&document);

@@ -173,7 +173,7 @@ fn every_import_circle_is_justified() {
 /// No comment can justify a circle between two parts of the mount. The table in its `mod.rs` gives their order.
 #[test]
 fn the_parts_of_the_mount_import_each_other_in_one_direction() {
-    const MOUNT: &str = "fs-node/src/filesystem/mount/";
+    const MOUNT: &str = "fs-node/src/mount/";
     let header = read(&format!("{MOUNT}mod.rs"));
     let rows = header.lines().filter_map(|it| it.strip_prefix("//! | `"));
     let parts = rows.filter_map(|row| row.split('`').next());

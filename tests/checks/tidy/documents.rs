@@ -66,17 +66,12 @@ fn documents_link_to_what_exists() {
     assert!(broken.is_empty(), "{broken:#?}");
 }
 
-/// Released programs print the names of some pages that have since been merged. Each of those files is now a pointer of
-/// one line.
 #[test]
-fn the_book_has_every_page_except_the_pointers() {
+fn the_book_has_every_page() {
     assert!(read("README.md").contains("](SUMMARY.md)"));
     let book = read("SUMMARY.md");
     for page in files("docs", ".md") {
-        let text = read(&page);
-        let is_pointer = text.starts_with("This page has moved") && text.lines().count() == 1;
-        let is_listed = book.contains(&format!("]({page})"));
-        assert_eq!(is_listed, !is_pointer, "{page} in SUMMARY.md");
+        assert!(book.contains(&format!("]({page})")), "{page} in SUMMARY.md");
     }
 }
 
@@ -93,8 +88,8 @@ fn the_protocol_lists_every_key_of_metadata() {
     );
     assert_eq!(
         keys.len(),
-        13,
-        "a new fact needs a field, not a key: {keys:?}"
+        14,
+        "only a relay adds keys; any other new fact needs a field: {keys:?}"
     );
     for key in keys {
         assert!(

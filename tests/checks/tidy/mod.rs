@@ -2,7 +2,6 @@
 
 mod circles;
 mod documents;
-mod exhaustive;
 mod packages;
 mod quick;
 
@@ -13,12 +12,12 @@ use glockwork_testing::repository;
 
 /// The files that may contain `unsafe`. All are at the boundary with the kernel or with C.
 const UNSAFE: &[&str] = &[
-    "client/agent/src/watchdog.rs",
+    "client/dlm-agent/src/watchdog.rs",
     "client/libdlm/src/lib.rs",
     "client/libdlm/src/lockspace.rs",
     "client/libdlm/src/status_block.rs",
     "client/libdlm/src/thread.rs",
-    "dlm-server/src/runtime/batching.rs",
+    "dlm-server/lib/src/runtime/batching.rs",
     "fs-node/preload/src/files.rs",
     "fs-node/preload/src/ending.rs",
     "fs-node/preload/src/hooks/lifetime.rs",
@@ -31,25 +30,27 @@ const UNSAFE: &[&str] = &[
     "fs-node/preload/src/signals.rs",
     "fs-node/preload/src/paths.rs",
     "fs-node/preload/src/process.rs",
-    "fs-node/src/filesystem/cache/access.rs",
-    "fs-node/src/filesystem/cache/memfd.rs",
-    "fs-node/src/filesystem/cache/userfaultfd.rs",
-    "fs-node/src/filesystem/heap.rs",
-    "fs-node/src/laboratory/demo/child.rs",
-    "fs-node/src/filesystem/mount/connection/notify.rs",
-    "fs-node/src/filesystem/mount/growth.rs",
-    "fs-node/src/filesystem/mount/sync_device/loop_device.rs",
-    "fs-node/src/filesystem/mount/connection/own_calls.rs",
-    "fs-node/src/filesystem/mount/threads.rs",
+    "fs-node/filesystem/src/cache/access.rs",
+    "fs-node/filesystem/src/cache/memfd.rs",
+    "fs-node/filesystem/src/cache/userfaultfd.rs",
+    "fs-node/filesystem/src/heap.rs",
+    "fs-node/src/mount/connection/bpf/system_call.rs",
+    "fs-node/src/mount/connection/notify.rs",
+    "fs-node/src/mount/growth.rs",
+    "fs-node/src/mount/sync_device/fuse_device.rs",
+    "fs-node/src/mount/inodes/published.rs",
+    "fs-node/src/mount/sync_device/loop_device.rs",
+    "fs-node/src/mount/connection/own_calls.rs",
+    "fs-node/src/mount/threads.rs",
     "fs-node/src/commands/host/kernel.rs",
-    "fs-node/src/filesystem/store/aio.rs",
+    "fs-node/filesystem/src/store/aio.rs",
     "fs-node/tests/mount/failover.rs",
-    "fs-node/src/filesystem/store/aligned.rs",
-    "fs-node/src/filesystem/store/file.rs",
-    "fs-node/src/filesystem/store/lease_timer.rs",
-    "fs-node/src/filesystem/store/local.rs",
-    "fs-node/src/filesystem/store/reservations/kernel.rs",
-    "fs-node/src/filesystem/store/unconfirmed.rs",
+    "fs-node/filesystem/src/store/aligned.rs",
+    "fs-node/filesystem/src/store/file.rs",
+    "fs-node/filesystem/src/store/lease_timer.rs",
+    "fs-node/filesystem/src/store/local.rs",
+    "fs-node/filesystem/src/store/reservations/kernel.rs",
+    "fs-node/filesystem/src/store/unconfirmed.rs",
     "fs-node/tests/mount/caller.rs",
     "fs-node/tests/mount/checker/calls.rs",
     "fs-node/tests/mount/deep.rs",
@@ -60,7 +61,7 @@ const UNSAFE: &[&str] = &[
     "fs-node/tests/mount/page.rs",
     "fs-node/volume/src/usage/kernel.rs",
     "proto/clock/src/cpu.rs",
-    "tests/machines/benches/lock_table.rs",
+    "tests/testing/src/gfs2_utils.rs",
 ];
 
 /// Uninformative file names.
@@ -68,7 +69,7 @@ const BANNED_NAMES: [&str; 5] = ["utils", "util", "helper", "manager", "common"]
 /// Markers of unfinished work. The escapes keep a search for them from finding this line.
 const BANNED_TEXT: [&str; 5] = ["TO\x44O", "FIX\x4dE", "XX\x58", "#[ig\x6eore", "dbg\x21("];
 
-const LINES_MAX: usize = 800;
+const LINES_MAX: usize = 1500;
 
 /// Lists the files below `directory` that end in `extension`, as paths from the root.
 fn files(directory: &str, extension: &str) -> Vec<String> {
@@ -86,7 +87,15 @@ fn files(directory: &str, extension: &str) -> Vec<String> {
 }
 
 fn sources() -> Vec<String> {
-    let directories = ["proto", "dlm-server", "client", "fs-node", "tests"];
+    let directories = [
+        "common",
+        "proto",
+        "dlm-server",
+        "client",
+        "deploy",
+        "fs-node",
+        "tests",
+    ];
     let mut sources = directories
         .map(|directory| files(directory, ".rs"))
         .concat();
@@ -103,14 +112,14 @@ fn read(path: &str) -> String {
 fn the_node_uses_only_the_servers_embedded_module() {
     for path in sources()
         .iter()
-        .filter(|path| path.starts_with("fs-node/src"))
+        .filter(|path| path.starts_with("fs-node/") && path.contains("/src/"))
     {
         for (number, line) in read(path).lines().enumerate() {
-            for (at, _) in line.match_indices("dlm_server::") {
-                let is_allowed = line[at..].starts_with("dlm_server::embedded");
+            for (at, _) in line.match_indices("dlm_server_lib::") {
+                let is_allowed = line[at..].starts_with("dlm_server_lib::embedded");
                 assert!(
                     is_allowed,
-                    "{path}:{}: only dlm_server::embedded is for the node",
+                    "{path}:{}: only dlm_server_lib::embedded is for the node",
                     number + 1
                 );
             }

@@ -12,7 +12,7 @@ use super::{read, sources};
 
 /// The crates without clock, I/O, threads and randomness, and what they may import from elsewhere.
 const PURE: [&str; 3] = ["dlm-core", "glock-core", "fs-core"];
-const PURE_IMPORTS: [&str; 3] = ["bitflags", "crc", "hashbrown"];
+const PURE_IMPORTS: [&str; 4] = ["bitflags", "crc", "hashbrown", "serde"];
 
 /// Kinds of packages. A package may import its own kind and earlier ones.
 const KINDS: [&str; 4] = ["library", "laboratory", "program", "test"];
@@ -106,16 +106,16 @@ fn imports_point_one_way() {
 
 #[test]
 fn the_product_builds_without_its_laboratory() {
-    let laboratory = "glockwork-bench glockwork-runs glockwork-workload plotters tiny-skia ratatui";
+    let laboratory = "glockwork-bench glockwork-runs glockwork-workload plotters ratatui";
     let beyond_locks = "clap dlm-admin glockwork-views opentelemetry protox raft tonic-reflection";
     for (package, unwanted) in [
         ("dlm-locks", beyond_locks),
-        ("dlm-client --no-default-features", beyond_locks),
         ("dlm-admin", "clap raft"),
         ("dlm-agent", "clap raft"),
         ("dlm-server", "dlm-locks"),
+        ("dlm-server-lib", "clap opentelemetry_sdk raft-engine toml"),
         ("dlm-machine", "clap raft-engine tokio"),
-        ("fs-node --no-default-features", "dlm-server raft"),
+        ("fs-node-filesystem", "dlm-server-lib fuser raft"),
     ] {
         let tree = cargo(&format!("tree -e no-dev --prefix none -p {package}"));
         let names: BTreeSet<&str> = tree
@@ -129,23 +129,16 @@ fn the_product_builds_without_its_laboratory() {
     }
 }
 
-/// With `--no-default-features`, cargo silently skips a program that requires a default feature.
+/// A newcomer waits for every package that the demo depends on.
 #[test]
-fn the_images_and_packages_have_the_features_that_their_programs_require() {
-    for recipe in ["deploy/Dockerfile", "deploy/image", "deploy/packages"] {
-        let text = read(recipe);
-        assert!(
-            text.contains("--no-default-features"),
-            "{recipe} links the server into fs-node"
-        );
-        for name in ["dlm-server", "dlm-client", "fs-node"] {
-            let manifest = read(&format!("{}Cargo.toml", table()[name].directory));
-            assert!(
-                !manifest.contains("required-features")
-                    || text.contains(&format!("{name}/default")),
-                "{recipe} does not build the program of {name}"
-            );
-        }
+fn the_demo_builds_without_the_mount_and_the_servers_storage() {
+    let tree = cargo("tree -e no-dev --prefix none -p fs-node-laboratory");
+    let names = BTreeSet::from_iter(tree.lines().filter_map(|line| line.split(' ').next()));
+    assert!(names.contains("fs-node-filesystem"), "{tree}");
+    let unwanted =
+        "btfdump clap_mangen fs-node fuser glockwork-hosts opentelemetry-otlp raft-engine";
+    for name in unwanted.split(' ') {
+        assert!(!names.contains(name), "the demo depends on {name}");
     }
 }
 

@@ -24,7 +24,7 @@ fn a_file_selects_only_its_innermost_package() {
     if !has_installed("python3", "python3") {
         return;
     }
-    let [format, lint, test] = &commands("fs-node/core/src/lib.rs")[..] else {
+    let [format, lint, test] = &commands("fs-node/fs-core/src/lib.rs")[..] else {
         panic!("three commands are expected");
     };
     assert!(format.contains("cargo fmt"), "{format}");

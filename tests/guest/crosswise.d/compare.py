@@ -1,7 +1,7 @@
 """The kernel's figures and Glockwork's come from different programs, and are comparable only under the same
 definitions. This program measures both, reduces each measurement to a `Result`, and prints and checks the results.
 
-Usage: compare.py KERNEL_DIRECTORY FS_NODE SECONDS [KERNEL_DELAY_MS:OUR_DELAY_MS]...
+Usage: compare.py KERNEL_DIRECTORY FS_NODE SECONDS ROUNDS [KERNEL_DELAY_MS:OUR_DELAY_MS]...
 
 tests/guest/crosswise has validated the arguments, and runs this program in a new network namespace.
 """
@@ -15,14 +15,17 @@ import signal
 import subprocess
 import sys
 import tempfile
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
 from pathlib import Path
 
-from guests import GuestError, WriterReport, mounted_cluster, write_crosswise
+from guests import Case, GuestError, WriterReport, mounted_cluster, run_crosswise
 
 DEFAULT_DELAYS = ["0:0", "5:0.5"]
+OPERATIONS = ["write", "read"]
+POLICIES = ["nofault", "try-cycle", "ordered", "escalate"]
+BOUNDED_POLICIES = ["ordered", "escalate"]
 # These thresholds are the same as those of `fs-node bench cross`.
 STALL_MIN_S = 1
 STARVATION_SHARE = 0.1
@@ -37,16 +40,24 @@ class Failure(Exception):
 
 @dataclass
 class Result:
-    """One measurement of the kernel or of Glockwork, and one row of the table."""
+    """One measurement of the kernel or of Glockwork."""
 
-    system: str
-    delay_ms: float
-    writes_per_second: float
-    # None if neither node completed a write.
+    per_second: float
+    # None if neither node completed an I/O.
     share: float | None
+    lock_cycles_max: int
     longest_s: float
     longest_unfinished: bool
     outcome: str
+
+
+@dataclass
+class Row:
+    """One row of the table, with a result for each round."""
+
+    system: str
+    case: Case
+    results: list[Result]
 
 
 def run_program(command: Sequence[str], scratch: Path, timeout_s: int, advice: str) -> str:
@@ -91,7 +102,7 @@ def stalled_seconds(reports: Sequence[WriterReport], seconds: int) -> float:
     return sum(stalls) / intervals_per_second
 
 
-def kernel_result(reports: Sequence[WriterReport], delay_ms: float, seconds: int) -> Result:
+def kernel_result(reports: Sequence[WriterReport], seconds: int) -> Result:
     slower, faster = sorted(sum(report.completed) for report in reports)
     share = slower / faster if faster else None
     longest = max(reports, key=lambda report: report.longest_s)
@@ -101,92 +112,110 @@ def kernel_result(reports: Sequence[WriterReport], delay_ms: float, seconds: int
         outcome = "starvation"
     else:
         outcome = "progress"
-    rate = (slower + faster) / seconds
-    return Result("kernel", delay_ms, rate, share, longest.longest_s, longest.longest_unfinished, outcome)
+    rate, cycles = (slower + faster) / seconds, max(report.lock_cycles_max for report in reports)
+    return Result(rate, share, cycles, longest.longest_s, longest.longest_unfinished, outcome)
 
 
-def measure_kernel(kernel: Path, scratch: Path, delays_ms: Sequence[float], seconds: int) -> list[Result]:
-    """Measures all delays in one boot of the guests."""
+def measure_kernel(kernel: Path, scratch: Path, rows: Sequence[Row], seconds: int, rounds: int) -> None:
+    """Measures all rows in one boot of the guests."""
     make_images = [str(Path(__file__).with_name("make-images")), str(kernel), str(scratch)]
     run_program(make_images, scratch, 180, f"check that {scratch.parent} has 600 MiB free, and that cc works")
-    results = []
     try:
         with mounted_cluster(kernel, scratch) as guests:
-            for index, delay_ms in enumerate(delays_ms):
-                reports = write_crosswise(guests, f"run{index}", delay_ms, seconds)
-                results.append(kernel_result(reports, delay_ms, seconds))
+            for index, row in enumerate([*rows] * rounds):
+                row.results.append(kernel_result(run_crosswise(guests, f"run{index}", row.case, seconds), seconds))
     except GuestError as error:
         log = kernel.parent / "last-failure.log"
         consoles = sorted(scratch.glob("console-*"))
         log.write_bytes(b"".join(f"== {path.name}\n".encode() + path.read_bytes() for path in consoles))
         raise Failure(f"{error}; see the guests' consoles in {log}") from None
-    return results
 
 
-def measure_glockwork(fs_node: str, scratch: Path, delay_ms: float, seconds: int) -> Result:
-    arguments = f"bench cross --hold-rule gfs2 --delay-ms {delay_ms:g} --rounds 1 --turn-ms {seconds * 1000} --json"
+def measure_glockwork(fs_node: str, scratch: Path, case: Case, seconds: int) -> Result:
+    arguments = (
+        f"bench cross --hold-rule gfs2 --policy {case.policy} --reads {100 if case.operation == 'read' else 0} "
+        f"--delay-ms {case.delay_ms:g} --rounds 1 --turn-ms {seconds * 1000} --json"
+    )
     advice = f"run '{fs_node} {arguments}' to investigate"
-    # The benchmark measures three policies, each with a single-node baseline.
-    output = run_program([fs_node, *arguments.split()], scratch, 120 + 10 * seconds, advice)
+    output = run_program([fs_node, *arguments.split()], scratch, 120 + 2 * seconds, advice)
     try:
-        # The policy nofault is what the unmodified kernel does.
-        (row,) = (row for row in json.loads(output)["rows"] if (row["scenario"], row["what"]) == ("cross", "nofault"))
-        _, median_rate, _ = row["per_second"]
-        if row["outcome"] not in ("progress", "starvation", "livelock"):
-            raise ValueError("unknown outcome")
-        share = float(row["median_share"]) if median_rate else None
-        return Result("Glockwork", delay_ms, float(median_rate), share, row["longest_us"] / 1e6, False, row["outcome"])
+        (row,) = json.loads(output)["rows"]
+        _, rate, _ = row["per_second"]
+        share = float(row["median_share"]) if rate else None
+        return Result(float(rate), share, row["lock_cycles_max"], row["longest_us"] / 1e6, False, row["outcome"])
     except (ValueError, KeyError, TypeError):
-        raise Failure(f"fs-node printed no valid result for the policy nofault; {advice}") from None
+        raise Failure(f"fs-node printed no valid result; {advice}") from None
 
 
-def print_table(results: Sequence[Result]) -> None:
-    layout = "{:<9}  {:>6}  {:>8}  {:>5}  {:>13}  {}"
-    print(layout.format("system", "delay", "writes/s", "share", "longest write", "outcome"))
-    for result in results:
-        # A rate that is rounded to 0 would hide that a few writes completed.
-        decimals = 1 if result.writes_per_second < 10 else 0
-        rate = f"{result.writes_per_second:.{decimals}f}"
-        share = "-" if result.share is None else f"{result.share:.2f}"
-        longest = f"{'> ' if result.longest_unfinished else ''}{result.longest_s:.3f} s"
-        print(layout.format(result.system, f"{result.delay_ms:g} ms", rate, share, longest, result.outcome))
-    if any(result.longest_unfinished for result in results):
-        print("\n'>' marks a write that was still in progress when the run ended.")
+def value_range(values: Iterable[float], decimals: int) -> str:
+    ordered = sorted(values)
+    ends = dict.fromkeys(f"{value:.{decimals}f}" for value in ordered[:1] + ordered[-1:])
+    return " to ".join(ends) or "-"
 
 
-def check_default_results(results: Sequence[Result]) -> None:
-    """Fails unless both systems livelock with a delay, and neither livelocks without one."""
+def cells(row: Row) -> list[str]:
+    results = row.results
+    longest = max(results, key=lambda result: result.longest_s)
+    rates = [result.per_second for result in results]
+    return [
+        *(row.case.operation, row.case.policy, row.system, f"{row.case.delay_ms:g} ms"),
+        # A rate that is rounded to 0 would hide that a few I/Os completed.
+        value_range(rates, 1 if max(rates) < 10 else 0),
+        value_range((result.share for result in results if result.share is not None), 2),
+        str(max(result.lock_cycles_max for result in results)),
+        f"{'> ' if longest.longest_unfinished else ''}{longest.longest_s:.2f} s",
+        ", ".join(sorted({result.outcome for result in results})),
+    ]
+
+
+def print_table(rows: Sequence[Row]) -> None:
+    lines = [["I/O", "policy", "system", "delay", "per second", "share", "lock cycles", "longest I/O", "outcome"]]
+    lines += map(cells, rows)
+    widths = [max(map(len, column)) for column in zip(*lines)]
+    for line in lines:
+        print("  ".join(cell.ljust(width) for cell, width in zip(line, widths)).rstrip())
+    print("\n'>' marks an I/O that was still in progress when the run ended. No run had a data error.")
+
+
+def check_default_results(rows: Sequence[Row]) -> None:
+    """Fails unless writes under nofault livelock only with a delay, and the bounded policies keep their bounds."""
     problems = []
-    for result in results:
-        has_livelock = result.outcome == "livelock"
-        if has_livelock and result.delay_ms == 0:
-            problems.append(f"{result.system}: livelock without a delay")
-        if not has_livelock and result.delay_ms > 0:
-            problems.append(f"{result.system}: no livelock at {result.delay_ms:g} ms")
+    for row in rows:
+        case = row.case
+        name = f"{row.system}, {case.operation}s under {case.policy} at {case.delay_ms:g} ms"
+        has_livelock = any(result.outcome == "livelock" for result in row.results)
+        if (case.policy, case.operation) == ("nofault", "write") and has_livelock != (case.delay_ms > 0):
+            problems.append(f"{name}: {'a' if has_livelock else 'no'} livelock")
+        if case.policy in BOUNDED_POLICIES and (has_livelock or any(it.lock_cycles_max > 1 for it in row.results)):
+            problems.append(f"{name}: a livelock, or more than one lock cycle")
     if problems:
         advice = "repeat the run on an idle host, and if the outcome stays, find out which change caused it"
-        raise Failure(f"unexpected outcome ({', '.join(problems)}); {advice}")
+        raise Failure(f"unexpected outcome ({'; '.join(problems)}); {advice}")
 
 
-def compare(kernel: Path, fs_node: str, seconds: int, given_delays: Sequence[str]) -> None:
-    delays = [[float(delay_ms) for delay_ms in pair.split(":")] for pair in given_delays or DEFAULT_DELAYS]
+def compare(kernel: Path, fs_node: str, seconds: int, rounds: int, given_delays: Sequence[str]) -> None:
+    rows = [
+        Row(system, Case(operation, float(delay_ms), policy), [])
+        for operation, delays, policy in itertools.product(OPERATIONS, given_delays or DEFAULT_DELAYS, POLICIES)
+        for system, delay_ms in zip(["kernel", "Glockwork"], delays.split(":"))
+    ]
     with tempfile.TemporaryDirectory(prefix="crosswise-") as directory:
         scratch = Path(directory)
         run_program(["ip", "link", "set", "lo", "up"], scratch, 60, "run this with the capability CAP_NET_ADMIN")
         print("measuring the kernel in three guests", file=sys.stderr)
-        kernel_results = measure_kernel(kernel, scratch, [kernel_ms for kernel_ms, _ in delays], seconds)
+        measure_kernel(kernel, scratch, rows[::2], seconds, rounds)
         # The guests have exited by now, so they do not compete with Glockwork for CPUs.
         print("measuring Glockwork", file=sys.stderr)
-        our_results = [measure_glockwork(fs_node, scratch, our_ms, seconds) for _, our_ms in delays]
+        for row in rows[1::2] * rounds:
+            row.results.append(measure_glockwork(fs_node, scratch, row.case, seconds))
 
-    results = [result for pair in zip(kernel_results, our_results) for result in pair]
-    print(f"Linux {(kernel / 'version').read_text().strip()}, unmodified")
+    print(f"Linux {(kernel / 'version').read_text().strip()}, with {kernel / 'lock-order.patch'}")
     print("The kernel ran in an emulator (QEMU without KVM), so its rates are not those of real hardware.")
-    print(f"Glockwork ran on the host, with gfs2's hold rule and the policy nofault. Each run took {seconds} s.\n")
-    print_table(results)
+    print(f"Glockwork ran on the host, with gfs2's hold rule. Each run took {seconds} s.\n")
+    print_table(rows)
     sys.stdout.flush()
     if not given_delays:
-        check_default_results(results)
+        check_default_results(rows)
 
 
 def exit_on_signal(number: int, _frame: object) -> None:
@@ -200,9 +229,9 @@ def exit_on_signal(number: int, _frame: object) -> None:
 def main() -> None:
     for stop_signal in STOP_SIGNALS:
         signal.signal(stop_signal, exit_on_signal)
-    kernel, fs_node, seconds, *delays = sys.argv[1:]
+    kernel, fs_node, seconds, rounds, *delays = sys.argv[1:]
     try:
-        compare(Path(kernel), fs_node, int(seconds), delays)
+        compare(Path(kernel), fs_node, int(seconds), int(rounds), delays)
     except Failure as failure:
         sys.exit(f"tests/guest/crosswise: {failure}")
 

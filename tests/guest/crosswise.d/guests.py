@@ -25,9 +25,21 @@ class GuestError(Exception):
 class WriterReport:
     """The output of one node's writer. writer.c describes the fields."""
 
+    total: int
     completed: list[int]
     longest_s: float
     longest_unfinished: bool
+    lock_cycles_max: int
+
+
+@dataclass(frozen=True)
+class Case:
+    """What one measurement runs."""
+
+    # "write" or "read".
+    operation: str
+    delay_ms: float
+    policy: str
 
 
 class Guest:
@@ -127,23 +139,35 @@ def mounted_cluster(kernel: Path, images: Path) -> Iterator[list[Guest]]:
         yield guests
 
 
-def write_crosswise(guests: Sequence[Guest], name: str, delay_ms: float, seconds: int) -> list[WriterReport]:
-    """Runs one measurement on two new files whose names start with `name`, and returns both writers' reports."""
-    first, second, master = guests
-    writers = [first, second]
-    first_file, second_file = f"/gfs2/{name}-1", f"/gfs2/{name}-2"
+def run_crosswise(guests: Sequence[Guest], name: str, case: Case, seconds: int) -> list[WriterReport]:
+    """Runs one measurement on two new files whose names start with `name`, and verifies their data."""
+    *writers, master = guests
+    files = [f"/gfs2/{name}-1", f"/gfs2/{name}-2"]
+    pairs = [files, files[::-1]]
 
     # A writer that mastered a lock would get that lock without the network delay, unlike a Glockwork node. The dlm
     # makes the first node that requests a lock its master, so the third guest creates both files.
-    master.run(f"create_file {first_file}")
-    master.run(f"create_file {second_file}")
-    first.run(f"prepare_writer {first_file} {second_file} {seconds}")
-    second.run(f"prepare_writer {second_file} {first_file} {seconds}")
+    for file in files:
+        master.run(f"create_file {file}")
+    before = {file: master.run(f"digests {file}").splitlines() for file in files}
+    for writer, (own, other) in zip(writers, pairs):
+        writer.run(f"set_policy {case.policy} && prepare_writer {case.operation} {own} {other} {seconds}")
 
-    run_on_all(guests, f"set_delay {delay_ms:g}")
+    run_on_all(guests, f"set_delay {case.delay_ms:g}")
     run_on_all(writers, "start_writer")
     # A livelocked write can last for minutes. Removing the delay lets it complete. The extra half second ensures that
     # the delay is in effect until both writers' runs have ended.
     time.sleep(seconds + 0.5)
     run_on_all(guests, "set_delay 0")
-    return [WriterReport(**json.loads(report)) for report in run_on_all(writers, "finish_writer")]
+    outputs = zip(run_on_all(writers, "finish_writer"), run_on_all(writers, "lock_cycles_max"))
+    reports = [WriterReport(**json.loads(report), lock_cycles_max=int(cycles)) for report, cycles in outputs]
+
+    run_on_all(guests, "check_log")
+    for report, (own, other) in zip(reports, pairs):
+        source, sink = (own, other) if case.operation == "read" else (other, own)
+        expected = list(before[sink])
+        for number in range(max(report.total - 8, 0), report.total):
+            expected[8 + number % 8] = before[source][number % 7]
+        if master.run(f"digests {sink}").splitlines() != expected:
+            raise GuestError(f"{sink} has wrong data after {case.operation}s under {case.policy}")
+    return reports

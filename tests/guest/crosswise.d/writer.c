@@ -2,11 +2,15 @@
  * on the buffer needs that file's glock too. Two nodes that do this in opposite directions keep taking the glocks from
  * each other. This program is one of those nodes.
  *
- * Usage: writer OWN_FILE OTHER_FILE SECONDS
+ * Usage: writer write|read OWN_FILE OTHER_FILE SECONDS
+ *
+ * Each file has 16 parts of 64 KiB. I/O number n copies part n % 7 of one file to part 8 + n % 8 of the other. With
+ * "read", it reads its own file into the mapping, and the word "write" below stands for such a read.
  *
  * It opens the files, prints "ready" and waits for SIGUSR1, so that both nodes start together. It then writes for
  * SECONDS, and prints one line of JSON:
  *
+ *   total                the number of all writes, from which the files' final contents follow
  *   completed            the number of writes that completed in each interval of 10 ms
  *   longest_s            the duration of the longest write, up to the end of the run
  *   longest_unfinished   whether that write was still in progress at the end of the run
@@ -20,6 +24,7 @@
 #include <stdbool.h>
 #include <stdio.h>
 #include <stdlib.h>
+#include <string.h>
 #include <sys/mman.h>
 #include <time.h>
 #include <unistd.h>
@@ -27,6 +32,7 @@
 enum { FILE_BYTES = 1024 * 1024, WRITE_BYTES = 64 * 1024, INTERVALS_PER_SECOND = 100, SECONDS_MAX = 60 };
 
 struct report {
+    unsigned total;
     unsigned completed[SECONDS_MAX * INTERVALS_PER_SECOND];
     double longest_s;
     bool longest_unfinished;
@@ -38,11 +44,11 @@ static double monotonic_seconds(void) {
     return time.tv_sec + time.tv_nsec / 1e9;
 }
 
-static const char *map_file(const char *path) {
-    int file = open(path, O_RDONLY);
+static char *map_file(const char *path) {
+    int file = open(path, O_RDWR);
     if (file < 0)
         err(1, "cannot open %s", path);
-    const char *mapping = mmap(NULL, FILE_BYTES, PROT_READ, MAP_SHARED, file, 0);
+    char *mapping = mmap(NULL, FILE_BYTES, PROT_READ | PROT_WRITE, MAP_SHARED, file, 0);
     if (mapping == MAP_FAILED)
         err(1, "cannot map %s", path);
     return mapping;
@@ -60,15 +66,18 @@ static void wait_for_start(void) {
     sigwait(&start, &received);
 }
 
-static void measure(int target, const char *source, int seconds, struct report *report) {
+static void measure(bool reads, int target, char *mapping, int seconds, struct report *report) {
     const double start = monotonic_seconds();
     double write_began = 0;
-    for (off_t offset = 0;; offset = (offset + WRITE_BYTES) % FILE_BYTES) {
-        ssize_t written = pwrite(target, source + offset, WRITE_BYTES, offset);
+    for (;;) {
+        off_t from = report->total % 7 * WRITE_BYTES, to = (8 + report->total % 8) * WRITE_BYTES;
+        ssize_t written = reads ? pread(target, mapping + to, WRITE_BYTES, from)
+                                : pwrite(target, mapping + from, WRITE_BYTES, to);
+        report->total++;
         if (written < 0)
-            err(1, "a direct write failed");
+            err(1, "a direct I/O failed");
         if (written != WRITE_BYTES)
-            errx(1, "a direct write transferred only %zd of %d bytes", written, WRITE_BYTES);
+            errx(1, "a direct I/O transferred only %zd of %d bytes", written, WRITE_BYTES);
 
         double elapsed = monotonic_seconds() - start;
         bool run_is_over = elapsed >= seconds;
@@ -85,7 +94,7 @@ static void measure(int target, const char *source, int seconds, struct report *
 }
 
 static void print_report(const struct report *report, int seconds) {
-    printf("{\"longest_s\":%f,\"longest_unfinished\":%s,\"completed\":[", report->longest_s,
+    printf("{\"total\":%u,\"longest_s\":%f,\"longest_unfinished\":%s,\"completed\":[", report->total, report->longest_s,
            report->longest_unfinished ? "true" : "false");
     for (int interval = 0; interval < seconds * INTERVALS_PER_SECOND; interval++)
         printf("%s%u", interval ? "," : "", report->completed[interval]);
@@ -94,16 +103,16 @@ static void print_report(const struct report *report, int seconds) {
 
 int main(int argc, char **argv) {
     static struct report report;
-    int seconds = argc == 4 ? atoi(argv[3]) : 0;
+    int seconds = argc == 5 ? atoi(argv[4]) : 0;
     if (seconds < 1 || seconds > SECONDS_MAX)
-        errx(2, "usage: writer OWN_FILE OTHER_FILE SECONDS, with SECONDS from 1 to %d", SECONDS_MAX);
-    int target = open(argv[1], O_WRONLY | O_DIRECT);
+        errx(2, "usage: writer write|read OWN_FILE OTHER_FILE SECONDS, with SECONDS from 1 to %d", SECONDS_MAX);
+    int target = open(argv[2], O_RDWR | O_DIRECT);
     if (target < 0)
-        err(1, "cannot open %s", argv[1]);
-    const char *source = map_file(argv[2]);
+        err(1, "cannot open %s", argv[2]);
+    char *mapping = map_file(argv[3]);
 
     wait_for_start();
-    measure(target, source, seconds, &report);
+    measure(strcmp(argv[1], "read") == 0, target, mapping, seconds, &report);
     print_report(&report, seconds);
     return 0;
 }

@@ -2,8 +2,7 @@
 //! glocks (a node's cached cluster locks), direct I/O's lock ordering, gfs2 operations and the wire format.
 //!
 //! ```text
-//! $ cargo bench -p glockwork-machines                       # nanoseconds
-//! $ cargo run --release -p glockwork-machines               # instructions, beside those of the last baseline
+//! $ cargo run --release -p glockwork-machines    # instructions, beside those of the last baseline
 //! ```
 
 mod direct_io;

@@ -91,7 +91,7 @@ impl<'a> Successor<'a> {
             LockSet::new(policy, work.direction, key_of(work.target)).with_rounds_max(rounds_max);
         let io = self.io(task);
         io.lock_set = Some(lock_set);
-        (io.at, io.cycles) = (io.done, 0);
+        (io.at, io.retries) = (io.done, 0);
         let (done, bounced) = (io.done, io.clone());
         let task = self.task(task);
         task.then(&[
@@ -183,14 +183,17 @@ impl<'a> Successor<'a> {
 
     /// Passes an event to the lock set, and schedules the resulting actions before the task's other steps.
     fn notify(&mut self, task: usize, event: Event) {
-        let counts = self.setup.policy_of(task) == Policy::Ordered;
+        let counts = self.setup.policy_of(task).is_bounded();
         let mut actions = Vec::new();
         let io = self.io(task);
         let lock_set = io.lock_set.as_mut().expect("a pass has a lock set");
         lock_set.step(event, &mut actions);
-        // Only `ordered` bounds its lock cycles, so the model does not count them for other policies.
+        if matches!(event, Event::Submitted { bytes: 1.. }) {
+            io.retries = 0;
+        }
+        // The count would make the states of an unbounded policy infinite.
         let stats = lock_set.take_stats();
-        io.cycles += if counts { stats.lock_cycles as u8 } else { 0 };
+        io.retries += if counts { stats.retries as u8 } else { 0 };
         if event == Event::End {
             io.lock_set = None;
         }
@@ -222,8 +225,8 @@ impl<'a> Successor<'a> {
             }
             Action::Prefault { bytes } => self.prefault(task, bytes / PAGE_BYTES),
             Action::Leave(why) => {
-                // `ordered` promises progress, so it must never give up for lack of it.
-                let bad = self.setup.policy_of(task) == Policy::Ordered
+                // A bounded policy promises progress, so it must never give up for lack of it.
+                let bad = self.setup.policy_of(task).is_bounded()
                     && matches!(why, Why::OutOfRounds | Why::Buffered);
                 let task = self.task(task);
                 // Skip the rest of the walk through the buffer. `route` then picks another path.
@@ -231,7 +234,7 @@ impl<'a> Successor<'a> {
                 task.steps
                     .truncate(walk.expect("a pass has a walk among its steps"));
                 if bad {
-                    task.violation = Some("ordered left the direct path");
+                    task.violation = Some("a bounded policy left the direct path");
                 }
                 if let Some(io) = &mut task.io {
                     (io.lock_set, io.fallback) = (None, Some(why));
@@ -304,7 +307,7 @@ impl<'a> Successor<'a> {
     }
 }
 
-/// Returns the maximum number of lock cycles that `ordered` may need: one for each other file in the buffer, or two if
+/// Returns the maximum number of lock cycles that a bounded policy may need: one for each other file in the buffer, or two if
 /// the buffer is both read and written.
 pub(crate) fn cycles_max(target: Lock, buffer: &[(Lock, Access)]) -> u8 {
     let mut files: Vec<Lock> = buffer.iter().map(|&(lock, _)| lock).collect();

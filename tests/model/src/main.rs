@@ -19,7 +19,7 @@ Explores every state of a few tasks on a few nodes, and prints a trace for each 
 Usage: glockwork-model [WORLD] [OPTIONS]
 
 Options:
-  --policy POLICY   the rules of direct I/O: block, nofault, try-cycle, ordered (the default)
+  --policy POLICY   the rules of direct I/O: see the list below (default: ordered)
   --beside POLICY   another policy for all nodes but the first
   --pairs           answer for every pair of policies whether the world can deadlock
   --nodes N         the number of nodes that run the tasks, 1 to 3 (default: 2)
@@ -56,6 +56,7 @@ fn main() -> ExitCode {
         for entry in &CATALOGUE {
             println!("  {:12}  {}", entry.name, entry.about);
         }
+        println!("\nPolicies: {}", Policy::names());
         return ExitCode::SUCCESS;
     }
     match parse(arguments) {
@@ -134,7 +135,7 @@ fn world(options: &Options, first: Policy, others: Policy) -> World {
 }
 
 fn pairs(options: &Options) -> ExitCode {
-    let line = |head: &str, cells: [&str; 4]| {
+    let line = |head: &str, cells: [&str; Policy::ALL.len()]| {
         println!(
             "{head:11}{}",
             cells.map(|cell| format!("{cell:>11}")).concat()
@@ -154,7 +155,7 @@ fn pairs(options: &Options) -> ExitCode {
             Ok(_) => "is wrong",
             Err(_) => "too large",
         });
-        all_end &= cells == ["ends"; 4];
+        all_end &= cells.iter().all(|&cell| cell == "ends");
         line(first.name(), cells);
     }
     ExitCode::from(u8::from(!all_end))

@@ -9,7 +9,7 @@
 //! | held locks are granted | the lock manager has granted every lock that a task holds | exclusion between nodes |
 //! | no stale page | a page is readable only under SH or EX at the lock manager, writable only under EX | coherence |
 //! | pins under locks | a task holds the lock of every page that it has pinned | revocation, which waits for pins |
-//! | cycles are bounded | `ordered` cycles at most once per other file, twice if read and written | termination |
+//! | cycles are bounded | a bounded policy retries only as often as its `Guarantee` allows | termination |
 //! | all tasks can finish | in some execution, all tasks finish | keeping the other checks from being vacuous |
 //! | invariants hold | no state machine breaks an invariant, and no wait fails | all of the above |
 
@@ -17,7 +17,7 @@ use stateright::Property;
 
 use dlm_core::deadlock::{self, GlockReport, Graph, HolderReport, NodeReport, Role};
 use dlm_core::{LockspaceId, SessionId};
-use fs_core::direct_io::Policy;
+use fs_core::direct_io::Guarantee;
 use glock_core::State;
 
 use crate::io::cycles_max;
@@ -26,13 +26,13 @@ use crate::task::Hold;
 use crate::world::{ClusterState, World};
 
 pub const NO_DEADLOCK: &str = "no deadlock";
-pub const DEADLOCKS_DETECTED: &str = "deadlocks are detected";
-pub const LOCKS_GRANTED: &str = "held locks are granted";
+pub(crate) const DEADLOCKS_DETECTED: &str = "deadlocks are detected";
+pub(crate) const LOCKS_GRANTED: &str = "held locks are granted";
 pub const NO_STALE_PAGE: &str = "no stale page";
 pub const PINS_UNDER_LOCKS: &str = "pins under locks";
-pub const CYCLES_BOUNDED: &str = "cycles are bounded";
+pub(crate) const CYCLES_BOUNDED: &str = "cycles are bounded";
 pub const CAN_FINISH: &str = "all tasks can finish";
-pub const INVARIANTS: &str = "invariants hold";
+pub(crate) const INVARIANTS: &str = "invariants hold";
 
 pub fn all() -> Vec<Property<World>> {
     vec![
@@ -50,7 +50,7 @@ pub fn all() -> Vec<Property<World>> {
 }
 
 /// Returns whether a task is unfinished although the world can make no progress.
-pub fn is_deadlock(world: &World, state: &ClusterState) -> bool {
+pub(crate) fn is_deadlock(world: &World, state: &ClusterState) -> bool {
     !state.tasks.iter().all(|task| task.is_over()) && world.is_stuck(state)
 }
 
@@ -100,10 +100,13 @@ fn pins_are_locked(state: &ClusterState) -> bool {
 fn cycles_are_bounded(world: &World, state: &ClusterState) -> bool {
     let mut tasks = world.setup.tasks.iter().zip(&state.tasks);
     tasks.all(|(plan, task)| match (&plan.work, &task.io) {
-        (Work::Direct { target, buffer, .. }, Some(io))
-            if world.setup.policies[usize::from(plan.node)] == Policy::Ordered =>
-        {
-            io.cycles <= cycles_max(*target, buffer)
+        (Work::Direct { target, buffer, .. }, Some(io)) => {
+            match world.setup.policies[usize::from(plan.node)].guarantee() {
+                Guarantee::Bounded { fault_ins } => {
+                    io.retries <= fault_ins + cycles_max(*target, buffer)
+                }
+                Guarantee::Nothing | Guarantee::NoDeadlock => true,
+            }
         }
         _ => true,
     })

@@ -8,7 +8,7 @@ use fs_core::order::Key;
 use glock_core::glock::HoldRule;
 use glock_core::{GlockName, GlockType};
 
-pub const NODES_MAX: usize = 3;
+pub(crate) const NODES_MAX: usize = 3;
 pub const LOCKS_MAX: usize = 6;
 
 /// A lock's number. Files come first, then resource groups, so that the numbers are the global lock order.
@@ -134,7 +134,7 @@ impl Setup {
     }
 
     #[must_use]
-    pub fn policy_of(&self, task: usize) -> Policy {
+    pub(crate) fn policy_of(&self, task: usize) -> Policy {
         self.policies[usize::from(self.tasks[task].node)]
     }
 
@@ -189,7 +189,7 @@ impl Setup {
     }
 
     #[must_use]
-    pub const fn node_of(&self, index: usize) -> u8 {
+    pub(crate) const fn node_of(&self, index: usize) -> u8 {
         index as u8 / self.locks()
     }
 

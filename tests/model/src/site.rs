@@ -13,7 +13,7 @@ use std::collections::VecDeque;
 
 use dlm_core::{Owner, Tick, Token};
 use fs_core::direct_io::Access;
-use glock_core::glock::{HoldRule, Phase, Transition};
+use glock_core::glock::{GlockPhase, HoldRule, Transition};
 use glock_core::invariants;
 use glock_core::{
     Demand, Failure, Glock, GlockName, HoldTime, HolderId, Input, Message, Output, State,
@@ -156,7 +156,7 @@ impl Site {
     /// Returns the transition whose write-back is running. A write-back flushes the log first.
     pub(crate) fn syncing(&self) -> Option<Transition> {
         match *self.glock.phase() {
-            Phase::Syncing(change) => Some(change),
+            GlockPhase::Syncing(change) => Some(change),
             _ => None,
         }
     }
@@ -164,7 +164,7 @@ impl Site {
     /// Returns the transition whose invalidation is running. An invalidation waits for pins.
     pub(crate) fn invalidating(&self) -> Option<Transition> {
         match *self.glock.phase() {
-            Phase::Invalidating(change) => Some(change),
+            GlockPhase::Invalidating(change) => Some(change),
             _ => None,
         }
     }

@@ -6,7 +6,7 @@
 //! lock, a load or store, or opening a transaction.
 
 use dlm_core::Owner;
-use fs_core::direct_io::{Access, Action, Event, Policy, Trial};
+use fs_core::direct_io::{Access, Action, Event, Trial};
 use glock_core::{Failure, HolderFlags, HolderId, Input, Release, State};
 
 use crate::master::Master;
@@ -302,9 +302,9 @@ pub(crate) fn can_step(setup: &Setup, state: &ClusterState, task: usize) -> bool
 }
 
 /// Returns whether the next step through the I/O's buffer depends on a page being cached, which other tasks can change.
-/// It does only under the policy `nofault`, and with the injected bug that pins a page without its lock.
+/// It does only under a policy such as `nofault`, and with the injected bug that pins a page without its lock.
 fn depends_on_cache(setup: &Setup, task: &Task, number: usize) -> bool {
-    let depends_on_cache = setup.policies.contains(&Policy::Nofault)
+    let depends_on_cache = setup.policies.iter().any(|policy| policy.tests_residency())
         || setup.injected_bug == Some(InjectedBug::PinsUnheld);
     let Work::Direct { buffer, .. } = &setup.tasks[number].work else {
         return false;

@@ -274,8 +274,8 @@ pub(crate) struct Io {
     pub(crate) bounced: u8,
     /// Why the last pass left the direct path.
     pub(crate) fallback: Option<Why>,
-    /// Under the policy `ordered`: how many times locks were dropped to be taken again in order.
-    pub(crate) cycles: u8,
+    /// Under a bounded policy: how many times the walk has restarted since the I/O last transferred a page.
+    pub(crate) retries: u8,
 }
 
 impl Io {

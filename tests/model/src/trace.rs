@@ -179,7 +179,7 @@ impl World {
 
     /// Describes the locks that each task holds and waits for.
     #[must_use]
-    pub fn describe_state(&self, state: &ClusterState) -> String {
+    pub(crate) fn describe_state(&self, state: &ClusterState) -> String {
         let mut text = String::new();
         for (number, (plan, task)) in self.setup.tasks.iter().zip(&state.tasks).enumerate() {
             let list_locks = |which: fn(&Hold) -> Option<State>| {

@@ -7,7 +7,7 @@ use crate::Random;
 
 /// The largest drift in either direction, in parts per million. A fast and a slow clock then differ by less than one in
 /// [`DRIFT_ONE_IN`].
-pub const RATE_PPM_MAX: i64 = 1_000_000 / (2 * DRIFT_ONE_IN as i64) - 1;
+pub(crate) const RATE_PPM_MAX: i64 = 1_000_000 / (2 * DRIFT_ONE_IN as i64) - 1;
 
 /// The largest initial offset from world time: hosts may have been up for a long time.
 const AHEAD_US_MAX: u64 = 86_400_000_000;

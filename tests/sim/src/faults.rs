@@ -50,7 +50,7 @@ pub enum Kind {
 
 impl Kind {
     /// The kinds that [`Plan::draw`] mixes. The seeds that are kept as tests depend on this list.
-    pub const MIXED: [Self; 15] = [
+    pub(crate) const MIXED: [Self; 15] = [
         Self::Crash,
         Self::PowerOff,
         Self::Stop,

@@ -9,7 +9,7 @@ use crate::{Fault, Gate, Plan, Process, ProcessId, State, World};
 
 impl<P: Process> World<P> {
     /// Schedules a plan's faults relative to the current time.
-    pub fn schedule_plan(&mut self, plan: &Plan) {
+    pub(crate) fn schedule_plan(&mut self, plan: &Plan) {
         for (after, fault) in &plan.faults {
             self.schedule_after(*after, Event::Fault(fault.clone()));
         }
@@ -222,7 +222,7 @@ impl<P: Process> World<P> {
     }
 
     /// Ends the streams between two processes at both ends at once, as their transports do after a long silence.
-    pub fn time_out_streams(&mut self, one: ProcessId, other: ProcessId) {
+    pub(crate) fn time_out_streams(&mut self, one: ProcessId, other: ProcessId) {
         for (key, _) in self
             .streams
             .of(one)

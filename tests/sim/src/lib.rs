@@ -12,7 +12,6 @@
 //! | `streams.rs` | ordered, breakable streams over the links |
 //! | `faults.rs` | fault plans and their coverage |
 //! | `report.rs` | the report for a failed seed |
-//! | `log/` | replicas of the Raft log, with clients that join and leave |
 //! | `cluster/` | the whole cluster: servers, sessions, locks |
 //!
 //! The simulator never sleeps or reads a real clock. The same seed gives the same run, bit for bit: [`World::trace`] is
@@ -26,7 +25,6 @@ pub mod clock;
 pub mod cluster;
 pub mod faults;
 mod injection;
-pub mod log;
 pub mod network;
 pub mod process;
 pub mod random;

@@ -20,7 +20,7 @@ pub struct Delay {
 
 impl Delay {
     /// Within one site: a fraction of a millisecond, except for a few messages that meet a full queue.
-    pub const SITE: Self = Self {
+    pub(crate) const SITE: Self = Self {
         least_us: 60,
         most_us: 600,
         late_per_mille: 10,
@@ -129,11 +129,11 @@ impl Network {
     }
 
     /// Overrides a link's delay, or resets it with `None`.
-    pub fn set_delay(&mut self, from: ProcessId, to: ProcessId, delay: Option<Delay>) {
+    pub(crate) fn set_delay(&mut self, from: ProcessId, to: ProcessId, delay: Option<Delay>) {
         self.links.entry((from, to)).or_default().delay = delay;
     }
 
-    pub fn make_narrow(&mut self, from: ProcessId, to: ProcessId) {
+    pub(crate) fn make_narrow(&mut self, from: ProcessId, to: ProcessId) {
         self.links.entry((from, to)).or_default().is_narrow = true;
     }
 

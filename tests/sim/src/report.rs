@@ -9,7 +9,7 @@ use crate::{Process, World};
 pub const SEED: &str = "GLOCKWORK_SEED";
 
 /// The environment variable that turns on verbose output.
-pub const LOUD: &str = "GLOCKWORK_LOUD";
+pub(crate) const LOUD: &str = "GLOCKWORK_LOUD";
 
 /// The maximum number of facts in a report.
 const FACTS_MAX: usize = 30;

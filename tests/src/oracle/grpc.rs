@@ -8,9 +8,9 @@ use std::cell::Cell;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use dlm_client::asts::{Ast, AstEvents, Asts, Ticket};
-use dlm_client::{Client, LockError, Lockspace, Value, ValueBlock};
 use dlm_core::{Input, OpId, Output};
+use dlm_locks::asts::{Ast, AstEvents, Asts, Ticket};
+use dlm_locks::{Client, LockError, Lockspace, Value, ValueBlock};
 use dlm_server::embedded;
 use glockwork_testing::server_settings;
 use tokio::runtime::{Builder, Runtime};

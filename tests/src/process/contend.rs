@@ -10,7 +10,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use clap::Args;
-use dlm_client::{Client, ConnectOptions, Guard, LockError, Lockspace, Mode, Servers};
+use dlm_locks::{Client, ConnectOptions, Guard, LockError, Lockspace, Mode, Servers};
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::watch;
 use tokio::task::JoinSet;

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use dlm_core::link::SlotMap;
 use dlm_core::{LockspaceId, ResourceName, SlotId};
-use glockwork_proto::cluster::Answer;
+use glockwork_proto::cluster::CallOutcome;
 use glockwork_proto::convert;
 use glockwork_proto::wire::MapRequest;
 use glockwork_proto::wire::cluster_client::ClusterClient;
@@ -33,8 +33,8 @@ impl Masters {
         let asking = self.0.map(MapRequest::default());
         let reply = timeout(ANSWER_WAIT, asking).await.ok()?.ok()?.into_inner();
         match convert::map_reply(reply).ok()? {
-            Answer::Done(map) => Some(map),
-            Answer::Leader(_) | Answer::Refused(_) => None,
+            CallOutcome::Done(map) => Some(map),
+            CallOutcome::Leader(_) | CallOutcome::Refused(_) => None,
         }
     }
 }

@@ -2,7 +2,7 @@
 
 use std::path::{Path, PathBuf};
 
-use dlm_client::nodes::{self, FoundNode, NodeHandle};
+use dlm_admin::nodes::{self, FoundNode, NodeHandle};
 use glockwork_testing::programs::program;
 use tokio::process::Command;
 use tokio::time::{Duration, sleep};
@@ -85,7 +85,7 @@ impl Nodes {
     /// # Panics
     /// If the endpoint is invalid, or fewer than `count` node processes are still running.
     pub async fn found(&mut self, count: usize, not: &[u64]) -> Vec<FoundNode> {
-        let servers = dlm_client::Servers::parse(&self.endpoints).expect("an endpoint");
+        let servers = dlm_locks::Servers::parse(&self.endpoints).expect("an endpoint");
         loop {
             // A cluster that is just being founded has no lockspace yet.
             let found = nodes::find(&servers, LOCKSPACE).await.unwrap_or_default();

@@ -8,9 +8,9 @@ use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
-use dlm_client::{Client, LockError, Mode};
 use dlm_core::LockspaceId;
 use dlm_core::link::SlotMap;
+use dlm_locks::{Client, LockError, Mode};
 use tokio::task::JoinSet;
 use tokio::time::sleep;
 

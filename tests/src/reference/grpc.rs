@@ -41,6 +41,7 @@ const SERVICES: [ServiceInfo; 21] = [
         LOCK_SERVER,
         "users and programs that query the wait-for graph",
     ),
+    public("Elections", LOCK_SERVER, "observers of an election"),
     public("Volumes", LOCK_SERVER, "`fs-node add` and its mounts"),
     public("Replays", LOCK_SERVER, "nodes that replay a journal"),
     public(
@@ -61,15 +62,10 @@ const SERVICES: [ServiceInfo; 21] = [
     ),
     public("Agent", "agent (`dlm agent`)", "programs that hold a lock"),
     public("Failures", "lock server", "`dlm workload`"),
-    public(
-        "Diagnostics",
-        "filesystem node",
-        "`dlm node list` and `dlm workload`",
-    ),
+    public("Diagnostics", "filesystem node", "`dlm workload`"),
     internal("Peer"),
     internal("Founding"),
     internal("Silence"),
-    internal("FenceChecks"),
     public(
         "Backups",
         "lock server",

@@ -28,7 +28,7 @@ pub struct Found {
 
 /// Returns whether the words of this generation are stored one by one, so that a reader may see only some of them.
 #[must_use]
-pub const fn is_stored(generation: u64) -> bool {
+pub(crate) const fn is_stored(generation: u64) -> bool {
     generation % 2 == 1
 }
 

@@ -1,4 +1,5 @@
 //! Runs the leader election of docs/election.md, with one candidate and one observer in each of its three languages.
+//! All candidates append their writes to one file, which the test plays to a store that checks fencing tokens.
 
 use std::fs;
 use std::path::PathBuf;
@@ -6,6 +7,7 @@ use std::path::PathBuf;
 use glockwork_testing::programs::program;
 use glockwork_testing::repository;
 use rustix::process::{Pid, Signal, kill_process};
+use serde_json::Value;
 use tests::process::{Process, until};
 use tokio::process::Command;
 
@@ -15,14 +17,22 @@ use super::stage::{Agent, Stage, run};
 const LEASE_MS: u32 = 4000;
 
 /// The shell candidate's service. It prints the same lines as the other candidates.
-const SERVICE: &str = "import os, time
-while True:
-    print('leading at', time.clock_gettime(time.CLOCK_BOOTTIME), flush=True)
-    time.sleep(0.05)";
+const SERVICE: &str = "while echo shell leads with token $GLOCKWORK_TOKEN; do sleep 0.05; done";
 
 const NAMES: [&str; 3] = ["shell", "python", "rust"];
 
-#[derive(Clone, Copy, Debug)]
+/// A candidate's index in [`NAMES`], and the token with which it leads.
+type Term = (usize, u64);
+
+fn parse_term(line: &str) -> Option<Term> {
+    let (name, token) = line.split_once(" leads with token ")?;
+    Some((
+        NAMES.iter().position(|it| *it == name)?,
+        token.parse().ok()?,
+    ))
+}
+
+#[derive(Clone, Copy, Debug, PartialEq)]
 enum Fault {
     Kill,
     Stop,
@@ -79,69 +89,61 @@ impl Election {
                 command
                     .arg(repository("client/examples/election.sh"))
                     .arg(name);
-                command.arg(&self.python[0]).args(["-c", SERVICE])
+                command.args(["sh", "-c", SERVICE])
             }
             "python" => command.arg(&self.python[1]).arg(name),
             _ => command.arg(name),
         };
-        self.stage.start(&format!("{name}-candidate"), &mut command)
+        self.stage.start("store", &mut command)
     }
 
-    /// Returns the times at which a candidate has found that it leads.
-    fn times(&self, candidate: usize) -> Vec<f64> {
-        let parse = |line: &str| {
-            line.strip_prefix("leading at ")?
-                .split(' ')
-                .next()?
-                .parse()
-                .ok()
-        };
-        self.candidates[candidate]
+    /// Returns the writes of all candidates, in the order of their arrival.
+    fn writes(&self) -> Vec<Term> {
+        self.candidates[0]
             .log()
             .lines()
-            .filter_map(parse)
+            .filter_map(parse_term)
             .collect()
     }
 
-    /// Waits until a candidate other than `former` leads and all observers name it.
-    async fn next_leader(&self, former: Option<usize>) -> usize {
-        let before = [0, 1, 2].map(|candidate| self.times(candidate).len());
-        let leader =
-            || (0..3).find(|&it| Some(it) != former && self.times(it).len() > before[it] + 1);
-        until("a candidate leads", async || leader().is_some()).await;
-        let leader = leader().unwrap();
-        let is_named = |observer: &Process| observer.log().lines().last() == Some(NAMES[leader]);
-        until("the observers follow", async || {
-            self.observers.iter().all(is_named)
-        })
-        .await;
-        leader
+    /// Returns the last line of the shell's observer.
+    fn observed(&self) -> Value {
+        let log = self.observers[0].log();
+        serde_json::from_str(log.lines().last().unwrap_or_default()).unwrap_or_default()
     }
 
-    /// Returns the names of the sessions through which a candidate has its locks.
-    fn sessions(&self, candidate: usize) -> Vec<String> {
-        if NAMES[candidate] != "shell" {
-            return vec![NAMES[candidate].into()];
-        }
-        let host = rustix::system::uname()
-            .nodename()
-            .to_string_lossy()
-            .into_owned();
-        let family = family(self.candidates[candidate].pid().unwrap());
-        Vec::from_iter(
-            family
-                .iter()
-                .map(|process| format!("{host}:{}", process.as_raw_pid())),
-        )
+    /// Waits until a candidate writes with a token that is not in `former`, and all observers show it with that token.
+    async fn next_leader(&self, former: &[Term]) -> Term {
+        let new = || self.writes().into_iter().find(|it| !former.contains(it));
+        until("a candidate leads", async || new().is_some()).await;
+        let (leader, token) = new().unwrap();
+        let shows = |it: &Process| it.log().lines().last().and_then(parse_term) == new();
+        until("the observers follow", async || {
+            let shell = self.observed();
+            shell["value"] == NAMES[leader]
+                && shell["token"] == token
+                && self.observers[1..].iter().all(shows)
+        })
+        .await;
+        (leader, token)
+    }
+
+    async fn until_two_wait(&self) {
+        let are_waiting = async || {
+            let listing = run(&mut self.stage.dlm("locks --waiting --name db --json")).await;
+            listing.matches("\"waiting\"").count() == 2
+        };
+        until("two candidates wait", are_waiting).await;
     }
 
     /// Injects a fault into the leader, waits for its successor, and repairs the fault.
-    async fn replace(&mut self, leader: usize, fault: Fault) -> usize {
+    async fn replace(&mut self, terms: &[Term], fault: Fault) -> Term {
+        let (leader, _) = terms[terms.len() - 1];
         let mut processes = family(self.candidates[leader].pid().unwrap());
         match fault {
             Fault::Kill => signal_all(&processes, Signal::KILL),
             Fault::Stop => {
-                // The processes that hold the sessions stop. A service under `dlm lock` runs until its watchdog ends it.
+                // The processes that hold the sessions stop. A service under `dlm campaign` runs until its watchdog ends it.
                 match NAMES[leader] {
                     "shell" => processes.truncate(2),
                     "python" => processes.extend(self.agent.process.pid()),
@@ -150,22 +152,18 @@ impl Election {
                 signal_all(&processes, Signal::STOP);
             }
             Fault::Partition => {
-                for session in self.sessions(leader) {
-                    self.stage.cut(&session).await;
-                }
+                self.stage
+                    .cut(self.observed()["session"].as_str().unwrap())
+                    .await
             }
         }
-        let next = self.next_leader(Some(leader)).await;
+        let next = self.next_leader(terms).await;
         match fault {
             Fault::Kill => self.candidates[leader] = self.start(NAMES[leader]),
             Fault::Stop => signal_all(&processes, Signal::CONT),
             Fault::Partition => self.stage.heal().await,
         }
-        let is_waiting = async || {
-            let listing = run(&mut self.stage.dlm("locks --waiting --name db --json")).await;
-            listing.matches("\"waiting\"").count() == 2
-        };
-        until("the former leader is a candidate again", is_waiting).await;
+        self.until_two_wait().await;
         next
     }
 }
@@ -196,7 +194,7 @@ async fn assert_one_leader_at_a_time(python: Vec<PathBuf>, fault: Fault) {
     election.observers = vec![
         stage.start(
             "shell-observer",
-            &mut stage.dlm("value --follow db.address"),
+            &mut stage.dlm("leader --follow --json db"),
         ),
         stage.start(
             "python-observer",
@@ -208,18 +206,28 @@ async fn assert_one_leader_at_a_time(python: Vec<PathBuf>, fault: Fault) {
         stage.start("rust-observer", election.command("rust").arg("observe")),
     ];
     election.candidates = NAMES.map(|name| election.start(name)).into();
-    let mut leaders = vec![election.next_leader(None).await];
-    election.stage.until_dlm_says("status", ", 2 waiting").await;
+    let mut terms = vec![election.next_leader(&[]).await];
+    election.until_two_wait().await;
     for _ in 0..3 {
-        leaders.push(election.replace(leaders[leaders.len() - 1], fault).await);
+        terms.push(election.replace(&terms, fault).await);
     }
-    let checks = (0..3).flat_map(|it| election.times(it).into_iter().map(move |time| (time, it)));
-    let mut checks = Vec::from_iter(checks);
-    checks.sort_by(|one, other| one.0.total_cmp(&other.0));
-    let mut in_time_order = Vec::from_iter(checks.into_iter().map(|(_, candidate)| candidate));
-    in_time_order.dedup();
-    assert_eq!(in_time_order, leaders, "two leaders overlapped: {fault:?}");
-    assert!((0..3).all(|candidate| leaders[..3].contains(&candidate)));
+    assert!((0..3).all(|candidate| terms[..3].iter().any(|term| term.0 == candidate)));
+    assert!(terms.is_sorted_by(|old, new| old.1 < new.1), "{terms:?}");
+
+    let (mut accepted, mut rejected) = (Vec::<Term>::new(), Vec::new());
+    for write in election.writes() {
+        match accepted.last() {
+            Some(newest) if write.1 < newest.1 => rejected.push(write),
+            _ => accepted.push(write),
+        }
+    }
+    accepted.dedup();
+    assert_eq!(accepted, terms, "{fault:?}");
+    // Only a stopped leader may write after its successor, and only until it notices its loss.
+    assert!(
+        fault == Fault::Stop || rejected.is_empty(),
+        "{fault:?}: {rejected:?}"
+    );
 }
 
 #[tokio::test]

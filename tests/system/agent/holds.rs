@@ -183,6 +183,30 @@ async fn the_python_package_keeps_its_lock_through_an_agent_restart_and_reports_
 }
 
 #[tokio::test]
+async fn the_python_package_keeps_no_block_running_beside_the_next_holder() {
+    let Some(mut line) = python("") else { return };
+    // The block neither checks its lock nor lets the exception out.
+    let script = "import time
+from glockwork import locks
+with locks.hold('nightly') as lock:
+    while True:
+        try:
+            print('working at', time.monotonic(), 'with token', lock.token, flush=True)
+            time.sleep(0.02)
+        except locks.LockLost: pass";
+    line.splice(1.., ["-c".into(), script.into()]);
+    let stage = Stage::new(1, LEASE_MS).await;
+    let (one, two) = (stage.agent("one", &[]).await, stage.agent("two", &[]).await);
+    let first = Worker::start(&stage, &one, &line, "first");
+    first.works_for(0.0).await;
+    let second = Worker::start(&stage, &two, &line, "second");
+    is_queued(&stage).await;
+    stage.cut("one").await;
+    let said = first.loses_to(&second).await;
+    assert!(said.contains("ending the process"), "{said}");
+}
+
+#[tokio::test]
 async fn a_holder_learns_that_its_waiter_has_left_whichever_server_is_the_master() {
     let Some(line) = python("") else { return };
     let stage = Stage::new(3, LONG_LEASE_MS).await;

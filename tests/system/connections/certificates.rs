@@ -2,7 +2,8 @@
 //! servers, filesystem nodes, clients and the *agent* (`dlm fence agent`), which fences containers. A `Site` is a
 //! temporary directory with certificates, in which the programs run.
 
-use dlm_client::{Servers, health};
+use dlm_admin::health;
+use dlm_locks::Servers;
 use rustix::process::Signal;
 use tests::cluster::has_userfaultfd;
 use tests::process::{PATIENCE, Process};

@@ -3,7 +3,7 @@
 use std::fs;
 use std::os::unix::fs::PermissionsExt;
 
-use dlm_client::{Client, ClusterOptions, ConnectOptions};
+use dlm_locks::{Client, ClusterOptions, ConnectOptions};
 use tempfile::TempDir;
 use tests::process::{Servers, until};
 
@@ -112,8 +112,14 @@ async fn no_leader_trusts_an_agent_that_has_reported_a_running_host_as_off() {
     switch.until_status_has("the agent for h2", 0).await;
 
     node.abandon("it stalls");
-    let leader = switch.leader().await;
-    switch.servers.process(leader).terminate().await;
+    // No server can find the wrong table out again, so only their logs have the fact.
+    for number in switch.servers.numbers() {
+        switch.servers.kill(number).await;
+    }
+    for number in switch.servers.numbers() {
+        switch.servers.restart(number);
+    }
+    switch.servers.ready().await;
     let endpoints = switch.servers.endpoints();
     let is_evicted = async || {
         switch
@@ -123,8 +129,9 @@ async fn no_leader_trusts_an_agent_that_has_reported_a_running_host_as_off() {
             .is_some_and(|it| it.status.success())
     };
     until("the session is evicted", is_evicted).await;
+    // The three servers warn, and the failed fence gives the same reason.
     switch
-        .until_status_has("the agent for h1 has reported it as off", 3)
+        .until_status_has("the agent for h1 has reported it as off", 4)
         .await;
     let has_fenced = |switch: &Switch| switch.logins().iter().any(|call| call[1] == "reboot");
     assert!(!has_fenced(&switch));

@@ -1,8 +1,8 @@
 //! Tests the *plain link* byte by byte against PROTOCOL.md, with TLS and without. It is the lighter alternative to a
 //! gRPC stream between a client and a lock server: records with a one-byte kind and a four-byte length.
 
-use dlm_client::Servers;
-use dlm_client::internal::transport;
+use dlm_locks::Servers;
+use dlm_locks::internal::transport;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tonic::Code;

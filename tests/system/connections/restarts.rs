@@ -3,7 +3,7 @@
 
 use std::fs;
 
-use dlm_client::{Client, ClusterOptions, Guard, Mode};
+use dlm_locks::{Client, ClusterOptions, Guard, Mode};
 use glockwork_testing::needs::has_program;
 use glockwork_testing::servers::Leases;
 use tests::cluster::connect;

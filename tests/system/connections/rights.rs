@@ -2,9 +2,8 @@
 //! and have fenced, limits, and how a client sees a denial. A `Site` is a temporary directory with certificates and
 //! rules. The *agent* is `dlm fence agent`, which fences containers through Docker.
 
-use dlm_client::{
-    Client, CommandRefusal, ConnectError, ConnectOptions, LockError, Mode, Servers, inspect,
-};
+use dlm_admin::inspect;
+use dlm_locks::{Client, CommandRefusal, ConnectError, ConnectOptions, LockError, Mode, Servers};
 use tests::cluster::has_userfaultfd;
 use tests::process::{PATIENCE, until, within};
 use tokio::task::JoinSet;

@@ -8,7 +8,7 @@ use std::net::TcpListener;
 use std::path::PathBuf;
 use std::time::{Duration, Instant, SystemTime};
 
-use dlm_client::Tls;
+use dlm_locks::Tls;
 use glockwork_testing::programs::program;
 use glockwork_testing::servers::Leases;
 use rcgen::{BasicConstraints, CertificateParams, CertifiedIssuer, DnType, IsCa, KeyPair};

@@ -1,6 +1,6 @@
 //! Tests clients that meet a server of another cluster, such as a server that was reinstalled without its peers.
 
-use dlm_client::{Client, ConnectOptions, Mode};
+use dlm_locks::{Client, ConnectOptions, Mode};
 use glockwork_testing::servers::Leases;
 use tests::process::{Process, until};
 
@@ -73,6 +73,56 @@ async fn a_reinstalled_server_ends_no_session_and_grants_no_held_lock() {
         client.lockspace(&format!("later{index}")).await.unwrap();
         assert!(!guard.is_lost());
     }
+}
+
+#[tokio::test]
+async fn every_command_refuses_a_server_that_lacks_the_pinned_id() {
+    let (site, [at, other]) = (Site::with(Leases::LONG), free("127.0.71.23"));
+    let _server = start(&site, &format!("dlm-server --listen {at} --data first")).await;
+    let _stray = start(&site, &format!("dlm-server --listen {other} --data second")).await;
+    for server in [&at, &other] {
+        site.succeeds(&format!("dlm health {server}")).await;
+    }
+    let id = printed(&site, &format!("dlm --endpoints {at} server id")).await;
+    site.succeeds(&format!("dlm --endpoints {id}@{at} health"))
+        .await;
+    for command in [
+        "health",
+        "status",
+        "locks",
+        "lockspaces",
+        "sessions",
+        "caches",
+        "dump",
+        "graph",
+        "watch",
+        "history default job",
+        "evict 1",
+        "fence confirm 1",
+        "server list",
+        "server id",
+        "value job",
+        "fault list",
+        "node list",
+        "lock job -- true",
+    ] {
+        let line = format!("dlm --endpoints {id}@{other} {command}");
+        site.fails(&line, "belongs to cluster").await;
+    }
+    for line in [
+        format!("dlm health {id}@{other}"),
+        format!("dlm --endpoints {id}@{at} health {other}"),
+        format!("dlm --endpoints {id}@{at},{other} health"),
+    ] {
+        site.fails(&line, "belongs to cluster").await;
+    }
+    let unpinned = format!("dlm --endpoints {at},{other} health");
+    let is_refused = async || {
+        site.run(&unpinned)
+            .await
+            .is_err_and(|said| said.contains("different clusters"))
+    };
+    until("the endpoints are refused", is_refused).await;
 }
 
 #[tokio::test]

@@ -3,10 +3,11 @@
 mod like_local;
 mod programs;
 
+use std::os::unix::fs::PermissionsExt;
 use std::process::{Output, Stdio};
 use std::{env, fs};
 
-use dlm_client::inspect;
+use dlm_admin::inspect;
 use glockwork_testing::needs::has_installed;
 use glockwork_testing::programs::program;
 use glockwork_testing::repository;
@@ -154,11 +155,9 @@ async fn asynchronous_io_forks_and_static_programs_fail() {
             assert!(said.contains(says), "{said}");
         }
         // This is the head of an ELF program without an interpreter.
-        fs::write(
-            servers.dir().join("static"),
-            [&b"\x7fELF\x02"[..], &[0; 59]].concat(),
-        )
-        .unwrap();
+        let head = servers.dir().join("static");
+        fs::write(&head, [&b"\x7fELF\x02"[..], &[0; 59]].concat()).unwrap();
+        fs::set_permissions(head, fs::Permissions::from_mode(0o755)).unwrap();
         for (flags, command, says) in [
             (&[][..], "./static", "linked statically"),
             (&[], "./absent", "cannot run"),
@@ -245,7 +244,7 @@ async fn a_workload_runs_a_program_on_all_nodes_under_each_policy() {
         let rows = Vec::from_iter(
             table
                 .lines()
-                .skip(3)
+                .skip(2)
                 .map(|row| Vec::from_iter(row.split_whitespace())),
         );
         assert_eq!(

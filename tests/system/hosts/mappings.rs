@@ -87,6 +87,9 @@ fn a_page_past_the_end_is_the_only_one_to_fail_and_only_until_the_file_grows() {
     for mapping in [&one, &private] {
         assert_eq!(mapping.try_load_u64(PAGE), Err(BusError));
     }
+    // The kernel would log an access to a page that userfaultfd has poisoned as a hardware fault.
+    let maps = std::fs::read_to_string("/proc/self/maps").expect("the process's mappings");
+    assert!(maps.matches("glockwork-no-page").count() >= 2, "{maps}");
     one.store_u64(0, 1);
     assert_eq!(other.load_u64(0), 1);
     nodes[1]

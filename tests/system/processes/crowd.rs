@@ -1,9 +1,9 @@
 //! `Crowd`, a test fixture: lock servers that hold very many locks, distributed in the ways that make listing them
 //! expensive. Lock names hash to 256 *slots*, which the servers divide among themselves.
 
-use dlm_client::asts::Ast;
-use dlm_client::{Client, Mode, Owner, RequestFlags, ResourceName, Status};
 use dlm_core::SlotId;
+use dlm_locks::asts::Ast;
+use dlm_locks::{Client, Mode, Owner, RequestFlags, ResourceName, Status};
 use glockwork_testing::effort::is_long;
 use tests::cluster::connect;
 use tests::process::Servers;
@@ -12,7 +12,7 @@ use tokio::net::TcpStream;
 
 pub(super) struct Crowd {
     pub(super) servers: Servers,
-    pub(super) at: dlm_client::Servers,
+    pub(super) at: dlm_locks::Servers,
     /// The HTTP address of each server.
     pages: Vec<String>,
     /// Keeps the sessions and their locks alive.
@@ -46,7 +46,7 @@ impl Crowd {
         });
         Self {
             pages: pages.collect(),
-            at: dlm_client::Servers::parse(&servers.endpoints()).unwrap(),
+            at: dlm_locks::Servers::parse(&servers.endpoints()).unwrap(),
             servers,
             kept: Vec::new(),
             locks: 0,

@@ -5,9 +5,10 @@
 
 use std::time::{Duration, Instant};
 
-use dlm_client::{Client, ClusterOptions, Guard, LockError, Lockspace, Mode, inspect};
+use dlm_admin::inspect;
 use dlm_core::link::{PlaceOrigin, SlotMap};
 use dlm_core::{Owner, RequestFlags};
+use dlm_locks::{Client, ClusterOptions, Guard, LockError, Lockspace, Mode};
 use tests::process::{Stage, StageOptions, master_of, run_alone, within};
 use tokio::sync::oneshot;
 use tokio::task::JoinSet;
@@ -94,8 +95,8 @@ async fn run_all_endings() {
 }
 
 impl Scene {
-    fn master(&self) -> dlm_client::Servers {
-        dlm_client::Servers::parse(&self.stage.servers.endpoint(self.master)).unwrap()
+    fn master(&self) -> dlm_locks::Servers {
+        dlm_locks::Servers::parse(&self.stage.servers.endpoint(self.master)).unwrap()
     }
 
     async fn run_case(&mut self, ending: Ending) {

@@ -55,12 +55,7 @@ async fn sessions_go_through_another_server_while_a_link_is_cut_and_then_return(
             &format!("server {near}: it cannot reach server {far}"),
         )
         .await;
-        until_warns(
-            &mut stage,
-            near,
-            &format!("injected fault: cut from client to {far}"),
-        )
-        .await;
+        until_warns(&mut stage, near, &format!("between {far} and client")).await;
         until_warns(&mut stage, leader, "cannot reach this server directly").await;
         stage.until_all_granted("through relays").await;
         let newcomer = stage.client("newcomer").await;

@@ -6,7 +6,8 @@ use std::iter::repeat_n;
 use std::process::{Output, Stdio};
 use std::time::{Duration, Instant};
 
-use dlm_client::{LockError, LockspaceOptions, Mode, inspect};
+use dlm_admin::inspect;
+use dlm_locks::{LockError, LockspaceOptions, Mode};
 use dlm_server::limits::LOOKS_MAX;
 use glockwork_testing::effort::is_long;
 use tests::process::{PATIENCE, run_alone};

@@ -4,7 +4,7 @@
 use std::fs;
 use std::os::unix::fs::PermissionsExt;
 
-use dlm_client::{Client, ClusterOptions, ConnectOptions};
+use dlm_locks::{Client, ClusterOptions, ConnectOptions};
 use tempfile::TempDir;
 use tests::process::{Servers, run_alone, until};
 

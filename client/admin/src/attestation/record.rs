@@ -13,12 +13,12 @@ use std::fs::{self, DirBuilder, File, OpenOptions};
 use std::io::{self, Read, Write};
 use std::os::unix::fs::{DirBuilderExt, MetadataExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
-use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 use std::{env, mem};
 
 use dlm_locks::internal::{self, Attest};
 use dlm_locks::{Client, ConnectOptions, Servers, SessionId, Tls};
+use parking_lot::Mutex;
 use rustix::fs::{FlockOperation, OFlags, flock};
 use serde::{Deserialize, Serialize};
 
@@ -75,6 +75,9 @@ struct Content {
     nonce: u128,
     name: String,
     servers: Vec<String>,
+    /// As [`Servers::cluster`].
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    cluster: Option<u128>,
     /// As [`Tls::paths`], or `None` for plain text.
     tls: Option<Vec<PathBuf>>,
     lease: Duration,
@@ -144,6 +147,9 @@ impl FormerSession {
     pub(super) fn options(&self) -> Result<ConnectOptions, String> {
         let servers = Servers::parse(&self.content.servers.join(","));
         let mut servers = servers.map_err(|error| error.to_string())?;
+        if let Some(id) = self.content.cluster {
+            servers = servers.with_cluster(id);
+        }
         if let Some(paths) = &self.content.tls {
             let [ca, identity @ ..] = &paths[..] else {
                 return Err(
@@ -213,6 +219,7 @@ impl Record {
             nonce,
             name: name.to_owned(),
             servers: Vec::from_iter(client.servers().endpoints().iter().map(ToString::to_string)),
+            cluster: client.servers().cluster(),
             tls: client.servers().tls().map(|tls| tls.paths().to_vec()),
             lease: client.lease().map_or(Duration::ZERO, |lease| lease.whole),
             writer,
@@ -266,17 +273,13 @@ impl Record {
     /// Calls `work` with the locked file, unless the session has ended.
     #[doc(hidden)]
     pub fn with_file<T>(&self, work: impl FnOnce(&File) -> T) -> Option<T> {
-        let file = self.locked.lock().unwrap_or_else(PoisonError::into_inner);
+        let file = self.locked.lock();
         file.as_ref().map(work)
     }
 
     /// Notes that nothing writes under the session's locks, and nothing ever will. It may block on the disk.
     pub fn end(&self) {
-        let file = self
-            .locked
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
-            .take();
+        let file = self.locked.lock().take();
         if let Some(mut file) = file {
             // If this write fails, the other proofs still apply.
             let _ = file
@@ -298,7 +301,7 @@ impl Drop for Record {
     fn drop(&mut self) {
         // Other threads may still write, so the lock has to last as long as the process.
         if self.writer != Writes::Machine {
-            mem::forget(self.locked.get_mut().map(Option::take));
+            mem::forget(self.locked.get_mut().take());
         }
     }
 }
@@ -404,6 +407,7 @@ mod tests {
             nonce: u128::MAX - 7,
             name: "host:12".into(),
             servers: vec!["a:1".into(), "b:1".into()],
+            cluster: None,
             tls: None,
             lease: Duration::from_secs(5),
             writer,
@@ -414,7 +418,7 @@ mod tests {
     }
 
     fn crash(record: &Record) {
-        let file = record.locked.lock().unwrap().take().unwrap();
+        let file = record.locked.lock().take().unwrap();
         flock(&file, FlockOperation::Unlock).unwrap();
     }
 
@@ -471,6 +475,7 @@ mod tests {
             ("c9c9d6fb", Writes::Uncounted),
             ("471ada41", Writes::Local),
             ("ed9e852c", Writes::Local),
+            ("e9b04e29", Writes::Local),
         ] {
             let path = format!(
                 "{}/../../tests/data/released/{release}/session",

@@ -14,9 +14,9 @@ use glockwork_proto::internal::relay;
 use glockwork_proto::wire::CheckEvictionRequest;
 use glockwork_proto::wire::eviction_client::EvictionClient;
 use tokio::time::{sleep, timeout};
+use tonic::Request;
 use tonic::metadata::MetadataValue;
 use tonic::transport::Uri;
-use tonic::{Code, Request};
 
 use crate::inspect::{self, ClusterSession, ClusterStatus};
 
@@ -150,7 +150,6 @@ async fn call_leader(
         );
     }
     for (endpoint, origin) in ways {
-        let is_direct = origin == Uri::default();
         let Ok(dialer) = internal::transport(endpoint, servers.tls()) else {
             continue;
         };
@@ -160,11 +159,15 @@ async fn call_leader(
             let yes = MetadataValue::from_static("1");
             request.metadata_mut().insert(REBOOTED_KEY, yes);
         }
-        let mut client = EvictionClient::with_origin(dialer.connect_lazy(), origin);
-        match timeout(CALL_MAX, client.check(request)).await {
-            Ok(Ok(reply)) if reply.get_ref().head.is_none() => return true,
-            Ok(Err(status)) if is_direct && status.code() == Code::Unimplemented => return true,
-            _ => {}
+        let ask = async {
+            let channel = dialer.connect_lazy();
+            internal::check_server(&channel, servers).await?;
+            EvictionClient::with_origin(channel, origin)
+                .check(request)
+                .await
+        };
+        if matches!(timeout(CALL_MAX, ask).await, Ok(Ok(reply)) if reply.get_ref().head.is_none()) {
+            return true;
         }
     }
     false

@@ -14,8 +14,6 @@ pub use ask::{AskError, ask};
 pub use engine::{Container, Engine, EngineError};
 pub use glockwork_proto::fence::{FenceAnswer, FenceOrder, FenceOutcome};
 pub use service::{AgentService, AgentServiceError};
-#[doc(hidden)]
-pub use service::{AgentService as AgentDoor, AgentServiceError as AgentDoorError};
 
 /// The container label that holds the node's session name.
 pub const NODE_LABEL: &str = "io.glockwork.node";

@@ -34,7 +34,7 @@ pub async fn cluster(servers: &Servers) -> Result<ClusterStatus, InspectError> {
     Ok(cluster_with_protection(servers).await?.0)
 }
 
-/// Returns whether the leader says that it has a fence command. Servers of earlier versions do not say so.
+/// Returns whether the leader says that it has a fence command.
 ///
 /// # Errors
 /// As [`cluster`].

@@ -7,6 +7,7 @@
 use std::collections::VecDeque;
 use std::time::Duration;
 
+use data_encoding::HEXLOWER;
 use dlm_core::deadlock::Queue;
 use dlm_core::{Mode, RequestFlags, StatusFlags};
 use dlm_locks::Servers;
@@ -270,9 +271,7 @@ fn hexadecimal<S: Serializer>(value: &Option<Vec<u8>>, to: S) -> Result<S::Ok, S
 }
 
 fn borrowed_hexadecimal<S: Serializer>(value: &Option<&[u8]>, to: S) -> Result<S::Ok, S::Error> {
-    let digits =
-        |bytes: &[u8]| -> String { bytes.iter().map(|byte| format!("{byte:02x}")).collect() };
-    value.map(digits).serialize(to)
+    value.map(|bytes| HEXLOWER.encode(bytes)).serialize(to)
 }
 
 fn request_flags<S: Serializer>(flags: &RequestFlags, to: S) -> Result<S::Ok, S::Error> {

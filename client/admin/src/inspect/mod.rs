@@ -107,11 +107,11 @@ pub async fn graph_of(servers: &Servers, lockspace: &str) -> Result<GraphSnapsho
 pub struct GraphQuery {
     /// Only this lockspace.
     pub lockspace: Option<String>,
-    /// Only resources whose names match this pattern. Older servers ignore it.
+    /// Only resources whose names match this pattern.
     pub resource: Option<String>,
     /// If too many locks wait, return the deadlocks and the longest waits instead of an error.
     pub summary: bool,
-    /// Only resources with a waiter. Older servers ignore it.
+    /// Only resources with a waiter.
     #[doc(hidden)]
     pub waited_for: bool,
 }
@@ -200,7 +200,7 @@ pub async fn programs(servers: &Servers, sessions: Vec<u64>) -> Result<Vec<Progr
     Ok(programs.collect())
 }
 
-/// Lists the inode number and the path of each file that a volume's mounts are using. An older server lists none.
+/// Lists the inode number and the path of each file that a volume's mounts are using.
 #[doc(hidden)]
 pub async fn paths(servers: &Servers, volume: &str) -> Result<Vec<(u64, String)>, InspectError> {
     let (endpoint, mut client) = connect(servers).await?;

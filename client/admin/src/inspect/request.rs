@@ -38,7 +38,7 @@ pub enum InspectError {
         /// The server's address.
         endpoint: String,
     },
-    /// The peer does not support the request. It is another program or an older server.
+    /// The peer does not support the request. It is another program, or a server of another version.
     #[error("the program at {endpoint} is not a lock server of this version ({why}); upgrade it")]
     Unknown {
         /// The server's address.
@@ -135,7 +135,7 @@ async fn is_serving(channel: &Channel, servers: &Servers) -> Result<bool, Status
     }
 }
 
-/// Returns false if a server reports that it lacks its lease or a link. Older servers do not support this check.
+/// Returns false if a server reports that it lacks its lease or a link.
 async fn is_connected(channel: &Channel) -> bool {
     let (mut client, service) = (HealthClient::new(channel.clone()), CONNECTED.into());
     let reply = timeout(ANSWERS_WITHIN, client.check(HealthCheckRequest { service })).await;

@@ -8,7 +8,6 @@ use glockwork_proto::wire::ShowBackupRequest;
 use glockwork_proto::wire::backups_client::BackupsClient;
 use tokio::task::JoinSet;
 use tokio::time::timeout;
-use tonic::Code;
 
 use crate::inspect::{ClusterStatus, channel, with_endpoint};
 
@@ -22,11 +21,8 @@ pub async fn backups(servers: &Servers, cluster: &ClusterStatus) -> BTreeMap<u64
         let (id, server) = (one.server, with_endpoint(servers, endpoint));
         timeout(REPLY_WAIT_MAX, async move {
             let mut client = BackupsClient::new(channel(&server).await.ok()?.1);
-            match client.show(ShowBackupRequest::default()).await {
-                Ok(reply) => Some((id, Some(reply.get_ref().backup).filter(|&id| id != 0))),
-                // A server of an older version never has a backup.
-                Err(status) => (status.code() == Code::Unimplemented).then_some((id, None)),
-            }
+            let reply = client.show(ShowBackupRequest::default()).await.ok()?;
+            Some((id, Some(reply.get_ref().backup).filter(|&id| id != 0)))
         })
     }));
     asking

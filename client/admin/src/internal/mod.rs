@@ -5,7 +5,6 @@ pub mod backups;
 pub mod help;
 pub mod identity;
 pub mod sessions;
-pub mod signals;
 pub mod volumes;
 
 pub use glockwork_proto::internal::details;

@@ -5,7 +5,6 @@ use glockwork_proto::wire::volumes_client::VolumesClient;
 use glockwork_proto::wire::{
     ChangeVolumesReply, ChangeVolumesRequest, ListVolumesRequest, VolumeTable,
 };
-use tonic::{Code, Response};
 
 use crate::inspect::{InspectError, answer, channel};
 
@@ -19,36 +18,11 @@ pub async fn list(servers: &Servers) -> Result<VolumeTable, InspectError> {
     .await
 }
 
-/// Sends a change to a server whose version supports it, if there is such a server.
+/// Sends a change to the leader, through any server.
 pub async fn change(
     servers: &Servers,
-    change: &ChangeVolumesRequest,
+    change: ChangeVolumesRequest,
 ) -> Result<ChangeVolumesReply, InspectError> {
-    if let Some(reply) = change_at(servers, change).await? {
-        return Ok(reply);
-    }
-    for endpoint in servers.endpoints() {
-        let one = dlm_locks::internal::only(servers, endpoint);
-        if let Ok(Some(reply)) = change_at(&one, change).await {
-            return Ok(reply);
-        }
-    }
-    let mut reply = ChangeVolumesReply::default();
-    reply.unsupported = true;
-    Ok(reply)
-}
-
-/// Returns `None` if the server is too old.
-async fn change_at(
-    servers: &Servers,
-    change: &ChangeVolumesRequest,
-) -> Result<Option<ChangeVolumesReply>, InspectError> {
     let (endpoint, channel) = channel(servers).await?;
-    let asking = async {
-        match VolumesClient::new(channel).change(change.clone()).await {
-            Err(status) if status.code() == Code::Unimplemented => Ok(Response::new(None)),
-            reply => reply.map(|it| it.map(Some)),
-        }
-    };
-    answer(&endpoint, asking).await
+    answer(&endpoint, VolumesClient::new(channel).change(change)).await
 }

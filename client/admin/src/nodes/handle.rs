@@ -4,7 +4,6 @@
 //! counted in *intervals* of fixed length. Each task records what it wrote (`WorkloadLedger`), so that other nodes can
 //! verify the files against this expected state.
 
-use std::collections::BTreeMap;
 use std::time::Duration;
 
 use dlm_core::cluster::Endpoint;
@@ -13,14 +12,14 @@ use dlm_locks::error::{ConnectError, rpc_failure};
 use dlm_locks::internal;
 use glockwork_proto::wire::diagnostics_client::DiagnosticsClient;
 use glockwork_proto::wire::node_client::NodeClient;
-use glockwork_proto::{WireError, convert, render, wire};
+use glockwork_proto::{WireError, wire};
 use tokio::time::timeout;
 use tonic::transport::Channel;
 use tonic::{Response, Status, Streaming};
 
 use super::{
     Errors, NODE_MESSAGE_BYTES_MAX, NodeStatus, Quota, QuotaLimits, QuotaOwner, Report,
-    StoreFailure, Workload, WorkloadLedger,
+    StoreFailure, Workload, WorkloadLedger, decode, encode,
 };
 
 /// The time limit for quick requests.
@@ -68,14 +67,6 @@ pub enum NodeCallError {
         /// The decoding error.
         why: WireError,
     },
-}
-
-impl NodeCallError {
-    /// Returns whether the node gave no reply at all, so that it may be down.
-    #[must_use]
-    pub const fn is_silence(&self) -> bool {
-        matches!(self, Self::Unreachable { .. } | Self::Late { .. })
-    }
 }
 
 /// A client for one node. It is cheap to clone, connects on first use and reconnects after a failure.
@@ -130,16 +121,7 @@ impl NodeHandle {
         let mut client = self.client.clone();
         let asking = client.status(wire::NodeStatusRequest {});
         let reply = self.answer(ANSWER_MAX, asking).await?;
-        convert::node_status(reply).map_err(|why| self.unreadable(why))
-    }
-
-    /// Fetches the node's settings by their names. Fails if the node's version is older than 0.1.4.
-    #[doc(hidden)]
-    pub async fn settings(&self) -> Result<BTreeMap<String, String>, NodeCallError> {
-        let mut client = self.diagnostics.clone();
-        let asking = client.settings(wire::NodeSettingsRequest::default());
-        let settings = self.answer(ANSWER_MAX, asking).await?.settings.into_iter();
-        Ok(settings.map(|it| (it.name, it.value)).collect())
+        decode::node_status(reply).map_err(|why| self.unreadable(why))
     }
 
     /// Makes the node record its glock events until the stream is dropped.
@@ -149,8 +131,11 @@ impl NodeHandle {
         length_us: u64,
         events_max: u64,
     ) -> Result<Streaming<wire::TraceBatch>, NodeCallError> {
-        let (mut client, mut request) = (self.diagnostics.clone(), wire::TraceRequest::default());
-        (request.length_us, request.events_max) = (length_us, events_max);
+        let mut client = self.diagnostics.clone();
+        let request = wire::TraceRequest {
+            length_us,
+            events_max,
+        };
         self.answer(ANSWER_MAX, client.trace(request)).await
     }
 
@@ -160,9 +145,9 @@ impl NodeHandle {
     /// See [`Self::status`].
     pub async fn prepare(&self, workload: &Workload) -> Result<Errors, NodeCallError> {
         let mut client = self.client.clone();
-        let asking = client.prepare_workload(render::workload(workload));
+        let asking = client.prepare_workload(encode::workload(workload));
         let reply = self.answer(WORK_MAX, asking).await?;
-        Ok(convert::workload_errors(reply.found))
+        Ok(decode::workload_errors(reply.found))
     }
 
     /// Starts the prepared tasks. `length_us` overrides the duration that they were prepared with.
@@ -199,6 +184,24 @@ impl NodeHandle {
         self.answer(ANSWER_MAX, asking).await.map(drop)
     }
 
+    /// Pauses the tasks at their next `event` during the next half second, or lets them continue. Returns whether a task
+    /// is paused.
+    ///
+    /// # Errors
+    /// See [`Self::status`].
+    pub async fn trap(
+        &self,
+        run: u64,
+        event: Option<super::IoEvent>,
+    ) -> Result<bool, NodeCallError> {
+        let (mut client, event) = (self.client.clone(), encode::io_event(event).into());
+        let request = wire::TrapWorkloadRequest { run, event };
+        let reply = self
+            .answer(ANSWER_MAX, client.trap_workload(request))
+            .await?;
+        Ok(reply.caught)
+    }
+
     /// Makes the node check what other nodes wrote. Returns the mismatches.
     ///
     /// # Errors
@@ -209,10 +212,10 @@ impl NodeHandle {
         ledgers: Vec<WorkloadLedger>,
     ) -> Result<Errors, NodeCallError> {
         let mut client = self.client.clone();
-        let ledgers = render::ledgers(ledgers);
+        let ledgers = encode::ledgers(ledgers);
         let asking = client.verify_workload(wire::VerifyWorkloadRequest { run, ledgers });
         let reply = self.answer(WORK_MAX, asking).await?;
-        Ok(convert::workload_errors(reply.found))
+        Ok(decode::workload_errors(reply.found))
     }
 
     /// Fetches the node's glocks in the format of gfs2's debugfs file.
@@ -240,7 +243,7 @@ impl NodeHandle {
         let mut next = Some(0);
         while let Some(from) = next {
             let asking = client.quotas(wire::QuotasRequest { from });
-            let page = convert::quotas(self.answer(ANSWER_MAX, asking).await?);
+            let page = decode::quotas(self.answer(ANSWER_MAX, asking).await?);
             quotas.extend(page.0);
             next = page.1;
         }
@@ -257,7 +260,7 @@ impl NodeHandle {
         limits: QuotaLimits,
     ) -> Result<(), NodeCallError> {
         let mut client = self.client.clone();
-        let asking = client.set_quota(render::quota_limits(owner, limits));
+        let asking = client.set_quota(encode::quota_limits(owner, limits));
         self.answer(ANSWER_MAX, asking).await.map(drop)
     }
 
@@ -278,7 +281,7 @@ impl NodeHandle {
     /// See [`Self::status`].
     pub async fn fail_store(&self, failure: StoreFailure) -> Result<(), NodeCallError> {
         let mut client = self.client.clone();
-        let asking = client.fail_store(render::store_failure(failure));
+        let asking = client.fail_store(encode::store_failure(failure));
         self.answer(ANSWER_MAX, asking).await.map(drop)
     }
 
@@ -338,7 +341,7 @@ impl Reports {
         let Some(report) = self.node.next(&mut self.stream).await? else {
             return Ok(None);
         };
-        let report = convert::workload_report(report);
+        let report = decode::workload_report(report);
         report.map(Some).map_err(|why| self.node.unreadable(why))
     }
 }

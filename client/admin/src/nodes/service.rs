@@ -10,19 +10,20 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::time::Duration;
 
+use dlm_locks::glocks::Glocks;
 use dlm_locks::{Servers, Tls};
 use glockwork_proto::wire::diagnostics_server::DiagnosticsServer;
 use glockwork_proto::wire::node_server::{Node, NodeServer};
-use glockwork_proto::{NODE_DESCRIPTORS, WireError, convert, render, wire};
+use glockwork_proto::{NODE_DESCRIPTORS, WireError, wire};
 use tokio::sync::mpsc;
 use tokio::time::sleep;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status};
 
-use super::diagnostics::{Diagnostics, DiagnosticsHandler};
+use super::diagnostics::DiagnosticsHandler;
 use super::{
-    Errors, NODE_MESSAGE_BYTES_MAX, NodeStatus, Progress, QuotaLimits, QuotaOwner, QuotaPage,
-    Report, StoreFailure, Workload, WorkloadLedger, WorkloadResult,
+    Errors, IoEvent, NODE_MESSAGE_BYTES_MAX, NodeStatus, Progress, QuotaLimits, QuotaOwner,
+    QuotaPage, Report, StoreFailure, Workload, WorkloadLedger, WorkloadResult, decode, encode,
 };
 use crate::rights::{AccessChecker, Right, check_node_caller};
 use crate::service::{ServiceSocket, reflection, standard_routes};
@@ -119,6 +120,9 @@ pub trait Orders: Send + Sync + 'static {
     /// Stops the tasks. With `interrupt`, also stops those that wait for locks.
     fn stop(&self, run: u64, interrupt: bool) -> Result<(), OrderError>;
 
+    /// Pauses the tasks at their next `event`, or lets them continue. Returns whether a task is paused.
+    fn trap(&self, run: u64, event: Option<IoEvent>) -> Result<bool, OrderError>;
+
     /// Checks the files against the writes that other nodes' tasks recorded, and returns the mismatches.
     fn verify(&self, run: u64, ledgers: Vec<WorkloadLedger>) -> Result<Errors, OrderError>;
 
@@ -139,8 +143,13 @@ pub trait Orders: Send + Sync + 'static {
 }
 
 /// A node's gRPC service, bound to a socket.
-#[derive(Debug)]
-pub struct NodeService(ServiceSocket, Option<Diagnostics>);
+pub struct NodeService(ServiceSocket, Option<Glocks>);
+
+impl std::fmt::Debug for NodeService {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        self.0.fmt(f)
+    }
+}
 
 impl NodeService {
     /// Binds the socket. Connections wait until [`Self::serve`] runs.
@@ -160,11 +169,10 @@ impl NodeService {
         self
     }
 
-    /// Also serves `glockwork.v1.Diagnostics`.
-    #[doc(hidden)]
+    /// Also serves `glockwork.v1.Diagnostics`, which records the events of these glocks.
     #[must_use]
-    pub fn with_diagnostics(mut self, node: Diagnostics) -> Self {
-        self.1 = Some(node);
+    pub fn with_diagnostics(mut self, glocks: Glocks) -> Self {
+        self.1 = Some(glocks);
         self
     }
 
@@ -206,10 +214,12 @@ impl NodeService {
         let v1alpha = reflection(NODE_DESCRIPTORS).build_v1alpha();
         let v1alpha = v1alpha.expect("the build generates valid descriptors");
         let checker = self.0.checker(tls);
-        if let Some(node) = self.1 {
+        if let Some(glocks) = self.1 {
             let checker = checker.clone();
-            routes =
-                routes.add_service(DiagnosticsServer::new(DiagnosticsHandler { node, checker }));
+            routes = routes.add_service(DiagnosticsServer::new(DiagnosticsHandler {
+                glocks,
+                checker,
+            }));
         }
         let node = NodeServer::new(OrderHandler { orders, checker })
             .max_decoding_message_size(NODE_MESSAGE_BYTES_MAX)
@@ -260,7 +270,7 @@ impl Node for OrderHandler {
     ) -> Result<Response<wire::NodeStatusReply>, Status> {
         self.check(&request, Right::Look).await?;
         let status = self.run_order(|orders| orders.status()).await?;
-        Ok(Response::new(render::node_status(status)))
+        Ok(Response::new(encode::node_status(status)))
     }
 
     async fn glocks(
@@ -300,7 +310,7 @@ impl Node for OrderHandler {
         request: Request<wire::FailStoreRequest>,
     ) -> Result<Response<wire::FailStoreReply>, Status> {
         self.check(&request, Right::Orders).await?;
-        let failure = convert::store_failure(request.into_inner()).map_err(malformed)?;
+        let failure = decode::store_failure(request.into_inner()).map_err(malformed)?;
         self.run_order(move |orders| orders.fail_store(failure))
             .await??;
         Ok(Response::new(wire::FailStoreReply {}))
@@ -313,7 +323,7 @@ impl Node for OrderHandler {
         self.check(&request, Right::Look).await?;
         let from = request.into_inner().from;
         let page = self.run_order(move |orders| orders.quotas(from)).await??;
-        Ok(Response::new(render::quotas(page)))
+        Ok(Response::new(encode::quotas(page)))
     }
 
     async fn set_quota(
@@ -321,7 +331,7 @@ impl Node for OrderHandler {
         request: Request<wire::SetQuotaRequest>,
     ) -> Result<Response<wire::SetQuotaReply>, Status> {
         self.check(&request, Right::Orders).await?;
-        let (owner, limits) = convert::quota_limits(request.get_ref());
+        let (owner, limits) = decode::quota_limits(request.get_ref());
         let set = self.run_order(move |orders| orders.set_quota(owner, limits));
         set.await??;
         Ok(Response::new(wire::SetQuotaReply {}))
@@ -332,11 +342,11 @@ impl Node for OrderHandler {
         request: Request<wire::Workload>,
     ) -> Result<Response<wire::PrepareWorkloadReply>, Status> {
         self.check(&request, Right::Orders).await?;
-        let workload = convert::workload(&request.into_inner()).map_err(malformed)?;
+        let workload = decode::workload(&request.into_inner()).map_err(malformed)?;
         let found = self
             .run_order(move |orders| orders.prepare(workload))
             .await??;
-        let found = Some(render::workload_errors(found));
+        let found = Some(encode::workload_errors(found));
         Ok(Response::new(wire::PrepareWorkloadReply { found }))
     }
 
@@ -377,7 +387,7 @@ impl Node for OrderHandler {
                     Report::Progress(progress) => (progress.ops.len() == INTERVALS_MAX, false),
                     Report::Ended(_) => (false, true),
                 };
-                let sent = sender.send(Ok(render::workload_report(report))).await;
+                let sent = sender.send(Ok(encode::workload_report(report))).await;
                 if sent.is_err() || ended {
                     return;
                 }
@@ -401,17 +411,28 @@ impl Node for OrderHandler {
         Ok(Response::new(wire::StopWorkloadReply {}))
     }
 
+    async fn trap_workload(
+        &self,
+        request: Request<wire::TrapWorkloadRequest>,
+    ) -> Result<Response<wire::TrapWorkloadReply>, Status> {
+        self.check(&request, Right::Orders).await?;
+        let wire::TrapWorkloadRequest { run, event } = request.into_inner();
+        let event = decode::io_event(event).map_err(malformed)?;
+        let caught = self.run_order(move |it| it.trap(run, event)).await??;
+        Ok(Response::new(wire::TrapWorkloadReply { caught }))
+    }
+
     async fn verify_workload(
         &self,
         request: Request<wire::VerifyWorkloadRequest>,
     ) -> Result<Response<wire::VerifyWorkloadReply>, Status> {
         self.check(&request, Right::Orders).await?;
         let wire::VerifyWorkloadRequest { run, ledgers } = request.into_inner();
-        let ledgers = convert::ledgers(ledgers).map_err(malformed)?;
+        let ledgers = decode::ledgers(ledgers).map_err(malformed)?;
         let found = self
             .run_order(move |orders| orders.verify(run, ledgers))
             .await??;
-        let found = Some(render::workload_errors(found));
+        let found = Some(encode::workload_errors(found));
         Ok(Response::new(wire::VerifyWorkloadReply { found }))
     }
 }

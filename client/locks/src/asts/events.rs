@@ -4,10 +4,11 @@
 use std::collections::VecDeque;
 use std::future::poll_fn;
 use std::pin::Pin;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::task::{Context, Poll, Waker};
 
 use dlm_core::{LockId, Mode, Owner, Status, StatusFlags, Token};
+use parking_lot::Mutex;
 use tokio_stream::Stream;
 
 use crate::limits::ASTS_QUEUED_MAX;
@@ -92,14 +93,14 @@ impl AstEvents {
     /// operations are available.
     pub fn arrived(&mut self) -> Option<Ast> {
         if self.taken.is_empty() {
-            std::mem::swap(&mut self.queue.state().events, &mut self.taken);
+            std::mem::swap(&mut self.queue.state.lock().events, &mut self.taken);
         }
         self.taken.pop_front()
     }
 
     fn poll(&mut self, context: &mut Context<'_>) -> Poll<Option<Ast>> {
         if self.taken.is_empty() {
-            let mut state = self.queue.state();
+            let mut state = self.queue.state.lock();
             if state.events.is_empty() {
                 if state.ended {
                     return Poll::Ready(None);
@@ -124,7 +125,7 @@ impl Stream for AstEvents {
 impl Drop for AstEvents {
     fn drop(&mut self) {
         self.queue.end();
-        self.queue.state().events = VecDeque::new();
+        self.queue.state.lock().events = VecDeque::new();
     }
 }
 
@@ -146,13 +147,8 @@ struct AstState {
 pub(crate) struct AstsFull;
 
 impl AstQueue {
-    fn state(&self) -> MutexGuard<'_, AstState> {
-        // No panic can leave the state half changed.
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     pub(crate) fn push(&self, event: Ast) -> Result<(), AstsFull> {
-        let mut state = self.state();
+        let mut state = self.state.lock();
         if state.ended {
             return Ok(());
         }
@@ -167,7 +163,7 @@ impl AstQueue {
     }
 
     pub(crate) fn end(&self) {
-        let mut state = self.state();
+        let mut state = self.state.lock();
         state.ended = true;
         if let Some(waker) = state.waker.take() {
             waker.wake();
@@ -195,6 +191,6 @@ mod tests {
         assert_eq!(queue.push(event()), Ok(()));
         drop(events);
         assert_eq!(queue.push(event()), Ok(()));
-        assert!(queue.state().events.is_empty());
+        assert!(queue.state.lock().events.is_empty());
     }
 }

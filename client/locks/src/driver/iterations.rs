@@ -10,7 +10,7 @@
 use std::task::{Context, Poll, ready};
 
 use glock_core::session::Incoming;
-use glockwork_proto::loop_cell::Inline;
+use glockwork_net::loop_cell::Inline;
 
 use super::Driver;
 use crate::clock;

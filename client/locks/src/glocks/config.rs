@@ -2,7 +2,7 @@
 
 use dlm_core::ResourceName;
 use glock_core::glock::HoldTime;
-use glock_core::{GlockName, GlockType, State};
+use glock_core::{GlockName, State};
 
 use super::users::{Description, User};
 use crate::limits::GLOCKS_MAX_DEFAULT;
@@ -98,16 +98,6 @@ impl Default for GlockConfig {
             hold: HoldTime::GLOCKWORK,
             instantiate: true,
             glocks_max: GLOCKS_MAX_DEFAULT,
-        }
-    }
-}
-
-impl GlockConfig {
-    pub(super) fn hold_of(&self, name: GlockName) -> HoldTime {
-        if name.kind == GlockType::Inode {
-            self.hold
-        } else {
-            HoldTime::NONE
         }
     }
 }

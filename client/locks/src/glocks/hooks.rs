@@ -6,36 +6,20 @@
 //! for a small pool of threads. A request for such a glock starts its hook at once, so that the request never waits
 //! behind the hook of another glock.
 
-use std::collections::VecDeque;
 use std::panic::{AssertUnwindSafe, catch_unwind};
-use std::sync::{Arc, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 use dlm_core::Tick;
 use glock_core::{GlockName, Input, Output, State};
 
 use super::GlockTable;
-use super::shard::Entry;
+use super::shard::{Entry, Hook};
 use super::table::Effects;
 use crate::clock;
 use crate::command::Command;
 
 /// How many threads run deferred hooks. There are several, so that their writes overlap on a disk with high latency.
 const DEFERRED_THREADS_MAX: usize = 16;
-
-#[derive(Clone, Copy)]
-pub(super) enum Hook {
-    Sync,
-    Invalidate(State),
-    Instantiate,
-}
-
-#[derive(Default)]
-pub(super) struct Deferred {
-    /// The glocks with a deferred hook. Each hook is stored in its glock's entry, unless a request has started it
-    /// since.
-    names: VecDeque<GlockName>,
-    threads: usize,
-}
 
 impl Entry {
     /// Steps the glock's state machine, and starts a deferred hook if a task or another node now waits for it.
@@ -74,7 +58,7 @@ impl GlockTable {
 
     /// Queues a glock whose entry has a deferred hook.
     pub(super) fn defer(self: &Arc<Self>, name: GlockName) {
-        let mut deferred = self.deferred();
+        let mut deferred = self.deferred.lock();
         deferred.names.push_back(name);
         if deferred.threads < DEFERRED_THREADS_MAX {
             deferred.threads += 1;
@@ -86,7 +70,7 @@ impl GlockTable {
 
     fn run_deferred(self: &Arc<Self>) {
         loop {
-            let mut deferred = self.deferred();
+            let mut deferred = self.deferred.lock();
             let Some(name) = deferred.names.pop_front() else {
                 deferred.threads -= 1;
                 return;
@@ -95,11 +79,6 @@ impl GlockTable {
             let hook = (self.shard(name).glocks.get_mut(&name)).and_then(|it| it.deferred.take());
             self.run_hooks(name, hook);
         }
-    }
-
-    fn deferred(&self) -> MutexGuard<'_, Deferred> {
-        // Nothing panics under this mutex.
-        self.deferred.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Runs a hook, and then each further hook that the glock's state machine asks for.

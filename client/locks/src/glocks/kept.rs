@@ -25,51 +25,50 @@
 //! node has just waited for the glocks**. For example, a node that gets them back after 2 ms may keep them for 3 ms. If
 //! all nodes use their hold periods fully, the periods grow with each hand-over and soon reach their maximum.
 //!
-//! This file and `table.rs` import each other, because the table owns the state.
+//! # The period starts again with the whole set
+//!
+//! A node that needs three or four glocks waits for several other nodes in turn, and its period would be over before it
+//! had the last glock. So **when an operation has waited, the period starts again once it holds its whole set**. The
+//! length of that period follows from the total wait (`time_slice.rs`).
+//!
+//! This file has the state, which the table owns. `keeping.rs` applies the rules to the glocks.
 
 use std::collections::BTreeMap;
-use std::sync::{Mutex, MutexGuard, OnceLock, PoisonError};
+use std::sync::atomic::{AtomicUsize, Ordering};
 
 use dlm_core::Tick;
 use glock_core::glock::HoldRule;
-use glock_core::{Glock, GlockName, Input, State};
+use glock_core::{GlockName, GlockType, HoldTime};
+use parking_lot::{Mutex, MutexGuard};
 
 use super::time_slice::TimeSlice;
-use super::{Glocks, Holder};
-use crate::clock;
 
-/// If more glocks than this are recorded as kept, the expired entries are removed.
-const KEPT_MAX: usize = 256;
-
-/// The longest hold period, in time slices of the configured length: the first slice and its extensions.
-const PERIOD_SLICES: u64 = 5;
-
-/// The longest hold period, in time slices that have been lengthened for a slow link. Hand-overs then take about a
-/// quarter of the time. A longer period would gain little throughput, and other nodes would wait longer.
-const SLOW_PERIOD_SLICES: u64 = 3;
-
-#[derive(Default)]
 pub(super) struct KeptGlocks {
     state: Mutex<KeepState>,
-    rule: OnceLock<HoldRule>,
+    /// An index into [`HoldRule::ALL`].
+    pub(super) rule: AtomicUsize,
+    /// The hold time of inodes' glocks. No other mutex is locked while this one is held.
+    pub(super) hold: Mutex<HoldTime>,
     /// No other mutex is locked while this one is held.
     slice: Mutex<TimeSlice>,
 }
 
 #[derive(Default)]
-struct KeepState {
+pub(super) struct KeepState {
     /// The time until which each glock may be kept. Expired entries remain, and show when a glock was last kept.
-    kept_until: BTreeMap<GlockName, Tick>,
+    pub(super) kept_until: BTreeMap<GlockName, Tick>,
     /// The uncached glocks that tasks are waiting for, with one entry for each task.
-    awaited: Vec<GlockName>,
+    pub(super) awaited: Vec<GlockName>,
     /// The end of the latest hold period. It is set when the node has waited for a glock that it kept before.
-    period_end: Option<Tick>,
+    pub(super) period_end: Option<Tick>,
+    /// How long tasks have waited for glocks since an operation last held its whole set.
+    pub(super) waited_us: u64,
 }
 
 impl KeepState {
     /// Starts a hold period of 1.5 times the wait, up to the maximum. A current period that ends later is not cut short
     /// by a brief wait.
-    fn start_period(&mut self, now: Tick, waited_us: u64, period_us_max: u64) {
+    pub(super) fn start_period(&mut self, now: Tick, waited_us: u64, period_us_max: u64) {
         let earned_end = now.plus(waited_us + waited_us / 2);
         let current_end = self.period_end.unwrap_or(now);
         let latest_end = now.plus(period_us_max);
@@ -78,7 +77,7 @@ impl KeepState {
 
     /// Limits `until` to the end of the hold period. If that period ended long ago, no other node is contending for the
     /// glocks, and there is no limit.
-    fn limit_to_period(&self, now: Tick, until: Tick, period_us_max: u64) -> Tick {
+    pub(super) fn limit_to_period(&self, now: Tick, until: Tick, period_us_max: u64) -> Tick {
         match self.period_end {
             Some(end) if now.since(end) < period_us_max => until.min(end),
             _ => until,
@@ -86,12 +85,12 @@ impl KeepState {
     }
 
     /// Returns whether a task is waiting for a glock that precedes `name` in the lock order.
-    fn waits_below(&self, name: GlockName) -> bool {
+    pub(super) fn waits_below(&self, name: GlockName) -> bool {
         self.awaited.iter().any(|&awaited| is_below(awaited, name))
     }
 
     /// Expires the entries of all kept glocks that follow `name` in the lock order, and returns those glocks.
-    fn expire_above(&mut self, name: GlockName, now: Tick) -> Vec<GlockName> {
+    pub(super) fn expire_above(&mut self, name: GlockName, now: Tick) -> Vec<GlockName> {
         let mut expired = Vec::new();
         for (&kept, until) in &mut self.kept_until {
             if is_below(name, kept) && *until > now {
@@ -104,129 +103,36 @@ impl KeepState {
 }
 
 impl KeptGlocks {
+    pub(super) fn new(hold: HoldTime) -> Self {
+        Self {
+            state: Mutex::default(),
+            rule: AtomicUsize::new(HoldRule::default() as usize),
+            hold: Mutex::new(hold),
+            slice: Mutex::default(),
+        }
+    }
+
     pub(super) fn rule(&self) -> HoldRule {
-        self.rule.get().copied().unwrap_or_default()
+        HoldRule::ALL[self.rule.load(Ordering::Acquire)]
+    }
+
+    pub(super) fn hold(&self) -> HoldTime {
+        *self.hold.lock()
+    }
+
+    pub(super) fn hold_of(&self, name: GlockName) -> HoldTime {
+        match name.kind {
+            GlockType::Inode => self.hold(),
+            _ => HoldTime::NONE,
+        }
     }
 
     pub(super) fn slice(&self) -> MutexGuard<'_, TimeSlice> {
-        self.slice.lock().unwrap_or_else(PoisonError::into_inner)
+        self.slice.lock()
     }
 
-    fn lock(&self) -> MutexGuard<'_, KeepState> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-}
-
-impl Glocks {
-    /// Chooses the rule for all glocks that the table does not have yet. Only the first call counts.
-    #[doc(hidden)]
-    pub fn set_hold_rule(&self, rule: HoldRule) {
-        self.inner.kept.rule.get_or_init(|| rule);
-    }
-
-    #[doc(hidden)]
-    #[must_use]
-    pub fn hold_rule(&self) -> HoldRule {
-        self.inner.kept.rule()
-    }
-
-    /// Delays the demotion of all glocks of one operation. Nodes then hand over the whole set, and each node completes
-    /// several operations before it loses the glocks.
-    ///
-    /// The delay ends when the minimum hold time expires, when one of the glocks must be demoted, or when a task blocks
-    /// on a lower glock. Call this method when the operation holds all its glocks, and also when it has released the
-    /// other glocks in order to wait for one.
-    pub fn keep_together<'a>(&self, holders: impl Iterator<Item = &'a Holder> + Clone) {
-        let table = &self.inner;
-        if table.kept.rule() != HoldRule::Turns {
-            return;
-        }
-        table.kept.slice().operation_holds(holders.clone().count());
-        // The set is useful only until its first glock has to be demoted.
-        let deadlines = holders
-            .clone()
-            .filter_map(|holder| table.useful_until(holder.name));
-        let Some(earliest) = deadlines.min() else {
-            return;
-        };
-        let until = table
-            .kept
-            .lock()
-            .limit_to_period(clock::now(), earliest, self.period_us_max());
-        for name in holders.map(Holder::name) {
-            let mut state = table.kept.lock();
-            if state.waits_below(name) {
-                continue;
-            }
-            let is_new = state.kept_until.insert(name, until).is_none();
-            if is_new && state.kept_until.len() > KEPT_MAX {
-                let now = clock::now();
-                state.kept_until.retain(|_, until| *until > now);
-            }
-            drop(state);
-            table.step(name, Input::Keep { until });
-        }
-    }
-
-    /// Returns the length of the longest hold period.
-    fn period_us_max(&self) -> u64 {
-        let table = &self.inner;
-        let fast_link_us = table.config.hold.together.saturating_mul(PERIOD_SLICES);
-        let slow_link_us = table.time_slice_us().saturating_mul(SLOW_PERIOD_SLICES);
-        fast_link_us.max(slow_link_us)
-    }
-
-    /// Calls `wait`, which blocks a task until it gets the glock `name`. If that glock is not cached, or is about to be
-    /// handed over to another node, this node keeps no higher glock during the wait.
-    pub(super) fn wait_in_lock_order<T>(&self, name: GlockName, wait: impl FnOnce() -> T) -> T {
-        let table = &self.inner;
-        let began = clock::now();
-        let is_leaving = || table.useful_until(name).is_some_and(|until| until < began);
-        if table.cached(name) != State::Un && !is_leaving() {
-            return wait();
-        }
-        self.begin_wait(name, began);
-        let result = wait();
-        self.end_wait(name, began);
-        result
-    }
-
-    /// Records that a task is waiting for `name`, and stops keeping all higher glocks.
-    fn begin_wait(&self, name: GlockName, began: Tick) {
-        let table = &self.inner;
-        let mut state = table.kept.lock();
-        state.awaited.push(name);
-        let higher = state.expire_above(name, began);
-        drop(state);
-        for kept in higher {
-            table.adjust(kept, &|glock: &mut Glock| glock.stop_keeping(clock::now()));
-        }
-    }
-
-    /// Records that the wait has ended. If the node has kept this glock before, its next hold period starts now.
-    fn end_wait(&self, name: GlockName, began: Tick) {
-        let table = &self.inner;
-        let period_us_max = self.period_us_max();
-        let mut state = table.kept.lock();
-        let now = clock::now();
-        let index = state.awaited.iter().position(|&awaited| awaited == name);
-        let index = index.expect("this task has added the name");
-        state.awaited.swap_remove(index);
-
-        let Some(&was_kept_until) = state.kept_until.get(&name) else {
-            return;
-        };
-        state.start_period(now, now.since(began), period_us_max);
-
-        // A glock that was kept recently is probably the first of the same set, so keep it while the others arrive.
-        let was_kept_recently = began.since(was_kept_until) < period_us_max;
-        if was_kept_recently && !state.waits_below(name) {
-            let slice_end = now.plus(table.time_slice_us());
-            let until = state.limit_to_period(now, slice_end, period_us_max);
-            state.kept_until.insert(name, until);
-            drop(state);
-            table.step(name, Input::Keep { until });
-        }
+    pub(super) fn lock(&self) -> MutexGuard<'_, KeepState> {
+        self.state.lock()
     }
 }
 

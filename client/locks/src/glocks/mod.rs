@@ -53,7 +53,9 @@ mod config;
 mod error;
 mod holder;
 mod hooks;
+mod keeping;
 mod kept;
+mod recording;
 mod report;
 mod shard;
 mod sweep;
@@ -65,11 +67,12 @@ mod users;
 mod waiting;
 
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
-use std::sync::{Arc, Condvar, Mutex, OnceLock};
+use std::sync::{Arc, OnceLock};
 
 use dlm_core::{LockspaceId, Owner, Token, ValueLength};
 use glock_core::{HolderId, Input};
 use glockwork_proto::wire::TraceKind;
+use parking_lot::{Condvar, Mutex};
 use tokio::runtime::Handle;
 use tokio::sync::{mpsc, oneshot};
 use tokio::task::coop::consume_budget;
@@ -82,13 +85,13 @@ pub use glock_core::glock::HoldTime;
 pub use glock_core::{GlockName, GlockType, GlockValue, HolderFlags, Release, State, VALUE_BYTES};
 pub use holder::Holder;
 use holder::{TableRef, Traced};
+#[doc(hidden)]
+pub use recording::Recording;
 pub(crate) use report::{Dump, answer_query};
 use shard::GrantResult;
 pub use shard::{GlockCounters, HolderRequest};
 pub(crate) use table::GlockTable;
 use table::{Enqueued, SHARDS};
-#[doc(hidden)]
-pub use trace::Recording;
 pub use users::{Description, User};
 
 use crate::limits::TASK_NAMES_MAX;
@@ -128,7 +131,7 @@ impl Glocks {
             runtime: runtime.clone(),
             timers,
             tasks: Mutex::default(),
-            kept: kept::KeptGlocks::default(),
+            kept: kept::KeptGlocks::new(config.hold),
             deferred: Mutex::default(),
             recorder: trace::Recorder::default(),
             interrupted: AtomicBool::new(false),

@@ -21,13 +21,11 @@ use super::{GlockTable, Glocks};
 use crate::clock;
 
 impl GlockTable {
-    /// Returns the named tasks, and every glock with a holder or waiter.
-    pub(crate) fn report(&self) -> (Vec<(Owner, Name)>, Vec<GlockReport>) {
-        let mut tasks: BTreeMap<Owner, Name> = self
-            .tasks()
-            .iter()
-            .map(|(&owner, name)| (owner, Name::lossy(name)))
-            .collect();
+    /// Returns every glock with a holder or waiter, and adds their tasks to `description`.
+    pub(crate) fn report(&self, description: &mut Description) -> Vec<GlockReport> {
+        for (&owner, name) in self.tasks().iter() {
+            description.task(owner, name);
+        }
         let (mut glocks, mut users) = (Vec::new(), Vec::new());
         for shard in self.shards() {
             let used = shard
@@ -45,10 +43,8 @@ impl GlockTable {
             }
         }
         glocks.sort_by(|a, b| a.name.cmp(&b.name));
-        let mut description = Description::default();
-        self.objects.describe(&users, &mut description);
-        tasks.extend(description.0);
-        (tasks.into_iter().collect(), glocks)
+        self.objects.describe(&users, description);
+        glocks
     }
 
     fn report_glock(&self, entry: &Entry) -> GlockReport {
@@ -91,6 +87,14 @@ impl Glocks {
             }
         }
         all
+    }
+
+    /// Returns whether a task waits for this glock.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn has_waiter(&self, name: GlockName) -> bool {
+        let shard = self.inner.shard(name);
+        (shard.glocks.get(&name)).is_some_and(|it| it.glock.holders().any(|holder| !holder.granted))
     }
 
     /// Dumps all glocks as gfs2 does: a `G:` line, the holders, and the object's line if it has one and the glock is

@@ -15,8 +15,15 @@ use glockwork_proto::trace::TraceContext;
 use tokio::sync::oneshot;
 
 use super::error::GlockError;
-use super::hooks::Hook;
 use crate::session::Session;
+
+/// A method of `Objects` that a glock's state machine asks for.
+#[derive(Clone, Copy)]
+pub(super) enum Hook {
+    Sync,
+    Invalidate(State),
+    Instantiate,
+}
 
 /// How many holder ids a shard reserves at once from the counter that all shards share.
 const HOLDERS_AT_ONCE: u64 = 1 << 12;

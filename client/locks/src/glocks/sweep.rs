@@ -1,8 +1,8 @@
 //! Operations on many glocks of a glock table: evicting the least recently used, ageing the unused, interrupting waits,
 //! and waiting until all are released.
 
+use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::sync::{Arc, PoisonError};
 
 use glock_core::{Glock, GlockName, HolderFlags, HolderId, Input, State};
 
@@ -104,11 +104,9 @@ impl GlockTable {
 
     pub(super) fn wait_until_empty(&self) {
         let (lock, condition) = &self.emptied;
-        let mut guard = lock.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut guard = lock.lock();
         while !self.shards().all(|shard| shard.glocks.is_empty()) {
-            guard = condition
-                .wait(guard)
-                .unwrap_or_else(PoisonError::into_inner);
+            condition.wait(&mut guard);
         }
     }
 
@@ -116,7 +114,7 @@ impl GlockTable {
     pub(super) fn emptied(&self) {
         let (lock, condition) = &self.emptied;
         // A waiter holds this mutex from its check to its wait, so it cannot miss the signal.
-        drop(lock.lock().unwrap_or_else(PoisonError::into_inner));
+        drop(lock.lock());
         condition.notify_all();
     }
 }

@@ -5,10 +5,9 @@
 //! of the steps. Tasks are woken and hooks (`hooks.rs`) are started after the mutex is released.
 
 use std::any::Any;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, VecDeque};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
-use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
-use std::time::Instant;
 
 use dlm_core::link::OperationKind;
 use dlm_core::{
@@ -19,15 +18,15 @@ use glock_core::{
     Glock, GlockName, GlockValue, HolderFlags, HolderId, Input, Message, Output, Release, State,
     VALUE_BYTES, invariants,
 };
+use parking_lot::{Condvar, Mutex, MutexGuard};
 use tokio::runtime::Handle;
 use tokio::sync::{mpsc, oneshot};
 
 use super::config::{GlockConfig, Objects};
 use super::error::{GlockError, from_failure};
-use super::hooks::{Deferred, Hook};
 use super::kept::KeptGlocks;
 use super::shard::{
-    Entry, GlockCounters, GrantResult, HolderLabel, HolderRequest, HolderSlot, Shard,
+    Entry, GlockCounters, GrantResult, HolderLabel, HolderRequest, HolderSlot, Hook, Shard,
 };
 use crate::command::{Command, GlockListener, Listener, ReplyTo};
 use crate::session::{Session, Shared};
@@ -49,6 +48,14 @@ pub(super) struct Effects {
     emptied: bool,
 }
 
+#[derive(Default)]
+pub(super) struct Deferred {
+    /// The glocks with a deferred hook. Each hook is stored in its glock's entry, unless a request has started it
+    /// since.
+    pub(super) names: VecDeque<GlockName>,
+    pub(super) threads: usize,
+}
+
 pub(super) enum Enqueued {
     Answered(GrantResult),
     Waits(oneshot::Receiver<GrantResult>),
@@ -63,7 +70,7 @@ pub(crate) struct GlockTable {
     pub(super) config: GlockConfig,
     pub(super) shards: [Mutex<Shard>; SHARDS],
     pub(super) runtime: Handle,
-    pub(super) timers: mpsc::UnboundedSender<(Instant, GlockName)>,
+    pub(super) timers: mpsc::UnboundedSender<(Tick, GlockName)>,
     pub(super) tasks: Mutex<BTreeMap<Owner, String>>,
     /// The glocks that the node keeps together for operations that need several.
     pub(super) kept: KeptGlocks,
@@ -151,34 +158,30 @@ impl GlockTable {
     }
 
     pub(super) fn tasks(&self) -> MutexGuard<'_, BTreeMap<Owner, String>> {
-        // A panic during an insertion or removal cannot leave it inconsistent.
-        self.tasks.lock().unwrap_or_else(PoisonError::into_inner)
+        self.tasks.lock()
     }
 
     pub(super) fn shards(&self) -> impl Iterator<Item = MutexGuard<'_, Shard>> {
-        self.shards
-            .iter()
-            .map(|shard| shard.lock().unwrap_or_else(PoisonError::into_inner))
+        self.shards.iter().map(|shard| shard.lock())
     }
 
     pub(super) fn shard(&self, name: GlockName) -> MutexGuard<'_, Shard> {
         // Numbers of one filesystem are dense or strided; the multiplication spreads them.
         let spread = (name.number ^ ((name.kind as u64) << 56)).wrapping_mul(0x9e37_79b9_7f4a_7c15);
         let at = (spread >> 32) as usize % SHARDS;
-        // A panic under this mutex is a bug in the state machine, and there is no better state to fall back to.
-        self.shards[at]
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
+        self.shards[at].lock()
     }
 
     pub(super) fn time_slice_us(&self) -> u64 {
-        self.kept.slice().micros(self.config.hold)
+        let hold = self.kept.hold();
+        self.kept.slice().micros(hold)
     }
 
     /// Returns the time until which an operation on several glocks can expect to keep this glock, given the current
     /// time slice.
     pub(super) fn useful_until(&self, name: GlockName) -> Option<Tick> {
-        let slice_us = self.kept.slice().micros(self.config.hold_of(name));
+        let hold = self.kept.hold_of(name);
+        let slice_us = self.kept.slice().micros(hold);
         let mut shard = self.shard(name);
         let glock = &mut shard.glocks.get_mut(&name)?.glock;
         glock.set_time_slice(slice_us);
@@ -245,7 +248,7 @@ impl GlockTable {
         shard.counters.requests += 1;
         let entry = shard.glocks.entry(name).or_insert_with(|| {
             Box::new(Entry {
-                glock: Glock::new(name, self.config.hold_of(name)).with_rule(self.kept.rule()),
+                glock: Glock::new(name, self.kept.hold_of(name)).with_rule(self.kept.rule()),
                 lock: LockId(0),
                 slots: Vec::with_capacity(1),
                 last_holder: id,
@@ -364,6 +367,7 @@ impl GlockTable {
         if let Input::Dequeue { holder, .. } = input {
             entry.take_slot(holder);
         }
+        (entry.glock).adopt_rule(self.kept.rule(), || self.kept.hold_of(name));
         let was_handing_over = entry.glock.is_handing_over();
         entry.step(now, input, outputs, effects);
         let mut at = 0;

@@ -12,6 +12,11 @@
 //!
 //! Like TCP's round-trip time estimator, the node times one demotion at a time. Like BBR, it uses the minimum of the
 //! recent samples, so that a single slow reply, for example during a failover, does not lengthen the slice.
+//!
+//! The lock order does not treat the nodes alike. A node whose glocks come last waits behind chains of other nodes, and
+//! gets fewer turns. So a long wait earns a longer turn. An operation with G glocks can conflict with 2(G - 1) nodes of
+//! a ring, and a turn lasts 1 / (2G - 1) of the wait for it. With any larger fraction, the turns of those nodes would
+//! lengthen each other until all had reached the limit.
 
 use dlm_core::Tick;
 use glock_core::GlockName;
@@ -20,6 +25,13 @@ use glock_core::glock::HoldTime;
 /// The longest slice, in microseconds. It equals gfs2's longest hold time, and it bounds another node's wait. Two
 /// glocks reach it with a one-way delay of 25 ms.
 pub(super) const SLICE_US_MAX: u64 = 200_000;
+
+/// The longest hold period, in time slices of the configured length: the first slice and its extensions.
+pub(super) const PERIOD_SLICES: u64 = 5;
+
+/// The longest hold period, in time slices that have been lengthened. On a slow link, hand-overs then take about a
+/// quarter of the time. A longer period would gain little throughput, and other nodes would wait longer.
+pub(super) const SLOW_PERIOD_SLICES: u64 = 3;
 
 /// The estimate is the minimum of this many demotions.
 const SAMPLES: usize = 4;
@@ -35,6 +47,8 @@ pub(super) struct TimeSlice {
     samples: [Option<u64>; SAMPLES],
     /// The number of glocks in the latest operation.
     glocks: usize,
+    /// The slice that the latest wait for a set of glocks has earned.
+    earned_us: u64,
 }
 
 impl TimeSlice {
@@ -57,16 +71,32 @@ impl TimeSlice {
         }
     }
 
+    /// Returns how long to keep a set of glocks that the node has waited `waited_us` for. Lengthens the slice, if that
+    /// period needs it.
+    pub(super) fn period_after(&mut self, waited_us: u64, hold: HoldTime) -> u64 {
+        let after_short_wait = waited_us + waited_us / 2;
+        if hold.min == hold.max {
+            return after_short_wait.min(hold.together.saturating_mul(PERIOD_SLICES));
+        }
+        let contenders = 2 * self.glocks.max(GLOCKS_MIN) as u64 - 1;
+        self.earned_us = (waited_us / contenders / SLOW_PERIOD_SLICES).min(SLICE_US_MAX);
+        let usual_us = (SLOW_PERIOD_SLICES * self.hand_over_us()).max(hold.together);
+        (SLOW_PERIOD_SLICES * self.earned_us).max(usual_us.min(after_short_wait))
+    }
+
+    fn hand_over_us(&self) -> u64 {
+        let demotion_us = self.samples.iter().flatten().copied().min().unwrap_or(0);
+        let glocks = self.glocks.max(GLOCKS_MIN) as u64;
+        demotion_us.saturating_mul(2 * glocks).min(SLICE_US_MAX)
+    }
+
     /// Returns the slice in microseconds. It is never shorter than `hold.together`, and a hold time that the user has
     /// fixed stays as it is.
     pub(super) fn micros(&self, hold: HoldTime) -> u64 {
         if hold.min == hold.max {
             return hold.together;
         }
-        let demotion_us = self.samples.iter().flatten().copied().min().unwrap_or(0);
-        let glocks = self.glocks.max(GLOCKS_MIN) as u64;
-        let hand_over_us = demotion_us.saturating_mul(2 * glocks);
-        hand_over_us.min(SLICE_US_MAX).max(hold.together)
+        self.hand_over_us().max(self.earned_us).max(hold.together)
     }
 }
 
@@ -113,6 +143,23 @@ mod tests {
         slice.operation_holds(4);
         slice.operation_holds(1);
         assert_eq!(slice.micros(HoldTime::GLOCKWORK), 80_000);
+    }
+
+    #[test]
+    fn a_long_wait_earns_a_fraction_of_itself_up_to_a_limit() {
+        for (glocks, waited_us, period_us) in [
+            (2, 2_000, 3_000),
+            (2, 30_000, 20_000),
+            (2, 270_000, 90_000),
+            (4, 630_000, 90_000),
+            (2, 60_000_000, 3 * SLICE_US_MAX),
+        ] {
+            let mut slice = TimeSlice::default();
+            slice.operation_holds(glocks);
+            let found = slice.period_after(waited_us, HoldTime::GLOCKWORK);
+            assert_eq!(found, period_us, "{glocks} glocks, {waited_us} us");
+            assert!(period_us <= SLOW_PERIOD_SLICES * slice.micros(HoldTime::GLOCKWORK));
+        }
     }
 
     #[test]

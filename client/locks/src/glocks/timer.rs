@@ -1,16 +1,19 @@
 //! The timers of a table of glocks (cached cluster locks), for deadlines such as a delayed demotion. One task serves
 //! them all from a heap.
+//!
+//! A glock arms each deadline only once, so a timer that fired early would leave its demotion undone for ever. The heap
+//! therefore holds the deadlines on the glocks' own clock, and never converts them to another one.
 
 use std::cmp::Reverse;
 use std::collections::BinaryHeap;
 use std::sync::Weak;
 use std::sync::atomic::Ordering;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use dlm_core::Tick;
 use glock_core::{GlockName, Input};
 use tokio::sync::mpsc;
-use tokio::time::sleep_until;
+use tokio::time::sleep;
 
 use super::GlockTable;
 use crate::clock;
@@ -19,7 +22,6 @@ use crate::command::Command;
 impl GlockTable {
     /// Arms a timer for a glock. Earlier timers still fire, which is harmless.
     pub(super) fn arm(&self, at: Tick, name: GlockName) {
-        let at = Instant::now() + Duration::from_micros(at.since(clock::now()));
         // This fails only if the runtime has stopped, and the session with it.
         let _ = self.timers.send((at, name));
     }
@@ -41,21 +43,18 @@ impl Drop for TimerGuard {
 }
 
 /// Steps each glock when its timer expires, until the table is dropped.
-pub(super) async fn run(
-    table: TimerGuard,
-    mut armed: mpsc::UnboundedReceiver<(Instant, GlockName)>,
-) {
-    let mut times = BinaryHeap::new();
+pub(super) async fn run(table: TimerGuard, mut armed: mpsc::UnboundedReceiver<(Tick, GlockName)>) {
+    let mut times = BinaryHeap::<Reverse<(Tick, GlockName)>>::new();
     loop {
-        let first = times.peek().map(|&Reverse((at, _))| at);
+        let wait_us = times.peek().map(|Reverse((at, _))| at.since(clock::now()));
         tokio::select! {
             timer = armed.recv() => match timer {
                 Some(timer) => times.push(Reverse(timer)),
                 None => return,
             },
-            () = sleep_until(first.unwrap_or_else(Instant::now).into()), if first.is_some() => {
+            () = sleep(Duration::from_micros(wait_us.unwrap_or(0))), if wait_us.is_some() => {
                 let Some(inner) = table.0.upgrade() else { return };
-                let now = Instant::now();
+                let now = clock::now();
                 while let Some(&Reverse((at, name))) = times.peek()
                     && at <= now
                 {

@@ -7,13 +7,12 @@
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use dlm_core::{Owner, Tick};
 use glock_core::{GlockName, State};
-use glockwork_proto::wire::{TraceBatch, TraceEvent, TraceGap, TraceKind, TraceTask};
+use glockwork_proto::wire::{TraceGap, TraceKind};
+use parking_lot::Mutex;
 
-use super::Glocks;
 use crate::clock;
 use crate::limits::TRACE_EVENTS_MAX;
 
@@ -42,7 +41,7 @@ pub(super) struct Recorder {
 
 #[derive(Debug, Default)]
 struct Buffer {
-    /// Counts the recordings, so that an earlier [`Recording`] can tell that it was replaced.
+    /// Counts the recordings, so that an earlier recording can tell that it was replaced.
     number: u64,
     began: Tick,
     window_us: u64,
@@ -55,6 +54,13 @@ struct Buffer {
     gaps: BTreeMap<u64, TraceGap>,
 }
 
+pub(super) struct Collected {
+    pub(super) began: Tick,
+    /// The events, with their lengths.
+    pub(super) events: Vec<(Event, u64)>,
+    pub(super) gaps: Vec<TraceGap>,
+}
+
 impl Recorder {
     /// Returns the current time if a recording is running.
     #[inline]
@@ -62,13 +68,45 @@ impl Recorder {
         self.is_on.load(Ordering::Relaxed).then(clock::now)
     }
 
-    /// Records an event that has ended at `now`.
-    pub(super) fn add(&self, event: Event, now: Tick) {
-        self.buffer().add(event, now);
+    /// Starts a recording in place of any earlier one, and returns its number.
+    pub(super) fn start(&self, length_us: u64, events_max: u64) -> u64 {
+        let mut buffer = self.buffer.lock();
+        *buffer = Buffer {
+            number: buffer.number + 1,
+            began: clock::now(),
+            window_us: length_us / WINDOWS,
+            share: events_max.min(TRACE_EVENTS_MAX) / WINDOWS,
+            ..Buffer::default()
+        };
+        self.is_on.store(true, Ordering::Relaxed);
+        buffer.number
     }
 
-    fn buffer(&self) -> MutexGuard<'_, Buffer> {
-        self.buffer.lock().unwrap_or_else(PoisonError::into_inner)
+    /// Ends the recording with this number, unless another has replaced it.
+    pub(super) fn stop(&self, number: u64) {
+        let mut buffer = self.buffer.lock();
+        if buffer.number == number {
+            self.is_on.store(false, Ordering::Relaxed);
+            *buffer = Buffer {
+                number,
+                ..Buffer::default()
+            };
+        }
+    }
+
+    /// Takes what the recording with this number has collected, unless another has replaced it.
+    pub(super) fn take(&self, number: u64) -> Option<Collected> {
+        let mut buffer = self.buffer.lock();
+        (buffer.number == number).then(|| Collected {
+            began: buffer.began,
+            events: std::mem::take(&mut buffer.events),
+            gaps: std::mem::take(&mut buffer.gaps).into_values().collect(),
+        })
+    }
+
+    /// Records an event that has ended at `now`.
+    pub(super) fn add(&self, event: Event, now: Tick) {
+        self.buffer.lock().add(event, now);
     }
 }
 
@@ -95,99 +133,6 @@ impl Buffer {
         match self.kept.checked_sub(self.share - reserve) {
             None => true,
             Some(used) => used < reserve && length_us >= LONG_US << (used * DOUBLINGS / reserve),
-        }
-    }
-}
-
-/// A running recording of a glock table. Dropping it ends the recording.
-pub struct Recording {
-    glocks: Arc<super::GlockTable>,
-    number: u64,
-}
-
-impl Glocks {
-    /// Starts to record at most `events_max` events, spread over `length_us`. This ends any earlier recording.
-    #[doc(hidden)]
-    #[must_use]
-    pub fn record(&self, length_us: u64, events_max: u64) -> Recording {
-        let recorder = &self.inner.recorder;
-        let mut buffer = recorder.buffer();
-        *buffer = Buffer {
-            number: buffer.number + 1,
-            began: clock::now(),
-            window_us: length_us / WINDOWS,
-            share: events_max.min(TRACE_EVENTS_MAX) / WINDOWS,
-            ..Buffer::default()
-        };
-        recorder.is_on.store(true, Ordering::Relaxed);
-        Recording {
-            glocks: Arc::clone(&self.inner),
-            number: buffer.number,
-        }
-    }
-
-    /// Notes in the current recording that a direct I/O on the file with the glock `name` begins a lock cycle.
-    #[doc(hidden)]
-    pub fn trace_lock_cycle(&self, owner: Owner, name: GlockName) {
-        if let Some(from) = self.inner.recorder.now() {
-            let (kind, state) = (TraceKind::LockCycle, None);
-            self.inner.recorder.add(
-                Event {
-                    kind,
-                    owner,
-                    name,
-                    state,
-                    from,
-                },
-                from,
-            );
-        }
-    }
-}
-
-impl Recording {
-    /// Takes the events that have ended since the last call. Returns `None` if another recording has replaced this one.
-    #[must_use]
-    pub fn fetch(&self) -> Option<TraceBatch> {
-        let mut buffer = self.glocks.recorder.buffer();
-        if buffer.number != self.number {
-            return None;
-        }
-        let (began, events) = (buffer.began, std::mem::take(&mut buffer.events));
-        let mut batch = TraceBatch::default();
-        batch.gaps = std::mem::take(&mut buffer.gaps).into_values().collect();
-        drop(buffer);
-        let names = self.glocks.tasks();
-        let named = |(event, _): &(Event, u64)| names.get_key_value(&event.owner);
-        for (owner, name) in BTreeMap::from_iter(events.iter().filter_map(named)) {
-            let mut task = TraceTask::default();
-            (task.task, task.name) = (owner.0, name.clone());
-            batch.tasks.push(task);
-        }
-        drop(names);
-        for (event, length_us) in events {
-            let mut to = TraceEvent::default();
-            to.set_kind(event.kind);
-            (to.task, to.glock) = (event.owner.0, event.name.to_string());
-            to.state = event.state.map_or("", State::name).into();
-            (to.from_us, to.length_us) = (event.from.since(began), length_us);
-            batch.events.push(to);
-        }
-        batch.now_us = clock::now().since(began);
-        Some(batch)
-    }
-}
-
-impl Drop for Recording {
-    fn drop(&mut self) {
-        let recorder = &self.glocks.recorder;
-        let mut buffer = recorder.buffer();
-        if buffer.number == self.number {
-            recorder.is_on.store(false, Ordering::Relaxed);
-            *buffer = Buffer {
-                number: self.number,
-                ..Buffer::default()
-            };
         }
     }
 }

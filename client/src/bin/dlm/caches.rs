@@ -5,11 +5,11 @@ use std::fmt::Write;
 
 use dlm_admin::inspect::{self, Cache, Caches};
 use dlm_locks::Servers;
+use glockwork_common::table::{Table, or_dash};
 use serde::Serialize;
 
 use crate::error::CommandError;
 use crate::output::{self, JsonFlag};
-use crate::table::{Table, or_dash};
 
 pub(crate) const HELP: &str = "\
 Columns:
@@ -54,14 +54,14 @@ pub(crate) async fn run(servers: &Servers, arguments: &JsonFlag) -> Result<(), C
 
 fn text(all: &Caches) -> String {
     let mut table = Table::new(&[
-        "<SESSION",
-        ">NAME",
-        ">LOCKSPACE",
-        "<GLOCKS",
-        "<REQUESTS",
-        "<HITS",
-        "<DEMOTIONS",
-        "<CALLBACKS",
+        ">SESSION",
+        "<NAME",
+        "<LOCKSPACE",
+        ">GLOCKS",
+        ">REQUESTS",
+        ">HITS",
+        ">DEMOTIONS",
+        ">CALLBACKS",
     ]);
     for each in &all.caches {
         table.row([

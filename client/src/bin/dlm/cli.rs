@@ -20,7 +20,8 @@ use crate::fence::FenceArguments;
 use crate::graph::{self, GraphArguments};
 use crate::health::HealthArguments;
 use crate::history::{self, HistoryArguments};
-use crate::lock::{self, LockArguments};
+use crate::leader::{self, LeaderArguments};
+use crate::lock::{self, CampaignArguments, LockArguments};
 use crate::locks::{self, LocksArguments};
 use crate::manual;
 use crate::node::NodeArguments;
@@ -43,7 +44,6 @@ pub(crate) struct Cli {
     /// include servers that are down. Write ID@ before the list to use only the cluster whose id dlm server id prints.
     #[arg(
         long,
-        alias = "endpoint",
         global = true,
         value_name = "HOST:PORT,...",
         env = "GLOCKWORK_ENDPOINTS",
@@ -71,7 +71,9 @@ pub(crate) struct Cli {
 pub(crate) const GROUPS: [Group; 4] = [
     (
         "Everyday commands",
-        &["status", "lock", "graph", "top", "cluster"],
+        &[
+            "status", "lock", "campaign", "leader", "graph", "top", "cluster",
+        ],
     ),
     (
         "Inspection commands",
@@ -104,6 +106,15 @@ pub(crate) enum Command {
     /// seconds later. Both signals are sent before the cluster can grant the lock to another client.
     #[command(after_long_help = lock::HELP)]
     Lock(LockArguments),
+    /// Wait to become the leader of an election, and run a command as the leader.
+    ///
+    /// While the command runs, dlm leader shows VALUE, and the other candidates wait. dlm resigns when the command
+    /// exits. If the leadership is about to be lost, dlm terminates the command before another candidate can lead.
+    #[command(after_long_help = lock::CAMPAIGN_HELP)]
+    Campaign(CampaignArguments),
+    /// Print the value of an election's leader, such as its address.
+    #[command(after_long_help = leader::HELP)]
+    Leader(LeaderArguments),
     /// Run the agent, which keeps one session for all programs on this host.
     ///
     /// A session is a client's membership in the cluster. Programs take locks in the agent's session through libdlm, as
@@ -137,7 +148,7 @@ pub(crate) enum Command {
     /// List all granted and waiting locks.
     #[command(after_long_help = locks::HELP)]
     Locks(LocksArguments),
-    /// Print the text in a lock's value block, such as a leader's address.
+    /// Print the text in a lock's value block.
     #[command(after_long_help = value::HELP)]
     Value(ValueArguments),
     /// List the lockspaces with their settings, sessions and lock counts.
@@ -297,6 +308,9 @@ mod tests {
             &["completions"],
             &["status", "--endpoints", "nowhere"],
             &["status", "--endpoints", "a:1,,b:1"],
+            &["campaign", "name", "--", "true"],
+            &["campaign", "name", "value"],
+            &["leader"],
             &["lock", "name"],
             &["lock", "--", "true"],
             &["lock", "name", "true"],
@@ -327,7 +341,6 @@ mod tests {
         for line in [
             ["--endpoints", "a:1,b:2", "status"],
             ["status", "--endpoints", "a:1,b:2"],
-            ["status", "--endpoint", "a:1,b:2"],
         ] {
             let cli = Cli::try_parse_from([&["dlm"][..], &line].concat()).unwrap();
             assert_eq!(cli.servers().unwrap().to_string(), "a:1,b:2");

@@ -8,13 +8,14 @@ use std::time::Duration;
 use anyhow::{Context, Result, anyhow};
 use clap::{Args, Subcommand};
 use dlm_admin::inspect::{self, ClusterStatus};
+use glockwork_common::duration;
+use glockwork_common::table::{Table, or_dash};
 use glockwork_hosts::health::{self, HostState};
 use glockwork_hosts::{self as hosts, Linux, Store, server_count_advice, service};
 use serde_json::json;
 
 use crate::error::CommandError;
-use crate::table::{Table, or_dash};
-use crate::{duration, output, warning};
+use crate::{output, warning};
 
 const TOKEN_BYTES_MAX: u64 = 4096;
 
@@ -194,7 +195,7 @@ async fn list(store: &Store, is_json: bool) -> Result<String> {
 }
 
 pub(crate) fn table(hosts: &[HostState], cluster: Option<&ClusterStatus>) -> Table {
-    let mut table = Table::new(&[">HOST", ">ADDRESS", "<SERVER", ">STATE"]);
+    let mut table = Table::new(&["<HOST", "<ADDRESS", ">SERVER", "<STATE"]);
     for host in hosts {
         table.row([
             host.name.clone(),

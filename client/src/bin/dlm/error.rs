@@ -5,11 +5,11 @@ use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use dlm_admin::fencing::{AgentDoorError, AskError};
+use dlm_admin::fencing::{AgentServiceError, AskError};
 use dlm_admin::health::HealthError;
 use dlm_admin::inspect::InspectError;
 use dlm_admin::nodes::NodeCallError;
-use dlm_locks::{ConnectError, LockError, Tried};
+use dlm_locks::{ConnectError, ElectionError, LockError, Tried};
 use glockwork_bench::BenchError;
 use glockwork_workload::WorkloadError;
 use thiserror::Error;
@@ -29,7 +29,7 @@ pub(crate) enum CommandError {
     Inspect(InspectError),
     /// The listener of the container fencer (`dlm fence agent`) has failed.
     #[error(transparent)]
-    Agent(#[from] AgentDoorError),
+    Agent(#[from] AgentServiceError),
     #[error(
         "other hosts can reach {listen}, and without TLS any of them can fence nodes; set up TLS with --tls-ca, \
          --tls-cert and --tls-key, or allow it with --insecure"
@@ -107,6 +107,12 @@ pub(crate) enum CommandError {
     )]
     Recovering { name: String },
     #[error(
+        "the lock \"{name}\" could not be requested, because the cluster is at its limit of {} sessions; try again \
+         later, or let the programs of each host share one session with dlm agent",
+        dlm_core::cluster::limits::SESSIONS_MAX
+    )]
+    NoRoom { name: String },
+    #[error(
         "the lock \"{name}\" could not be acquired within {limit:?}: no lock server at {servers} served the request; \
          try again later, or check with dlm status whether a majority of the servers is up"
     )]
@@ -119,6 +125,12 @@ pub(crate) enum CommandError {
         "the lock's name is empty; give a name, or check that the shell variable with the name is set"
     )]
     EmptyName,
+    #[error(
+        "the text for --store has {bytes} bytes, but a value block of this lockspace has at most {max}; shorten the text"
+    )]
+    StoredTooLong { bytes: usize, max: usize },
+    #[error(transparent)]
+    Election(ElectionError),
     #[error(
         "the lock was lost, and the command was stopped: the session with the lock server at {servers} has ended: {why}"
     )]
@@ -147,12 +159,19 @@ pub(crate) enum CommandError {
 impl CommandError {
     pub(crate) const fn exit_code(&self) -> u8 {
         match self {
-            Self::NotAvailable { .. } | Self::Recovering { .. } | Self::NotAnswered { .. } => {
-                NOT_AVAILABLE
-            }
+            Self::NotAvailable { .. }
+            | Self::Recovering { .. }
+            | Self::NoRoom { .. }
+            | Self::NotAnswered { .. } => NOT_AVAILABLE,
             Self::PlainAgent { .. } | Self::Bench(BenchError::NeedsServers { .. }) => 2,
             Self::Workload(error) => error.exit_code(),
             Self::NoTerminal | Self::EmptyName | Self::Usage(_) => 2,
+            Self::StoredTooLong { .. }
+            | Self::Election(
+                ElectionError::Name { .. }
+                | ElectionError::LockspaceName(_)
+                | ElectionError::Value { .. },
+            ) => 2,
             _ => 1,
         }
     }
@@ -163,6 +182,16 @@ impl From<ConnectError> for CommandError {
         match error {
             ConnectError::Unreachable { tried } => Self::Unreachable { tried },
             error => Self::Connect(error),
+        }
+    }
+}
+
+impl From<ElectionError> for CommandError {
+    fn from(error: ElectionError) -> Self {
+        match error {
+            ElectionError::Connect(error) => error.into(),
+            ElectionError::Lock(error) => error.into(),
+            error => Self::Election(error),
         }
     }
 }

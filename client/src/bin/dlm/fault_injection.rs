@@ -11,10 +11,10 @@ use dlm_admin::fault_injection::{
 };
 use dlm_admin::inspect;
 use dlm_locks::Servers;
+use glockwork_common::duration;
 use serde::Serialize;
 use tokio::time::timeout;
 
-use crate::duration;
 use crate::error::CommandError;
 use crate::output::{self, JsonFlag};
 use crate::warning;
@@ -153,8 +153,8 @@ fn link(text: &str) -> Result<Link, String> {
     Ok(link)
 }
 
-fn delay(text: &str) -> Result<Duration, &'static str> {
-    duration::parse_delay(text, FAULT_DELAY_US_MAX)
+fn delay(text: &str) -> Result<Duration, String> {
+    duration::parse_at_most(text, FAULT_DELAY_US_MAX)
 }
 
 /// The output of `--json`.

@@ -20,6 +20,7 @@ use dlm_admin::inspect::{self, ServerStatus};
 use dlm_admin::nodes::{find_mounts, nodes_lockspace};
 use dlm_admin::pattern::{fits, fits_object};
 use dlm_locks::Servers;
+use glockwork_common::mount_table::{self, Mount};
 use glockwork_views::names::names;
 use tokio::process::Command;
 use tokio::time::timeout;
@@ -122,7 +123,7 @@ impl Selection {
             || object.file().is_some_and(|file| self.files.contains(&file))
     }
 
-    /// Returns a pattern that servers of any version understand, and that matches at least the files' resources.
+    /// Returns a pattern that the servers understand, and that matches at least the files' resources.
     pub(crate) fn pattern_for_servers(&self) -> Option<String> {
         match Vec::from_iter(&self.files)[..] {
             [] => self.pattern.clone(),
@@ -150,21 +151,9 @@ impl Selection {
 
 /// Lists the device number and the directory of each mount of a volume on this host.
 fn mounts_here() -> Vec<(String, PathBuf)> {
-    let table = fs::read("/proc/self/mountinfo").unwrap_or_default();
-    let mount = |line: &str| {
-        let (fields, _) = line
-            .split_once(" - fuse.glockwork ")
-            .or_else(|| line.split_once(" - fuseblk.glockwork "))?;
-        let mut fields = fields.split(' ');
-        let (device, top) = (fields.nth(2)?, fields.nth(1)?);
-        Some((
-            device.into(),
-            top.replace("\\040", " ").replace("\\134", "\\").into(),
-        ))
-    };
-    String::from_utf8_lossy(&table)
-        .lines()
-        .filter_map(mount)
+    let table = mount_table::read("/proc/self").unwrap_or_default();
+    let ours = table.into_iter().filter(Mount::is_glockwork);
+    ours.map(|it| (format!("{}:{}", it.device.0, it.device.1), it.directory))
         .collect()
 }
 

@@ -14,12 +14,13 @@ use dlm_admin::graph::part::LeftOut;
 use dlm_admin::graph::{GraphSnapshot, dot, json, svg, text};
 use dlm_admin::inspect::{GraphQuery, InspectError, graph_part};
 use dlm_locks::Servers;
+use glockwork_common::duration;
 use tokio::time::sleep;
 
 use crate::error::CommandError;
 use crate::files::Selection;
 use crate::signals::until_interrupted;
-use crate::{duration, output, warning};
+use crate::{output, warning};
 
 #[derive(Debug, Args)]
 pub(crate) struct GraphArguments {

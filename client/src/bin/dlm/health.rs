@@ -5,12 +5,13 @@ use std::time::Duration;
 
 use clap::Args;
 use dlm_admin::health;
-use dlm_locks::{DEFAULT_ENDPOINT, Servers};
+use dlm_locks::{DEFAULT_ENDPOINT, Servers, internal};
+use glockwork_common::duration;
 use tokio::net::lookup_host;
 use tokio::time::timeout;
 
 use crate::error::CommandError;
-use crate::{duration, output, warning};
+use crate::{output, warning};
 
 #[derive(Debug, Args)]
 pub(crate) struct HealthArguments {
@@ -32,17 +33,21 @@ pub(crate) struct HealthArguments {
     timeout: Duration,
 }
 
-/// Prints a line for each target that is serving, and fails if any is not.
+/// Prints a line for each target that is serving, and fails if any is not, or if clients would refuse the servers.
 pub(crate) async fn run(
     servers: &Servers,
     arguments: &HealthArguments,
 ) -> Result<(), CommandError> {
     let (mut failure, mut results) = (None, Vec::new());
-    for endpoint in arguments.at.as_ref().unwrap_or(servers).endpoints() {
-        let mut at = Servers::parse(endpoint.as_str())?;
-        if let Some(tls) = servers.tls() {
-            at = at.with_tls(tls.clone());
-        }
+    let mut targets = arguments.at.as_ref().unwrap_or(servers).clone();
+    if let Some(tls) = servers.tls() {
+        targets = targets.with_tls(tls.clone());
+    }
+    if let Some(id) = targets.cluster().or_else(|| servers.cluster()) {
+        targets = targets.with_cluster(id);
+    }
+    for endpoint in targets.endpoints() {
+        let at = internal::only(&targets, endpoint);
         let result = health::check(&at, &arguments.service, arguments.timeout).await;
         results.push((endpoint.as_str(), result.is_ok()));
         match result {
@@ -51,6 +56,7 @@ pub(crate) async fn run(
         }
     }
     let Some(error) = failure else {
+        internal::survey(&targets).await?;
         return Ok(());
     };
     let local = match arguments.at {

@@ -7,11 +7,11 @@
 use dlm_admin::inspect::ClusterStatus;
 use dlm_core::visible;
 use dlm_locks::{ConnectError, Servers};
+use glockwork_common::table::{Table, or_dash};
 use glockwork_hosts::health::{self, Health, HealthStatus};
 
 use crate::cluster::{self, this_host};
 use crate::error::CommandError;
-use crate::table::{Table, or_dash};
 
 pub(crate) fn text(health: &Health, cluster: Option<&ClusterStatus>) -> String {
     let count = |number: usize, noun: &str| {
@@ -41,8 +41,8 @@ pub(crate) fn text(health: &Health, cluster: Option<&ClusterStatus>) -> String {
         );
     }
     text += &cluster::table(&health.hosts, cluster).section();
-    let mut volumes = Table::new(&[">VOLUME", ">UUID", ">FENCE"]);
-    let mut mounts = Table::new(&[">MOUNT", ">HOST", ">STATE", ">DEVICE"]);
+    let mut volumes = Table::new(&["<VOLUME", "<UUID", "<FENCE"]);
+    let mut mounts = Table::new(&["<MOUNT", "<HOST", "<STATE", "<DEVICE"]);
     for volume in health.volumes.iter().cloned() {
         volumes.row([
             volume.directory,

@@ -132,8 +132,12 @@ pub(crate) async fn run(servers: &Servers, arguments: &LocksArguments) -> Result
 fn tasks_of(graph: &GraphSnapshot) -> BTreeMap<(u64, u64), String> {
     let locks = graph.resources.iter().flat_map(|it| &it.locks);
     let named = locks.map(|lock| {
-        let names = lock.holders.iter().map(|it| dlm_core::visible(&it.task));
-        let names = Vec::from_iter(names.filter(|it| !it.is_empty() && !it.starts_with("on /")));
+        let named = lock
+            .holders
+            .iter()
+            .filter(|it| !it.task.reported.is_empty());
+        let names =
+            Vec::from_iter(named.map(|it| dlm_core::visible(&it.task.to_string()).into_owned()));
         ((lock.session, lock.lock), names.join(", "))
     });
     named.filter(|(_, names)| !names.is_empty()).collect()

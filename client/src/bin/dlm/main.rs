@@ -12,6 +12,7 @@ use dlm_locks::Servers;
 
 use crate::cli::{Cli, Command};
 use crate::error::CommandError;
+use crate::watchdog::descendants::{KEEPER, WATCHDOG};
 use crate::watchdog::terminal;
 
 mod agent;
@@ -20,7 +21,6 @@ mod caches;
 mod cli;
 mod cluster;
 mod dump;
-mod duration;
 mod error;
 mod evict;
 mod fault_injection;
@@ -30,6 +30,7 @@ mod graph;
 mod health;
 mod health_summary;
 mod history;
+mod leader;
 mod lock;
 mod locks;
 mod lockspaces;
@@ -42,7 +43,6 @@ mod server;
 mod sessions;
 mod signals;
 mod status;
-mod table;
 mod top;
 mod value;
 mod waits;
@@ -56,7 +56,7 @@ fn main() -> ExitCode {
     if name == files::LOOKUP {
         return files::print_inodes(arguments);
     }
-    if name == watchdog::NAME {
+    if name == WATCHDOG {
         return watchdog::main(arguments);
     }
     if arguments
@@ -66,7 +66,7 @@ fn main() -> ExitCode {
         return terminal::exec_in_foreground(arguments);
     }
     let cli: Cli = help::parse_from(env::args_os().collect(), &cli::GROUPS);
-    match run(&cli, name == lock::KEEPER) {
+    match run(&cli, name == KEEPER) {
         Ok(code) => code,
         // The reader, such as `head`, has closed the pipe.
         Err(CommandError::Output(error)) if error.kind() == io::ErrorKind::BrokenPipe => {
@@ -96,64 +96,72 @@ fn run(cli: &Cli, is_keeper: bool) -> Result<ExitCode, CommandError> {
         .map_err(CommandError::Runtime)?;
     if matches!(
         cli.command,
-        Command::Lock(_) | Command::Watch(_) | Command::Agent(_)
+        Command::Lock(_)
+            | Command::Campaign(_)
+            | Command::Leader(_)
+            | Command::Watch(_)
+            | Command::Agent(_)
     ) {
         // These commands run long enough to reload a renewed certificate, and must log it if that is unusable.
         glockwork_net::log::redirect(|line| warning::say(line));
     }
-    let ended = runtime.block_on(async {
-        // `dlm lock` needs few files, and its command must inherit the user's limit unchanged.
-        if let Command::Lock(arguments) = &cli.command {
-            return lock::run(|| cli.servers(), arguments, is_keeper).await;
-        }
-        glockwork_net::files::raise_limit();
-        // Load no TLS files for commands that do not need them: not every user can read the key that the host's
-        // settings name, and `dlm cluster` may have yet to write it.
-        let servers = match &cli.command {
-            Command::Cluster(_) | Command::Completions(_) | Command::Manual(_) => {
-                Servers::default()
-            }
-            Command::Agent(arguments) if arguments.is_local() => Servers::default(),
-            _ => cli.servers()?,
-        };
-        match &cli.command {
-            Command::Lock(_) => unreachable!("handled above"),
-            Command::Cluster(arguments) => cluster::run(arguments).await?,
-            Command::Agent(arguments) => agent::run(servers, arguments).await?,
-            Command::Graph(arguments) => return graph::run(&servers, arguments).await,
-            Command::Top(arguments) => return top::run(&servers, arguments).await,
-            Command::Watch(arguments) => return watch::run(&servers, arguments).await,
-            Command::Value(arguments) => return value::run(servers, arguments).await,
-            Command::History(arguments) => history::run(&servers, arguments).await?,
-            Command::Status(arguments) => status::run(&servers, arguments).await?,
-            Command::Locks(arguments) => locks::run(&servers, arguments).await?,
-            Command::Caches(arguments) => caches::run(&servers, arguments).await?,
-            Command::Lockspaces(arguments) => lockspaces::run(&servers, arguments).await?,
-            Command::Dump(arguments) => dump::run(&servers, arguments).await?,
-            Command::Purge(arguments) => purge::run(&servers, arguments).await?,
-            Command::Sessions(arguments) => sessions::run(&servers, arguments).await?,
-            Command::Evict(arguments) => evict::run(&servers, arguments).await?,
-            Command::Fence(arguments) => fence::run(&servers, arguments).await?,
-            Command::Health(arguments) => health::run(&servers, arguments).await?,
-            Command::Server(arguments) => server::run(&servers, arguments).await?,
-            Command::Fault(arguments) => fault_injection::run(&servers, arguments).await?,
-            Command::Node(arguments) => node::run(&servers, arguments).await?,
-            Command::Workload(arguments) => {
-                return Ok(glockwork_workload::run(&servers, arguments).await?);
-            }
-            Command::Bench(arguments) => return bench::run(&servers, arguments).await,
-            Command::Completions(arguments) => output::write(
-                None,
-                &glockwork_manual::completions(Cli::command(), arguments),
-            )?,
-            Command::Manual(arguments) => {
-                let page = glockwork_manual::manual(Cli::command(), &manual::SECTIONS, arguments)?;
-                output::write(None, &page)?;
-            }
-        }
-        Ok(ExitCode::SUCCESS)
-    });
+    let ended = runtime.block_on(dispatch(cli, is_keeper));
     // Dropping the runtime would wait for a name server that does not respond.
     runtime.shutdown_background();
     ended
+}
+
+async fn dispatch(cli: &Cli, is_keeper: bool) -> Result<ExitCode, CommandError> {
+    // `dlm lock` needs few files, and its command must inherit the user's limit unchanged.
+    if let Command::Lock(arguments) = &cli.command {
+        return lock::run(|| cli.servers(), arguments, is_keeper).await;
+    }
+    if let Command::Campaign(arguments) = &cli.command {
+        return lock::run(|| cli.servers(), &arguments.for_lock()?, is_keeper).await;
+    }
+    glockwork_net::files::raise_limit();
+    // Load no TLS files for commands that do not need them: not every user can read the key that the host's
+    // settings name, and `dlm cluster` may have yet to write it.
+    let servers = match &cli.command {
+        Command::Cluster(_) | Command::Completions(_) | Command::Manual(_) => Servers::default(),
+        Command::Agent(arguments) if arguments.is_local() => Servers::default(),
+        _ => cli.servers()?,
+    };
+    match &cli.command {
+        Command::Lock(_) | Command::Campaign(_) => unreachable!("handled above"),
+        Command::Cluster(arguments) => cluster::run(arguments).await?,
+        Command::Agent(arguments) => agent::run(servers, arguments).await?,
+        Command::Graph(arguments) => return graph::run(&servers, arguments).await,
+        Command::Top(arguments) => return top::run(&servers, arguments).await,
+        Command::Watch(arguments) => return watch::run(&servers, arguments).await,
+        Command::Value(arguments) => return value::run(servers, arguments).await,
+        Command::Leader(arguments) => return leader::run(&servers, arguments).await,
+        Command::History(arguments) => history::run(&servers, arguments).await?,
+        Command::Status(arguments) => status::run(&servers, arguments).await?,
+        Command::Locks(arguments) => locks::run(&servers, arguments).await?,
+        Command::Caches(arguments) => caches::run(&servers, arguments).await?,
+        Command::Lockspaces(arguments) => lockspaces::run(&servers, arguments).await?,
+        Command::Dump(arguments) => dump::run(&servers, arguments).await?,
+        Command::Purge(arguments) => purge::run(&servers, arguments).await?,
+        Command::Sessions(arguments) => sessions::run(&servers, arguments).await?,
+        Command::Evict(arguments) => evict::run(&servers, arguments).await?,
+        Command::Fence(arguments) => fence::run(&servers, arguments).await?,
+        Command::Health(arguments) => health::run(&servers, arguments).await?,
+        Command::Server(arguments) => server::run(&servers, arguments).await?,
+        Command::Fault(arguments) => fault_injection::run(&servers, arguments).await?,
+        Command::Node(arguments) => node::run(&servers, arguments).await?,
+        Command::Workload(arguments) => {
+            return Ok(glockwork_workload::run(&servers, arguments).await?);
+        }
+        Command::Bench(arguments) => return bench::run(&servers, arguments).await,
+        Command::Completions(arguments) => output::write(
+            None,
+            &glockwork_manual::completions(Cli::command(), arguments),
+        )?,
+        Command::Manual(arguments) => {
+            let page = glockwork_manual::manual(Cli::command(), &manual::SECTIONS, arguments)?;
+            output::write(None, &page)?;
+        }
+    }
+    Ok(ExitCode::SUCCESS)
 }

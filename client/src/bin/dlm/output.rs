@@ -4,6 +4,7 @@ use std::fs::{self, File};
 use std::io::{self, BufWriter, Write};
 use std::path::{Path, PathBuf};
 
+use atomic_write_file::AtomicWriteFile;
 use clap::Args;
 use dlm_core::visible;
 use serde::Serialize;
@@ -46,24 +47,15 @@ pub(crate) fn replace(path: &Path, text: &str) -> Result<(), CommandError> {
     if fs::metadata(path).is_ok_and(|there| !there.is_file()) {
         return fs::write(path, text).map_err(failed);
     }
-    let mut name = path.file_name().unwrap_or_default().to_owned();
-    name.push(format!(".{}", std::process::id()));
-    let new = path.with_file_name(name);
-    let replaced = fs::write(&new, text).and_then(|()| fs::rename(&new, path));
-    replaced.map_err(|source| {
-        let _ = fs::remove_file(&new);
-        failed(source)
-    })
+    let mut file = AtomicWriteFile::open(path).map_err(failed)?;
+    file.write_all(text.as_bytes()).map_err(failed)?;
+    file.commit().map_err(failed)
 }
 
 /// Formats `document` as pretty-printed JSON with a final newline.
 pub(crate) fn json(document: &impl Serialize) -> String {
     let text = serde_json::to_string_pretty(document);
     text.expect("numbers and strings are always JSON") + "\n"
-}
-
-pub(crate) fn hexadecimal(bytes: &[u8]) -> String {
-    bytes.iter().map(|byte| format!("{byte:02x}")).collect()
 }
 
 /// A result that is written incrementally, because a listing may not fit in memory.

@@ -3,10 +3,10 @@
 //!
 //! An abandoned session keeps its locks and queue positions until its lease expires, and is then fenced.
 
-use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
 use dlm_locks::{Client, ConnectError, ConnectOptions, Lockspace};
+use parking_lot::Mutex;
 use tokio::sync::oneshot;
 use tokio::task::{JoinHandle, JoinSet};
 use tokio::time::timeout;
@@ -27,10 +27,7 @@ pub(crate) async fn connect(options: ConnectOptions) -> Result<Client, ConnectEr
         let _ = sender.send(joined.clone());
         joined.ok()
     });
-    SESSIONS
-        .lock()
-        .unwrap_or_else(PoisonError::into_inner)
-        .push(joining);
+    SESSIONS.lock().push(joining);
     receiver.await.expect("connecting does not panic")
 }
 
@@ -42,7 +39,7 @@ pub(crate) async fn open_lockspace(client: &Client, name: &str) -> Result<Locksp
 
 /// Closes all sessions, and waits for the cluster as long as [`Client::close`] does.
 pub(crate) async fn close_all() {
-    let sessions = std::mem::take(&mut *SESSIONS.lock().unwrap_or_else(PoisonError::into_inner));
+    let sessions = std::mem::take(&mut *SESSIONS.lock());
     let mut closing = JoinSet::new();
     for joining in sessions {
         closing.spawn(async move {

@@ -7,10 +7,10 @@ use clap::{Args, Subcommand};
 use dlm_admin::inspect::{self, ClusterServer, ClusterStatus};
 use dlm_admin::internal::identity::cluster_id;
 use dlm_locks::Servers;
+use glockwork_common::table::{Table, or_dash};
 
 use crate::error::CommandError;
 use crate::output::{self, JsonFlag};
-use crate::table::{Table, or_dash};
 
 #[derive(Debug, Args)]
 pub(crate) struct ServerArguments {
@@ -109,11 +109,11 @@ pub(crate) async fn run(
 
 fn list(cluster: &ClusterStatus) -> String {
     let mut table = Table::new(&[
-        "<SERVER",
-        ">ROLE",
-        ">STATE",
-        ">PEER ADDRESS",
-        ">CLIENT ADDRESS",
+        ">SERVER",
+        "<ROLE",
+        "<STATE",
+        "<PEER ADDRESS",
+        "<CLIENT ADDRESS",
     ]);
     for each in &cluster.servers {
         table.row([

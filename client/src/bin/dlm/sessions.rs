@@ -5,11 +5,12 @@ use std::fmt::Write;
 
 use dlm_admin::inspect::{self, ClusterSession, SessionStatus};
 use dlm_locks::Servers;
+use glockwork_common::duration::brief;
+use glockwork_common::table::{Table, or_dash};
 use serde::Serialize;
 
 use crate::error::CommandError;
 use crate::output::{self, JsonFlag};
-use crate::table::{Table, or_dash, seconds};
 use crate::warning;
 
 /// A session's cluster state and counters.
@@ -53,15 +54,15 @@ fn text(sessions: &[Session]) -> String {
         return "No session.\n".into();
     }
     let mut table = Table::new(&[
-        "<SESSION",
-        ">NAME",
-        ">STATE",
-        "<LEASE",
-        "<STREAMS",
-        "<LOCKS",
-        "<WAITING",
-        "<MESSAGES",
-        ">LOCKSPACES",
+        ">SESSION",
+        "<NAME",
+        "<STATE",
+        ">LEASE",
+        ">STREAMS",
+        ">LOCKS",
+        ">WAITING",
+        ">MESSAGES",
+        "<LOCKSPACES",
     ]);
     for each in sessions {
         let cluster = &each.cluster;
@@ -74,7 +75,7 @@ fn text(sessions: &[Session]) -> String {
                 cluster.state
             }
             .into(),
-            or_dash(cluster.lease_left_us.map(seconds)),
+            or_dash(cluster.lease_left_us.map(brief)),
             each.streams.to_string(),
             each.locks.to_string(),
             each.waiting.to_string(),

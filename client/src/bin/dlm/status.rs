@@ -16,6 +16,8 @@ use dlm_admin::internal::backups::backups;
 use dlm_admin::nodes::here::{self, Trouble};
 use dlm_admin::nodes::{FoundMount, find_faults, find_mounts};
 use dlm_locks::{Servers, Tls};
+use glockwork_common::duration::brief;
+use glockwork_common::table::{Table, or_dash};
 use glockwork_hosts::health::{self, Health, Seen};
 use glockwork_views::protection::{Guard, Protection};
 use serde::Serialize;
@@ -25,7 +27,6 @@ use crate::cluster::this_host;
 use crate::error::CommandError;
 use crate::output::{self, JsonFlag};
 use crate::server::state;
-use crate::table::{Table, or_dash, seconds};
 use crate::waits::{self, Waits};
 use crate::{files, health_summary, warning};
 
@@ -313,7 +314,7 @@ fn write_text(
 ) -> std::fmt::Result {
     match cluster {
         None => {
-            let (version, uptime) = (&status.version, seconds(status.uptime_us));
+            let (version, uptime) = (&status.version, brief(status.uptime_us));
             writeln!(text, "server      {asked}, version {version}, up {uptime}")?;
         }
         Some(cluster) => write_cluster(text, cluster)?,
@@ -390,7 +391,7 @@ fn write_cluster(text: &mut String, cluster: &ClusterStatus) -> std::fmt::Result
 
 fn server_table(cluster: &ClusterStatus) -> Table {
     let mut table = Table::new(&[
-        "<SERVER", ">ROLE", ">STATE", ">ADDRESS", "<UP", "<LEASE", "<LAG", ">VERSION",
+        ">SERVER", "<ROLE", "<STATE", "<ADDRESS", ">UP", ">LEASE", ">LAG", "<VERSION",
     ]);
     for each in &cluster.servers {
         let report = each.report.as_ref();
@@ -404,8 +405,8 @@ fn server_table(cluster: &ClusterStatus) -> Table {
             each.role.into(),
             state(each, cluster.leader).into(),
             address.clone(),
-            or_dash(report.map(|it| seconds(it.uptime_us))),
-            or_dash(lease.map(seconds)),
+            or_dash(report.map(|it| brief(it.uptime_us))),
+            or_dash(lease.map(brief)),
             or_dash(each.lag),
             or_dash(report.map(|it| &it.version)),
         ]);
@@ -415,13 +416,13 @@ fn server_table(cluster: &ClusterStatus) -> Table {
 
 fn load_table(cluster: &ClusterStatus, backups: &Backups) -> Table {
     let mut table = Table::new(&[
-        "<SERVER",
-        "<SLOTS",
-        "<BUSY",
-        "<SESSIONS",
-        "<LOCKS",
-        "<WAITING",
-        ">BACKUP",
+        ">SERVER",
+        ">SLOTS",
+        ">BUSY",
+        ">SESSIONS",
+        ">LOCKS",
+        ">WAITING",
+        "<BACKUP",
     ]);
     for each in &cluster.servers {
         let report = each.report.as_ref();
@@ -441,12 +442,12 @@ fn load_table(cluster: &ClusterStatus, backups: &Backups) -> Table {
 
 fn session_table(status: &ServerStatus, warnings: &[String]) -> Table {
     let mut table = Table::new(&[
-        "<SESSION",
-        ">NAME",
-        ">STATE",
-        "<LOCKS",
-        "<WAITING",
-        "<MESSAGES",
+        ">SESSION",
+        "<NAME",
+        "<STATE",
+        ">LOCKS",
+        ">WAITING",
+        ">MESSAGES",
     ]);
     for each in &status.sessions {
         // Only the leader's warnings say that a session is unresponsive.
@@ -473,7 +474,7 @@ fn session_table(status: &ServerStatus, warnings: &[String]) -> Table {
 }
 
 fn mount_table(mounts: &[FoundMount]) -> String {
-    let mut table = Table::new(&[">NODE", ">MOUNTED ON", ">TROUBLE"]);
+    let mut table = Table::new(&["<NODE", "<MOUNTED ON", "<TROUBLE"]);
     for mount in mounts {
         let failure = mount.failure.as_ref().map(|why| format!("failed: {why}"));
         let hindrance = mount.hindrance.map(|why| why.to_string());
@@ -492,7 +493,7 @@ fn protection_table(protection: &[Protection]) -> String {
     for one in protection {
         guarded.entry(one.by).or_default().push(&one.lockspace);
     }
-    let mut table = Table::new(&[">PROTECTED BY", ">NOT AGAINST", ">LOCKSPACES"]);
+    let mut table = Table::new(&["<PROTECTED BY", "<NOT AGAINST", "<LOCKSPACES"]);
     let widest = |column: usize| guarded.keys().map(|it| it.words()[column].len()).max();
     let room = COLUMNS - (0..2).flat_map(widest).map(|it| it + 2).sum::<usize>();
     for (guard, lockspaces) in &guarded {
@@ -550,7 +551,7 @@ fn comma_lines(names: &[impl AsRef<str>], room: usize) -> Vec<String> {
 }
 
 fn program_table(status: &ServerStatus, programs: &[Program]) -> String {
-    let mut table = Table::new(&[">HOST", "<TASK", ">PROGRAM"]);
+    let mut table = Table::new(&["<HOST", ">TASK", "<PROGRAM"]);
     for program in programs {
         let mut sessions = status.sessions.iter();
         let session = sessions.find(|one| one.session == program.session);

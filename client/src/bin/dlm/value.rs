@@ -1,4 +1,4 @@
-//! `dlm value`: prints the text in a lock's value block, such as the address of an elected leader.
+//! `dlm value`: prints the text in a lock's value block.
 //!
 //! The command reads the value with a lock in NL, which blocks no other lock. It releases that lock at once, because the
 //! value would otherwise outlive the holder that stored it.
@@ -23,8 +23,8 @@ pub(crate) const HELP: &str = "\
 The output is an empty line if the lock has no valid value. A value exists only
 while some client has a lock on the name.
 
-Example: follow the address of a leader that runs under dlm lock --store
-  dlm value --follow db.address";
+Example: follow the text that the holders of a lock store with dlm lock --store
+  dlm value --follow nightly";
 
 #[derive(Debug, Args)]
 pub(crate) struct ValueArguments {
@@ -96,7 +96,7 @@ async fn read(lockspace: &Lockspace, name: &[u8]) -> Result<Vec<u8>, LockError> 
 }
 
 /// Formats a value as one line, with `\xNN` for each byte of a control character or of invalid UTF-8.
-fn line(value: &[u8]) -> String {
+pub(crate) fn line(value: &[u8]) -> String {
     let escaped =
         |bytes: &[u8]| String::from_iter(bytes.iter().map(|byte| format!("\\x{byte:02x}")));
     let mut line = String::new();

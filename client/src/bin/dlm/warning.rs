@@ -3,7 +3,7 @@
 use std::fmt::Display;
 
 use dlm_admin::inspect::Coverage;
-use dlm_admin::terminal::Stderr;
+use glockwork_common::terminal::Stderr;
 
 /// Writes one line, prefixed with the program's name.
 pub(crate) fn say(what: impl Display) {

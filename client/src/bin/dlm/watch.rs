@@ -10,9 +10,9 @@ use dlm_admin::events::{self, EventDocument, EventKind};
 use dlm_admin::graph::{Cycle, Edge, text, time};
 use dlm_admin::inspect::{self, Coverage, Heard, News, WatchFilter};
 use dlm_locks::Servers;
+use glockwork_common::duration::micros;
 use serde::Serialize;
 
-use crate::duration::micros;
 use crate::error::CommandError;
 use crate::files::Selection;
 use crate::output::Output;

@@ -10,9 +10,9 @@ use raft::eraftpb::EntryType;
 use tempfile::TempDir;
 
 use super::*;
-use crate::members::{Member, Members, ServerIdentity};
 use crate::storage::identity::ClusterId;
-use crate::storage::{Base, HardState, MemoryStorage, force_single_member};
+use crate::storage::{Base, HardState, MemoryStorage, force::force_single_member};
+use dlm_machine::members::{Member, Members, ServerIdentity};
 
 const IDENTITY: Identity = Identity {
     cluster: ClusterId(5),

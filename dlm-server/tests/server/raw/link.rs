@@ -7,7 +7,7 @@ use std::time::Duration;
 use dlm_core::link::{FromServer, StreamRefusal};
 use dlm_core::{LockspaceId, SessionId};
 use dlm_server::embedded::Server;
-use glockwork_proto::cluster::{Alive, Answer, Opened};
+use glockwork_proto::cluster::{Alive, CallOutcome, Opened};
 use glockwork_proto::link::FromServerFrame;
 use glockwork_proto::wire::cluster_client::ClusterClient;
 use glockwork_proto::wire::link_client::LinkClient;
@@ -65,7 +65,7 @@ pub(crate) fn fails_with<T: std::fmt::Debug>(reply: Result<T, Status>, code: Cod
 }
 
 /// Returns the answer to a call that has no result.
-pub(crate) fn plain(reply: Result<Response<wire::PlainReply>, Status>) -> Answer<()> {
+pub(crate) fn plain(reply: Result<Response<wire::PlainReply>, Status>) -> CallOutcome<()> {
     convert::plain_reply(reply.unwrap().into_inner()).unwrap()
 }
 
@@ -85,7 +85,7 @@ impl SessionCalls {
         }
     }
 
-    pub(crate) async fn keep_alive(&mut self) -> Answer<Alive> {
+    pub(crate) async fn keep_alive(&mut self) -> CallOutcome<Alive> {
         let (session, nonce) = (self.session, render::identity(self.nonce));
         let request = wire::KeepAliveRequest { session, nonce };
         let reply = self.client.keep_alive(request).await.unwrap();
@@ -96,7 +96,7 @@ impl SessionCalls {
         &mut self,
         name: &str,
         options: Option<wire::ClusterOptions>,
-    ) -> Result<Answer<Opened>, Status> {
+    ) -> Result<CallOutcome<Opened>, Status> {
         let request = wire::OpenLockspaceRequest {
             session: self.session,
             nonce: render::identity(self.nonce),
@@ -107,7 +107,7 @@ impl SessionCalls {
         Ok(convert::open_lockspace_reply(reply.into_inner()).unwrap())
     }
 
-    pub(crate) async fn leave(&mut self, lockspace: LockspaceId) -> Answer<()> {
+    pub(crate) async fn leave(&mut self, lockspace: LockspaceId) -> CallOutcome<()> {
         let request = wire::LeaveLockspaceRequest {
             session: self.session,
             nonce: render::identity(self.nonce),
@@ -117,7 +117,7 @@ impl SessionCalls {
     }
 
     /// Reports that this session has replayed the journal of the session `dead`.
-    pub(crate) async fn replayed(&mut self, dead: u64, lockspace: LockspaceId) -> Answer<()> {
+    pub(crate) async fn replayed(&mut self, dead: u64, lockspace: LockspaceId) -> CallOutcome<()> {
         let request = wire::ReplayedRequest {
             dead,
             lockspace: lockspace.0,
@@ -127,7 +127,7 @@ impl SessionCalls {
         plain(self.client.replayed(request).await)
     }
 
-    pub(crate) async fn goodbye(&mut self) -> Answer<()> {
+    pub(crate) async fn goodbye(&mut self) -> CallOutcome<()> {
         let (session, nonce) = (self.session, render::identity(self.nonce));
         let request = wire::GoodbyeRequest { session, nonce };
         plain(self.client.goodbye(request).await)

@@ -11,14 +11,14 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use dlm_core::cluster::{ClusterOptions, CommandRefusal, Versions};
 use dlm_core::link::{
-    Done, Event, EverywhereKind, FromServer, Hello, OperationKind, SlotMap, ToServer, Welcome,
+    BulkOperation, Done, Event, FromServer, Hello, OperationKind, SlotMap, ToServer, Welcome,
 };
 use dlm_core::{
     Epoch, Incarnation, LockId, LockspaceId, LockspaceOptions, Mode, OpId, Owner, RequestFlags,
     ResourceName, SessionId, SlotId, Status, Token,
 };
 use dlm_server::embedded::Server;
-use glockwork_proto::cluster::Answer;
+use glockwork_proto::cluster::CallOutcome;
 use glockwork_proto::glocks::GlocksQuery;
 use glockwork_proto::holders::{HoldersReport, QueryId};
 use glockwork_proto::link::{FromServerFrame, ToServerFrame};
@@ -112,7 +112,7 @@ impl Raw {
         let mut calls = ClusterClient::new(channel.clone());
         let nonce = nonce();
         let reply = calls.join(join_request(nonce, name)).await.unwrap();
-        let Answer::Done(joined) = convert::join_reply(reply.into_inner()).unwrap() else {
+        let CallOutcome::Done(joined) = convert::join_reply(reply.into_inner()).unwrap() else {
             panic!("the join failed");
         };
         let keepalives = Some(Keepalives::start((joined.session.0, nonce), channel));
@@ -193,18 +193,18 @@ impl Raw {
     ) -> Result<ClusterOptions, CommandRefusal> {
         let options = options.map(render::cluster_options);
         match self.session_calls().open(name, options).await.unwrap() {
-            Answer::Done(opened) => {
+            CallOutcome::Done(opened) => {
                 self.lockspace = opened.lockspace;
                 Ok(opened.options)
             }
-            Answer::Refused(why) => Err(why),
-            Answer::Leader(at) => panic!("another server leads: {at:?}"),
+            CallOutcome::Refused(why) => Err(why),
+            CallOutcome::Leader(at) => panic!("another server leads: {at:?}"),
         }
     }
 
     /// Ends the session.
     pub(crate) async fn goodbye(&mut self) {
-        assert_eq!(self.session_calls().goodbye().await, Answer::Done(()));
+        assert_eq!(self.session_calls().goodbye().await, CallOutcome::Done(()));
     }
 
     /// Stops renewing the lease.
@@ -249,7 +249,7 @@ impl Raw {
     }
 
     /// Sends an operation that applies to all slots, such as leaving a lockspace.
-    pub(crate) async fn send_everywhere(&mut self, kind: EverywhereKind) {
+    pub(crate) async fn send_everywhere(&mut self, kind: BulkOperation) {
         self.number += 1;
         self.op += 1;
         let (number, op) = (self.number, OpId(self.op));
@@ -461,8 +461,7 @@ impl Raw {
         let query = self.queries.pop_front().unwrap();
         let holders = Some(HoldersReport {
             query,
-            tasks: Vec::new(),
-            glocks: Vec::new(),
+            ..HoldersReport::default()
         });
         let answer = render::to_server_frame(ToServerFrame {
             holders,

@@ -6,8 +6,8 @@ use std::os::unix::ffi::OsStrExt;
 use std::path::{Component, Path};
 use std::{ptr, slice};
 
-use fs_node::gfs2::namespace::Content;
-use fs_node::{Node, Task, UserBuf};
+use fs_node_filesystem::gfs2::namespace::Content;
+use fs_node_filesystem::{Node, Task, UserBuf};
 use libc::{AT_FDCWD, EFAULT, ENOTSUP, iovec};
 
 use super::{Name, Served, refuse_if, text};

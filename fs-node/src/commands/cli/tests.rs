@@ -70,3 +70,15 @@ fn missing_or_unknown_arguments_are_usage_errors() {
         );
     }
 }
+
+#[test]
+fn the_later_of_syncfs_and_nosyncfs_wins() {
+    for (flags, nosyncfs) in [
+        ("--syncfs --nosyncfs", true),
+        ("--nosyncfs --syncfs", false),
+    ] {
+        let words = ["fs-node", "mount", "v", "d"].into_iter();
+        let cli = Cli::try_parse_from(words.chain(flags.split(' '))).unwrap();
+        assert!(matches!(cli.command, Command::Mount(args) if args.nosyncfs == nosyncfs));
+    }
+}

@@ -1,11 +1,9 @@
 //! Parses the values of `fs-node`'s flags.
 
-use dlm_admin::internal::whole::seconds;
 use dlm_locks::Servers;
+use glockwork_common::whole::seconds;
 use glockwork_volume::internal::mebibytes;
 use glockwork_volume::mkfs::Size;
-
-use crate::laboratory::workload::layout::{IO_PAGES_MAX, PAGE_BYTES};
 
 pub(super) fn seconds_or_forever(text: &str) -> Result<u32, &'static str> {
     match text {
@@ -36,24 +34,11 @@ pub(super) fn count<const MIN: usize, const MAX: usize>(text: &str) -> Result<us
 pub(super) fn volume_bytes(text: &str) -> Result<u64, &'static str> {
     match text.parse() {
         Ok(Size::Bytes(bytes)) => Ok(bytes),
-        _ => Err("give a whole number with k, m, g or t, such as 20g"),
+        _ => Err("give a number with k, m, g or t, such as 20g"),
     }
 }
 
 pub(super) fn journal_mebibytes(text: &str) -> Result<u32, &'static str> {
     let size = Some(mebibytes(text)?).filter(|size| (8..=1024).contains(size));
     size.ok_or("give 8m to 1g")
-}
-
-/// Parses the size of an I/O: whole pages, 4 KiB to 4 MiB.
-pub(super) fn io_bytes(text: &str) -> Result<usize, String> {
-    let bytes = glockwork_net::size::bytes(text)?;
-    let pages = bytes / PAGE_BYTES as u64;
-    if !bytes.is_multiple_of(PAGE_BYTES as u64) || !(1..=IO_PAGES_MAX as u64).contains(&pages) {
-        return Err(format!(
-            "give a multiple of {PAGE_BYTES} bytes from 4k to {}m",
-            (IO_PAGES_MAX * PAGE_BYTES) >> 20
-        ));
-    }
-    Ok(bytes as usize)
 }

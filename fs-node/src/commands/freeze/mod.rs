@@ -12,7 +12,7 @@
 //! 2. Each node receives a blocking callback, does the work of the step, and unlocks.
 //! 3. The command is granted the lock, and so knows that all nodes have finished the step.
 //!
-//! The nodes thaw when the command releases the locks, or when the time limit expires. `filesystem/node/freeze.rs`
+//! The nodes thaw when the command releases the locks, or when the time limit expires. `node/freeze.rs`
 //! implements the nodes' side, and [`journals`] checks that the volume really was frozen.
 
 mod journals;
@@ -24,22 +24,23 @@ use std::time::Duration;
 use anyhow::{anyhow, bail, ensure};
 use dlm_admin::inspect;
 use dlm_admin::nodes::nodes_lockspace;
-use dlm_admin::terminal::Stderr;
 use dlm_locks::{
     Client, ConnectOptions, Guard, LockError, Lockspace, Mode, Owner, RequestFlags, Servers,
 };
 use fs_node::node::freeze::{LIMIT, Step};
 use fs_node::store::{is_lone_session, process_name};
+use fs_node_laboratory::program::EXIT_INTERRUPTED;
+use glockwork_common::signals::{INTERRUPTS, Signals};
+use glockwork_common::terminal::Stderr;
 use glockwork_volume::{Access, Device};
 use rustix::process::{Pid, Signal, kill_process};
 use tokio::process::{Child, Command};
-use tokio::signal::unix::{self, SignalKind};
 use tokio::time::{Instant, sleep_until, timeout};
 
 use self::journals::{Mark, Marks};
 use crate::commands::cli::{FreezeArgs, FrozenArgs};
+use crate::commands::config;
 use crate::commands::host::background::Caller;
-use crate::commands::{EXIT_INTERRUPTED, config};
 
 /// The *freezer*, the session of `fs-node freeze`, holds this lock in EX. `thaw` requests the lock, and reads from its
 /// value block whether the volume has stayed frozen.
@@ -75,7 +76,7 @@ enum End {
 struct StopConditions {
     seconds: u32,
     until: Instant,
-    signals: [unix::Signal; 3],
+    signals: Signals,
 }
 
 /// Freezes the volume, and runs the user's command, or lets the foreground process exit and waits for `thaw`.
@@ -131,7 +132,7 @@ pub(crate) async fn freeze(args: &FreezeArgs, caller: Option<Caller>) -> anyhow:
         let mut stop = StopConditions::new(0)?;
         tokio::select! {
             _ = child.wait() => {}
-            () = stop.signalled() => {}
+            _ = stop.signals.next() => {}
         }
     }
     Ok(code)
@@ -216,7 +217,7 @@ pub(crate) async fn thaw(args: &FrozenArgs) -> anyhow::Result<ExitCode> {
     let mut stop = StopConditions::new(0)?;
     let thawed = tokio::select! {
         thawed = request => thawed,
-        () = stop.signalled() => Ok(ExitCode::from(EXIT_INTERRUPTED)),
+        _ = stop.signals.next() => Ok(ExitCode::from(EXIT_INTERRUPTED)),
     };
     let _ = timeout(SERVER_WAIT_MAX, session.client.close()).await;
     thawed.map_err(|error| anyhow!("{}: {error}", args.volume.display()))
@@ -237,7 +238,7 @@ fn lockspace_of(args: &FrozenArgs) -> anyhow::Result<String> {
 
 impl Session {
     async fn join(args: &FrozenArgs, lockspace: String) -> anyhow::Result<Self> {
-        let mut servers = args.endpoints.clone();
+        let mut servers = args.servers.endpoints.clone();
         if let Some(tls) = config::tls(&args.tls)? {
             servers = servers.with_tls(tls);
         }
@@ -356,27 +357,14 @@ impl StopConditions {
         Ok(Self {
             seconds,
             until: Instant::now() + Duration::from_secs(seconds.into()),
-            signals: [
-                unix::signal(SignalKind::interrupt())?,
-                unix::signal(SignalKind::terminate())?,
-                unix::signal(SignalKind::hangup())?,
-            ],
+            signals: Signals::listen_even_if_ignored(&INTERRUPTS)?,
         })
-    }
-
-    async fn signalled(&mut self) {
-        let [interrupt, terminate, hangup] = &mut self.signals;
-        tokio::select! {
-            _ = interrupt.recv() => {}
-            _ = terminate.recv() => {}
-            _ = hangup.recv() => {}
-        }
     }
 
     async fn reached(&mut self) -> End {
         let (until, seconds) = (self.until, self.seconds);
         tokio::select! {
-            () = self.signalled() => End::Signal,
+            _ = self.signals.next() => End::Signal,
             () = sleep_until(until) => End::Failed(anyhow!(
                 "it has thawed at the time limit of {seconds} s; {COPY_WARNING}, and give a longer --timeout"
             )),

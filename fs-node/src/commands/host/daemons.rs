@@ -20,8 +20,8 @@ use std::time::{Duration, Instant};
 
 use anyhow::ensure;
 use dlm_admin::nodes::here::{self, LINE_BYTES, STATE_NAME};
-use dlm_admin::terminal::Stderr;
 use dlm_locks::Servers;
+use glockwork_common::terminal::Stderr;
 use nix::sys::socket::getsockopt;
 use nix::sys::socket::sockopt::PeerCredentials;
 use rustix::fs::{FlockOperation, MemfdFlags, flock, memfd_create};
@@ -164,8 +164,7 @@ impl Daemon {
 
     pub(crate) fn is_unmounted(&self) -> bool {
         let identity = self.get(Field::Identity);
-        let mut entries = directory::table(&self.process).into_iter();
-        identity.is_some() && entries.all(|entry| entry.identity != identity)
+        identity.is_some_and(|identity| !directory::identities(&self.process).contains(&identity))
     }
 
     /// Returns whether the daemon has ended within [`WAIT_MAX`] of `since`.

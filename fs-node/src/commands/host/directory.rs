@@ -6,42 +6,33 @@ use std::process::Command;
 use std::{fs, io};
 
 use anyhow::anyhow;
+use glockwork_common::mount_table::{self, Mount};
 use rustix::io::Errno;
 use rustix::mount::UnmountFlags;
 
-/// A line of a process's mount table.
-pub(crate) struct Entry {
-    /// The mount point, with the table's escapes.
-    directory: Vec<u8>,
-    /// The device number and the source, if this is a Glockwork mount. Its bind mounts have the same identity. The
-    /// number alone would not do, because the kernel gives it to another mount right after an unmount.
-    pub(crate) identity: Option<String>,
-    has_dirsync: bool,
+/// Returns the device number and the source of a Glockwork mount. Its bind mounts have the same identity. The number
+/// alone would not do, because the kernel gives it to another mount right after an unmount.
+///
+/// Running daemons have recorded their identity, so the source keeps the escapes that it has in the mount table.
+fn identity(mount: &Mount) -> Option<String> {
+    let source = mount.source.as_bytes().iter().map(|&byte| match byte {
+        b' ' | b'\t' | b'\n' | b'\\' | b'#' => format!("\\\\{byte:03o}"),
+        _ => byte.escape_ascii().to_string(),
+    });
+    let (major, minor) = mount.device;
+    (mount.is_glockwork()).then(|| format!("{major}:{minor} {}", String::from_iter(source)))
 }
 
-/// Reads a process's mount table. `process` is its directory in /proc. The table is empty if the process has ended.
-pub(crate) fn table(process: &Path) -> Vec<Entry> {
-    let table = fs::read(process.join("mountinfo")).unwrap_or_default();
-    let entries = table.split(|&byte| byte == b'\n').filter_map(|line| {
-        let fields: Vec<&[u8]> = line.split(|&byte| byte == b' ').collect();
-        let [_, _, device, _, directory, .., kind, source, options] = fields[..] else {
-            return None;
-        };
-        let identity = || format!("{} {}", device.escape_ascii(), source.escape_ascii());
-        Some(Entry {
-            directory: directory.to_vec(),
-            identity: matches!(kind, b"fuse.glockwork" | b"fuseblk.glockwork").then(identity),
-            has_dirsync: options
-                .split(|&byte| byte == b',')
-                .any(|one| one == b"dirsync"),
-        })
-    });
-    entries.collect()
+/// Lists the identities of a process's Glockwork mounts. `process` is its directory in /proc. The list is empty if the
+/// process has ended.
+pub(crate) fn identities(process: &Path) -> Vec<String> {
+    let table = mount_table::read(process).unwrap_or_default();
+    table.iter().filter_map(identity).collect()
 }
 
 /// Returns the identity of the topmost mount on a directory, if it is Glockwork's. The path must come from `resolve`.
 pub(crate) fn mounted_on(directory: &Path) -> Option<String> {
-    topmost(directory)?.identity
+    identity(&topmost(directory)?)
 }
 
 /// Returns the major and minor device number in a mount's identity.
@@ -51,18 +42,12 @@ pub(super) fn device_number(identity: &str) -> Option<(u32, u32)> {
 }
 
 pub(crate) fn has_dirsync(directory: &Path) -> bool {
-    topmost(directory).is_some_and(|entry| entry.has_dirsync)
+    topmost(directory).is_some_and(|mount| mount.filesystem_has("dirsync"))
 }
 
-fn topmost(directory: &Path) -> Option<Entry> {
-    let bytes = directory.as_os_str().as_bytes().iter();
-    let escaped = bytes.flat_map(|&byte| match byte {
-        b' ' | b'\t' | b'\n' | b'\\' => format!("\\{byte:03o}").into_bytes(),
-        _ => vec![byte],
-    });
-    let escaped: Vec<u8> = escaped.collect();
-    let mut entries = table("/proc/self".as_ref()).into_iter();
-    entries.rfind(|entry| entry.directory == escaped)
+fn topmost(directory: &Path) -> Option<Mount> {
+    let mut table = mount_table::read("/proc/self").ok()?.into_iter();
+    table.rfind(|mount| mount.directory == directory)
 }
 
 /// Returns a directory's path as it appears in the mount table, even if the mount on that directory does not respond.

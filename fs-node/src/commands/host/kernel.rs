@@ -3,6 +3,7 @@
 use std::os::fd::{AsRawFd, BorrowedFd};
 use std::os::unix::process::CommandExt;
 use std::process::Command;
+use std::time::Duration;
 use std::{io, mem, ptr};
 
 use rustix::process::{
@@ -60,12 +61,17 @@ pub(super) fn outlive_this_thread(command: &mut Command) -> &mut Command {
     }
 }
 
-pub(super) fn await_parents_end() {
+/// Returns whether the parent has ended, after waiting for at most `patience`.
+pub(super) fn await_parents_end(patience: Duration) -> bool {
+    let timeout = libc::timespec {
+        tv_sec: patience.as_secs().cast_signed(),
+        tv_nsec: patience.subsec_nanos().into(),
+    };
     // SAFETY: all zeros are the empty set of signals, and both values are ours.
     unsafe {
-        let (mut set, mut signal) = (mem::zeroed(), 0);
+        let mut set = mem::zeroed();
         libc::sigaddset(&raw mut set, libc::SIGUSR1);
-        libc::sigwait(&raw const set, &raw mut signal);
+        libc::sigtimedwait(&raw const set, ptr::null_mut(), &raw const timeout) == libc::SIGUSR1
     }
 }
 

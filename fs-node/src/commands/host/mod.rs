@@ -6,7 +6,7 @@
 //! | `directory.rs` | finds the mount on a directory, and unmounts it |
 //! | `daemons.rs` | finds this host's daemons, waits for them, and clears the mounts of dead ones |
 //! | `questions.rs` | tells the resource agent about a mount's daemon and users |
-//! | `sentinel.rs` | keeps the mount of a killed daemon from hanging |
+//! | `sentinel.rs` | empties the kernel's caches for a killed or stopped daemon |
 //! | `sync_process.rs` | starts the process that makes `sync` wait for a mount |
 //! | `hazards.rs` | guards the daemon against this host's settings, or warns of them |
 //! | `kernel.rs` | system calls |

@@ -61,8 +61,9 @@ fn users(at: &Path) -> Vec<PathBuf> {
     let mut processes = Vec::from_iter(entries("/proc".as_ref()).filter(|it| id_of(it).is_some()));
     // Once the mount is gone from all namespaces, its device number may belong to another filesystem.
     let exists = |identity: &String| {
-        let mut mounts = processes.iter().flat_map(|it| directory::table(it));
-        mounts.any(|it| it.identity.as_ref() == Some(identity))
+        processes
+            .iter()
+            .any(|it| directory::identities(it).contains(identity))
     };
     let elsewhere = || {
         daemons

@@ -14,7 +14,6 @@ use std::time::Duration;
 use anyhow::{bail, ensure};
 use dlm_admin::inspect::{self, ClusterSession, InspectError};
 use dlm_admin::nodes::{NODE_NAMED, nodes_lockspace};
-use dlm_admin::terminal::Stderr;
 use dlm_locks::{
     Client, ConnectOptions, DEFAULT_ENDPOINT, GlockName, GlockType, Mode, Servers, SessionId,
 };
@@ -23,9 +22,11 @@ use fs_node::gfs2::journal::{self, Head, Journal};
 use fs_node::store::{
     LeaseTimer, Permit, Silence, is_copy, is_lone_session, live_owner_asking, writer_name,
 };
+use fs_node_laboratory::program::EXIT_INTERRUPTED;
+use glockwork_common::signals::{INTERRUPTS, Signals};
+use glockwork_common::terminal::Stderr;
 use glockwork_volume::{Access, Device};
 use tokio::runtime::{Builder, Runtime};
-use tokio::signal::unix::{SignalKind, signal};
 use tokio::time::{sleep, timeout};
 
 use crate::commands::cli::ClusterArgs;
@@ -298,20 +299,15 @@ impl Reservation {
     /// before the writes have ended, and an abandoned session would be fenced.
     pub(super) fn defer_first_signal(&self) -> io::Result<()> {
         let _entered = self.runtime.enter();
-        for kind in [
-            SignalKind::interrupt(),
-            SignalKind::terminate(),
-            SignalKind::hangup(),
-        ] {
-            let mut signals = signal(kind)?;
+        for signal in INTERRUPTS {
+            let mut signals = Signals::listen_even_if_ignored(&[signal])?;
             self.runtime.spawn(async move {
-                signals.recv().await;
+                signals.next().await;
                 warn(
                     "finishing the current operation first; send the signal again to stop at once",
                 );
-                if signals.recv().await.is_some() {
-                    process::exit(crate::commands::EXIT_INTERRUPTED.into());
-                }
+                signals.next().await;
+                process::exit(EXIT_INTERRUPTED.into());
             });
         }
         Ok(())

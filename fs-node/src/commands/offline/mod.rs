@@ -67,7 +67,7 @@ pub(crate) fn reservations(
     Ok(ExitCode::SUCCESS)
 }
 
-/// Turns reservations on for an unmounted volume. The inner error explains why its disk does not support them.
+/// Turns reservations on for an unmounted volume. The inner error explains why its disk cannot use them.
 pub(crate) fn try_reservations(
     path: &Path,
     cluster: &ClusterArgs,
@@ -77,7 +77,11 @@ pub(crate) fn try_reservations(
     }
     let _reserved = keep_nodes_out(path, cluster)?;
     match reservations::try_on(path) {
-        Err(error) if !reservations::is_unsupported(&error) => Err(path_error(path, error)),
+        Err(error)
+            if !reservations::is_unsupported(&error) && !reservations::is_foreign(&error) =>
+        {
+            Err(path_error(path, error))
+        }
         result => Ok(result),
     }
 }

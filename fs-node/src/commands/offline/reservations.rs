@@ -7,7 +7,7 @@ use std::io::{self, Write};
 use std::path::Path;
 
 use dlm_locks::internal;
-use fs_core::reservations::{self, Key, Reservation};
+use fs_core::reservations::{self, Failure, Key, Reservation};
 use fs_node::store::reservations::{
     Paths, SharedDisk, is_set, repair, repair_in_passing, set, to_error,
 };
@@ -166,6 +166,12 @@ fn new_key() -> io::Result<Key> {
 
 pub(super) fn is_unsupported(error: &io::Error) -> bool {
     error.kind() == io::ErrorKind::Unsupported
+}
+
+/// Returns whether another program, such as `fence_scsi`, has reserved the disk.
+pub(super) fn is_foreign(error: &io::Error) -> bool {
+    let failure = error.get_ref().and_then(|inner| inner.downcast_ref());
+    matches!(failure, Some(Failure::<io::Error>::Foreign))
 }
 
 fn unless_unsupported(result: io::Result<()>) -> io::Result<()> {

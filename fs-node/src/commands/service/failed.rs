@@ -22,11 +22,11 @@ use anyhow::ensure;
 use dlm_admin::inspect;
 use dlm_admin::internal::{OLD_COPY, OLD_COPY_REMEDY};
 use dlm_admin::nodes::announce_mount;
-use dlm_admin::terminal::Stderr;
 use dlm_locks::internal::was_evicted;
 use dlm_locks::{Client, ConnectOptions};
 use fs_node::Node;
 use fs_node::node::{Sharing, old_copy};
+use glockwork_common::terminal::Stderr;
 use tokio::task::spawn_blocking;
 use tokio::time::{sleep, timeout};
 
@@ -244,7 +244,7 @@ impl Failed<'_> {
         if let Some(Ok(loss)) = handed {
             let mut how = String::new();
             if let (Some(loss), Some(mount)) = (loss, &self.config.mount) {
-                mount.publish();
+                mount.publish(&self.mounted.mount);
                 how = format!(
                     ", on a new mount because {loss}; restart the programs and containers that used the old one"
                 );

@@ -11,6 +11,7 @@ use axum::routing::get;
 use dlm_locks::Tls;
 use fs_node::Node;
 use fs_node::mount::Mount;
+use fs_node_laboratory::service::health::disk_hang;
 use glockwork_net::metrics::negotiate;
 use glockwork_net::{Listener, Port};
 use hyper::StatusCode;
@@ -23,7 +24,7 @@ use tokio::sync::watch::Receiver;
 use tokio::time::timeout;
 
 use super::metrics::scraper;
-use super::watch::{disk_hang, failure, stall};
+use super::watch::{failure, stall};
 
 /// The maximum number of concurrent connections, from all users and hosts. Prometheus uses one.
 const CONNECTIONS_MAX: u64 = 128;

@@ -11,14 +11,14 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use dlm_admin::inspect::{self, Blocked, ClusterSession};
-use dlm_admin::terminal::Stderr;
 use dlm_locks::internal::HoldRule;
 use dlm_locks::internal::is_expired;
 use dlm_locks::{ConnectError, Tls};
 use fs_node::internal::set_hold_rule;
-use fs_node::node::{Cancel, Sharing};
+use fs_node::node::{Cancel, Fence, Sharing};
 use fs_node::store::{VolumeError, is_temporary};
 use fs_node::{Node, NodeConfig, NodeError, Presence};
+use glockwork_common::terminal::Stderr;
 use glockwork_hosts::volumes::{Candidate, RecordError};
 use glockwork_volume::mkfs::Uuid;
 use glockwork_volume::{Access, Device};
@@ -43,6 +43,7 @@ const RETRY: Duration = Duration::from_millis(500);
 /// The settings of a node that accepts commands over gRPC.
 pub(crate) struct ServiceConfig {
     pub(crate) node: NodeConfig,
+    pub(crate) fence: Fence,
     /// The gRPC address.
     pub(crate) listen: SocketAddr,
     /// The address to announce. `None` selects the bound address.
@@ -176,7 +177,7 @@ async fn start(
     report: impl Fn(String),
 ) -> anyhow::Result<(Node, Option<Candidate>)> {
     let mount = config.mount.as_ref();
-    let hold_rule = config.hold_rule;
+    let (fence, hold_rule) = (config.fence, config.hold_rule);
     // Any other node runs workloads, which map files.
     let dedicated = mount.filter(|mount| mount.is_dedicated);
     let dedicated = dedicated.map(|mount| (mount.sharing, mount.terms));
@@ -206,7 +207,7 @@ async fn start(
             }
         }
         // A node's calls block their thread.
-        let starting = spawn_blocking(move || Node::try_start(config, dedicated, &cancel));
+        let starting = spawn_blocking(move || Node::try_start(config, fence, dedicated, &cancel));
         let started = match starting.await? {
             Err(failed) if failed.is_expired && may_retry() => continue,
             started => started.map_err(|failed| failed.error),

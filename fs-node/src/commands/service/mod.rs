@@ -9,11 +9,8 @@
 //! | `recorded.rs` | checks that the mount uses the disk that the cluster has recorded |
 //! | `hindrances.rs` | reports the problems that block the mount's programs |
 //! | `failed.rs` | a mount whose node has failed, and which may rejoin the cluster |
-//! | `node_commands.rs` | handles node commands |
 //! | `requests.rs` | the local socket that explains slow calls |
-//! | `runs.rs` | the current workload |
-//! | `space.rs` | how full the volume is, for the node's status |
-//! | `watch.rs` | detects threads that die or hang, and a disk that hangs |
+//! | `watch.rs` | detects threads that hang, and a mount that pauses |
 //! | `http.rs`, `metrics.rs` | the HTTP port: metrics and health |
 
 mod failed;
@@ -22,13 +19,9 @@ mod http;
 mod member;
 mod metrics;
 mod mounted;
-mod node_commands;
 pub(crate) mod recorded;
 pub(crate) mod requests;
-mod runs;
 mod serve;
-mod settings;
-mod space;
 mod watch;
 
 pub(crate) use member::ServiceConfig;

@@ -2,19 +2,21 @@
 
 use std::path::{Path, PathBuf};
 use std::process::Child;
-use std::sync::{Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::anyhow;
 use dlm_admin::nodes::announce_mount;
-use dlm_admin::terminal::Stderr;
 use dlm_locks::Guard;
 use dlm_locks::internal::Terms;
 use fs_node::Node;
 use fs_node::mount::{Mount, MountOptions};
 use fs_node::node::Sharing;
-use glockwork_net::systemd::notify;
+use fs_node_laboratory::service::NodeMount;
+use glockwork_common::systemd::notify;
+use glockwork_common::terminal::Stderr;
 use glockwork_volume::mkfs::Uuid;
+use parking_lot::Mutex;
 use tokio::sync::watch;
 use tokio::task::spawn_blocking;
 use tokio::time::timeout;
@@ -79,13 +81,14 @@ impl MountConfig {
     }
 
     /// Tells other commands and a new sentinel which mount this daemon serves. Call it on the main thread.
-    pub(super) fn publish(&self) {
+    pub(super) fn publish(&self, mount: &Mount) {
         let identity = directory::mounted_on(&self.directory).unwrap_or_default();
         self.record.mounted(&identity);
-        let new = sentinel::start(&identity).inspect_err(|error| {
-            tracing::warn!(%error, "the mount may hang if its daemon is killed; mount fusectl on /sys/fs/fuse/connections");
+        let new = (mount.sentinel_files()).and_then(|files| sentinel::start(&identity, files));
+        let new = new.inspect_err(|error| {
+            tracing::warn!(%error, "cannot start glockwork-abort, so programs may hang or read old data if this daemon is killed; mount the volume again");
         });
-        let mut sentinel = self.sentinel.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut sentinel = self.sentinel.lock();
         if let Some(mut old) = std::mem::replace(&mut *sentinel, new.ok()) {
             let _ = old.kill().and_then(|()| old.wait());
         }
@@ -100,7 +103,7 @@ impl MountConfig {
         for warning in warnings {
             Stderr::line(format_args!("fs-node: warning: {warning}"));
         }
-        self.publish();
+        self.publish(mount);
         if let Err(error) = self
             .record
             .listen()
@@ -128,8 +131,11 @@ impl MountConfig {
     }
 }
 
-fn with_sync_advice(warning: String) -> String {
-    format!("{warning}; use fsync, or see docs/mount-semantics.md#sync-and-syncfs")
+fn with_sync_advice(reason: String) -> String {
+    format!(
+        "this mount flushes each change before it replies, which is slow, because {reason}; if your programs use \
+         fsync instead of sync and syncfs, add the option nosyncfs; see docs/mount-semantics.md#sync-and-syncfs"
+    )
 }
 
 /// Tells the log, systemd and `dlm status` why the node waits or has failed. `None` clears that state.
@@ -185,6 +191,10 @@ impl Mounted {
         .await?
     }
 
+    pub(super) fn for_commands(&self) -> Arc<dyn NodeMount> {
+        Arc::new(CommandedMount(self.mount.clone()))
+    }
+
     /// Lets a new node serve the failed mount. If the failed mount had to be replaced by a new mount, returns the
     /// reason.
     pub(super) async fn hand_over(&self, node: &Node) -> anyhow::Result<Option<&'static str>> {
@@ -195,10 +205,7 @@ impl Mounted {
             let warning = with_sync_advice(warning);
             Stderr::line(format_args!("fs-node: warning: {warning}"));
         }
-        *self
-            .announced
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner) = announced;
+        *self.announced.lock() = announced;
         Ok(loss)
     }
 
@@ -229,6 +236,22 @@ impl Mounted {
     /// Unmounts a mount that has failed.
     pub(super) async fn detach(&self) {
         let _ = timeout(DETACHING_MAX, self.unmount()).await;
+    }
+}
+
+struct CommandedMount(Mount);
+
+impl NodeMount for CommandedMount {
+    fn refresh(&self) {
+        self.0.refresh();
+    }
+
+    fn is_paused(&self) -> bool {
+        self.0.paused_for().is_some()
+    }
+
+    fn fail(&self, why: &str) {
+        self.0.fail(why);
     }
 }
 

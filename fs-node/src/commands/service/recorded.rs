@@ -82,7 +82,7 @@ impl Generations for Recorded {
 }
 
 impl Recorded {
-    async fn raise(self: &Arc<Self>) -> Result<bool, RecordError> {
+    async fn raise(self: &Arc<Self>) -> Result<(), RecordError> {
         self.candidate
             .raise(&self.servers, Arc::<Self>::clone(self))
             .await
@@ -103,7 +103,8 @@ impl Recorded {
 
     /// Raises the generation after changes, and immediately after a freeze, because copies are made during a freeze.
     /// Withdraws the node if its disk has become an old copy.
-    async fn follow(self: Arc<Self>, mut is_raised: bool) {
+    async fn follow(self: Arc<Self>) {
+        let mut is_raised = true;
         let counts = || {
             (
                 generation::changes(&self.node),
@@ -135,7 +136,7 @@ impl Recorded {
                 if let (Err(error), true) = (&raised, is_raised) {
                     tracing::warn!(%error, "cannot increment the volume's generation number; the mount will retry");
                 }
-                (seen, since, is_raised) = (now, Instant::now(), matches!(raised, Ok(true)));
+                (seen, since, is_raised) = (now, Instant::now(), raised.is_ok());
             }
         }
     }
@@ -151,14 +152,9 @@ impl Raiser {
     /// Raises the generation for the first time. This must happen before the mount serves a program, because another
     /// disk may have been mounted since the check.
     pub(super) async fn start(recorded: &Arc<Recorded>) -> Result<Self, RecordError> {
-        let is_raised = recorded.raise().await?;
-        if !is_raised {
-            tracing::warn!(
-                "the cluster cannot tell this disk from its copies until its lock servers are upgraded"
-            );
-        }
+        recorded.raise().await?;
         let (recorded, mut task) = (Arc::clone(recorded), JoinSet::new());
-        task.spawn(Arc::clone(&recorded).follow(is_raised));
+        task.spawn(Arc::clone(&recorded).follow());
         Ok(Self { recorded, task })
     }
 

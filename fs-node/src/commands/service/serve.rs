@@ -7,17 +7,19 @@
 use std::net::SocketAddr;
 use std::pin::pin;
 use std::process::ExitCode;
-use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::anyhow;
 use dlm_admin::internal::{OLD_COPY, OLD_COPY_REMEDY};
-use dlm_admin::nodes::{Name, NodeService};
-use dlm_admin::terminal::Stderr;
+use dlm_admin::nodes::NodeService;
 use dlm_locks::Tls;
 use fs_node::node::{Sharing, old_copy};
 use fs_node::{Node, NodeConfig, OnWithdraw};
-use tokio::signal::unix::{SignalKind, signal};
+use fs_node_laboratory::nodes::page_faults;
+use fs_node_laboratory::program::EXIT_INTERRUPTED;
+use fs_node_laboratory::service::{self, Runs, health, withdraw};
+use glockwork_common::signals::{Signal, Signals};
+use glockwork_common::terminal::Stderr;
 use tokio::sync::watch::Sender;
 use tokio::task::spawn_blocking;
 use tokio::time::{sleep, timeout};
@@ -25,13 +27,7 @@ use tokio::time::{sleep, timeout};
 use super::http::Http;
 use super::member::{Member, ServiceConfig, or_never};
 use super::mounted::Mounted;
-use super::node_commands::{CommandHandler, withdraw};
-use super::runs::Runs;
 use super::{failed, hindrances, watch};
-use crate::laboratory::nodes::page_faults;
-
-/// How long shutdown waits for a workload's tasks.
-const TASKS_END_MAX: Duration = Duration::from_secs(5);
 
 /// How long a failed node may take to stop. Its threads may hang in the volume.
 const STOPPING_MAX: Duration = Duration::from_secs(5);
@@ -41,7 +37,7 @@ const RETRY: Duration = Duration::from_millis(500);
 
 /// Joins the cluster and serves node commands until SIGINT, SIGTERM, an unmount or the end of the session.
 pub(crate) fn serve(mut config: ServiceConfig) -> anyhow::Result<ExitCode> {
-    watch::end_on_panic();
+    health::end_on_panic();
     let record = config.mount.as_ref().map(|mount| mount.record);
     if let Some(record) = record {
         record.belongs_to(&config.node.servers);
@@ -51,11 +47,7 @@ pub(crate) fn serve(mut config: ServiceConfig) -> anyhow::Result<ExitCode> {
     if config.mount.is_none() {
         config.node.on_withdraw = OnWithdraw::new(|why| withdraw(why, None));
     }
-    let runtime = tokio::runtime::Builder::new_multi_thread()
-        .worker_threads(1)
-        .thread_name("orders")
-        .enable_all()
-        .build()?;
+    let runtime = service::runtime()?;
     let ended = runtime.block_on(until_end(&mut config));
     // Abandon calls that still wait for a task or a lock.
     runtime.shutdown_background();
@@ -165,8 +157,8 @@ impl Service<'_> {
         let mount = self.mounted.map(|mounted| &mounted.mount);
         loop {
             let node = member.node.clone();
-            let runs = Runs::new(node.clone(), mount.cloned());
-            let orders = self.take_orders(listener.take(), &node, runs.clone());
+            let runs = Runs::new(node.clone(), self.mounted.map(Mounted::for_commands));
+            let orders = self.take_orders(listener.take(), runs.clone());
             // `ending` serves the node commands, and keeps running after a failure. The cluster lists a failed node
             // until it is fenced, so clients may still ask for its status.
             let mut ending = pin!(async {
@@ -205,34 +197,18 @@ impl Service<'_> {
     }
 
     /// Serves node commands. Without a `listener`, it listens on the previous node's address.
-    async fn take_orders(
-        &self,
-        listener: Option<NodeService>,
-        node: &Node,
-        runs: Runs,
-    ) -> anyhow::Result<()> {
+    async fn take_orders(&self, listener: Option<NodeService>, runs: Runs) -> anyhow::Result<()> {
         let (config, listen) = (&self.config.node, or_never(self.listen).await);
         let listener = match listener {
             Some(listener) => listener,
             None => listen_again(listen).await,
         };
-        let mount = self.mounted.map(|mounted| mounted.mount.clone());
-        let (name, volume) = (
-            Name::lossy(&config.name),
-            config.volume.display().to_string(),
-        );
-        let orders =
-            CommandHandler::new(node.clone(), mount, self.is_dedicated(), runs, name, volume);
-        let listener = listener.guarded_by(&config.servers, node.lockspace());
-        listener
-            .with_diagnostics(super::settings::diagnostics(self.config, node))
-            .serve(Arc::new(orders), self.config.tls.as_ref())
-            .await?;
-        anyhow::bail!("the node's gRPC server has stopped; start the node again")
+        let tls = self.config.tls.as_ref();
+        service::serve(listener, config, tls, runs, self.is_dedicated()).await
     }
 
     async fn end(&self, member: Member, runs: Runs) -> anyhow::Result<()> {
-        spawn_blocking(move || runs.end(TASKS_END_MAX)).await?;
+        spawn_blocking(move || runs.end()).await?;
         let Some(mounted) = self.mounted else {
             return member.leave().await;
         };
@@ -285,12 +261,11 @@ async fn listen_again(listen: SocketAddr) -> NodeService {
 /// Catches SIGINT and SIGTERM from now on. The future returns the exit code to use if the signal interrupts the
 /// startup.
 fn stop_signal() -> std::io::Result<impl Future<Output = ExitCode>> {
-    let mut interrupt = signal(SignalKind::interrupt())?;
-    let mut terminate = signal(SignalKind::terminate())?;
+    let mut signals = Signals::listen_even_if_ignored(&[Signal::INT, Signal::TERM])?;
     Ok(async move {
-        tokio::select! {
-            _ = interrupt.recv() => ExitCode::from(crate::commands::EXIT_INTERRUPTED),
-            _ = terminate.recv() => ExitCode::SUCCESS,
+        match signals.next().await {
+            Signal::INT => EXIT_INTERRUPTED.into(),
+            _ => ExitCode::SUCCESS,
         }
     })
 }

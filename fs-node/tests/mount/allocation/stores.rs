@@ -14,18 +14,19 @@ use crate::checker::calls::Mapping;
 use crate::page::PAGE_BYTES;
 use crate::python::Python;
 use crate::site::together;
-use crate::stage::{Mounted, Plan, Stage, has_root, succeeds};
+use crate::stage::{Mounted, Plan, Stage, has_root, run, succeeds};
 
 pub(super) const OWNER: u32 = 7;
 
-/// `fill` stores into each page of a file until `SIGBUS`, and returns the number of pages. It closes the file first and
-/// calls no `msync`, so only the signal can tell it of a failure.
+/// `fill` stores into each page of a file until `SIGBUS`, and returns the number of pages. It first reads
+/// `read_pages` and closes the file. It calls no `msync`, so only the signal can tell it of a failure.
 const PROGRAM: &str = "
-def fill(path, pages):
+def fill(path, pages, read_pages):
     done = mmap.mmap(-1, 8)
     def run():
         fd = os.open(path, os.O_RDWR)
         at = libc.mmap(None, ctypes.c_size_t(pages * 4096), 3, mmap.MAP_SHARED, fd, ctypes.c_long(0))
+        os.pread(fd, read_pages * 4096, 0)
         os.close(fd)
         for page in range(pages):
             ctypes.memset(at + page * 4096, ord('x'), 4096)
@@ -33,13 +34,6 @@ def fill(path, pages):
         return ord('0')
     assert apart(run) in ['0', 'signal 7']
     return struct.unpack('Q', done)[0]
-def cached_pages(path, pages):
-    with open(path, 'rb') as file:
-        at = libc.mmap(None, ctypes.c_size_t(pages * 4096), 1, mmap.MAP_SHARED, file.fileno(), ctypes.c_long(0))
-    found, place = ctypes.create_string_buffer(pages), (ctypes.c_void_p(at), ctypes.c_size_t(pages * 4096))
-    checked(libc.mincore(*place, found))
-    checked(libc.munmap(*place))
-    return sum(found.raw)
 ";
 
 pub(super) fn limit_quota(stage: &Stage, limit: &str) {
@@ -90,8 +84,12 @@ fn use_up_space(mount: &Mounted, left: u64) {
 
 /// Fills a file through a mapping, and returns how many pages the program has filled before it got `SIGBUS`.
 fn fill(python: &mut Python, path: &Path) -> usize {
+    read_and_fill(python, path, 0)
+}
+
+fn read_and_fill(python: &mut Python, path: &Path, read_pages: usize) -> usize {
     let wanted = pages(fs::metadata(path).unwrap().len());
-    let filled = python.ask(&format!("fill({path:?}, {wanted})"));
+    let filled = python.ask(&format!("fill({path:?}, {wanted}, {read_pages})"));
     filled.parse().unwrap()
 }
 
@@ -107,10 +105,13 @@ fn assert_filled(mounts: &[Mounted], name: &str, filled: usize) {
     }
 }
 
-fn await_dropped(python: &mut Python, path: &Path, bytes: u64) {
-    until("the kernel has dropped the pages", || {
-        python.ask(&format!("cached_pages({path:?}, {})", pages(bytes))) == "0"
-    });
+fn fill_volume(stage: &Stage, mount: &Mounted) {
+    use_up_space(mount, MIB);
+    stage.sh(&mount.dir, "! yes >>ballast 2>/dev/null");
+}
+
+fn allocated_bytes(mount: &Mounted, name: &str) -> u64 {
+    fs::metadata(mount.path(name)).unwrap().blocks() * 512
 }
 
 #[test]
@@ -168,9 +169,8 @@ fn two_nodes_that_fill_mappings_lose_no_store() {
     stage.finish(mounts);
 }
 
-/// `statfs` does not show the other node's allocation at once.
 #[test]
-fn pages_that_were_read_before_another_node_filled_the_volume_take_no_store() {
+fn pages_that_were_read_before_another_node_filled_the_volume_lose_no_store() {
     let Some(stage) = large_stage() else { return };
     let Some(mut python) = start_python(&stage) else {
         return;
@@ -178,11 +178,10 @@ fn pages_that_were_read_before_another_node_filled_the_volume_take_no_store() {
     let mounts = stage.pair(&[]);
     let names = ["open", "closed"];
     let paths = names.map(|name| mounts[0].path(name));
-    let open = sparse_file(&paths[0], 8 * MIB);
-    sparse_file(&paths[1], 8 * MIB);
+    let open = sparse_file(&paths[0], 32 * MIB);
+    sparse_file(&paths[1], 32 * MIB);
     paths.iter().for_each(|it| drop(fs::read(it).unwrap()));
-    use_up_space(&mounts[1], 4 * MIB);
-    await_dropped(&mut python, &paths[0], 8 * MIB);
+    fill_volume(&stage, &mounts[1]);
     for (name, path) in names.into_iter().zip(&paths).rev() {
         assert_filled(&mounts, name, fill(&mut python, path));
     }
@@ -191,14 +190,61 @@ fn pages_that_were_read_before_another_node_filled_the_volume_take_no_store() {
 }
 
 #[test]
+fn programs_that_read_before_they_store_lose_nothing_on_a_full_volume() {
+    let Some(stage) = Stage::small() else { return };
+    let Some(mut python) = start_python(&stage) else {
+        return;
+    };
+    let mounts = stage.pair(&[]);
+    let read_pages = [1, 1024, 3, 1024, 0, 64];
+    let path = |nth: usize| mounts[nth % 2].path(nth.to_string());
+    (0..read_pages.len()).for_each(|nth| drop(sparse_file(&path(nth), 4 * MIB)));
+    fill_volume(&stage, &mounts[0]);
+    for (nth, read_pages) in read_pages.into_iter().enumerate() {
+        let filled = read_and_fill(&mut python, &path(nth), read_pages);
+        assert_filled(&mounts, &nth.to_string(), filled);
+    }
+    // The other node's removal ends the shortage at once.
+    fs::remove_file(mounts[1].path("ballast")).unwrap();
+    fs::write(mounts[0].path("proof"), vec![1; 8 << 20]).unwrap();
+    assert_eq!(fill(&mut python, &path(0)), pages(4 * MIB));
+    stage.finish(mounts);
+}
+
+#[test]
+fn stores_survive_a_writer_that_fills_the_volume_before_their_write_back() {
+    for side in [0, 1] {
+        let Some(stage) = large_stage() else { return };
+        let Some(mut python) = Python::start(&stage) else {
+            return;
+        };
+        let mounts = stage.pair(&[]);
+        let (path, stop) = (
+            mounts[0].path("out"),
+            stage.stop_at(&mounts[0], &["before-save"]),
+        );
+        sparse_file(&path, 40 * MIB);
+        stop.await_arrival();
+        python.run(&format!("out = mmap.mmap(os.open({path:?}, os.O_RDWR), 0)"));
+        python.run("out[:] = b'x' * len(out)");
+        // The other node's `statfs` may lack the stores.
+        use_up_space(&mounts[side], 48 * MIB);
+        stage.sh(&mounts[side].dir, "! yes >>ballast 2>/dev/null");
+        assert_eq!(python.ask("out.flush()"), "None");
+        drop((python, stop));
+        assert!(fs::read(mounts[1].path("out")).unwrap() == vec![b'x'; 40 << 20]);
+        stage.finish(mounts);
+    }
+}
+
+#[test]
 fn a_preallocation_does_not_take_the_space_of_earlier_stores() {
     let Some(stage) = large_stage() else { return };
     let [one, other] = stage.pair(&[]);
     let file = sparse_file(&one.path("out"), 8 * MIB);
     let mapping = Mapping::new(file.try_clone().unwrap(), 8 << 20, true).unwrap();
-    // With ample space, a load allocates nothing.
     mapping.load(0..8 << 20).unwrap();
-    assert!(fs::metadata(other.path("out")).unwrap().blocks() * 512 < MIB);
+    assert!(allocated_bytes(&other, "out") < MIB);
     let data = vec![b'x'; 8 << 20];
     mapping.store(0, &data).unwrap();
     use_up_space(&one, 12 * MIB);
@@ -210,33 +256,88 @@ fn a_preallocation_does_not_take_the_space_of_earlier_stores() {
 }
 
 #[test]
-fn reading_holes_on_a_full_volume_succeeds_and_allocates_nothing() {
-    let Some(stage) = Stage::small() else { return };
-    let Some(mut python) = start_python(&stage) else {
+fn reads_and_loads_of_holes_succeed_and_allocate_nothing() {
+    for mount in [Stage::pair, Stage::unseeing_pair] {
+        let Some(stage) = Stage::small().filter(|_| has_root("a PID namespace needs root")) else {
+            return;
+        };
+        let [one, other] = mount(&stage, &[]);
+        let (file, zeros) = (sparse_file(&one.path("image"), 8 * MIB), vec![0; 8 << 20]);
+        let allocated = allocated_bytes(&other, "image");
+        for is_full in [false, true] {
+            if is_full {
+                fill_volume(&stage, &one);
+            }
+            for writes in [false, true] {
+                let mapping = Mapping::new(file.try_clone().unwrap(), 8 << 20, writes).unwrap();
+                let mut bytes = vec![1; 8 << 20];
+                file.read_exact_at(&mut bytes, 0).unwrap();
+                assert!(bytes == zeros && mapping.load(0..8 << 20).unwrap() == zeros);
+            }
+            assert_eq!(allocated_bytes(&other, "image"), allocated);
+        }
+        drop(file);
+        stage.finish([one, other]);
+    }
+}
+
+#[test]
+fn accesses_that_span_two_holes_end_on_a_full_quota() {
+    let Some(stage) = large_stage().filter(|_| has_root("chown needs root")) else {
         return;
     };
-    let one = stage.mount("one", &[]);
-    let file = sparse_file(&one.path("image"), 2 * MIB);
-    let (blocks, zeros) = (file.metadata().unwrap().blocks(), vec![0; 2 << 20]);
-    for is_full in [false, true] {
-        if is_full {
-            use_up_space(&one, MIB);
-            stage.sh(&one.dir, "! yes >>ballast 2>/dev/null");
-        }
-        for writes in [false, true] {
-            let mapping = Mapping::new(file.try_clone().unwrap(), 2 << 20, writes).unwrap();
-            let mut bytes = vec![1; 2 << 20];
-            file.read_exact_at(&mut bytes, 0).unwrap();
-            assert!(bytes == zeros);
-            // A store into a cached page would cause no request.
-            await_dropped(&mut python, &one.path("image"), 2 * MIB);
-            assert!(writes || mapping.load(0..2 << 20).unwrap() == zeros);
-        }
-        let found = stage.sh(&one.dir, "stat --cached=never -c %b image");
-        assert_eq!(found.trim(), blocks.to_string());
-    }
-    drop(file);
+    let one = stage.mount("one", &["--quota", "on"]);
+    let mapping = Mapping::new(file_under_quota(&one.path("table"), MIB), 1 << 20, true).unwrap();
+    limit_quota(&stage, "4k");
+    let edges = || (1..pages(MIB)).map(|page| page * PAGE_BYTES - 4);
+    edges().for_each(|at| assert_eq!(mapping.load(at..at + 8).unwrap(), [0; 8]));
+    let stored = edges().take_while(|&at| mapping.store(at, &[1; 8]).is_ok());
+    assert!(stored.count() < 64);
+    mapping.msync().unwrap();
+    drop(mapping);
     stage.finish([one]);
+}
+
+#[test]
+fn a_small_quota_causes_no_further_requests() {
+    let Some(stage) = large_stage().filter(|_| has_root("chown needs root")) else {
+        return;
+    };
+    let one = stage.mount("one", &["--quota", "on"]);
+    limit_quota(&stage, "30m");
+    let file = file_under_quota(&one.path("table"), 4 * MIB);
+    let mapping = Mapping::new(file.try_clone().unwrap(), 4 << 20, true).unwrap();
+    let messages = || {
+        let counts = fs::read_to_string(format!("/proc/{}/io", one.pid())).unwrap();
+        let writes = counts.lines().find_map(|it| it.strip_prefix("syscw: "));
+        writes.unwrap().parse::<usize>().unwrap()
+    };
+    let before = messages();
+    for _ in 0..10 {
+        file.read_exact_at(&mut vec![0; 4 << 20], 0).unwrap();
+    }
+    mapping.store(0, &vec![1; 4 << 20]).unwrap();
+    assert!(messages() - before < pages(4 * MIB) / 2);
+    drop((mapping, file));
+    stage.finish([one]);
+}
+
+/// The other node holds the resource groups, and would be declared dead as soon as one of its locks were needed.
+#[test]
+fn reading_holes_needs_no_resource_group() {
+    let Some(stage) = large_stage() else { return };
+    let [one, other] = stage.pair(&[]);
+    let file = sparse_file(&one.path("image"), 64 * MIB);
+    use_up_space(&other, 32 * MIB);
+    let groups = || {
+        let all = run(&mut stage.dlm(&["node", "glocks", "one"]));
+        all.lines().filter(|it| it.contains("n:3/")).count()
+    };
+    let before = groups();
+    file.read_exact_at(&mut vec![0; 64 << 20], 0).unwrap();
+    assert!(before > 0 && groups() <= before);
+    drop(file);
+    stage.finish([one, other]);
 }
 
 #[test]
@@ -250,12 +351,12 @@ fn scattered_stores_allocate_only_their_pages() {
     }
     mapping.msync().unwrap();
     drop(mapping);
-    assert!(fs::metadata(other.path("table")).unwrap().blocks() * 512 < 4 * MIB);
+    assert!(allocated_bytes(&other, "table") < 4 * MIB);
     stage.finish([one, other]);
 }
 
 #[test]
-fn a_failed_write_back_is_logged_and_leaves_no_page_behind() {
+fn a_write_back_exceeds_a_quota_that_has_shrunk() {
     let Some(stage) = large_stage().filter(|_| has_root("chown needs root")) else {
         return;
     };
@@ -276,14 +377,10 @@ fn a_failed_write_back_is_logged_and_leaves_no_page_behind() {
     limit_quota(&stage, "4k");
     stop.await_arrival();
     drop(stop);
-    assert_eq!(python.ask("os.fsync(out.fd)"), "EDQUOT");
+    assert_eq!(python.ask("os.fsync(out.fd)"), "None");
     let mut stored = vec![0; size];
-    stored[PAGE_BYTES] = b'x';
-    until("this node shows what the volume has", || {
-        fs::read(&path).unwrap() == stored
-    });
+    (stored[0], stored[PAGE_BYTES]) = (b'x', b'x');
     assert!(fs::read(other.path("out")).unwrap() == stored);
-    assert!(one.log().contains("their write-back has failed"));
     drop(python);
     stage.finish([one, other]);
 }

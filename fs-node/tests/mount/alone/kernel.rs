@@ -43,7 +43,9 @@ fn mount_each(flags: &[&str], usual: &str) {
         let free = statfs(&mount.dir).unwrap().f_bfree;
         mount.unmount();
         if flags == ["--read-only"] {
-            assert_eq!(free, expected["statfs"]["bfree"]);
+            // Unlike the kernel, a mount leaves out the reserve.
+            let reserve = expected["statfs"]["blocks"].as_u64().unwrap() / 32;
+            assert_eq!(free + reserve, expected["statfs"]["bfree"]);
             assert!(
                 fs::read(&stage.volume).unwrap() == image,
                 "the volume has changed"

@@ -10,9 +10,11 @@ use glockwork_testing::effort::is_long;
 use super::nfs::{self, Export};
 use super::round::Game;
 use super::series::{Series, first_seed, number, plan};
+use crate::direct::lost_reads::check_lost_reads;
 use crate::direct::read_past_a_store;
 use crate::ends::{MODES, compare};
 use crate::last_page::{append_and_mark, every_append_during_a_write_back};
+use crate::locks::directories::{check_directory_locks, has_programs};
 use crate::memory::go_through;
 use crate::old_kernel::run_in_guest;
 use crate::site::{Site, together};
@@ -37,6 +39,22 @@ fn the_ends_of_files_are_right_on_an_old_kernel() {
         compare(&mounts[1].dir, &mounts[0].dir, &MODES[..1]);
         append_and_mark(&Site::new(&stage, &mounts, "site"), 100);
         store_past_the_cached_end(&Site::new(&stage, &mounts, "stores"), 100);
+        stage.finish(mounts);
+    });
+}
+
+#[test]
+fn directory_locks_are_refused_on_an_old_kernel() {
+    in_guest("directory_locks", || {
+        check_directory_locks(&stage(Duration::from_secs(900)));
+    });
+}
+
+#[test]
+fn lost_reads_are_reported_on_an_old_kernel() {
+    in_guest("lost_reads", || {
+        let (stage, mounts) = set_up(Duration::from_secs(900));
+        check_lost_reads(&stage, &mounts);
         stage.finish(mounts);
     });
 }
@@ -114,6 +132,7 @@ fn set_up(time: Duration) -> (Stage, [Mounted; 2]) {
         stage.mount("one", &[]),
         stage.mount("other", &["--async-direct-io"]),
     ];
+    assert!(mounts.iter().all(has_programs));
     (stage, mounts)
 }
 
@@ -142,6 +161,8 @@ fn check_inside() {
         }
     }
     series.finish();
+    // The programs of the checker ignore the result of `close`.
+    assert!(!mounts.iter().any(|it| it.log().contains("lost its data")));
     // The NFS client has files of its own.
     if nfs.is_none() {
         series.check_free_space();

@@ -1,6 +1,8 @@
 //! A workload of the coherence checker for two mounts, on a volume or under a quota that keeps running out. Four
 //! programs take turns to change the pages of one sparse file, while two use up all room and give it back. A call that
-//! fails must change nothing. The turns' lock lies outside the volume, so the kernels' cached sizes are often outdated.
+//! fails must change nothing, a store must arrive unless it raises `SIGBUS`, and a read must succeed.
+//!
+//! The turns' lock lies outside the volume, so the kernels' cached sizes are often outdated.
 
 use std::fs::{self, File};
 use std::io::{self, Write};
@@ -9,6 +11,7 @@ use std::path::Path;
 use std::thread::sleep;
 use std::time::Duration;
 
+use super::calls::Mapping;
 use super::program::{Board, Checked, PROGRAMS, Program, open_or_create, require};
 use super::ways::Lock;
 use crate::page::PAGE_BYTES;
@@ -46,10 +49,16 @@ pub(super) fn play(program: &Program) -> Checked {
         return program.repeat(usize::MAX, || use_up_room(program, &ballast));
     }
     let files = [open(NAME, libc::O_DIRECT)?, open(NAME, 0)?];
+    let mapped = program.call("open", || open_or_create(&program.dir.join(NAME)))?;
+    let copy = mapped.try_clone().expect("a descriptor");
+    let mapping = Mapping::new(copy, PAGES * PAGE_BYTES, true).expect("a mapping");
     let turn = open_or_create(&program.board.dir.join("turn")).expect("a file");
     program.repeat(usize::MAX, || {
         program.call("lock", || Lock::Flock.set(&turn, libc::F_WRLCK))?;
-        change(program, &files[usize::from(program.one_in(4))])?;
+        match program.one_in(3) {
+            true => store(program, &mapped, &mapping)?,
+            false => change(program, &files[usize::from(program.one_in(4))])?,
+        }
         if program.one_in(4) {
             verify(&program.board, &program.dir)?;
         }
@@ -102,6 +111,36 @@ fn change(program: &Program, file: &File) -> Checked {
         board.set(SIZE, board.get(SIZE).max(page + 1));
     } else {
         board.add(REFUSED, 1);
+    }
+    Ok(())
+}
+
+/// Stores into a run of pages, some of which it has read first. Only the kernel decides when they are written back.
+fn store(program: &Program, file: &File, mapping: &Mapping) -> Checked {
+    // A mapping uses the cached size until something refreshes it.
+    program.call("fstat", || file.metadata().map(|it| it.len()))?;
+    let (board, first) = (&program.board, program.within(0..PAGES));
+    for page in first..board.get(SIZE).min(first + program.within(1..40)) {
+        let (offset, mut bytes) = (page * PAGE_BYTES, [0; PAGE_BYTES]);
+        if program.one_in(8) {
+            let read = || file.read_exact_at(&mut bytes, offset as u64);
+            let byte = board.get(page) as u8;
+            program.call(format_args!("read page {page}"), read)?;
+            require(bytes == [byte; PAGE_BYTES], || {
+                format!("page {page} is not full of {byte}")
+            })?;
+        }
+        let byte = program.within(1..=u8::MAX);
+        let store = || Ok(mapping.store(offset, &[byte; PAGE_BYTES]).is_ok());
+        if !program.call(format_args!("store into page {page}"), store)? {
+            let needs_no_block = board.get(page) != 0;
+            require(!needs_no_block, || {
+                format!("SIGBUS outside a hole, in page {page}")
+            })?;
+            board.add(REFUSED, 1);
+            break;
+        }
+        board.set(page, byte.into());
     }
     Ok(())
 }

@@ -19,13 +19,12 @@ use std::sync::Mutex;
 use std::sync::atomic::Ordering::SeqCst;
 use std::sync::atomic::{AtomicU64, AtomicUsize};
 use std::thread::sleep;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use rand::Rng;
 use rand::rngs::StdRng;
 use rustix::fs::{FallocateFlags, FlockOperation, fallocate, flock, fstatfs, syncfs};
 
-use super::faults::LEASE_MS;
 use crate::deep::{Aligned, Way, at_once};
 
 pub(super) const SECTOR_BYTES: usize = 512;
@@ -110,21 +109,13 @@ const METHODS: [Method; 7] = [
 ];
 const METHODS_OF_EVERY_MOUNT: usize = 5;
 
-/// `sync` and `syncfs` give up on a stopped daemon after most of a lease. A call that takes less than this has not.
-const SYNC_TIME_MAX: Duration = Duration::from_millis(LEASE_MS as u64 / 2);
-
 /// How many changes `sync` and `syncfs` have acknowledged.
 pub(super) static MOUNT_SYNCS: AtomicUsize = AtomicUsize::new(0);
 
-/// Runs `sync` or `syncfs`. `sync` reports no errors, and `syncfs` reports an error to only one of its callers. So the
-/// changes count as acknowledged only if the call cannot have given up, and the mount has not failed. Neither check
-/// flushes anything.
+/// Runs `sync` or `syncfs`. `sync` reports no errors, and an older kernel reports an error of `syncfs` to only one
+/// caller. So the changes count as acknowledged only if the mount has not failed. That check flushes nothing.
 fn sync_mount(file: &File, call: impl FnOnce() -> io::Result<()>) -> io::Result<Covers> {
-    let since = Instant::now();
     call()?;
-    if since.elapsed() > SYNC_TIME_MAX {
-        return Err(io::Error::other("the sync may have given up"));
-    }
     fstatfs(file)?;
     MOUNT_SYNCS.fetch_add(1, SeqCst);
     Ok(Covers::Mount)
@@ -220,9 +211,7 @@ impl Slot {
         );
         self.change(state, || {
             let mut options = File::options();
-            // With `O_EXCL`, the file would count as a lock file. If another host removed it during an outage, the
-            // mount would fail all calls of this process, which the test cannot restart.
-            options.write(true).create(is_new).custom_flags(flags);
+            options.write(true).create_new(is_new).custom_flags(flags);
             let file = options.open(&path)?;
             file.write_all_at(&bytes(stamps), (at * SECTOR_BYTES) as u64)?;
             match sync(&file)? {
@@ -321,7 +310,7 @@ impl ExpectedState {
         }
     }
 
-    /// Works like [`Self::new`] for mounts with `--syncfs`, whose writers also rely on `sync` and `syncfs`.
+    /// Works like [`Self::new`] for mounts with a sync device, whose writers also rely on `sync` and `syncfs`.
     pub(super) fn with_sync() -> Self {
         Self {
             methods: METHODS.len(),

@@ -15,7 +15,7 @@ use rand::rngs::StdRng;
 use rustix::process::Signal;
 
 use super::faults::{Injector, PATIENCE};
-use crate::growth::enlarge;
+use crate::growth::{enlarge, try_size_mib};
 use crate::stage::{run, succeeds};
 
 /// The volume's size at the start, and what it gains in each round.
@@ -53,8 +53,7 @@ pub(super) fn inject_fault(injector: &Injector<'_>, random: &mut StdRng) {
         // The third node begins in the new journal, and the writers go on in the new groups.
         nodes[2].is_wanted.store(true, SeqCst);
         injector.on_any(&[2], |root| {
-            let numbers = rustix::fs::statvfs(root)?;
-            let is_seen = (numbers.f_blocks * numbers.f_frsize) >> 20 == mib - 1;
+            let is_seen = try_size_mib(root)? == mib - 1;
             is_seen
                 .then_some(())
                 .ok_or_else(|| io::Error::other("not yet"))

@@ -81,7 +81,7 @@ impl<'a> Node<'a> {
     }
 
     pub(super) fn mount_command(&self, name: &str) -> Command {
-        let mut flags = vec!["--allow-faults", "--syncfs", "--wait", "30", "--name", name];
+        let mut flags = vec!["--allow-faults", "--wait", "30", "--name", name];
         // Every second mount of a node uses this flag. One node begins with it, the others without.
         if (self.mounts.load(SeqCst) % 2 == 1) == (self.directory == "b") {
             flags.push("--async-direct-io");

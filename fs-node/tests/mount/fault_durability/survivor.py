@@ -9,9 +9,7 @@ import struct
 import threading
 import time
 from collections.abc import Callable
-from concurrent.futures import ProcessPoolExecutor
 from functools import partial
-from multiprocessing import get_context
 
 LIBC = ctypes.CDLL(None, use_errno=True)
 BLOCK = 4096
@@ -70,10 +68,7 @@ class Survivor:
         self.files: list[int] = []
         self.directories: list[int] = []
         self.handles: list[bytes] = []
-        # A directory can be a lock, so a process that loses one of its own gets only errors afterwards
-        # (rejoin/lock_files.rs). Another process therefore makes the directories.
-        self.maker = ProcessPoolExecutor(1, get_context("fork"))
-        self.maker.submit(os.mkdir, here).result()
+        os.mkdir(here)
         os.chdir(here)
         self.acknowledged = {name: version(0) for name in ["mapped", *(f"table{n}" for n in range(TABLES))]}
         for name, data in self.acknowledged.items():
@@ -104,7 +99,7 @@ class Survivor:
             empty_path = 0x1000
             assert LIBC.name_to_handle_at(self.files[-1], b"", handle, ctypes.byref(ctypes.c_int()), empty_path) == 0
             self.handles.append(handle.raw)
-            self.maker.submit(os.mkdir, f"{self.here}/work{step}").result()
+            os.mkdir(f"work{step}")
             # Like a working directory, this tells the daemon nothing.
             self.directories.append(os.open(f"work{step}", os.O_PATH))
             if self.must_stop.wait(self.pace):
@@ -133,7 +128,6 @@ class Survivor:
         self.must_stop.set()
         for worker in self.workers:
             worker.join()
-        self.maker.shutdown()
         if self.storer:
             os.waitpid(self.storer, 0)
             self.acknowledged["mapped"] = self.stored[:]

@@ -15,6 +15,8 @@ fs-node mkfs -q -j 2 -J 8 volume 64m
 fs-node mount --wait 100 --name other --lease 60 volume other
 fs-node mount --wait 100 --name one --foreground --rejoin volume one 2>log &
 await 'grep -q "is mounted" log'
+programs() { grep -c _glockwork_ /proc/kallsyms; }
+first=$(programs)
 for round in 1 2; do
     exec 3>one/lock
     flock 3
@@ -25,6 +27,8 @@ for round in 1 2; do
     refuse sh -c 'echo old >&3'
     echo $round >one/lock
     [ $(cat other/lock) = $round ]
+    refuse flock one true
+    await '[ $(programs) = $first ]'
     [ $(grep -c /tmp/one /proc/mounts) -le 2 ]
 done
 fs-node umount one

@@ -1,5 +1,5 @@
-//! Tests that a removed file is freed at its last close, although a kernel still has a stale dentry or an `O_PATH`
-//! descriptor for it, and therefore does not forget the inode, or although a node has been asked for it too early.
+//! Tests that a removed file is freed at its last close, although a kernel still has a stale dentry for it, and
+//! therefore does not forget the inode, or although a node has been asked for it too early.
 
 use std::fs::{self, File};
 use std::io;
@@ -35,6 +35,29 @@ fn a_stale_dentry_keeps_no_removed_inode() {
     stage.sh(&stage.path(""), script);
     await_free_blocks(&stage, &mounts[0].dir, empty - 2);
     stage.finish(mounts);
+}
+
+#[test]
+fn the_stale_dentry_of_an_earlier_file_in_the_same_block_keeps_no_removed_inode() {
+    let Some(stage) = Stage::small() else { return };
+    let [one, other] = stage.pair(&[]);
+    stage.sh(&one.dir, "mkdir in out");
+    let empty = blocks(&one).1;
+    let number = |name| fs::metadata(one.path(name)).unwrap().ino();
+    stage.sh(&one.dir, "seq 9999 >in/old");
+    let old = number("in/old");
+    fs::remove_file(other.path("in/old")).unwrap();
+    await_free_blocks(&stage, &one.dir, empty);
+    // After the volume was full, the search for free blocks starts at its beginning again.
+    stage.sh(&one.dir, "! yes >out/filler 2>&-; rm out/filler");
+    await_free_blocks(&stage, &one.dir, empty);
+    until("a new file has the old number", || {
+        stage.sh(&one.dir, "rm -f out/new; sync .; echo new >out/new");
+        number("out/new") == old
+    });
+    fs::remove_file(one.path("out/new")).unwrap();
+    await_free_blocks(&stage, &one.dir, empty);
+    stage.finish([one, other]);
 }
 
 #[test]
@@ -82,7 +105,7 @@ fn a_path_descriptor_never_reaches_the_next_file_in_its_block() {
         let errno = read.as_ref().err().and_then(io::Error::raw_os_error);
         assert!(matches!(errno, Some(libc::ESTALE | libc::EIO)), "{read:?}");
     };
-    fs::remove_file(one.path("old")).unwrap();
+    fs::remove_file(other.path("old")).unwrap();
     await_free_blocks(&stage, &one.dir, empty);
     assert_is_gone();
     // The block holds another file's data first, and then another inode.

@@ -4,9 +4,9 @@ use std::io::Write;
 
 use fs_core::gfs2::disk::Dinode;
 use fs_core::gfs2::file::{self, Extent};
+use glockwork_common::size;
 use serde::Serialize;
 
-use super::text::size;
 use super::{InspectError, View, Which};
 
 /// An extent or a hole, in blocks.
@@ -81,7 +81,7 @@ struct Printer<'a> {
 impl Printer<'_> {
     fn begin(&mut self, inode: &Dinode) -> std::io::Result<()> {
         let [blocks, address_width] = self.widths;
-        let (number, bytes) = (inode.inum.address, size(inode.size));
+        let (number, bytes) = (inode.inum.address, size::brief(inode.size));
         if self.json {
             return write!(self.out, "[");
         }

@@ -6,9 +6,10 @@ use std::io::Write;
 use fs_core::gfs2::disk::{BlockState, Dinode, DinodeFlags, FileType, Time};
 use fs_core::gfs2::space::Bitmap;
 use fs_core::gfs2::{Error, attribute};
+use glockwork_common::size;
 use serde::Serialize;
 
-use super::text::{Escaped, count, field, hex, size, timestamp, write_json};
+use super::text::{Escaped, count, field, hex, timestamp, write_json};
 use super::view::link_target;
 use super::{InspectError, View, Which};
 
@@ -76,7 +77,7 @@ fn format_value(value: &[u8]) -> String {
     let is_text = str::from_utf8(value).is_ok_and(|text| !text.contains(char::is_control));
     if value.len() > VALUE_BYTES_SHOWN {
         let first = &value[..VALUE_BYTES_SHOWN / 2];
-        return format!("0x{}... ({})", hex(first), size(value.len() as u64));
+        return format!("0x{}... ({})", hex(first), size::brief(value.len() as u64));
     }
     match is_text {
         true => format!("\"{}\"", Escaped(value)),
@@ -188,7 +189,11 @@ fn write_fields(
         0..1024 => String::new(),
         bytes => format!(" ({} bytes)", count(bytes)),
     };
-    field(out, "size", format_args!("{}{bytes}", size(inode.size)))?;
+    field(
+        out,
+        "size",
+        format_args!("{}{bytes}", size::brief(inode.size)),
+    )?;
     field(out, "blocks", count(inode.blocks))?;
     field(out, "accessed", timestamp(inode.accessed))?;
     field(out, "modified", timestamp(inode.modified))?;
@@ -238,7 +243,7 @@ fn tree(view: &View<'_>, inode: &Dinode) -> String {
         0 => "height 0: the data is stored in the inode's block".into(),
         height => {
             let reach = geometry.reach(height.into()).saturating_mul(bytes);
-            format!("height {height}, enough for {}", size(reach))
+            format!("height {height}, enough for {}", size::brief(reach))
         }
     }
 }

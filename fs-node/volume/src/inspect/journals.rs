@@ -4,10 +4,11 @@ use std::io::Write;
 
 use fs_core::gfs2::journal::{Head, Replay};
 use fs_core::gfs2::{Error, JournalFiles, System};
+use glockwork_common::table::Table;
 use serde::Serialize;
 
 use super::error::damage_text;
-use super::text::{table, timestamp, write_json};
+use super::text::{timestamp, write_json};
 use super::{InspectError, View};
 use crate::replay::plan_replay;
 
@@ -157,11 +158,18 @@ pub(super) fn show(view: &View<'_>, json: bool, out: &mut dyn Write) -> Result<(
     if json {
         write_json(out, &journals)?;
     } else {
-        let heads = [
-            "JOURNAL", "<STATE", "INODE", "BLOCKS", "SEQUENCE", "HEAD", "TAIL", "<",
-        ];
-        let rows: Vec<_> = journals.iter().map(JournalView::row).collect();
-        table(out, heads, &rows)?;
+        let mut table = Table::new(&[
+            ">JOURNAL",
+            "<STATE",
+            ">INODE",
+            ">BLOCKS",
+            ">SEQUENCE",
+            ">HEAD",
+            ">TAIL",
+            "<",
+        ]);
+        journals.iter().for_each(|journal| table.row(journal.row()));
+        write!(out, "{table}")?;
     }
     let damaged = journals.iter().filter_map(|journal| journal.error.as_ref());
     view.damage(damaged.clone().count() as u64, damaged.clone().next())

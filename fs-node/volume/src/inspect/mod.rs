@@ -22,7 +22,7 @@ use std::path::PathBuf;
 use clap::Subcommand;
 
 pub use error::InspectError;
-pub(crate) use text::{count, field, hex, lock_settings, size, table, write_json};
+pub(crate) use text::{count, field, lock_settings, write_json};
 pub use view::View;
 pub use which::Which;
 

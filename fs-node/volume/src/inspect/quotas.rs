@@ -4,9 +4,9 @@ use std::io::Write;
 
 use fs_core::gfs2::quota::{Duplicate, Pending};
 
-use super::text::{table, write_json};
+use super::text::write_json;
 use super::{InspectError, View};
-use crate::quotas::{self, Document, HEADS};
+use crate::quotas::{self, Document};
 
 pub(super) fn show(view: &View<'_>, json: bool, out: &mut dyn Write) -> Result<(), InspectError> {
     let system = view.system()?;
@@ -21,8 +21,7 @@ pub(super) fn show(view: &View<'_>, json: bool, out: &mut dyn Write) -> Result<(
     if json {
         write_json(out, &documents)?;
     } else {
-        let rows: Vec<_> = documents.iter().map(Document::row).collect();
-        table(out, HEADS, &rows)?;
+        write!(out, "{}", quotas::table(&documents))?;
     }
     let first = damaged.first().map(ToString::to_string);
     view.damage(damaged.len() as u64, first.as_ref())

@@ -3,10 +3,11 @@
 use std::io::Write;
 
 use fs_core::gfs2::journal;
+use glockwork_common::size;
 use serde::Serialize;
 
 use super::journals::{JournalView, State};
-use super::text::{count, field, lock_settings, size, write_json};
+use super::text::{count, field, lock_settings, write_json};
 use super::{InspectError, View, journals};
 use crate::mkfs::Uuid;
 
@@ -58,14 +59,14 @@ pub(super) fn show(view: &View<'_>, json: bool, out: &mut dyn Write) -> Result<(
     );
     let used = format!(
         "{} of {} ({} %), {} inodes",
-        size(used.saturating_mul(block_size)),
-        size(all.saturating_mul(block_size)),
+        size::brief(used.saturating_mul(block_size)),
+        size::brief(all.saturating_mul(block_size)),
         used.saturating_mul(100) / all,
         count(document.inodes.max(0) as u64),
     );
     field(out, "volume", view.name.display())?;
     field(out, "format", format_args!("gfs2, {}", document.format))?;
-    let bytes = size(document.bytes);
+    let bytes = size::brief(document.bytes);
     field(out, "size", format_args!("{bytes}, {blocks}"))?;
     field(out, "used", used)?;
     let groups = count(document.resource_groups as u64);

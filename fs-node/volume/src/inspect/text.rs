@@ -1,8 +1,9 @@
-//! Formats names, sizes, times and tables for the text output of the volume tools, such as `fs-node inspect`.
+//! Formats names, counts and times for the text output of the volume tools, such as `fs-node inspect`.
 
 use std::fmt::{self, Write};
 use std::io;
 
+use data_encoding::HEXLOWER;
 use fs_core::gfs2::disk::Time;
 use serde::Serialize;
 use time::OffsetDateTime;
@@ -29,27 +30,7 @@ impl fmt::Display for Escaped<'_> {
 
 /// Formats bytes as hexadecimal digits.
 pub(crate) fn hex(bytes: &[u8]) -> String {
-    let mut digits = String::with_capacity(2 * bytes.len());
-    for byte in bytes {
-        write!(digits, "{byte:02x}").expect("writing to a string");
-    }
-    digits
-}
-
-/// Formats a byte count with a binary unit: `12 B`, `97.7 KiB`, `64 MiB`.
-pub(crate) fn size(bytes: u64) -> String {
-    const UNITS: [&str; 6] = ["KiB", "MiB", "GiB", "TiB", "PiB", "EiB"];
-    if bytes < 1024 {
-        return format!("{bytes} B");
-    }
-    let at = (bytes.ilog2() / 10 - 1) as usize;
-    let shift = 10 * (at as u32 + 1);
-    let (whole, rest) = (bytes >> shift, bytes & ((1 << shift) - 1));
-    // Round down, so that a size never looks larger than it is.
-    match ((rest >> (shift - 10)) * 10) >> 10 {
-        0 => format!("{whole} {}", UNITS[at]),
-        tenth => format!("{whole}.{tenth} {}", UNITS[at]),
-    }
+    HEXLOWER.encode(bytes)
 }
 
 /// Formats a number with thousands separators.
@@ -103,55 +84,9 @@ pub(crate) fn field(
     writeln!(out, "{name:<14}{value}")
 }
 
-/// Writes a table whose columns are as wide as their contents. A column is left-aligned if its heading starts with `<`,
-/// and otherwise right-aligned.
-pub(crate) fn table<const COLUMNS: usize>(
-    out: &mut dyn io::Write,
-    heads: [&str; COLUMNS],
-    rows: &[[String; COLUMNS]],
-) -> io::Result<()> {
-    let title = |at: usize| heads[at].trim_start_matches('<');
-    let wide = |at: usize| {
-        let cells = rows.iter().map(|row| row[at].chars().count());
-        cells.chain([title(at).len()]).max().unwrap_or(0)
-    };
-    let widths: [usize; COLUMNS] = std::array::from_fn(wide);
-    let titles = std::array::from_fn(|at| title(at).to_owned());
-    for row in std::iter::once(&titles).chain(rows) {
-        let mut line = String::new();
-        for ((cell, head), width) in row.iter().zip(heads).zip(widths) {
-            if !line.is_empty() {
-                line.push_str("  ");
-            }
-            let cell = match head.starts_with('<') {
-                true => format!("{cell:<width$}"),
-                false => format!("{cell:>width$}"),
-            };
-            line.push_str(&cell);
-        }
-        writeln!(out, "{}", line.trim_end())?;
-    }
-    Ok(())
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn sizes_get_a_unit_and_round_down() {
-        for (bytes, text) in [
-            (0, "0 B"),
-            (1023, "1023 B"),
-            (1024, "1 KiB"),
-            (100_000, "97.6 KiB"),
-            (64 << 20, "64 MiB"),
-            ((1 << 30) - 1, "1023.9 MiB"),
-            (u64::MAX, "15.9 EiB"),
-        ] {
-            assert_eq!(size(bytes), text);
-        }
-    }
 
     #[test]
     fn counts_have_thousands_separators() {
@@ -181,23 +116,5 @@ mod tests {
         assert_eq!(timestamp(time(-1, 0)), "1969-12-31 23:59:59.000000000 UTC");
         let last = timestamp(time(i64::MAX, 0));
         assert_eq!(last, "9223372036854775807.000000000 s since 1970");
-    }
-
-    #[test]
-    fn columns_are_as_wide_as_their_contents() {
-        let mut out = Vec::new();
-        let rows = [["1", "a", "100000"], ["12", "länger", "5"]];
-        table(
-            &mut out,
-            ["N", "<NAME", "BLOCKS"],
-            &rows.map(|row| row.map(String::from)),
-        )
-        .expect("writing to a vector");
-        let expected = "
- N  NAME    BLOCKS
- 1  a       100000
-12  länger       5
-";
-        assert_eq!(String::from_utf8(out).expect("a text"), expected[1..]);
     }
 }

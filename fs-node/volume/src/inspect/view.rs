@@ -29,7 +29,7 @@ pub struct View<'a> {
 impl<'a> View<'a> {
     /// Views a volume as it is on disk.
     #[must_use]
-    pub fn of_device(device: &'a Device, name: &'a Path) -> Self {
+    pub(crate) fn of_device(device: &'a Device, name: &'a Path) -> Self {
         Self {
             name,
             blocks: device,
@@ -42,7 +42,7 @@ impl<'a> View<'a> {
 
     /// Views a volume with its journals replayed.
     #[must_use]
-    pub fn of_overlay(overlay: &'a Overlay, name: &'a Path) -> Self {
+    pub(crate) fn of_overlay(overlay: &'a Overlay, name: &'a Path) -> Self {
         Self {
             name,
             blocks: overlay,

@@ -6,10 +6,12 @@ use std::{fmt, io};
 
 use fs_core::gfs2::disk::Geometry;
 use fs_core::gfs2::format::Options;
+use glockwork_common::size;
 use rustix::rand::{GetRandomFlags, getrandom};
+use uuid::Builder;
+use uuid::fmt::Hyphenated;
 
 use super::MkfsError;
-use crate::inspect::hex;
 
 /// A size on the command line.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -37,21 +39,13 @@ impl FromStr for Size {
     fn from_str(text: &str) -> Result<Self, Self::Err> {
         let what =
             "a size is a number of blocks, or a number of bytes with k, m, g or t, such as 64m";
-        let digits = text.trim_end_matches(|letter: char| letter.is_ascii_alphabetic());
-        let number: u64 = digits.parse().map_err(|_| what.to_owned())?;
-        let shift = match text[digits.len()..].to_ascii_lowercase().as_str() {
-            "" => return Ok(Self::Blocks(number)),
-            "k" | "kib" => 10,
-            "m" | "mib" => 20,
-            "g" | "gib" => 30,
-            "t" | "tib" => 40,
-            _ => return Err(what.into()),
-        };
-        let bytes = number
-            .checked_mul(1 << shift)
-            .filter(|&bytes| bytes <= i64::MAX as u64);
-        let bytes = bytes.ok_or("a volume must be smaller than 8 EiB")?;
-        Ok(Self::Bytes(bytes))
+        if !text.ends_with(char::is_alphabetic) {
+            return text.parse().map(Self::Blocks).map_err(|_| what.into());
+        }
+        match size::bytes(text).map_err(|_| what)? {
+            bytes if bytes > i64::MAX as u64 => Err("a volume must be smaller than 8 EiB".into()),
+            bytes => Ok(Self::Bytes(bytes)),
+        }
     }
 }
 
@@ -85,9 +79,9 @@ impl Uuid {
         if read != bytes.len() {
             return Err(MkfsError::Random(io::ErrorKind::UnexpectedEof.into()));
         }
-        bytes[6] = bytes[6] & 0x0f | 0x40;
-        bytes[8] = bytes[8] & 0x3f | 0x80;
-        Ok(Self(bytes))
+        Ok(Self(
+            Builder::from_random_bytes(bytes).into_uuid().into_bytes(),
+        ))
     }
 }
 
@@ -96,21 +90,14 @@ impl FromStr for Uuid {
 
     fn from_str(text: &str) -> Result<Self, Self::Err> {
         let what = "a UUID looks like 1b4e28ba-2fa1-11d2-883f-b9a761bde3fb";
-        let digits: String = text.chars().filter(|&letter| letter != '-').collect();
-        let number = u128::from_str_radix(&digits, 16).map_err(|_| what)?;
-        let uuid = Self(number.to_be_bytes());
-        match uuid.to_string().eq_ignore_ascii_case(text) {
-            true => Ok(uuid),
-            false => Err(what),
-        }
+        let uuid: Hyphenated = text.parse().map_err(|_| what)?;
+        Ok(Self(uuid.into_uuid().into_bytes()))
     }
 }
 
 impl fmt::Display for Uuid {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let digits = hex(&self.0);
-        let parts = [0..8, 8..12, 12..16, 16..20, 20..32];
-        f.write_str(&parts.map(|part| &digits[part]).join("-"))
+        write!(f, "{}", uuid::Uuid::from_bytes(self.0))
     }
 }
 
@@ -204,7 +191,8 @@ mod tests {
         assert_eq!("4096".parse(), Ok(Size::Blocks(4096)));
         assert_eq!("64M".parse(), Ok(Size::Bytes(64 << 20)));
         assert_eq!("2TiB".parse(), Ok(Size::Bytes(2 << 40)));
-        for bad in ["", "m", "-1", "3x", "1.5g", "99999999t"] {
+        assert_eq!("1.5g".parse(), Ok(Size::Bytes(3 << 29)));
+        for bad in ["", "m", "-1", "3x", "1.5", "99999999t"] {
             assert!(bad.parse::<Size>().is_err(), "{bad}");
         }
         let geometry = Geometry::new(4096).expect("a size");

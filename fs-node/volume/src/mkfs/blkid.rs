@@ -1,4 +1,4 @@
-//! Runs util-linux's `blkid` to detect existing data on a device. Our own check reads only the first MiB. `blkid` also
+//! Runs util-linux's `blkid` to name existing data on a device. Our own check reads only the first MiB. `blkid` also
 //! detects formats that leave the first MiB blank, such as VMFS, and RAID members with their label at the end.
 
 use std::io::{self, ErrorKind};

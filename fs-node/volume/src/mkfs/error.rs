@@ -24,7 +24,7 @@ pub enum MkfsError {
     Occupied {
         path: PathBuf,
         /// The kind of data that was detected.
-        what: &'static str,
+        what: String,
     },
     #[error("{path}: this is neither a file nor a block device", path = path.display())]
     Kind { path: PathBuf },

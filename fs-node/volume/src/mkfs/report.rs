@@ -5,10 +5,11 @@ use std::path::{Path, PathBuf};
 
 use fs_core::gfs2::disk::Superblock;
 use fs_core::gfs2::format::Layout;
+use glockwork_common::size;
 use serde::{Deserialize, Serialize};
 
 use super::Uuid;
-use crate::inspect::{count, field, lock_settings, size};
+use crate::inspect::{count, field, lock_settings};
 
 /// Describes the new or existing volume.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -84,7 +85,7 @@ impl Report {
         };
         field(out, "volume", self.device.display())?;
         field(out, "format", format_args!("gfs2, {}", self.format))?;
-        let bytes = size(new.blocks * self.block_size as u64);
+        let bytes = size::brief(new.blocks * self.block_size as u64);
         let blocks = count(new.blocks);
         let block = count(self.block_size as u64);
         let sizes = format!("{bytes}, {blocks} blocks of {block} bytes");

@@ -127,16 +127,18 @@ impl Target {
     }
 
     /// Describes the data that a new volume would destroy. `start` is the result of [`Self::content`].
-    pub(super) fn occupant(&self, start: &Content) -> Result<Option<&'static str>, MkfsError> {
-        let (Some(file), Content::Nothing, 1..) = (&self.file, start, self.length) else {
-            return Ok(start.name());
+    pub(super) fn occupant(&self, start: &Content) -> Result<Option<String>, MkfsError> {
+        if start.superblock().is_some() {
+            return Ok(Some("a gfs2 filesystem".into()));
+        }
+        let (Some(file), 1..) = (&self.file, self.length) else {
+            return Ok(None);
         };
         // blkid reads through the page cache, which does not reflect the writes of other hosts.
         let _ = fadvise(file.file(), 0, None, Advice::DontNeed);
         let found = blkid::content(&self.path).map_err(|source| self.error(source))?;
-        // The public error type can hold only a static string. Leaking it is harmless, because the error ends the
-        // command.
-        Ok(found.map(|what| &*what.leak()))
+        let unknown = (*start == Content::Other).then(|| "something unknown".into());
+        Ok(found.or(unknown))
     }
 
     /// Returns warnings about the device for the user.
@@ -168,7 +170,12 @@ impl Target {
         let is_new = self.file.is_none();
         let file = match self.file.take() {
             Some(file) => file,
-            None => DirectFile::new(File::create_new(&self.path)?)?,
+            None => {
+                // Whoever can read the image can read all its files, whatever their permissions.
+                let mut options = OpenOptions::new();
+                options.read(true).write(true).create_new(true).mode(0o600);
+                DirectFile::new(options.open(&self.path)?)?
+            }
         };
         let _usage = Usage::begin(&self.path, Use::Write)?;
         if self.is_mounted {

@@ -4,10 +4,11 @@ use std::sync::Arc;
 
 use rustls::client::WebPkiServerVerifier;
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
-use rustls::crypto::ring;
 use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use rustls::server::ParsedCertificate;
 use rustls::{DigitallySignedStruct, Error, RootCertStore, SignatureScheme};
+
+use super::provider::provider;
 
 /// Accepts every valid server certificate from one of the authorities.
 #[derive(Debug)]
@@ -18,7 +19,7 @@ pub(crate) struct AnyName {
 
 impl AnyName {
     pub(crate) fn new(roots: &Arc<RootCertStore>) -> Self {
-        let provider = Arc::new(ring::default_provider());
+        let provider = provider();
         let usual = WebPkiServerVerifier::builder_with_provider(Arc::clone(roots), provider);
         Self {
             roots: Arc::clone(roots),
@@ -41,9 +42,7 @@ impl ServerCertVerifier for AnyName {
             &self.roots,
             between,
             now,
-            ring::default_provider()
-                .signature_verification_algorithms
-                .all,
+            provider().signature_verification_algorithms.all,
         )?;
         Ok(ServerCertVerified::assertion())
     }

@@ -6,7 +6,6 @@ use std::sync::Arc;
 use std::time::SystemTime;
 
 use rustls::client::Resumption;
-use rustls::crypto::ring;
 use rustls::pki_types::CertificateDer;
 use rustls::server::{NoServerSessionStorage, WebPkiClientVerifier};
 use rustls::sign::{CertifiedKey, SigningKey, SingleCertAndKey};
@@ -14,6 +13,7 @@ use rustls::{ClientConfig, RootCertStore, ServerConfig};
 use x509_parser::prelude::{FromDer, X509Certificate, X509Version};
 
 use super::pem::{self, Block};
+use super::provider::provider;
 use super::{Expiry, TlsError, TlsFile, TlsWhy, TrustedCluster, cause};
 
 const KEY_LABELS: [&str; 3] = ["PRIVATE KEY", "RSA PRIVATE KEY", "EC PRIVATE KEY"];
@@ -81,7 +81,7 @@ impl Material {
     /// certificate.
     fn new(roots: Arc<RootCertStore>, identity: Option<CertifiedKey>, pem: [String; 3]) -> Self {
         const SUPPORTED: &str = "ring supports the default versions";
-        let provider = Arc::new(ring::default_provider());
+        let provider = provider();
         let chain = identity.as_ref().map(|own| own.cert.clone());
         let identity = identity.map(|own| Arc::new(SingleCertAndKey::from(own)));
         let client = ClientConfig::builder_with_provider(Arc::clone(&provider))
@@ -126,7 +126,6 @@ impl Material {
         &self.pem[file as usize]
     }
 
-    #[doc(hidden)]
     #[must_use]
     pub const fn cluster(&self) -> TrustedCluster {
         self.cluster
@@ -209,7 +208,7 @@ fn private_key(blocks: &[Block]) -> Result<Arc<dyn SigningKey>, TlsWhy> {
             None => missing(blocks, "PRIVATE KEY"),
         });
     };
-    ring::sign::any_supported_type(&block.decode()?).map_err(|_| {
+    rustls::crypto::ring::sign::any_supported_type(&block.decode()?).map_err(|_| {
         let why = "the key is damaged or of an unsupported kind; use Ed25519, P-256, P-384, or RSA of 2048 to 4096 bits";
         pem::wrong(block.line, why)
     })

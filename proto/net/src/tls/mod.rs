@@ -11,6 +11,7 @@ mod error;
 mod expiry;
 mod material;
 mod pem;
+mod provider;
 
 use std::fs::File;
 use std::io::{self, Read};
@@ -27,6 +28,7 @@ use cluster::TrustedCluster;
 pub use error::{TlsError, TlsFile, TlsWhy};
 pub use expiry::Expiry;
 pub use material::Material;
+pub use provider::provider;
 
 use crate::log;
 use material::Content;
@@ -144,7 +146,6 @@ impl Credentials {
     }
 
     /// Checks the files for changes, and returns the current material.
-    #[doc(hidden)]
     pub async fn fresh(&self) -> Arc<Material> {
         // If the read times out, later connections still use its result.
         let _ = timeout(READ_WAIT_MAX, self.renew(false)).await;

@@ -125,6 +125,10 @@ fn slot_command() -> impl Strategy<Value = Command> {
         }),
         (slot(), epoch()).prop_map(|(slot, epoch)| Command::SlotEpochExhausted { slot, epoch }),
         Just(Command::ForceNewEpochs),
+        any::<(String, bool)>().prop_map(|(machine, is_distrusted)| Command::SetDistrusted {
+            machine,
+            is_distrusted
+        }),
     ]
 }
 
@@ -391,4 +395,21 @@ fn every_session_call_needs_a_full_nonce() {
             ..wire::OpenLockspaceRequest::default()
         }));
     }
+}
+
+#[test]
+fn a_server_that_skips_the_field_of_a_distrusted_agent_reads_a_harmless_entry() {
+    use prost::Message;
+
+    let command = Command::SetDistrusted {
+        machine: "h1".into(),
+        is_distrusted: true,
+    };
+    let mut wire = wire::LogEntry::decode(&render::entry(&command, None)[..]).unwrap();
+    wire.set_distrusted = None;
+    let session = SessionId(0);
+    assert_eq!(
+        entry(&wire.encode_to_vec()),
+        Ok((Command::Goodbye { session }, None))
+    );
 }

@@ -1,7 +1,7 @@
 //! Tests the decoding of frames (batches of messages) from a client's session to a lock server. A *claim* is a lock
 //! that the session reports to a new master. An *unreadable* operation is refused without ending the stream.
 
-use dlm_core::recovery::{Claim, KnownValue, Stands};
+use dlm_core::recovery::{Claim, ClaimedState, KnownValue};
 use dlm_core::{Mode, SlotId, Token};
 use proptest::prelude::*;
 use prost::Message;
@@ -249,7 +249,7 @@ fn acknowledgements_merge_into_the_highest_at_the_end_of_the_frame() {
     let number = 1;
     let op = OpId(2);
     let owner = Owner(3);
-    let kind = EverywhereKind::OwnerEnded { owner };
+    let kind = BulkOperation::OwnerEnded { owner };
     let ended = ToServer::Everywhere { number, op, kind };
     let frame = ToServerFrame {
         messages: vec![
@@ -272,7 +272,7 @@ fn largest_claim() -> Claim {
         name: ResourceName::new(&[255; 64]).unwrap(),
         owner: Owner(u64::MAX),
         flags: RequestFlags::from_bits_retain(u32::MAX),
-        stands: Stands::Converting {
+        stands: ClaimedState::Converting {
             held: Mode::Ex,
             wanted: Mode::Ex,
             op: OpId(u64::MAX),

@@ -1,17 +1,11 @@
-//! Encodes extra information in messages that were released without a field for it.
+//! Information that travels outside its message's fields: in gRPC metadata, or appended to the bytes of a Raft log entry
+//! or snapshot. Such a place is called a *carrier*. Stored data and rolling upgrades depend on these formats, and only
+//! this module knows them.
 //!
-//! Adding a field to a released message would break programs that construct its Rust type. So some information is
-//! stored elsewhere, for example in gRPC metadata or as a suffix of a name. Such a place is called a *carrier*. Older
-//! servers and programs forward carriers or ignore them, so their formats must not change. Only this module knows the
-//! formats.
-//!
-//! Do not add more carriers. Put new information into a message that is `#[non_exhaustive]`, and add an RPC if
-//! necessary.
+//! Do not add more carriers. Give a message a new field instead.
 
 #[cfg(feature = "grpc")]
 pub mod denial;
 pub mod keys;
-pub mod names;
-pub mod notes;
 pub mod pausable;
 pub mod volumes;

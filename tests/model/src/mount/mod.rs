@@ -44,7 +44,7 @@
 //! model kills no writer while a page is dirty, because a failed write makes the kernel forget the stores in its pages.
 //!
 //! On [`Linux::V6_1`], an invalidation can end before earlier write-backs have reached the daemon. The real driver
-//! waits for those, even if a truncation holds them back (`fs-node/src/filesystem/mount/kernels/late_write_backs.rs`). The model's
+//! waits for those, even if a truncation holds them back (`fs-node/src/mount/kernels/late_write_backs.rs`). The model's
 //! driver instead reports an invalidation as done only once the kernel's queue has no write-back.
 //! [`InjectedBug::NoBarrier`] shows that data is lost without this wait.
 

@@ -12,7 +12,7 @@
 //! call*). The real [`MountedFile`], here the *machine*, chooses among these.
 //!
 //! The glocks (cluster locks) and the lock table are real too. The daemon has two threads for requests, and knows a
-//! caller only by its requests. Its steps are in `sizes/threads.rs`; that file and this one import each other.
+//! caller only by its requests. Its steps are in `sizes/threads.rs`.
 //!
 //! # Abstractions
 //!
@@ -180,6 +180,8 @@ struct Node {
     is_zeroed: bool,
     /// Whether an answer has let the kernel cache the attributes. This field and the next ones are the daemon's.
     has_shown: bool,
+    /// Whether the machine waits until no thread has the file locked, to learn that an append has ended.
+    awaits_writer: bool,
     /// Whether the machine's timer is running.
     is_armed: bool,
     /// The time from which the machine counts its delays, or 0 if there is none.

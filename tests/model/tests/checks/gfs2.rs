@@ -1,5 +1,5 @@
 //! Model-checks the direct-I/O policies on nodes that behave like Linux's gfs2 (`--hold-rule gfs2`): today's `nofault`
-//! livelocks, and `ordered` keeps its bound on lock cycles. A *world* is a scenario of tasks and nodes.
+//! livelocks, and the bounded policies keep their bounds. A *world* is a scenario of tasks and nodes.
 
 use fs_core::direct_io::{Access, Policy};
 use glock_core::glock::HoldRule;
@@ -8,7 +8,7 @@ use glockwork_model::setup::{Setup, Work};
 use glockwork_model::trace;
 use glockwork_model::world::World;
 
-use crate::families::{all_on_two_files, for_each_world};
+use crate::families::{all_on_two_files, for_each_world, one_page_ios};
 use crate::{assert_clean, findings, named};
 
 fn like_gfs2(setup: Setup) -> Setup {
@@ -63,17 +63,32 @@ fn block_deadlocks_and_try_cycle_does_not() {
     }
 }
 
-/// `assert_clean` includes the bound on lock cycles. No state recurs, so the I/Os end even under an unfair scheduler.
-#[test]
-fn ordered_keeps_its_bound_under_gfs2s_rule() {
-    let assert_ends = |world: &World| assert!(!assert_clean(world).cyclic, "{:#?}", world.setup);
-    let mut works = all_on_two_files();
-    works.retain(|work| matches!(work, Work::Direct { .. }));
+/// `assert_clean` includes the bound on retries. No state recurs, so the I/Os end even under an unfair scheduler.
+fn assert_ends(world: &World) {
+    assert!(!assert_clean(world).cyclic, "{:#?}", world.setup);
+}
+
+fn assert_all_pairs_end(policy: Policy, works: &[Work]) {
     for nodes in [1, 2] {
-        for_each_world((Policy::Ordered, nodes, 2), &works, 2, |world| {
+        for_each_world((policy, nodes, 2), works, 2, |world| {
             assert_ends(&world.with_setup(like_gfs2(world.setup.clone())));
         });
     }
+}
+
+/// A policy that faults pages in has up to 300 times as many states as `ordered`, so the buffers have one page.
+#[test]
+fn the_bounded_policies_keep_their_bounds_under_gfs2s_rule() {
+    for policy in Policy::ALL.into_iter().filter(|it| it.is_bounded()) {
+        assert_all_pairs_end(policy, &one_page_ios(2));
+    }
+}
+
+#[test]
+fn ordered_keeps_its_bound_under_gfs2s_rule() {
+    let mut works = all_on_two_files();
+    works.retain(|work| matches!(work, Work::Direct { .. }));
+    assert_all_pairs_end(Policy::Ordered, &works);
     // A demotion between SH and DF stays queued only if a third node shares the glock.
     for lock in 0..2 {
         let mut setup = named("cross-write", Policy::Ordered, 2);

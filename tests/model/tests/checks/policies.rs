@@ -87,6 +87,20 @@ fn try_cycle_and_nofault_terminate_with_their_bounds() {
     }
 }
 
+/// `assert_clean` includes the bound on retries. `Ordered` has larger checks of its own.
+#[test]
+fn every_other_bounded_policy_keeps_its_bound() {
+    let is_other = |it: &Policy| it.is_bounded() && *it != Policy::Ordered;
+    for policy in Policy::ALL.into_iter().filter(is_other) {
+        for name in ["cross", "cross-write", "own", "weak", "hole", "meet"] {
+            for nodes in [1, 2] {
+                let findings = assert_clean(&World::new(named(name, policy, nodes)));
+                assert!(!findings.cyclic, "{policy}: {name} on {nodes} nodes");
+            }
+        }
+    }
+}
+
 /// Finds the livelock of `Nofault` without a retry limit: two nodes fault in their buffers, lose those pages while they
 /// wait for their target file's lock, and restart. A single task does the same if its buffer maps its target file.
 #[test]

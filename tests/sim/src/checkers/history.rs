@@ -278,7 +278,7 @@ impl History {
     /// Returns the last `count` facts up to `until`. If `resource` is given, only its facts and the ends of sessions
     /// count.
     #[must_use]
-    pub fn last_about(
+    pub(crate) fn last_about(
         &self,
         until: Tick,
         resource: Option<&Resource>,

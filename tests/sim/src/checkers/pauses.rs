@@ -13,7 +13,7 @@ const PROPERTY: &str = "pauses";
 
 /// Copies the history, with `Lost` in place of each `Paused` from which the session never resumes.
 #[must_use]
-pub fn with_losses(history: &History) -> History {
+pub(crate) fn with_losses(history: &History) -> History {
     let mut unresumed = BTreeMap::new();
     for (index, entry) in history.entries().iter().enumerate() {
         match entry.fact {

@@ -34,7 +34,7 @@ pub fn check(history: &History, until: Tick, bound_us: u64) -> Result<(), Violat
 ///
 /// # Errors
 /// Reports the first late or missing answer.
-pub fn check_during(
+pub(crate) fn check_during(
     history: &History,
     until: Tick,
     bound_us: u64,

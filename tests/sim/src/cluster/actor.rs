@@ -2,7 +2,7 @@
 //! client's `Records` of its locks. There are few resources, so that clients contend.
 
 use dlm_core::cluster::{ClusterOptions, Name};
-use dlm_core::link::{EverywhereKind, OperationKind};
+use dlm_core::link::{BulkOperation, OperationKind};
 use dlm_core::value::{Transfer, VALUE_BYTES_DEFAULT};
 use dlm_core::{LockId, Mode, Owner, RequestFlags, ResourceName, Tick, ValueBlock};
 use glock_core::session::Input;
@@ -144,7 +144,7 @@ impl Actor {
         let lockspace = records.unused().filter(|_| random.per_mille(200))?;
         Some(Input::Everywhere {
             ticket: records.record_leave(facts),
-            kind: EverywhereKind::LeaveLockspace { lockspace },
+            kind: BulkOperation::LeaveLockspace { lockspace },
         })
     }
 

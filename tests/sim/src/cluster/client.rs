@@ -14,7 +14,8 @@ use dlm_core::cluster::{Endpoint, Name, ReplayOrder, Timing, Versions};
 use dlm_core::link::{Event, FromServer, OperationKind, ToServer};
 use dlm_core::{Epoch, OpId, SessionId, SlotId, Tick};
 use glock_core::session::{
-    Answer, Config, Input as SessionInput, Loss, Output as SessionOutput, Phase, Session, StreamId,
+    Config, Input as SessionInput, Loss, Outcome, Output as SessionOutput, Session, SessionPhase,
+    StreamId,
 };
 
 use super::super::process::Birth;
@@ -114,7 +115,7 @@ impl Client {
     #[must_use]
     pub fn session(&self) -> Option<SessionId> {
         let session = self.session.as_ref();
-        let live = session.filter(|session| session.phase() == Phase::Live);
+        let live = session.filter(|session| session.phase() == SessionPhase::Live);
         live.and_then(Session::id)
     }
 
@@ -458,7 +459,7 @@ impl Client {
             SessionOutput::Answer { ticket, answer } => {
                 self.records.answered(ticket, answer.clone(), &mut facts);
                 out.extend(facts.drain(..).map(Output::Fact));
-                if let Answer::Lock(completion) = &answer {
+                if let Outcome::Lock(completion) = &answer {
                     self.with_glocks(now, out, |glocks, context| {
                         glocks.answered(ticket, completion, context);
                     });

@@ -93,7 +93,7 @@ pub enum CoveragePoint {
 
 impl CoveragePoint {
     /// The minimum count of each required point over the runs of one test.
-    pub const MINIMUMS: [(Self, u64); 28] = [
+    pub(crate) const MINIMUMS: [(Self, u64); 28] = [
         (Self::GlockHeld, 1000),
         (Self::GlockWanted, 1000),
         (Self::GlockFailed, 100),
@@ -127,7 +127,7 @@ impl CoveragePoint {
 
 /// Identifies a reply, however many times it is sent.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Reply {
+pub(crate) enum Reply {
     /// The reply to an operation on a lock.
     Op(SessionId, OpId),
     /// A new master's confirmation that it has received a session's claims.
@@ -155,7 +155,7 @@ impl Counters {
     }
 
     /// Records that a server sent a reply.
-    pub fn reply_sent(&self, what: Reply, route: Route) {
+    pub(crate) fn reply_sent(&self, what: Reply, route: Route) {
         let mut counts = self.0.borrow_mut();
         counts.first_routes.entry(what).or_insert(route);
     }
@@ -165,7 +165,7 @@ impl Counters {
     ///
     /// A first copy that was sent on another stream is not always lost: if a slot moves to another server, both servers
     /// send the reply. So the caller's `may_arrive` decides whether that copy may still arrive.
-    pub fn reply_received(
+    pub(crate) fn reply_received(
         &self,
         what: Reply,
         stream: StreamKey,

@@ -2,10 +2,10 @@
 //! load costs no other process its lease. The hoarder's locks are not recorded for the checkers.
 
 use dlm_core::cluster::{Name, Versions};
-use dlm_core::link::{EverywhereKind, OperationKind};
+use dlm_core::link::{BulkOperation, OperationKind};
 use dlm_core::{LockId, LockspaceId, Mode, Owner, RequestFlags, ResourceName, Status, Tick};
 use glock_core::session::{
-    Answer, Config, Input as SessionInput, Output as SessionOutput, Session, StreamId, Ticket,
+    Config, Input as SessionInput, Outcome, Output as SessionOutput, Session, StreamId, Ticket,
 };
 
 use super::super::process::Birth;
@@ -68,7 +68,7 @@ impl Hoarder {
                     Some((_, Ending::Death)) => return out.push(Output::Exit),
                     Some((_, Ending::Leave)) => {
                         let (ticket, lockspace) = (Ticket(0), self.lockspace);
-                        let kind = EverywhereKind::LeaveLockspace { lockspace };
+                        let kind = BulkOperation::LeaveLockspace { lockspace };
                         SessionInput::Everywhere { ticket, kind }
                     }
                 }
@@ -150,13 +150,13 @@ impl Hoarder {
         None
     }
 
-    fn answered(&mut self, answer: &Answer, inputs: &mut Vec<SessionInput>) {
+    fn answered(&mut self, answer: &Outcome, inputs: &mut Vec<SessionInput>) {
         match answer {
-            Answer::Opened { lockspace, .. } => {
+            Outcome::Opened { lockspace, .. } => {
                 self.lockspace = *lockspace;
                 inputs.extend((1..=WINDOW).map(|number| self.request(number)));
             }
-            Answer::Lock(completion) if completion.status == Status::Granted => {
+            Outcome::Lock(completion) if completion.status == Status::Granted => {
                 self.held += 1;
                 if self.held + WINDOW <= LOCKS {
                     inputs.push(self.request(self.held + WINDOW));
@@ -164,7 +164,7 @@ impl Hoarder {
                     self.counters.increment(CoveragePoint::Hoarded);
                 }
             }
-            Answer::Purged { .. } => inputs.push(SessionInput::Goodbye),
+            Outcome::Purged { .. } => inputs.push(SessionInput::Goodbye),
             _ => {}
         }
     }

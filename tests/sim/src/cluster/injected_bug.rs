@@ -9,7 +9,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use dlm_core::call::{Call, CallAnswer};
 use dlm_core::cluster::CommandRefusal;
 use dlm_core::link::{Event, FromServer, Hello, OperationKind, StreamRefusal, ToServer};
-use dlm_core::recovery::{Claim, Stands};
+use dlm_core::recovery::{Claim, ClaimedState};
 use dlm_core::{
     Epoch, Incarnation, LockId, LockspaceId, LogIndex, RequestFlags, ResourceName, ServerId,
     SessionId, SlotId, Status, Tick, Token,
@@ -321,7 +321,7 @@ impl ClientBug {
 }
 
 fn in_old_mode(claim: &mut Claim) {
-    if let Stands::Converting { held, .. } = &mut claim.stands
+    if let ClaimedState::Converting { held, .. } = &mut claim.stands
         && claim.flags.contains(RequestFlags::CONVDEADLK)
         && let Some(before) = claim.granted
     {
@@ -330,7 +330,9 @@ fn in_old_mode(claim: &mut Claim) {
 }
 
 const fn without_place(claim: &mut Claim) {
-    if let Stands::Converting { serial, .. } | Stands::Waiting { serial, .. } = &mut claim.stands {
+    if let ClaimedState::Converting { serial, .. } | ClaimedState::Waiting { serial, .. } =
+        &mut claim.stands
+    {
         *serial = None;
     }
 }

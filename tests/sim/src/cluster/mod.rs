@@ -4,7 +4,8 @@
 //! |---|---|
 //! | `message.rs` | the messages between processes, and the servers' addresses |
 //! | `setup.rs` | the settings of a process |
-//! | `server.rs` | a server: [`ServerMachine`](dlm_server::machine::ServerMachine) and its disk |
+//! | `server.rs` | a server: [`ServerMachine`](dlm_server::machine::ServerMachine) |
+//! | `disk.rs` | its disk |
 //! | `relay.rs` | its transport for relayed calls and streams |
 //! | `client.rs` | a client: one [`Session`](glock_core::session::Session) after the other |
 //! | `hoarder.rs` | a client with very many locks |
@@ -20,6 +21,7 @@
 mod actor;
 mod client;
 mod coverage;
+mod disk;
 mod glocks;
 mod hoarder;
 mod hosts;

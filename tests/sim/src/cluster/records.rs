@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use dlm_core::link::OperationKind;
 use dlm_core::{LockId, LockspaceId, Mode, RequestFlags, ResourceName, Status};
 use dlm_core::{StatusFlags, Tick, Token};
-use glock_core::session::{Answer, Completion, Failure, Ticket as SessionTicket};
+use glock_core::session::{Completion, Failure, Outcome, Ticket as SessionTicket};
 
 use super::coverage::{Counters, CoveragePoint};
 use crate::checkers::{ClientId, End, Fact, Lock, Resource, Stored, Ticket, Want};
@@ -243,27 +243,27 @@ impl Records {
     pub(super) fn answered(
         &mut self,
         ticket: SessionTicket,
-        answer: Answer,
+        answer: Outcome,
         facts: &mut Vec<Fact>,
     ) {
         let ticket = Ticket(ticket.0);
         match answer {
-            Answer::Lock(completion) => self.completed(ticket, completion, facts),
+            Outcome::Lock(completion) => self.completed(ticket, completion, facts),
             // The session has ended. The checkers then expect no answers, so this one needs no fact.
-            Answer::Failed(Failure::Over) => {
+            Outcome::Failed(Failure::Over) => {
                 self.tickets.remove(&ticket);
                 self.calls.remove(&ticket);
             }
             answer => {
                 assert!(self.calls.remove(&ticket), "{ticket:?} {answer:?}");
-                if let Answer::Opened { lockspace, .. } = answer {
+                if let Outcome::Opened { lockspace, .. } = answer {
                     self.lockspaces.push(lockspace);
                     if lockspace.generation() > 1 {
                         self.counters.increment(CoveragePoint::LockspaceAgain);
                     }
                 }
                 if self.leave_call == Some(ticket) {
-                    let left = matches!(answer, Answer::Purged { .. });
+                    let left = matches!(answer, Outcome::Purged { .. });
                     assert!(left, "leaving an open lockspace succeeds: {answer:?}");
                     self.leave_call = None;
                     self.lockspaces.pop();

@@ -6,9 +6,9 @@ use dlm_core::call::{CallAnswer, CallId};
 use dlm_core::cluster::Endpoint;
 use dlm_server::machine::ServerMachine;
 
-use super::super::log::process_of;
 use super::super::process::Birth;
 use super::super::{Input, Output, ProcessId, StreamKey};
+use super::disk::process_of;
 use super::setup::{Effect, In, Out};
 use super::{Message, process_at};
 

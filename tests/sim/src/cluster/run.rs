@@ -8,12 +8,12 @@ use dlm_core::cluster::{ClusterState, Timing};
 use dlm_core::{SessionId, Tick};
 
 use super::super::faults::Coverage;
-use super::super::log::LogDisk;
 use super::super::network::Traffic;
 use super::super::process::{Birth, InputOf, OutputOf};
 use super::super::{Faults, Process, ProcessId, World, report};
 use super::client::REPLAY_US_MAX;
 use super::coverage::Covered;
+use super::disk::LogDisk;
 use super::{
     Borrowers, Client, Counters, CoveragePoint, Ending, Hoarder, Hosts, InjectedBug, Message,
     NewAddresses, Order, PlanKind, Role, Server, Setup, TIMING, Workload, plan,

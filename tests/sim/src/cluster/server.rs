@@ -20,11 +20,11 @@ use dlm_server::view::listing::Listing;
 use glockwork_proto::internal::backup::BackupMessage;
 use glockwork_proto::render;
 
-use super::super::log::{Batch, LogDisk, process_of, server_of};
 use super::super::process::Birth;
 use super::super::random::Digest;
 use super::super::{Input, Output, ProcessId, StreamKey};
 use super::coverage::{CoveragePoint, Reply};
+use super::disk::{Batch, LogDisk, process_of, server_of};
 use super::injected_bug::ServerBug;
 use super::relay::Relay;
 use super::setup::{In, Out};

@@ -5,8 +5,8 @@ use std::rc::Rc;
 use dlm_core::cluster::Timing;
 use dlm_server::storage::Identity;
 
-use super::super::log::Batch;
 use super::super::{Input, Output};
+use super::disk::Batch;
 use super::{Borrowers, Counters, Hosts, InjectedBug, Message, NewAddresses, Workload};
 
 pub(super) type In = Input<Message, Order>;

@@ -77,7 +77,10 @@ fn run_seeds(seeds: std::ops::Range<u64>, scenario: Scenario, test: &'static str
 fn nothing_is_lost() {
     let seeds = seeds(pick(12, SEEDS, SEEDS_LONG));
     let (mut faults, mut covered, mut answered) = (Coverage::default(), Covered::default(), 0);
+    let (mut broken, mut held) = (0, 0);
     for outcome in run_seeds(seeds.clone(), Scenario::default(), LOSS_TEST) {
+        broken += outcome.traffic.broken;
+        held += outcome.traffic.held;
         faults.add(&outcome.coverage);
         covered.add(&outcome.covered);
         answered += outcome.answered;
@@ -86,6 +89,8 @@ fn nothing_is_lost() {
     if reaches_everything() {
         assert_eq!(faults.missing(), [], "every kind of fault occurred");
         assert_eq!(covered.missing(), [], "coverage below its minimum");
+        assert!(broken > SEEDS / 4 && held > SEEDS, "{broken} {held}");
+        assert!(faults.died_of_disk > 0);
         assert!(answered > 200 * seeds.count() as u64, "{answered}");
     }
 }

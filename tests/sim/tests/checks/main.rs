@@ -1,10 +1,9 @@
-//! Tests of the simulator itself, of the Raft log's replicas, and of the whole cluster.
+//! Tests of the simulator itself and of the whole cluster.
 //!
 //! `GLOCKWORK_SEED=N cargo test -p glockwork-sim` runs that seed only, and `GLOCKWORK_LOUD=1` prints its events.
 
 mod cluster;
 mod links;
-mod log;
 
 /// Returns whether a run has enough seeds to meet every kind of fault.
 fn reaches_everything() -> bool {

@@ -3,8 +3,7 @@
 use std::error::Error;
 use std::time::Duration;
 
-use dlm_client::{Client, ConnectOptions, Mode};
-use rustix::time::{ClockId, clock_gettime};
+use dlm_locks::{Client, ConnectOptions, Election, Servers};
 use tokio::time::sleep;
 
 #[tokio::main(flavor = "current_thread")]
@@ -18,7 +17,7 @@ async fn main() -> Result<(), Box<dyn Error>> {
     };
     loop {
         let ended = match address.as_str() {
-            "observe" => observe(options.clone()).await,
+            "observe" => observe(&options.servers).await,
             _ => lead(options.clone(), &address).await,
         };
         if let Err(error) = ended {
@@ -28,36 +27,25 @@ async fn main() -> Result<(), Box<dyn Error>> {
     }
 }
 
-fn boot_time() -> f64 {
-    let now = clock_gettime(ClockId::Boottime);
-    now.tv_sec as f64 + now.tv_nsec as f64 / 1e9
-}
-
 async fn lead(options: ConnectOptions, address: &str) -> Result<(), Box<dyn Error>> {
-    let lockspace = Client::connect(options).await?.lockspace("default").await?;
-    let leadership = lockspace.lock("db", Mode::Ex).await?;
-    let mut published = lockspace.lock("db.address", Mode::Ex).await?;
-    published.convert_storing(Mode::Pr, address).await?;
-    loop {
-        let checked = boot_time();
-        // Check before each write.
-        if leadership.is_lost() {
-            return Err("the leadership is lost".into());
-        }
-        println!("leading at {checked} with token {}", leadership.token().0);
+    let client = Client::connect(options).await?;
+    let leadership = Election::new("db")?.campaign(&client, address).await?;
+    while !leadership.is_lost() {
+        println!("{address} leads with token {}", leadership.token().0);
         sleep(Duration::from_millis(50)).await;
     }
+    Err("the leadership is lost".into())
 }
 
-async fn observe(options: ConnectOptions) -> Result<(), Box<dyn Error>> {
-    let lockspace = Client::connect(options).await?.lockspace("default").await?;
+async fn observe(servers: &Servers) -> Result<(), Box<dyn Error>> {
+    let mut observer = Election::new("db")?.observe(servers);
     loop {
-        let reader = lockspace.lock_with_value("db.address", Mode::Nl).await?;
-        let value = reader.value();
-        reader.unlock().await?;
-        let bytes = value.as_ref().and_then(|value| value.valid());
-        let address = String::from_utf8_lossy(bytes.unwrap_or_default());
-        println!("{}", address.trim_end_matches('\0'));
-        sleep(Duration::from_millis(200)).await;
+        match observer.next().await? {
+            None => println!("nobody leads"),
+            Some(leader) => {
+                let address = String::from_utf8_lossy(&leader.value);
+                println!("{address} leads with token {}", leader.token.0);
+            }
+        }
     }
 }

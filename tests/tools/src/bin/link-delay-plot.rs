@@ -58,14 +58,12 @@ fn run(cli: &Cli) -> Result<(), Box<dyn Error>> {
         }
     }
     let curves = Curves {
-        name: "link-delay",
-        title: "Crosswise direct writes: the slower node's rate".into(),
-        below: "Writes per second. The three policies use gfs2's hold rule; our default is ordered with time slices.".into(),
-        along: "one-way link delay, microseconds".into(),
-        logarithmic: false,
+        title: "Crosswise direct writes: the slower node's rate",
+        below: "Writes per second. The three policies use gfs2's hold rule; our default is ordered with time slices.",
+        along: "one-way link delay, microseconds",
         lines: lines.into(),
     };
-    let written = fs::write(&cli.output, curves.picture().svg());
+    let written = fs::write(&cli.output, curves.svg());
     Ok(written.map_err(|error| format!("cannot write {}: {error}", cli.output.display()))?)
 }
 

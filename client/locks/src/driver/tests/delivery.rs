@@ -3,7 +3,7 @@
 
 use dlm_core::cluster::ClusterOptions;
 use dlm_core::link::{
-    Done, EverywhereKind, MasterPlace, OperationKind, PlaceOrigin, SlotMap, SlotPlace, Welcome,
+    BulkOperation, Done, MasterPlace, OperationKind, PlaceOrigin, SlotMap, SlotPlace, Welcome,
 };
 use dlm_core::{
     Epoch, Incarnation, LockspaceId, Owner, RequestFlags, ResourceName, ServerId, SlotId, Status,
@@ -18,7 +18,7 @@ use crate::raw::{Busy, RawLock};
 const SPACE: LockspaceId = LockspaceId(1);
 const OWNER: Owner = Owner(5);
 const LOCK: LockId = LockId(1);
-const TASK_ENDS: Request = Request::Bulk(EverywhereKind::OwnerEnded { owner: OWNER });
+const TASK_ENDS: Request = Request::Bulk(BulkOperation::OwnerEnded { owner: OWNER });
 
 /// A driver with an open lockspace and a stream to the master of all slots (shards). Its clock stands still.
 struct TestDriver {
@@ -165,7 +165,7 @@ async fn events_that_nobody_reads_end_the_session() {
 
 #[tokio::test]
 async fn bulk_operations_drop_the_state_of_removed_locks() {
-    let leave = Request::Bulk(EverywhereKind::LeaveLockspace { lockspace: SPACE });
+    let leave = Request::Bulk(BulkOperation::LeaveLockspace { lockspace: SPACE });
     for end in [TASK_ENDS, leave] {
         let mut test = TestDriver::new();
         let raw = test.hold(LOCK, RequestFlags::empty());

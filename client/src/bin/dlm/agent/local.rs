@@ -5,12 +5,12 @@ use std::path::Path;
 
 use clap::Subcommand;
 use dlm_socket::{ALL, Call, Description, FORCE, Kind, Reply};
+use glockwork_common::table::Table;
 use rustix::io::Errno;
 use serde_json::json;
 
 use crate::error::CommandError;
 use crate::output;
-use crate::table::Table;
 
 #[derive(Debug, Subcommand)]
 pub(super) enum Action {
@@ -111,7 +111,7 @@ fn text(session: Option<u64>, lockspaces: &[Description]) -> String {
     if lockspaces.is_empty() {
         return format!("session     {session}\nlockspaces  none\n");
     }
-    let mut table = Table::new(&[">LOCKSPACE", ">STATE", "<HANDLES", "<LOCKS", "<ORPHANS"]);
+    let mut table = Table::new(&["<LOCKSPACE", "<STATE", ">HANDLES", ">LOCKS", ">ORPHANS"]);
     for it in lockspaces {
         let state = match (it.is_lost, it.is_fenced) {
             (true, _) => "LOST",

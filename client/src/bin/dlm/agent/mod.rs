@@ -11,11 +11,11 @@ use dlm_agent::{Options, Policy};
 use dlm_core::cluster::Name;
 use dlm_locks::{Servers, Tls};
 use dlm_socket::{DIRECTORY_DEFAULT, DIRECTORY_VARIABLE};
+use glockwork_common::signals::Signals;
 use nix::unistd::User;
 use rustix::process::Signal;
 
 use crate::error::CommandError;
-use crate::signals::Signals;
 
 #[derive(Debug, Args)]
 pub(crate) struct AgentArguments {
@@ -144,6 +144,6 @@ pub(crate) async fn run(servers: Servers, arguments: &AgentArguments) -> Result<
     let ending = [Signal::INT, Signal::TERM];
     let mut signals = Signals::listen(&ending).map_err(CommandError::Runtime)?;
     tokio::spawn(Tls::renew_on_hangup(options.servers.tls()).map_err(CommandError::Runtime)?);
-    let ready = || glockwork_net::systemd::notify("READY=1");
+    let ready = || glockwork_common::systemd::notify("READY=1");
     Ok(dlm_agent::serve(options, ready, signals.next()).await?)
 }

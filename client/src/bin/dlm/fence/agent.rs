@@ -7,7 +7,7 @@ use std::path::PathBuf;
 use std::process;
 
 use clap::{Args, ValueEnum};
-use dlm_admin::fencing::{Action, Agent, AgentConfig, AgentDoor, Engine, Others};
+use dlm_admin::fencing::{Action, Agent, AgentConfig, AgentService, Engine, Others};
 use dlm_locks::{Servers, Tls};
 use glockwork_net::{address, files, log};
 use tokio::signal::unix::{SignalKind, signal};
@@ -70,7 +70,8 @@ enum AgentAction {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 enum AgentOthers {
-    /// Wait until the session's lease expires, and then assume that it has stopped writing.
+    /// Wait until the session's lease expires, and then assume that it has stopped. `dlm fence call` does not accept
+    /// that for a session that may write to shared storage.
     Lease,
     /// Do not fence the session. An operator must run `dlm fence confirm`.
     Refuse,
@@ -108,7 +109,7 @@ pub(super) async fn run(servers: &Servers, arguments: &AgentArguments) -> Result
     );
     let mut interrupt = signal(SignalKind::interrupt()).map_err(CommandError::Runtime)?;
     let mut terminate = signal(SignalKind::terminate()).map_err(CommandError::Runtime)?;
-    let listener = AgentDoor::bind(listen).await?.guarded_by(servers);
+    let listener = AgentService::bind(listen).await?.guarded_by(servers);
     let at = address::text(listener.addr());
     log_line(&format!("the container fencer listens on {at}"));
     if let Err(error) = agent.engine().ping().await {

@@ -3,13 +3,15 @@
 
 use std::time::Duration;
 
+use anyhow::anyhow;
 use clap::Args;
-use dlm_admin::fencing::{self, FenceOrder};
+use dlm_admin::fencing::{self, FenceOrder, FenceOutcome};
 use dlm_admin::nodes::Name;
 use dlm_locks::{Servers, SessionId};
+use glockwork_common::duration;
 
 use crate::error::CommandError;
-use crate::{duration, output};
+use crate::output;
 
 pub(crate) const HELP: &str = "\
 Lock servers run this as their fence command. They append the session's number
@@ -21,6 +23,8 @@ and name, and set these variables:
   GLOCKWORK_LEASE_LEFT_MS  an upper bound on the remaining lease; if unset, a
                            container fencer that relies on the lease waits for
                            a full lease period
+  GLOCKWORK_MAY_WRITE      if yes, the session may write to shared storage, so
+                           the fence fails if the session has no container
 
 Examples:
   dlm fence call fence:7179 7 node1
@@ -64,6 +68,10 @@ pub(super) struct CallArguments {
     /// An upper bound on the remaining time of the session's lease, in milliseconds.
     #[arg(long, hide = true, value_name = "MS", env = "GLOCKWORK_LEASE_LEFT_MS")]
     lease_left_ms: Option<u64>,
+
+    /// Whether the session may write to shared storage.
+    #[arg(long, hide = true, env = "GLOCKWORK_MAY_WRITE", value_parser = clap::builder::BoolishValueParser::new())]
+    may_write: bool,
 }
 
 fn name(text: &str) -> Result<Name, String> {
@@ -89,5 +97,12 @@ pub(super) async fn run(servers: &Servers, arguments: &CallArguments) -> Result<
     };
     let answer = fencing::ask(&agent, &order, arguments.timeout).await?;
     let name = &arguments.name;
+    // The session may run on another host, whose writes can outlast its lease.
+    if arguments.may_write && answer.outcome == FenceOutcome::Lease {
+        let why = anyhow!(
+            "{name} has no container, but may still write; power its host off, and run dlm fence confirm"
+        );
+        return Err(why.into());
+    }
     output::write(None, &format!("{name} is fenced: {answer}.\n"))
 }

@@ -4,6 +4,8 @@ use std::future::pending;
 use std::os::unix::ffi::OsStrExt;
 use std::time::Duration;
 
+use dlm_admin::inspect;
+use dlm_core::cluster::limits::SESSIONS_MAX;
 use dlm_locks::internal::name_only_task;
 use dlm_locks::{
     Client, CommandRefusal, ConnectError, ConnectOptions, Guard, LockError, Lockspace, Owner,
@@ -59,7 +61,8 @@ pub(super) async fn acquire(
     }
     let name = ResourceName::new(arguments.name.as_bytes()).map_err(LockError::from)?;
     let (name, servers) = (name.to_string(), options.servers.to_string());
-    let is_try = arguments.r#try || arguments.timeout == Some(Duration::ZERO);
+    let waiting = arguments.waiting;
+    let is_try = waiting.r#try || waiting.timeout == Some(Duration::ZERO);
     let mut acquisition = Acquisition {
         options,
         arguments,
@@ -69,7 +72,7 @@ pub(super) async fn acquire(
         lockspace: None,
         is_recovering: false,
     };
-    let Some(limit) = is_try.then_some(TRY_MAX).or(arguments.timeout) else {
+    let Some(limit) = is_try.then_some(TRY_MAX).or(waiting.timeout) else {
         return acquisition.attempt().await;
     };
     match timeout(limit, acquisition.retry_through_outages()).await {
@@ -92,7 +95,13 @@ pub(super) async fn acquire(
             Ok(Err(_)) | Err(_) => {}
         }
     }
-    let _ = timeout_at(deadline, own_sessions::close_all()).await;
+    let (_, is_full) = tokio::join!(
+        timeout_at(deadline, own_sessions::close_all()),
+        timeout_at(deadline, acquisition.lacks_room()),
+    );
+    if is_full == Ok(true) {
+        return Err(CommandError::NoRoom { name });
+    }
     Err(match (is_held, acquisition.is_recovering) {
         (true, _) => CommandError::NotAvailable { name },
         (false, true) => CommandError::Recovering { name },
@@ -130,12 +139,30 @@ impl Acquisition<'_> {
         }
     }
 
+    /// Returns whether the session could not join because the cluster is at its limit of sessions. The library waits
+    /// for room instead of reporting that refusal.
+    async fn lacks_room(&self) -> bool {
+        if self.lockspace.is_some() {
+            return false;
+        }
+        let status = inspect::status(&self.options.servers).await;
+        status.is_ok_and(|it| it.leader != 0 && it.sessions.len() >= SESSIONS_MAX)
+    }
+
     async fn attempt(&mut self) -> Result<(Client, Guard), CommandError> {
         let client = own_sessions::connect(self.options.clone()).await?;
         if let Some(name) = &self.outer_task {
             name_only_task(&client, name);
         }
-        let lockspace = own_sessions::open_lockspace(&client, &self.arguments.lockspace).await?;
+        let lockspace = match &self.arguments.election {
+            Some(election) => election.open(&client).await?,
+            None => own_sessions::open_lockspace(&client, &self.arguments.lockspace).await?,
+        };
+        let bytes = self.arguments.store.as_ref().map_or(0, |text| text.len());
+        let max = lockspace.options().value_length.bytes();
+        if bytes > max {
+            return Err(CommandError::StoredTooLong { bytes, max });
+        }
         self.lockspace = Some(lockspace.clone());
         let guard = match self.is_try {
             true => self.try_after_recovery(&lockspace).await?,

@@ -1,12 +1,13 @@
-//! The command line of `dlm lock`, which runs a command while it holds a cluster lock.
+//! The command lines of `dlm lock`, which runs a command while it holds a cluster lock, and of `dlm campaign`, which does
+//! the same with the lock of an election.
 
 use std::ffi::OsString;
+use std::os::unix::ffi::OsStrExt;
 use std::time::Duration;
 
 use clap::Args;
-use dlm_locks::Mode;
-
-use crate::duration;
+use dlm_locks::{Election, ElectionError, Mode, election};
+use glockwork_common::duration;
 
 /// The lockspace of commands that do not name one.
 pub(crate) const DEFAULT_LOCKSPACE: &str = "default";
@@ -50,6 +51,16 @@ Exit status:
   75                with --try or --timeout, the lock was not granted in time: another client holds
                     it, or the servers do not respond, have no quorum or are recovering";
 
+pub(crate) const CAMPAIGN_HELP: &str = "\
+Example:
+  dlm campaign db \"$(hostname -f):5432\" -- ./database
+
+The command gets the leader's fencing token in GLOCKWORK_TOKEN. The token is larger than that of
+every earlier leader, so storage can use it to reject a former leader's writes.
+
+dlm campaigns once. To campaign again after the command has ended, run dlm in a loop or as a service
+that is restarted. Signals, outages and exit statuses are handled as dlm lock --help describes.";
+
 #[derive(Debug, Args)]
 pub(crate) struct LockArguments {
     /// The name of the lock: 1 to 64 arbitrary bytes.
@@ -75,6 +86,21 @@ pub(crate) struct LockArguments {
     #[arg(long, value_name = "TEXT", help_heading = "Lock")]
     pub(crate) store: Option<OsString>,
 
+    #[command(flatten)]
+    pub(crate) waiting: Waiting,
+
+    /// The command to run, with its arguments.
+    #[arg(last = true, required = true, value_name = "COMMAND")]
+    pub(crate) command: Vec<OsString>,
+
+    /// The election to which the lock belongs, for `dlm campaign`.
+    #[arg(skip)]
+    pub(crate) election: Option<Election>,
+}
+
+// The limits on the wait for a lock. clap would show a doc comment here in the help.
+#[derive(Clone, Copy, Debug, Args)]
+pub(crate) struct Waiting {
     /// Do not wait. Exit with status 75 if the lock cannot be granted immediately, or if the servers do not respond
     /// or finish a recovery within two seconds.
     #[arg(long, conflicts_with = "timeout", help_heading = "Waiting")]
@@ -84,10 +110,45 @@ pub(crate) struct LockArguments {
     /// same as --try.
     #[arg(long, value_name = "TIME", value_parser = duration::parse, help_heading = "Waiting")]
     pub(crate) timeout: Option<Duration>,
+}
 
-    /// The command to run, with its arguments.
+#[derive(Debug, Args)]
+pub(crate) struct CampaignArguments {
+    /// The name of the election: 1 to 64 arbitrary bytes.
+    #[arg(value_name = "NAME")]
+    name: OsString,
+
+    /// What observers see while this candidate leads, such as its address: 1 to 256 bytes.
+    #[arg(value_name = "VALUE")]
+    value: OsString,
+
+    /// The election's lockspace, which must be used only for elections.
+    #[arg(long, value_name = "NAME", default_value = election::LOCKSPACE)]
+    lockspace: String,
+
+    #[command(flatten)]
+    waiting: Waiting,
+
+    /// The command to run as the leader, with its arguments.
     #[arg(last = true, required = true, value_name = "COMMAND")]
-    pub(crate) command: Vec<OsString>,
+    command: Vec<OsString>,
+}
+
+impl CampaignArguments {
+    /// Checks the name and the value, and returns the lock that a candidate takes.
+    pub(crate) fn for_lock(&self) -> Result<LockArguments, ElectionError> {
+        let election = Election::in_lockspace(&self.lockspace, self.name.as_bytes())?;
+        election::check_value(self.value.as_bytes())?;
+        Ok(LockArguments {
+            name: self.name.clone(),
+            mode: Mode::Ex,
+            lockspace: self.lockspace.clone(),
+            store: Some(self.value.clone()),
+            waiting: self.waiting,
+            command: self.command.clone(),
+            election: Some(election),
+        })
+    }
 }
 
 fn mode(text: &str) -> Result<Mode, String> {

@@ -10,15 +10,15 @@ use std::io;
 use std::os::fd::{AsFd, AsRawFd};
 use std::os::unix::net::UnixStream;
 
+use glockwork_common::signals::Signals;
 use rustix::net::sockopt::socket_peercred;
 use rustix::process::{Pid, Signal, getpgid, getpid, kill_process};
 use tokio::time::timeout;
 
-use crate::signals::{self, Signals};
-use crate::warning;
 use crate::watchdog::link::{self, Ending, Link, Order, Report};
 use crate::watchdog::processes::is_stopped;
 use crate::watchdog::watch::HEARTBEAT_INTERVAL;
+use crate::{signals, warning};
 
 /// The signals that end the wait for the lock, and are passed on once the command runs.
 pub(super) const ENDING: [Signal; 7] = [

@@ -28,13 +28,11 @@ use tokio::io::unix::AsyncFd;
 use super::caller::ENDING;
 use crate::error::CommandError;
 use crate::signals;
+use crate::watchdog::descendants::KEEPER;
 use crate::watchdog::link::{self, Ending, Link, Order, Report};
 use crate::watchdog::processes::{descends, is_stopped, lineage};
 use crate::watchdog::terminal;
 use crate::watchdog::watch::INTERRUPTS;
-
-/// The name under which the front starts this program to hold the lock.
-pub(crate) const KEEPER: &str = "dlm-keeper";
 
 /// The path of the running program, even if its file has been replaced or removed.
 pub(super) const THIS_PROGRAM: &str = "/proc/self/exe";

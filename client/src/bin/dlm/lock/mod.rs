@@ -1,24 +1,27 @@
 //! `dlm lock`: takes a cluster lock, runs the user's command, and ends that command before the lock can be lost. A
 //! *watchdog* process supervises the command. On a terminal, `dlm lock` splits into the *front*, which belongs to the
-//! shell's job, and the *keeper*, which holds the lock.
+//! shell's job, and the *keeper*, which holds the lock. `dlm campaign` runs the same code with an election's lock.
 
 use std::os::unix::ffi::OsStrExt;
 use std::process::ExitCode;
 
-use dlm_locks::{Client, ConnectError, ConnectOptions, Guard, LockError, Mode, Servers, Value};
+use dlm_locks::{
+    Client, ConnectError, ConnectOptions, Guard, LockError, Mode, Servers, Value, election,
+};
 use glockwork_views::graph::nesting::within;
 use rustix::process::{Pid, getpid};
 use tokio::time::timeout;
 
 use self::acquire::acquire;
-pub(crate) use self::arguments::{DEFAULT_LOCKSPACE, HELP, LockArguments};
+pub(crate) use self::arguments::{
+    CAMPAIGN_HELP, CampaignArguments, DEFAULT_LOCKSPACE, HELP, LockArguments,
+};
 use self::caller::Caller;
-pub(crate) use self::front::KEEPER;
 use self::supervise::{CommandOutcome, Supervised, VALUE, VALUE_VALID};
 use crate::error::CommandError;
 use crate::watchdog::link::Ending;
 use crate::watchdog::terminal;
-use crate::{output, own_sessions, warning};
+use crate::{own_sessions, warning};
 
 mod acquire;
 mod arguments;
@@ -132,12 +135,13 @@ async fn prepare(
     front: Option<Pid>,
 ) -> Result<(Client, Guard, Vec<(&'static str, std::ffi::OsString)>), CommandError> {
     let (client, mut guard) = acquire(options, arguments, front).await?;
-    // The command gets the value that the previous holder has left.
-    let found = guard.value();
+    let (found, mode) = match arguments.election {
+        Some(_) => (None, election::LEADER_MODE),
+        // The command gets the value that the previous holder has left.
+        None => (guard.value(), arguments.mode),
+    };
     if let Some(text) = &arguments.store {
-        guard
-            .convert_storing(arguments.mode, text.as_bytes())
-            .await?;
+        guard.convert_storing(mode, text.as_bytes()).await?;
     }
     let environment = environment(&guard, found, arguments);
     Ok((client, guard, environment))
@@ -164,7 +168,12 @@ fn environment(
     ];
     if let Some(value) = value {
         let valid = if value.is_valid() { "1" } else { "0" };
-        environment.push((VALUE, output::hexadecimal(value.whatever_it_is()).into()));
+        environment.push((
+            VALUE,
+            data_encoding::HEXLOWER
+                .encode(value.whatever_it_is())
+                .into(),
+        ));
         environment.push((VALUE_VALID, valid.into()));
     }
     environment

@@ -9,7 +9,8 @@ use std::fs;
 use glockwork_views::graph::nesting;
 use rustix::process::{Pid, getpid};
 
-use crate::watchdog::{self, processes};
+use crate::watchdog::descendants::WATCHDOG;
+use crate::watchdog::processes;
 
 /// Returns a task name that identifies the outer session, as in "within session 7 (backup)". This session reports that
 /// name to the wait-for graph. Returns `None` if no outer `dlm lock` waits for this process.
@@ -33,5 +34,5 @@ fn watchdog_task_name(process: Pid) -> Option<String> {
     let line = fs::read(format!("/proc/{}/cmdline", process.as_raw_pid())).ok()?;
     let mut words = line.split(|&byte| byte == 0).map(str::from_utf8);
     let (program, name) = (words.next()?.ok()?, words.next()?.ok()?);
-    (program == watchdog::NAME && nesting::outer(name).is_some()).then(|| name.into())
+    (program == WATCHDOG && nesting::outer(name).is_some()).then(|| name.into())
 }

@@ -17,9 +17,9 @@ use super::caller::Caller;
 use super::front::{self, THIS_PROGRAM};
 use crate::error::CommandError;
 use crate::warning;
-use crate::watchdog::descendants::{self, DYING_MAX, Descendants, POLL_INTERVAL, Scope};
+use crate::watchdog::descendants::{self, DYING_MAX, Descendants, POLL_INTERVAL, Scope, WATCHDOG};
 use crate::watchdog::link::{self, Ending, Link, Order, Report};
-use crate::watchdog::{self, terminal, watch};
+use crate::watchdog::{terminal, watch};
 
 /// These variables are set only if the lock has a value block.
 pub(super) const VALUE: &str = "GLOCKWORK_VALUE";
@@ -91,7 +91,7 @@ impl<'a> Supervised<'a> {
             // Send standard input and a heartbeat before the spawn: the watchdog expects them as its first message.
             link::send_stdin(&ours, io::stdin().as_fd(), heartbeat(lease))?;
             let watchdog = Command::new(THIS_PROGRAM)
-                .arg0(watchdog::NAME)
+                .arg0(WATCHDOG)
                 .args([session, &job])
                 .args(in_foreground.iter().flatten())
                 .args(command)
@@ -257,12 +257,10 @@ impl<'a> Supervised<'a> {
         let _ = self.watchdog.kill();
         // If the watchdog has not reported the command's group, use an empty one. Each process is then signalled
         // singly.
-        let group = self
-            .group
-            .unwrap_or_else(|| Pid::from_child(&self.watchdog));
-        for signal in [Signal::TERM, Signal::CONT] {
-            self.descendants.signal(group, Scope::All, signal);
-        }
+        let watchdog = Pid::from_child(&self.watchdog);
+        let group = self.group.unwrap_or(watchdog);
+        self.descendants
+            .terminate(group, Scope::All, None, Some(watchdog));
         sleep(self.lease.left().min(watch::TERM_TO_KILL)).await;
         let give_up_at = Instant::now() + DYING_MAX;
         let survivors = loop {

@@ -13,12 +13,14 @@ use dlm_admin::nodes::{
 };
 use dlm_admin::rights::{self, Right};
 use dlm_locks::Servers;
-use glockwork_workload::bytes;
+use glockwork_common::duration;
+use glockwork_common::duration::brief;
+use glockwork_common::size::bytes;
+use glockwork_common::table::Table;
 use serde::Serialize;
 
 use crate::error::CommandError;
-use crate::table::{Table, seconds};
-use crate::{duration, output};
+use crate::output;
 
 #[derive(Debug, Args)]
 pub(crate) struct NodeArguments {
@@ -107,8 +109,8 @@ enum Store {
     Works,
 }
 
-fn delay(text: &str) -> Result<Duration, &'static str> {
-    duration::parse_delay(text, STORE_DELAY_US_MAX)
+fn delay(text: &str) -> Result<Duration, String> {
+    duration::parse_at_most(text, STORE_DELAY_US_MAX)
 }
 
 #[derive(Debug, Serialize)]
@@ -124,7 +126,7 @@ struct Listed {
     found: FoundNode,
     /// `None` if the node did not respond.
     status: Option<Status>,
-    /// Empty if the node did not respond, or is too old to report its settings.
+    /// Empty if the node did not respond.
     settings: BTreeMap<String, String>,
 }
 
@@ -332,20 +334,18 @@ async fn fetch_statuses(
     let mut asking = Vec::new();
     for node in found {
         let handle = NodeHandle::new(&node.name, &node.address, servers.tls())?;
-        let ask = async move { tokio::join!(handle.status(), handle.settings()) };
+        let ask = async move { handle.status().await };
         asking.push((node, tokio::spawn(ask)));
     }
     let mut nodes = Vec::new();
-    for (found, replies) in asking {
-        let (status, settings) = replies.await.expect("the task does not panic");
-        let status = match status {
-            Ok(status) => Some(status.into()),
+    for (found, reply) in asking {
+        let (settings, status) = match reply.await.expect("the task does not panic") {
+            Ok(status) => (status.settings.clone(), Some(status.into())),
             Err(error) => {
                 crate::warning::say(&error);
-                None
+                (BTreeMap::new(), None)
             }
         };
-        let settings = settings.unwrap_or_default();
         nodes.push(Listed {
             found,
             status,
@@ -360,17 +360,17 @@ fn table(nodes: &[Listed]) -> String {
         return "There are no nodes; fs-node run --volume VOLUME --name NAME starts one.\n".into();
     }
     let mut table = Table::new(&[
-        ">NODE",
-        ">ADDRESS",
-        "<SESSION",
-        "<LEASE LEFT",
-        ">WORKLOAD",
-        ">POLICY",
-        "<GLOCK REQUESTS",
-        "<CACHE HITS",
-        "<PAGE FAULTS",
-        ">STORAGE",
-        ">HOLD RULE",
+        "<NODE",
+        "<ADDRESS",
+        ">SESSION",
+        ">LEASE LEFT",
+        "<WORKLOAD",
+        "<POLICY",
+        ">GLOCK REQUESTS",
+        ">CACHE HITS",
+        ">PAGE FAULTS",
+        "<STORAGE",
+        "<HOLD RULE",
     ]);
     for Listed {
         found,
@@ -386,7 +386,7 @@ fn table(nodes: &[Listed]) -> String {
             found.session.to_string(),
             of(&|status| match status.is_paused() {
                 true => "paused".into(),
-                false => status.lease_left_us.map_or_else(|| "over".into(), seconds),
+                false => status.lease_left_us.map_or_else(|| "over".into(), brief),
             }),
             of(&|status| status.phase.into()),
             of(&|status| status.policy.into()),
@@ -404,7 +404,7 @@ fn table(nodes: &[Listed]) -> String {
 }
 
 fn mount_table(mounts: &[FoundMount], nodes: &[Listed]) -> String {
-    let mut table = Table::new(&[">NODE", ">MOUNTED ON", ">FAILURE"]);
+    let mut table = Table::new(&["<NODE", "<MOUNTED ON", "<FAILURE"]);
     for mount in mounts {
         let node = nodes
             .iter()

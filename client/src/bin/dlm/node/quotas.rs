@@ -4,10 +4,10 @@ use std::collections::BTreeMap;
 
 use clap::Args;
 use dlm_admin::nodes::{Quota, QuotaOwner};
+use glockwork_common::table::{Table, or_dash};
 use serde::Serialize;
 
 use crate::output;
-use crate::table::{Table, or_dash};
 
 /// Whose quota it is.
 #[derive(Clone, Copy, Debug, Args)]
@@ -61,7 +61,7 @@ pub(super) fn render(quotas: &[Quota], json: bool) -> String {
     if json {
         return output::json(&BTreeMap::from([("quotas", quotas)]));
     }
-    let mut table = Table::new(&[">QUOTA OF", "<USED KiB", "<WARNING KiB", "<LIMIT KiB"]);
+    let mut table = Table::new(&["<QUOTA OF", ">USED KiB", ">WARNING KiB", ">LIMIT KiB"]);
     for quota in quotas {
         let limit = |bytes: Option<u64>| or_dash(bytes.map(|bytes| bytes.div_ceil(1024)));
         table.row([

@@ -164,7 +164,7 @@ pub(super) fn poll_update(graph: GraphSnapshot, requests: u64) -> Update {
             coverage: full_coverage(),
             ..ServerStatus::default()
         },
-        cluster: None,
+        servers: 1,
     }))
 }
 

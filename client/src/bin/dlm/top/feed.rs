@@ -89,26 +89,13 @@ async fn poll_periodically(servers: Servers, to: mpsc::Sender<Update>) {
 }
 
 async fn poll(servers: &Servers) -> Result<Polled, InspectError> {
-    let cluster = async {
-        match inspect::cluster(servers).await {
-            // An older, standalone server does not have this method.
-            Err(InspectError::Unknown { .. }) => Ok(None),
-            cluster => cluster.map(Some),
-        }
-    };
-    let caches = async {
-        match inspect::caches(servers).await {
-            // An older server does not collect the nodes' cache counters.
-            Err(InspectError::Unknown { .. }) => Ok(inspect::Caches::default()),
-            caches => caches,
-        }
-    };
     let mut query = inspect::GraphQuery::default();
     query.summary = true;
     let (graph, status) = (
         inspect::graph_part(servers, &query),
         inspect::status(servers),
     );
+    let (caches, cluster) = (inspect::caches(servers), inspect::cluster(servers));
     let ((graph, left_out), caches, status, cluster) =
         tokio::try_join!(graph, caches, status, cluster)?;
     let mut paths = Paths::new();
@@ -124,6 +111,6 @@ async fn poll(servers: &Servers) -> Result<Polled, InspectError> {
         left_out,
         caches,
         status,
-        cluster,
+        servers: cluster.servers.len(),
     })
 }

@@ -1,10 +1,10 @@
 //! Renders one screen of `dlm top` as plain text or SVG, for `--once`, which needs no terminal.
 
-use std::fmt::Write;
-
 use ratatui::buffer::{Buffer, Cell};
 use ratatui::style::{Color, Modifier};
 use ratatui::text::Span;
+use svg::node::element::{Element, Rectangle, Text};
+use svg::{Document, Node};
 
 /// The width and height of a character in the SVG image, in pixels.
 const CELL_WIDTH: usize = 8;
@@ -30,25 +30,29 @@ pub(super) fn svg(frame: &Buffer) -> String {
     let area = frame.area;
     let (columns, rows) = (usize::from(area.width), usize::from(area.height));
     let (width, height) = (columns * CELL_WIDTH + 16, rows * CELL_HEIGHT + 16);
-    let mut svg = format!(
-        "<svg xmlns=\"http://www.w3.org/2000/svg\" width=\"{width}\" height=\"{height}\" \
-         viewBox=\"0 0 {width} {height}\" font-family=\"DejaVu Sans Mono, Menlo, Consolas, monospace\" \
-         font-size=\"13\">\n<rect width=\"100%\" height=\"100%\" fill=\"{BACKGROUND}\"/>\n"
-    );
+    let mut document = Document::new()
+        .set("width", width)
+        .set("height", height)
+        .set("viewBox", (0, 0, width, height))
+        .set(
+            "font-family",
+            "DejaVu Sans Mono, Menlo, Consolas, monospace",
+        )
+        .set("font-size", 13)
+        .add(rectangle((width, height), BACKGROUND));
     for (row, line) in lines(frame).enumerate() {
-        for run in line
-            .chunk_by(|a, b| style_of(a) == style_of(b))
-            .scan(0, |column, run| {
-                let at = *column;
-                *column += run.len();
-                Some((at, run))
-            })
-        {
-            draw(run, row, &mut svg);
+        let mut column = 0;
+        for run in line.chunk_by(|a, b| style_of(a) == style_of(b)) {
+            draw(run, (column, row), &mut document);
+            column += run.len();
         }
     }
-    svg.push_str("</svg>\n");
-    svg
+    format!("{document}\n")
+}
+
+fn rectangle((width, height): (usize, usize), color: &str) -> Rectangle {
+    let sized = Rectangle::new().set("width", width).set("height", height);
+    sized.set("fill", color)
 }
 
 /// Joins the cells' text, without the blank cells that wide characters cover.
@@ -83,37 +87,32 @@ fn style_of(cell: &Cell) -> (&'static str, &'static str, bool, bool) {
     )
 }
 
-fn draw((column, run): (usize, &[Cell]), row: usize, to: &mut String) {
+fn draw(run: &[Cell], (column, row): (usize, usize), to: &mut Document) {
     let text = symbols(run);
     let (foreground, background, bold, underlined) = style_of(&run[0]);
     let (x, y) = (8 + column * CELL_WIDTH, 8 + row * CELL_HEIGHT);
     if background != BACKGROUND {
-        let width = run.len() * CELL_WIDTH;
-        let _ = writeln!(
-            to,
-            "<rect x=\"{x}\" y=\"{y}\" width=\"{width}\" height=\"{CELL_HEIGHT}\" fill=\"{background}\"/>"
-        );
+        let size = (run.len() * CELL_WIDTH, CELL_HEIGHT);
+        to.append(rectangle(size, background).set("x", x).set("y", y));
     }
     let trimmed = text.trim_end();
     if trimmed.is_empty() {
         return;
     }
-    let weight = if bold { " font-weight=\"bold\"" } else { "" };
-    let line = if underlined {
-        " text-decoration=\"underline\""
-    } else {
-        ""
-    };
-    let (base, width) = (y + 13, Span::raw(trimmed).width() * CELL_WIDTH);
-    let text = trimmed
-        .replace('&', "&amp;")
-        .replace('<', "&lt;")
-        .replace('>', "&gt;");
-    let _ = writeln!(
-        to,
-        "<text x=\"{x}\" y=\"{base}\" textLength=\"{width}\" xml:space=\"preserve\" \
-         fill=\"{foreground}\"{weight}{line}>{text}</text>"
-    );
+    let mut text = Text::new(trimmed)
+        .set("x", x)
+        .set("y", y + 13)
+        .set("textLength", Span::raw(trimmed).width() * CELL_WIDTH)
+        .set("xml:space", "preserve")
+        .set("fill", foreground);
+    if bold {
+        text.assign("font-weight", "bold");
+    }
+    if underlined {
+        text.assign("text-decoration", "underline");
+    }
+    // Unlike `Text`, a plain element puts no line breaks around its content.
+    to.append(Element::from(text));
 }
 
 const fn color(color: Color, default: &'static str) -> &'static str {

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 
 use dlm_admin::graph::part::LeftOut;
 use dlm_admin::graph::{Cycle, Edge, GraphSnapshot, Object, Resource, Task};
-use dlm_admin::inspect::{Caches, ClusterStatus, Coverage, Heard, News, SLOTS, ServerStatus};
+use dlm_admin::inspect::{Caches, Coverage, Heard, News, SLOTS, ServerStatus};
 use dlm_admin::pattern::{fits, fits_object};
 use dlm_locks::Mode;
 
@@ -42,8 +42,8 @@ pub(super) struct Polled {
     pub(super) left_out: LeftOut,
     pub(super) caches: Caches,
     pub(super) status: ServerStatus,
-    /// `None` if the server is too old to report it.
-    pub(super) cluster: Option<ClusterStatus>,
+    /// The number of lock servers.
+    pub(super) servers: usize,
 }
 
 /// The sort key of the resource list.
@@ -104,7 +104,7 @@ pub(super) struct Model {
     paths: Paths,
     has_polled: bool,
     status: ServerStatus,
-    cluster: Option<ClusterStatus>,
+    servers: usize,
     /// The part of the lock table that the event stream covers. `None` until the stream has reported it.
     stream_coverage: Option<Coverage>,
     watch_error: Option<String>,
@@ -178,7 +178,7 @@ impl Model {
         self.paths = polled.paths;
         self.graph = polled.graph;
         self.status = polled.status;
-        self.cluster = polled.cluster;
+        self.servers = polled.servers;
         self.has_polled = true;
     }
 
@@ -194,7 +194,7 @@ impl Model {
             _ => format!("{count} {what}s"),
         };
         let status = &self.status;
-        let servers = self.cluster.as_ref().map_or(1, |one| one.servers.len());
+        let servers = self.servers.max(1);
         let leader = match status.leader {
             0 => "no leader".into(),
             leader => format!("leader {leader}"),

@@ -264,7 +264,10 @@ fn svg_has_the_text_and_colours_of_the_screen() {
     let svg = frame::svg(&drawn(&model, now));
     assert!(svg.starts_with("<svg ") && svg.ends_with("</svg>\n"));
     assert!(
-        svg.contains("fill=\"#ff6b6b\" font-weight=\"bold\">DEADLOCK of 2 tasks:</text>"),
+        svg.lines().any(
+            |line| line.contains("fill=\"#ff6b6b\" font-weight=\"bold\"")
+                && line.ends_with(">DEADLOCK of 2 tasks:</text>")
+        ),
         "{svg}"
     );
     assert!(!svg.contains('\u{1b}'));

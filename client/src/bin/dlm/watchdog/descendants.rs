@@ -23,6 +23,15 @@ pub(crate) const POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// How long a killed process may take to end, as in a write to a slow disk, before it is reported instead.
 pub(crate) const DYING_MAX: Duration = Duration::from_secs(10);
 
+/// The name of the watchdog. Started under this name, the program skips the normal command-line parsing.
+pub(crate) const WATCHDOG: &str = "dlm-watchdog";
+
+/// The name under which `dlm lock` on a terminal starts this program to hold the lock.
+pub(crate) const KEEPER: &str = "dlm-keeper";
+
+/// The signal with which a watchdog tells a nested watchdog to terminate its command. Nobody else sends it.
+pub(super) const TERMINATE: Signal = Signal::POWER;
+
 /// The maximum number of children that are reaped in one call, since they may end as fast as they are reaped.
 const REAPED_MAX: usize = 4096;
 
@@ -75,6 +84,25 @@ pub(super) fn are_gone(group: Pid, scope: Scope) -> bool {
         || (scope == Scope::Group && test_kill_process_group(group) == Err(Errno::SRCH))
 }
 
+/// Sends [`TERMINATE`] to the outermost watchdogs among these processes, in which parents precede their children.
+/// Returns those watchdogs, their descendants, and the `dlm lock` processes that would forward a signal to them.
+fn delegate_to_watchdogs(found: &[Process]) -> HashSet<Pid> {
+    let parent = |child: &Process| found.iter().find(|it| Some(it.id) == child.parent);
+    let (mut delegated, mut forwarders) = (HashSet::new(), Vec::new());
+    for process in found {
+        if process.parent.is_some_and(|it| delegated.contains(&it)) {
+            delegated.insert(process.id);
+        } else if process.name == WATCHDOG && process.signal(TERMINATE).is_ok() {
+            delegated.insert(process.id);
+            let holder = parent(process);
+            let front = holder.filter(|it| it.name == KEEPER).and_then(parent);
+            forwarders.extend(holder.into_iter().chain(front).map(|it| it.id));
+        }
+    }
+    delegated.extend(forwarders);
+    delegated
+}
+
 impl Descendants {
     /// Makes this process a subreaper. Call it before the command starts. Only one thread may reap and signal.
     pub(crate) fn adopt() -> io::Result<Self> {
@@ -85,16 +113,51 @@ impl Descendants {
         })
     }
 
-    /// Sends a signal once to each process in scope. `group` is the command's.
-    pub(crate) fn signal(&self, group: Pid, scope: Scope, signal: Signal) {
-        let group_was_signalled = signal_group(group, signal);
-        if (group_was_signalled && scope == Scope::Group) || are_gone(group, scope) {
+    /// Sends a signal once to each process of the command's group.
+    pub(crate) fn forward(&self, group: Pid, signal: Signal) {
+        if !signal_group(group, signal) {
+            for process in self.find(processes::all(), group, Scope::Group).0 {
+                let _ = process.signal(signal);
+            }
+        }
+    }
+
+    /// Sends TERM to each process in scope that has not had it yet, and then CONT, because a stopped process cannot
+    /// handle TERM. `group` is the command's, and has last been sent TERM at `group_had_term`.
+    ///
+    /// Many services take a second TERM as the order to skip their clean-up. A nested `dlm lock` would forward our TERM,
+    /// and its watchdog sends one of its own in the same outage. So that watchdog is told to terminate its command
+    /// instead, which it does only once. `except` is the caller's own watchdog, if the caller has just killed it.
+    pub(crate) fn terminate(
+        &self,
+        group: Pid,
+        scope: Scope,
+        group_had_term: Option<Duration>,
+        except: Option<Pid>,
+    ) {
+        if are_gone(group, scope) {
             return;
         }
-        for process in self.find(processes::all(), group, scope).0 {
+        let (mut found, _) = self.find(processes::all(), group, scope);
+        found.retain(|it| Some(it.id) != except);
+        let mut skipped = delegate_to_watchdogs(&found);
+        let had_term = |it: &&Process| {
+            it.group == Some(group) && group_had_term.is_some_and(|at| it.started_before(at))
+        };
+        skipped.extend(found.iter().filter(had_term).map(|it| it.id));
+        let is_group_whole =
+            !(found.iter()).any(|it| it.group == Some(group) && skipped.contains(&it.id));
+        let group_was_signalled = is_group_whole && signal_group(group, Signal::TERM);
+        // The later KILL reaches any process that this misses.
+        for process in found.iter().filter(|it| !skipped.contains(&it.id)) {
             if !group_was_signalled || process.group != Some(group) {
-                // The later KILL reaches any process that this misses.
-                let _ = process.signal(signal);
+                let _ = process.signal(Signal::TERM);
+            }
+        }
+        let group_was_signalled = signal_group(group, Signal::CONT);
+        for process in &found {
+            if !group_was_signalled || process.group != Some(group) {
+                let _ = process.signal(Signal::CONT);
             }
         }
     }

@@ -23,7 +23,7 @@ use rustix::io::Errno;
 use rustix::process::{self, Pid, Signal, WaitId, WaitIdOptions};
 use rustix::time::{ClockId, clock_gettime};
 
-use self::descendants::{Descendants, POLL_INTERVAL, Survivors};
+use self::descendants::{Descendants, POLL_INTERVAL, Survivors, TERMINATE, WATCHDOG};
 use self::link::{Ending, Order, Report};
 use self::watch::{Action, Input, Watch};
 use crate::{signals, warning};
@@ -34,13 +34,12 @@ pub(crate) mod processes;
 pub(crate) mod terminal;
 pub(crate) mod watch;
 
-/// Started under this name, the program runs as the watchdog and skips the normal command-line parsing.
-pub(crate) const NAME: &str = "dlm-watchdog";
-
-/// An event from the `read_orders` or `wait_for_children` thread.
+/// An event from one of the blocking threads.
 enum ThreadEvent {
     Order(Order),
     Closed,
+    /// The watchdog of an outer `dlm lock` has sent [`TERMINATE`].
+    Terminate,
     /// A child has stopped or ended. The thread waits until this is dropped.
     Child(Sender<()>),
 }
@@ -52,7 +51,7 @@ pub(crate) fn main(mut arguments: impl Iterator<Item = OsString>) -> ExitCode {
     let _ = rustix::thread::set_name(c"dlm-watchdog");
     let group = arguments.nth(1).and_then(|group| terminal::pid(&group));
     let (Some(group), Some(program)) = (group, arguments.next()) else {
-        eprintln!("{NAME}: this is a part of dlm lock; do not start it directly");
+        eprintln!("{WATCHDOG}: this is a part of dlm lock; do not start it directly");
         return ExitCode::from(2);
     };
     let mut command = Command::new(program);
@@ -60,7 +59,7 @@ pub(crate) fn main(mut arguments: impl Iterator<Item = OsString>) -> ExitCode {
     match supervise(command, group) {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
-            eprintln!("{NAME}: {error}");
+            eprintln!("{WATCHDOG}: {error}");
             ExitCode::FAILURE
         }
     }
@@ -90,20 +89,28 @@ fn supervise(mut command: Command, job_group: Pid) -> io::Result<()> {
     let group = Pid::from_child(&child);
     end_on_panic(group);
     let interrupts = signals::block(&watch::INTERRUPTS)?;
+    let terminate = signals::set(&[TERMINATE]);
+    terminate.thread_block()?;
     // If `dlm lock` is gone, the reading thread detects that.
     let _ = Report::Running(group).send(&link);
 
     let (sender, events) = mpsc::channel();
-    // Keep `sender` alive, so that `recv_timeout` still blocks after both threads have ended.
     let (reading, waiting) = (sender.clone(), sender.clone());
     thread::spawn(move || read_orders(&orders, &reading));
     thread::spawn(move || wait_for_children(&waiting));
+    // This thread never ends, so `recv_timeout` still blocks after the others have ended.
+    thread::spawn(
+        move || {
+            while terminate.wait().is_ok() && sender.send(ThreadEvent::Terminate).is_ok() {}
+        },
+    );
     Supervisor {
         link,
         group,
         job_group,
         descendants,
         interrupts,
+        interrupts_read: now(),
         survivors: None,
         ending: None,
         watch: Watch::new(now(), limits),
@@ -160,6 +167,8 @@ struct Supervisor {
     descendants: Descendants,
     /// These signals come from the front, or from a process that signals the whole job.
     interrupts: SignalFd,
+    /// When `interrupts` was last found empty.
+    interrupts_read: Duration,
     /// The processes that the last KILL has found.
     survivors: Option<Survivors>,
     ending: Option<Ending>,
@@ -175,7 +184,9 @@ impl Supervisor {
                 None => watch::HEARTBEAT_INTERVAL,
             };
             let left = self.watch.deadline().saturating_sub(now());
-            match events.recv_timeout(left.min(longest)) {
+            let event = events.recv_timeout(left.min(longest));
+            self.read_interrupts();
+            match event {
                 Ok(ThreadEvent::Order(order)) => {
                     if let Order::Heartbeat(_) = order {
                         self.report(Report::Alive);
@@ -183,6 +194,7 @@ impl Supervisor {
                     self.step(Input::Order(order));
                 }
                 Ok(ThreadEvent::Closed) => self.step(Input::Closed),
+                Ok(ThreadEvent::Terminate) => self.step(Input::Terminate),
                 Ok(ThreadEvent::Child(_busy)) => self.reap(),
                 Err(_) => self.step(Input::Clock),
             }
@@ -197,6 +209,15 @@ impl Supervisor {
         self.report(Report::Ended(ending));
     }
 
+    fn read_interrupts(&mut self) {
+        let after = std::mem::replace(&mut self.interrupts_read, now());
+        while let Ok(Some(arrived)) = self.interrupts.read_signal() {
+            if let Some(signal) = Signal::from_named_raw(arrived.ssi_signo.cast_signed()) {
+                self.step(Input::Interrupted { signal, after });
+            }
+        }
+    }
+
     fn reap(&mut self) {
         for (child, status) in descendants::reap() {
             if child != self.group || self.ending.is_some() {
@@ -206,9 +227,7 @@ impl Supervisor {
                 self.report(Report::Stopped(signal));
                 continue;
             }
-            if let Ok(Some(_)) = self.interrupts.read_signal() {
-                self.step(Input::Interrupted);
-            }
+            self.read_interrupts();
             let killed = Ending::Killed(status.terminating_signal().unwrap_or(0));
             let ending = status.exit_status().map_or(killed, Ending::Exited);
             self.ending = Some(ending);
@@ -227,7 +246,11 @@ impl Supervisor {
 
     fn act(&mut self, action: Action) {
         match action {
-            Action::Signal(scope, signal) => self.descendants.signal(self.group, scope, signal),
+            Action::Signal(signal) => self.descendants.forward(self.group, signal),
+            Action::Terminate(scope, group_had_term) => {
+                self.descendants
+                    .terminate(self.group, scope, group_had_term, None);
+            }
             Action::Kill(scope) => {
                 self.survivors = Some(self.descendants.kill(self.group, scope, None));
             }

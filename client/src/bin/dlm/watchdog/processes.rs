@@ -4,6 +4,7 @@
 use std::collections::HashMap;
 use std::path::Path;
 use std::sync::LazyLock;
+use std::time::Duration;
 use std::{fs, iter};
 
 use rustix::io::Errno;
@@ -31,21 +32,22 @@ impl Process {
         if !*IS_OURS {
             return None;
         }
-        let stat = fs::read(format!("/proc/{}/stat", id.as_raw_pid())).ok()?;
-        let stat = String::from_utf8_lossy(&stat);
-        // The program's name may have any bytes in it. proc_pid_stat(5) numbers the fields after it from 3.
-        let (name, fields) = stat.split_once(" (")?.1.rsplit_once(") ")?;
-        let field = |number: usize| fields.split(' ').nth(number - 3);
-        let pid = |number| Pid::from_raw(field(number)?.parse::<i32>().ok()?.max(0));
+        let stat = procfs::process::Process::new(id.as_raw_pid()).and_then(|it| it.stat());
+        let stat = stat.ok()?;
         Some(Self {
             id,
-            started: field(22)?.parse().ok()?,
-            name: name.into(),
-            parent: pid(4),
-            group: pid(5),
-            is_stopped: field(3)? == "T",
-            has_ended: matches!((field(3)?, field(20)?), ("Z" | "X", "0" | "1")),
+            started: stat.starttime,
+            name: stat.comm,
+            parent: Pid::from_raw(stat.ppid.max(0)),
+            group: Pid::from_raw(stat.pgrp.max(0)),
+            is_stopped: stat.state == 'T',
+            has_ended: matches!(stat.state, 'Z' | 'X') && stat.num_threads <= 1,
         })
+    }
+
+    /// Returns whether the process certainly existed at this `CLOCK_BOOTTIME`.
+    pub(super) fn started_before(&self, time: Duration) -> bool {
+        u128::from(self.started) < time.as_millis() * u128::from(procfs::ticks_per_second()) / 1000
     }
 
     /// Sends a signal, but not to a later process with the same id.

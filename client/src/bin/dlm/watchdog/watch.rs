@@ -15,7 +15,7 @@
 //!
 //! After TERM the command has [`TERM_TO_KILL`] to exit, but never past the session's end.
 //!
-//! Both signals go to all descendants. Only a command that has finished undisturbed may leave processes behind, and
+//! Both signals go to all descendants, but TERM skips those to which `dlm lock` has already forwarded a TERM. Only a command that has finished undisturbed may leave processes behind, and
 //! only outside its process group.
 
 use std::time::Duration;
@@ -68,6 +68,8 @@ pub(crate) struct Watch {
     scope: Scope,
     /// A TERM for `dlm lock` was passed on.
     term_passed: bool,
+    /// When the command's group last got a TERM that was meant for the job.
+    group_had_term: Option<Duration>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -88,8 +90,11 @@ pub(crate) enum Input {
     Order(Order),
     /// `dlm lock` is gone.
     Closed,
-    /// One of [`INTERRUPTS`] has reached the command directly, and not through a message from `dlm lock`.
-    Interrupted,
+    /// One of [`INTERRUPTS`] has reached the command directly, and not through a message from `dlm lock`, at some time
+    /// after `after`.
+    Interrupted { signal: Signal, after: Duration },
+    /// An outer `dlm lock` is terminating its command, of which this command is a part.
+    Terminate,
     /// The command has ended.
     CommandEnded(Ending),
     /// No process is left in scope, or none that KILL can end.
@@ -100,7 +105,10 @@ pub(crate) enum Input {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Action {
-    Signal(Scope, Signal),
+    /// Send a signal to the command's group.
+    Signal(Signal),
+    /// Send TERM and CONT. Skip TERM for the processes that were in the command's group at this time.
+    Terminate(Scope, Option<Duration>),
     Kill(Scope),
     /// List the processes that KILL has not ended for the user, if there are any.
     NameSurvivors,
@@ -127,6 +135,7 @@ impl Watch {
             interrupted: false,
             scope: Scope::All,
             term_passed: false,
+            group_had_term: None,
         }
     }
 
@@ -159,16 +168,21 @@ impl Watch {
             Input::Order(Order::Signal(signal)) => {
                 self.term_passed |= signal == Signal::TERM;
                 self.interrupted |= INTERRUPTS.contains(&signal);
-                if !self.command_ended {
-                    actions.push(Action::Signal(Scope::Group, signal));
+                let is_repeated = signal == Signal::TERM && self.phase != Escalation::Guarding;
+                if !self.command_ended && !is_repeated {
+                    actions.push(Action::Signal(signal));
+                    self.note_delivery(signal, now);
                 }
             }
             Input::Order(Order::Orphaned) => {
-                let wake = Action::Signal(Scope::Group, Signal::CONT);
+                let wake = Action::Signal(Signal::CONT);
                 actions.extend([Action::LeaveSession, wake]);
             }
             Input::Order(Order::Suspended(_)) | Input::Clock => {}
-            Input::Interrupted => self.interrupted = true,
+            Input::Interrupted { signal, after } => {
+                self.interrupted = true;
+                self.note_delivery(signal, after);
+            }
             // Skip the rest of the grace period: `dlm lock` may have been killed by the watchdog of an expired outer
             // lock.
             Input::Closed if self.term_passed => {
@@ -176,7 +190,7 @@ impl Watch {
                     self.phase = Escalation::Ending { kill_at: now };
                 }
             }
-            Input::Order(Order::Lost) | Input::Closed => self.end(now, actions),
+            Input::Order(Order::Lost) | Input::Closed | Input::Terminate => self.end(now, actions),
             Input::CommandEnded(ending) => {
                 if self.phase == Escalation::Guarding {
                     actions.push(Action::ReportFinished);
@@ -204,12 +218,16 @@ impl Watch {
         }
     }
 
+    fn note_delivery(&mut self, signal: Signal, at: Duration) {
+        if signal == Signal::TERM {
+            self.group_had_term = Some(at);
+        }
+    }
+
     /// Starts to terminate the command, unless that is already under way.
     fn end(&mut self, now: Duration, actions: &mut Vec<Action>) {
         if self.phase == Escalation::Guarding {
-            // A stopped process handles TERM only after CONT.
-            let signals = [Signal::TERM, Signal::CONT];
-            actions.extend(signals.map(|signal| Action::Signal(self.scope, signal)));
+            actions.push(Action::Terminate(self.scope, self.group_had_term));
             let kill_at = self.limits.kill_at.min(now + TERM_TO_KILL);
             self.phase = Escalation::Ending { kill_at };
         }
@@ -249,8 +267,7 @@ mod tests {
 
     use super::*;
 
-    const TERM: Action = Action::Signal(Scope::All, Signal::TERM);
-    const CONT: Action = Action::Signal(Scope::All, Signal::CONT);
+    const TERM: Action = Action::Terminate(Scope::All, None);
     const KILL: Action = Action::Kill(Scope::All);
     const FINISHED: Input = Input::CommandEnded(Ending::Exited(3));
 
@@ -335,7 +352,7 @@ mod tests {
             assert_eq!(step(&mut watch, now, heartbeat(ms(0))), []);
         }
         assert_eq!(watch.deadline(), term_at);
-        let ended = [Action::ReportNotRenewed, TERM, CONT];
+        let ended = [Action::ReportNotRenewed, TERM];
         assert_eq!(step(&mut watch, term_at, Input::Clock), ended);
         // A late renewal does not cancel the termination.
         assert_eq!(step(&mut watch, term_at, heartbeat(term_at)), []);
@@ -348,7 +365,7 @@ mod tests {
         let mut watch = watch();
         let late = SILENCE_MAX - ms(1);
         assert_eq!(step(&mut watch, late, Input::Clock), []);
-        let silent = [Action::ReportSilence, TERM, CONT];
+        let silent = [Action::ReportSilence, TERM];
         assert_eq!(step(&mut watch, SILENCE_MAX, Input::Clock), silent);
         let kill_at = SILENCE_MAX + TERM_TO_KILL;
         assert_eq!(watch.deadline(), kill_at);
@@ -372,15 +389,15 @@ mod tests {
     #[test]
     fn command_is_killed_at_once_after_system_sleep() {
         let mut watch = watch();
-        let killed = [Action::ReportSilence, TERM, CONT, KILL];
+        let killed = [Action::ReportSilence, TERM, KILL];
         assert_eq!(step(&mut watch, ms(3_600_000), Input::Clock), killed);
     }
 
     #[test]
     fn lost_lock_causes_term_at_once() {
-        for input in [Input::Order(Order::Lost), Input::Closed] {
+        for input in [Input::Order(Order::Lost), Input::Closed, Input::Terminate] {
             let mut watch = watch();
-            assert_eq!(step(&mut watch, ms(1), input), [TERM, CONT]);
+            assert_eq!(step(&mut watch, ms(1), input), [TERM]);
             assert_eq!(step(&mut watch, ms(2), Input::Closed), []);
             assert_eq!(watch.deadline(), ms(1) + TERM_TO_KILL);
             let ended = step(&mut watch, ms(3), FINISHED);
@@ -417,7 +434,14 @@ mod tests {
             (Input::Clock, FINISHED, Scope::Group),
             (passed(Signal::USR1), FINISHED, Scope::Group),
             (passed(Signal::HUP), FINISHED, Scope::All),
-            (Input::Interrupted, FINISHED, Scope::All),
+            (
+                Input::Interrupted {
+                    signal: Signal::INT,
+                    after: ms(0),
+                },
+                FINISHED,
+                Scope::All,
+            ),
             (
                 Input::Clock,
                 Input::CommandEnded(Ending::Exited(130)),
@@ -431,8 +455,8 @@ mod tests {
         ] {
             let mut watch = watch();
             step(&mut watch, ms(1), before);
-            let [term, cont] = [Signal::TERM, Signal::CONT].map(|it| Action::Signal(scope, it));
-            let ended = [Action::ReportFinished, term, cont, Action::ReturnTerminal];
+            let term = Action::Terminate(scope, None);
+            let ended = [Action::ReportFinished, term, Action::ReturnTerminal];
             assert_eq!(step(&mut watch, ms(1), end), ended);
             let killed = step(&mut watch, ms(1) + TERM_TO_KILL, Input::Closed);
             assert_eq!(killed, [Action::Kill(scope)]);
@@ -447,10 +471,28 @@ mod tests {
     }
 
     #[test]
+    fn a_forwarded_term_and_the_watchdogs_own_reach_a_process_once_in_either_order() {
+        let term = Input::Order(Order::Signal(Signal::TERM));
+        let (mut forwarded_first, mut lost_first) = (watch(), watch());
+        assert_eq!(
+            step(&mut forwarded_first, ms(1), term),
+            [Action::Signal(Signal::TERM)]
+        );
+        let rest = Action::Terminate(Scope::All, Some(ms(1)));
+        assert_eq!(step(&mut forwarded_first, ms(2), Input::Terminate), [rest]);
+        assert_eq!(
+            step(&mut lost_first, ms(1), Input::Order(Order::Lost)),
+            [TERM]
+        );
+        assert_eq!(step(&mut lost_first, ms(2), term), []);
+        assert_eq!(step(&mut lost_first, ms(3), Input::Terminate), []);
+    }
+
+    #[test]
     fn signals_are_forwarded_until_the_command_ends() {
         let mut watch = watch();
         let hangup = Input::Order(Order::Signal(Signal::HUP));
-        let passed = [Action::Signal(Scope::Group, Signal::HUP)];
+        let passed = [Action::Signal(Signal::HUP)];
         assert_eq!(step(&mut watch, ms(1), hangup), passed);
         step(&mut watch, ms(2), FINISHED);
         assert_eq!(step(&mut watch, ms(3), hangup), []);

@@ -7,16 +7,17 @@ mod scan;
 
 use std::io::Write;
 
+use entry::Entry;
 use fs_core::gfs2::Error;
 use fs_core::gfs2::disk::FileType;
-
-use super::error::damage_text;
-use super::text::{Escaped, size};
-use super::view::link_target;
-use super::{InspectError, View};
-use entry::Entry;
+use glockwork_common::size;
 use json::Array;
 use scan::{Scan, Target, Visit};
+
+use super::error::damage_text;
+use super::text::Escaped;
+use super::view::link_target;
+use super::{InspectError, View};
 
 /// The number of errors found, and the first one.
 #[derive(Default)]
@@ -84,7 +85,7 @@ fn write_line(
             let number = inode.inum.address;
             let kind = inode.file_type();
             let size = match kind {
-                Some(FileType::Regular) => size(inode.size),
+                Some(FileType::Regular) => size::brief(inode.size),
                 _ => String::new(),
             };
             write!(out, "{number:>10}  {size:>10}  {:indent$}{name}", "")?;

@@ -10,8 +10,6 @@
 //!
 //! An append always lands at the file's true end. It is *misplaced* if the kernel assumed another offset. The kernel's
 //! page then has the bytes in the wrong place, so the daemon drops the page (a *repair*) before it answers.
-//!
-//! This file and `../sizes.rs` import each other, because one state, `Pair`, holds both nodes' kernels and daemons.
 
 use std::mem::take;
 use std::ops::Range;
@@ -25,7 +23,7 @@ use fs_core::kernel_size::{Attributes, Call};
 use fs_core::limits::PAGE_BYTES;
 use glock_core::{HolderFlags, HolderId, State, Tick};
 
-use super::{HELPERS, InjectedBug, NOW, Page, Pair, Step, TIMING, Thread, Work};
+use super::{HELPERS, InjectedBug, NOW, Node, Page, Pair, Step, TIMING, Thread, Work};
 use crate::master::Masters;
 use crate::mount::faults::Fault;
 use crate::mount::kernel::only_if;
@@ -181,7 +179,8 @@ impl Pair {
             }
             Output::Probe => self.then(helper(PROBER), &[Step::Probe]),
             Output::ArmTimer(Timer::Size, _) => self.nodes[node].is_armed = true,
-            _ => unreachable!("no append is split, and the rules for pages have no delays"),
+            Output::AwaitWriter(_) => self.nodes[node].awaits_writer = true,
+            _ => unreachable!("the rules for pages have no delays"),
         }
     }
 
@@ -194,12 +193,16 @@ impl Pair {
             let can_pass = |&(node, purpose): &(usize, Purpose)| {
                 purpose == Purpose::Pass && self.nodes[node].page != Page::Locked
             };
+            let has_left = |node: &Node| node.awaits_writer && !node.is_locked;
             if let Some(node) = (0..2).find(|node| self.lock.is_held_by(LENDER + node)) {
                 self.step_machine(node, Input::Granted);
                 self.calls
                     .push((node, lock::Call::Release(HolderId((LENDER + node) as u64))));
             } else if let Some(node) = (0..2).find(|&node| take(&mut self.lock.recalls[node])) {
                 self.step_machine(node, Input::Recalled);
+            } else if let Some(node) = self.nodes.iter().position(has_left) {
+                self.nodes[node].awaits_writer = false;
+                self.step_machine(node, Input::WriterLeft(0));
             } else if let Some(at) = self.invalidations.iter().position(can_pass) {
                 self.drop_page(at);
             } else {

@@ -9,9 +9,9 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use clap::Args;
-use dlm_client::{Client, ConnectOptions, Guard, Mode};
 use dlm_core::cluster::CommandRefusal;
 use dlm_core::cluster::limits::SESSIONS_MAX;
+use dlm_locks::{Client, ConnectOptions, Guard, Mode};
 use rustix::process::{Resource, getrlimit, setrlimit};
 use tests::process::{Masters, PATIENCE, Servers, not_served, slots_of, within};
 use tokio::runtime::{Builder, Runtime};

@@ -14,7 +14,7 @@ use std::thread;
 use std::time::Duration;
 
 use clap::Parser;
-use dlm_client::{HoldTime, Servers};
+use dlm_locks::{HoldTime, Servers};
 use fs_node::{CACHE_PAGES_DEFAULT, Node, NodeConfig, OnWithdraw, Policy, QuotaMode};
 use tests::spool::{CLERKS, Report, Slot};
 use tokio::runtime::Builder;

@@ -1,0 +1,109 @@
+//! Decides when a mount frees an inode whose last name it has removed.
+//!
+//! The kernel uses an inode without telling the daemon: as a working directory, as an open pipe, in a bind mount or an
+//! overlayfs, and between a lookup and the open that follows. So the mount waits for the kernel's FORGET, which proves
+//! that all such uses have ended. In one case, the FORGET may never come:
+//!
+//! 1. Node A creates `old`.
+//! 2. Node B renames it to `new`. A's kernel keeps its stale dentry `old`.
+//! 3. A removes `new`. The stale dentry keeps the inode in A's kernel until memory is short.
+//!
+//! So if the FORGET is overdue by [`GRACE`], the mount asks the kernel to *prune* the inode's unused dentries. That needs
+//! Linux 6.18, and fails for a directory with cached children. In those two cases, the mount stops waiting if a stale
+//! dentry is possible. From then on only *pins* keep the inode from being freed, and each open handle has one. A later
+//! request for the inode gets `ESTALE`, as if another node had removed the file.
+
+use std::collections::VecDeque;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use fs_core::gfs2::disk::Inum;
+use parking_lot::Mutex;
+
+use super::NameWork;
+use crate::mount::inodes::InodeState;
+use crate::mount::tasks::{Pool, Spawn};
+
+const GRACE: Duration = Duration::from_secs(1);
+
+#[derive(Default)]
+pub(crate) struct Unlinked {
+    /// The inodes that were removed or pruned less than [`GRACE`] ago, oldest first.
+    recent: Mutex<VecDeque<(Instant, Inum)>>,
+    /// The inodes that the pool `freeing` has to pass on to the filesystem.
+    to_free: Mutex<Vec<Inum>>,
+}
+
+impl NameWork {
+    /// Arranges for an inode that has lost `name` in `directory`, its last name, to be freed.
+    pub(super) fn lost_last_name(&self, inum: Option<Inum>, (directory, name): (u64, &[u8])) {
+        let Some(inum) = inum else { return };
+        let unlinked = &self.unlinked;
+        let is_known = self.inodes.get(inum.address).is_some_and(|inode| {
+            let mut state = inode.state();
+            state.is_nameless = state.lookups > 0 && state.formal == inum.formal;
+            state.set_link(directory, name);
+            // Another node needs the inode's glock in order to rename it.
+            if state.is_nameless && state.revoked_at.is_some() {
+                unlinked.recent.lock().push_back((Instant::now(), inum));
+            }
+            state.is_nameless
+        });
+        if !is_known {
+            unlinked.to_free.lock().push(inum);
+        }
+        // Waiting here prevents programs from removing files faster than the node frees them.
+        self.free_forgotten();
+    }
+
+    /// Deals with the inodes whose FORGET is overdue. Never blocks.
+    pub(crate) fn end_grace(self: &Arc<Self>) {
+        let mut recent = self.unlinked.recent.lock();
+        let count = recent.partition_point(|(since, _)| since.elapsed() > GRACE);
+        let overdue = Vec::from_iter(recent.drain(..count).map(|(_, inum)| inum));
+        drop(recent);
+        let (mut to_free, mut to_prune) = (Vec::new(), Vec::new());
+        for inum in overdue {
+            let Some(inode) = self.inodes.get(inum.address) else {
+                continue;
+            };
+            let mut state = inode.state();
+            if state.formal != inum.formal || !state.is_nameless {
+                continue;
+            } else if self.stops_waiting_for(&state) {
+                state.is_nameless = false;
+                to_free.push(inum);
+            } else if self.connection.abilities().prunes {
+                self.unlinked
+                    .recent
+                    .lock()
+                    .push_back((Instant::now(), inum));
+                to_prune.push(inum.address);
+            }
+        }
+        if !to_prune.is_empty() {
+            self.spawn(Pool::Helpers, move |this, _| {
+                this.connection.kernel().prune(&to_prune)
+            });
+        }
+        self.free_in_background(&to_free);
+    }
+
+    fn stops_waiting_for(&self, state: &InodeState) -> bool {
+        state.sent.is_directory() || state.had_other_name && !self.connection.abilities().prunes
+    }
+
+    pub(super) fn free_in_background(self: &Arc<Self>, inodes: &[Inum]) {
+        if !inodes.is_empty() {
+            self.unlinked.to_free.lock().extend(inodes);
+            self.spawn(Pool::Freeing, |names, _| names.free_forgotten());
+        }
+    }
+
+    pub(crate) fn free_forgotten(&self) {
+        let next = || self.unlinked.to_free.lock().pop();
+        while let Some(inum) = next() {
+            self.filesystem.orphaned(inum);
+        }
+    }
+}
