@@ -31,7 +31,7 @@ pub use fields::{
 };
 pub use from_server::from_server_frame;
 pub use graph::{coverage, graph_resources};
-pub use listing::{event_kind, events, history, locks_page, lockspaces};
+pub use listing::{event_kind, events, history, lockspaces};
 pub use peer::{introduction, peer_frame, peer_welcome};
 pub use reports::{caches_reply, glocks_page};
 pub(crate) use to_server::claim;

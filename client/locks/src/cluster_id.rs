@@ -9,7 +9,7 @@
 use std::time::Duration;
 
 use dlm_core::cluster::Endpoint;
-use glockwork_net::internal::TrustedCluster;
+use glockwork_net::TrustedCluster;
 use glockwork_proto::wire::founding_client::FoundingClient;
 use glockwork_proto::{convert, render, wire};
 use tokio::task::JoinSet;

@@ -99,6 +99,9 @@ pub struct Report {
     pub locks: u64,
     /// Converting or waiting locks.
     pub waiting: u64,
+    /// The id of the server's backup, or 0 if it has none. `None` if the server does not say.
+    #[serde(skip)]
+    pub backup: Option<u64>,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
@@ -164,7 +167,6 @@ impl ClusterSession {
 
 impl ClusterStatus {
     /// Lists each server's warnings for the operator. Each injected fault is listed only once.
-    #[doc(hidden)]
     #[must_use]
     pub fn warnings(reply: &wire::ClusterStatusReply) -> Vec<String> {
         let (mut lines, mut faults) = (Vec::new(), BTreeSet::new());
@@ -181,7 +183,6 @@ impl ClusterStatus {
 
     /// Returns a sentence if the server that produced this status got no replies from a majority of the voters, as on
     /// the minority side of a network partition.
-    #[doc(hidden)]
     #[must_use]
     pub fn isolation(&self) -> Option<String> {
         let voters = || self.servers.iter().filter(|one| one.is_voter());
@@ -358,6 +359,7 @@ fn report(wire: wire::ServerReport) -> Report {
         resources: wire.resources,
         locks: wire.locks,
         waiting: wire.waiting,
+        backup: wire.backup,
     }
 }
 

@@ -14,7 +14,6 @@
 
 pub mod events;
 pub mod graph;
-#[doc(hidden)]
 pub mod internal;
 pub mod mounts;
 pub mod names;

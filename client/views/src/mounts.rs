@@ -16,11 +16,9 @@ pub const FAILED: &[u8] = b"failed ";
 pub const STALL: &[u8] = b"stall ";
 
 /// The prefix for a [`Hindrance`], which has one piece.
-#[doc(hidden)]
 pub const HINDERED: &[u8] = b"hindered ";
 
 /// The resource that `fs-node freeze` holds. Its value is the time limit in seconds, as four big-endian bytes.
-#[doc(hidden)]
 pub const FREEZE_LIMIT: &str = "freeze limit";
 
 /// A condition that keeps programs from using a running mount. The variants are ordered so that a cause comes before
@@ -41,7 +39,6 @@ pub enum Hindrance {
 
 impl Hindrance {
     /// Returns the text that represents the condition in a lock's name.
-    #[doc(hidden)]
     #[must_use]
     pub fn word(self) -> String {
         match self {

@@ -19,7 +19,6 @@ pub fn names(text: &[u8]) -> Vec<ResourceName> {
 }
 
 /// Works like [`names`], and also reads the text as an inode number or a range.
-#[doc(hidden)]
 #[must_use]
 pub fn names_in(lockspace: &str, text: &[u8]) -> Vec<ResourceName> {
     let (mut all, text) = (names(text), String::from_utf8_lossy(text));
@@ -33,7 +32,6 @@ pub fn names_in(lockspace: &str, text: &[u8]) -> Vec<ResourceName> {
 }
 
 /// Lists a file's main resources in a lockspace. Every range lock also takes the block of the whole file.
-#[doc(hidden)]
 #[must_use]
 pub fn of_file(lockspace: &str, number: u64) -> Vec<ResourceName> {
     if lockspace.ends_with(ranges::SUFFIX) {

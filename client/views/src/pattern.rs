@@ -29,7 +29,6 @@ pub fn fits_object(pattern: &str, object: &Object) -> bool {
 }
 
 /// Parses an inode number as `ls -i` prints it.
-#[doc(hidden)]
 #[must_use]
 pub fn inode_number(text: &str) -> Option<u64> {
     text.strip_prefix("inode ").unwrap_or(text).parse().ok()

@@ -12,7 +12,6 @@ pub const AGENTS_KEY: &str = keys::AGENTS_KEY;
 pub const AGENTS_ALONE: &str = "alone";
 
 /// The metadata key in a cluster status that lists the servers that are known to have a fence, if there are any.
-#[doc(hidden)]
 pub const FENCING_SERVERS_KEY: &str = keys::FENCING_SERVERS_KEY;
 
 /// The length of value blocks in the lockspace of a volume that is fenced by persistent reservations on its disk. It

@@ -13,7 +13,7 @@ use std::sync::Arc;
 use anyhow::{Context, Result, anyhow, bail, ensure};
 use dlm_admin::machine::{self, Readers, put};
 use dlm_locks::{DEFAULT_PORT, Servers, Tls};
-use glockwork_net::internal::TrustedCluster;
+use glockwork_net::TrustedCluster;
 use nix::unistd::Group;
 use rcgen::KeyPair;
 use rustix::fs::{FlockOperation, flock};

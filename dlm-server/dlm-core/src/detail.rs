@@ -6,7 +6,7 @@ use crate::deadlock::Queue;
 use crate::flags::{RequestFlags, StatusFlags};
 use crate::ids::{LockId, LockspaceId, Owner, ResourceName, SessionId, Tick, Token};
 use crate::mode::Mode;
-use crate::resource::{LockFlags, LockKey, ResourceKey};
+use crate::resource::lock::{LockFlags, LockKey, ResourceKey};
 use crate::table::LockTable;
 use crate::value::ValueBlock;
 

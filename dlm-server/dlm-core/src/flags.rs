@@ -61,7 +61,6 @@ impl RequestFlags {
 
     /// With `NOQUEUE`: the server delays the trylock while it is blocked only by sessions that may be dead. fs/dlm has
     /// no such flag, and the server removes it before the operation reaches a lock table.
-    #[doc(hidden)]
     pub const PATIENT: Self = Self::from_bits_retain(0x100_0000);
 
     /// Returns whether the flags are valid for a conversion, in any state of the lock (fs/dlm's `set_lock_args`).

@@ -112,7 +112,6 @@ pub struct Owner(pub u64);
 impl Owner {
     /// The owner for background work that can be deferred. Its requests never cause an unresponsive session to be
     /// declared dead, so such work must not wait long for a lock.
-    #[doc(hidden)]
     pub const HOUSEKEEPING: Self = Self((1 << 53) - 1);
 }
 

@@ -12,7 +12,7 @@ use crate::deadlock::{Queue, ResourceView};
 use crate::detail::ResourceDetail;
 use crate::flags::RequestFlags;
 use crate::ids::{LockspaceId, ResourceName, SessionId, Tick};
-use crate::resource::{Lock, LockFlags, LockKey, ResourceKey};
+use crate::resource::lock::{Lock, LockFlags, LockKey, ResourceKey};
 use crate::slab::{Key, Slab};
 use crate::table::LockTable;
 

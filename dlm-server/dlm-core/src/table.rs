@@ -32,15 +32,16 @@ use crate::mode::Mode;
 use crate::operation::{Action, Operation};
 use crate::outputs::{Change, Outputs, Trace};
 use crate::resource::convert::Conversion;
+#[cfg(debug_assertions)]
+use crate::resource::holder_index;
+use crate::resource::lock::{LockKey, Locks, ResourceKey};
 use crate::resource::wait::Request;
-use crate::resource::{Counters, LockKey, Locks, Resource, ResourceFlags, ResourceKey, Step};
+use crate::resource::{Counters, Resource, ResourceFlags, Step};
 use crate::slab::Slab;
 use crate::status::{Refusal, Status};
 use crate::value::{ValueBlock, ValueLength};
 use remnants::Remnants;
 
-#[cfg(debug_assertions)]
-use crate::resource::holder_index;
 pub(crate) use index::Index;
 pub use state::LockTable;
 pub(crate) use state::{Scope, Session};

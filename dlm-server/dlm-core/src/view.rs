@@ -5,7 +5,7 @@ use core::iter;
 
 use crate::deadlock::{LockView, Queue, ResourceView};
 use crate::ids::{LockId, LockspaceId, ResourceName, SessionId};
-use crate::resource::{LockFlags, LockKey, ResourceKey};
+use crate::resource::lock::{LockFlags, LockKey, ResourceKey};
 use crate::table::LockTable;
 
 /// How many locks a session has.

@@ -25,7 +25,6 @@ use foldhash::fast::RandomState;
 use glockwork_proto::events::EventKind;
 
 pub use entry::Entry;
-#[doc(hidden)]
 pub use failures::Failure;
 use failures::Failures;
 pub use names::NamesKnown;
@@ -176,7 +175,6 @@ impl LockHistory {
     }
 
     /// Lists the latest dead sessions, oldest first.
-    #[doc(hidden)]
     pub fn failures(&self) -> impl Iterator<Item = &Failure> {
         self.failures.0.iter()
     }

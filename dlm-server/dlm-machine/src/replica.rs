@@ -273,7 +273,6 @@ impl Replica {
     /// Returns why this server's log contradicts the cluster's log, once a leader's message has revealed a
     /// contradiction. The replica then accepts no more messages, so it neither votes nor receives votes. The caller
     /// must stop, and never use the storage again.
-    #[doc(hidden)]
     #[must_use]
     pub const fn rollback(&self) -> Option<Rollback> {
         self.rollback.found

@@ -4,7 +4,7 @@
 use dlm_core::cluster::Timing;
 use dlm_core::cluster::timing::TimingRule;
 
-use crate::machine::internal::SILENCE_US_MAX_DEFAULT;
+use crate::machine::SILENCE_US_MAX_DEFAULT;
 
 /// The longest lease. A dead session keeps its locks this long, so more is useless. The limit also keeps sums of
 /// durations from overflowing.

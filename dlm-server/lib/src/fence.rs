@@ -37,8 +37,8 @@ use tokio::time;
 
 pub(crate) use self::agents::{CheckFailure, Power, reports_running_host_off};
 pub use self::agents::{Fencer, Machine};
+use crate::machine::FenceRule;
 use crate::machine::SessionAge;
-use crate::machine::internal::FenceRule;
 
 /// The default time limit of a fence command.
 pub const TIME_LIMIT: Duration = Duration::from_secs(60);

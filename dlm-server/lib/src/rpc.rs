@@ -26,7 +26,7 @@ mod rights;
 mod silence;
 mod volumes;
 
-pub(crate) use backups::{BackupStreams, BackupsService};
+pub(crate) use backups::BackupStreams;
 pub(crate) use cluster::{ClusterService, LeaseService, LockService};
 pub(crate) use context::{Running, ServiceContext};
 pub(crate) use fault_injection::FaultService;

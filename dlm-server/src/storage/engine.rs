@@ -11,6 +11,7 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use dlm_server_lib::storage::note;
 use raft::eraftpb::Entry;
 use raft_engine::{
     Command, Config, Engine, Error, LogBatch, MessageExt, ReadableSize, RecoveryMode,
@@ -119,7 +120,7 @@ impl EngineStorage {
             poisoned: false,
         };
         storage.write(&founding.write(&identity))?;
-        identity.save(dir)?;
+        note::write(dir, identity::FILE, &identity.render())?;
         Draft::remove(dir)
     }
 

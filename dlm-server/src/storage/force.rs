@@ -18,7 +18,7 @@ use glockwork_proto::internal::successor;
 use glockwork_proto::render;
 use raft::eraftpb::{Entry, EntryType};
 
-use super::identity::{ClusterId, Identity};
+use super::identity::{self, ClusterId, Identity};
 use super::{EngineStorage, HardState, Storage, StorageError, Write};
 use dlm_machine::members::{Member, Members};
 
@@ -71,7 +71,7 @@ pub(super) fn force_single_member(
     let former = format!("{former}{:032x}\n", stored.identity.cluster.0);
     note::write(dir, FORMER_CLUSTERS, &former)?;
     // Change the cluster id first, so that the old servers never accept messages from a one-member configuration.
-    identity.save(dir)?;
+    note::write(dir, identity::FILE, &identity.render())?;
     let member = Member {
         identity: identity.server_identity,
         voter: true,

@@ -9,7 +9,6 @@ use dlm_core::{
 };
 use dlm_server::embedded::Server;
 use glockwork_proto::cluster::CallOutcome;
-use glockwork_proto::listing::LockedResource;
 use glockwork_proto::wire::inspect_client::InspectClient;
 use glockwork_proto::wire::lock_client::LockClient;
 use glockwork_proto::{convert, wire};
@@ -42,7 +41,7 @@ fn unlock(lock: u64, flags: RequestFlags, value: &[u8]) -> OperationKind {
     }
 }
 
-async fn listed(server: &Server, lockspace: &str) -> Vec<LockedResource> {
+async fn listed(server: &Server, lockspace: &str) -> Vec<wire::LockedResource> {
     let request = wire::LocksRequest {
         lockspace: lockspace.into(),
         local: false,
@@ -51,7 +50,7 @@ async fn listed(server: &Server, lockspace: &str) -> Vec<LockedResource> {
     let mut pages = client.locks(request).await.unwrap().into_inner();
     let mut all = Vec::new();
     while let Some(page) = pages.message().await.unwrap() {
-        all.extend(convert::locks_page(page).unwrap());
+        all.extend(page.resources);
     }
     all
 }
@@ -155,14 +154,21 @@ async fn a_listing_has_every_lock_and_lockspace() {
         panic!("one resource: {resources:?}");
     };
     assert_eq!(resource.lockspace, "test");
-    assert_eq!(resource.name.as_bytes(), b"r");
-    assert_eq!(resource.epoch, a.epochs[&a.slot_of("r")]);
+    assert_eq!(resource.name, b"r");
+    assert_eq!(resource.epoch, a.epochs[&a.slot_of("r")].0);
     let [held, waits] = &resource.locks[..] else {
         panic!("two locks: {resource:?}");
     };
-    assert_eq!((held.owner, held.flags), (Owner(3), VALBLK));
-    assert_eq!((&held.session_name[..], held.told), ("a", Some(Mode::Cr)));
-    assert_eq!((waits.granted, waits.requested), (None, Some(Mode::Cr)));
+    assert_eq!((held.owner, held.flags), (3, VALBLK.bits()));
+    let mode = |wire| convert::mode_or_none(wire).unwrap();
+    assert_eq!(
+        (&held.session_name[..], mode(held.told)),
+        ("a", Some(Mode::Cr))
+    );
+    assert_eq!(
+        (mode(waits.granted), mode(waits.requested)),
+        (None, Some(Mode::Cr))
+    );
 
     let mut client = InspectClient::new(channel(&server).await);
     let reply = client.lockspaces(wire::LockspacesRequest { local: false });
@@ -205,8 +211,6 @@ async fn a_deadlock_is_broken_only_if_the_lockspace_enables_it() {
     b.release(11).await;
     a.granted(12, Mode::Ex).await;
     let waits = listed(&server, "stands").await.into_iter();
-    let waiting = waits
-        .flat_map(|it| it.locks)
-        .filter(|it| it.granted.is_none());
+    let waiting = waits.flat_map(|it| it.locks).filter(|it| it.granted == 0);
     assert_eq!(waiting.count(), 2);
 }

@@ -18,7 +18,7 @@ use glockwork_proto::wire::founding_client::FoundingClient;
 use glockwork_proto::wire::inspect_client::InspectClient;
 use glockwork_proto::wire::lock_client::LockClient;
 use glockwork_proto::{convert, render, wire};
-use glockwork_testing::server_settings;
+use glockwork_testing::{server_settings, wait};
 use rcgen::{BasicConstraints, CertificateParams, CertifiedIssuer, DnType, IsCa, KeyPair};
 use tempfile::TempDir;
 use tokio::time::{sleep, timeout};
@@ -214,15 +214,6 @@ async fn a_session_is_bound_to_the_certificate_that_joined() {
     a.goodbye().await;
 }
 
-async fn eventually(is_so: impl Fn() -> bool) {
-    let waiting = async {
-        while !is_so() {
-            sleep(Duration::from_millis(20)).await;
-        }
-    };
-    timeout(PATIENCE, waiting).await.unwrap();
-}
-
 #[tokio::test]
 async fn only_an_operator_with_the_nonce_attests_for_another_certificate_after_a_restart() {
     let (authority, data) = (Authority::new(), TempDir::new().unwrap());
@@ -244,10 +235,16 @@ async fn only_an_operator_with_the_nonce_attests_for_another_certificate_after_a
         node.open("a-volume", Some(options)).await.unwrap();
         ended.push((node.session.0, node.nonce));
     }
-    eventually(|| data.path().join("owners").exists()).await;
+    wait::eventually("the owners are stored", async || {
+        data.path().join("owners").exists()
+    })
+    .await;
     let at = server.addr();
     server.stop().await;
-    eventually(|| EngineStorage::open(data.path()).is_ok()).await;
+    wait::eventually("the storage is closed", async || {
+        EngineStorage::open(data.path()).is_ok()
+    })
+    .await;
     // With a list of peers, the start does not wait for the old sessions' claims.
     let peers = [(settings.server, endpoint(at))].into();
     let _server = Server::start_with(&Settings {

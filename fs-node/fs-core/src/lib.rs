@@ -23,44 +23,19 @@ extern crate alloc;
 #[cfg(test)]
 extern crate std;
 
-mod directory_wait;
+pub mod directory_wait;
 pub mod gfs2;
 pub mod kernel_cache;
 pub mod kernel_names;
 pub mod kernel_places;
 pub mod kernel_size;
-mod mount_life;
-mod mounted_file;
+pub mod mount_life;
+pub mod mounted_file;
 pub mod page;
 pub mod ranges;
 pub mod reservations;
-mod rollback;
+pub mod rollback;
 pub mod tenure;
 
 pub use glock_core::direct_io::{self, limits};
 pub use glock_core::order;
-
-/// Items that Glockwork's own packages share, and that are not part of the released interface. They may change in any
-/// version.
-#[doc(hidden)]
-pub mod internal {
-    pub use crate::direct_io::buffered_write::{BufferedStep, BufferedWrite};
-    pub use crate::gfs2::journal::numbers::store_own;
-    pub use crate::gfs2::placement::{Remap, Windows};
-
-    pub mod directory_wait {
-        pub use crate::directory_wait::*;
-    }
-
-    pub mod mount_life {
-        pub use crate::mount_life::*;
-    }
-
-    pub mod mounted_file {
-        pub use crate::mounted_file::*;
-    }
-
-    pub mod rollback {
-        pub use crate::rollback::*;
-    }
-}

@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use dlm_locks::Owner;
 use dlm_locks::glocks::{Description, User};
-use fs_core::internal::mount_life::Admission;
+use fs_core::mount_life::Admission;
 use fs_node_filesystem::Node;
 use fs_node_filesystem::for_mount::KernelCaches;
 use parking_lot::Mutex;
@@ -19,7 +19,7 @@ use super::ioctls::Ioctls;
 use super::kernels::Workarounds;
 use super::locks::FileLocks;
 use super::names::NameWork;
-use super::names::directories::Dentries;
+use super::names::state::Dentries;
 use super::options::MountOptions;
 use super::replies::Replies;
 use super::reports::Reports;

@@ -77,21 +77,24 @@ use std::time::{Duration, Instant};
 use std::{io, thread};
 
 use dlm_locks::internal::is_expired;
-use fs_core::internal::mount_life::{self, MountLife};
-use fs_core::internal::mounted_file::Input;
 use fs_core::kernel_names;
+use fs_core::mount_life::{self, MountLife};
+use fs_core::mounted_file::Input;
 use fs_node_filesystem::Node;
 use fs_node_filesystem::for_mount::{KernelCaches, Latencies, stop_point};
 use parking_lot::Mutex;
 use tokio::time::timeout;
 
 pub use self::activity::counters::MountCounters;
+
 use self::activity::request_log::Follower;
 use self::daemon::{Current, Daemon};
 use self::fuse::session::{self, Unmounter};
+
 pub use self::growth::grow;
-use self::names::directories::NAME_LIFETIME;
 pub use self::options::MountOptions;
+
+use self::names::state::NAME_LIFETIME;
 use self::reports::requests::Listing;
 use self::threads::poll_until;
 

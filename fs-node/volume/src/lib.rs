@@ -15,11 +15,5 @@ mod usage;
 
 pub use device::{Access, Device};
 pub use error::{ReportError, VolumeError};
-pub use usage::{Usage, Use};
-
-/// Items that Glockwork's own packages share, but that are not part of the public API. They may change in any version.
-#[doc(hidden)]
-pub mod internal {
-    pub use crate::mkfs::arguments::mebibytes;
-    pub use crate::usage::KeptOpen;
-}
+pub use mkfs::arguments::mebibytes;
+pub use usage::{KeptOpen, Usage, Use};

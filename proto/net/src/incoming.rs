@@ -103,7 +103,6 @@ impl<S: Connected> Incoming<S> {
     }
 
     /// Works like [`with_links`](Self::with_links), for the plain links that other lock servers open.
-    #[doc(hidden)]
     #[must_use]
     pub fn with_server_links(
         mut self,

@@ -33,8 +33,4 @@ pub use incoming::{Accepted, ConnectInfo, Incoming};
 pub use listener::{Arrival, Listener, Port};
 pub use pacing::{Paced, Turns};
 pub use socket::Io;
-
-/// Items that Glockwork's own packages share, but that are not part of the public API. They may change in any version.
-pub mod internal {
-    pub use crate::tls::cluster::TrustedCluster;
-}
+pub use tls::cluster::TrustedCluster;

@@ -1,22 +1,14 @@
-//! Decodes listings of locks and lockspaces, and a server's history of lock events.
+//! Decodes the list of lockspaces, and a server's history of lock events.
 
-use dlm_core::{Epoch, LockId, LockspaceId, Owner, RequestFlags, ServerId, SessionId};
-use dlm_core::{Status, StatusFlags, Token};
+use dlm_core::{Epoch, LockId, LockspaceId, Owner, ServerId, SessionId};
+use dlm_core::{Status, Token};
 
 use super::fields::{slot_id, unknown};
-use super::{lockspace_options, mode_or_none, queue, resource_name, status, value};
+use super::{lockspace_options, mode_or_none, resource_name, status};
 use crate::error::WireError;
 use crate::events::{Event, EventKind, History};
-use crate::listing::{LockedLock, LockedResource, LockspaceListing};
+use crate::listing::LockspaceListing;
 use crate::wire;
-
-/// Decodes a page of locks.
-///
-/// # Errors
-/// [`WireError::ResourceNameLength`], [`WireError::ValueLength`] or [`WireError::Enumeration`].
-pub fn locks_page(page: wire::LocksPage) -> Result<Vec<LockedResource>, WireError> {
-    page.resources.into_iter().map(resource).collect()
-}
 
 /// Decodes the list of lockspaces.
 ///
@@ -24,37 +16,6 @@ pub fn locks_page(page: wire::LocksPage) -> Result<Vec<LockedResource>, WireErro
 /// [`WireError::LockspaceOptions`].
 pub fn lockspaces(reply: wire::LockspacesReply) -> Result<Vec<LockspaceListing>, WireError> {
     reply.lockspaces.into_iter().map(lockspace).collect()
-}
-
-fn resource(wire: wire::LockedResource) -> Result<LockedResource, WireError> {
-    Ok(LockedResource {
-        lockspace: wire.lockspace,
-        name: resource_name(&wire.name)?,
-        value: wire.value.as_deref().map(value).transpose()?,
-        value_valid: !wire.value_invalid,
-        locks: wire.locks.into_iter().map(lock).collect::<Result<_, _>>()?,
-        server: ServerId(wire.server),
-        epoch: Epoch(wire.epoch),
-    })
-}
-
-fn lock(wire: wire::LockedLock) -> Result<LockedLock, WireError> {
-    Ok(LockedLock {
-        session: SessionId(wire.session),
-        session_name: wire.session_name,
-        lock: LockId(wire.lock),
-        owner: Owner(wire.owner),
-        queue: queue(wire.queue)?,
-        granted: mode_or_none(wire.granted)?,
-        requested: mode_or_none(wire.requested)?,
-        flags: RequestFlags::from_bits_retain(wire.flags),
-        // Ignore unknown bits: they come from a newer server.
-        status: StatusFlags::from_bits_truncate(wire.status_flags as u8),
-        token: Token(wire.token),
-        told: mode_or_none(wire.told)?,
-        age_us: wire.age_us,
-        orphan: wire.orphan,
-    })
 }
 
 fn lockspace(wire: wire::Lockspace) -> Result<LockspaceListing, WireError> {

@@ -8,7 +8,7 @@ use dlm_admin::internal::volumes;
 use dlm_locks::GlockName;
 use fs_core::gfs2::Blocks;
 use fs_core::gfs2::generation::Marks;
-use fs_core::internal::rollback::Count;
+use fs_core::rollback::Count;
 use glockwork_testing::programs::program;
 use glockwork_testing::{recorded, repository};
 use glockwork_volume::mkfs::Uuid;

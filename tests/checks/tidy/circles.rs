@@ -1,4 +1,4 @@
-//! Checks that no source files import each other in a circle, unless a comment in one of them says why.
+//! Checks that no source files import each other in a circle.
 //!
 //! An import counts for the file that defines the item: re-exports are followed. Unit tests do not count.
 
@@ -8,9 +8,6 @@ use syn::visit::{self, Visit};
 use syn::{ItemMod, ItemUse, UseTree, Visibility};
 
 use crate::tidy::{read, sources};
-
-/// The phrase with which a comment justifies a circle.
-const DEFENCE: &str = "import each other";
 
 /// A path as written, or an absolute one whose first segment is the crate's source directory.
 type Segments = Vec<String>;
@@ -156,21 +153,18 @@ fn circles(files: impl IntoIterator<Item = (String, String)>) -> BTreeSet<Vec<St
 }
 
 #[test]
-fn every_import_circle_is_justified() {
-    let defends = |file: &String| read(file).replace("\n//!", "").contains(DEFENCE);
-    let mut groups = circles(
-        sources()
-            .into_iter()
-            .map(|file| (file.clone(), read(&file))),
-    );
-    groups.retain(|group| !group.iter().any(defends));
+fn no_files_import_each_other() {
+    let files = sources()
+        .into_iter()
+        .map(|file| (file.clone(), read(&file)));
+    let groups = circles(files);
     assert!(
         groups.is_empty(),
-        "open these circles, or say in a comment why the files \"{DEFENCE}\": {groups:#?}"
+        "move what these files share into a file of its own: {groups:#?}"
     );
 }
 
-/// No comment can justify a circle between two parts of the mount. The table in its `mod.rs` gives their order.
+/// The table in the mount's `mod.rs` gives the order of its parts.
 #[test]
 fn the_parts_of_the_mount_import_each_other_in_one_direction() {
     const MOUNT: &str = "fs-node/src/mount/";

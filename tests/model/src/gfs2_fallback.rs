@@ -4,7 +4,7 @@
 //! Each task has a stack of steps, so the steps of a later call to `then` run first.
 
 use fs_core::direct_io::Access;
-use fs_core::internal::{BufferedStep, BufferedWrite};
+use fs_core::direct_io::buffered_write::{BufferedStep, BufferedWrite};
 use fs_core::limits::PAGE_BYTES;
 use glock_core::{HolderFlags, Release};
 

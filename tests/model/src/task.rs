@@ -2,8 +2,8 @@
 //! pages of its buffer to pin them. Its *lock set* decides which locks it takes. The model does not imitate the lock
 //! set, but runs the filesystem's own `LockSet` state machine.
 
+use fs_core::direct_io::buffered_write::{BufferedStep, BufferedWrite};
 use fs_core::direct_io::{Access, Action, Direction, Event, LockSet, Why};
-use fs_core::internal::{BufferedStep, BufferedWrite};
 use glock_core::glock::HoldRule;
 use glock_core::{HolderFlags, Release, State};
 

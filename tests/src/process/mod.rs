@@ -21,6 +21,7 @@ pub use child::Process;
 pub use contend::{ContendOptions, LOCKSPACE, contend, kept_name};
 pub use contender::{Contender, Contending, Reports};
 pub use glockwork_testing::wait::PATIENCE;
+pub use glockwork_testing::wait::eventually as until;
 pub use masters::{Masters, master_of, not_served, slots_of};
 pub use nodes::Nodes;
 pub use pulse::{Pulse, PulseFile, now_us};
@@ -31,7 +32,7 @@ pub use witness::Witness;
 use std::time::Duration;
 
 use tokio::sync::Mutex;
-use tokio::time::{sleep, timeout};
+use tokio::time::timeout;
 
 /// Runs a test's body with a timeout. The body is dropped in either case, which kills its processes.
 pub async fn within<T>(limit: Duration, what: &str, body: impl Future<Output = T>) -> T {
@@ -45,17 +46,4 @@ pub async fn run_alone<T>(limit: Duration, what: &str, body: impl Future<Output 
     static TURN: Mutex<()> = Mutex::const_new(());
     let _turn = TURN.lock().await;
     within(limit, what, body).await
-}
-
-/// Polls a condition without blocking the runtime.
-///
-/// # Panics
-/// If it does not hold within [`PATIENCE`].
-pub async fn until(what: &str, mut is_so: impl AsyncFnMut() -> bool) {
-    let waiting = async {
-        while !is_so().await {
-            sleep(Duration::from_millis(20)).await;
-        }
-    };
-    within(PATIENCE, what, waiting).await;
 }

@@ -21,7 +21,7 @@ struct ServiceInfo {
 const LOCK_SERVER: &str = "lock server";
 
 /// All services, in the order of the page.
-const SERVICES: [ServiceInfo; 21] = [
+const SERVICES: [ServiceInfo; 20] = [
     public(
         "Cluster",
         LOCK_SERVER,
@@ -66,11 +66,6 @@ const SERVICES: [ServiceInfo; 21] = [
     internal("Peer"),
     internal("Founding"),
     internal("Silence"),
-    public(
-        "Backups",
-        "lock server",
-        "other lock servers, and `dlm status`",
-    ),
 ];
 
 const fn public(

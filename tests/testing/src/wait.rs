@@ -1,4 +1,4 @@
-//! Lets a test poll for a condition, with a timeout. These waits block the thread.
+//! Lets a test poll for a condition, with a timeout.
 
 use std::thread;
 use std::time::{Duration, Instant};
@@ -20,4 +20,15 @@ pub fn within(patience: Duration, what: &str, mut is_so: impl FnMut() -> bool) {
         assert!(Instant::now() < deadline, "waited in vain until {what}");
         thread::sleep(Duration::from_millis(20));
     }
+}
+
+/// Works like [`until`], but does not block the runtime.
+pub async fn eventually(what: &str, mut is_so: impl AsyncFnMut() -> bool) {
+    let waiting = async {
+        while !is_so().await {
+            tokio::time::sleep(Duration::from_millis(20)).await;
+        }
+    };
+    let waited = tokio::time::timeout(PATIENCE, waiting).await;
+    assert!(waited.is_ok(), "waited in vain until {what}");
 }

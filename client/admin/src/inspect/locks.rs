@@ -11,7 +11,7 @@ use data_encoding::HEXLOWER;
 use dlm_core::deadlock::Queue;
 use dlm_core::{Mode, RequestFlags, StatusFlags};
 use dlm_locks::Servers;
-use glockwork_proto::{convert, listing, wire};
+use glockwork_proto::{WireError, convert, wire};
 use serde::{Serialize, Serializer};
 use tokio::time::{Instant, sleep};
 use tonic::Streaming;
@@ -206,9 +206,8 @@ impl Locks {
             // Only the last page carries the coverage.
             let coverage = Coverage::read(page.coverage.take());
             self.coverage = coverage.map_err(|why| unreadable(&self.endpoint, why))?;
-            let page = convert::locks_page(page);
-            let page = page.map_err(|why| unreadable(&self.endpoint, why))?;
-            self.read.extend(page.into_iter().map(Resource::from));
+            let read: Result<_, _> = page.resources.into_iter().map(resource).collect();
+            self.read = read.map_err(|why| unreadable(&self.endpoint, why))?;
         }
         Ok(self.read.pop_front())
     }
@@ -232,38 +231,36 @@ impl Locks {
     }
 }
 
-impl From<listing::LockedResource> for Resource {
-    fn from(listed: listing::LockedResource) -> Self {
-        let (lockspace, name) = (listed.lockspace, listed.name);
-        Self {
-            object: Object { lockspace, name },
-            value: listed.value.map(|value| value.as_bytes().to_vec()),
-            value_valid: listed.value_valid,
-            locks: listed.locks.into_iter().map(Lock::from).collect(),
-            server: listed.server.0,
-            epoch: listed.epoch.0,
-        }
-    }
+fn resource(wire: wire::LockedResource) -> Result<Resource, WireError> {
+    let (lockspace, name) = (wire.lockspace, convert::resource_name(&wire.name)?);
+    let value = wire.value.as_deref().map(convert::value).transpose()?;
+    Ok(Resource {
+        object: Object { lockspace, name },
+        value: value.map(|value| value.as_bytes().to_vec()),
+        value_valid: !wire.value_invalid,
+        locks: wire.locks.into_iter().map(lock).collect::<Result<_, _>>()?,
+        server: wire.server,
+        epoch: wire.epoch,
+    })
 }
 
-impl From<listing::LockedLock> for Lock {
-    fn from(listed: listing::LockedLock) -> Self {
-        Self {
-            session: listed.session.0,
-            session_name: listed.session_name,
-            lock: listed.lock.0,
-            owner: listed.owner.0,
-            queue: listed.queue,
-            granted: listed.granted,
-            requested: listed.requested,
-            flags: listed.flags,
-            status_flags: listed.status,
-            token: listed.token.0,
-            told: listed.told,
-            age_us: listed.age_us,
-            orphan: listed.orphan,
-        }
-    }
+fn lock(wire: wire::LockedLock) -> Result<Lock, WireError> {
+    Ok(Lock {
+        session: wire.session,
+        session_name: wire.session_name,
+        lock: wire.lock,
+        owner: wire.owner,
+        queue: convert::queue(wire.queue)?,
+        granted: convert::mode_or_none(wire.granted)?,
+        requested: convert::mode_or_none(wire.requested)?,
+        flags: RequestFlags::from_bits_retain(wire.flags),
+        // Ignore unknown bits: they come from a newer server.
+        status_flags: StatusFlags::from_bits_truncate(wire.status_flags as u8),
+        token: wire.token,
+        told: convert::mode_or_none(wire.told)?,
+        age_us: wire.age_us,
+        orphan: wire.orphan,
+    })
 }
 
 fn hexadecimal<S: Serializer>(value: &Option<Vec<u8>>, to: S) -> Result<S::Ok, S::Error> {

@@ -16,7 +16,6 @@ use serde::Serialize;
 use tonic::metadata::MetadataValue;
 
 pub use caches::{Cache, Caches, SilentSession, caches};
-pub(crate) use cluster::with_endpoint;
 pub use cluster::{
     Overview, add_server, cluster, cluster_with_protection, confirm_fence, confirm_unless_fenced,
     evict, has_fence_command, overview, remove_server,

@@ -1,6 +1,5 @@
 //! Code that Glockwork's own packages share. It is not part of the released interface, and may change in any version.
 
-pub mod backups;
 #[cfg(feature = "clap")]
 pub mod help;
 pub mod identity;

@@ -4,18 +4,14 @@
 //! the pinned pages to the device. A page that is mapped from another file needs that file's glock too, and waiting for
 //! a second glock could deadlock. A policy decides how to get the second
 //! glock. A policy may use a *lock cycle*, in which the task releases its locks and takes them again in lock order.
-//!
-//! This file, the policies and `invariants.rs` import each other because they form one state machine: `step`
-//! passes each page to a policy, which calls the methods defined here. Each policy has its own file, so that it can be
-//! read alone.
 
 use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
 
 use crate::State;
 
-use super::action::{Access, Action, Direction, Event, InodeLock, Stats, Trial, Why};
-use super::{Policy, invariants};
+use super::action::{Access, Action, Direction, InodeLock, Stats, Trial, Why};
+use super::policies::Policy;
 use crate::order::Key;
 
 /// The current page in the scan of the buffer.
@@ -144,90 +140,7 @@ impl LockSet {
             .map(|(&key, &state)| InodeLock { key, state })
     }
 
-    /// Handles one event and appends the resulting actions to `out`.
-    ///
-    /// # Panics
-    /// If the event is not a valid response to the last action, or an invariant is broken. Both are bugs; no input
-    /// causes them.
-    pub fn step(&mut self, event: Event, out: &mut Vec<Action>) {
-        match (&self.phase, event) {
-            (IoPhase::Over, Event::End) => {}
-            (_, Event::End) => {
-                self.release_all(false, out);
-                self.phase = IoPhase::Over;
-            }
-            (_, Event::NeedsExclusive) if self.held.contains_key(&self.target) => {
-                self.fall_back(Why::Exclusive, out);
-            }
-            (IoPhase::Start, Event::Begin) => self.lock_target(AfterGrant::Begin, out),
-            (
-                IoPhase::Walking,
-                Event::Page {
-                    mapping,
-                    access,
-                    resident,
-                },
-            ) => {
-                self.page(
-                    Page {
-                        mapping,
-                        access,
-                        resident,
-                    },
-                    out,
-                );
-            }
-            (IoPhase::Walking, Event::ChunkDone) => self.chunk_done(out),
-            (IoPhase::Taking { .. }, Event::Granted) => self.granted(out),
-            (&IoPhase::Trying { page, .. }, Event::Granted) => {
-                self.held.insert(page.mapping, page.access.state());
-                self.phase = IoPhase::Walking;
-                self.pin(out);
-            }
-            (&IoPhase::Trying { page, trial }, Event::Refused) => self.refused(page, trial, out),
-            (&IoPhase::Submitting { page, next }, Event::Submitted { bytes }) => {
-                self.pinned = false;
-                self.note_progress(bytes);
-                self.submitted(page, next, out);
-            }
-            (IoPhase::Prefaulting, Event::Prefaulted { bytes: 0 }) => {
-                self.phase = IoPhase::Over;
-                out.push(Action::Stop);
-            }
-            (IoPhase::Prefaulting, Event::Prefaulted { .. }) => {
-                self.lock_target(AfterGrant::Rewalk, out);
-            }
-            (phase, event) => panic!("{event:?} is not a valid response in {phase:?}"),
-        }
-        invariants::assert(self);
-    }
-
-    fn page(&mut self, page: Page, out: &mut Vec<Action>) {
-        (self.policy.rules().page)(self, page, out);
-    }
-
-    fn refused(&mut self, page: Page, trial: Trial, out: &mut Vec<Action>) {
-        if trial == Trial::OneCallback {
-            self.stats.trylock_failed += 1;
-        }
-        (self.policy.rules().refused)(self, page, trial, out);
-    }
-
-    fn submitted(&mut self, page: Page, next: AfterSubmit, out: &mut Vec<Action>) {
-        self.phase = IoPhase::Walking;
-        (self.policy.rules().submitted)(self, page, next, out);
-    }
-
-    fn chunk_done(&mut self, out: &mut Vec<Action>) {
-        self.pinned = false;
-        self.failed_rounds = 0;
-        self.window_is_page = false;
-        if !self.policy.rules().keeps_locks {
-            self.release_mappings(out);
-        }
-    }
-
-    const fn note_progress(&mut self, bytes: usize) {
+    pub(super) const fn note_progress(&mut self, bytes: usize) {
         if bytes > 0 {
             self.failed_rounds = 0;
             self.window_is_page = false;
@@ -269,7 +182,7 @@ impl LockSet {
         out.push(Action::Try(page.needed(), trial));
     }
 
-    fn granted(&mut self, out: &mut Vec<Action>) {
+    pub(super) fn granted(&mut self, out: &mut Vec<Action>) {
         let IoPhase::Taking { rest, then } = &mut self.phase else {
             unreachable!()
         };
@@ -305,6 +218,11 @@ impl LockSet {
     pub(super) fn rewalk(&mut self, out: &mut Vec<Action>) {
         self.stats.retries += 1;
         out.push(Action::Rewalk);
+    }
+
+    pub(super) fn submitted(&mut self, page: Page, next: AfterSubmit, out: &mut Vec<Action>) {
+        self.phase = IoPhase::Walking;
+        (self.policy.rules().submitted)(self, page, next, out);
     }
 
     /// Submits the pinned pages, if there are any, and then continues with `next` for `page`.

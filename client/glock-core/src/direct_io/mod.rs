@@ -41,11 +41,14 @@ pub mod buffered_write;
 pub mod invariants;
 pub mod limits;
 mod lock_set;
+mod policies;
 mod policy;
+mod step;
 
 pub use action::{Access, Action, Direction, Event, InodeLock, Stats, Trial, Why};
 pub use lock_set::LockSet;
-pub use policy::{Guarantee, Policy, UnknownPolicy};
+pub use policies::Policy;
+pub use policy::{Guarantee, UnknownPolicy};
 
 #[cfg(test)]
 mod model;

@@ -8,7 +8,7 @@ use dlm_admin::inspect::{self, ClusterStatus};
 use glockwork_runs::{Event, EventKind};
 use tokio::time::{sleep, timeout};
 
-use crate::shared::{ANSWER_MAX, Shared};
+use crate::shared::{ANSWER_MAX, FAILURES_EVERY, Shared};
 
 const POLL_EVERY: Duration = Duration::from_millis(500);
 
@@ -58,5 +58,18 @@ pub(crate) async fn watch(shared: &Shared) {
             }
         }
         sleep(POLL_EVERY).await;
+    }
+}
+
+impl Shared {
+    /// Keeps asking the servers for the sessions that have died, for their leader and for lost servers.
+    pub(crate) async fn watch_failures(&self) {
+        let sessions = async {
+            loop {
+                sleep(FAILURES_EVERY).await;
+                self.fetch_failures().await;
+            }
+        };
+        tokio::join!(sessions, watch(self));
     }
 }

@@ -14,7 +14,7 @@ use glockwork_runs::{
 };
 use parking_lot::{Mutex, MutexGuard};
 use tokio::task::JoinSet;
-use tokio::time::{sleep, timeout};
+use tokio::time::timeout;
 
 use crate::display::Display;
 use crate::timeline::Timeline;
@@ -24,7 +24,7 @@ use crate::trace::Tracer;
 pub(crate) const ANSWER_MAX: Duration = Duration::from_secs(5);
 
 /// How often each server is asked for the sessions that have died, and the timeout of that request.
-const FAILURES_EVERY: Duration = Duration::from_secs(1);
+pub(crate) const FAILURES_EVERY: Duration = Duration::from_secs(1);
 
 /// A run in progress.
 #[derive(Debug)]
@@ -186,17 +186,6 @@ impl Shared {
 
     fn started(&self) -> Instant {
         *self.start.get().expect("the clock runs")
-    }
-
-    /// Keeps asking the servers for the sessions that have died, for their leader and for lost servers.
-    pub(crate) async fn watch_failures(&self) {
-        let sessions = async {
-            loop {
-                sleep(FAILURES_EVERY).await;
-                self.fetch_failures().await;
-            }
-        };
-        tokio::join!(sessions, crate::elections::watch(self));
     }
 
     /// Asks all servers for the sessions that have died, and prints the new steps of their recovery.

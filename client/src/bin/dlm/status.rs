@@ -12,7 +12,6 @@ use anyhow::anyhow;
 use clap::Args;
 use dlm_admin::inspect::{self, ClusterStatus, InspectError, Overview, Program};
 use dlm_admin::inspect::{SLOTS, ServerStatus};
-use dlm_admin::internal::backups::backups;
 use dlm_admin::nodes::here::{self, Trouble};
 use dlm_admin::nodes::{FoundMount, find_faults, find_mounts};
 use dlm_locks::{Servers, Tls};
@@ -48,7 +47,7 @@ struct Document<'a> {
     cluster: Option<&'a ClusterStatus>,
     /// The id of each server's backup. A server that did not reply is missing.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
-    backups: &'a Backups,
+    backups: Backups,
     protection: &'a [Protection],
     #[serde(skip_serializing_if = "<[String]>::is_empty")]
     disagreements: &'a [String],
@@ -67,6 +66,17 @@ struct Document<'a> {
 }
 
 type Backups = BTreeMap<u64, Option<u64>>;
+
+fn backups(cluster: &ClusterStatus) -> Backups {
+    let of = |one: &inspect::ClusterServer| {
+        let id = one.report.as_ref()?.backup?;
+        Some((one.server, Some(id).filter(|&id| id != 0)))
+    };
+    match cluster.servers.len() {
+        0 | 1 => Backups::new(),
+        _ => cluster.servers.iter().filter_map(of).collect(),
+    }
+}
 
 /// The width of the usual terminal.
 const COLUMNS: usize = 80;
@@ -131,7 +141,7 @@ pub(crate) async fn run(
     let document = Document {
         status: &replies.status,
         cluster: overview.map(|all| &all.status),
-        backups: &replies.backups,
+        backups: overview.map(|all| backups(&all.status)).unwrap_or_default(),
         protection: overview.map_or(&[], |all| &all.protection),
         disagreements: overview.map_or(&[], |all| &all.disagreements),
         warnings: overview.map_or(&[], |all| &all.warnings),
@@ -175,7 +185,6 @@ struct Replies {
     status: ServerStatus,
     /// An older, standalone server has none.
     overview: Option<Overview>,
-    backups: Backups,
     programs: Vec<Program>,
     waits: Waits,
     mounts: Option<Vec<FoundMount>>,
@@ -199,18 +208,8 @@ impl Replies {
             }
         };
         let (host, mut mounts) = (this_host(), None);
-        let backups = async {
-            match overview.as_ref().filter(|all| all.status.servers.len() > 1) {
-                Some(all) => backups(servers, &all.status).await,
-                None => Backups::new(),
-            }
-        };
-        let (programs, waits, backups, silent_services) = tokio::join!(
-            programs,
-            waits,
-            backups,
-            health::silent_services(&host, servers)
-        );
+        let (programs, waits, silent_services) =
+            tokio::join!(programs, waits, health::silent_services(&host, servers));
         if let Some(all) = &mut overview {
             all.ask_absent_servers(servers).await;
             let own = servers.tls().and_then(Tls::expiry_warning);
@@ -224,7 +223,6 @@ impl Replies {
         Ok(Self {
             status,
             overview,
-            backups,
             programs,
             waits,
             mounts,
@@ -264,7 +262,7 @@ impl Document<'_> {
             asked,
             self.status,
             self.cluster,
-            self.backups,
+            &self.backups,
             self.warnings,
         ) + &self.waits.text()
             + &mount_table(self.mounts_in_trouble)
@@ -287,7 +285,7 @@ impl Document<'_> {
         });
         health_summary::text(health, self.cluster)
             + "\n"
-            + &text("", &status, cluster.as_ref(), self.backups, self.warnings)
+            + &text("", &status, cluster.as_ref(), &self.backups, self.warnings)
             + &self.waits.text()
             + &program_table(&status, self.programs)
             + &protection_table(&protection)

@@ -11,7 +11,6 @@ use glock_core::State;
 use super::{Edge, GraphSnapshot, Holder, Object, Task};
 
 /// Returns a sentence for each task of a cycle, or nothing if none of them waits in a page fault.
-#[doc(hidden)]
 #[must_use]
 pub fn explain(snapshot: &GraphSnapshot, cycle: usize) -> Vec<String> {
     let edges: Vec<&Edge> = snapshot.cycle(cycle).collect();

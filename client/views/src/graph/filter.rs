@@ -33,7 +33,6 @@ impl GraphFilter {
     }
 
     /// Works like [`Self::apply`], but only the resources that `has` accepts can match.
-    #[doc(hidden)]
     #[must_use]
     pub fn apply_among(
         &self,

@@ -37,7 +37,6 @@ impl Object {
     }
 
     /// Returns the lockspace of the file's volume, with [`Self::inode`].
-    #[doc(hidden)]
     #[must_use]
     pub fn file(&self) -> Option<(String, u64)> {
         let volume = self
@@ -152,7 +151,6 @@ impl fmt::Display for Edge {
 
 impl Edge {
     /// Describes the task that blocks the waiter, if there is one.
-    #[doc(hidden)]
     #[must_use]
     pub fn blocker(&self) -> Option<String> {
         let task = self.holder.without_path();
@@ -165,7 +163,6 @@ impl Edge {
 
     /// Returns whether the edge leads from a process to a command that it has started. Such an edge connects two `dlm
     /// lock` commands, or starts or ends at a program with a file lock.
-    #[doc(hidden)]
     #[must_use]
     pub fn is_nested(&self) -> bool {
         let has_program = self.waiter.owner.max(self.holder.owner) >= FIRST_PROGRAM.0;
@@ -174,7 +171,6 @@ impl Edge {
     }
 
     /// Returns whether the task waits only for its own node, or for a recovery.
-    #[doc(hidden)]
     #[must_use]
     pub fn is_unopposed(&self) -> bool {
         (self.holder.session, self.holder.owner, self.holds) == (self.waiter.session, 0, Mode::Nl)

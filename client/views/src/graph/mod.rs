@@ -61,7 +61,6 @@ impl GraphSnapshot {
     }
 
     /// Returns the cycles that are only [suspected](Cycle::is_suspected).
-    #[doc(hidden)]
     pub fn suspected(&self) -> impl Iterator<Item = usize> {
         self.rings()
             .enumerate()
@@ -107,7 +106,6 @@ pub struct Cycle {
 
 impl Cycle {
     /// Returns whether a thread or a process outside the cycle may break the cycle.
-    #[doc(hidden)]
     #[must_use]
     pub fn is_suspected(&self) -> bool {
         self.edges.iter().any(|edge| edge.waiter.name.may_continue)
@@ -260,7 +258,6 @@ pub struct Task {
 impl Task {
     /// Returns the task without the path in its name. The path names the file that the task waits for, so it would be
     /// misleading next to a lock that the task holds.
-    #[doc(hidden)]
     #[must_use]
     pub fn without_path(&self) -> Self {
         let mut task = self.clone();

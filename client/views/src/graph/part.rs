@@ -13,12 +13,10 @@ pub const ONE_RESOURCE_KEY: &str = keys::ONE_RESOURCE_KEY;
 pub const SUMMARY_KEY: &str = keys::SUMMARY_KEY;
 
 /// In a request, with any value: the graph has only the resources with a waiter.
-#[doc(hidden)]
 pub const WAITED_FOR_KEY: &str = keys::WAITED_FOR_KEY;
 
 /// In a request of `Inspect.Programs`: a volume's lockspace. The reply has the files that its mounts are using, each
 /// with the inode number as the owner and the path as the name.
-#[doc(hidden)]
 pub const PATHS_KEY: &str = keys::PATHS_KEY;
 
 /// In a reply: the [`LeftOut::name`].

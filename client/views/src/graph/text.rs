@@ -6,7 +6,6 @@ use std::fmt::{self, Write};
 use dlm_core::Mode;
 use dlm_core::deadlock::Queue;
 
-#[doc(hidden)]
 pub use super::explanation::explain;
 use super::labels::{role, time};
 use super::part::LeftOut;
@@ -18,7 +17,6 @@ use crate::ranges::Bytes;
 pub(crate) const IDLE_RESOURCES_MAX: usize = 20;
 
 /// The line above the sentences of [`explain`].
-#[doc(hidden)]
 pub const EXPLANATION_TITLE: &str = "What the tasks are doing:";
 
 /// Renders the resources with their queues and tasks, then the deadlocks.
@@ -52,7 +50,6 @@ pub fn ring(cycle: &Cycle) -> String {
 }
 
 /// Formats the line above a deadlock's edges.
-#[doc(hidden)]
 #[must_use]
 pub fn title(cycle: &Cycle, is_suspected: bool) -> String {
     let count = cycle.edges.len();

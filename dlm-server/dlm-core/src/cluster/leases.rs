@@ -121,7 +121,6 @@ impl ClusterState {
     }
 
     /// Returns the sessions that pause at the end of their lease. Older servers record none.
-    #[doc(hidden)]
     #[must_use]
     pub const fn pausable(&self) -> &BTreeSet<SessionId> {
         &self.pausable
@@ -129,7 +128,6 @@ impl ClusterState {
 
     /// Records that a session can pause. Call it after applying the session's log entry or restoring a snapshot.
     /// Ignores an unknown session.
-    #[doc(hidden)]
     pub fn allow_pause(&mut self, session: SessionId) {
         if self.sessions.contains_key(&session) {
             self.pausable.insert(session);

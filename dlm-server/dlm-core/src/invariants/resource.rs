@@ -9,8 +9,9 @@ use core::fmt;
 use crate::deadlock::Queue;
 use crate::flags::{RequestFlags, StatusFlags};
 use crate::mode::Mode;
+use crate::resource::Resource;
+use crate::resource::lock::{Lock, LockFlags, LockKey, ResourceKey};
 use crate::resource::queue::{ModeCounts, Queues};
-use crate::resource::{Lock, LockFlags, LockKey, Resource, ResourceKey};
 use crate::table::LockTable;
 use crate::violation::{Checked, violated};
 

@@ -17,9 +17,8 @@ use crate::flags::{RequestFlags, StatusFlags};
 use crate::ids::{LockId, LockspaceId, OpId, Owner, ResourceName, SessionId, Tick, Token};
 use crate::invariants::check_resource;
 use crate::mode::Mode;
-use crate::resource::queue::ModeSet;
-use crate::resource::value::Stored;
-use crate::resource::{Lock, LockFlags, LockKey, ResourceKey};
+use crate::resource::lock::{Lock, LockFlags, LockKey, ResourceKey};
+use crate::resource::queue::{ModeSet, Stored};
 use crate::table::LockTable;
 use crate::value::ValueBlock;
 

@@ -15,7 +15,7 @@
 
 use super::claim::{Claim, ClaimedState, KnownValue};
 use crate::mode::Mode;
-use crate::resource::value::Stored;
+use crate::resource::queue::Stored;
 use crate::value::{ValueBlock, ValueLength};
 
 /// Returns the value recovered from these claims, if any, and whether it is invalid.

@@ -10,8 +10,9 @@
 //! repeats the previous callback, or that is weaker than a previous callback for a mode above PR. fs/dlm merges
 //! undelivered callbacks in the same way (`dlm_add_lkb_callback`).
 
+use super::lock::{LockFlags, LockKey};
 use super::pending::Blocked;
-use super::{LockFlags, LockKey, Resource, ResourceKey, Step};
+use super::{Callbacks, Resource, Step};
 use crate::flags::RequestFlags;
 use crate::link::Event;
 use crate::mode::Mode;
@@ -19,18 +20,6 @@ use crate::outputs::Change;
 
 /// The maximum number of a resource's holders that get a callback at once. The rest follow in later batches.
 const BATCH_MAX: usize = 1024;
-
-/// Callbacks that are still due on a resource with many holders.
-#[derive(Clone, Debug)]
-pub(crate) struct Callbacks {
-    pub(crate) place: ResourceKey,
-    wanted: Mode,
-    requester: Option<LockKey>,
-    /// The mode to send, by the lock's held mode and the mode of its last callback.
-    callback_for: [[Option<Mode>; Mode::ALL.len()]; Mode::ALL.len()],
-    /// Callbacks go to the newest holder first. Holders whose serial is at most this value have not been visited yet.
-    newest: u64,
-}
 
 impl Resource {
     /// Sends callbacks to the granted locks that block `requester`. Converting locks get none: they cannot release

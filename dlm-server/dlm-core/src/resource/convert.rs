@@ -8,7 +8,8 @@
 //! - just queues, with `NODLCKWT`. Its owner has to release something.
 
 use super::grant::Admission;
-use super::{Lock, LockFlags, LockKey, Resource, Step};
+use super::lock::{Lock, LockFlags, LockKey};
+use super::{Resource, Step};
 use crate::deadlock::{LockView, Queue};
 use crate::flags::{RequestFlags, StatusFlags};
 use crate::ids::{OpId, Owner};

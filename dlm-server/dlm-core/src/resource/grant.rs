@@ -18,8 +18,9 @@
 //! An operation that is not granted is queued, or fails if it has `NOQUEUE`. For conversion deadlocks, see
 //! `convert.rs`.
 
+use super::lock::{LockFlags, LockKey};
 use super::queue::ModeSet;
-use super::{LockFlags, LockKey, Resource, Step};
+use super::{Resource, Step};
 use crate::deadlock::Queue;
 use crate::flags::{RequestFlags, StatusFlags};
 use crate::ids::Token;

@@ -5,77 +5,15 @@
 //! last callback (`told`), and an operation touches only the holders that need a callback.
 
 use alloc::boxed::Box;
-use alloc::collections::BTreeMap;
-use alloc::vec::Vec;
 
-use super::queue::{FEW_MAX, ModeCounts, Queues};
-use super::{LockKey, Locks, Resource};
+use super::Resource;
+use super::lock::{LockKey, Locks};
+use super::queue::{FEW_MAX, HolderIndex, ModeCounts, Queues};
 use crate::mode::Mode;
 
 /// The number of holders from which the index is cheaper than a scan. It is two with debug assertions, so that
 /// all tests cover the index.
 const INDEXED_MIN: usize = if cfg!(debug_assertions) { 2 } else { 64 };
-
-#[derive(Clone, Debug, Default)]
-pub(crate) struct HolderIndex {
-    /// The overflow of the resource's own count of holders for each mode, which stops at [`FEW_MAX`].
-    overflow: ModeCounts,
-    /// The granted locks by held mode, then by the mode of their last callback, then by `serial`. The serial increases
-    /// with each grant, and the lock with the highest serial is first in the granted queue.
-    told: [[BTreeMap<u64, LockKey>; Mode::ALL.len()]; Mode::ALL.len()],
-}
-
-impl HolderIndex {
-    /// Returns the map in which a lock belongs, or `None` if the lock is not granted.
-    fn group(&mut self, locks: &Locks, key: LockKey) -> Option<&mut BTreeMap<u64, LockKey>> {
-        let lock = &locks[key];
-        let held = lock.granted?;
-        Some(&mut self.told[held as usize][lock.told as usize])
-    }
-
-    /// Adds a lock after its grant, or after its mode or last callback has changed.
-    pub(super) fn insert(&mut self, locks: &Locks, key: LockKey) {
-        let serial = locks[key].serial;
-        if let Some(group) = self.group(locks, key) {
-            group.insert(serial, key);
-        }
-    }
-
-    /// Removes a lock before its release, or before its mode or last callback changes.
-    pub(super) fn remove(&mut self, locks: &Locks, key: LockKey) {
-        let serial = locks[key].serial;
-        if let Some(group) = self.group(locks, key) {
-            group.remove(&serial);
-        }
-    }
-
-    /// Returns, in queue order, the holders whose mode and last callback satisfy `needs_callback`.
-    #[cfg(any(test, debug_assertions))]
-    fn select(&self, needs_callback: impl Fn(Mode, Mode) -> bool) -> Vec<LockKey> {
-        self.select_batch(needs_callback, u64::MAX, usize::MAX)
-    }
-
-    /// Returns, in queue order, up to `max` holders with a serial of at most `newest`. `needs_callback` selects them by
-    /// their held mode and the mode of their last callback.
-    pub(super) fn select_batch(
-        &self,
-        needs_callback: impl Fn(Mode, Mode) -> bool,
-        newest: u64,
-        max: usize,
-    ) -> Vec<LockKey> {
-        let mut selected: Vec<(u64, LockKey)> = Vec::new();
-        for (held, by_told) in Mode::ALL.into_iter().zip(&self.told) {
-            for (told, group) in Mode::ALL.into_iter().zip(by_told) {
-                if !group.is_empty() && needs_callback(held, told) {
-                    let some = group.range(..=newest).rev().take(max);
-                    selected.extend(some.map(|(&serial, &key)| (serial, key)));
-                }
-            }
-        }
-        selected.sort_unstable_by(|(a, _), (b, _)| b.cmp(a));
-        selected.into_iter().take(max).map(|(_, key)| key).collect()
-    }
-}
 
 impl Resource {
     pub(crate) fn holder_index(&self) -> Option<&HolderIndex> {

@@ -2,6 +2,7 @@
 //!
 //! | file | what |
 //! |---|---|
+//! | `lock.rs` | one lock |
 //! | `queue.rs` | a list of locks; the counts of locks by mode |
 //! | `name.rs` | compact resource names |
 //! | `grant.rs` | the grant rule for arriving requests; a grant's fencing token |
@@ -21,14 +22,12 @@
 //!
 //! A *step* is the handling of one input of the lock table. An *orphan* is a lock that outlived its owner, and another
 //! task of the session may *adopt* it. A *value* is the lock value block, and a *token* is a fencing token.
-//!
-//! These files import each other because they are one `impl Resource`, split by rule, together with the types of
-//! its fields. None of them imports the table.
 
 pub(crate) mod blocking;
 pub(crate) mod convert;
 pub(crate) mod grant;
 pub(crate) mod holder_index;
+pub(crate) mod lock;
 pub(crate) mod name;
 pub(crate) mod pending;
 pub(crate) mod queue;
@@ -38,51 +37,20 @@ pub(crate) mod wait;
 
 use alloc::boxed::Box;
 use alloc::collections::{BTreeMap, VecDeque};
+
 use bitflags::bitflags;
 
-use crate::deadlock::{LockView, Queue};
-use crate::flags::{RequestFlags, StatusFlags};
-use crate::ids::{LockId, LockspaceId, OpId, Owner, ResourceName, SessionId, Tick, Token};
+use crate::deadlock::Queue;
+use crate::flags::RequestFlags;
+use crate::ids::{LockspaceId, OpId, ResourceName, Tick, Token};
 use crate::link::{Done, Event};
 use crate::mode::Mode;
 use crate::outputs::{Change, HeldSince, Outputs, Trace};
-use crate::slab::{Slab, key};
 use crate::status::Status;
 use crate::value::ValueBlock;
-use blocking::Callbacks;
+use lock::{Lock, LockFlags, LockKey, Locks, ResourceKey};
 use name::Name;
 use queue::{FewCounts, List, ModeSet, Queued, Queues};
-
-key!(
-    /// A lock's index in the table.
-    LockKey
-);
-key!(
-    /// A resource's index in the table.
-    ResourceKey
-);
-
-/// All locks of a table.
-pub(crate) type Locks = Slab<LockKey, Lock>;
-
-bitflags! {
-    /// A lock's internal state.
-    #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-    pub(crate) struct LockFlags: u8 {
-        /// Its owner has ended, and it was not adopted.
-        const ORPHAN = 0x1;
-        /// An operation with `VALBLK` was tried on it.
-        const VALUE_SEEN = 0x2;
-        /// `VALUE_SEEN` was set when its last operation was accepted, so the lock can store values.
-        const VALUE_ATTACHED = 0x4;
-        /// It was granted ahead of queued locks, and got no callback for them.
-        const PASSED = 0x8;
-        /// It is queued with flags that break FIFO order.
-        const OUT_OF_TURN = 0x10;
-        /// It was adopted while converting, so its flags differ from those that it queued with.
-        const ADOPTED = 0x20;
-    }
-}
 
 bitflags! {
     /// A resource's internal state.
@@ -93,112 +61,6 @@ bitflags! {
         const CLOSED = 0x2;
         /// An ending session had a lock here, and the waiters have not been reconsidered yet.
         const GRANTS_PENDING = 0x4;
-    }
-}
-
-#[derive(Clone, Debug)]
-pub(crate) struct Lock {
-    pub(crate) session: SessionId,
-    /// Its number in that session.
-    pub(crate) id: LockId,
-    /// The task that made the last request or conversion.
-    pub(crate) owner: Owner,
-    /// The operation that waits, if `queue` is not [`Queue::Granted`].
-    pub(crate) op: OpId,
-    /// When it entered its queue.
-    pub(crate) since: Tick,
-    /// The lock's position in the table-wide order in which locks entered their queues. Updated together with `since`.
-    pub(crate) serial: u64,
-    /// The token of its last grant, zero before the first.
-    pub(crate) token: Token,
-    pub(crate) resource: ResourceKey,
-    /// The lock before it in its queue.
-    pub(crate) prev: Option<LockKey>,
-    /// The lock after it in its queue.
-    pub(crate) next: Option<LockKey>,
-    /// The session's lock that came before it.
-    pub(crate) older: Option<LockKey>,
-    /// The session's lock that came after it.
-    pub(crate) newer: Option<LockKey>,
-    /// The flags of the last request or conversion, and of every unlock and cancel since.
-    pub(crate) flags: RequestFlags,
-    pub(crate) queue: Queue,
-    /// The mode it has: `None` in [`Queue::Waiting`] only.
-    pub(crate) granted: Option<Mode>,
-    /// The mode it waits for: `None` in [`Queue::Granted`] only.
-    pub(crate) requested: Option<Mode>,
-    /// The strongest mode in a blocking callback since its last grant.
-    pub(crate) told: Mode,
-    /// The flags collected so far for the reply to its last operation.
-    pub(crate) status: StatusFlags,
-    pub(crate) marks: LockFlags,
-}
-
-// The memory budget is 200 bytes per held lock, including its resource and its share of the indexes.
-const _: () = assert!(size_of::<Lock>() <= 88);
-
-impl Lock {
-    /// Makes an empty lock for the caller to fill in.
-    pub(crate) const fn blank(session: SessionId, id: LockId, resource: ResourceKey) -> Self {
-        Self {
-            session,
-            id,
-            owner: Owner(0),
-            op: OpId(0),
-            since: Tick(0),
-            serial: 0,
-            token: Token(0),
-            resource,
-            prev: None,
-            next: None,
-            older: None,
-            newer: None,
-            flags: RequestFlags::empty(),
-            queue: Queue::Granted,
-            granted: None,
-            requested: None,
-            told: Mode::Nl,
-            status: StatusFlags::empty(),
-            marks: LockFlags::empty(),
-        }
-    }
-
-    /// Makes the reply to `op` from the lock's current state.
-    pub(crate) const fn done(&self, op: OpId, status: Status, value_sequence: u64) -> Done {
-        Done {
-            op,
-            lock: self.id,
-            status,
-            mode: self.granted,
-            token: self.token,
-            flags: self.status,
-            value: None,
-            value_sequence,
-        }
-    }
-
-    pub(crate) const fn view(&self) -> LockView {
-        LockView {
-            session: self.session,
-            lock: self.id,
-            owner: self.owner,
-            queue: self.queue,
-            granted: self.granted,
-            requested: self.requested,
-            since: self.since,
-            serial: self.serial,
-            flags: self.flags,
-        }
-    }
-
-    /// Describes the grant that the lock has just received.
-    pub(crate) const fn grant_change(&self, op: OpId, from: Option<HeldSince>) -> Change {
-        Change::Granted {
-            op,
-            token: self.token,
-            from,
-            demoted: self.status.contains(StatusFlags::DEMOTED),
-        }
     }
 }
 
@@ -363,8 +225,8 @@ impl Resource {
         lock.since = step.now;
         lock.serial = step.counters.serial;
         let (flags, queue) = (lock.flags, lock.queue);
-        let out_of_turn = flags.intersects(pending::out_of_turn(queue));
-        lock.marks.set(LockFlags::OUT_OF_TURN, out_of_turn);
+        let is_out_of_turn = flags.intersects(out_of_turn(queue));
+        lock.marks.set(LockFlags::OUT_OF_TURN, is_out_of_turn);
         let first = queue == Queue::Granted || flags.contains(RequestFlags::HEADQUE);
         self.insert_lock(step, key, first);
     }
@@ -425,5 +287,34 @@ impl Resource {
             step.counters.waiting -= 1;
         }
         self.shrink();
+    }
+}
+
+/// Callbacks that are still due on a resource with many holders.
+#[derive(Clone, Debug)]
+pub(crate) struct Callbacks {
+    pub(crate) place: ResourceKey,
+    wanted: Mode,
+    requester: Option<LockKey>,
+    /// The mode to send, by the lock's held mode and the mode of its last callback.
+    callback_for: [[Option<Mode>; Mode::ALL.len()]; Mode::ALL.len()],
+    /// Callbacks go to the newest holder first. Holders whose serial is at most this value have not been visited yet.
+    newest: u64,
+}
+
+/// The flags that break FIFO order for conversions.
+const OUT_OF_TURN_CONVERTING: RequestFlags = RequestFlags::HEADQUE
+    .union(RequestFlags::NODLCKWT)
+    .union(RequestFlags::NOORDER);
+
+/// The flags that break FIFO order for new requests.
+pub(crate) const OUT_OF_TURN_WAITING: RequestFlags = RequestFlags::NOORDER;
+
+/// Returns the flags that break FIFO order in this queue.
+pub(crate) const fn out_of_turn(queue: Queue) -> RequestFlags {
+    match queue {
+        Queue::Granted => RequestFlags::empty(),
+        Queue::Converting => OUT_OF_TURN_CONVERTING,
+        Queue::Waiting => OUT_OF_TURN_WAITING,
     }
 }

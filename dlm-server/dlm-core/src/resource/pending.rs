@@ -16,29 +16,13 @@
 use alloc::collections::BTreeMap;
 
 use super::grant::{Offer, alternative};
+use super::lock::{Lock, LockKey};
 use super::queue::{ModeCounts, Queued};
-use super::{Lock, LockKey, Resource, Step};
+use super::{OUT_OF_TURN_WAITING, Resource, Step};
 use crate::deadlock::Queue;
 use crate::flags::{RequestFlags, StatusFlags};
 use crate::mode::Mode;
 use crate::status::Status;
-
-/// The flags that break FIFO order for conversions.
-const OUT_OF_TURN_CONVERTING: RequestFlags = RequestFlags::HEADQUE
-    .union(RequestFlags::NODLCKWT)
-    .union(RequestFlags::NOORDER);
-
-/// The flags that break FIFO order for new requests.
-const OUT_OF_TURN_WAITING: RequestFlags = RequestFlags::NOORDER;
-
-/// Returns the flags that break FIFO order in this queue.
-pub(crate) const fn out_of_turn(queue: Queue) -> RequestFlags {
-    match queue {
-        Queue::Granted => RequestFlags::empty(),
-        Queue::Converting => OUT_OF_TURN_CONVERTING,
-        Queue::Waiting => OUT_OF_TURN_WAITING,
-    }
-}
 
 /// The modes requested by the locks that were considered but not granted.
 #[derive(Clone, Copy, Debug, Default)]

@@ -5,11 +5,11 @@
 
 use alloc::boxed::Box;
 use alloc::collections::BTreeMap;
+use alloc::vec::Vec;
 
-use super::holder_index::HolderIndex;
-use super::value::Stored;
-use super::{LockKey, Locks};
+use super::lock::{LockKey, Locks};
 use crate::mode::Mode;
+use crate::value::ValueBlock;
 
 /// An intrusive doubly linked list of locks.
 #[derive(Clone, Debug, Default)]
@@ -257,3 +257,75 @@ const EXCLUDED: [u8; Mode::ALL.len()] = {
     }
     excluded
 };
+
+#[derive(Clone, Debug, Default)]
+pub(crate) struct HolderIndex {
+    /// The overflow of the resource's own count of holders for each mode, which stops at [`FEW_MAX`].
+    pub(super) overflow: ModeCounts,
+    /// The granted locks by held mode, then by the mode of their last callback, then by `serial`. The serial increases
+    /// with each grant, and the lock with the highest serial is first in the granted queue.
+    pub(super) told: [[BTreeMap<u64, LockKey>; Mode::ALL.len()]; Mode::ALL.len()],
+}
+
+impl HolderIndex {
+    /// Returns the map in which a lock belongs, or `None` if the lock is not granted.
+    pub(super) fn group(
+        &mut self,
+        locks: &Locks,
+        key: LockKey,
+    ) -> Option<&mut BTreeMap<u64, LockKey>> {
+        let lock = &locks[key];
+        let held = lock.granted?;
+        Some(&mut self.told[held as usize][lock.told as usize])
+    }
+
+    /// Adds a lock after its grant, or after its mode or last callback has changed.
+    pub(super) fn insert(&mut self, locks: &Locks, key: LockKey) {
+        let serial = locks[key].serial;
+        if let Some(group) = self.group(locks, key) {
+            group.insert(serial, key);
+        }
+    }
+
+    /// Removes a lock before its release, or before its mode or last callback changes.
+    pub(super) fn remove(&mut self, locks: &Locks, key: LockKey) {
+        let serial = locks[key].serial;
+        if let Some(group) = self.group(locks, key) {
+            group.remove(&serial);
+        }
+    }
+
+    /// Returns, in queue order, the holders whose mode and last callback satisfy `needs_callback`.
+    #[cfg(any(test, debug_assertions))]
+    pub(super) fn select(&self, needs_callback: impl Fn(Mode, Mode) -> bool) -> Vec<LockKey> {
+        self.select_batch(needs_callback, u64::MAX, usize::MAX)
+    }
+
+    /// Returns, in queue order, up to `max` holders with a serial of at most `newest`. `needs_callback` selects them by
+    /// their held mode and the mode of their last callback.
+    pub(super) fn select_batch(
+        &self,
+        needs_callback: impl Fn(Mode, Mode) -> bool,
+        newest: u64,
+        max: usize,
+    ) -> Vec<LockKey> {
+        let mut selected: Vec<(u64, LockKey)> = Vec::new();
+        for (held, by_told) in Mode::ALL.into_iter().zip(&self.told) {
+            for (told, group) in Mode::ALL.into_iter().zip(by_told) {
+                if !group.is_empty() && needs_callback(held, told) {
+                    let some = group.range(..=newest).rev().take(max);
+                    selected.extend(some.map(|(&serial, &key)| (serial, key)));
+                }
+            }
+        }
+        selected.sort_unstable_by(|(a, _), (b, _)| b.cmp(a));
+        selected.into_iter().take(max).map(|(_, key)| key).collect()
+    }
+}
+
+/// A value and its sequence number, which grows with every store or invalidation.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct Stored {
+    pub(crate) sequence: u64,
+    pub(crate) value: ValueBlock,
+}

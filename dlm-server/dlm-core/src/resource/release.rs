@@ -1,6 +1,7 @@
 //! Ends a lock or its wait on one resource: by a cancel, by an unlock, or because its owner (a task) or session ended.
 
-use super::{Lock, LockFlags, LockKey, Resource, Step};
+use super::lock::{Lock, LockFlags, LockKey};
+use super::{Resource, Step};
 use crate::deadlock::Queue;
 use crate::flags::{RequestFlags, StatusFlags};
 use crate::ids::{OpId, Token};

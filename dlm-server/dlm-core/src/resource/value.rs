@@ -4,18 +4,15 @@
 //! The rules are those of fs/dlm (`set_lvb_lock`, `set_lvb_unlock`). An invalid value stays invalid until the next
 //! store. A grant reports an invalid value with `VALNOTVALID` if it reads a value, or if its modes transfer nothing.
 
-use super::{Lock, LockFlags, LockKey, Resource, ResourceFlags, Step};
+use super::{Resource, ResourceFlags, Step};
 use crate::flags::{RequestFlags, StatusFlags};
 use crate::mode::Mode;
 use crate::value::{Transfer, ValueBlock, ValueLength};
+
 use alloc::boxed::Box;
 
-/// A value and its sequence number, which grows with every store or invalidation.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Stored {
-    pub(crate) sequence: u64,
-    pub(crate) value: ValueBlock,
-}
+use super::lock::{Lock, LockFlags, LockKey};
+use super::queue::Stored;
 
 impl Lock {
     /// Returns whether the lock's operation may read or store a value: it has `VALBLK`, and the lock has a value block.

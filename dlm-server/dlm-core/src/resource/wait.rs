@@ -2,8 +2,8 @@
 //! *orphan*, a lock that has outlived the task that owned it.
 
 use super::grant::Admission;
-use super::pending;
-use super::{Lock, LockFlags, LockKey, Resource, ResourceKey, Step};
+use super::lock::{Lock, LockFlags, LockKey, ResourceKey};
+use super::{Resource, Step};
 use crate::deadlock::{LockView, Queue};
 use crate::flags::{RequestFlags, StatusFlags};
 use crate::ids::{LockId, OpId, Owner, SessionId, Tick};
@@ -122,7 +122,7 @@ impl Resource {
         // it, because the lock keeps the place in the queue that its old flags gave it.
         let fits = !lock.marks.contains(LockFlags::OUT_OF_TURN);
         if let (true, Some(queued)) = (fits, self.queued_mut(lock.queue)) {
-            let out_of_turn = request.flags.intersects(pending::out_of_turn(lock.queue));
+            let out_of_turn = request.flags.intersects(super::out_of_turn(lock.queue));
             lock.marks.set(LockFlags::OUT_OF_TURN, out_of_turn);
             queued.out_of_turn += u32::from(out_of_turn);
         }

@@ -18,7 +18,8 @@ use crate::ids::{LockspaceId, SessionId, Tick};
 use crate::link::OperationKind;
 use crate::operation::{Action, Operation};
 use crate::outputs::Outputs;
-use crate::resource::{Resource, ResourceFlags, ResourceKey};
+use crate::resource::lock::ResourceKey;
+use crate::resource::{Resource, ResourceFlags};
 
 /// A piece ends after this many locks or outputs. It is tiny with debug assertions, so that every test crosses piece
 /// boundaries.

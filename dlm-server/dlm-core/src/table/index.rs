@@ -12,7 +12,8 @@ use hashbrown::HashTable;
 
 use crate::hash::Hasher;
 use crate::ids::{LockId, LockspaceId, ResourceName, SessionId};
-use crate::resource::{Lock, LockKey, Locks, Resource, ResourceKey};
+use crate::resource::Resource;
+use crate::resource::lock::{Lock, LockKey, Locks, ResourceKey};
 use crate::slab::Slab;
 
 type Resources = Slab<ResourceKey, Resource>;

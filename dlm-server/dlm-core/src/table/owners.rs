@@ -7,8 +7,8 @@ use super::LockTable;
 use super::state::Session;
 use crate::ids::{LockspaceId, ResourceName, Tick};
 use crate::outputs::Outputs;
+use crate::resource::lock::{LockFlags, LockKey};
 use crate::resource::wait::Request;
-use crate::resource::{LockFlags, LockKey};
 use crate::status::Refusal;
 
 impl LockTable {

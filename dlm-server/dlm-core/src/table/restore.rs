@@ -16,10 +16,10 @@ use crate::link::Event;
 use crate::mode::Mode;
 use crate::outputs::{Change, Outputs, Trace};
 use crate::resource::convert::Conversion;
-use crate::resource::queue::ModeSet;
-use crate::resource::value::Stored;
+use crate::resource::lock::{Lock, LockFlags, LockKey, ResourceKey};
+use crate::resource::queue::{ModeSet, Stored};
 use crate::resource::wait::Request;
-use crate::resource::{Lock, LockFlags, LockKey, Resource, ResourceFlags, ResourceKey};
+use crate::resource::{Resource, ResourceFlags};
 use crate::status::Status;
 use crate::value::ValueBlock;
 

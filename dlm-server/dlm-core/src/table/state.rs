@@ -11,8 +11,8 @@ use crate::limits::Limits;
 use crate::link::Event;
 use crate::message::LockspaceOptions;
 use crate::mode::Mode;
-use crate::resource::blocking::Callbacks;
-use crate::resource::{Counters, LockKey, Locks, Resource, ResourceKey};
+use crate::resource::lock::{LockKey, Locks, ResourceKey};
+use crate::resource::{Callbacks, Counters, Resource};
 use crate::slab::Slab;
 use crate::value::ValueBlock;
 

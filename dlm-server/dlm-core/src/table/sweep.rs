@@ -11,7 +11,8 @@ use crate::flags::RequestFlags;
 use crate::ids::{LockId, LockspaceId, OpId, Owner, SessionId, Tick};
 use crate::link::Event;
 use crate::outputs::{Change, Outputs};
-use crate::resource::{Lock, LockFlags, LockKey, Resource, ResourceFlags};
+use crate::resource::lock::{Lock, LockFlags, LockKey};
+use crate::resource::{Resource, ResourceFlags};
 
 impl LockTable {
     /// Returns whether the session has no locks and no pending sweep.

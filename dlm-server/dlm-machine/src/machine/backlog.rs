@@ -14,100 +14,16 @@
 //! Session events, such as the death of a session, concern every master. Each event is stored only once, and each
 //! master counts how many events it has handled.
 
-use std::collections::VecDeque;
-
 use dlm_core::Tick;
-use dlm_core::recovery::{MasterOutputs, SlotInput, SlotMaster};
+use dlm_core::recovery::SlotMaster;
 
 use super::ServerMachine;
-use super::masters::{Cause, Mastered, Work};
+use super::master_state::{Cause, Mastered, STEP_WORK, Work};
 use super::message::Output;
 use super::per_slot::Key;
 
-/// A step starts no more work after this many units of [`ServerMachine::work_done`], which take about a millisecond.
-pub const STEP_WORK: u64 = 2048;
-
 /// Freeing this many locks with their table counts as one unit of work.
 const FREED_PER_UNIT: u64 = 8;
-
-/// Pending work that belongs to no single master.
-#[derive(Debug, Default)]
-pub(super) struct Backlog {
-    /// Events that some master has not handled yet. `discarded` counts the earlier events, which are no longer stored.
-    events: VecDeque<SlotInput>,
-    discarded: usize,
-    /// Masters whose memory has to be freed.
-    dropped: Vec<SlotMaster>,
-    /// Whether any work may be pending. If false, none is.
-    pub(super) any: bool,
-    /// Where each of the two round-robin loops of `catch_up` stopped. Index 0 is the last master that ran in the loop
-    /// over masters with queued work, and index 1 is the last master that ran in the loop over all masters.
-    cursors: [Option<Key>; 2],
-    /// See [`ServerMachine::work_done`].
-    done: u64,
-    /// The value of `done` at which this step has used its budget.
-    until: u64,
-}
-
-/// One master's queue of work that waits for the lease, for the budget, or for an unfinished job.
-#[derive(Debug)]
-pub(super) struct RunQueue {
-    /// How many session events the master has handled. Events from before its creation count as handled.
-    events_handled: usize,
-    /// The queued work, each item with the number of session events that came before it.
-    pub(super) works: VecDeque<(usize, Work)>,
-}
-
-impl Backlog {
-    pub(super) const fn begin_step(&mut self) {
-        self.until = self.done + STEP_WORK;
-    }
-
-    pub(super) const fn has_budget(&self) -> bool {
-        self.done < self.until
-    }
-
-    /// Charges a master's step to the budget. `touched` is how many locks and resources its table had touched before.
-    pub(super) fn charge(&mut self, master: &SlotMaster, touched: u64, out: &MasterOutputs) {
-        let outputs = out.table.events.len() + out.slot.len();
-        self.done += 1 + master.table().touched() - touched + outputs as u64;
-        self.any |= master.is_busy();
-    }
-
-    /// Counts all session events so far, including those that are no longer stored.
-    fn events(&self) -> usize {
-        self.discarded + self.events.len()
-    }
-
-    /// Makes the run queue of a new master.
-    pub(super) fn run_queue(&self) -> RunQueue {
-        RunQueue {
-            events_handled: self.events(),
-            works: VecDeque::new(),
-        }
-    }
-
-    /// Queues an event for all masters.
-    pub(super) fn broadcast(&mut self, event: SlotInput) {
-        self.events.push_back(event);
-        self.any = true;
-    }
-
-    /// Queues a dropped master, so that freeing its memory counts against the budget of a step.
-    pub(super) fn free(&mut self, master: SlotMaster) {
-        self.dropped.push(master);
-        self.any = true;
-    }
-
-    /// Returns whether no work or event is queued for a master. It may still be busy.
-    fn is_clear(&self, run_queue: &RunQueue) -> bool {
-        run_queue.works.is_empty() && run_queue.events_handled == self.events()
-    }
-
-    fn is_idle(&self, mastered: &Mastered) -> bool {
-        self.is_clear(&mastered.run_queue) && !mastered.master.is_busy()
-    }
-}
 
 /// Returns whether the master can do this work now, because no unfinished job could change the result.
 fn admits(master: &SlotMaster, work: &Work) -> bool {

@@ -4,44 +4,17 @@
 //! The leader appends most calls to the Raft log, and replies when they are applied. Other servers redirect the client
 //! to the leader. They relay keepalives instead, because a client may be unable to reach the leader.
 
-use dlm_core::Tick;
 use dlm_core::call::{Call, CallAnswer, CallId};
 use dlm_core::cluster::{Command, CommandRefusal, Death, Endpoint, FenceOutcome, Fenced, Join};
 use dlm_core::cluster::{ReplayOrder, Reply};
-use dlm_core::{LogIndex, ServerId, SessionId, SlotId};
+use dlm_core::{LogIndex, SessionId, SlotId};
 
 use super::ServerMachine;
+use super::call_state::{Relayed, ReplyTo};
 use super::config::CALLS_MAX;
 use super::coordinator::Renewal;
 use super::message::{Output, PeerMessage};
 use crate::members::ServerIdentity;
-
-/// The recipient of a reply.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum ReplyTo {
-    /// A client that called here.
-    Client(CallId),
-    /// A client that called another server.
-    Relay(ServerId, CallId),
-    /// A server that renewed its lease, and the time at which it sent the renewal.
-    Server(ServerId, Tick),
-}
-
-/// What a `Join` asks for beside its [`Call`].
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct JoinTerms {
-    /// 0 means the default.
-    pub lease_us: u64,
-    /// Whether the session pauses at the end of its lease.
-    pub pauses: bool,
-}
-
-/// A call that was relayed to the leader.
-#[derive(Clone, Copy, Debug)]
-pub(super) struct Relayed {
-    call: CallId,
-    until: Tick,
-}
 
 impl ServerMachine {
     /// Handles a call from a client, or one that another server has relayed.

@@ -10,9 +10,8 @@ use dlm_core::recovery::SlotInput;
 use dlm_core::{Epoch, SessionId, SlotId};
 
 use super::ServerMachine;
-use super::masters::Work;
+use super::master_state::{Departure, Work};
 use super::message::{Notice, Output};
-use super::moves::Departure;
 use super::per_slot::Key;
 
 impl ServerMachine {

@@ -8,7 +8,7 @@ use glockwork_proto::internal::REPLAY_OF;
 use glockwork_proto::internal::carriers::pausable;
 
 use super::ServerMachine;
-use super::calls::ReplyTo;
+use super::call_state::ReplyTo;
 use super::config::ASK_AGAIN_US;
 use super::coordinator::{Coordinator, Duty, Renewal};
 use super::membership::{LAG_MAX, role_of};
@@ -73,7 +73,6 @@ impl ServerMachine {
 
     /// Sets how long a session may stay unresponsive while no other session needs its locks. Call it before the first
     /// step.
-    #[doc(hidden)]
     pub const fn limit_silence(&mut self, us_max: u64) {
         self.silence_us_max = us_max;
         if let Some(coordinator) = &mut self.coordinator {
@@ -120,7 +119,6 @@ impl ServerMachine {
 
     /// Returns the next query about unresponsive sessions, if a query is due, and the other servers to which it must be
     /// sent. Those servers handle it in [`inquire`](Self::inquire). Call this after each tick.
-    #[doc(hidden)]
     pub fn take_inquiry(&mut self) -> Option<(Inquiry, Vec<ServerId>)> {
         let (coordinator, us) = (self.coordinator.as_mut()?, self.config.server);
         let now = coordinator.counted_time(self.now);
@@ -131,7 +129,6 @@ impl ServerMachine {
         Some((inquiry, running.filter(|&server| server != us).collect()))
     }
 
-    #[doc(hidden)]
     pub fn inquiry_answered(&mut self, now: Tick, master: ServerId, needed: &[SessionId]) {
         if let Some(coordinator) = &mut self.coordinator {
             let now = coordinator.counted_time(now);
@@ -140,7 +137,6 @@ impl ServerMachine {
     }
 
     /// Declares a session dead if it is unresponsive and its lease has expired. Returns whether it did so.
-    #[doc(hidden)]
     pub fn end_silence(&mut self, now: Tick, session: SessionId) -> bool {
         self.coordinator.as_mut().is_some_and(|coordinator| {
             let now = coordinator.counted_time(now);
@@ -151,7 +147,6 @@ impl ServerMachine {
     /// Expires the leases of the sessions with this name if this server is the leader, and returns whether it is the
     /// leader. **Only for tests**, because the lease holders are not told. A release build does nothing, and returns
     /// false.
-    #[doc(hidden)]
     pub fn end_leases_of(&mut self, now: Tick, name: &str) -> bool {
         let Some(coordinator) = self.coordinator.as_mut().filter(|_| cfg!(debug_assertions)) else {
             return false;
@@ -165,7 +160,6 @@ impl ServerMachine {
     }
 
     /// Notes how many bytes a session has read and written for the journal of `dead`, if this server leads.
-    #[doc(hidden)]
     pub fn note_replay_progress(
         &mut self,
         (by, nonce): (SessionId, u128),
@@ -183,7 +177,6 @@ impl ServerMachine {
     }
 
     /// Describes the progress of each replay that has reported any.
-    #[doc(hidden)]
     pub fn replay_progress(&self) -> impl Iterator<Item = String> {
         let all = self.coordinator.iter().flat_map(|it| &it.progress);
         all.filter_map(|((dead, _), bytes)| {

@@ -8,7 +8,7 @@ use dlm_core::cluster::{ClusterState, Reply};
 use glockwork_proto::internal::carriers::{pausable, volumes};
 
 use super::ServerMachine;
-use super::backup::Backups;
+use super::backup::state::Backups;
 use super::message::{Notice, Output, PeerMessage};
 use crate::replica::{Action, Context, Dropped, Event};
 

@@ -13,130 +13,29 @@
 //! `Key`). Work for an epoch that has no master on this server gets the reply `NotMaster`. The exception is work for a
 //! later epoch than this server knows. In that case the client is ahead of the server, and the work waits until the
 //! server has applied more of the log.
-//!
-//! This file and `trylocks.rs` import each other, because a delayed trylock is eventually routed to a master.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use dlm_core::cluster::{Death, Origin};
 use dlm_core::link::{BulkOperation, Done, Event, OperationKind};
 use dlm_core::operation::{Action, Operation};
 use dlm_core::recovery::{
-    Claim, ClaimedState, Config, EvictReason, ImageChunk, PhaseName, SlotInput, SlotMaster,
-    SlotOutput,
+    Claim, ClaimedState, Config, EvictReason, PhaseName, SlotInput, SlotMaster, SlotOutput,
 };
 use dlm_core::{OpId, SessionId, SlotId, Status, StatusFlags};
 use glockwork_proto::events::EventKind;
 
 use super::ServerMachine;
-use super::backlog::RunQueue;
-use super::backup::{Fetch, SlotBackup, StandIns};
+use super::backup::StandIns;
 use super::config::HELD_BACK_MAX;
-use super::message::{Notice, OrderId, Output};
-use super::moves::{Arrival, Departure};
-use super::operator::Purge;
-use super::per_slot::{Key, PerSlot};
+use super::master_state::{Arrival, Cause, Mastered, WaitReason, Work};
+use super::message::{Notice, Output};
+use super::per_slot::Key;
 use super::recording::record;
 use super::reply_cache::ReplyCache;
-use super::trylocks::{Trylocks, mark_if_recovering};
-use super::waiting::{WaitReason, Waiting};
+use super::trylocks::mark_if_recovering;
 use crate::history;
-
-#[derive(Debug, Default)]
-pub(super) struct Masters {
-    pub(super) all: PerSlot<Mastered>,
-    /// Masters that may not be serving yet, and so need ticks for their timeouts.
-    starting: BTreeSet<Key>,
-    pub(super) waiting: Waiting,
-    pub(super) trylocks: Trylocks,
-    /// The bulk operations in progress. A bulk operation removes locks in all slots, such as the locks of an owner that
-    /// has ended. Each entry has the masters that have not replied yet, and the number of locks removed so far.
-    bulk: BTreeMap<(SessionId, OpId), (BTreeSet<Key>, u32)>,
-    /// Operators' purges that some master has not finished.
-    pub(super) purges: BTreeMap<OrderId, Purge>,
-    /// Sessions that masters want evicted.
-    pub(super) evict: BTreeMap<SessionId, Death>,
-    /// Masters that are running out of fencing tokens, and so need a new epoch.
-    pub(super) tokens_low: BTreeSet<Key>,
-}
-
-/// A slot's master, and the server's state for it.
-#[derive(Debug)]
-pub(super) struct Mastered {
-    pub(super) master: SlotMaster,
-    /// The replies to operations that a client may resend after the slot has moved.
-    pub(super) replies: ReplyCache,
-    /// Set if the master gets, or got, its table from the previous master.
-    pub(super) arrival: Option<Arrival>,
-    /// Set once the master has stopped, to send its table to the next master.
-    pub(super) departure: Option<Departure>,
-    pub(super) run_queue: RunQueue,
-    /// The sessions whose claims include a pending operation, which gets its reply at the end of the recovery.
-    pub(super) unanswered: BTreeSet<SessionId>,
-    /// The operator's purge in progress, and the session that it concerns.
-    pub(super) purge: Option<(OrderId, SessionId)>,
-    /// Set while a backup may have usable copies of this table's locks.
-    pub(super) backup: Option<SlotBackup>,
-    /// Set if the master may use the copies of the previous master's backup.
-    pub(super) fetch: Option<Fetch>,
-    pub(super) stand_ins: StandIns,
-}
-
-/// The operation that caused a master's step, if any.
-#[derive(Clone, Copy, Debug, Default)]
-pub(super) struct Cause {
-    pub(super) session: Option<SessionId>,
-    /// Set if the client does not wait for the reply.
-    pub(super) lazy_reply: Option<OpId>,
-}
-
-/// A unit of work for a master.
-#[derive(Debug)]
-pub(super) enum Work {
-    Operation(Operation),
-    Claims {
-        session: SessionId,
-        claims: Vec<Claim>,
-        done: bool,
-    },
-    /// A piece of the previous master's table.
-    Image(ImageChunk),
-    /// An operator's purge of orphans.
-    Purge(OrderId),
-    /// The slot goes to another server, or to another epoch here.
-    Leave(Departure),
-}
-
-impl Work {
-    pub(super) const fn session(&self) -> Option<SessionId> {
-        match self {
-            Self::Operation(operation) => Some(operation.session),
-            Self::Claims { session, .. } => Some(*session),
-            Self::Image(_) | Self::Purge(_) | Self::Leave(_) => None,
-        }
-    }
-}
-
-impl Masters {
-    /// Returns whether a master was still recovering or receiving its table at the last tick, or was created since.
-    pub(super) fn any_starting(&self) -> bool {
-        !self.starting.is_empty()
-    }
-
-    /// Returns the masters that are in `phase`, which is `Recovering` or `Arriving`. It also removes from `starting`
-    /// the masters that have left these two phases, because no master returns to them.
-    pub(super) fn starting_in(&mut self, phase: PhaseName) -> Vec<Key> {
-        let (all, starting) = (&self.all, &mut self.starting);
-        let phase_of = |key: &Key| Some(all.get(key)?.master.phase());
-        starting.retain(|key| {
-            let begins = [PhaseName::Recovering, PhaseName::Arriving];
-            phase_of(key).is_some_and(|phase| begins.contains(&phase))
-        });
-        let those = starting.iter().copied();
-        those.filter(|key| phase_of(key) == Some(phase)).collect()
-    }
-}
 
 impl ServerMachine {
     /// Passes work on to its master, or blocks it until this server has applied enough of the log.

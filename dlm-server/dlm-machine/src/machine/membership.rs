@@ -28,7 +28,7 @@ use dlm_core::call::CallAnswer;
 use dlm_core::cluster::{ClusterState, Command, CommandRefusal, Endpoint, Origin, Role};
 
 use super::ServerMachine;
-use super::calls::ReplyTo;
+use super::call_state::{PendingChange, ReplyTo};
 use super::message::{Notice, Output};
 use crate::members::{ChangeRefusal, MemberChange, Members, ServerIdentity};
 use crate::replica::{Context, Dropped, Event};
@@ -37,20 +37,6 @@ use crate::replica::{Context, Dropped, Event};
 /// voter. A server can catch up on so few entries without a snapshot. If it got slots earlier, they would be unserved
 /// until it had caught up.
 pub(super) const LAG_MAX: u64 = 8;
-
-/// A caller's request that waits for a change of Raft's members.
-#[derive(Clone, Debug)]
-pub(super) enum PendingChange {
-    /// Adds a server. It is added to the state once Raft's change is applied.
-    Add {
-        server: ServerId,
-        identity: ServerIdentity,
-        peer_endpoint: Endpoint,
-        caller: ReplyTo,
-    },
-    /// Removes a Raft member that the state does not list.
-    Remove { caller: ReplyTo },
-}
 
 /// The leader's next step.
 #[derive(Clone, Debug, PartialEq, Eq)]

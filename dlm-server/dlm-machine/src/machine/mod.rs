@@ -14,9 +14,6 @@
 //! A starting process *announces* itself with a log entry, which gives it a number, its *incarnation*. If the cluster
 //! later declares it lost, the process drops its lock tables and announces itself again, as a new incarnation.
 //!
-//! The files that extend [`ServerMachine`] import each other: each adds the methods for one topic, and defines
-//! the state that is kept for that topic.
-//!
 //! | file | what |
 //! |---|---|
 //! | `message.rs` | inputs and outputs; messages between servers are in [`dlm_core::peer`] |
@@ -37,12 +34,14 @@
 //! | `membership.rs` | adding and removing servers |
 //! | `volumes.rs` | the records of the hosts' volumes |
 //! | `operator.rs` | ending a deadlocked wait, purging orphans |
+//! | `*_state.rs`, `probes.rs` | the state that the files above keep; these do not know the machine |
 //! | `pace.rs` | when the next tick is due |
 //! | `status.rs`, `trouble.rs` | read-only access |
 
 mod ages;
 mod backlog;
 mod backup;
+mod call_state;
 mod calls;
 mod config;
 mod coordinator;
@@ -51,15 +50,19 @@ mod fence_rule;
 mod leading;
 mod lease;
 mod log;
+mod master_state;
 mod masters;
 mod membership;
 mod message;
 mod moves;
+mod need_state;
 mod needs;
 mod notice;
 mod operator;
 mod pace;
 mod per_slot;
+mod probes;
+mod proposal_state;
 mod proposals;
 mod reach;
 mod recording;
@@ -67,8 +70,10 @@ mod reply_cache;
 mod requests;
 mod status;
 mod streams;
+
 #[cfg(test)]
 mod tests;
+
 mod trouble;
 mod trylocks;
 mod unresponsive;
@@ -76,27 +81,22 @@ mod volumes;
 mod waiting;
 
 pub use ages::SessionAge;
-pub use backlog::STEP_WORK;
 pub use config::{
     ANSWERED_MAX, ASK_AGAIN_US, CALLS_MAX, EVENTS_KEPT_MAX, HELD_BACK_MAX, MachineConfig,
 };
-use fence_rule::FenceRule;
+
 pub use message::{Input, Notice, Output, PeerMessage, Proposal, StreamId};
 pub use message::{OrderId, OrderRefusal, Ordered};
 pub use reply_cache::{HandedLedger, HandedSession};
 pub use status::Leases;
 pub use streams::StreamStatus;
 
-/// What our server and simulator need beyond the released interface. It may change in any version.
-#[doc(hidden)]
-pub mod internal {
-    pub use super::calls::JoinTerms;
-    pub use super::fence_rule::FenceRule;
-    pub use super::trouble::Trouble;
-    pub use super::trylocks::DelayedTrylock;
-    pub use super::unresponsive::{GRACE_US, Inquiry, SILENCE_US_MAX_DEFAULT};
-    pub use crate::replica::rollback::Rollback;
-}
+pub use crate::replica::rollback::Rollback;
+pub use call_state::JoinTerms;
+pub use fence_rule::FenceRule;
+pub use trouble::Trouble;
+pub use trylocks::DelayedTrylock;
+pub use unresponsive::{GRACE_US, Inquiry, SILENCE_US_MAX_DEFAULT};
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
@@ -109,18 +109,17 @@ use glockwork_proto::wire::VolumeTable;
 
 use crate::history::LockHistory;
 use crate::replica::{Action, Context, Event, Replica};
-use backlog::Backlog;
-use backup::Backups;
-use calls::{JoinTerms, Relayed, ReplyTo};
+use backup::state::Backups;
+use call_state::{PendingChange, Relayed, ReplyTo};
 use coordinator::{Coordinator, Renewal};
 use lease::Lease;
-use masters::Masters;
-use membership::PendingChange;
-use needs::Needs;
-use proposals::PendingProposals;
-use reach::Reach;
+use master_state::{Backlog, Masters};
+use need_state::Needs;
+use probes::Reach;
+use proposal_state::PendingProposals;
 use streams::Streams;
-use unresponsive::SILENCE_US_MAX_DEFAULT;
+
+pub use master_state::STEP_WORK;
 
 #[derive(Debug)]
 pub struct ServerMachine {
@@ -258,7 +257,6 @@ impl ServerMachine {
         self.lease.from = time;
     }
 
-    #[doc(hidden)]
     pub const fn set_fence_rule(&mut self, rule: FenceRule) {
         self.fence_rule = rule;
     }
@@ -283,7 +281,6 @@ impl ServerMachine {
     }
 
     /// Records for [`troubles`](Self::troubles) that an open stream is relayed by another server.
-    #[doc(hidden)]
     pub fn note_relay(&mut self, stream: StreamId, relay: ServerId) {
         self.streams.note_relay(stream, relay);
     }

@@ -16,47 +16,15 @@
 //!
 //! [`ReplyCache`]: super::reply_cache::ReplyCache
 
+use dlm_core::ServerId;
 use dlm_core::recovery::{ImageChunk, PhaseName, SlotInput};
-use dlm_core::{Epoch, ServerId, Tick};
 
 use super::ServerMachine;
 use super::config::ASK_AGAIN_US;
-use super::masters::Work;
+use super::master_state::{Departure, Work};
 use super::message::{Output, PeerMessage};
 use super::per_slot::Key;
 use super::reply_cache::HandedLedger;
-
-/// An incoming table.
-#[derive(Debug)]
-pub(super) struct Arrival {
-    from: ServerId,
-    /// The piece that is being requested, and when the request is repeated.
-    next: u32,
-    ask_at: Tick,
-    /// The reply cache that came with the first piece. It is installed once the whole table has arrived.
-    handed: Option<HandedLedger>,
-}
-
-impl Arrival {
-    pub(super) const fn new(from: ServerId) -> Self {
-        Self {
-            from,
-            next: 0,
-            ask_at: Tick(0),
-            handed: None,
-        }
-    }
-}
-
-/// An outgoing table.
-#[derive(Debug)]
-pub(super) struct Departure {
-    pub(super) to: ServerId,
-    /// The slot's epoch at the next master.
-    pub(super) epoch: Epoch,
-    /// The reply cache as of the master's stop. It goes with the first piece.
-    pub(super) handed: Option<HandedLedger>,
-}
 
 impl ServerMachine {
     /// Stops a master permanently and starts to send its table.

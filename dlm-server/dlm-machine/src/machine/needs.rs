@@ -24,10 +24,10 @@ use dlm_core::recovery::SlotMaster;
 use dlm_core::{LockspaceId, Mode, Owner, ResourceName, SessionId, Tick};
 
 use super::ServerMachine;
-use super::masters::{Mastered, Work};
+use super::master_state::{Mastered, WaitReason, Work};
+use super::need_state::Needs;
 use super::per_slot::Key;
 use super::unresponsive::Inquiry;
-use super::waiting::WaitReason;
 
 /// How many locks one search may visit: about a millisecond of work.
 const VISITED_MAX: usize = 8192;
@@ -40,63 +40,6 @@ const RECENT_US: u64 = 2_000_000;
 const CHECKS_TO_EVICT: u64 = 5;
 
 type Sessions = BTreeSet<SessionId>;
-
-#[derive(Debug, Default)]
-pub(super) struct Needs {
-    /// The unresponsive sessions in the leader's last inquiry, each with the end of its grace period.
-    silent: BTreeMap<SessionId, Tick>,
-    asked_at: Tick,
-    /// When this server first learned that each of these sessions had no lease.
-    expired: BTreeMap<SessionId, Tick>,
-    /// When each session was last without its lease, or in its grace period. Kept for as long as a session may take to
-    /// send its claims.
-    excused: BTreeMap<SessionId, Tick>,
-    /// When each unresponsive session last blocked a trylock.
-    tried: BTreeMap<SessionId, Tick>,
-    /// When a trylock last met a recovery that was waiting for each unresponsive session.
-    tried_in_recovery: BTreeMap<SessionId, Tick>,
-    check_at: Tick,
-    /// For each session, the number of consecutive checks in which it was needed and had no stream.
-    missing: BTreeMap<SessionId, u64>,
-}
-
-impl Needs {
-    #[inline]
-    pub(super) fn any_silent(&self) -> bool {
-        !self.silent.is_empty()
-    }
-
-    /// Returns whether a session is unresponsive or has just come back.
-    pub(super) fn is_excused(&self, session: SessionId) -> bool {
-        self.excused.contains_key(&session)
-    }
-
-    /// Lists the live sessions that have no lease.
-    pub(super) fn expired_sessions(&self) -> impl Iterator<Item = SessionId> {
-        let expired = self.expired.keys().copied();
-        expired.filter(|it| self.silent.contains_key(it))
-    }
-
-    /// Returns whether a master awaits the claims of a session that is unresponsive or has just come back.
-    pub(super) fn excuses(&self, master: &SlotMaster) -> bool {
-        !self.excused.is_empty() && master.awaited().any(|it| self.excused.contains_key(&it))
-    }
-
-    /// Returns how long each unresponsive session has been without its lease, for the next leader.
-    pub(super) fn unresponsive(&self, now: Tick) -> impl Iterator<Item = (SessionId, u64)> {
-        let known = self
-            .expired
-            .iter()
-            .filter(|(it, _)| self.silent.contains_key(it));
-        known.map(move |(&session, &at)| (session, now.since(at)))
-    }
-
-    /// Returns the grace periods that the previous leader gave, for the next leader.
-    pub(super) fn graces(&self, now: Tick) -> impl Iterator<Item = (SessionId, u64)> {
-        let running = self.silent.iter().filter(move |(_, end)| now < **end);
-        running.map(move |(&session, end)| (session, end.since(now)))
-    }
-}
 
 /// Collects the sessions that block some request.
 #[derive(Default)]
@@ -129,7 +72,6 @@ impl Search {
 
 impl ServerMachine {
     /// Replies to the leader's inquiry with the sessions that are needed on this server.
-    #[doc(hidden)]
     pub fn inquire(&mut self, now: Tick, inquiry: &Inquiry) -> Vec<SessionId> {
         self.backups.review();
         let needs = &mut self.needs;

@@ -9,35 +9,12 @@ use dlm_core::deadlock::Victim;
 use dlm_core::link::Event;
 use dlm_core::outputs::{Change, Trace};
 use dlm_core::recovery::{PhaseName, SlotInput};
-use dlm_core::{LockspaceId, Owner, SessionId, SlotId, Status};
+use dlm_core::{LockspaceId, Owner, SessionId, Status};
 
 use super::ServerMachine;
-use super::masters::{Cause, Mastered, Work};
+use super::master_state::{Cause, Mastered, Purge, Work};
 use super::message::{OrderId, OrderRefusal, Ordered, Output};
 use super::per_slot::Key;
-
-/// A purge of orphans that is in progress.
-#[derive(Debug)]
-pub(super) struct Purge {
-    session: SessionId,
-    lockspace: LockspaceId,
-    owner: Option<Owner>,
-    /// How many masters have not finished it.
-    missing: usize,
-    locks: u64,
-    slots: Vec<SlotId>,
-}
-
-impl Purge {
-    pub(super) fn answer(self, order: OrderId) -> Output {
-        let Self {
-            locks, mut slots, ..
-        } = self;
-        slots.sort_unstable();
-        let outcome = Ordered::Purged { locks, slots };
-        Output::Ordered { order, outcome }
-    }
-}
 
 impl ServerMachine {
     /// Ends the victim's wait, if that same wait is still pending. A dead session's waits end with the session.

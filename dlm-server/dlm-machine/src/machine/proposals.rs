@@ -6,7 +6,6 @@
 //! keep the disks busy for longer than a lease lasts. So only the first new proposal is sent at once. Later ones are
 //! sent at most once a tick, and one proposal names all slots that have begun to serve.
 
-use dlm_core::Tick;
 use dlm_core::cluster::{Origin, ServerStarted, Versions};
 use dlm_core::recovery::PhaseName;
 use glockwork_proto::VersionRange;
@@ -15,36 +14,6 @@ use super::ServerMachine;
 use super::config::ASK_AGAIN_US;
 use super::message::{Output, PeerMessage, Proposal};
 use super::per_slot::Key;
-
-#[derive(Debug, Default)]
-pub(super) struct PendingProposals {
-    /// When to send the proposals again, even if they are unchanged.
-    again: Tick,
-    /// The earliest time for the next batch.
-    not_before: Tick,
-    /// Whether the proposals may have changed since they were last sent.
-    hurried: bool,
-    /// The proposals that were last sent.
-    last: Vec<Proposal>,
-}
-
-impl PendingProposals {
-    /// Notes that there may be a new proposal.
-    pub(super) const fn hurry(&mut self) {
-        self.hurried = true;
-    }
-
-    /// Returns whether no proposal waits to be sent or to be applied.
-    pub(super) const fn are_settled(&self) -> bool {
-        !self.hurried && self.last.is_empty()
-    }
-
-    /// Treats all proposals as unsent.
-    pub(super) fn forget(&mut self) {
-        self.last.clear();
-        self.hurried = true;
-    }
-}
 
 impl ServerMachine {
     /// Sends the due proposals, if there is a leader.

@@ -23,14 +23,13 @@
 //! request for the slot map, whose reply fills several packets. A connection delivers data in order, so those probes
 //! then fail as they would on a broken link.
 
-use std::collections::{BTreeMap, VecDeque};
-
 use dlm_core::call::{Call, CallId};
 use dlm_core::cluster::Endpoint;
 use dlm_core::{ServerId, SessionId, Tick};
 
 use super::ServerMachine;
 use super::message::{Output, PeerMessage};
+use super::probes::Probe;
 use crate::replica::Event;
 
 const PROBE_EVERY_US: u64 = 500_000;
@@ -46,48 +45,6 @@ const PROBE_LOST_US: u64 = 1_000_000;
 /// One in this many rounds of probes also requests the slot map, to test large packets. Every round does so while a
 /// link is suspect.
 const LARGE_ONE_IN: u64 = 4;
-
-/// The minimum and maximum backoff before a server rejoins. The minimum applies after the server is declared lost for
-/// the second consecutive time. The backoff is reset if the server then goes the maximum time without being lost.
-const DAMPING_US_MIN: u64 = 4_000_000;
-const DAMPING_US_MAX: u64 = 64_000_000;
-
-#[derive(Debug, Default)]
-pub(super) struct Reach {
-    probe_at: Tick,
-    /// The probes of each other member, newest first.
-    probes: BTreeMap<ServerId, VecDeque<Probe>>,
-    rounds: u64,
-    /// When this process may announce itself again, if the cluster has ever declared it lost.
-    returns_at: Option<Tick>,
-    damping_us: u64,
-}
-
-#[derive(Clone, Copy, Debug)]
-struct Probe {
-    call: CallId,
-    sent: Tick,
-    took_us: Option<u64>,
-}
-
-impl Reach {
-    pub(super) fn note_loss(&mut self, now: Tick) {
-        self.damping_us = match self.returns_at {
-            Some(at) if now.since(at) < DAMPING_US_MAX => {
-                (2 * self.damping_us).clamp(DAMPING_US_MIN, DAMPING_US_MAX)
-            }
-            _ => 0,
-        };
-        self.returns_at = Some(now.plus(self.damping_us));
-    }
-
-    pub(super) fn answered(&mut self, now: Tick, from: ServerId, call: CallId) {
-        let mut probes = self.probes.get_mut(&from).into_iter().flatten();
-        if let Some(probe) = probes.find(|probe| probe.call == call) {
-            probe.took_us.get_or_insert_with(|| now.since(probe.sent));
-        }
-    }
-}
 
 impl ServerMachine {
     pub(super) fn probe_servers(&mut self, out: &mut Vec<Output>) {
@@ -220,7 +177,6 @@ impl ServerMachine {
     }
 
     /// Returns whether this server has its lease and reaches all running servers.
-    #[doc(hidden)]
     #[must_use]
     pub fn is_connected(&self, now: Tick) -> bool {
         self.lease.holds(now)
@@ -232,7 +188,6 @@ impl ServerMachine {
 
     /// Returns the next server on the route of a relayed request for `target`, which may be this server. If
     /// `has_hopped` is set, the request goes directly to its target, which prevents routing loops.
-    #[doc(hidden)]
     #[must_use]
     pub fn next_hop(&self, target: &Endpoint, has_hopped: bool) -> Option<ServerId> {
         let mut servers = self.state.servers().iter();

@@ -12,7 +12,7 @@ use dlm_core::{RequestFlags, SessionId, SlotId, Status};
 use glockwork_proto::VersionRange;
 
 use super::ServerMachine;
-use super::masters::Work;
+use super::master_state::Work;
 use super::message::{Output, StreamId};
 use super::streams::SequenceCheck;
 use super::trylocks::take_patience;

@@ -26,7 +26,6 @@ impl ServerMachine {
         self.history.drop_unwatched();
     }
 
-    #[doc(hidden)]
     #[must_use]
     pub const fn journal(&self) -> &LockHistory {
         self.history()
@@ -53,7 +52,6 @@ impl ServerMachine {
     }
 
     /// Lists the unfenced dead sessions, each with the fence that this server would demand as the leader.
-    #[doc(hidden)]
     pub fn fences_wanted(&self) -> impl Iterator<Item = (SessionId, FenceNeed)> {
         self.fence_rule.wanted(&self.state)
     }

@@ -18,7 +18,6 @@ pub struct Trouble {
 }
 
 impl ServerMachine {
-    #[doc(hidden)]
     #[must_use]
     pub fn troubles(&self, now: Tick) -> Vec<Trouble> {
         let aside = self

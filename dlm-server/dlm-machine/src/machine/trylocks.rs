@@ -21,14 +21,14 @@
 use std::collections::BTreeSet;
 
 use dlm_core::cluster::FenceNeed;
-use dlm_core::link::{BulkOperation, Event, OperationKind};
+use dlm_core::link::{Event, OperationKind};
 use dlm_core::operation::{Action, Operation};
 use dlm_core::recovery::{PhaseName, SlotMaster};
 use dlm_core::{LockId, LockspaceId, Mode, OpId, Owner, RequestFlags, ResourceName, SessionId};
 use dlm_core::{Status, StatusFlags, Tick};
 
 use super::ServerMachine;
-use super::masters::Work;
+use super::master_state::{Held, Work};
 use super::message::Output;
 use super::per_slot::Key;
 
@@ -48,20 +48,6 @@ const HEARD_LASTS_US: u64 = 50_000;
 /// otherwise look like a deadlock for a moment.
 const LISTED_AFTER_US: u64 = 250_000;
 
-#[derive(Debug, Default)]
-pub(super) struct Trylocks {
-    held: Vec<Held>,
-    /// The sessions that were asked for a sign of life and have not replied yet.
-    asked: BTreeSet<SessionId>,
-}
-
-#[derive(Debug)]
-struct Held {
-    key: Key,
-    operation: Operation,
-    since: Tick,
-}
-
 /// A delayed trylock, for listings.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
@@ -76,31 +62,6 @@ pub struct DelayedTrylock {
     /// Whether it converts a lock that the lock table has.
     pub is_conversion: bool,
     pub since: Tick,
-}
-
-impl Trylocks {
-    #[inline]
-    pub(super) const fn any(&self) -> bool {
-        !self.held.is_empty()
-    }
-}
-
-impl Held {
-    fn must_precede(&self, later: &Action) -> bool {
-        use OperationKind::{Convert, Request};
-        match (later, self.operation.as_try()) {
-            (Action::Single(later), Some(own)) => later.lock() == own.lock(),
-            (
-                Action::Bulk(BulkOperation::OwnerEnded { owner: ended }),
-                Some(Request { owner, .. } | Convert { owner, .. }),
-            ) => ended == owner,
-            (
-                Action::Bulk(BulkOperation::LeaveLockspace { lockspace: left }),
-                Some(Request { lockspace, .. }),
-            ) => left == lockspace,
-            _ => true,
-        }
-    }
 }
 
 /// Removes [`RequestFlags::PATIENT`] from an operation. Returns whether the operation is a trylock that had the flag.

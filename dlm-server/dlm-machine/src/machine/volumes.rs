@@ -11,18 +11,16 @@ use glockwork_proto::render;
 use glockwork_proto::wire::VolumeTable;
 
 use super::ServerMachine;
-use super::calls::ReplyTo;
+use super::call_state::ReplyTo;
 use super::message::Output;
 use crate::replica::Event;
 
 impl ServerMachine {
-    #[doc(hidden)]
     #[must_use]
     pub const fn volumes(&self) -> &VolumeTable {
         &self.volumes
     }
 
-    #[doc(hidden)]
     #[must_use]
     pub fn other_voters(&self) -> Vec<ServerId> {
         let members = self.replica.members().iter();
@@ -33,7 +31,6 @@ impl ServerMachine {
 
     /// Proposes a table. The reply is `Done` if the table has replaced the previous table, and otherwise a refusal. In
     /// both cases, this server has then applied all earlier changes.
-    #[doc(hidden)]
     pub fn propose_volumes(
         &mut self,
         now: Tick,

@@ -6,33 +6,14 @@
 //!
 //! Both blocked and queued work count against the session's limit, [`EVENTS_KEPT_MAX`](super::EVENTS_KEPT_MAX).
 
-use std::collections::{BTreeMap, VecDeque};
-
 use dlm_core::link::OperationKind;
 use dlm_core::operation::Action;
 use dlm_core::{Epoch, LockspaceId, LogIndex, SessionId, SlotId, Tick};
 
 use super::ServerMachine;
-use super::masters::Work;
+use super::master_state::{WaitReason, Work};
 use super::message::Output;
 use super::per_slot::Key;
-
-/// The event that blocked work waits for.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum WaitReason {
-    /// The work names an epoch that this server has not applied yet.
-    Epoch,
-    /// The work names a lockspace that the session has not opened as far as this server knows, or is queued behind such
-    /// work. The request may still be valid: the Raft leader confirms an opening once it has applied that log entry,
-    /// and this server may apply the entry later. [`ServerMachine::release_unopened`] decides when to refuse the work.
-    Lockspace(SessionId),
-    /// The master is recovering, is receiving its table, or has run out of fencing tokens. The work waits here and not
-    /// in the master, because the reply cache that comes with the table may already have its reply.
-    Service,
-}
-
-/// All blocked work with its time of arrival: first in, first out for each reason and master.
-pub(super) type Waiting = BTreeMap<(WaitReason, Key), VecDeque<(Tick, Work)>>;
 
 impl ServerMachine {
     #[cold]

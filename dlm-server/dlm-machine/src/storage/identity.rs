@@ -1,9 +1,8 @@
 //! The identity file in a lock server's directory: a short, human-readable text that names the cluster and the server.
 
 use std::collections::BTreeMap;
-use std::fs::{self, File};
-use std::io::{self, Write as _};
 use std::path::Path;
+use std::{fs, io};
 
 use dlm_core::ServerId;
 
@@ -15,9 +14,6 @@ use crate::members::ServerIdentity;
 pub const FORMAT: u32 = 1;
 
 pub const FILE: &str = "identity";
-
-/// The temporary name while the file is written.
-pub const NEW: &str = "identity.new";
 
 /// The id that a cluster gets at its founding: a random number, or [`cluster_of`] its first servers' random identities.
 /// Servers ignore messages from other clusters.
@@ -57,7 +53,9 @@ pub struct Identity {
 }
 
 impl Identity {
-    fn render(&self) -> String {
+    /// Returns the text of the file.
+    #[must_use]
+    pub fn render(&self) -> String {
         let text = format!(
             "format {FORMAT}\ncluster {:032x}\nserver {}\nidentity {:032x}\n",
             self.cluster.0, self.server.0, self.server_identity.0
@@ -70,20 +68,6 @@ impl Identity {
     #[must_use]
     pub fn is_kept_in(dir: &Path) -> bool {
         dir.join(FILE).exists()
-    }
-
-    /// Writes the file atomically.
-    pub fn save(&self, dir: &Path) -> Result<(), StorageError> {
-        let (new, file) = (dir.join(NEW), dir.join(FILE));
-        let save = || -> io::Result<()> {
-            let mut writer = File::create(&new)?;
-            writer.write_all(self.render().as_bytes())?;
-            writer.sync_all()?;
-            fs::rename(&new, &file)?;
-            File::open(dir)?.sync_all()
-        };
-        save()
-            .map_err(|source| StorageError::io(format!("cannot write {}", file.display()), source))
     }
 
     pub fn load(dir: &Path) -> Result<Self, StorageError> {
@@ -181,7 +165,7 @@ mod tests {
         let dir = tempfile::tempdir().expect("a directory");
         let load = || Identity::load(dir.path());
         assert!(matches!(load(), Err(StorageError::NotCreated { .. })));
-        identity.save(dir.path()).expect("saved");
+        fs::write(dir.path().join(FILE), identity.render()).expect("saved");
         assert_eq!(load().expect("loaded"), identity);
         let file = dir.path().join(FILE);
         let text = fs::read(&file).expect("read");

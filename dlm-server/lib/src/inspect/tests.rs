@@ -206,11 +206,17 @@ async fn any_server_shows_a_deadlock_that_spans_two_servers() {
     while let Some(page) = pages.message().await.unwrap() {
         assert!(coverage.is_none(), "only the last page has coverage");
         coverage = page.coverage.clone();
-        listed.extend(convert::locks_page(page).unwrap());
+        listed.extend(page.resources);
     }
     let listed: Vec<_> = listed
         .iter()
-        .map(|one| (one.name.to_string(), one.locks.len(), one.server.0))
+        .map(|one| {
+            (
+                convert::resource_name(&one.name).unwrap().to_string(),
+                one.locks.len(),
+                one.server,
+            )
+        })
         .collect();
     let masters = names.each_ref().map(|text| {
         let slot = SlotId::of(SPACE, &name(text));

@@ -22,7 +22,7 @@ use crate::access::local_user::LocalUser;
 use crate::access::owners::Reservation;
 use crate::fence::check_argument;
 use crate::fence::servers::own_host;
-use crate::machine::internal::JoinTerms;
+use crate::machine::JoinTerms;
 
 /// How often a server looks for sessions whose owners it does not know, and how long the other servers have to reply.
 const ASK_EVERY: Duration = Duration::from_secs(1);

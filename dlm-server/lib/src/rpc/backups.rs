@@ -20,7 +20,7 @@ use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::transport::server::Connected;
-use tonic::{Request, Response, Status};
+use tonic::{Request, Status};
 use tracing::debug;
 
 use super::context::{LinkQueue, Running, ServiceContext, invalid_argument};
@@ -40,23 +40,6 @@ type Link<T> = plain::Link<T, wire::BackupFrame, ReceiverStream<Outgoing>>;
 fn link<T: Io>(socket: T, outgoing: mpsc::Receiver<Outgoing>) -> Link<T> {
     Link::new(socket, ReceiverStream::new(outgoing), SERVER_LINK_PROBES)
         .with_record_bytes_max(PEER_MESSAGE_BYTES_MAX)
-}
-
-/// `glockwork.v1.Backups`.
-#[derive(Debug)]
-pub(crate) struct BackupsService(pub(crate) Arc<ServiceContext>);
-
-#[tonic::async_trait]
-impl wire::backups_server::Backups for BackupsService {
-    async fn show(
-        &self,
-        request: Request<wire::ShowBackupRequest>,
-    ) -> Result<Response<wire::ShowBackupReply>, Status> {
-        self.0.caller(&request)?.check_look()?;
-        let backup = self.0.handle()?.tell(|machine, _| machine.backup()).await?;
-        let backup = backup.map_or(0, |server| server.0);
-        Ok(Response::new(wire::ShowBackupReply { backup }))
-    }
 }
 
 impl ServiceContext {

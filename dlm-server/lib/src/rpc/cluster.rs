@@ -27,7 +27,7 @@ use super::context::{Running, ServiceContext, invalid_argument};
 use crate::access::Caller;
 use crate::gate;
 use crate::inspect::{note_volumes, purge};
-use crate::machine::internal::JoinTerms;
+use crate::machine::JoinTerms;
 use crate::members::ServerIdentity;
 use crate::runtime::introduce;
 

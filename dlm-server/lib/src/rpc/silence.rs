@@ -10,7 +10,7 @@ use tokio::time::timeout;
 use tonic::{Request, Response, Status};
 
 use super::context::ServiceContext;
-use crate::machine::internal::Inquiry;
+use crate::machine::Inquiry;
 
 /// The timeout for a reply. By then, the leader has repeated its inquiry many times.
 const ANSWER_WITHIN: Duration = Duration::from_secs(2);

@@ -12,7 +12,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use dlm_core::ServerId;
-use glockwork_net::internal::TrustedCluster;
+use glockwork_net::TrustedCluster;
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 use tracing::{debug, error, info, warn};

@@ -22,8 +22,8 @@ use super::server_loop::inputs::{
 };
 use super::sessions::SessionOutbox;
 use crate::error::Stopping;
-use crate::machine::internal::FenceRule;
-use crate::machine::internal::JoinTerms;
+use crate::machine::FenceRule;
+use crate::machine::JoinTerms;
 use crate::machine::{Ordered, PeerMessage, ServerMachine, StreamId};
 use crate::storage::StorageError;
 

@@ -10,7 +10,6 @@ use dlm_core::cluster::Endpoint;
 use glockwork_net::{Incoming, Listener, Port, address};
 use glockwork_proto::frames::link_server::LinkServer;
 use glockwork_proto::peer::PeerHello;
-use glockwork_proto::wire::backups_server::BackupsServer;
 use glockwork_proto::wire::cluster_server::ClusterServer;
 use glockwork_proto::wire::elections_server::ElectionsServer;
 use glockwork_proto::wire::eviction_server::EvictionServer;
@@ -57,9 +56,9 @@ use crate::limits::{PROBE_INTERVAL, PROBE_WAIT_MAX, STOP_WAIT_MAX};
 use crate::machine::{MachineConfig, ServerMachine};
 use crate::replica::{self, Replica};
 use crate::rpc::{
-    BackupStreams, BackupsService, ClusterService, FaultService, FoundingService, LeaseService,
-    LinkService, LockService, PeerService, RelayService, ReplaysService, RightsService, Running,
-    ServiceContext, SilenceService, VolumesService,
+    BackupStreams, ClusterService, FaultService, FoundingService, LeaseService, LinkService,
+    LockService, PeerService, RelayService, ReplaysService, RightsService, Running, ServiceContext,
+    SilenceService, VolumesService,
 };
 use crate::settings::Settings;
 use crate::storage::Identity;
@@ -358,7 +357,6 @@ async fn router(
     let lock = LockServer::new(LockService(Arc::clone(context)));
     let inspect = Arc::new(InspectService::new(Arc::clone(context)));
     let elections = ElectionsService::new(Arc::clone(context));
-    let backups = BackupsServer::new(BackupsService(Arc::clone(context)));
     let fault = FaultServer::new(FaultService(Arc::clone(context)));
     let founding = FoundingServer::new(FoundingService(Arc::clone(context)));
     let (health, health_service) = tonic_health::server::health_reporter();
@@ -371,7 +369,6 @@ async fn router(
         .add_service(cluster)
         .add_service(relay)
         .add_service(SilenceServer::new(SilenceService(Arc::clone(context))))
-        .add_service(backups)
         .add_service(eviction)
         .add_service(replays)
         .add_service(lock)

@@ -48,7 +48,7 @@ use crate::error::EngineError;
 use crate::fence::servers::Servers;
 use crate::fence::{DeadSession, Fencer, Writes};
 use crate::limits::STREAMS_MAX;
-use crate::machine::internal::Inquiry;
+use crate::machine::Inquiry;
 use crate::machine::{CALLS_MAX, Input, Notice, OrderId, Ordered, Output, ServerMachine, StreamId};
 use crate::metrics::Metrics;
 use crate::storage::{StorageError, retired};

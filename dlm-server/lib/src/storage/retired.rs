@@ -9,7 +9,7 @@ use std::path::Path;
 
 use super::StorageError;
 use super::note::{self, RETIRED};
-use crate::machine::internal::Rollback;
+use crate::machine::Rollback;
 
 /// Retires the storage, and returns the error with which the server stops.
 pub(crate) fn retire(dir: Option<&Path>, rollback: Rollback) -> StorageError {

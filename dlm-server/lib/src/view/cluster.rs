@@ -79,6 +79,7 @@ pub fn report(machine: &ServerMachine, now: Tick) -> wire::ServerReport {
         server_lease_us: machine.timing().server_lease_us,
         settings: Vec::new(),
         host: String::new(),
+        backup: Some(machine.backup().map_or(0, |server| server.0)),
         warnings: machine
             .troubles(now)
             .into_iter()

@@ -18,8 +18,8 @@ use prost::bytes::Bytes;
 
 use super::scan::Scan;
 use super::trylocks::with_trylocks;
+use crate::machine::DelayedTrylock;
 use crate::machine::ServerMachine;
-use crate::machine::internal::DelayedTrylock;
 
 type Read<T> =
     fn(&LockTable, (LockspaceId, &ResourceName), Option<QueueCursor>, usize) -> Option<Part<T>>;

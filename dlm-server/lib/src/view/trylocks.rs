@@ -5,7 +5,7 @@ use dlm_core::deadlock::{LockView, Queue, ResourceView};
 use dlm_core::detail::{LockDetail, ResourceDetail};
 use dlm_core::{LockspaceId, ResourceName, StatusFlags, Token};
 
-use crate::machine::internal::DelayedTrylock;
+use crate::machine::DelayedTrylock;
 
 /// A resource in a listing.
 pub(super) trait Listed {

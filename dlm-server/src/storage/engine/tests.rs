@@ -162,12 +162,11 @@ fn a_truncated_or_removed_file_is_detected() {
     ));
     // Another server's log under this one's identity.
     let mixed = copy(dir.path());
-    Identity {
+    let other = Identity {
         server_identity: ServerIdentity(18),
         ..IDENTITY
-    }
-    .save(mixed.path())
-    .expect("saved");
+    };
+    fs::write(mixed.path().join(identity::FILE), other.render()).expect("saved");
     assert!(open(mixed.path()).is_err());
 }
 

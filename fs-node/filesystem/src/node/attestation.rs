@@ -15,7 +15,7 @@ use std::time::Duration;
 use dlm_admin::attestation::{self, Record, Writer};
 use dlm_locks::internal::Attest;
 use dlm_locks::{Client, ConnectOptions, Guard};
-use glockwork_volume::internal::KeptOpen;
+use glockwork_volume::KeptOpen;
 use tokio::runtime::Runtime;
 use tokio::task::{AbortHandle, spawn_blocking};
 use tokio::time::sleep;

@@ -1,7 +1,7 @@
 //! The thread that lets a node notice that its storage has lost completed writes.
 //!
 //! The thread increases the write counter of the node's journal after the node has written, and keeps checking that no
-//! journal's counter decreases. [`fs_core::internal::rollback`] explains the counters, and
+//! journal's counter decreases. [`fs_core::rollback`] explains the counters, and
 //! `store/guarded_device.rs` does the I/O.
 
 use std::io;

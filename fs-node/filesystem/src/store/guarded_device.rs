@@ -13,7 +13,7 @@
 //!
 //! A node stops writing if its storage has lost completed writes, so that the disk is an *old copy* of the volume.
 //!
-//! [`fs_core::internal::rollback`] explains the write counters that reveal such a loss, and `node/counting.rs` has the
+//! [`fs_core::rollback`] explains the write counters that reveal such a loss, and `node/counting.rs` has the
 //! thread that increases and checks them. A write or a flush waits for a check of its own only if the last check is no
 //! longer recent, as after an idle time or an outage of the storage.
 //!
@@ -50,8 +50,8 @@ use dlm_admin::internal::OLD_COPY;
 use dlm_locks::Client;
 use fs_core::gfs2::Block;
 use fs_core::gfs2::disk::SUPERBLOCK_OFFSET;
-use fs_core::internal::rollback::{Count, Pace};
 use fs_core::reservations::SEAL_OFFSET;
+use fs_core::rollback::{Count, Pace};
 use fs_core::tenure::{BEAT_OFFSET, OWNER_OFFSET, Owner, SECTOR_BYTES};
 
 pub(crate) use self::permit::IoPermit;

@@ -23,10 +23,10 @@ use std::time::Duration;
 
 use dlm_locks::glocks::{GlockError, Holder};
 use dlm_locks::{GlockName, HolderFlags, Owner, State};
+use fs_core::gfs2::placement::{Remap, Windows};
 use fs_core::gfs2::quota::{self, Pending, QuotaId};
 use fs_core::gfs2::space::Space;
 use fs_core::gfs2::{Changes, Error, Need, Progress, Transaction};
-use fs_core::internal::{Remap, Windows};
 
 pub(super) use self::room::Room;
 use super::Filesystem;

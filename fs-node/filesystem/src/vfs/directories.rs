@@ -16,7 +16,7 @@ use std::time::{Duration, Instant};
 use dlm_admin::inspect::{self, ClusterSession};
 use dlm_locks::glocks::{GlockError, Holder};
 use dlm_locks::{GlockName, HolderFlags, Owner, State};
-use fs_core::internal::directory_wait::{DirectoryWait, Event, Step};
+use fs_core::directory_wait::{DirectoryWait, Event, Step};
 use tokio::time::timeout;
 
 pub(crate) use self::state::SharedDirectories;

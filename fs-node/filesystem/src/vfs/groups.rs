@@ -8,7 +8,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::{Duration, Instant};
 
-use fs_core::internal::{Remap, Windows};
+use fs_core::gfs2::placement::{Remap, Windows};
 
 use super::damage::Damage;
 use super::reserve::Reserve;

@@ -15,7 +15,7 @@ use dlm_locks::glocks::{GlockError, Holder};
 use dlm_locks::{GlockName, GlockType, HolderFlags, Owner, State};
 use fs_core::gfs2::disk::StatfsChange;
 use fs_core::gfs2::journal;
-use fs_core::internal::store_own;
+use fs_core::gfs2::journal::store_own;
 
 use super::Filesystem;
 use crate::error::IoError;

@@ -20,6 +20,7 @@ use fs_core::gfs2::journal;
 use fs_core::gfs2::journal::log::{Flush, Release, Which, WriteBack};
 use fs_core::gfs2::{Block, Blocks, Changes, Error};
 
+use super::log_state::{Counters, Log, State};
 use super::{Volume, now};
 use crate::budget::BUDGET;
 use crate::store::write_blocks;
@@ -31,36 +32,6 @@ const WRITE_ALL_MAX: usize = 4096;
 /// the node dies, every node that needs its locks waits until a survivor has read these blocks and written them in
 /// place.
 const LIVE_BLOCKS_MAX: u32 = 1 << 15;
-
-/// This node's journal.
-pub struct Log {
-    state: Mutex<State>,
-    /// Held during a flush or a write-back.
-    flushing: Mutex<()>,
-    /// Writes back the data of an inode.
-    data: OnceLock<Box<WriteData>>,
-    counters: Counters,
-}
-
-/// Writes the dirty pages of an inode back.
-type WriteData = dyn Fn(u64) -> io::Result<()> + Send + Sync;
-
-struct State {
-    machine: journal::Log,
-    /// Inodes with new blocks in the current batch. Their data is written first, so that a crash cannot expose another
-    /// file's old bytes.
-    ordered: BTreeSet<u64>,
-    /// Inodes that the current batch creates, and of which the device therefore has no version.
-    created: BTreeSet<u64>,
-    operations: u64,
-}
-
-#[derive(Debug, Default)]
-struct Counters {
-    flushes: AtomicU64,
-    blocks: AtomicU64,
-    written_back: AtomicU64,
-}
 
 /// Event counts since the volume was mounted.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]

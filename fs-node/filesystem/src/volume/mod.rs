@@ -3,17 +3,18 @@
 //! Before a node releases a glock (a cached cluster lock), it must write back the changes that it made under that glock
 //! ([`Volume::sync_for_release`]). That work could deadlock if it needed another glock. So nothing in this module waits
 //! for a glock, and callers must already hold the glocks that they need.
-//!
-//! This file and `log.rs` import each other because the journal is part of the volume's block cache: a read looks in
-//! the journal for a block's newest version, and a flush writes through the volume's device.
 
 mod behind;
 mod blocks;
 mod buffer;
 mod cached_only;
 mod data;
+mod extent_cache;
 mod extents;
+mod known_shape;
 mod log;
+mod log_state;
+mod piece;
 mod scattered;
 mod shape;
 mod transfer;
@@ -32,20 +33,23 @@ use fs_core::gfs2::{Block, Blocks, Changed, Changes, Corrupt, Error, Flaw, inode
 
 use self::behind::WriteBehind;
 use self::blocks::BlockCache;
+
 pub(crate) use self::blocks::GROUPS_AT_ONCE;
 pub use self::buffer::Buffer;
 pub(crate) use self::cached_only::CachedOnly;
 pub(crate) use self::data::{is_plain, segments};
-use self::extents::ExtentCache;
-pub(crate) use self::log::Log;
-use self::shape::Shape;
 pub use self::transfer::Transfer;
 pub(crate) use self::uncached::{Traffic, Uncached};
-use self::zeros::Piece;
 pub(crate) use self::zeros::ZEROED_BYTES_MIN;
+
+use self::extent_cache::ExtentCache;
+use self::known_shape::Shape;
+use self::piece::Piece;
 use crate::latencies::Latencies;
 use crate::store::reservations::Registration;
 use crate::store::{FreezeBarriers, GuardedDevice, Store, VolumeError, read_block, write_blocks};
+
+pub(crate) use self::log_state::Log;
 
 #[derive(Debug)]
 pub struct Volume {

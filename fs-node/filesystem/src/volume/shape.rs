@@ -11,52 +11,16 @@
 //!
 //! The list of journals is read without a glock, because a replay cannot wait for a glock.
 //! [`fs_core::gfs2::journal::add`] keeps the journals readable at all times.
-//!
-//! This file and `mod.rs` import each other because the shape is part of the volume, and is read through the volume.
 
-use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
-use dlm_locks::GlockName;
 use fs_core::gfs2::disk::IndexEntry;
 use fs_core::gfs2::space::{Index, IndexError};
 use fs_core::gfs2::{Blocks, Error, System, inode};
 
 use super::{Uncached, Volume};
 use crate::store::{Store, VolumeError};
-
-#[derive(Debug, Default)]
-pub(super) struct Shape {
-    /// The largest size that the device has shown, in blocks.
-    length: AtomicU64,
-    known: RwLock<Known>,
-}
-
-#[derive(Debug, Default)]
-struct Known {
-    index: Arc<Index>,
-    /// Whether the index has all groups.
-    is_whole: bool,
-    system: Option<Arc<System>>,
-}
-
-impl Shape {
-    fn known(&self) -> RwLockReadGuard<'_, Known> {
-        self.known.read().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    fn change(&self) -> RwLockWriteGuard<'_, Known> {
-        self.known.write().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    /// Notes that the node has lost a glock.
-    pub(super) fn lost(&self, name: GlockName) {
-        let is_index = |system: &Arc<System>| name == GlockName::inode(system.group_index);
-        if self.known().system.as_ref().is_some_and(is_index) {
-            self.change().is_whole = false;
-        }
-    }
-}
 
 impl Volume {
     /// Asks the device for its present size in blocks.

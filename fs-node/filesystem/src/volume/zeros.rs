@@ -6,8 +6,8 @@
 
 use std::io;
 use std::ops::Range;
-use std::sync::atomic::{AtomicU64, Ordering};
-use std::time::{Duration, Instant};
+use std::sync::atomic::Ordering;
+use std::time::Instant;
 
 use dlm_locks::GlockName;
 
@@ -17,35 +17,6 @@ use crate::store::Store;
 
 /// A shorter range is zeroed through the write-behind queue, because the caller then need not wait for the device.
 pub(crate) const ZEROED_BYTES_MIN: u64 = 128 << 10;
-
-const PIECE_BYTES: Range<u64> = 1 << 20..64 << 20;
-
-/// The next piece is twice as long after a call that was faster than this range, and half as long after a call that was
-/// slower.
-const PIECE_TIME: Range<Duration> = Duration::from_millis(10)..Duration::from_millis(40);
-
-/// The length of the next piece.
-#[derive(Debug)]
-pub(super) struct Piece(AtomicU64);
-
-impl Default for Piece {
-    fn default() -> Self {
-        Self(PIECE_BYTES.start.into())
-    }
-}
-
-impl Piece {
-    fn adapt(&self, bytes: u64, took: Duration) {
-        let piece = self.0.load(Ordering::Relaxed);
-        let next = match took {
-            _ if took > PIECE_TIME.end => piece / 2,
-            _ if took < PIECE_TIME.start && bytes > piece / 2 => piece * 2,
-            _ => piece,
-        };
-        let next = next.clamp(PIECE_BYTES.start, PIECE_BYTES.end);
-        self.0.store(next, Ordering::Relaxed);
-    }
-}
 
 impl Volume {
     /// Returns how many bytes [`Self::zero`] is likely to zero in a short time. It is a power of two.
@@ -78,23 +49,5 @@ impl Volume {
         let zeros = vec![0; rest(bytes.start)];
         let mut starts = bytes.clone().step_by(BUFFER_BYTES);
         starts.try_for_each(|at| self.store.put(under, at, &zeros[..rest(at)]))
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn pieces_grow_on_a_fast_device_and_shrink_on_a_slow_one() {
-        let piece = Piece::default();
-        let settle = |bytes_per_ms: u64| {
-            for _ in 0..10 {
-                let bytes = piece.0.load(Ordering::Relaxed);
-                piece.adapt(bytes, Duration::from_millis(bytes / bytes_per_ms));
-            }
-            piece.0.load(Ordering::Relaxed) >> 20
-        };
-        assert_eq!([1 << 30, 200_000, 10_000].map(settle), [64, 4, 1]);
     }
 }

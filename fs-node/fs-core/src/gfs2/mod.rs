@@ -17,13 +17,12 @@ pub mod disk;
 mod error;
 pub mod file;
 pub mod format;
-#[doc(hidden)]
 pub mod generation;
 mod image;
 pub mod journal;
 pub mod limits;
 pub mod namespace;
-pub(crate) mod placement;
+pub mod placement;
 pub mod quota;
 pub mod space;
 mod system;

@@ -103,25 +103,21 @@ impl<'a> Transaction<'a> {
     }
 
     /// Skips this many of the resource group's generation numbers before each new inode.
-    #[doc(hidden)]
     pub const fn skip_generations(&mut self, count: u32) {
         self.skipped_generations = count;
     }
 
     /// Keeps the transaction from allocating blocks in the allocation windows of other files.
-    #[doc(hidden)]
     pub const fn respect(&mut self, windows: &'a Windows) {
         self.windows = Some(windows);
     }
 
     /// Keeps the transaction from allocating the last blocks of a resource group, which are its reserve.
-    #[doc(hidden)]
     pub const fn keep_reserve(&mut self) {
         self.keeps_reserve = true;
     }
 
     /// Takes the list of the changes to files' block maps.
-    #[doc(hidden)]
     pub fn take_remaps(&mut self) -> Vec<Remap> {
         core::mem::take(&mut self.remaps)
     }
@@ -210,7 +206,6 @@ impl<'a> Transaction<'a> {
     }
 
     /// Takes back a block of ordered data. The caller must make sure that it is written before the journal commits.
-    #[doc(hidden)]
     pub fn take_ordered(&mut self, number: u64) -> Option<Block> {
         self.changes.ordered.remove(&number)
     }

@@ -260,7 +260,6 @@ pub struct Mending {
 
 impl Mending {
     /// Returns whether all paths had the key already.
-    #[doc(hidden)]
     #[must_use]
     pub const fn was_needless(&self) -> bool {
         self.added == 0
@@ -293,7 +292,6 @@ impl Mending {
 /// A surviving node that tries to fence this node between the two steps finds no key to remove. So **no write may begin
 /// until the leader has renewed the session afterwards**. Another cluster would remove all keys, which this function
 /// detects.
-#[doc(hidden)]
 pub fn register_anew<D: Disk>(disk: &D, own: Key, before: &State) -> Outcome<(), D> {
     before.protects(own)?;
     // The reservation would end if its only key were unregistered.
@@ -345,7 +343,6 @@ impl Watch {
     /// How long a check stays valid, from its start.
     pub(crate) const PERIOD_US: u64 = 500_000;
 
-    #[doc(hidden)]
     #[must_use]
     pub const fn is_due(&self, now_us: u64) -> bool {
         now_us >= self.due_us

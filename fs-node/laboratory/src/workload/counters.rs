@@ -10,7 +10,7 @@ use rand::Rng;
 
 use super::layout::{PAGE_BYTES, Span};
 use super::stamp::{Stamp, WORDS, Writer};
-use super::transfer::Abort;
+use super::step::Abort;
 use super::worker::{Worker, load_page};
 
 impl Worker {

@@ -181,20 +181,22 @@ impl Crew {
         let (progress, gate) = (Arc::clone(&self.progress), Arc::clone(&self.gate));
         let body = move || {
             let mut worker = Worker::new(plan, me, node, files, progress);
-            let prepared = match worker.prepare() {
-                Ok(()) => Ok(std::mem::take(&mut worker.tally.data_errors)),
+            let names = worker.prepare();
+            let prepared = match names {
+                Ok(_) => Ok(std::mem::take(&mut worker.tally.data_errors)),
                 Err(abort) => {
                     worker.record_abort(abort);
                     Err((me, std::mem::take(&mut worker.tally.io_errors)))
                 }
             };
-            let ready = prepared.is_ok();
             // The send fails only if the crew was dropped.
-            if sender.send(Report::Prepared(prepared)).is_err() || !ready || !gate.pass() {
+            let (Ok(()), Ok(names)) = (sender.send(Report::Prepared(prepared)), names) else {
+                return;
+            };
+            if !gate.pass() {
                 return;
             }
-            worker.run();
-            worker.end_names();
+            worker.run(names);
             let (tally, expected) = worker.finish();
             let _ = sender.send(Report::Finished(Box::new((tally, expected))));
         };

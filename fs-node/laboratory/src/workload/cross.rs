@@ -12,7 +12,7 @@ use rand::Rng;
 use super::layout::{PAGE_BYTES, Span};
 use super::picker::{BufferKind, Piece};
 use super::stamp::{Writer, page_of};
-use super::transfer::{Abort, Call};
+use super::step::{Abort, Call};
 use super::worker::{Worker, load_page, region_buf};
 
 /// The maximum number of pages of another task's region that one check reads.

@@ -7,7 +7,7 @@
 use rand::Rng;
 
 use super::layout::Span;
-use super::transfer::{Abort, Call};
+use super::step::{Abort, Call};
 use super::worker::Worker;
 
 impl Worker {

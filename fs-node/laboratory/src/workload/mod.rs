@@ -8,6 +8,7 @@
 //! ([`witness`]). [`exclusion`] checks the lock service itself.
 
 mod counters;
+mod course;
 pub(crate) mod crew;
 mod cross;
 mod exclusion;
@@ -21,6 +22,7 @@ pub(crate) mod progress;
 pub(crate) mod ring;
 mod same_file;
 pub(crate) mod stamp;
+mod step;
 mod transfer;
 pub(crate) mod verify;
 mod witness;

@@ -10,7 +10,7 @@ use fs_node_filesystem::internal::drop_glocks;
 use rand::Rng;
 
 use super::layout::Span;
-use super::transfer::{Abort, Call};
+use super::step::{Abort, Call};
 use super::worker::Worker;
 
 /// One in this many I/Os is checked at once. Another node checks all data after the run.

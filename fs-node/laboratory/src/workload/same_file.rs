@@ -12,7 +12,7 @@ use rand::Rng;
 
 use super::layout::{PAGE_BYTES, Span};
 use super::picker::{BufferKind, Piece, split_span};
-use super::transfer::{Abort, Call};
+use super::step::{Abort, Call};
 use super::worker::{Worker, load_page, region_buf};
 
 impl Worker {

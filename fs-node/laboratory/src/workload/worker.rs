@@ -1,8 +1,6 @@
 //! One task of a test workload: its state, and how it writes and checks its *region*, the part of each file that only
 //! it writes. Each word there is a *stamp* that encodes its writer, position and sequence number. The task records the
 //! region's expected contents, and counts operations and errors in its *tally*.
-//!
-//! This file, `transfer.rs` and `names/mod.rs` import each other because all three implement `Worker`.
 
 use std::sync::Arc;
 
@@ -14,16 +12,12 @@ use rand::{Rng, SeedableRng};
 use super::expected::ExpectedContents;
 use super::files::Files;
 use super::layout::{PAGE_BYTES, Span};
-use super::names::Names;
 use super::picker::Picker;
 use super::progress::Progress;
 use super::stamp::{PageWords, Stamp, WORDS, Writer, page_of};
-use super::transfer::{Abort, Call, Stopwatch};
+use super::step::{Abort, Call, Stopwatch};
 use super::witness::Witness;
 use super::{Group, Plan};
-
-/// A task gives up after this many failed operations, because further failures would add no information.
-const FAILURES_MAX: u32 = 3;
 
 /// A task with its state. Lives on one thread.
 pub(super) struct Worker {
@@ -42,8 +36,6 @@ pub(super) struct Worker {
     /// The sequence numbers that this task has read in other tasks' regions, which must never decrease.
     pub(super) witness: Witness,
     pub(super) tally: Tally,
-    /// The state of the workloads that create, rename and remove files.
-    pub(super) names: Names,
     /// Ordinary memory (not a file mapping) for I/O, the size of a region.
     pub(super) plain: AlignedBuf,
     /// Plain memory for checks, of the same size.
@@ -75,74 +67,11 @@ impl Worker {
             expected: ExpectedContents::new(&layout, me),
             witness: Witness::default(),
             tally: Tally::default(),
-            names: Names::default(),
             plain: AlignedBuf::new(bytes),
             check_buffer: AlignedBuf::new(bytes),
             sequence: 0,
             stopwatch: Stopwatch::start(),
         }
-    }
-
-    /// Rewrites the task's regions, so that any task may read them. Sequence numbers continue from the largest found.
-    pub(super) fn prepare(&mut self) -> Result<(), Abort> {
-        if self.plan.group == Group::Counters {
-            return self.prepare_counters();
-        }
-        self.prepare_names()?;
-        if !self.plan.has_regions() {
-            return Ok(());
-        }
-        let whole = Span {
-            page: 0,
-            pages: self.plan.layout.region_pages(),
-        };
-        for file in 0..self.plan.layout.files {
-            let buf = UserBuf::of(&mut self.check_buffer);
-            self.untimed_io(Call::DirectRead, file, whole, &[buf])?;
-            for page in whole.range() {
-                let words = page_of(&self.check_buffer, page);
-                let number = self.plan.layout.stamp_page(page);
-                let found = words.iter().enumerate();
-                let newest = found
-                    .filter_map(|(index, &word)| Stamp::sequence_at(word, self.me, number, index))
-                    .max();
-                self.sequence = self.sequence.max(newest.unwrap_or(0));
-            }
-        }
-        let sequence = self.next_sequence();
-        (0..self.plan.layout.files).try_for_each(|file| self.write_plain(file, whole, sequence))?;
-        if self.plan.group == Group::Ring {
-            self.prepare_ring()?;
-        }
-        Ok(())
-    }
-
-    /// Runs operations until the task is stopped, is interrupted, or has failed too often.
-    pub(super) fn run(&mut self) {
-        let mut failures = 0;
-        self.stopwatch = Stopwatch::start();
-        while !self.progress.stopping() && failures < FAILURES_MAX {
-            let done = match self.plan.group {
-                Group::Ring => self.ring(),
-                Group::Cross => self.cross(),
-                Group::SameFile => self.same_file(),
-                Group::Counters => self.counters(),
-                Group::Mixed => self.mixed(),
-                Group::Everything => self.everything(),
-                part @ (Group::Append | Group::Spool | Group::Tree | Group::Unlinked) => {
-                    self.namespace_operation(part)
-                }
-            };
-            match done {
-                Ok(()) => {}
-                Err(Abort::Failed) => failures += 1,
-                Err(abort) => {
-                    self.record_abort(abort);
-                    break;
-                }
-            }
-        }
-        self.stopwatch.stop(&mut self.tally.latency_us);
     }
 
     /// Records a load or store that failed. All other failures are recorded where they happen.

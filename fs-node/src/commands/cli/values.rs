@@ -2,7 +2,7 @@
 
 use dlm_locks::Servers;
 use glockwork_common::whole::seconds;
-use glockwork_volume::internal::mebibytes;
+use glockwork_volume::mebibytes;
 use glockwork_volume::mkfs::Size;
 
 pub(super) fn seconds_or_forever(text: &str) -> Result<u32, &'static str> {

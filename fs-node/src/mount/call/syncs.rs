@@ -1,6 +1,6 @@
 //! Serves `fsync`, and keeps the list of unflushed changes (`life/flushing.rs`) up to date for a request's inode.
 
-use fs_core::internal::mount_life::{Covers, Input, MountLife, Output, Target};
+use fs_core::mount_life::{Covers, Input, MountLife, Output, Target};
 
 use super::Call;
 use crate::mount::callers::caller::program_of;

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use dlm_locks::glocks::Holder;
 use fs_core::gfs2::Error;
 use fs_core::gfs2::disk::{Dinode, DinodeFlags, FileType};
-use fs_core::internal::mounted_file::{Input, Request, Use};
+use fs_core::mounted_file::{Input, Request, Use};
 use fs_node_filesystem::SetAttributes;
 
 use super::Contents;

@@ -16,7 +16,6 @@
 //! request. So a read is safe unless some file has lost pages that were written back after the thread's previous
 //! request. An unsafe read fails, unless `/proc` shows that its buffer lies elsewhere.
 
-use std::collections::HashMap;
 use std::ops::Range;
 use std::sync::mpsc::channel;
 use std::sync::{Arc, Once};
@@ -24,7 +23,6 @@ use std::thread::sleep;
 use std::time::Instant;
 
 use fs_node_filesystem::for_mount::Buffer;
-use parking_lot::{Mutex, RwLock};
 
 use super::Contents;
 use crate::mount::call::Call;
@@ -39,14 +37,6 @@ use crate::mount::threads::{ASLEEP_MAX, POLL_INTERVAL};
 
 /// The maximum number of threads in `Buffers::readers`. At this limit, the daemon clears that table.
 const READERS_MAX: usize = 4096;
-
-#[derive(Default)]
-pub(super) struct Buffers {
-    /// The id of each thread's last uncached read.
-    readers: Mutex<HashMap<u32, u64>>,
-    /// Read-locked while the kernel copies a reply's data, so that no invalidation begins meanwhile.
-    copying: RwLock<()>,
-}
 
 /// The data of a read, and the function that sends them.
 type Answer = (Buffer, Reply<Buffer>);

@@ -16,49 +16,18 @@ use std::sync::Arc;
 use std::sync::mpsc::channel;
 
 use dlm_locks::GlockName;
-use fs_core::internal::mounted_file::{Input, Request, Use};
+use fs_core::mounted_file::{Input, Request, Use};
 use fs_node_filesystem::for_mount::{Buffer, Queued, WriteKind, WritePosition};
 
-use super::Contents;
 use super::allowance::Share;
 use super::files::bypasses_cache;
 use super::jobs::Job;
 use super::spill::Spilled;
-use super::submitted::Submitted;
+use super::{Contents, DirectRead, DirectWrite, Submitted, WriteJob};
 use crate::mount::call::Call;
 use crate::mount::inodes::Inode;
 use crate::mount::reply::{EIO, Errno, Reply};
 use crate::mount::tasks::Lane;
-
-pub(crate) struct DirectRead {
-    contents: Arc<Contents>,
-    call: Call,
-    bytes: Range<u64>,
-    /// The handle, and the flags that it has now.
-    handle: (u64, i32),
-    /// The id of a request that the kernel sent before it pinned this read's buffer. If the buffer is a mapped file
-    /// that the node has given up since then, the data would be lost (`buffers.rs`).
-    before_pin: u64,
-    reply: Reply<Buffer>,
-}
-
-pub(crate) struct DirectWrite {
-    pub(crate) contents: Arc<Contents>,
-    pub(crate) call: Call,
-    pub(crate) offset: u64,
-    pub(crate) data: Buffer,
-    pub(crate) kind: WriteKind,
-    pub(crate) drops_privileges: bool,
-    pub(crate) reply: Reply<u32>,
-}
-
-/// The job of a direct write in its file's state machine. The job ends when this value is dropped, so that no error
-/// path leaves the write's pages blocked.
-pub(super) struct WriteJob {
-    contents: Arc<Contents>,
-    inode: Arc<Inode>,
-    id: u64,
-}
 
 impl Drop for WriteJob {
     fn drop(&mut self) {

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use dlm_locks::State;
 use fs_core::gfs2::disk::DinodeFlags;
-use fs_core::internal::mounted_file::{Access, Input, Request, Use};
+use fs_core::mounted_file::{Access, Input, Request, Use};
 use fs_node_filesystem::for_mount::CachedInode;
 
 use super::Contents;

@@ -12,18 +12,16 @@
 //! so the daemon refuses only the pages of a file that has already had a write-back. The first stores still arrive,
 //! because part of the reserve is held back for them.
 
-use std::collections::HashMap;
-use std::mem::take;
 use std::ops::Range;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use dlm_locks::Owner;
-use fs_core::internal::mounted_file::Request;
 use fs_core::limits::PAGE_BYTES;
-use parking_lot::{Condvar, Mutex};
+use fs_core::mounted_file::Request;
 
 use super::Contents;
+use super::hole_counts::{Event, Unbacked};
 use super::jobs::Reader;
 use crate::mount::callers::caller::program_of;
 use crate::mount::callers::system_call::SystemCall;
@@ -45,119 +43,6 @@ const PAGES_MIN: u64 = 8;
 
 /// Dropping dirty pages writes them back one by one, so a file with more blocks than this is written back first.
 const FEW_BLOCKS: u64 = 64;
-
-/// The log gets each message about a file once in this time, and at most `LOGGED_MAX` such messages.
-const LOG_INTERVAL: Duration = Duration::from_secs(60);
-const LOGGED_MAX: usize = 64;
-
-#[derive(Default)]
-pub(super) struct Holes {
-    state: Mutex<State>,
-    dropped: Condvar,
-    logged: Mutex<Vec<(Instant, u64, Event)>>,
-}
-
-#[derive(Default)]
-struct State {
-    /// The unbacked pages that may take a store, by file.
-    counted: HashMap<u64, Counted>,
-    blocks: u64,
-    /// The other unbacked pages. They are counted when their file is opened for reading and writing.
-    read_only: HashMap<u64, Unbacked>,
-}
-
-#[derive(Default)]
-struct Counted {
-    /// The pages that no thread is dropping yet, oldest first.
-    kept: Vec<Unbacked>,
-    blocks: u64,
-}
-
-/// A range of a file, and the most blocks that the write-back of its unbacked pages can need.
-pub(super) struct Unbacked {
-    bytes: Range<u64>,
-    blocks: u64,
-}
-
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum Event {
-    RefusedPage,
-    LostWriteBack,
-}
-
-impl Counted {
-    /// Takes the older half of the pages, unless a thread is still dropping others.
-    fn take_older_half(&mut self) -> Option<Vec<Unbacked>> {
-        let (mut sum, mut count) = (0, 1);
-        for (index, unbacked) in self.kept.iter().enumerate() {
-            sum += unbacked.blocks;
-            if 2 * sum <= self.blocks {
-                count = index + 1;
-            }
-        }
-        (sum == self.blocks).then(|| self.kept.drain(..count).collect())
-    }
-}
-
-impl State {
-    fn blocks_of(&self, number: u64) -> u64 {
-        self.counted.get(&number).map_or(0, |it| it.blocks)
-    }
-
-    fn count(&mut self, number: u64, unbacked: Unbacked) {
-        let file = self.counted.entry(number).or_default();
-        file.blocks += unbacked.blocks;
-        self.blocks += unbacked.blocks;
-        file.kept.push(unbacked);
-    }
-
-    fn release(&mut self, number: u64, blocks: u64) {
-        self.blocks -= blocks;
-        if let Some(file) = self.counted.get_mut(&number) {
-            file.blocks -= blocks;
-            if file.blocks == 0 {
-                self.counted.remove(&number);
-            }
-        }
-    }
-}
-
-impl Holes {
-    /// Notes that the kernel caches no page of a file.
-    pub(super) fn forget(&self, number: u64) {
-        let mut state = self.state.lock();
-        state.read_only.remove(&number);
-        if let Some(kept) = state.counted.get_mut(&number).map(|it| take(&mut it.kept)) {
-            state.release(number, kept.iter().map(|it| it.blocks).sum());
-            self.dropped.notify_all();
-        }
-    }
-
-    /// Notes unbacked pages of a file that cannot be mapped for writing.
-    pub(super) fn note_read_only(&self, number: u64, Unbacked { bytes, blocks }: Unbacked) {
-        let mut state = self.state.lock();
-        let (known, count) = (state.read_only.remove(&number))
-            .map_or_else(|| (bytes.clone(), 0), |it| (it.bytes, it.blocks));
-        let bytes = known.start.min(bytes.start)..known.end.max(bytes.end);
-        let blocks = count.saturating_add(blocks);
-        state.read_only.insert(number, Unbacked { bytes, blocks });
-    }
-
-    pub(super) fn has_read_only(&self, number: u64) -> bool {
-        self.state.lock().read_only.contains_key(&number)
-    }
-
-    fn may_log(&self, number: u64, event: Event) -> bool {
-        let mut logged = self.logged.lock();
-        logged.retain(|it| it.0.elapsed() < LOG_INTERVAL);
-        let is_new = logged.iter().all(|it| (it.1, it.2) != (number, event));
-        let may_log = is_new && logged.len() < LOGGED_MAX;
-        if may_log {
-            logged.push((Instant::now(), number, event));
-        }
-        may_log
-    }
-}
 
 impl Contents {
     /// Describes a read of `bytes`, of which `missing` bytes have no block.

@@ -7,12 +7,11 @@ use std::sync::Once;
 
 use dlm_locks::Owner;
 use fs_core::gfs2::disk::Dinode;
-use fs_core::internal::mounted_file::{self as file, Refusal, Request, Route};
+use fs_core::mounted_file::{self as file, Refusal, Request, Route};
 use fs_node_filesystem::for_mount::WriteKind;
 
-use super::Contents;
-use super::direct::DirectWrite;
 use super::spill::Spilled;
+use super::{Contents, DirectWrite};
 use crate::mount::call::Call;
 use crate::mount::callers::caller::Caller;
 use crate::mount::inodes::{Inode, InodeState};

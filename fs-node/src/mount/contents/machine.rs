@@ -1,4 +1,4 @@
-//! Drives each file's state machine, [`fs_core::internal::mounted_file`], and passes its outputs to the code that
+//! Drives each file's state machine, [`fs_core::mounted_file`], and passes its outputs to the code that
 //! executes them.
 //!
 //! The state machine makes all decisions about the file's cached pages and size, and its documentation defines the
@@ -12,9 +12,9 @@ use std::thread::sleep;
 use std::time::Duration;
 
 use dlm_locks::{GlockName, State};
-use fs_core::internal::mounted_file::{Input, Moment, Output, Request, Zeroing};
 use fs_core::kernel_cache::{Patch, Purpose};
 use fs_core::kernel_size::Timing;
+use fs_core::mounted_file::{Input, Moment, Output, Request, Zeroing};
 use fs_node_filesystem::for_mount::WriteKind;
 use parking_lot::MutexGuard;
 

@@ -8,9 +8,8 @@
 //! | `placeholder.rs`, `file_leases.rs` | Prepare an open file for another node's changes. |
 //! | `direct.rs`, `submitted.rs`, `buffers.rs` | Serve I/O that bypasses the page cache. |
 //! | `holes.rs` | Makes sure that there is space for stores into mapped holes. |
+//! | `hole_counts.rs`, `pinned.rs`, `size_readers.rs` | Keep the state of `holes.rs`, `buffers.rs` and `placeholder.rs`. |
 //! | `allowance.rs`, `spill.rs` | Limit the memory that I/O in flight may use. |
-//!
-//! These files import each other, because together they form one `impl Contents`.
 
 pub(super) mod allowance;
 pub(super) mod attributes;
@@ -19,39 +18,49 @@ pub(super) mod direct;
 mod extended;
 mod file_leases;
 pub(super) mod files;
+mod hole_counts;
 mod holes;
 pub(super) mod jobs;
 mod machine;
 mod pages;
+mod pinned;
 mod placeholder;
 mod resizes;
+mod size_readers;
 mod sizes;
 mod spill;
 mod submitted;
 mod transfer;
 pub(super) mod write_backs;
 
-use std::collections::HashSet;
-use std::sync::Arc;
+use std::collections::{HashSet, VecDeque};
+use std::io;
+use std::ops::Range;
 use std::sync::atomic::AtomicBool;
+use std::sync::{Arc, OnceLock};
+use std::time::Instant;
 
 use fs_core::kernel_cache::Timing;
-use fs_node_filesystem::for_mount::Filesystem;
+use fs_node_filesystem::for_mount::{Aio, Buffer, Filesystem, Transfer, WriteKind};
+use parking_lot::Mutex;
 
 use self::allowance::{Allowances, Room};
-use self::buffers::Buffers;
-use self::holes::Holes;
-use self::placeholder::SizeReaders;
+use self::hole_counts::Holes;
+use self::pinned::Buffers;
+use self::size_readers::SizeReaders;
 use super::activity::counters::Counters;
 use super::activity::request_log::RequestLog;
 use super::basics::Basics;
+use super::call::Call;
+use super::callers::caller::OwnThread;
 use super::connection::Connection;
 use super::connection::own_calls::OwnCalls;
-use super::inodes::Inodes;
+use super::inodes::{Inode, Inodes};
 use super::kernels::Workarounds;
 use super::life::Life;
 use super::locks::FileLocks;
 use super::options::MountOptions;
+use super::reply::Reply;
 use super::tasks::{Spawn, Tasks};
 
 pub(crate) struct Contents {
@@ -74,7 +83,7 @@ pub(crate) struct Contents {
     holes: Holes,
     size_readers: SizeReaders,
     allowances: Allowances,
-    submitted: submitted::Queue,
+    submitted: Queue,
     /// Whether a write-back has arrived since the changes made through mappings were last flushed.
     has_write_backs: AtomicBool,
 }
@@ -111,7 +120,7 @@ impl Contents {
             holes: Holes::default(),
             size_readers: SizeReaders::default(),
             allowances: Allowances::new(),
-            submitted: submitted::Queue::default(),
+            submitted: Queue::default(),
             has_write_backs: AtomicBool::new(false),
         }
     }
@@ -136,4 +145,72 @@ impl Spawn for Contents {
     fn tasks(&self) -> &Arc<Tasks> {
         &self.tasks
     }
+}
+
+pub(crate) struct DirectRead {
+    contents: Arc<Contents>,
+    call: Call,
+    bytes: Range<u64>,
+    /// The handle, and the flags that it has now.
+    handle: (u64, i32),
+    /// The id of a request that the kernel sent before it pinned this read's buffer. If the buffer is a mapped file
+    /// that the node has given up since then, the data would be lost (`buffers.rs`).
+    before_pin: u64,
+    reply: Reply<Buffer>,
+}
+
+pub(crate) struct DirectWrite {
+    pub(crate) contents: Arc<Contents>,
+    pub(crate) call: Call,
+    pub(crate) offset: u64,
+    pub(crate) data: Buffer,
+    pub(crate) kind: WriteKind,
+    pub(crate) drops_privileges: bool,
+    pub(crate) reply: Reply<u32>,
+}
+
+/// The job of a direct write in its file's state machine. The job ends when this value is dropped, so that no error
+/// path leaves the write's pages blocked.
+struct WriteJob {
+    contents: Arc<Contents>,
+    inode: Arc<Inode>,
+    id: u64,
+}
+
+/// A request whose transfer is in flight, with the memory that the device uses.
+enum Submitted {
+    Read(DirectRead, Buffer),
+    Overwrite(DirectWrite, WriteJob),
+    /// A write that has allocated blocks, and whose data are in the write-behind queue.
+    Queued(DirectWrite, WriteJob),
+}
+
+type Transfers = Aio<(Transfer, Submitted)>;
+
+type Ended = ((Transfer, Submitted), io::Result<usize>);
+
+#[derive(Default)]
+struct Queue {
+    /// `None` if the kernel has refused AIO.
+    transfers: OnceLock<Option<Transfers>>,
+    /// The completed transfers whose requests have no reply yet. They are shared, because a blocked reaper may be
+    /// waiting for one of them, and its replacement must be able to reply.
+    ended: Mutex<VecDeque<Ended>>,
+    threads: Mutex<Threads>,
+}
+
+#[derive(Default)]
+struct Threads {
+    /// The threads that are in a submission, each with the time at which it began. Only the last can be the reader.
+    submitting: Vec<(OwnThread, Instant)>,
+    /// The prepared transfers, with the thread and the time of the last preparation. No other thread may submit them,
+    /// for this reason: a timer stops a write that would begin after the node has lost its locks
+    /// (`store/lease_timer.rs`). If the daemon is a container's PID 1, that timer reaches only the thread that has
+    /// prepared the write.
+    batch: Vec<(Transfer, Submitted)>,
+    batch_of: Option<(OwnThread, Instant)>,
+    /// When the reaper last began to wait, or `None` if there is none.
+    reaped_at: Option<Instant>,
+    /// The sequence number of the current reaper. An earlier reaper exits as soon as it can.
+    reaper: u64,
 }

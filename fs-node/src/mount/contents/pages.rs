@@ -15,8 +15,8 @@ use std::thread::sleep;
 use std::time::Instant;
 
 use dlm_locks::{GlockName, HolderFlags, Owner, State};
-use fs_core::internal::mounted_file::Input;
 use fs_core::kernel_cache::Purpose;
+use fs_core::mounted_file::Input;
 use fs_node_filesystem::for_mount::glock_request;
 
 use super::Contents;

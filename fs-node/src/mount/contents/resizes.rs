@@ -9,7 +9,7 @@ use std::sync::Arc;
 
 use fs_core::gfs2::Progress;
 use fs_core::gfs2::disk::{Dinode, DinodeFlags};
-use fs_core::internal::mounted_file::{Input, Request, Use};
+use fs_core::mounted_file::{Input, Request, Use};
 use fs_node_filesystem::for_mount::{Allocation, CachedInode};
 use parking_lot::Mutex;
 

@@ -21,8 +21,8 @@ use std::{fs, io};
 use dlm_locks::Owner;
 use dlm_locks::glocks::Holder;
 use fs_core::gfs2::disk::{Dinode, FileType};
-use fs_core::internal::mounted_file::{CallEnd, Input, Request, Seen, Use};
 use fs_core::kernel_size::{self as size, Attributes};
+use fs_core::mounted_file::{CallEnd, Input, Request, Seen, Use};
 
 use super::Contents;
 use super::jobs::Job;

@@ -14,19 +14,16 @@
 //! - The reaper can block in a reply, if the read's buffer is a page of a file and the kernel has locked that page. The
 //!   thread that monitors the mount then starts another reaper.
 
-use std::collections::VecDeque;
 use std::io;
 use std::mem::take;
 use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
-use fs_node_filesystem::for_mount::{Aio, Buffer, Transfer};
-use parking_lot::Mutex;
+use fs_node_filesystem::for_mount::{Aio, Transfer};
 
-use super::Contents;
-use super::direct::{DirectRead, DirectWrite, WriteJob};
+use super::{Contents, Queue, Submitted, Threads};
 use crate::mount::callers::caller::OwnThread;
 use crate::mount::connection::readers::{has_job, replaceable_reader, this_thread};
 use crate::mount::tasks::Spawn;
@@ -44,14 +41,6 @@ const BATCH_BYTES: usize = 256 << 10;
 /// How long an idle reaper waits before it exits, and how long a reaper may take for its replies before it is replaced.
 const REAPER_PATIENCE: Duration = Duration::from_millis(100);
 
-/// A request whose transfer is in flight, with the memory that the device uses.
-pub(super) enum Submitted {
-    Read(DirectRead, Buffer),
-    Overwrite(DirectWrite, WriteJob),
-    /// A write that has allocated blocks, and whose data are in the write-behind queue.
-    Queued(DirectWrite, WriteJob),
-}
-
 impl Submitted {
     /// Replies to the request. If its transfer has failed, was short or has outlasted the lease, gives the request a
     /// thread instead.
@@ -64,35 +53,6 @@ impl Submitted {
             (false, Self::Queued(write, job)) => write.drain_on_thread(job),
         }
     }
-}
-
-type Transfers = Aio<(Transfer, Submitted)>;
-type Ended = ((Transfer, Submitted), io::Result<usize>);
-
-#[derive(Default)]
-pub(super) struct Queue {
-    /// `None` if the kernel has refused AIO.
-    transfers: OnceLock<Option<Transfers>>,
-    /// The completed transfers whose requests have no reply yet. They are shared, because a blocked reaper may be
-    /// waiting for one of them, and its replacement must be able to reply.
-    ended: Mutex<VecDeque<Ended>>,
-    threads: Mutex<Threads>,
-}
-
-#[derive(Default)]
-struct Threads {
-    /// The threads that are in a submission, each with the time at which it began. Only the last can be the reader.
-    submitting: Vec<(OwnThread, Instant)>,
-    /// The prepared transfers, with the thread and the time of the last preparation. No other thread may submit them,
-    /// for this reason: a timer stops a write that would begin after the node has lost its locks
-    /// (`store/lease_timer.rs`). If the daemon is a container's PID 1, that timer reaches only the thread that has
-    /// prepared the write.
-    batch: Vec<(Transfer, Submitted)>,
-    batch_of: Option<(OwnThread, Instant)>,
-    /// When the reaper last began to wait, or `None` if there is none.
-    reaped_at: Option<Instant>,
-    /// The sequence number of the current reaper. An earlier reaper exits as soon as it can.
-    reaper: u64,
 }
 
 /// A guard that the reader holds while it prepares or submits transfers. The reaper monitors the reader meanwhile, so

@@ -9,9 +9,9 @@ use std::sync::atomic::Ordering;
 
 use dlm_locks::Owner;
 use fs_core::gfs2::Progress;
-use fs_core::internal::mount_life::Input::Unsaved;
-use fs_core::internal::mounted_file::{self, Exposed, Input, Output, Plan};
 use fs_core::kernel_cache::Patch;
+use fs_core::mount_life::Input::Unsaved;
+use fs_core::mounted_file::{self, Exposed, Input, Output, Plan};
 use fs_node_filesystem::for_mount::{
     CachedInode, SHORT_TAIL_BYTES, WriteKind, WritePosition, stop_point,
 };

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use dlm_locks::State;
-use fs_core::internal::mounted_file::Request;
+use fs_core::mounted_file::Request;
 use rustix::fs::fstatfs;
 
 use super::Contents;

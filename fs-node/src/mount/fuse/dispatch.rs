@@ -7,8 +7,8 @@
 use std::cell::Cell;
 use std::sync::Arc;
 
-use fs_core::internal::mount_life::Admission;
-use fs_core::internal::mounted_file;
+use fs_core::mount_life::Admission;
+use fs_core::mounted_file;
 use fs_core::{kernel_names, kernel_size};
 use fs_node_filesystem::LockKind;
 use fuser::{FileHandle, INodeNo, LockOwner, ReplyAttr, ReplyEmpty, Request};

@@ -27,8 +27,8 @@ use std::time::SystemTime;
 use fs_core::gfs2::attribute::SetMode;
 use fs_core::gfs2::disk::StatfsChange;
 use fs_core::gfs2::namespace::{Content, New, RenameMode};
-use fs_core::internal::mount_life::Admission;
-use fs_core::internal::mounted_file as file;
+use fs_core::mount_life::Admission;
+use fs_core::mounted_file as file;
 use fs_node_filesystem::SetAttributes;
 use fuser::{
     BsdFileFlags, FileHandle, FopenFlags, Forget, INodeNo, IoctlFlags, KernelConfig, LockOwner,
@@ -45,8 +45,8 @@ use super::writes::WriteRequest;
 use crate::mount::call::Call;
 use crate::mount::connection::own_calls::{NO_ACCESS, OWN_HANDLE};
 use crate::mount::connection::readers::poll_for_request;
+use crate::mount::contents::DirectRead;
 use crate::mount::contents::attributes::Change;
-use crate::mount::contents::direct::DirectRead;
 use crate::mount::contents::files::{Directory, bypasses_cache, can_map};
 use crate::mount::contents::jobs::{Job, Reader};
 use crate::mount::daemon::Daemon;

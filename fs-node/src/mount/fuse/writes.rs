@@ -8,11 +8,10 @@ use fuser::{FileHandle, INodeNo, ReplyWrite, Request, WriteFlags};
 
 use super::dispatch::{Arrival, Requests};
 use crate::mount::callers::caller::Caller;
-use crate::mount::contents::Contents;
 use crate::mount::contents::allowance::Room;
-use crate::mount::contents::direct::DirectWrite;
 use crate::mount::contents::files::{asks_for_sync, must_sync};
 use crate::mount::contents::jobs::{Job, Write};
+use crate::mount::contents::{Contents, DirectWrite};
 use crate::mount::replies::{Answer, Effect};
 
 pub(super) struct WriteRequest<'a> {

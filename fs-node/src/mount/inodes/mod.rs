@@ -20,8 +20,8 @@ use std::sync::{Arc, LazyLock};
 use std::time::{Duration, Instant};
 
 use fs_core::gfs2::disk::{Dinode, FileType, Inum};
-use fs_core::internal::mounted_file::MountedFile;
 use fs_core::kernel_places::Input::Forgotten;
+use fs_core::mounted_file::MountedFile;
 use fs_node_filesystem::for_mount::{CachedInode, needs_access_time};
 use parking_lot::{Mutex, MutexGuard};
 

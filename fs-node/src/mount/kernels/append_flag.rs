@@ -15,7 +15,7 @@ use std::ops::Range;
 use std::sync::Once;
 
 use dlm_locks::Owner;
-use fs_core::internal::mounted_file::MountedFile;
+use fs_core::mounted_file::MountedFile;
 
 use super::Workarounds;
 use crate::mount::callers::caller::Caller;

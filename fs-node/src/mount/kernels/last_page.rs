@@ -9,7 +9,7 @@
 //! 3. The kernel sends the write from that page, so the daemon receives zeros.
 //!
 //! The file's state machine knows which bytes of a write are *exposed* to this race
-//! ([`fs_core::internal::mounted_file::LastPage`]). If any of those bytes is zero, the daemon finds the writer's system
+//! ([`fs_core::mounted_file::LastPage`]). If any of those bytes is zero, the daemon finds the writer's system
 //! call in `/proc`, and reads the original bytes from the call's buffer. If that is not possible, the write fails with
 //! `EINTR`, unless the page's state proves that no write-back has zeroed it.
 
@@ -19,8 +19,8 @@ use std::sync::mpsc::{RecvTimeoutError, channel};
 use std::sync::{Arc, Once};
 use std::time::{Duration, Instant};
 
-use fs_core::internal::mounted_file::{Exposed, Zeroing};
 use fs_core::limits::PAGE_BYTES;
+use fs_core::mounted_file::{Exposed, Zeroing};
 use fs_node_filesystem::for_mount::stop_point;
 
 use super::Workarounds;

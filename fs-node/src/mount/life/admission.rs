@@ -3,7 +3,7 @@
 use std::thread::sleep;
 use std::time::Duration;
 
-use fs_core::internal::mount_life::{Admission, Input, MountLife, Output};
+use fs_core::mount_life::{Admission, Input, MountLife, Output};
 
 use super::Life;
 use crate::mount::reply::{EIO, Errno};

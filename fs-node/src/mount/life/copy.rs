@@ -7,7 +7,7 @@ use std::io::{self, Write};
 use std::os::unix::fs::DirBuilderExt;
 use std::path::PathBuf;
 
-use fs_core::internal::mount_life::{Losses, Target};
+use fs_core::mount_life::{Losses, Target};
 use serde::{Deserialize, Serialize};
 
 /// How many outdated lines the file may have, in addition to one line for each target.

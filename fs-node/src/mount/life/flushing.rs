@@ -14,7 +14,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use dlm_locks::Owner;
-use fs_core::internal::mount_life::{Covers, Input, MountLife, Output, Target};
+use fs_core::mount_life::{Covers, Input, MountLife, Output, Target};
 use fs_node_filesystem::for_mount::WriteKind;
 
 use super::Life;

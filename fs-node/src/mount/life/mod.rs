@@ -1,4 +1,4 @@
-//! Drives the state machine for the mount's life cycle, [`fs_core::internal::mount_life`], whose documentation explains
+//! Drives the state machine for the mount's life cycle, [`fs_core::mount_life`], whose documentation explains
 //! the rules and the terms.
 //!
 //! `admission.rs` holds requests back during a pause. `flushing.rs` executes the outputs that concern changes, and
@@ -17,8 +17,8 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
-use fs_core::internal::mount_life::{Input, LOSSES_MAX, Lease, Losses, Moment, MountLife, Output};
 use fs_core::kernel_cache::Tick;
+use fs_core::mount_life::{Input, LOSSES_MAX, Lease, Losses, Moment, MountLife, Output};
 use fs_node_filesystem::Node;
 use fs_node_filesystem::for_mount::{Filesystem, filesystem_of, has_time_for_a_write};
 use fs_node_filesystem::node::Sharing;

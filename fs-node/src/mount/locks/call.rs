@@ -5,7 +5,7 @@
 use std::ops::Range;
 use std::sync::Arc;
 
-use fs_core::internal::mount_life::LockOwner;
+use fs_core::mount_life::LockOwner;
 use fs_node_filesystem::for_mount::{Caller, Change, flock_lockspace, range_locks};
 use fs_node_filesystem::{END, IfHeld, IoError, LockKind, Node};
 use parking_lot::{Mutex, MutexGuard};

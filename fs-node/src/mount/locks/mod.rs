@@ -15,7 +15,7 @@ use std::sync::Arc;
 use std::task::{Context, Waker};
 use std::time::Duration;
 
-use fs_core::internal::mount_life::{Input, LockOwner, Taker};
+use fs_core::mount_life::{Input, LockOwner, Taker};
 use fs_node_filesystem::for_mount::range_locks;
 use fs_node_filesystem::{END, IfHeld, IoError};
 use parking_lot::Mutex;

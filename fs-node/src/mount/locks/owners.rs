@@ -12,7 +12,7 @@ use std::time::Duration;
 
 use dlm_admin::internal::details::FIRST_PROGRAM;
 use dlm_locks::Owner;
-use fs_core::internal::mount_life::LockOwner;
+use fs_core::mount_life::LockOwner;
 use fs_core::ranges::Ranges;
 use fs_node_filesystem::for_mount::{HeldFile, HeldRanges};
 use fs_node_filesystem::{IoError, LockKind};

@@ -7,7 +7,6 @@
 //! 3. The daemon delays its reply until a *check* has found the stale dentries, and a *sweep* has made the kernel drop
 //!    them.
 
-use std::collections::HashMap;
 use std::sync::Arc;
 use std::sync::mpsc::{RecvTimeoutError, channel};
 use std::time::{Duration, Instant};
@@ -16,45 +15,21 @@ use dlm_locks::Owner;
 use fs_core::gfs2::directory;
 use fs_core::gfs2::disk::Inum;
 use fs_core::kernel_names::{Input, KernelNames, Name, Need, Output, Verdict};
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::MutexGuard;
 
 use super::NameWork;
+use super::state::NAME_LIFETIME;
 use crate::mount::call::Call;
 use crate::mount::callers::caller::{Caller, OwnThread, has_applied};
 use crate::mount::connection::own_calls::NO_NAME;
 use crate::mount::tasks::{Pool, Spawn};
 use crate::mount::threads::POLL_INTERVAL;
 
-/// How long the kernel may cache a dentry of a shared volume. A search waits this long if a sweep cannot drop the
-/// dentry.
-pub(crate) const NAME_LIFETIME: Duration = Duration::from_secs(2);
-
-/// The kernel counts a lifetime in ticks of up to 10 ms, and rounds up at both ends.
-const ROUNDING: Duration = Duration::from_millis(30);
-
 /// A lookup this soon after a change of the directory is not cached, because the next change is likely to remove the
 /// name.
 const BUSY: Duration = Duration::from_millis(10);
 
 const PAUSE_MAX: Duration = Duration::from_millis(50);
-
-type Waiter = Box<dyn FnOnce(Verdict) + Send>;
-
-/// The state machine and the requests that wait for it. Lock order: an inode's state first, then these mutexes.
-pub(crate) struct Dentries {
-    machine: Mutex<KernelNames>,
-    waiters: Mutex<HashMap<u64, Waiter>>,
-}
-
-impl Default for Dentries {
-    fn default() -> Self {
-        let lifetime = (NAME_LIFETIME + ROUNDING).as_micros() as u64;
-        Self {
-            machine: Mutex::new(KernelNames::new(lifetime)),
-            waiters: Mutex::default(),
-        }
-    }
-}
 
 impl NameWork {
     pub(crate) fn dentries(&self) -> MutexGuard<'_, KernelNames> {

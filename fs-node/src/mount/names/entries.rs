@@ -13,7 +13,7 @@ use fs_core::gfs2::directory::{self, Listed};
 use fs_core::gfs2::disk::{Dinode, Inum};
 use fs_core::gfs2::limits::NAME_BYTES_MAX;
 use fs_core::gfs2::namespace::{New, RenameMode};
-use fs_core::internal::mounted_file;
+use fs_core::mounted_file;
 use fs_core::{kernel_names, kernel_places};
 use fs_node_filesystem::for_mount::CachedInode;
 

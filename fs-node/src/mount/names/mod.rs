@@ -8,8 +8,6 @@
 //! | `scans.rs` | Prefetches inodes for a program that works through a directory listing. |
 //! | `victims.rs` | Keeps the kernel from marking a directory as removed that another node has only moved. |
 //! | `unlinked.rs` | Decides when to free an inode that has lost its last name. |
-//!
-//! This file and those that keep state import each other, because together they form one `impl NameWork`.
 
 mod creation;
 pub(super) mod directories;
@@ -18,6 +16,7 @@ pub(super) mod lookup_reply;
 pub(super) mod moved;
 mod scans;
 mod searches;
+pub(super) mod state;
 mod unlinked;
 mod victims;
 
@@ -25,9 +24,7 @@ use std::sync::Arc;
 
 use fs_node_filesystem::for_mount::Filesystem;
 
-use self::directories::Dentries;
-use self::scans::Scans;
-use self::unlinked::Unlinked;
+use self::state::{Dentries, Scans, Unlinked};
 use super::activity::counters::Counters;
 use super::activity::request_log::RequestLog;
 use super::basics::Basics;

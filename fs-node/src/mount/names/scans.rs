@@ -5,77 +5,18 @@
 //! takes glocks away from other nodes, so it is limited by *credit*: each name that the thread uses allows a few more
 //! inodes to be prefetched. The glocks are taken in EX only while the thread removes every file that it finds.
 
-use std::collections::HashMap;
-
-use dlm_locks::{GlockName, Owner, State};
+use dlm_locks::GlockName;
 use fs_core::gfs2::directory::{self, Found, Listed};
 use fs_core::gfs2::disk::FileType;
-use parking_lot::Mutex;
 
 use super::NameWork;
+use super::state::{AHEAD_MAX, Scan};
 use crate::mount::call::Call;
 
-/// How many inodes may be prefetched for each one that is used.
-const CREDIT_PER_NAME: usize = 4;
 /// The credit that a thread needs before a prefetch begins, and the maximum credit.
 const AHEAD_MIN: usize = 16;
-const AHEAD_MAX: usize = 256;
-/// After this many removals in a row, the daemon assumes that the thread will also remove the remaining files.
-const REMOVALS_MIN: u32 = 4;
 /// The maximum number of tracked threads. One more makes the daemon forget all scans.
 const SCANS_MAX: usize = 256;
-
-pub(super) struct Scans {
-    threads: Mutex<HashMap<u32, Scan>>,
-    /// The task that requests the glocks.
-    task: Owner,
-}
-
-#[derive(Default)]
-struct Scan {
-    /// How many files, and how many directories, may be fetched.
-    credits: [usize; 2],
-    /// The last inode that the thread has used. `missed` is the last inode that has caused a prefetch.
-    last: u64,
-    missed: u64,
-    /// Whether the last file that the thread used still exists. If so, `removals` restarts at 0 when the thread moves
-    /// on to another file.
-    is_last_kept: bool,
-    removals: u32,
-}
-
-impl Scans {
-    pub(crate) fn new(task: Owner) -> Self {
-        Self {
-            threads: Mutex::default(),
-            task,
-        }
-    }
-}
-
-impl Scan {
-    fn state(&self) -> State {
-        match self.removals >= REMOVALS_MIN {
-            true => State::Ex,
-            false => State::Sh,
-        }
-    }
-
-    fn note(&mut self, found: Found, removes: bool) {
-        let is_directory = found.kind == FileType::Directory;
-        if self.last != found.inum.address {
-            self.last = found.inum.address;
-            let credit = &mut self.credits[usize::from(is_directory)];
-            *credit = AHEAD_MAX.min(*credit + CREDIT_PER_NAME);
-            if !is_directory && std::mem::replace(&mut self.is_last_kept, true) {
-                self.removals = 0;
-            }
-        }
-        if removes && std::mem::take(&mut self.is_last_kept) {
-            self.removals = self.removals.saturating_add(1);
-        }
-    }
-}
 
 impl NameWork {
     /// Returns whether the caller is the last thread that has listed the request's directory.

@@ -13,26 +13,16 @@
 //! dentry is possible. From then on only *pins* keep the inode from being freed, and each open handle has one. A later
 //! request for the inode gets `ESTALE`, as if another node had removed the file.
 
-use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use fs_core::gfs2::disk::Inum;
-use parking_lot::Mutex;
 
 use super::NameWork;
 use crate::mount::inodes::InodeState;
 use crate::mount::tasks::{Pool, Spawn};
 
 const GRACE: Duration = Duration::from_secs(1);
-
-#[derive(Default)]
-pub(crate) struct Unlinked {
-    /// The inodes that were removed or pruned less than [`GRACE`] ago, oldest first.
-    recent: Mutex<VecDeque<(Instant, Inum)>>,
-    /// The inodes that the pool `freeing` has to pass on to the filesystem.
-    to_free: Mutex<Vec<Inum>>,
-}
 
 impl NameWork {
     /// Arranges for an inode that has lost `name` in `directory`, its last name, to be freed.

@@ -13,7 +13,7 @@
 use std::any::Any;
 
 use dlm_locks::Lease;
-use fs_core::internal::mount_life as life;
+use fs_core::mount_life as life;
 use fuser::ReplyWrite;
 
 use super::Refuse;

@@ -12,8 +12,8 @@ use std::marker::PhantomData;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use fs_core::internal::mount_life::{self as life, Early};
-use fs_core::internal::mounted_file::Input;
+use fs_core::mount_life::{self as life, Early};
+use fs_core::mounted_file::Input;
 use fs_node_filesystem::for_mount::Filesystem;
 use parking_lot::Mutex;
 

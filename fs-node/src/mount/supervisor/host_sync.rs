@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::sync::mpsc::{RecvTimeoutError, channel};
 use std::time::Duration;
 
-use fs_core::internal::mount_life::{Input, MountLife};
+use fs_core::mount_life::{Input, MountLife};
 use fs_node_filesystem::for_mount::stop_point;
 
 use super::Supervisor;

@@ -11,8 +11,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use dlm_locks::{Lease, Owner};
-use fs_core::internal::mount_life::{BackgroundJob, Input, Output};
-use fs_core::internal::mounted_file as file;
+use fs_core::mount_life::{BackgroundJob, Input, Output};
+use fs_core::mounted_file as file;
 use fs_node_filesystem::for_mount::{stop_point, time_for_writes};
 
 use super::Supervisor;

@@ -12,8 +12,8 @@
 use std::io;
 use std::sync::Arc;
 
-use fs_core::internal::mount_life::{Loss, MountLife};
-use fs_core::internal::mounted_file::Input;
+use fs_core::mount_life::{Loss, MountLife};
+use fs_core::mounted_file::Input;
 
 use super::Supervisor;
 use crate::mount::callers::caller::{Caller, program_of};

@@ -3,8 +3,8 @@
 use std::mem::take;
 use std::sync::Arc;
 
-use fs_core::internal::mounted_file::Input;
 use fs_core::kernel_names;
+use fs_core::mounted_file::Input;
 
 use super::Supervisor;
 use crate::mount::inodes::{Inode, Stamp};

@@ -6,7 +6,7 @@ use std::os::unix::fs::FileExt;
 
 use dlm_admin::internal::volumes;
 use fs_core::gfs2::generation::Marks;
-use fs_core::internal::rollback::Count;
+use fs_core::rollback::Count;
 use glockwork_testing::lease_faults::LeaseFaults;
 use glockwork_testing::wait::until;
 use glockwork_volume::{Access, Device};

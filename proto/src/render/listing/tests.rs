@@ -58,15 +58,16 @@ fn a_page_has_a_limit_and_no_lock_is_lost_or_listed_twice() {
     ];
     let (mut listed, mut pages) = (Vec::new(), 0);
     for page in LocksPages::new(resources, names(), HERE) {
-        let resources = convert::locks_page(page).unwrap();
+        let resources = page.resources;
         let count: usize = resources.iter().map(|it| it.locks.len()).sum();
         assert!(count <= LOCKS_PER_PAGE_MAX);
         pages += 1;
         for resource in resources {
             assert_eq!(resource.lockspace, "volume");
-            assert_eq!((resource.server, resource.epoch), (ServerId(3), Epoch(9)));
-            let locks = resource.locks.into_iter().map(|lock| lock.lock.0);
-            listed.extend(locks.map(|lock| (resource.name.to_string(), lock)));
+            assert_eq!((resource.server, resource.epoch), (3, 9));
+            let locks = resource.locks.into_iter().map(|lock| lock.lock);
+            let name = convert::resource_name(&resource.name).unwrap();
+            listed.extend(locks.map(|lock| (name.to_string(), lock)));
         }
     }
     let named = |name: &str, locks: u64| -> Vec<_> {
@@ -82,29 +83,20 @@ fn a_page_has_a_limit_and_no_lock_is_lost_or_listed_twice() {
 #[test]
 fn every_field_of_a_lock_is_listed() {
     let page = LocksPages::new(vec![resource(b"r", 1)], names(), HERE).next();
-    let listed = convert::locks_page(page.unwrap()).unwrap().remove(0);
-    assert_eq!(listed.value.unwrap().as_bytes(), b"value");
-    assert!(!listed.value_valid);
+    let listed = page.unwrap().resources.remove(0);
+    assert_eq!(listed.value.unwrap(), b"value"[..]);
+    assert!(listed.value_invalid);
     let (listed, expected) = (&listed.locks[0], lock(0));
+    let mode = |wire| convert::mode_or_none(wire).unwrap();
     assert_eq!(listed.session_name, "node1");
-    assert_eq!(
-        (listed.owner, listed.queue, listed.granted, listed.requested),
-        (
-            expected.owner,
-            expected.queue,
-            expected.granted,
-            expected.requested
-        )
-    );
-    assert_eq!(
-        (listed.flags, listed.status, listed.token, listed.told),
-        (
-            expected.flags,
-            expected.status,
-            expected.token,
-            expected.told
-        )
-    );
+    assert_eq!(listed.owner, expected.owner.0);
+    assert_eq!(convert::queue(listed.queue), Ok(expected.queue));
+    assert_eq!(mode(listed.granted), expected.granted);
+    assert_eq!(mode(listed.requested), expected.requested);
+    assert_eq!(mode(listed.told), expected.told);
+    assert_eq!(listed.flags, expected.flags.bits());
+    assert_eq!(listed.status_flags, u32::from(expected.status.bits()));
+    assert_eq!(listed.token, expected.token.0);
     assert_eq!((listed.age_us, listed.orphan), (15, true));
 }
 

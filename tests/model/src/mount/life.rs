@@ -7,7 +7,7 @@
 use std::collections::BTreeSet;
 use std::mem::take;
 
-use fs_core::internal::mount_life::{
+use fs_core::mount_life::{
     Admission, BackgroundJob, Covers, Early, Input, Lease, LockOwner, Losses, Moment, MountLife,
     Output, Taker, Target,
 };

@@ -5,7 +5,7 @@ use std::cell::RefCell;
 use std::collections::HashMap;
 use std::hash::Hash;
 
-use fs_core::internal::mounted_file::{Input, Moment, MountedFile, Output, Timer};
+use fs_core::mounted_file::{Input, Moment, MountedFile, Output, Timer};
 use glock_core::Tick;
 
 use crate::shared::{Shared, hash_of};

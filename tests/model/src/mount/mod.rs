@@ -1,6 +1,6 @@
 //! A model of one file under the FUSE mounts of several nodes. It checks the kernels' cached pages and sizes.
 //!
-//! [`fs_core::internal::mounted_file::MountedFile`], the glocks and the lock table are the real ones. The simulator runs the same
+//! [`fs_core::mounted_file::MountedFile`], the glocks and the lock table are the real ones. The simulator runs the same
 //! [`Mount`] over real sessions.
 //!
 //! | file | what |
@@ -34,7 +34,7 @@
 //! | scene | the programs and settings for one search |
 //! | injected bug | a deliberate bug in the driver, which the search must find |
 //!
-//! [`fs_core::internal::mounted_file`] has the rules that this model checks.
+//! [`fs_core::mounted_file`] has the rules that this model checks.
 //!
 //! # Abstractions
 //!

@@ -16,9 +16,9 @@
 mod corrections;
 mod jobs;
 
-use fs_core::internal::mounted_file::{Access, Input, MountedFile, Refusal, Seen, Timer};
 use fs_core::kernel_cache::{Kind, Purpose, Timing};
 use fs_core::kernel_size as size;
+use fs_core::mounted_file::{Access, Input, MountedFile, Refusal, Seen, Timer};
 use glock_core::glock::GlockPhase;
 use glock_core::{Glock, HolderFlags, HolderId, State, Tick};
 

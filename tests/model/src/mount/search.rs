@@ -19,8 +19,8 @@ use std::collections::HashMap;
 use std::fmt::Write;
 use std::mem::discriminant;
 
-use fs_core::internal::mounted_file;
 use fs_core::kernel_cache::Timing;
+use fs_core::mounted_file;
 use glock_core::{GlockName, Input, Message, Tick};
 use stateright::Model;
 

@@ -26,9 +26,9 @@ mod threads;
 use std::hash::{Hash, Hasher};
 use std::mem::{replace, take};
 
-use fs_core::internal::mounted_file::{Input, MountedFile, Timer};
 use fs_core::kernel_cache::Purpose;
 use fs_core::kernel_size::{Call, Timing};
+use fs_core::mounted_file::{Input, MountedFile, Timer};
 use glock_core::Tick;
 
 use super::faults::{Fault, Found, World, search};

@@ -2,9 +2,9 @@
 
 use std::ops::Range;
 
-use fs_core::internal::mounted_file::{Contents, Seen};
 use fs_core::kernel_cache::Kind;
 use fs_core::kernel_size::Attributes;
+use fs_core::mounted_file::{Contents, Seen};
 
 use super::file::{Broken, File};
 

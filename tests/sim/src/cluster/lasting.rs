@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use dlm_core::Mode;
 use dlm_core::cluster::Timing;
-use dlm_server::machine::internal::SILENCE_US_MAX_DEFAULT;
+use dlm_server::machine::SILENCE_US_MAX_DEFAULT;
 
 use super::Counters;
 use super::run::{AnyProcess, Scenario, world_of};

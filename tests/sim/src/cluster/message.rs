@@ -12,8 +12,8 @@ use dlm_core::SessionId;
 use dlm_core::call::{Call, CallAnswer, CallId};
 use dlm_core::cluster::Endpoint;
 use dlm_core::link::{FromServer, Hello, SlotMap, ToServer};
+use dlm_server::machine::Inquiry;
 use dlm_server::machine::PeerMessage;
-use dlm_server::machine::internal::Inquiry;
 use dlm_server::members::ServerIdentity;
 
 use super::super::ProcessId;

@@ -9,7 +9,7 @@ use dlm_core::detail::ResourceDetail;
 use dlm_core::link::{Event, FromServer, Hello};
 use dlm_core::recovery::{EvictReason, PhaseName, SlotMaster};
 use dlm_core::{Epoch, Limits, LogIndex, ServerId, SessionId, SlotId, Tick};
-use dlm_server::machine::internal::JoinTerms;
+use dlm_server::machine::JoinTerms;
 use dlm_server::machine::{
     Input as MachineInput, MachineConfig, Notice, Output as MachineOutput, ServerMachine, StreamId,
 };

@@ -1,8 +1,8 @@
 //! The locking policies for a direct I/O whose buffer lies in mappings of other files. The I/O needs the cluster locks
 //! of those files while it holds the lock of its own file, the target, so it can deadlock with another node.
 //!
-//! A policy is one file in this directory, which defines its [`Rules`], and one variant in the list below. The command
-//! lines, the gRPC service, the benchmarks, the reports and the model checks all follow from that list.
+//! A policy is one file in this directory, which defines its [`Rules`], and one variant in `../policies.rs`. The
+//! command lines, the gRPC service, the benchmarks, the reports and the model checks all follow from that list.
 
 mod block;
 mod escalate;
@@ -14,25 +14,13 @@ use alloc::vec::Vec;
 use core::fmt;
 use core::str::FromStr;
 
-use serde::{Deserialize, Serialize};
-
 use super::action::{Action, Trial};
 use super::lock_set::{AfterSubmit, LockSet, Page};
+use super::policies::{Policy, with_policies};
 
-/// Defines the enum and its list from the same variants, so that no loop over the policies can miss one.
-macro_rules! policies {
+macro_rules! define_rules {
     ($($(#[$about:meta])+ $variant:ident => $module:ident,)+) => {
-        /// The policies. They exist to be compared; `Ordered` is the one to use.
-        #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
-        #[serde(rename_all = "kebab-case")]
-        pub enum Policy {
-            $($(#[$about])+ $variant,)+
-        }
-
         impl Policy {
-            /// All policies, in the order in which reports list them.
-            pub const ALL: [Self; [$(Self::$variant),+].len()] = [$(Self::$variant),+];
-
             pub(super) const fn rules(self) -> &'static Rules {
                 match self {
                     $(Self::$variant => &$module::RULES,)+
@@ -42,21 +30,7 @@ macro_rules! policies {
     };
 }
 
-policies! {
-    /// Waits for each lock in any order while holding the others. Deadlocks.
-    Block => block,
-    /// gfs2 since Linux 5.16: never take a page fault under the target's lock. At a missing page, drop the lock, fault
-    /// in a part of the buffer, and try again. A write that makes no progress falls back to buffered I/O.
-    Nofault => nofault,
-    /// As bcachefs does, and as proposed in May 2023: use a trylock for a lock that is out of order. If the trylock
-    /// fails, release the target, wait for the other lock, release that lock at once, and retry.
-    TryCycle => try_cycle,
-    /// Glockwork's policy: like `TryCycle`, but every lock is kept until the I/O ends, so that every retry makes
-    /// progress and the number of retries is bounded.
-    Ordered => ordered,
-    /// Like `Nofault` until a retry makes no progress, and then like `Ordered`.
-    Escalate => escalate,
-}
+with_policies!(define_rules);
 
 /// What a policy promises. The invariants, the model checks and the workloads hold it to that promise.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -172,6 +146,7 @@ impl FromStr for Policy {
 
 #[cfg(test)]
 mod tests {
+    use serde::Deserialize;
     use serde::de::value::{Error, StrDeserializer};
 
     use super::*;

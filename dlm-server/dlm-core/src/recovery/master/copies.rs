@@ -9,9 +9,8 @@ use super::{MasterPhase, Recovering, SlotMaster};
 use crate::ids::{LockId, SessionId};
 use crate::recovery::claim::{Claim, ClaimedState, KnownValue, surely_held};
 use crate::recovery::conflicts::Bounds;
-use crate::resource::{LockFlags, LockKey};
+use crate::resource::lock::{LockFlags, LockKey};
 
-#[doc(hidden)]
 impl SlotMaster {
     /// Returns a copy of all locks of a session. Returns `None` if the session has more than `locks_max` locks, or if
     /// this master does not know all of them.

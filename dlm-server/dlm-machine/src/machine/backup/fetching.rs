@@ -6,19 +6,18 @@
 //! A live session may come back, and must then still claim its locks and its pending operations. The master does not
 //! merge these claims into its table, but asks for another recovery, in which all sessions claim again. Until each
 //! absent session is back or dead, the slot is not marked as served in the log, so that it cannot move.
-//!
-//! This file and `mod.rs` import each other, because together they form one `impl ServerMachine`.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use dlm_core::cluster::Death;
 use dlm_core::recovery::{Claim, PhaseName, SlotMaster};
-use dlm_core::{Epoch, ServerId, SessionId, SlotId, Tick};
+use dlm_core::{Epoch, ServerId, SessionId};
 use glockwork_proto::internal::backup::BackupMessage;
 
-use super::{COPIED_SESSIONS_MAX, RESEND_US};
+use super::COPIED_SESSIONS_MAX;
+use super::state::{Fetch, RESEND_US, StandIns};
 use crate::machine::ServerMachine;
-use crate::machine::masters::Mastered;
+use crate::machine::master_state::Mastered;
 use crate::machine::message::Output;
 use crate::machine::per_slot::Key;
 
@@ -31,49 +30,6 @@ const PATIENCE_FACTOR: u64 = 4;
 
 /// How long a recovery waits for copies of dead sessions' locks.
 const FETCH_US_MAX: u64 = 500_000;
-
-/// For each slot in which a session has come back: the epoch of the next recovery, and how long it waits for claims.
-pub(super) type Patience = BTreeMap<SlotId, (Epoch, u64)>;
-
-/// One recovery's search for copies.
-#[derive(Debug)]
-pub(in crate::machine) struct Fetch {
-    began: Tick,
-    patience_us: u64,
-    first_asked: Option<Tick>,
-    ask_at: Tick,
-    /// The servers that have none of the missing copies.
-    exhausted: BTreeSet<ServerId>,
-    /// The copies that have arrived. `None` replaces a copy that was offered to the master.
-    copies: BTreeMap<SessionId, Option<Vec<Claim>>>,
-}
-
-/// The live sessions whose locks a master has taken from copies.
-#[derive(Debug, Default)]
-pub(in crate::machine) struct StandIns {
-    /// When each copy was used.
-    since: BTreeMap<SessionId, Tick>,
-    any_back: bool,
-}
-
-impl StandIns {
-    pub(in crate::machine) fn any(&self) -> bool {
-        !self.since.is_empty()
-    }
-
-    pub(super) const fn any_back(&self) -> bool {
-        self.any_back
-    }
-
-    #[inline]
-    pub(in crate::machine) fn has(&self, session: SessionId) -> bool {
-        self.since.contains_key(&session)
-    }
-
-    pub(in crate::machine) fn sessions(&self) -> impl Iterator<Item = SessionId> {
-        self.since.keys().copied()
-    }
-}
 
 impl ServerMachine {
     /// Prepares a new recovery for the use of copies.

@@ -25,65 +25,27 @@
 //!    declared lost before that entry, it has already dropped its copies.
 //!
 //! Without a usable copy, the slot waits for the session's claims, or until the session's locks are released.
-//!
-//! These files and the rest of the machine import each other, because together they form one `impl ServerMachine`.
 
 mod feed;
 mod fetching;
 mod sending;
+pub(super) mod state;
 mod store;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 use dlm_core::cluster::{Effect, Endpoint};
-use dlm_core::{Incarnation, ServerId, SessionId, Tick};
+use dlm_core::{ServerId, SessionId, Tick};
 use glockwork_proto::internal::backup::BackupMessage;
 
 use super::ServerMachine;
 use super::message::{Output, StreamId};
-use super::per_slot::Key;
-use feed::Feed;
-pub(super) use fetching::{Fetch, StandIns};
-pub(super) use sending::SlotBackup;
-use store::{COPY_LOCKS_MAX, Store};
+use store::COPY_LOCKS_MAX;
+
+pub(super) use state::{Fetch, SlotBackup, StandIns};
 
 /// The most sessions that a master copies, and the most for which a recovery asks.
 const COPIED_SESSIONS_MAX: usize = 1024;
-
-/// How soon a message without a reply is sent again.
-const RESEND_US: u64 = 50_000;
-
-/// The state of all three roles. It lasts for one incarnation of the server.
-#[derive(Debug, Default)]
-pub(super) struct Backups {
-    /// Whether a slot has ever had a copy or used one. If not, events skip the checks in this module.
-    pub(super) is_used: bool,
-    feed: Option<Feed>,
-    feeds_begun: u64,
-    /// The processes that did not reply, and when they may be chosen as the backup again.
-    avoided: BTreeMap<Incarnation, Tick>,
-    /// The sessions whose streams come from this server's own host.
-    local: BTreeSet<SessionId>,
-    /// Whether the slots may have to begin or discard copies.
-    review_due: bool,
-    /// The slots with events that wait for the current feed.
-    delaying: BTreeSet<Key>,
-    store: Store,
-    patience: fetching::Patience,
-    outbox: Vec<(ServerId, BackupMessage)>,
-}
-
-impl Backups {
-    pub(super) const fn review(&mut self) {
-        self.review_due = true;
-    }
-
-    /// Returns whether any work needs the next tick.
-    pub(super) fn is_busy(&self) -> bool {
-        let feed_is_busy = |feed: &Feed| self.review_due || !feed.is_idle();
-        self.feed.as_ref().is_some_and(feed_is_busy) || self.store.has_garbage()
-    }
-}
 
 /// Returns the host in `host:port`.
 fn host_of(endpoint: &Endpoint) -> &str {
@@ -91,7 +53,6 @@ fn host_of(endpoint: &Endpoint) -> &str {
     text.rsplit_once(':').map_or(text, |(host, _)| host)
 }
 
-#[doc(hidden)]
 impl ServerMachine {
     /// Notes that an open stream comes from this server's own host, so that its session's locks need a backup.
     pub fn note_local(&mut self, stream: StreamId) {

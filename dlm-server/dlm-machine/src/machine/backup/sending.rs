@@ -2,8 +2,6 @@
 //!
 //! A master copies the locks of the sessions that could be absent from the next recovery: those on its own host, and
 //! those that are dead or unresponsive already.
-//!
-//! This file and `mod.rs` import each other, because together they form one `impl ServerMachine`.
 
 use std::collections::{BTreeSet, VecDeque};
 
@@ -13,41 +11,12 @@ use dlm_core::recovery::PhaseName;
 use dlm_core::{Incarnation, SessionId, Status};
 use glockwork_proto::internal::backup::{CopyChange, FeedId, Record};
 
-use super::feed::Feed;
+use super::state::{Delayed, Feed, SlotBackup};
 use super::{COPIED_SESSIONS_MAX, COPY_LOCKS_MAX};
 use crate::machine::ServerMachine;
-use crate::machine::backlog::STEP_WORK;
-use crate::machine::masters::Mastered;
+use crate::machine::master_state::{Mastered, STEP_WORK};
 use crate::machine::message::{Output, Proposal};
 use crate::machine::per_slot::Key;
-
-/// What one master has sent to the backup. It exists from the first record until the copies can no longer be used.
-#[derive(Debug)]
-pub(in crate::machine) struct SlotBackup {
-    feed: FeedId,
-    /// The sessions whose locks are copied.
-    sessions: BTreeSet<SessionId>,
-    /// The number of the feed's records that the backup must have before this slot's next event is sent.
-    required: u64,
-    delayed: VecDeque<Delayed>,
-}
-
-impl SlotBackup {
-    /// Returns whether an event for `session` is delayed. Returns true for a long queue too, instead of scanning it.
-    fn may_delay_event_for(&self, session: SessionId) -> bool {
-        const SCANNED_MAX: usize = 16;
-        self.delayed.len() > SCANNED_MAX || self.delayed.iter().any(|it| it.session == session)
-    }
-}
-
-/// An event that waits for the backup.
-#[derive(Debug)]
-struct Delayed {
-    required: u64,
-    session: SessionId,
-    event: Event,
-    lazy: bool,
-}
 
 impl ServerMachine {
     /// Begins and discards copies, so that each slot has those of the sessions that need one.

@@ -12,7 +12,7 @@ use dlm_core::{Limits, ServerId, SessionId, SlotId, Tick};
 use glockwork_proto::internal::backup::BackupMessage;
 
 use super::client::Client;
-use crate::machine::internal::JoinTerms;
+use crate::machine::JoinTerms;
 use crate::machine::{
     Input, MachineConfig, Notice, OrderId, Ordered, Output, ServerMachine, SessionAge, StreamId,
 };

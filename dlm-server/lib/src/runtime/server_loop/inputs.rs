@@ -25,7 +25,7 @@ use tokio::sync::oneshot;
 
 use crate::error::Stopping;
 use crate::limits::FRAMES_QUEUED_MAX;
-use crate::machine::internal::JoinTerms;
+use crate::machine::JoinTerms;
 use crate::machine::{Input, OrderId, Ordered, PeerMessage, ServerMachine, StreamId};
 use crate::runtime::sessions::SessionOutbox;
 use crate::storage::StorageError;

@@ -6,7 +6,7 @@
 
 use dlm_locks::{GlockName, State};
 use fs_core::direct_io::Access;
-use fs_core::internal::{BufferedStep, BufferedWrite};
+use fs_core::direct_io::buffered_write::{BufferedStep, BufferedWrite};
 
 use super::fault_in;
 use super::pass::pages_of;

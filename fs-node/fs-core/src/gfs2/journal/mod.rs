@@ -16,7 +16,7 @@ mod head;
 mod layout;
 pub mod log;
 mod map;
-pub(crate) mod numbers;
+mod numbers;
 mod replay;
 mod search;
 
@@ -25,7 +25,7 @@ pub use fragile::FragileDisk;
 pub use head::{Head, look};
 pub use log::Log;
 pub use map::Journal;
-pub use numbers::{numbers, publish, publish_at_once, publish_own};
+pub use numbers::{numbers, publish, publish_at_once, publish_own, store_own};
 pub use replay::{Replay, recover, replay};
 
 use crate::gfs2::{Block, Blocks, Error};

@@ -57,14 +57,12 @@ const RESERVE_DIVISORS: (u64, u64) = (32, 1024);
 
 impl Index {
     /// Returns how many of `blocks` data blocks belong to the reserve, which is spread evenly over all groups.
-    #[doc(hidden)]
     #[must_use]
     pub fn reserve_in(&self, blocks: u64) -> u64 {
         blocks / (self.end() / RESERVE_BLOCKS).clamp(RESERVE_DIVISORS.0, RESERVE_DIVISORS.1)
     }
 
     /// Returns how many of the `free` blocks of the group with index `at` lie outside its reserve.
-    #[doc(hidden)]
     #[must_use]
     pub fn unreserved(&self, at: usize, free: u32) -> u32 {
         free.saturating_sub(self.reserve_in(self.groups[at].data_blocks.into()) as u32)

@@ -27,7 +27,7 @@ use rand::Rng;
 
 use self::indexes::ExpectedIndexes;
 use super::expected::ExpectedContents;
-use super::transfer::Abort;
+use super::step::Abort;
 use super::worker::Worker;
 use super::{Group, Plan};
 
@@ -54,7 +54,7 @@ fn parts(group: Group) -> &'static [Group] {
 
 impl Worker {
     /// Finds or creates the directories, and cleans up after an earlier run.
-    pub(super) fn prepare_names(&mut self) -> Result<(), Abort> {
+    pub(super) fn prepare_names(&mut self) -> Result<Names, Abort> {
         let mut names = Names::default();
         for part in parts(self.plan.group) {
             let ready = match part {
@@ -65,14 +65,16 @@ impl Worker {
             };
             ready.map_err(|error| self.record_error("preparing", &error))?;
         }
-        self.names = names;
-        Ok(())
+        Ok(names)
     }
 
     /// Runs one operation of a namespace workload.
-    pub(super) fn namespace_operation(&mut self, part: Group) -> Result<(), Abort> {
-        let mut names = std::mem::take(&mut self.names);
-        let done = self.timed_accesses(|worker| {
+    pub(super) fn namespace_operation(
+        &mut self,
+        names: &mut Names,
+        part: Group,
+    ) -> Result<(), Abort> {
+        self.timed_accesses(|worker| {
             let done = match part {
                 Group::Append => names.logs.operation(worker),
                 Group::Spool => names.spool.operation(worker),
@@ -80,27 +82,24 @@ impl Worker {
                 _ => names.unlinked.operation(worker),
             };
             done.map_err(|error| worker.record_error(part.name(), &error))
-        });
-        self.names = names;
-        done
+        })
     }
 
     /// Runs one operation of any group except the counters, whose pages have a different layout.
-    pub(super) fn everything(&mut self) -> Result<(), Abort> {
+    pub(super) fn everything(&mut self, names: &mut Names) -> Result<(), Abort> {
         match self.rng.random_range(0..8) {
             0 => self.cross(),
             1 => self.same_file(),
             2 | 3 => self.mixed(),
-            4 => self.namespace_operation(Group::Append),
-            5 => self.namespace_operation(Group::Spool),
-            6 => self.namespace_operation(Group::Tree),
-            _ => self.namespace_operation(Group::Unlinked),
+            4 => self.namespace_operation(names, Group::Append),
+            5 => self.namespace_operation(names, Group::Spool),
+            6 => self.namespace_operation(names, Group::Tree),
+            _ => self.namespace_operation(names, Group::Unlinked),
         }
     }
 
     /// Closes the open files, and unlinks the one that still has a name.
-    pub(super) fn end_names(&mut self) {
-        let mut names = std::mem::take(&mut self.names);
+    pub(super) fn end_names(&mut self, mut names: Names) {
         if let Err(error) = names.unlinked.end(self) {
             self.record_error("ending", &error);
         }

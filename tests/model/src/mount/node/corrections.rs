@@ -6,8 +6,8 @@
 
 use std::mem::take;
 
-use fs_core::internal::mounted_file::{CallEnd, Input, Request, Timer};
 use fs_core::kernel_size::Call;
+use fs_core::mounted_file::{CallEnd, Input, Request, Timer};
 use glock_core::Tick;
 
 use super::jobs::arrival;

@@ -1,12 +1,12 @@
 //! Connects the model of a kernel to a file's real state machine: turns requests into the machine's inputs, and carries
 //! out its outputs. It decides nothing, apart from a deliberate bug (`InjectedBug`). `../mod.rs` defines the terms.
 
-use fs_core::internal::mounted_file::{
+use fs_core::kernel_cache::{Kind, Patch, Purpose};
+use fs_core::kernel_size as size;
+use fs_core::mounted_file::{
     Access, Exposed, Input, Moment, Output, Plan, Refusal, Request, Route, Timer, Use, Write,
     Zeroing,
 };
-use fs_core::kernel_cache::{Kind, Patch, Purpose};
-use fs_core::kernel_size as size;
 use glock_core::{HolderFlags, HolderId, State, Tick};
 
 use super::{DELAY, EPOCH, EndedWriteBack, Helper, Job, Mount, Task};

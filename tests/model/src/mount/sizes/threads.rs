@@ -14,13 +14,13 @@
 use std::mem::take;
 use std::ops::Range;
 
-use fs_core::internal::mounted_file::{
-    Access, CallEnd, Contents, Exposed, Input, Moment, Output, Plan, Refusal, Request, Route, Seen,
-    Timer, Use, Write, Zeroing,
-};
 use fs_core::kernel_cache::{Purpose, Timing};
 use fs_core::kernel_size::{Attributes, Call};
 use fs_core::limits::PAGE_BYTES;
+use fs_core::mounted_file::{
+    Access, CallEnd, Contents, Exposed, Input, Moment, Output, Plan, Refusal, Request, Route, Seen,
+    Timer, Use, Write, Zeroing,
+};
 use glock_core::{HolderFlags, HolderId, State, Tick};
 
 use super::{HELPERS, InjectedBug, NOW, Node, Page, Pair, Step, TIMING, Thread, Work};

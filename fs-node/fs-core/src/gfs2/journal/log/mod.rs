@@ -294,7 +294,6 @@ impl Log {
 
     /// Records that the node has written these unpublished statfs changes into its own statfs file, so that a clean
     /// header does not lose them. They stay in the log headers too, because a replay overwrites that file from there.
-    #[doc(hidden)]
     pub const fn note_stored(&mut self, stored: StatfsChange) {
         self.stored = stored;
     }
