@@ -154,7 +154,7 @@ async fn a_listing_has_every_lock_and_lockspace() {
         panic!("one resource: {resources:?}");
     };
     assert_eq!(resource.lockspace, "test");
-    assert_eq!(resource.name, b"r");
+    assert_eq!(resource.name, b"r"[..]);
     assert_eq!(resource.epoch, a.epochs[&a.slot_of("r")].0);
     let [held, waits] = &resource.locks[..] else {
         panic!("two locks: {resource:?}");

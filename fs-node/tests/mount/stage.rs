@@ -206,7 +206,10 @@ impl Stage {
 
     /// Prepares a process that knows the lock servers and ends with the stage.
     pub(crate) fn command(&self, program: impl AsRef<OsStr>) -> Command {
-        let mut command = Command::new(program);
+        let mut command = Command::new(&program);
+        if program.as_ref() == "fsck.gfs2" {
+            without_sync(&mut command);
+        }
         command
             .env("GLOCKWORK_ENDPOINTS", self.endpoints())
             .env("GLOCKWORK_SESSIONS", self.path("sessions"))
@@ -232,7 +235,11 @@ impl Stage {
     /// Runs a script in `dir`, stops it at the first error, and returns its output.
     #[track_caller]
     pub(crate) fn sh(&self, dir: &Path, script: &str) -> String {
-        run(self.command("sh").args(["-ec", script]).current_dir(dir))
+        let mut shell = self.command("sh");
+        if script.contains("fsck.gfs2") {
+            without_sync(&mut shell);
+        }
+        run(shell.args(["-ec", script]).current_dir(dir))
     }
 
     /// Mounts the volume on `self.path(name)`, as the node of that name.
@@ -359,7 +366,7 @@ impl Stage {
     /// Checks that `fsck.gfs2` reports nothing but its progress: some findings leave its status 0.
     pub(crate) fn fsck(&self) {
         let script = format!("fsck.gfs2 -n '{}' 2>&1", self.volume.display());
-        let said = run(without_sync(&mut self.command("sh")).args(["-ec", &script]));
+        let said = self.sh(self.dir.path(), &script);
         for line in said.split(['\r', '\n']).filter(|line| !line.is_empty()) {
             assert!(mentions_progress(line), "{said}");
         }

@@ -118,7 +118,6 @@ impl<T> Aio<T> {
 
     /// Waits up to `patience` for a transfer to end, and appends all that have ended, each with its byte count.
     pub fn wait(&self, patience: Duration, ended: &mut Vec<(T, io::Result<usize>)>) {
-        stop_point("before-reaping");
         let mut events = [Event::default(); 64];
         let timeout = libc::timespec {
             tv_sec: patience.as_secs().cast_signed(),

@@ -21,7 +21,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
-use fs_node_filesystem::for_mount::{Aio, Transfer};
+use fs_node_filesystem::for_mount::{Aio, Transfer, stop_point};
 
 use super::{Contents, Queue, Submitted, Threads};
 use crate::mount::callers::caller::OwnThread;
@@ -212,6 +212,7 @@ impl Contents {
                 continue;
             }
             drop(threads);
+            stop_point("before-reaping");
             transfers.wait(SUBMISSION_MAX, &mut ended);
             queue.ended.lock().extend(ended.drain(..));
         }

@@ -59,9 +59,8 @@ impl Supervisor {
             let duties = &this.filesystem.retirement.duties;
             let _duty = duties.begin("flushing for sync, syncfs or an unmount");
             this.contents.await_stores(stores);
-            if let Some(owner) = this.filesystem.glocks.housekeeper() {
-                let _ = this.filesystem.flush_times_within(owner, TIMES_WAIT_MAX);
-            }
+            let owner = this.filesystem.glocks.housekeeper();
+            let _ = this.filesystem.flush_times_within(owner, TIMES_WAIT_MAX);
             let flushed = this.life.save_changes();
             this.life.note_if_saved();
             stop_point("after-sync");
