@@ -9297,6 +9297,9 @@ pub struct BackupRecord {
     /// The id of a lock that the session no longer has.
     #[prost(uint64, optional, tag = "6")]
     pub removed: ::core::option::Option<u64>,
+    /// Whether a complete copy is that of a dead session, so that it stays valid in all later epochs.
+    #[prost(bool, tag = "7")]
+    pub is_final: bool,
 }
 /// Acknowledges records.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]

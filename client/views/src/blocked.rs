@@ -38,9 +38,9 @@ pub enum Blocked {
         /// The session assigned to the replay. If `null`, the next session to open the lockspace does it.
         replayer: Option<Named>,
     },
-    /// A lockspace is closed in some slots, because a dead session may hold unknown locks there.
+    /// A lockspace is closed in some slots, because a dead or absent session may hold unknown locks there.
     UnknownLocks {
-        /// The dead session.
+        /// The dead or absent session.
         session: Named,
         lockspace: String,
         slots: u32,
@@ -144,7 +144,7 @@ impl fmt::Display for Blocked {
                 slots,
             } => write!(
                 f,
-                "{lockspace} is unavailable in {} until {session} is fenced: that session's locks there are unknown",
+                "{lockspace} is unavailable in {} until {session} is back or has been fenced: that session's locks there are unknown",
                 slot_count(*slots)
             ),
         }

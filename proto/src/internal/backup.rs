@@ -30,6 +30,8 @@ pub struct Record {
 pub enum CopyChange {
     /// A complete copy begins with these locks.
     Begin(Vec<Claim>),
+    /// A complete copy of a dead session's locks, which stays valid in all later epochs.
+    Final(Vec<Claim>),
     Put(Box<Claim>),
     Remove(LockId),
     /// The master no longer keeps the copy up to date.
@@ -174,8 +176,9 @@ impl FeedId {
 
 impl Record {
     fn encode(self) -> wire::BackupRecord {
+        let is_final = matches!(self.change, CopyChange::Final(_));
         let (replaces, claims, removed) = match self.change {
-            CopyChange::Begin(claims) => (true, claims, None),
+            CopyChange::Begin(claims) | CopyChange::Final(claims) => (true, claims, None),
             CopyChange::Put(claim) => (false, vec![*claim], None),
             CopyChange::Remove(lock) => (false, Vec::new(), Some(lock.0)),
             CopyChange::Discard => (false, Vec::new(), None),
@@ -187,12 +190,15 @@ impl Record {
             replaces,
             claims: claims.into_iter().map(render::claim).collect(),
             removed,
+            is_final,
         }
     }
 
     fn decode(wire: wire::BackupRecord) -> Result<Self, WireError> {
         let mut claims = decode_claims(wire.claims)?;
-        let change = if wire.replaces {
+        let change = if wire.is_final {
+            CopyChange::Final(claims)
+        } else if wire.replaces {
             CopyChange::Begin(claims)
         } else if let Some(claim) = claims.pop() {
             CopyChange::Put(Box::new(claim))

@@ -226,8 +226,7 @@ impl SlotMaster {
             .flat_map(|it| it.awaited.keys().copied())
     }
 
-    /// Returns the dead sessions whose locks are not known, and the lockspaces that are closed until they are
-    /// purged.
+    /// Returns the dead or absent sessions whose locks are not known, and the lockspaces that are closed for that reason.
     pub fn unknown(&self) -> impl Iterator<Item = (SessionId, &BTreeSet<LockspaceId>)> {
         self.unknown.iter().map(|(&session, open)| (session, open))
     }

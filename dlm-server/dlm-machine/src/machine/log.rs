@@ -8,7 +8,6 @@ use dlm_core::cluster::{ClusterState, Reply};
 use glockwork_proto::internal::carriers::{pausable, volumes};
 
 use super::ServerMachine;
-use super::backup::state::Backups;
 use super::message::{Notice, Output, PeerMessage};
 use crate::replica::{Action, Context, Dropped, Event};
 
@@ -161,7 +160,7 @@ impl ServerMachine {
             out.push(Output::Log(Notice::Lost { incarnation }));
         }
         self.drop_masters(out);
-        self.backups = Backups::default();
+        self.backups.restart();
         self.history.lost();
         self.streams.drop_all(out);
         self.lease.lose();

@@ -3,8 +3,8 @@
 //! Declaring a session dead is expensive, because its host is fenced, so the cluster avoids it while the session blocks
 //! nobody. An absent session is *needed* if another session waits for one of its locks or has just failed a trylock on
 //! one. It is also needed if another session's request waits for a recovering slot that still lacks the absent
-//! session's claims (its report of its locks). Requests from unresponsive sessions and from [`Owner::HOUSEKEEPING`] do
-//! not count.
+//! session's claims (its report of its locks), or for a lockspace that is closed for that reason. Requests from
+//! unresponsive sessions and from [`Owner::HOUSEKEEPING`] do not count.
 //!
 //! The check is used in two cases:
 //!
@@ -49,14 +49,19 @@ struct Search {
 }
 
 impl Search {
-    /// Adds the sessions that hold a resource in conflict with `wanted`, or queue for it. Returns `None` if the search
-    /// has reached its limit.
+    /// Adds the sessions that hold a resource in conflict with `wanted`, queue for it, or may have unknown locks on it.
+    /// Returns `None` if the search has reached its limit.
     fn visit(
         &mut self,
         master: &SlotMaster,
         resource: (LockspaceId, &ResourceName),
         wanted: Mode,
     ) -> Option<()> {
+        for (session, closed) in master.unknown() {
+            self.visited += 1;
+            self.found
+                .extend(closed.contains(&resource.0).then_some(session));
+        }
         let room = VISITED_MAX.checked_sub(self.visited)?;
         let Some(part) = master.table().view_part(resource, None, room) else {
             return Some(());

@@ -53,8 +53,8 @@ impl ServerMachine {
             self.session_trouble("missing", session, text)
         });
         let copied = self.absent_with_copies().into_iter().filter_map(|session| {
-            let text = "has not reported its locks since a server was lost; the recovering slots use a \
-                        backup's copy of them, and serve all requests that do not conflict";
+            let text = "has not reported its locks since a server was lost; the recovering slots serve \
+                        all requests that cannot conflict with them";
             self.session_trouble("copied", session, text)
         });
         let relayed = self.streams.relayed().filter_map(|(session, relay)| {

@@ -142,6 +142,27 @@ impl SlotMaster {
         was_awaited
     }
 
+    /// Stops waiting for a live session of which there is no copy. Its locks count as unknown, so that only the
+    /// lockspaces that it has open stay closed. Returns false, and does nothing, if the recovery does not wait for it.
+    ///
+    /// The caller must then keep the session and this master apart, as after [`Self::use_copy`].
+    pub fn proceed_without(&mut self, session: SessionId) -> bool {
+        self.record_from_initial_state(session);
+        let Some(open) = self.members.get(&session).map(|it| it.lockspaces.clone()) else {
+            return false;
+        };
+        let Some(recovering) = self.collecting() else {
+            return false;
+        };
+        let was_awaited = recovering.awaited.remove(&session).is_some();
+        if was_awaited {
+            recovering.claims.remove(session);
+            self.unknown.insert(session, open);
+            self.rebuild_if_complete();
+        }
+        was_awaited
+    }
+
     /// Returns the recovery, if it still accepts claims.
     const fn collecting(&mut self) -> Option<&mut Recovering> {
         match &mut self.phase {

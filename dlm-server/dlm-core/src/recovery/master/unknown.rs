@@ -5,7 +5,7 @@ use alloc::collections::{BTreeMap, BTreeSet};
 
 use crate::ids::{LockspaceId, SessionId};
 
-/// Sessions that died or were evicted before they claimed their locks, and the lockspaces where they may hold some.
+/// Sessions that have not claimed their locks and are no longer awaited, and the lockspaces where they may hold some.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Unknown {
     sessions: BTreeMap<SessionId, BTreeSet<LockspaceId>>,

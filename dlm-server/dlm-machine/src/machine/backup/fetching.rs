@@ -3,6 +3,8 @@
 //! The copied locks enter the table as ordinary locks of that session. So they block only conflicting requests, and a
 //! session that waits for one of them gets the absent holder declared dead, as usual.
 //!
+//! If an absent session has no copy, the slot is served without its locks, and only its own lockspaces stay closed.
+//!
 //! A live session may come back, and must then still claim its locks and its pending operations. The master does not
 //! merge these claims into its table, but asks for another recovery, in which all sessions claim again. Until each
 //! absent session is back or dead, the slot is not marked as served in the log, so that it cannot move.
@@ -27,6 +29,9 @@ const ABSENT_AFTER_US: u64 = 100_000;
 
 /// After a mistake, the slot's next recovery waits this many times longer, so that a slow session is not starved.
 const PATIENCE_FACTOR: u64 = 4;
+
+/// A recovery waits this many times longer for a session without a copy, because a mistake also closes its lockspaces.
+const UNCOPIED_FACTOR: u64 = 3;
 
 /// How long a recovery waits for copies of dead sessions' locks.
 const FETCH_US_MAX: u64 = 500_000;
@@ -63,18 +68,22 @@ impl ServerMachine {
             if self.is_idle(key) && self.backlog.has_budget() {
                 self.ask_for_copies(key, out);
                 self.use_copies(key);
+                self.proceed_without_copies(key);
             }
         }
+    }
+
+    /// Returns for how long a session has sent nothing during a recovery.
+    fn silence_us(&self, session: SessionId, fetch: &Fetch) -> u64 {
+        let heard_at = self.streams.heard_at(session).unwrap_or_default();
+        self.now.since(heard_at.max(fetch.began))
     }
 
     /// Returns the sessions that a recovery waits for, each with whether it is absent or dead. Returns `None` if there
     /// are too many.
     fn missing(&self, mastered: &Mastered) -> Option<Vec<(SessionId, bool)>> {
         let (master, fetch) = (&mastered.master, mastered.fetch.as_ref()?);
-        let is_absent = |session| {
-            let heard_at = self.streams.heard_at(session).unwrap_or_default();
-            self.now.since(heard_at.max(fetch.began)) >= fetch.patience_us
-        };
+        let is_absent = |session| self.silence_us(session, fetch) >= fetch.patience_us;
         let live = master.awaited().map(|it| (it, is_absent(it)));
         let all = live.chain(master.copies_awaited().map(|it| (it, true)));
         let all: Vec<_> = all.take(COPIED_SESSIONS_MAX + 1).collect();
@@ -93,7 +102,8 @@ impl ServerMachine {
         fetch.ask_at = self.now.plus(RESEND_US.max(asked_us / 2));
         // The request names all missing sessions, so that a server that has none of them need not be asked again.
         let sessions: Vec<SessionId> = missing.into_iter().map(|(session, _)| session).collect();
-        let servers = self.state.running().map(|it| it.server);
+        // A server that has been declared lost may still run, and have final copies.
+        let servers = self.state.servers().keys().copied();
         let servers: Vec<_> = servers.filter(|it| !fetch.exhausted.contains(it)).collect();
         let key = (key.0, Epoch(key.1.0.checked_sub(1)?));
         for server in servers {
@@ -132,19 +142,49 @@ impl ServerMachine {
         let (fetch, touched) = (fetch.as_mut()?, master.table().touched());
         for &(session, _) in missing.iter().flatten().filter(|(_, is_absent)| *is_absent) {
             if let Some(copy) = fetch.copies.get_mut(&session).and_then(Option::take)
-                && master.use_copy(session, copy)
+                && master.use_copy(session, copy.clone())
             {
+                self.backups.store.keep_used(key, session, copy);
                 stand_ins.since.insert(session, self.now);
                 self.backups.is_used = true;
             }
         }
-        let mut running = self.state.running();
-        let is_hopeless = running.all(|it| fetch.exhausted.contains(&it.server))
+        let mut servers = self.state.servers().keys();
+        let is_hopeless = servers.all(|it| fetch.exhausted.contains(it))
             || self.now.since(fetch.first_asked.unwrap_or(fetch.began)) >= FETCH_US_MAX;
         if is_hopeless && master.copies_awaited().next().is_some() {
             master.stop_awaiting_copies();
         }
         self.backlog.charge(master, touched, &self.outputs);
+        Some(())
+    }
+
+    /// Ends a recovery that waits only for absent sessions without a copy, if that lets another lockspace be served.
+    fn proceed_without_copies(&mut self, key: Key) -> Option<()> {
+        let mastered = self.masters.all.get(&key)?;
+        let fetch = mastered.fetch.as_ref()?;
+        let mut running = self.state.running();
+        running
+            .all(|it| fetch.exhausted.contains(&it.server))
+            .then_some(())?;
+        let patience_us = fetch.patience_us.saturating_mul(UNCOPIED_FACTOR);
+        let (mut absent, mut closed) = (Vec::new(), BTreeSet::new());
+        for session in mastered.master.awaited() {
+            (self.silence_us(session, fetch) >= patience_us).then_some(())?;
+            absent.push(session);
+            closed.extend(self.state.lockspaces_of(session));
+        }
+        (closed.len() < self.state.lockspaces().len()).then_some(())?;
+        let mastered = self.masters.all.get_mut(&key)?;
+        let touched = mastered.master.table().touched();
+        for session in absent {
+            if mastered.master.proceed_without(session) {
+                mastered.stand_ins.since.insert(session, self.now);
+                self.backups.is_used = true;
+            }
+        }
+        self.backlog
+            .charge(&mastered.master, touched, &self.outputs);
         Some(())
     }
 

@@ -9,6 +9,7 @@
 //! |---|---|---|
 //! | `feed.rs` | master | choosing the backup, and delivering records to it in order |
 //! | `sending.rs` | master | recording changes to locks, and delaying events until the backup has the records |
+//! | `finals.rs` | master | making copies of dead sessions' locks that stay valid in all later epochs |
 //! | `store.rs` | backup | keeping the copies, and handing them out |
 //! | `fetching.rs` | next master | using a copy in place of an absent session's claims |
 //!
@@ -22,12 +23,13 @@
 //!    are dropped, as if they had been lost with the master.
 //! 3. **A backup hands out a copy only for the recovery that directly follows the copy's epoch**, and only after it has
 //!    applied the log entry that began this recovery. From then on it ignores changes to the copy. If the backup was
-//!    declared lost before that entry, it has already dropped its copies.
+//!    declared lost before that entry, it has already dropped its copies. Only a final copy is exempt from this rule.
 //!
 //! Without a usable copy, the slot waits for the session's claims, or until the session's locks are released.
 
 mod feed;
 mod fetching;
+mod finals;
 mod sending;
 pub(super) mod state;
 mod store;
@@ -68,7 +70,7 @@ impl ServerMachine {
         feed.map(|feed| feed.server)
     }
 
-    /// Lists the live sessions whose locks this server has taken from a copy, because they made no claims.
+    /// Lists the live sessions without whose claims this server serves slots. Most of them have copies.
     #[must_use]
     pub fn absent_with_copies(&self) -> BTreeSet<SessionId> {
         let masters = self.masters.all.values();
@@ -100,16 +102,14 @@ impl ServerMachine {
 
 impl ServerMachine {
     fn backup_message(&mut self, from: ServerId, message: BackupMessage, out: &mut Vec<Output>) {
-        let Some(own) = self.incarnation else {
-            return;
-        };
+        let own = self.incarnation;
         let (store, state) = (&mut self.backups.store, &self.state);
         let reply = match message {
             BackupMessage::Records {
                 feed,
                 first,
                 records,
-            } if feed.backup == own => store.receive(state, feed, first, records),
+            } if Some(feed.backup) == own => store.receive(state, feed, first, records),
             BackupMessage::Records { .. } => None,
             BackupMessage::Wanted { key, sessions } => store.hand_out(state, key, &sessions),
             BackupMessage::Stored {
@@ -145,6 +145,7 @@ impl ServerMachine {
         self.backups.store.free_some();
         self.tend_feed();
         self.review_copies();
+        self.finish_copies(out);
         if let Some(feed) = &mut self.backups.feed {
             feed.flush();
         }
@@ -166,6 +167,7 @@ impl ServerMachine {
             }
             Effect::SessionDied { session, .. } | Effect::SessionPurged { session, .. } => {
                 self.backups.local.remove(&session);
+                self.backups.store.discard_finals(&self.state);
                 self.backups.review();
             }
             _ => {}

@@ -1,7 +1,7 @@
 //! Records the changes to copied locks for the backup, and delays a slot's events until the backup has the records.
 //!
 //! A master copies the locks of the sessions that could be absent from the next recovery: those on its own host, and
-//! those that are dead or unresponsive already.
+//! those that are dead, unresponsive or absent from a recovery already.
 
 use std::collections::{BTreeSet, VecDeque};
 
@@ -27,10 +27,13 @@ impl ServerMachine {
         }
         let sessions = self.state.sessions();
         let dead = sessions.iter().filter(|(_, it)| !it.is_live());
-        let wanted = (dead.map(|(&session, _)| session))
+        // A session that was absent from one recovery will probably be absent from the next.
+        let wanted = (self.absent_with_copies().into_iter())
+            .chain(dead.map(|(&session, _)| session))
             .chain(self.needs.expired_sessions())
             .chain(self.backups.local.iter().copied());
         let wanted: BTreeSet<SessionId> = wanted.take(COPIED_SESSIONS_MAX).collect();
+        self.backups.finals_due = true;
         let mut work = 0;
         for key in Vec::from_iter(self.masters.all.keys().copied()) {
             work += self.review_slot(key, &wanted).unwrap_or(0);
@@ -46,18 +49,13 @@ impl ServerMachine {
         let feed = self.backups.feed.as_mut()?;
         let mastered = self.masters.all.get_mut(&key)?;
         let Mastered { master, backup, .. } = mastered;
-        let absent = mastered.stand_ins.sessions();
-        let wanted = &wanted
-            .iter()
-            .copied()
-            .chain(absent)
-            .collect::<BTreeSet<_>>();
         if master.phase() != PhaseName::Serving || backup.is_none() && wanted.is_empty() {
             return None;
         }
         let backup = backup.get_or_insert_with(|| SlotBackup {
             feed: feed.id,
             sessions: BTreeSet::new(),
+            finals: BTreeSet::new(),
             required: 0,
             delayed: VecDeque::new(),
         });
@@ -74,6 +72,7 @@ impl ServerMachine {
             };
             if backup.sessions.remove(&session) {
                 work += 1;
+                backup.finals.remove(&session);
                 let count = feed.push(record(CopyChange::Discard));
                 // No recovery asks for a session that has left the cluster.
                 if self.state.sessions().contains_key(&session) {

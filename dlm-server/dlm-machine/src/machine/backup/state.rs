@@ -33,7 +33,7 @@ pub(super) struct Feed {
 
 fn locks_in(record: &Record) -> usize {
     match &record.change {
-        CopyChange::Begin(claims) => claims.len().max(1),
+        CopyChange::Begin(claims) | CopyChange::Final(claims) => claims.len().max(1),
         CopyChange::Put(_) | CopyChange::Remove(_) | CopyChange::Discard => 1,
     }
 }
@@ -168,6 +168,8 @@ pub(in crate::machine) struct SlotBackup {
     pub(super) feed: FeedId,
     /// The sessions whose locks are copied.
     pub(super) sessions: BTreeSet<SessionId>,
+    /// The dead sessions among them that need no further final copy.
+    pub(super) finals: BTreeSet<SessionId>,
     /// The number of the feed's records that the backup must have before this slot's next event is sent.
     pub(super) required: u64,
     pub(super) delayed: VecDeque<Delayed>,
@@ -190,7 +192,7 @@ pub(super) struct Delayed {
     pub(super) lazy: bool,
 }
 
-/// The state of all three roles. It lasts for one incarnation of the server.
+/// The state of all three roles. Except for the final copies, it lasts for one incarnation of the server.
 #[derive(Debug, Default)]
 pub(in crate::machine) struct Backups {
     /// Whether a slot has ever had a copy or used one. If not, events skip the checks in this module.
@@ -203,6 +205,8 @@ pub(in crate::machine) struct Backups {
     pub(super) local: BTreeSet<SessionId>,
     /// Whether the slots may have to begin or discard copies.
     pub(super) review_due: bool,
+    /// Whether a dead session may lack a final copy.
+    pub(super) finals_due: bool,
     /// The slots with events that wait for the current feed.
     pub(super) delaying: BTreeSet<Key>,
     pub(super) store: Store,
@@ -211,13 +215,21 @@ pub(in crate::machine) struct Backups {
 }
 
 impl Backups {
+    /// Forgets everything but the final copies, because the server has been declared lost.
+    pub(in crate::machine) fn restart(&mut self) {
+        *self = Self {
+            store: self.store.take_finals(),
+            ..Self::default()
+        };
+    }
+
     pub(in crate::machine) const fn review(&mut self) {
         self.review_due = true;
     }
 
     /// Returns whether any work needs the next tick.
     pub(in crate::machine) fn is_busy(&self) -> bool {
-        let feed_is_busy = |feed: &Feed| self.review_due || !feed.is_idle();
+        let feed_is_busy = |feed: &Feed| self.review_due || self.finals_due || !feed.is_idle();
         self.feed.as_ref().is_some_and(feed_is_busy) || self.store.has_garbage()
     }
 }

@@ -19,6 +19,8 @@ pub(super) struct Store {
     /// The newest feed from each master.
     feeds: BTreeMap<Incarnation, Received>,
     copies: BTreeMap<(SlotId, Epoch), BTreeMap<SessionId, Copy>>,
+    /// The copies of dead sessions' locks, which are valid in every epoch.
+    finals: BTreeMap<SessionId, BTreeMap<SlotId, Copy>>,
     /// Discarded copies. They are freed over several ticks, because one log entry can discard a million locks.
     garbage: Vec<Copy>,
 }
@@ -80,6 +82,9 @@ impl Store {
             change,
         }: Record,
     ) {
+        if let CopyChange::Final(claims) = &change {
+            return self.keep_final(key.0, session, claims);
+        }
         let copies = self.copies.entry(key).or_default();
         let discarded = match (change, copies.get_mut(&session)) {
             (CopyChange::Begin(claims), _) => {
@@ -116,7 +121,8 @@ impl Store {
             .filter(|_| is_recovered_from(state, key));
         let (mut copies, mut locks) = (Vec::new(), 0);
         for &session in sessions {
-            if let Some(copy) = usable.and_then(|all| all.get(&session))
+            let last = self.finals.get(&session).and_then(|all| all.get(&key.0));
+            if let Some(copy) = last.or_else(|| usable?.get(&session))
                 && locks + copy.len() <= COPY_LOCKS_MAX
             {
                 locks += copy.len();
@@ -133,6 +139,47 @@ impl Store {
         for key in Vec::from_iter(past.filter(|&key| !is_recovered_from(state, key))) {
             let copies = self.copies.remove(&key).unwrap_or_default().into_values();
             self.garbage.extend(copies.filter(|it| !it.is_empty()));
+        }
+    }
+
+    /// Keeps the copy with which this server's own master has replaced an absent session's claims. The session learns
+    /// nothing in that epoch, so the copy is valid for the next recovery too, even if the backup is unreachable.
+    pub(super) fn keep_used(
+        &mut self,
+        key: (SlotId, Epoch),
+        session: SessionId,
+        claims: Vec<Claim>,
+    ) {
+        let change = CopyChange::Begin(claims);
+        self.apply(Record {
+            key,
+            session,
+            change,
+        });
+    }
+
+    pub(super) fn keep_final(&mut self, slot: SlotId, session: SessionId, claims: &[Claim]) {
+        let copies = self.finals.entry(session).or_default();
+        let copy = || claims.iter().map(|it| (it.lock, it.clone())).collect();
+        copies.entry(slot).or_insert_with(copy);
+    }
+
+    /// Discards the final copies of the sessions that have been purged.
+    pub(super) fn discard_finals(&mut self, state: &ClusterState) {
+        // A backup can receive a copy before it has applied the session's first log entry, which costs only that copy.
+        let is_purged = |session: &SessionId| !state.sessions().contains_key(session);
+        for session in Vec::from_iter(self.finals.keys().copied().filter(is_purged)) {
+            let copies = self.finals.remove(&session).unwrap_or_default();
+            self.garbage
+                .extend(copies.into_values().filter(|it| !it.is_empty()));
+        }
+    }
+
+    /// Returns a store that has only this store's final copies.
+    pub(super) fn take_finals(&mut self) -> Self {
+        Self {
+            finals: std::mem::take(&mut self.finals),
+            ..Self::default()
         }
     }
 
