@@ -1,8 +1,9 @@
 //! The coherence checker for two mounts of one volume: random programs run on both at once, and may see only what one
 //! local filesystem could show. A *stage* is a test cluster.
 //!
-//! Each program makes its calls natively, as a 32-bit program or through io_uring. No call may take longer than 30 s.
-//! At the end all files are removed, and the free space must return to its starting value while the mounts stay up.
+//! Each program makes its calls natively, as a 32-bit program or through io_uring. No call may take longer than 30 s,
+//! or than 5 s in a long run without stalls. At the end all files are removed, and the free space must return to its
+//! starting value while the mounts stay up.
 //!
 //! A run is a series of *rounds*. Each has its own seed and plays one *game*, which is a workload in `checker/`.
 //! Counters outside the volume show which calls had ended before another began. *Starved* rounds stall threads at
@@ -182,6 +183,10 @@ fn check_mounts(time: Duration, starves: bool, mount: fn(&Stage) -> [Mounted; 2]
     };
     let mounts = mount(&stage);
     let mut series = Series::on(&stage, &mounts);
+    // Only a long run has the machine to itself.
+    if is_long() && !starves {
+        series.call_max = Duration::from_secs(5);
+    }
     play(&mut series, time, starves);
     series.finish();
     series.check_free_space();

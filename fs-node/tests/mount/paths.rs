@@ -256,6 +256,33 @@ fn a_directory_can_be_renamed_after_both_nodes_have_exchanged_it() {
     });
 }
 
+/// The open finds the directory before it locks the parent, and the daemon then needs that lock to move the dentry. If the
+/// daemon let the open wait for that move, the open would take two timeouts of 5 s.
+#[test]
+fn a_creating_open_of_a_moved_directory_does_not_wait_for_its_own_lock() {
+    on_two_mounts(|site| {
+        for round in 0..30 {
+            let [there, here] = [0, 1].map(|side| site.path(side, &round.to_string()));
+            for directory in ["left/d", "right"] {
+                fs::create_dir_all(there.join(directory)).unwrap();
+            }
+            File::create(there.join("right/x")).unwrap();
+            for directory in ["left", "right"] {
+                fs::read_dir(here.join(directory)).unwrap().for_each(drop);
+                fs::create_dir(there.join(directory).join("other")).unwrap();
+            }
+            let _open = File::open(here.join("left/d")).unwrap();
+            fs::metadata(here.join("right/x")).unwrap();
+            let [d, x] = ["left/d", "right/x"].map(|name| there.join(name));
+            sys::renameat_with(sys::CWD, d, sys::CWD, x, sys::RenameFlags::EXCHANGE).unwrap();
+            let began = Instant::now();
+            let error = File::create(here.join("right/x")).unwrap_err();
+            assert_eq!(error.kind(), ErrorKind::IsADirectory);
+            assert!(began.elapsed() < Duration::from_secs(9), "round {round}");
+        }
+    });
+}
+
 /// One node's exchange falls between the other's lookups and its request, so the other's kernel moves the wrong
 /// directories in its cache.
 #[test]

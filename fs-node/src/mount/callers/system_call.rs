@@ -32,8 +32,16 @@ const PWRITE_32: libc::c_long = 181;
 const PLAIN_WRITES_32: [libc::c_long; 8] = [WRITE_32, 146, PWRITE_32, 187, 239, 313, 334, 377];
 /// `ftruncate` and `ftruncate64` of 32-bit x86 and Arm. The native calls with these numbers truncate no file.
 const FTRUNCATES_32: [libc::c_long; 2] = [93, 194];
-/// The calls that open a file by its name. 2 is x86's `open`. No 32-bit call with these numbers renames.
-const OPENS: [libc::c_long; 4] = [2, libc::SYS_openat, libc::SYS_openat2, libc::SYS_execve];
+/// `open` and `creat` of x86-64.
+const OPEN_X86: libc::c_long = 2;
+const CREAT_X86: libc::c_long = 85;
+/// The calls that open a file by its name. No 32-bit call with these numbers renames.
+const OPENS: [libc::c_long; 4] = [
+    OPEN_X86,
+    libc::SYS_openat,
+    libc::SYS_openat2,
+    libc::SYS_execve,
+];
 
 /// A file on a mount: the mount's device number, and the inode number.
 pub(crate) type FileId = ((u32, u32), u64);
@@ -200,6 +208,14 @@ impl SystemCall {
 
     pub(crate) fn is_open(&self) -> bool {
         self.is_one_of(&OPENS)
+    }
+
+    /// Returns whether the call may be an open with `O_CREAT`, which locks the directory after its first lookup.
+    pub(crate) fn may_create(&self) -> bool {
+        let has_flag = |at: usize| self.arguments[at] & libc::O_CREAT as u64 != 0;
+        self.is_one_of(&[OPEN_X86]) && has_flag(1)
+            || self.is_one_of(&[libc::SYS_openat]) && has_flag(2)
+            || self.is_one_of(&[CREAT_X86, libc::SYS_openat2])
     }
 
     fn is_one_of(&self, numbers: &[libc::c_long]) -> bool {

@@ -69,6 +69,11 @@ impl Contents {
         let request = request.filter(|_| is_first && is_due && self.options.atime);
         state.has_tried_for_access = request.is_some();
         drop(state);
+        if let Some(request) = &request
+            && filesystem.glocks.cached(request.name) != State::Ex
+        {
+            filesystem.note_access(call.inode.number);
+        }
         filesystem.glocks.fetch(request.as_slice(), Duration::ZERO);
     }
 

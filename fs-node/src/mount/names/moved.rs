@@ -358,7 +358,13 @@ impl NameWork {
         if call.caller.thread().is_some() {
             places.note(Input::Reached(number, thread));
         }
-        let mut may_hold_lock = !places.lock().may_restart(number, thread);
+        // A restarted call holds no lock yet, but an open with `O_CREAT` goes on to lock the directory without a restart.
+        let may_restart = places.lock().may_restart(number, thread);
+        let may_create = || {
+            let system_call = call.caller.thread().and_then(SystemCall::of);
+            system_call.is_some_and(|it| it.may_create())
+        };
+        let mut may_hold_lock = !may_restart || may_create();
         poll_until(|| {
             if !places.lock().has_fetch(number, Some(thread)) {
                 return true;

@@ -23,8 +23,6 @@ const VARIABLE: &str = "GLOCKWORK_CHECKED_PROGRAM";
 const ENTRY: &str = "checker::a_local_directory_passes";
 /// How many of each program's last calls a violation shows.
 const SHOWN: usize = 5;
-/// A call can wait for several stalls of up to 5 s each, and for other programs' locks.
-const CALL_MAX: Duration = Duration::from_secs(30);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub(super) enum Game {
@@ -48,6 +46,7 @@ pub(super) struct Round {
     pub(super) daemons: Vec<u32>,
     /// Whether the daemons can inspect the programs' system calls.
     pub(super) sees_callers: bool,
+    pub(super) call_max: Duration,
 }
 
 /// Runs the workload and exits, if this process is one of a round's programs.
@@ -71,7 +70,7 @@ pub(super) fn play_if_asked() {
     let mut diary = program.diary.take();
     let waited = diary.wait_max;
     let is_prompt = || {
-        require(waited < CALL_MAX, || {
+        require(waited < round.call_max, || {
             format!("a call has taken {waited:.1?}")
         })
     };

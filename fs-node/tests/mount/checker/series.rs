@@ -16,10 +16,14 @@ use crate::stage::{Mounted, Plan, Stage};
 const VIOLATIONS_MAX: usize = 10;
 /// The longest time between reports, because a virtual machine that prints nothing for long counts as hung.
 const SILENCE_MAX: Duration = Duration::from_secs(60);
+/// A call can wait for several stalls of up to 5 s each, and for other programs' locks.
+const CALL_MAX: Duration = Duration::from_secs(30);
 
 pub(super) struct Series<'a> {
     /// The seed of the next round.
     pub(super) seed: u64,
+    /// A call that takes longer is a violation.
+    pub(super) call_max: Duration,
     rounds: usize,
     stage: &'a Stage,
     mounts: [PathBuf; 2],
@@ -59,6 +63,7 @@ impl<'a> Series<'a> {
             .filter(|name| !name.is_empty());
         Self {
             seed,
+            call_max: CALL_MAX,
             rounds: 0,
             stage,
             free_blocks: rustix::fs::statvfs(&mounts[0]).unwrap().f_bfree,
@@ -94,6 +99,7 @@ impl<'a> Series<'a> {
             dirs: (self.mounts.each_ref()).map(|mount| mount.join(&name)),
             daemons: self.daemons.clone(),
             sees_callers: self.sees_callers,
+            call_max: self.call_max,
             board: self.stage.path("board"),
         };
         fs::create_dir(&round.dirs[0]).unwrap();
