@@ -31,6 +31,7 @@ mod latencies;
 pub mod node;
 mod stop_points;
 pub mod store;
+mod trylock;
 mod vfs;
 mod volume;
 

@@ -10,6 +10,7 @@ use std::{fs, thread};
 
 use glockwork_testing::wait::until;
 
+use crate::pause;
 use crate::stage::{Mounted, Stage, run};
 
 const FENCED: &[&str] = &["--fenced"];
@@ -263,4 +264,90 @@ fn a_directory_that_a_dead_node_has_changed_earlier_stays_readable() {
     assert_eq!(stage.sh(&one.dir, "ls; cat a/b/file"), "a\nnew\ntext\n");
     fence_and_replay(&stage, &dead);
     stage.finish([one]);
+}
+
+#[test]
+fn a_file_that_a_dead_node_has_only_read_stays_readable() {
+    let Some(stage) = Stage::new() else { return };
+    let [one, mut dead] = stage.pair(FENCED);
+    stage.sh(&one.dir, "for name in $(seq 40); do echo text >$name; done");
+    let numbers = stage.sh(&one.dir, "stat -c %i $(seq 40)");
+    // A node gets a glock for the access time only if no other node has that glock.
+    one.unmount();
+    stage.sh(&dead.dir, "cat $(seq 40)");
+    until("the files are demoted", || {
+        let dump = run(&mut stage.dlm(&["node", "glocks", dead.name()]));
+        let mut numbers = numbers.lines().map(|it| it.parse::<u64>().unwrap());
+        numbers.all(|number| dump.contains(&format!("s:SH n:2/{number:x} ")))
+    });
+    let next = stage.mount("next", FENCED);
+    dead.crash();
+    assert_eq!(stage.sh(&next.dir, "cat $(seq 40)"), "text\n".repeat(40));
+    let first = fs::metadata(next.path("1")).unwrap();
+    assert!(first.accessed().unwrap() > first.modified().unwrap());
+    fence_and_replay(&stage, &dead);
+    stage.finish([next]);
+}
+
+#[test]
+fn a_removed_file_with_blocks_in_a_dead_nodes_group_stops_no_other_removal() {
+    let Some(stage) = Stage::new() else { return };
+    let [one, other] = stage.pair(FENCED);
+    stage.sh(
+        &one.dir,
+        "mkdir own other; head -c 99999 /dev/zero >own/log; sync own/log",
+    );
+    stage.sh(
+        &other.dir,
+        "head -c 99999 /dev/zero >other/data; head -c 8M /dev/zero >>own/log",
+    );
+    // The next mount has the same journal, and so the same resource group, but none of the log's glocks.
+    other.unmount();
+    stage.sh(&one.dir, "touch own/log own/first; rm own/first");
+    let mut dead = stage.mount("dead", FENCED);
+    stage.sh(
+        &dead.dir,
+        "head -c 99999 /dev/zero >>other/data; sync other/data",
+    );
+    let before = free_blocks(&one);
+    dead.crash();
+    stage.sh(&one.dir, "rm own/log");
+    // These are more removals than can wait for the thread that frees inodes.
+    for number in 0..300 {
+        let path = one.path(format!("own/{number}"));
+        fs::write(&path, "scratch").unwrap();
+        fs::remove_file(path).unwrap();
+    }
+    let is_log_freed = || free_blocks(&one) > before + 1500;
+    assert!(
+        !is_log_freed(),
+        "the log had no blocks in the dead node's group"
+    );
+    fence_and_replay(&stage, &dead);
+    until("the log is freed", is_log_freed);
+    stage.finish([one]);
+}
+
+#[test]
+fn side_jobs_do_not_get_an_absent_node_declared_dead() {
+    let Some(stage) = pause::stage() else { return };
+    let [one, absent] = stage.pair(FENCED);
+    stage.sh(&one.dir, "mkdir shared; echo text >shared/file");
+    stage.sh(&absent.dir, "ls shared; cat shared/file");
+    stage.sh(&one.dir, "touch -d 2000-01-01 -a shared shared/file");
+    stage.sh(&absent.dir, "stat shared shared/file");
+    pause::cut_off(&stage, &absent);
+    let is_silent = || run(&mut stage.dlm(&["status"])).contains(") is silent");
+    until("the node is unresponsive", is_silent);
+    // The access times are due, and a mount tries all journals. The leader asks ten times a second who is needed.
+    for _ in 0..5 {
+        stage.sh(&one.dir, "ls shared; cat shared/file");
+        thread::sleep(Duration::from_millis(200));
+    }
+    stage.mount("brief", FENCED).unmount();
+    thread::sleep(Duration::from_secs(1));
+    assert!(is_silent());
+    run(&mut stage.dlm(&["fault", "heal"]));
+    assert_eq!(fs::read(absent.path("shared/file")).unwrap(), b"text\n");
+    stage.finish([one, absent]);
 }

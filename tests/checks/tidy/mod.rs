@@ -127,6 +127,18 @@ fn the_node_uses_only_the_servers_embedded_module() {
     }
 }
 
+/// A plain trylock would get an absent host fenced, even if no program needs the lock.
+#[test]
+fn every_trylock_of_the_filesystem_says_whether_a_program_needs_it() {
+    let is_product = |path: &&String| {
+        path.starts_with("fs-node/src/") || path.starts_with("fs-node/filesystem/src/")
+    };
+    let sources = sources();
+    let mut paths = Vec::from_iter(sources.iter().filter(is_product));
+    paths.retain(|path| read(path).contains("HolderFlags::TRY"));
+    assert_eq!(paths, ["fs-node/filesystem/src/trylock.rs"]);
+}
+
 /// A misspelt word would compile, and some of these comparisons keep a second writer off a volume.
 #[test]
 fn no_state_or_role_is_compared_with_a_word() {

@@ -111,16 +111,19 @@ class Host:
         return list(calls.values())
 
 
-def start_cluster(hosts: list[Host], server_lease_ms: int | None, has_fence: bool) -> None:
+def start_servers(hosts: list[Host], server_lease_ms: int | None, more_settings: str) -> None:
     peers = [f"{host.number}={host.address}:7170" for host in hosts]
     lease = f"server-lease-ms = {server_lease_ms}\n" if server_lease_ms else ""
-    fence = 'fence-command = "true"\n' if has_fence else ""
-    Path("settings").write_text(f"peer = {json.dumps(peers)}\ninsecure = true\n{lease}{fence}")
+    Path("settings").write_text(f"peer = {json.dumps(peers)}\ninsecure = true\n{lease}{more_settings}")
     os.environ["GLOCKWORK_ENDPOINTS"] = ",".join(f"{host.address}:7170" for host in hosts)
     os.environ["GLOCKWORK_SESSIONS"] = str(Path("sessions").resolve())
     for host in hosts:
         host.start_server()
     wait_for("the start of the servers", lambda: is_settled(len(hosts)))
+
+
+def start_cluster(hosts: list[Host], server_lease_ms: int | None, has_fence: bool) -> None:
+    start_servers(hosts, server_lease_ms, 'fence-command = "true"\n' if has_fence else "")
     shell(f"fs-node mkfs -j {len(hosts)} -J 16 -t site:survivors volume 32g")
     for host in hosts:
         host.mount()
@@ -197,6 +200,11 @@ def main() -> None:
     outcome.add_argument("--returns", action="store_true", help="only cut the host off, and require that it resumes")
     outcome.add_argument("--fence", action="store_true", help="fence the host at once, and time a write to its file")
     parser.add_argument("--server-lease-ms", type=int, help="a longer lease for the servers of a busy machine")
+    run_on_hosts(parser, measure)
+
+
+def run_on_hosts(parser: argparse.ArgumentParser, test: Callable[[list[Host], argparse.Namespace], bool]) -> None:
+    """Creates the hosts in private namespaces, runs a test on them, and exits with its result."""
     options = parser.parse_args()
     if os.geteuid() != 0:
         parser.error("run this as root, because it creates namespaces and mounts")
@@ -213,7 +221,7 @@ def main() -> None:
         hosts = [Host(number + 1) for number in range(options.hosts)]
         for host in hosts:
             cleanup.callback(host.kill)
-        sys.exit(0 if measure(hosts, options) else 1)
+        sys.exit(0 if test(hosts, options) else 1)
 
 
 if __name__ == "__main__":

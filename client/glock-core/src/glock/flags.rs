@@ -31,6 +31,9 @@ bitflags! {
         /// Not in gfs2. A direct I/O needs a page of this file for its buffer. The glock gets the minimum hold time, as
         /// for a fault, but the holder is otherwise an ordinary one: its wait can be interrupted.
         const BUFFER = 0x2000_0000;
+        /// Not in gfs2. No program needs this request, so it does not get an unresponsive session declared dead. Use it
+        /// only for a trylock or with a timeout, because a later holder may have to wait behind the request.
+        const OPTIONAL = 0x4000_0000;
     }
 }
 

@@ -13,6 +13,7 @@
 use dlm_core::{Mode, Owner, RequestFlags, Status, Tick, Token};
 
 use super::event::{Failure, Message, Output};
+use super::flags::HolderFlags;
 use super::hold_time::HoldRule;
 use super::parts::{Asking, GlockPhase, Newcomer, Transition, Why};
 use super::plan::{demote_flags, plan, promote_flags};
@@ -90,7 +91,13 @@ impl Glock {
                     flags.remove(RequestFlags::QUECVT);
                 }
                 let downward = self.linked && from.mode().is_down_to(mode);
-                (flags, first.owner, !first.is_try() && !downward)
+                let is_optional = first.flags.contains(HolderFlags::OPTIONAL);
+                let owner = if is_optional {
+                    Owner::HOUSEKEEPING
+                } else {
+                    first.owner
+                };
+                (flags, owner, !first.is_try() && !downward)
             }
             _ if self.queues_demotion(change) => {
                 self.fail_tries(out);

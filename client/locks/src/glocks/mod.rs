@@ -152,18 +152,28 @@ impl Glocks {
         Self { inner }
     }
 
-    /// Returns the task for work that can be put off, or `None` while a request could get stuck in a recovering slot.
-    /// Its requests never cause an unresponsive session to be declared dead, so they need a timeout.
+    /// Returns a task for work that can be put off. Its requests count as [`HolderFlags::OPTIONAL`].
     #[doc(hidden)]
     #[must_use]
-    pub fn housekeeper(&self) -> Option<Owner> {
+    pub fn housekeeper(&self) -> Owner {
         let owner = Owner::HOUSEKEEPING;
         self.inner
             .tasks()
             .entry(owner)
             .or_insert_with(|| "housekeeping".into());
-        let unserved = &self.inner.session.shared.has_unserved_slots;
-        (!unserved.load(Ordering::Relaxed)).then_some(owner)
+        owner
+    }
+
+    /// Returns whether some slot may be waiting for an absent session's claims. Any request that waits for such a slot
+    /// gets that session declared dead.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn may_be_recovering(&self) -> bool {
+        self.inner
+            .session
+            .shared
+            .has_unserved_slots
+            .load(Ordering::Relaxed)
     }
 
     /// Creates a task with a name for reports.

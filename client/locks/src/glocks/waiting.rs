@@ -8,12 +8,17 @@ use std::task::{Context, Poll, Wake, Waker};
 use std::thread::{self, Thread};
 use std::time::{Duration, Instant};
 
+use dlm_core::Owner;
+
 use super::error::HOLDERS;
 use super::table::Enqueued;
 use super::{GlockError, Glocks, Holder, HolderFlags, HolderRequest, Release, span};
 
 /// How often [`Glocks::lock_unless`] asks whether to give up, as long as few threads wait.
 const CHECK_INTERVAL_MIN: Duration = Duration::from_millis(100);
+
+/// The pause after the first of repeated trylocks. It doubles up to [`CHECK_INTERVAL_MIN`].
+const TRY_PAUSE_FIRST: Duration = Duration::from_millis(5);
 
 /// How many threads of this process have been in [`Glocks::lock_unless`] for longer than that interval.
 static LONG_WAITS: AtomicU64 = AtomicU64::new(0);
@@ -93,8 +98,39 @@ impl Glocks {
         // A deadline that overflows means no deadline.
         let until = Instant::now().checked_add(within);
         let _span = span(&request).entered();
+        let is_optional =
+            request.flags.contains(HolderFlags::OPTIONAL) || request.owner == Owner::HOUSEKEEPING;
+        if is_optional && self.may_be_recovering() {
+            return self.try_until(request, until);
+        }
         let (holder, enqueued) = self.enqueue_until(request, until);
         self.wait(holder, enqueued, until)
+    }
+
+    /// Repeats a trylock that asks the holders to release the glock. Unlike a request that waits, it fails in a slot
+    /// that lacks an absent session's claims, and so does not get that session declared dead.
+    fn try_until(
+        &self,
+        mut request: HolderRequest,
+        until: Option<Instant>,
+    ) -> Result<Holder, GlockError> {
+        request.flags |= HolderFlags::TRY_1CB;
+        let mut pause = TRY_PAUSE_FIRST;
+        loop {
+            let (holder, enqueued) = self.enqueue_until(request, until);
+            match self.wait(holder, enqueued, until) {
+                Err(GlockError::TryFailed) => {}
+                result => return result,
+            }
+            let left = until.map_or(pause, |until| {
+                until.saturating_duration_since(Instant::now())
+            });
+            if left.is_zero() {
+                return Err(GlockError::TimedOut);
+            }
+            thread::sleep(pause.min(left));
+            pause = (2 * pause).min(CHECK_INTERVAL_MIN);
+        }
     }
 
     /// Works like [`Glocks::lock`], but calls `gives_up` from time to time during a long wait. If that returns true,

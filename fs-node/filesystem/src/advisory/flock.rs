@@ -11,6 +11,7 @@ use super::{IfHeld, LockKind};
 use crate::cache::CachedInode;
 use crate::error::IoError;
 use crate::glock_request;
+use crate::trylock::Trylock;
 use crate::vfs::Filesystem;
 
 /// The delay before each retry of a non-blocking request, in milliseconds, as in gfs2's `do_flock`. Another node may
@@ -101,13 +102,13 @@ fn lock(glocks: &Glocks, number: u64, kind: LockKind, if_held: IfHeld) -> Result
     if if_held == IfHeld::Wait {
         return Ok(ask(HolderFlags::empty())?);
     }
-    let mut tried = ask(HolderFlags::TRY_1CB);
+    let mut tried = ask(Trylock::Needed.asking());
     for pause in TRIES_AFTER_MS {
         if !matches!(tried, Err(GlockError::TryFailed)) {
             break;
         }
         sleep(Duration::from_millis(pause));
-        tried = ask(HolderFlags::TRY);
+        tried = ask(Trylock::Needed.quiet());
     }
     tried.map_err(|error| match error {
         GlockError::TryFailed => IoError::WouldBlock,

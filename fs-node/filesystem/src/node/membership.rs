@@ -24,7 +24,7 @@ use std::{io, mem};
 use dlm_admin::inspect::{self, ClusterSession};
 use dlm_admin::internal::{OLD_COPY, OLD_COPY_REMEDY};
 use dlm_admin::nodes::nodes_lockspace;
-use dlm_locks::{Client, Guard, LockError, Lockspace, Mode, internal};
+use dlm_locks::{Client, Guard, LockError, Lockspace, Mode, RequestFlags, internal};
 use fs_core::tenure::{Bid, Owner};
 use tokio::runtime::{Handle, Runtime};
 use tokio::sync::Notify;
@@ -394,7 +394,15 @@ impl Member {
         }
         let is_last = async {
             guard.unlock().await?;
-            self.nodes.try_lock(RESOURCE, Mode::Ex).await
+            // An unmount is no reason to have an unresponsive node fenced.
+            self.nodes
+                .request(
+                    RESOURCE,
+                    Mode::Ex,
+                    RequestFlags::NOQUEUE,
+                    dlm_locks::Owner::HOUSEKEEPING,
+                )
+                .await
         };
         if let Ok(Ok(_last)) = timeout(LEAVING_MAX, is_last).await {
             self.on_device(VolumeOwnership::end).await;

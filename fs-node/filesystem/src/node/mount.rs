@@ -31,6 +31,7 @@ use crate::cache::{ALL, Cache};
 use crate::error::IoError;
 use crate::glock_request;
 use crate::store::{Counter, VolumeError};
+use crate::trylock::Trylock;
 use crate::vfs::{
     Filesystem, Groups, Hooks, Orphans, QuotaMode, Quotas, Retirement, SharedDirectories,
 };
@@ -125,6 +126,7 @@ pub(super) fn mount(
         orphans,
         directory_turn: OnceLock::new(),
         directories: SharedDirectories::new(lockspace),
+        accessed_files: Mutex::default(),
         retirement,
     });
     // A weak reference avoids a cycle, because the cache owns the volume.
@@ -184,7 +186,13 @@ fn claim(
         let system = volume.find_system().map_err(VolumeError::from)?;
         let journals = system.journals.len();
         for (number, files) in system.journals.iter().enumerate() {
-            let flags = HolderFlags::TRY | HolderFlags::NOCACHE;
+            // An unresponsive node keeps its journal unless no other journal is free.
+            let need = if has_warned && own.is_none() {
+                Trylock::Needed
+            } else {
+                Trylock::Optional
+            };
+            let flags = need.quiet() | HolderFlags::NOCACHE;
             let holder = match lock(glocks, journal_glock(number), flags, cancel) {
                 Ok(holder) => holder,
                 Err(GlockError::TryFailed) => continue,
@@ -341,7 +349,7 @@ impl Mounted {
     /// Returns the statfs changes that stay.
     fn publish(&self, filesystem: &Filesystem) -> Result<StatfsChange, IoError> {
         // These counts are no reason to have an unresponsive node fenced.
-        let owner = Owner::HOUSEKEEPING;
+        let owner = filesystem.glocks.housekeeper();
         let has_quotas = filesystem.publish_quotas_within(owner, PUBLISHING_WAIT_MAX)?;
         let has_statfs = filesystem.publish_statfs(owner, self.number, PUBLISHING_WAIT_MAX)?;
         if !(has_quotas && has_statfs) {

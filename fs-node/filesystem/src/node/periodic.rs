@@ -113,10 +113,14 @@ fn publish(filesystem: &Filesystem, journal: usize, stopped: &Receiver<()>) {
     let mut unpublished = 0;
     let mut is_behind = false;
     while stopped.recv_timeout(CHECK_EVERY) == Err(RecvTimeoutError::Timeout) {
-        let Some(owner) = filesystem.glocks.housekeeper() else {
-            continue;
-        };
-        filesystem.share_idle_directories();
+        let owner = filesystem.glocks.housekeeper();
+        // A demotion cannot be a trylock.
+        let may_demote = !filesystem.glocks.may_be_recovering();
+        if may_demote {
+            filesystem.share_idle_directories();
+            filesystem.share_accessed_files();
+            filesystem.age_spares();
+        }
         let _duty = filesystem
             .retirement
             .duties
@@ -129,7 +133,6 @@ fn publish(filesystem: &Filesystem, journal: usize, stopped: &Receiver<()>) {
                 tracing::warn!(%error, "cannot read what other nodes have added to the volume")
             }
         }
-        filesystem.age_spares();
         let volume = &filesystem.volume;
         let before = std::mem::replace(&mut unpublished, volume.log().local().free);
         let blocks = unpublished.unsigned_abs();
@@ -154,8 +157,10 @@ fn publish(filesystem: &Filesystem, journal: usize, stopped: &Receiver<()>) {
             filesystem.publish_quotas_within(owner, GLOCK_WAIT_MAX)
         });
         if_due(&mut aged, AGEING_EVERY, || {
-            release_idle(filesystem);
-            Ok(true)
+            if may_demote {
+                release_idle(filesystem);
+            }
+            Ok(may_demote)
         });
     }
 }

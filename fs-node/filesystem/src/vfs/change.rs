@@ -22,7 +22,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use dlm_locks::glocks::{GlockError, Holder};
-use dlm_locks::{GlockName, HolderFlags, Owner, State};
+use dlm_locks::{GlockName, Owner, State};
 use fs_core::gfs2::placement::{Remap, Windows};
 use fs_core::gfs2::quota::{self, Pending, QuotaId};
 use fs_core::gfs2::space::Space;
@@ -34,6 +34,7 @@ use super::orphans::{Scope, SpaceWait};
 use super::quotas::HeldQuota;
 use crate::error::IoError;
 use crate::locked;
+use crate::trylock::Trylock;
 use crate::volume::now;
 
 /// The state that an operation keeps between attempts.
@@ -426,7 +427,7 @@ impl<'a> Change<'a> {
         let mut holders = Vec::with_capacity(new.len());
         for &number in new {
             let (filesystem, name) = (self.filesystem, GlockName::inode(number));
-            match filesystem.lock_glock(self.owner, name, State::Ex, HolderFlags::TRY_1CB) {
+            match filesystem.lock_glock(self.owner, name, State::Ex, Trylock::Optional.asking()) {
                 Ok(holder) => holders.push(holder),
                 Err(GlockError::TryFailed) => {
                     self.avoided.insert(number);

@@ -22,6 +22,7 @@ use tokio::time::timeout;
 pub(crate) use self::state::SharedDirectories;
 use super::Filesystem;
 use crate::error::IoError;
+use crate::trylock::Trylock;
 use crate::{glock_request, locked};
 
 /// How long a writer waits for the servers' report on the other nodes.
@@ -99,7 +100,7 @@ impl Filesystem {
                 Step::Pause(us) => {
                     // The servers declare an unresponsive node dead only if its locks are needed. They remember a
                     // failed trylock for longer than the pause lasts.
-                    match self.glocks.lock(request(HolderFlags::TRY)) {
+                    match self.glocks.lock(request(Trylock::Needed.quiet())) {
                         Err(GlockError::TryFailed) => sleep(Duration::from_micros(us)),
                         held => return Ok(held?),
                     }

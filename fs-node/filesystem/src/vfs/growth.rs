@@ -22,6 +22,7 @@ use super::Filesystem;
 use crate::error::IoError;
 use crate::glock_request;
 use crate::store::{VolumeError, write_blocks};
+use crate::trylock::Trylock;
 use crate::volume::now;
 
 /// The maximum number of new blocks that are collected in memory for one write.
@@ -149,7 +150,7 @@ impl Filesystem {
         replaced.into_iter().for_each(|inum| self.orphaned(inum));
         // Ask the other nodes to drop the glock of `rindex`, which puts them in doubt, so that they find the journal. A
         // trylock is enough, because a mount and a replay always reread the list of journals.
-        let request = self.index_request(owner, State::Ex, HolderFlags::TRY_1CB);
+        let request = self.index_request(owner, State::Ex, Trylock::Optional.asking());
         drop(self.glocks.lock(request));
         Ok(())
     }

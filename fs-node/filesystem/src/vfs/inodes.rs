@@ -1,24 +1,21 @@
-//! Opens inodes, prefetches their glocks, updates access times, and finds inodes for file handles. A node that caches
-//! an inode holds the inode's second glock, `iopen`, in SH, so that no other node frees the inode after an unlink.
+//! Opens inodes, prefetches their glocks, and finds inodes for file handles. A node that caches an inode
+//! holds the inode's second glock, `iopen`, in SH, so that no other node frees the inode after an unlink.
 //!
 //! A file handle names an inode by its number alone. Such a number comes from outside and may name any block.
 
 use std::sync::Arc;
 use std::time::Duration;
 
-use dlm_locks::glocks::{GlockError, Holder, HolderRequest};
+use dlm_locks::glocks::{GlockError, Holder};
 use dlm_locks::{GlockName, GlockType, HolderFlags, Owner, State};
 use fs_core::gfs2::disk::{BlockState, Dinode, DinodeFlags};
-use fs_core::gfs2::{Blocks, Error, inode};
+use fs_core::gfs2::{Blocks, Error};
 
 use super::Filesystem;
 use crate::cache::CachedInode;
 use crate::error::IoError;
 use crate::glock_request;
-use crate::volume::now;
-
-/// An access time older than this is always updated: a day, as with the kernel's `relatime`.
-const ACCESSED_SECONDS_MAX: i64 = 24 * 60 * 60;
+use crate::trylock::Trylock;
 
 /// How long a task waits for glocks that it prefetches. A busy or dead node may have one of them.
 const FETCH_MAX: Duration = Duration::from_millis(20);
@@ -29,14 +26,6 @@ pub(super) const fn iopen(number: u64) -> GlockName {
         kind: GlockType::Iopen,
         number,
     }
-}
-
-/// Returns whether a read should set the access time: it is no later than the last change, or is a day old.
-pub fn needs_access_time(dinode: &Dinode) -> bool {
-    let is_stale = dinode.accessed <= dinode.modified
-        || dinode.accessed <= dinode.changed
-        || dinode.accessed.seconds <= now().seconds - ACCESSED_SECONDS_MAX;
-    is_stale && !dinode.flags.contains(DinodeFlags::NO_ATIME)
 }
 
 impl Filesystem {
@@ -91,7 +80,7 @@ impl Filesystem {
             Vec::from_iter(numbers.iter().map(request))
         };
         if opens {
-            let flags = HolderFlags::TRY | HolderFlags::EXACT;
+            let flags = Trylock::Optional.quiet() | HolderFlags::EXACT;
             let tries = requests(iopen, State::Sh, flags, Owner(0));
             self.glocks.fetch(&tries, Duration::ZERO);
         }
@@ -102,36 +91,6 @@ impl Filesystem {
         self.volume.read_inodes(Vec::from_iter(
             holders.iter().map(|holder| holder.name().number),
         ));
-    }
-
-    /// Returns the trylock request for an access time update. Returns `None` if the volume is frozen, because a reader
-    /// must not block on a freeze. The trylock fails if another node has the glock, because taking the glock would
-    /// invalidate that node's cache.
-    pub fn try_for_access(&self, owner: Owner, number: u64) -> Option<HolderRequest> {
-        let request = glock_request(GlockName::inode(number), State::Ex, HolderFlags::TRY, owner);
-        (!self.volume.barriers().removals.is_closed()).then_some(request)
-    }
-
-    /// Updates the access time after a read, if that is due and [`Self::try_for_access`] succeeds.
-    pub fn accessed(&self, owner: Owner, dinode: &Dinode) {
-        if !needs_access_time(dinode) {
-            return;
-        }
-        let (now, number) = (now(), dinode.inum.address);
-        let was_cached = self.has_exclusively(number);
-        let request = self.try_for_access(owner, number);
-        let holder = request.map(|request| self.glocks.lock(request));
-        if let Some(Ok(_holder)) = holder {
-            if dinode.is_directory() {
-                self.note_directory_change(number, was_cached);
-            }
-            // A failure that withdraws the node is reported by the withdrawal.
-            let _ = self.change(owner, number, |transaction| {
-                let mut dinode = inode(transaction, number)?;
-                dinode.accessed = now;
-                transaction.put_inode(&dinode)
-            });
-        }
     }
 
     /// Returns the inode in block `number`, with its glock in SH, if it has a name and is not a system file. The caller

@@ -9,6 +9,7 @@
 //! unlinked inodes, `tail` zeroes the space past a file's end, `through` does I/O that bypasses the node's page cache,
 //! and `vital` *withdraws* the node (stops its use of the volume) if an essential thread panics.
 
+mod access_time;
 mod acl;
 mod allocation;
 mod attributes;
@@ -39,14 +40,18 @@ mod truncating;
 mod vital;
 mod write;
 
+use std::collections::BTreeMap;
 use std::io;
+use std::sync::Mutex;
 use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
 use dlm_locks::glocks::{GlockError, Glocks, Holder, HolderRequest};
 use dlm_locks::{GlockName, HolderFlags, Owner, Role, State};
+use fs_core::gfs2::disk::Time;
 use fs_core::gfs2::{Corrupt, Error, Flaw, Progress};
 
+pub use self::access_time::needs_access_time;
 pub use self::allocation::Allocation;
 pub use self::data::SetAttributes;
 pub use self::direct::Queued;
@@ -54,7 +59,6 @@ pub(crate) use self::directories::SharedDirectories;
 pub(crate) use self::flags::check_writable;
 pub(crate) use self::groups::Groups;
 pub use self::growth::GrowthError;
-pub use self::inodes::needs_access_time;
 pub(crate) use self::objects::{Hooks, Retirement};
 pub use self::objects::{KernelCaches, OnWithdraw};
 pub(crate) use self::orphans::{Announcement, Orphans};
@@ -66,6 +70,7 @@ pub use self::write::{WriteKind, WritePosition};
 use crate::cache::Cache;
 use crate::error::IoError;
 use crate::glock_request;
+use crate::trylock::is_trylock;
 use crate::volume::Volume;
 
 /// How long one *step* of a long operation keeps its file's glock. Other tasks and nodes get it between the steps.
@@ -96,6 +101,8 @@ pub struct Filesystem {
     pub directory_turn: OnceLock<Duration>,
     /// `None` if the node has no lock servers.
     pub(crate) directories: Option<SharedDirectories>,
+    /// The files whose glock this node has taken in EX only for their access time, and when it did so.
+    pub(crate) accessed_files: Mutex<BTreeMap<u64, Time>>,
     /// `None` if quotas are off.
     pub(crate) quotas: Option<Quotas>,
     /// Withdraws the node after a fatal error.
@@ -141,6 +148,12 @@ impl Filesystem {
         flags: HolderFlags,
     ) -> Result<Holder, GlockError> {
         let request = glock_request(name, state, flags, owner);
+        if self.orphans.patience.limits(owner) && !is_trylock(flags) {
+            return match self.orphans.patience.lock(&self.glocks, request) {
+                Err(GlockError::TimedOut) => Err(GlockError::Interrupted),
+                held => held,
+            };
+        }
         match self.retirement.kernel.get() {
             Some(_) => self.glocks.lock_unless(request, || self.may_abandon(owner)),
             None => self.glocks.lock(request),

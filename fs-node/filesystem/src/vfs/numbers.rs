@@ -20,6 +20,7 @@ use fs_core::gfs2::journal::store_own;
 use super::Filesystem;
 use crate::error::IoError;
 use crate::glock_request;
+use crate::trylock::Trylock;
 use crate::volume::Uncached;
 
 /// The result of an attempt to publish the changes that a journal's last user has left.
@@ -108,7 +109,7 @@ impl Filesystem {
             kind: GlockType::Journal,
             number: number as u64,
         };
-        let flags = HolderFlags::TRY | HolderFlags::NOCACHE;
+        let flags = Trylock::Optional.quiet() | HolderFlags::NOCACHE;
         let _journal = match self.lock_glock(Owner::HOUSEKEEPING, journal, State::Ex, flags) {
             Err(GlockError::TryFailed) => return Ok(Left::JournalHeld),
             held => held?,
@@ -182,7 +183,9 @@ impl Filesystem {
         name: GlockName,
         patience: Duration,
     ) -> Result<Option<Holder>, IoError> {
-        let request = glock_request(name, State::Ex, HolderFlags::empty(), owner);
+        let mut flags = HolderFlags::empty();
+        flags.set(HolderFlags::OPTIONAL, self.orphans.patience.limits(owner));
+        let request = glock_request(name, State::Ex, flags, owner);
         match self.glocks.lock_within(request, patience) {
             Err(GlockError::TimedOut) => Ok(None),
             held => Ok(Some(held?)),

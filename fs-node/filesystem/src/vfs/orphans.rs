@@ -9,6 +9,7 @@ mod announcements;
 mod awaited;
 mod free;
 mod inheritance;
+mod patience;
 mod queues;
 mod sweeper;
 
@@ -39,7 +40,9 @@ impl Orphans {
             .backlog
             .set(entries)
             .expect("the threads start once");
-        let sweeper = Sweeper::new(filesystem.glocks.task("orphans"));
+        let task = filesystem.glocks.task("orphans");
+        orphans.patience.limit(task);
+        let sweeper = Sweeper::new(task);
         let free = move |work| {
             let _vital = Vital(freeing.clone());
             sweeper.run(&freeing, &work, &backlog);
@@ -116,8 +119,7 @@ impl Filesystem {
     /// would only make the file's glock bounce between the nodes.
     fn truncate_further(&self, owner: Owner, number: u64, blocks: u64) -> Result<(), IoError> {
         let Some(_holder) = self.hold_unless_busy(owner, number)? else {
-            self.orphans.enqueue(Work::Truncate { number, blocks });
-            return Ok(());
+            return Err(IoError::Interrupted);
         };
         if self.block_state(owner, number)? == BlockState::Dinode
             && self.inode(number)?.blocks >= blocks

@@ -29,6 +29,7 @@ use crate::io::retries::LivelockWatch;
 use crate::io::why_buffered::WhyBuffered;
 use crate::io::{IoContext, IoError};
 use crate::store::RawBuf;
+use crate::trylock::Trylock;
 use crate::volume::is_plain;
 
 /// The volume number in every key, since a node mounts only one.
@@ -512,7 +513,7 @@ impl<'a> Pass<'a> {
 
     fn attempt(&mut self, held: InodeLock, trial: Trial) -> Result<Event, IoError> {
         let (step, flags) = match trial {
-            Trial::OneCallback => ("tried out of order", HolderFlags::TRY_1CB),
+            Trial::OneCallback => ("tried out of order", Trylock::Needed.asking()),
             Trial::Local => ("tried in the cache", HolderFlags::NOBLOCK),
         };
         note(step, held.key.inode, held.state);

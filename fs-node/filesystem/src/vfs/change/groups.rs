@@ -13,6 +13,7 @@ use fs_core::gfs2::{Blocks, Error, Need};
 use super::Change;
 use crate::error::IoError;
 use crate::glock_request;
+use crate::trylock::Trylock;
 use crate::vfs::groups::NEIGHBOURS;
 use crate::vfs::orphans::Scope;
 use crate::volume::GROUPS_AT_ONCE;
@@ -225,13 +226,15 @@ impl Change<'_> {
         let groups = &self.filesystem.groups;
         let flags = match is_polite {
             true if groups.was_refused(group) => HolderFlags::NOBLOCK,
-            true => HolderFlags::TRY,
-            false => HolderFlags::TRY_1CB,
+            true => Trylock::Optional.quiet(),
+            false => Trylock::Optional.asking(),
         };
         match self.lock(group, flags) {
             Err(GlockError::TryFailed) => {
                 let glock = self.filesystem.volume.index().glock(group);
-                if flags == HolderFlags::TRY && self.filesystem.glocks.cached(glock) != State::Ex {
+                if flags == Trylock::Optional.quiet()
+                    && self.filesystem.glocks.cached(glock) != State::Ex
+                {
                     groups.note_refusal(group);
                 }
                 Ok(None)

@@ -4,11 +4,12 @@
 
 use std::mem::{swap, take};
 
-use dlm_locks::{HolderFlags, Owner};
+use dlm_locks::Owner;
 use fs_core::gfs2::{Error, Progress};
 
 use super::{Change, Outlook};
 use crate::error::IoError;
+use crate::trylock::Trylock;
 use crate::vfs::orphans::{Scope, SpaceWait};
 use crate::vfs::{Filesystem, for_one_step};
 use crate::volume::GROUPS_AT_ONCE;
@@ -106,7 +107,7 @@ impl Room {
             }
             let (mut some, mut granted) = (
                 some.to_vec(),
-                change.fetch(some, HolderFlags::TRY).into_iter(),
+                change.fetch(some, Trylock::Optional.quiet()).into_iter(),
             );
             self.refused
                 .extend(some.extract_if(.., |_| granted.next() == Some(false)));

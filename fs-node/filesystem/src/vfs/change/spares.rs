@@ -12,6 +12,7 @@ use fs_core::gfs2::{Error, Transaction};
 use super::Change;
 use crate::error::IoError;
 use crate::glock_request;
+use crate::trylock::Trylock;
 use crate::vfs::Filesystem;
 use crate::vfs::inodes::iopen;
 
@@ -79,7 +80,7 @@ impl Change<'_> {
         };
         let groups = &self.filesystem.groups;
         groups.spares().blocks.extend(found.value.clone());
-        let flags = HolderFlags::TRY_1CB | HolderFlags::EXACT;
+        let flags = Trylock::Optional.asking() | HolderFlags::EXACT;
         let request = |name, state| glock_request(name, state, flags, Owner(0));
         let both = |number| {
             [

@@ -21,6 +21,7 @@ use dlm_locks::{GlockName, GlockType, HolderFlags, Owner, State};
 use fs_core::gfs2::quota::QuotaId;
 
 use crate::stop_points::stop_point;
+use crate::trylock::Trylock;
 use crate::{glock_request, locked};
 
 /// How often a waiting allocation tries again, because the first part of a large file may give it enough space.
@@ -153,7 +154,11 @@ impl SpaceWait {
         {
             let both = |journal| [0, 1].map(|side| scope.glock(journal, side));
             let mut names = Vec::from_iter((0..journals).flat_map(both));
-            let tries = Vec::from_iter(names.iter().map(|&it| request(it, HolderFlags::TRY_1CB)));
+            let tries = Vec::from_iter(
+                names
+                    .iter()
+                    .map(|&it| request(it, Trylock::Needed.asking())),
+            );
             let mut granted = glocks.fetch(&tries, Duration::MAX).into_iter();
             names.retain(|_| granted.next() == Some(false));
             self.held = names;

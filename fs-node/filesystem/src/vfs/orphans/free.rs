@@ -19,6 +19,7 @@ use fs_core::gfs2::{
 use crate::error::IoError;
 use crate::glock_request;
 use crate::stop_points::stop_point;
+use crate::trylock::Trylock;
 use crate::vfs::inodes::iopen;
 use crate::vfs::{Filesystem, for_one_step};
 
@@ -60,7 +61,7 @@ impl Filesystem {
         if !self.close_idle(number) {
             return Ok(Attempt::UsedHere);
         }
-        let flags = HolderFlags::TRY_1CB | HolderFlags::NOCACHE;
+        let flags = Trylock::Optional.asking() | HolderFlags::NOCACHE;
         let attempt = match self.lock_glock(Owner::HOUSEKEEPING, iopen(number), State::Ex, flags) {
             Ok(alone) => {
                 // The glock is then unlocked with one message, without a conversion to UN first.
@@ -87,7 +88,7 @@ impl Filesystem {
             glock_request(
                 iopen(number),
                 State::Ex,
-                HolderFlags::TRY_1CB,
+                Trylock::Optional.asking(),
                 Owner::HOUSEKEEPING,
             )
         };

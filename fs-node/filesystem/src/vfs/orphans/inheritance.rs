@@ -10,7 +10,6 @@
 
 use std::time::{Duration, Instant};
 
-use super::queues::USERS_CHECK_EVERY;
 use crate::error::IoError;
 use crate::stop_points::stop_point;
 use crate::vfs::Filesystem;
@@ -54,16 +53,11 @@ impl Inheritance {
     /// Makes an attempt if one is due.
     pub(super) fn publish(&mut self, filesystem: &Filesystem) {
         if self.due().is_some_and(|due| due <= Instant::now()) {
-            match filesystem.glocks.housekeeper() {
-                Some(_) => {
-                    if !self.attempt(filesystem) {
-                        // The journal has no owner who would publish its changes, so this node does not give up.
-                        self.pause = self.pause.clamp(PAUSE_AFTER_TIMEOUT, PAUSE_MAX);
-                    }
-                    self.schedule(PAUSE_MAX);
-                }
-                None => self.due = Instant::now() + USERS_CHECK_EVERY,
+            if !self.attempt(filesystem) {
+                // The journal has no owner who would publish its changes, so this node does not give up.
+                self.pause = self.pause.clamp(PAUSE_AFTER_TIMEOUT, PAUSE_MAX);
             }
+            self.schedule(PAUSE_MAX);
         }
     }
 

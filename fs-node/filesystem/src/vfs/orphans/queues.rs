@@ -13,6 +13,7 @@ use fs_core::gfs2::disk::Inum;
 
 use super::announcements::Announcement;
 use super::awaited::Awaited;
+use super::patience::Patience;
 use crate::cache::CachedInode;
 use crate::locked;
 
@@ -53,6 +54,7 @@ pub struct Orphans {
     owes_search: AtomicBool,
     /// The inodes that are about to be freed.
     pub awaited: Awaited,
+    pub(crate) patience: Patience,
     /// The open files that never had a name, and may still get one.
     unnamed: Mutex<BTreeMap<u64, Arc<CachedInode>>>,
 }
@@ -121,6 +123,7 @@ impl Orphans {
             doubtful: Mutex::default(),
             owes_search: AtomicBool::new(false),
             awaited: Awaited::default(),
+            patience: Patience::default(),
             unnamed: Mutex::default(),
         }
     }

@@ -23,6 +23,12 @@ use crate::volume::GROUPS_AT_ONCE;
 /// node that holds the inode for longer has it open, and frees it after the last close.
 const PAUSES_MS: [u64; 6] = [4, 16, 64, 256, 1024, 4096];
 
+/// The longest pause between attempts to free an inode whose resource group another node keeps.
+const BLOCKED_PAUSE_MAX: Duration = Duration::from_secs(10);
+
+/// The pause before a truncation asks again for a glock that another node keeps.
+const TRUNCATION_PAUSE: Duration = Duration::from_secs(1);
+
 /// How many of `PAUSES_MS` count as short. A node that is unmounting skips the longer ones.
 const PAUSES_SHORT: usize = 4;
 
@@ -63,6 +69,8 @@ pub(super) struct Sweeper {
     due: BTreeSet<(Instant, u64)>,
     /// Large inodes. The sweeper runs one step of freeing the first of them between any two other jobs.
     large: VecDeque<Freeing>,
+    /// Interrupted truncations that could not get a glock: when to continue, the inode, and its block count.
+    truncations: VecDeque<(Instant, u64, u64)>,
     /// Freed inodes whose glocks are still cached, each with the time to release it.
     freed: Vec<(Instant, u64)>,
     /// The statfs and quota changes of dead nodes that this node has yet to add to the volume's totals.
@@ -79,6 +87,7 @@ impl Sweeper {
             orphans: BTreeMap::new(),
             due: BTreeSet::new(),
             large: VecDeque::new(),
+            truncations: VecDeque::new(),
             freed: Vec::new(),
             inheritance: Inheritance::new(0),
             searched: None,
@@ -121,20 +130,37 @@ impl Sweeper {
                     continue;
                 }
                 Work::Inherit(search) => on_duty(&filesystem, || self.inherit(&filesystem, search)),
-                Work::Truncate { number, blocks } => on_duty(&filesystem, || {
-                    stop_point("before-truncating");
-                    if let Err(error) = filesystem.truncate_further(self.owner, number, blocks) {
-                        tracing::debug!(inode = number, %error, "cannot finish a truncation");
-                    }
-                }),
+                Work::Truncate { number, blocks } => {
+                    on_duty(&filesystem, || self.truncate(&filesystem, number, blocks));
+                }
                 // The search runs only when the queue is empty, because unlinks wait for this thread.
                 Work::Timeout => on_duty(&filesystem, || self.search(&filesystem)),
                 Work::End => return on_duty(&filesystem, || self.leave(&filesystem)),
             }
             on_duty(&filesystem, || self.inheritance.publish(&filesystem));
             self.retry(&filesystem);
+            while let Some(&(at, number, blocks)) = self.truncations.front()
+                && at <= Instant::now()
+            {
+                self.truncations.pop_front();
+                filesystem
+                    .orphans
+                    .enqueue(Work::Truncate { number, blocks });
+            }
             on_duty(&filesystem, || self.free_large(&filesystem));
             on_duty(&filesystem, || self.release_freed(&filesystem));
+        }
+    }
+
+    fn truncate(&mut self, filesystem: &Filesystem, number: u64, blocks: u64) {
+        stop_point("before-truncating");
+        match filesystem.truncate_further(self.owner, number, blocks) {
+            Ok(()) => {}
+            Err(IoError::Interrupted) => {
+                self.truncations
+                    .push_back((Instant::now() + TRUNCATION_PAUSE, number, blocks));
+            }
+            Err(error) => tracing::debug!(inode = number, %error, "cannot finish a truncation"),
         }
     }
 
@@ -168,7 +194,11 @@ impl Sweeper {
         // A node that leaves releases all its glocks anyway.
         let freed = self.freed.first().filter(|_| !self.is_leaving);
         let inodes = self.due.first().into_iter().chain(freed).map(|&(at, _)| at);
-        let at = inodes.chain(self.inheritance.due()).min()?;
+        let truncation = self.truncations.front().map(|&(at, ..)| at);
+        let at = inodes
+            .chain(truncation)
+            .chain(self.inheritance.due())
+            .min()?;
         Some(at.saturating_duration_since(Instant::now()))
     }
 
@@ -196,14 +226,7 @@ impl Sweeper {
                 break;
             }
         }
-        if self.is_leaving || filesystem.glocks.housekeeper().is_some() {
-            return self.attempt_all(filesystem, batch, || ());
-        }
-        // Postpone the attempts. A recovering slot may be waiting for the claims of unresponsive nodes, and a request
-        // in that slot would get those nodes declared dead.
-        for (number, orphan) in batch {
-            self.plan(number, orphan, USERS_CHECK_EVERY);
-        }
+        self.attempt_all(filesystem, batch, || ());
     }
 
     /// Attempts to free each inode, and calls `done` after each attempt. The inodes that this node has just unlinked
@@ -281,7 +304,14 @@ impl Sweeper {
                 } else if orphan.used_since.get_or_insert_with(Instant::now).elapsed() > PATIENCE {
                     filesystem.orphans.awaited.remove(number);
                 }
-                self.plan(number, orphan, USERS_CHECK_EVERY);
+                // An interrupted attempt has cost messages, and its glock may be a dead node's.
+                let since = orphan.used_since.filter(|_| attempt.is_err());
+                let pause = since.map_or(Duration::ZERO, |since| since.elapsed() / 4);
+                self.plan(
+                    number,
+                    orphan,
+                    pause.clamp(USERS_CHECK_EVERY, BLOCKED_PAUSE_MAX),
+                );
             }
             Ok(_) if orphan.refusals < self.pauses() => {
                 if orphan.refusals >= REFUSALS_USUAL {
@@ -371,6 +401,9 @@ impl Sweeper {
     fn leave(mut self, filesystem: &Filesystem) {
         self.inheritance.finish(filesystem);
         self.is_leaving = true;
+        // No unlink waits for this thread any more.
+        filesystem.orphans.patience.limit(Owner(0));
+        self.truncations.clear();
         self.due.clear();
         let doubtful = filesystem.orphans.take_doubtful();
         if doubtful.len() >= DOUBTFUL_MAX {

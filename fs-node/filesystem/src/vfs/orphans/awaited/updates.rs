@@ -9,6 +9,7 @@ use fs_core::gfs2::quota::QuotaId;
 
 use super::{Entry, Status};
 use crate::locked;
+use crate::trylock::Trylock;
 use crate::vfs::Filesystem;
 use crate::vfs::orphans::announcements::{Announcement, Scope, nondisk};
 use crate::vfs::orphans::queues::Work;
@@ -117,7 +118,10 @@ impl Filesystem {
     /// Retracts the announcement of an inode that another node holds, if that node has the file open.
     pub(in crate::vfs::orphans) fn retract_if_open_elsewhere(&self, number: u64) {
         // DF conflicts with SH, but not with the same check on a third node.
-        let (name, flags) = (open_glock(number), HolderFlags::TRY | HolderFlags::NOCACHE);
+        let (name, flags) = (
+            open_glock(number),
+            Trylock::Optional.quiet() | HolderFlags::NOCACHE,
+        );
         let tried = self.lock_glock(Owner::HOUSEKEEPING, name, State::Df, flags);
         self.glocks.free(name);
         if matches!(tried, Err(GlockError::TryFailed)) {
