@@ -4371,8 +4371,8 @@ pub mod blocked {
         /// The dead session in `session` has a journal in `lockspace`, which the session in `replayer` must replay. If
         /// `replayer` is 0, the next session that opens the lockspace must replay the journal.
         Replay = 7,
-        /// Some slots grant no locks in `lockspace`, because the dead session in `session` may hold locks there that the
-        /// slots' master does not know.
+        /// Some slots grant no locks in `lockspace`, because the dead or absent session in `session` may hold locks there
+        /// that the slots' master does not know.
         UnknownLocks = 8,
     }
     impl By {

@@ -1,10 +1,10 @@
 #!/usr/bin/env python3
 """Checks that the other hosts keep working for as long as one host stays dead and is not fenced.
 
-The survivors create, truncate and remove files, commit to SQLite, and write three times the volume's size. In the
-second half of the run, each survivor's lock server restarts. The command fails if a call fails, or takes longer than
---limit outside a failover. It then fences the dead host, and checks the free space and the volume. It needs root and
-fsck.gfs2, and takes dlm, dlm-server and fs-node from PATH.
+The survivors create, truncate and remove files, commit to SQLite, and write three times the volume's size. Each
+survivor's lock server restarts twice: before and after the host is declared dead. The command fails if a call fails, or
+takes longer than --limit outside a failover. It then fences the dead host, and checks the free space and the volume. It
+needs root and fsck.gfs2, and takes dlm, dlm-server and fs-node from PATH.
 """
 
 import argparse
@@ -101,7 +101,7 @@ def report(calls: list[Call], failovers: list[float], limit: float) -> bool:
 def measure(hosts: list[Host], options: argparse.Namespace) -> bool:
     *survivors, victim = hosts
     seconds: float = options.seconds
-    # As with the default of five minutes in a run of ten, the session is declared dead before the first restart.
+    # As with the default of five minutes in a run of ten, the session is declared dead near the middle of the run.
     start_servers(hosts, options.server_lease_ms, f"session-silence-ms-max = {int(seconds * 450)}\n")
     shell(f"fs-node mkfs -j {len(hosts)} -J 16 -r 32 -t site:survivors volume {options.size_mib}m")
     for host in hosts:
@@ -117,7 +117,7 @@ def measure(hosts: list[Host], options: argparse.Namespace) -> bool:
     failovers = [time.monotonic()]
     victim.set_cable(False)
     victim.kill()
-    restarts = {11 + 8 * nth // len(survivors): host for nth, host in enumerate(survivors)}
+    restarts = {first + 7 * nth // len(survivors): host for first in (2, 11) for nth, host in enumerate(survivors)}
     with ThreadPoolExecutor(len(survivors)) as pool:
         pairs = zip(survivors, [*survivors[1:], survivors[0]], strict=True)
         workers = [pool.submit(work, a.directory / a.name, b.directory / a.name, pause, stop) for a, b in pairs]

@@ -42,7 +42,7 @@ impl ServerMachine {
                         nonce,
                         reply,
                     };
-                    coordinator.renew(self.now, renewal);
+                    coordinator.renew(self.now, renewal, &self.state);
                 }
                 _ => self.answer(from, CallAnswer::NotLeader(None), out),
             };

@@ -104,9 +104,6 @@ pub(super) struct Coordinator<R> {
     servers: BTreeMap<Incarnation, Tick>,
     /// The renewal period of the running server with the shortest lease.
     renewal_us: u64,
-    /// The previous leader, which is suspected to have failed, and the length of its lease. Cleared when it asks for a
-    /// renewal.
-    suspect: Option<(Incarnation, u64)>,
     /// The end of each session's lease.
     sessions: BTreeMap<SessionId, Tick>,
     /// No session's lease runs out before this time.
@@ -169,7 +166,6 @@ impl<R: Copy> Coordinator<R> {
             fence_rule: FenceRule::NONE,
             servers: BTreeMap::new(),
             renewal_us: timing.server_renewal_us,
-            suspect: None,
             sessions: BTreeMap::new(),
             sessions_safe_until: Tick(0),
             unresponsive: UnresponsiveSessions::default(),
@@ -219,7 +215,6 @@ impl<R: Copy> Coordinator<R> {
         let left_us = lease_us.saturating_sub(quiet_us);
         let until = self.counted.plus(left_us.max(self.timing.heartbeat_us));
         self.servers.insert(incarnation, until);
-        self.suspect = Some((incarnation, lease_us));
     }
 
     /// Returns the length of a server process's lease. A server of an older version does not announce its lease, so
@@ -229,7 +224,7 @@ impl<R: Copy> Coordinator<R> {
         announced_us.unwrap_or(self.timing.server_lease_us)
     }
 
-    pub(super) fn renew(&mut self, now: Tick, renewal: Renewal<R>) {
+    pub(super) fn renew(&mut self, now: Tick, renewal: Renewal<R>, state: &ClusterState) {
         self.arrived.push(renewal);
         let Renewal::Server { incarnation, .. } = renewal else {
             return;
@@ -241,12 +236,13 @@ impl<R: Copy> Coordinator<R> {
         // the next heartbeat.
         self.round_wanted |= before.is_none_or(|before| before > self.round_began)
             || self.renewal_us < Timing::DEFAULT.server_renewal_us;
-        // The previous leader has shown that it is alive, so it gets a full lease now. Waiting for the quorum round
-        // could take too long, because a new leader's first round waits for disk writes.
-        if let Some((_, lease_us)) = self.suspect.take_if(|(one, _)| *one == incarnation)
-            && !self.ran_out(self.counted, &renewal)
+        // The server is alive, so it must not be declared lost because the round takes long. A new leader's first round
+        // waits for disk writes, and no round ends while the majority is down.
+        let renewed = now.plus(self.server_lease_us(incarnation, state));
+        if !self.ran_out(self.counted, &renewal)
+            && let Some(until) = self.servers.get_mut(&incarnation)
         {
-            self.servers.insert(incarnation, now.plus(lease_us));
+            *until = renewed.max(*until);
         }
     }
 

@@ -208,7 +208,7 @@ impl ServerMachine {
     /// Queues a renewal for the next quorum round.
     pub(super) fn renew(&mut self, renewal: Renewal<ReplyTo>) {
         if let Some(coordinator) = &mut self.coordinator {
-            coordinator.renew(self.now, renewal);
+            coordinator.renew(self.now, renewal, &self.state);
         }
     }
 

@@ -7,6 +7,10 @@
 //! A request can wait for a glock for hours, for example until a dead node is fenced, and keeps its thread meanwhile.
 //! So the pools for requests are large enough to give each waiting program thread a thread of its own. But one program
 //! thread can have thousands of asynchronous reads and writes in flight, so these queue in a *lane* of their file.
+//!
+//! A thread ends after 10 s without a job. But tokio wakes idle threads in turn, so a pool that gets a steady stream of
+//! jobs keeps as many threads as it has ever needed at once. Under constant load, the number of threads therefore
+//! rises with each new peak, and falls only in a pause.
 
 use std::collections::{HashMap, VecDeque};
 use std::io;

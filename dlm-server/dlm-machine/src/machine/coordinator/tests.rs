@@ -45,10 +45,10 @@ fn is_lost(duty: &Duty<()>) -> bool {
 fn a_renewal_is_acknowledged_by_the_round_that_began_after_it() {
     let mut coordinator = Coordinator::new(TIMING, false);
     assert_eq!(run(&mut coordinator, 0, 0), []);
-    coordinator.renew(Tick(1), SERVER_RENEWAL);
+    coordinator.renew(Tick(1), SERVER_RENEWAL, &state());
     let round = Context(10_000);
     assert_eq!(run(&mut coordinator, 10_000, 10_000), [Duty::Round(round)]);
-    coordinator.renew(Tick(10_500), SERVER_RENEWAL);
+    coordinator.renew(Tick(10_500), SERVER_RENEWAL, &state());
     let mut duties = Vec::new();
     coordinator.round_over(Tick(11_000), round, &state(), &mut duties);
     assert_eq!(duties, [Duty::Acknowledge(SERVER_RENEWAL)]);
@@ -62,18 +62,18 @@ fn a_renewal_is_acknowledged_by_the_round_that_began_after_it() {
 fn a_round_waits_for_a_heartbeat_except_for_a_servers_first_or_repeated_renewal() {
     let mut coordinator = Coordinator::new(TIMING, false);
     run(&mut coordinator, 0, 0);
-    coordinator.renew(Tick(1), SERVER_RENEWAL);
+    coordinator.renew(Tick(1), SERVER_RENEWAL, &state());
     let mut last = 10_000;
     assert_eq!(run(&mut coordinator, last, last).len(), 1);
     type Cause = fn(&mut Coordinator<()>, Tick, Renewal<()>);
     let causes: [(Cause, u64); 3] = [
         (|coordinator, _, _| coordinator.hurry(), 40_000),
-        (Coordinator::renew, 40_000),
+        (|it, now, renewal| it.renew(now, renewal, &state()), 40_000),
         (|_, _, _| {}, TIMING.server_renewal_us),
     ];
     for (cause, after_us) in causes {
-        coordinator.renew(Tick(last + 1), SERVER_RENEWAL);
-        coordinator.renew(Tick(last + 1), renewal());
+        coordinator.renew(Tick(last + 1), SERVER_RENEWAL, &state());
+        coordinator.renew(Tick(last + 1), renewal(), &state());
         assert_eq!(run(&mut coordinator, last + 10_000, last + 30_000), []);
         cause(&mut coordinator, Tick(last + 30_001), SERVER_RENEWAL);
         let duties = run(&mut coordinator, last + 40_000, last + after_us);
@@ -89,7 +89,7 @@ fn a_session_that_was_declared_dead_is_not_renewed_before_the_log_says_so() {
     let duties = run(&mut coordinator, 0, TIMING.session_lease_us + 10_000);
     assert!(duties.iter().any(is_expire));
     let now = TIMING.session_lease_us + 20_000;
-    coordinator.renew(Tick(now), renewal());
+    coordinator.renew(Tick(now), renewal(), &state());
     let round = Context(now);
     assert!(run(&mut coordinator, now, now).contains(&Duty::Round(round)));
     let mut duties = Vec::new();
@@ -125,12 +125,12 @@ fn the_previous_leader_gets_only_the_rest_of_its_lease_unless_it_renews() {
         let mut coordinator = Coordinator::new(TIMING, false);
         coordinator.suspect(PROCESS, quiet_us, &state());
         if asks {
-            coordinator.renew(Tick(0), SERVER_RENEWAL);
+            coordinator.renew(Tick(0), SERVER_RENEWAL, &state());
         }
         assert!(!run(&mut coordinator, 0, left_us).iter().any(is_lost));
         let next = left_us + TIMING.tick_us;
         assert!(run(&mut coordinator, next, next).iter().any(is_lost));
-        coordinator.renew(Tick(next), SERVER_RENEWAL);
+        coordinator.renew(Tick(next), SERVER_RENEWAL, &state());
         assert!(coordinator.ran_out(Tick(next), &SERVER_RENEWAL));
     }
 }
@@ -195,7 +195,7 @@ fn a_starved_leader_does_not_declare_itself_lost() {
         coordinator.tick(now, Context(tick), &state(), &mut duties);
         coordinator.round_over(now, Context(tick), &state(), &mut duties);
         assert!(!duties.iter().any(is_lost), "tick {tick}");
-        coordinator.renew(now, SERVER_RENEWAL);
+        coordinator.renew(now, SERVER_RENEWAL, &state());
     }
 }
 

@@ -152,6 +152,23 @@ fn a_dead_sessions_locks_outlast_restarts_broken_links_and_moves() {
 }
 
 #[test]
+fn an_unresponsive_sessions_locks_outlast_restarts_that_cost_the_majority() {
+    seeds(|seed| {
+        let mut world = without_a_host(seed, 300 * SECOND_US);
+        for _ in 0..4 {
+            let (server, seconds) = (world.random_below(2) as usize, world.random_below(8));
+            world.run((2 + seconds) * SECOND_US);
+            world.kill(server);
+            world.run(seconds * SECOND_US / 2);
+            world.start(server);
+            assert_compatible_locks_are_granted(&mut world);
+        }
+        let is_death = |(_, notice): &(usize, Notice)| matches!(notice, Notice::Died { .. });
+        assert!(!world.notices.iter().any(is_death), "{:?}", world.notices);
+    });
+}
+
+#[test]
 fn a_second_failure_within_the_absent_sessions_lease_blocks_no_slot() {
     seeds(|seed| {
         let mut world = without_a_host(seed, 60 * SECOND_US);
