@@ -236,6 +236,7 @@ mod tests {
         GlockPhase::Asking(Asking {
             change,
             may_wait,
+            is_optional: false,
             cancelled: false,
         })
     }

@@ -333,7 +333,11 @@ fn side_jobs_do_not_get_an_absent_node_declared_dead() {
     let Some(stage) = pause::stage() else { return };
     let [one, absent] = stage.pair(FENCED);
     stage.sh(&one.dir, "mkdir shared; echo text >shared/file");
+    let brief = stage.mount("brief", FENCED);
+    stage.sh(&brief.dir, "cd shared; touch $(seq 100) $(seq -f busy%g 9)");
+    brief.unmount();
     stage.sh(&absent.dir, "ls shared; cat shared/file");
+    stage.sh(&absent.dir, "echo text | tee shared/busy*");
     stage.sh(&one.dir, "touch -d 2000-01-01 -a shared shared/file");
     stage.sh(&absent.dir, "stat shared shared/file");
     pause::cut_off(&stage, &absent);
@@ -344,6 +348,8 @@ fn side_jobs_do_not_get_an_absent_node_declared_dead() {
         stage.sh(&one.dir, "ls shared; cat shared/file");
         thread::sleep(Duration::from_millis(200));
     }
+    // This also prefetches the inodes that the absent node has changed.
+    stage.sh(&one.dir, "find shared -name '[0-9]*' -size 0");
     stage.mount("brief", FENCED).unmount();
     thread::sleep(Duration::from_secs(1));
     assert!(is_silent());

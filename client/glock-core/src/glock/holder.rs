@@ -32,6 +32,12 @@ impl Holder {
             .intersects(HolderFlags::TRY.union(HolderFlags::TRY_1CB))
     }
 
+    /// Returns whether the lock servers must not count the holder's request as a program's need.
+    #[must_use]
+    pub fn is_optional(&self) -> bool {
+        self.flags.contains(HolderFlags::OPTIONAL) || self.owner == Owner::HOUSEKEEPING
+    }
+
     /// Returns whether the cached state is sufficient, ignoring other holders (part of gfs2's `may_grant`).
     #[must_use]
     pub fn accepts(&self, cached: State) -> bool {

@@ -54,6 +54,8 @@ pub struct Asking {
     pub change: Transition,
     /// Whether the master may queue the request. Otherwise it replies at once.
     pub may_wait: bool,
+    /// Whether it was sent for an [optional](super::Holder::is_optional) holder.
+    pub is_optional: bool,
     /// Whether a cancel was sent after it.
     pub cancelled: bool,
 }

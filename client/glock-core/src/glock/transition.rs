@@ -13,7 +13,6 @@
 use dlm_core::{Mode, Owner, RequestFlags, Status, Tick, Token};
 
 use super::event::{Failure, Message, Output};
-use super::flags::HolderFlags;
 use super::hold_time::HoldRule;
 use super::parts::{Asking, GlockPhase, Newcomer, Transition, Why};
 use super::plan::{demote_flags, plan, promote_flags};
@@ -91,8 +90,7 @@ impl Glock {
                     flags.remove(RequestFlags::QUECVT);
                 }
                 let downward = self.linked && from.mode().is_down_to(mode);
-                let is_optional = first.flags.contains(HolderFlags::OPTIONAL);
-                let owner = if is_optional {
+                let owner = if first.is_optional() {
                     Owner::HOUSEKEEPING
                 } else {
                     first.owner
@@ -125,6 +123,7 @@ impl Glock {
         self.phase = GlockPhase::Asking(Asking {
             change,
             may_wait,
+            is_optional: owner == Owner::HOUSEKEEPING,
             cancelled: false,
         });
         out.push(Output::Dlm(message));
@@ -134,7 +133,11 @@ impl Glock {
     /// master. The request still gets a reply: cancelled or granted.
     pub(super) fn waiter_removed(&mut self, now: Tick, out: &mut Outputs) {
         if let GlockPhase::Asking(asking) = self.phase {
-            if asking.may_wait && !asking.cancelled && self.is_unneeded(asking.change) {
+            // The servers would let a program wait for an unresponsive holder as long as they do an optional request.
+            let first = self.queue.first_waiter();
+            let hides_need = asking.is_optional && first.is_some_and(|it| !it.is_optional());
+            let is_unfit = hides_need || self.is_unneeded(asking.change);
+            if asking.may_wait && !asking.cancelled && is_unfit {
                 self.phase = GlockPhase::Asking(Asking {
                     cancelled: true,
                     ..asking

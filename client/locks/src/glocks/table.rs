@@ -309,6 +309,18 @@ impl GlockTable {
         self.finish(effects);
     }
 
+    /// Ends a holder's wait. Does nothing if the holder has been granted or is gone.
+    pub(super) fn cancel_wait(self: &Arc<Self>, name: GlockName, holder: HolderId) {
+        let mut shard = self.shard(name);
+        if shard.slot_mut(name, holder).is_none() {
+            return;
+        }
+        let mut effects = Effects::default();
+        self.step_locked(&mut shard, name, Input::CancelWait { holder }, &mut effects);
+        drop(shard);
+        self.finish(effects);
+    }
+
     /// Attaches `label` to a holder. The lock graph then reads the holder's role and its count of pinned pages there.
     pub(super) fn label(&self, name: GlockName, id: HolderId, label: Arc<HolderLabel>) {
         if let Some(slot) = self.shard(name).slot_mut(name, id) {

@@ -20,6 +20,10 @@ const CHECK_INTERVAL_MIN: Duration = Duration::from_millis(100);
 /// The pause after the first of repeated trylocks. It doubles up to [`CHECK_INTERVAL_MIN`].
 const TRY_PAUSE_FIRST: Duration = Duration::from_millis(5);
 
+/// How long an optional prefetch stays queued. A program's request for the same glock waits behind it meanwhile, and does
+/// not count as a need.
+const OPTIONAL_PREFETCH_MAX: Duration = Duration::from_secs(1);
+
 /// How many threads of this process have been in [`Glocks::lock_unless`] for longer than that interval.
 static LONG_WAITS: AtomicU64 = AtomicU64::new(0);
 
@@ -202,11 +206,13 @@ impl Glocks {
     /// they cost one round trip in all.
     ///
     /// Waits for at most `within`, and returns for each glock whether it was granted by then. The other requests stay
-    /// queued. Unless `within` is zero, it blocks the calling thread, which must not be a runtime thread.
+    /// queued, those with [`HolderFlags::OPTIONAL`] for one more second. Unless `within` is zero, it blocks the calling
+    /// thread, which must not be a runtime thread.
     #[allow(clippy::must_use_candidate)] // A caller that does not wait has no use for the result.
     pub fn fetch(&self, requests: &[HolderRequest], within: Duration) -> Vec<bool> {
         let until = Instant::now().checked_add(within);
         let mut round_trips = u64::from(!within.is_zero());
+        let mut optional = Vec::new();
         let ask = |&request: &HolderRequest| {
             let name = request.name;
             let (id, enqueued) = self.inner.enqueue_counting(request, round_trips);
@@ -219,6 +225,9 @@ impl Glocks {
                 && slot.waiting.is_some()
             {
                 (slot.is_timed, slot.is_prefetch) = (true, true);
+                if !is_try && request.flags.contains(HolderFlags::OPTIONAL) {
+                    optional.push((name, id));
+                }
                 return enqueued;
             }
             self.inner.dequeue(name, id, Release::Normal);
@@ -229,7 +238,17 @@ impl Glocks {
             Enqueued::Waits(answer) => matches!(run_until(answer, until), Some(Ok(Ok(_)))),
         };
         let asked = Vec::from_iter(requests.iter().map(ask));
-        asked.into_iter().map(is_granted).collect()
+        let granted = Vec::from_iter(asked.into_iter().map(is_granted));
+        if !optional.is_empty() && granted.contains(&false) {
+            let inner = Arc::clone(&self.inner);
+            self.inner.runtime.spawn(async move {
+                tokio::time::sleep(OPTIONAL_PREFETCH_MAX).await;
+                for (name, id) in optional {
+                    inner.cancel_wait(name, id);
+                }
+            });
+        }
+        granted
     }
 
     /// Queues a holder, and records for the lock graph whether its wait has a timeout.

@@ -84,7 +84,12 @@ impl Filesystem {
             let tries = requests(iopen, State::Sh, flags, Owner(0));
             self.glocks.fetch(&tries, Duration::ZERO);
         }
-        let waits = requests(GlockName::inode, state, HolderFlags::empty(), asker);
+        // The program may never use some of these inodes, so none of them may get an absent node declared dead.
+        let flags = match self.glocks.may_be_recovering() {
+            true => Trylock::Optional.asking(),
+            false => HolderFlags::OPTIONAL,
+        };
+        let waits = requests(GlockName::inode, state, flags, asker);
         self.glocks.fetch(&waits, FETCH_MAX);
         let looks = requests(GlockName::inode, State::Sh, HolderFlags::NOBLOCK, Owner(0));
         let holders = Vec::from_iter(looks.into_iter().flat_map(|look| self.glocks.lock(look)));

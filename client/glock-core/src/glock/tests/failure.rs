@@ -52,6 +52,22 @@ fn a_request_that_another_waiter_needs_is_not_cancelled() {
 }
 
 #[test]
+fn an_optional_request_is_repeated_for_a_waiter_that_a_program_needs() {
+    let mut node = TestNode::new();
+    let optional = request(Mode::Ex, NONE, Owner::HOUSEKEEPING.0);
+    assert_eq!(
+        node.enqueue(1, State::Ex, HolderFlags::OPTIONAL),
+        [optional]
+    );
+    node.enqueue(2, State::Ex, HolderFlags::OPTIONAL);
+    node.enqueue(3, State::Ex, PLAIN);
+    assert_eq!(node.release(1), []);
+    assert_eq!(node.release(2), [CANCEL]);
+    let needed = request(Mode::Ex, NONE, 3);
+    assert_eq!(node.reply(Status::Cancelled, None), [needed]);
+}
+
+#[test]
 fn a_waiter_that_leaves_during_the_hooks_causes_no_message() {
     let mut node = TestNode::cached(State::Sh);
     assert_eq!(node.enqueue(1, State::Df, PLAIN), [invalidate(State::Df)]);
