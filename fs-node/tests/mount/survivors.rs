@@ -11,7 +11,7 @@ use std::{fs, thread};
 use glockwork_testing::wait::until;
 
 use crate::pause;
-use crate::stage::{Mounted, Stage, run};
+use crate::stage::{Mounted, Plan, Stage, run};
 
 const FENCED: &[&str] = &["--fenced"];
 
@@ -291,15 +291,21 @@ fn a_file_that_a_dead_node_has_only_read_stays_readable() {
 
 #[test]
 fn a_removed_file_with_blocks_in_a_dead_nodes_group_stops_no_other_removal() {
-    let Some(stage) = Stage::new() else { return };
+    let plan = Plan {
+        size: "8g",
+        ..Plan::default()
+    };
+    let Some(stage) = Stage::with(plan) else {
+        return;
+    };
     let [one, other] = stage.pair(FENCED);
     stage.sh(
         &one.dir,
-        "mkdir own other; head -c 99999 /dev/zero >own/log; sync own/log",
+        "mkdir own; head -c 99999 /dev/zero >own/log; sync own/log own",
     );
     stage.sh(
         &other.dir,
-        "head -c 99999 /dev/zero >other/data; head -c 8M /dev/zero >>own/log",
+        "mkdir other; head -c 99999 /dev/zero >other/data; head -c 8M /dev/zero >>own/log",
     );
     // The next mount has the same journal, and so the same resource group, but none of the log's glocks.
     other.unmount();

@@ -44,6 +44,8 @@ use crate::volume::Volume;
 const PROOF_PAUSE: Duration = Duration::from_millis(2);
 /// After this many checks, the node requests a heartbeat again.
 const CHECKS_PER_REQUEST: u32 = 16;
+/// One node's heartbeat is enough. So a joining node gets unresponsive nodes declared dead only after this long.
+const UNRESPONSIVE_SPARED_FOR: Duration = Duration::from_secs(1);
 
 /// How long a leaving node waits for the servers to say whether it is the last.
 const LEAVING_MAX: Duration = Duration::from_secs(2);
@@ -126,11 +128,15 @@ impl Newcomer<'_> {
     fn prove(&self, nodes: &Lockspace) -> Result<(Guard, Arc<VolumeOwnership>), NodeError> {
         let bid = ownership::begin_bid(self.device()).map_err(|error| self.failed(error))?;
         let mut suspect: Option<(u64, Instant)> = None;
+        let began = Instant::now();
         loop {
             let mut last =
                 ownership::read_heartbeat(self.device()).map_err(|error| self.failed(error))?;
-            let asked =
-                self.wait(nodes.request(RESOURCE, Mode::Ex, ASKING, dlm_locks::Owner(0)))?;
+            let asker = match began.elapsed() < UNRESPONSIVE_SPARED_FOR {
+                true => dlm_locks::Owner::HOUSEKEEPING,
+                false => dlm_locks::Owner(0),
+            };
+            let asked = self.wait(nodes.request(RESOURCE, Mode::Ex, ASKING, asker))?;
             if self
                 .owner()?
                 .as_ref()
