@@ -1,5 +1,5 @@
 //! Tests that programs keep working on their own files while another host, with its lock server and its mount, has
-//! failed and is not fenced. `tests/mount/survivors/run.py` builds the cluster, and fails if any call fails or hangs.
+//! failed and is not fenced. The scripts in `tests/mount/survivors/` build the clusters and make the checks.
 
 use std::env;
 use std::process::Command;
@@ -7,9 +7,9 @@ use std::process::Command;
 use glockwork_testing::needs::{has_netns, has_program};
 use glockwork_testing::programs::program;
 
-const SCRIPT: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/mount/survivors/run.py");
+const SCRIPTS: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/mount/survivors");
 
-fn assert_all_calls_return(flags: &str) {
+fn assert_passes(script: &str, flags: &str) {
     let has_all = has_netns()
         && has_program("fuse", "test -w /dev/fuse && unshare -m true")
         && has_program("python3", "python3 --version");
@@ -20,9 +20,9 @@ fn assert_all_calls_return(flags: &str) {
     let directories = programs.iter().filter_map(|path| path.parent());
     let path = env::var_os("PATH").unwrap_or_default();
     let path = directories.map(Into::into).chain(env::split_paths(&path));
-    let output = Command::new(SCRIPT)
-        .args("--server-lease-ms 2000 --seconds 8 --patience 60".split(' '))
-        .args(flags.split(' '))
+    let output = Command::new(format!("{SCRIPTS}/{script}"))
+        .args(["--server-lease-ms", "2000"])
+        .args(flags.split_whitespace())
         .env("PATH", env::join_paths(path).unwrap())
         .output()
         .unwrap();
@@ -32,6 +32,15 @@ fn assert_all_calls_return(flags: &str) {
         "{}",
         String::from_utf8_lossy(&said)
     );
+}
+
+fn assert_all_calls_return(flags: &str) {
+    assert_passes("run.py", &format!("--seconds 8 --patience 60 {flags}"));
+}
+
+#[test]
+fn space_is_counted_and_freed_while_a_dead_host_is_not_fenced() {
+    assert_passes("space.py", "");
 }
 
 #[test]
