@@ -454,7 +454,9 @@ async fn locks_of_programs(stage: &Stage) -> Vec<Lock> {
     while let Some(resource) = listing.next_part().await.expect("a page") {
         // A wait for a file's serialization lock, whose name ends in " door", is not a wait for a program's lock.
         let is_door = resource.object.name.as_bytes().ends_with(b" door");
-        let counts = |lock: &Lock| lock.owner >= 1 << 52 && !(is_door && lock.granted.is_none());
+        let programs = (1 << 52)..dlm_locks::Owner::HOUSEKEEPING.0;
+        let counts =
+            |lock: &Lock| programs.contains(&lock.owner) && !(is_door && lock.granted.is_none());
         locks.extend(resource.locks.into_iter().filter(counts));
     }
     locks

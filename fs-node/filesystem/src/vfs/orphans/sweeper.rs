@@ -301,7 +301,10 @@ impl Sweeper {
             Ok(Attempt::UsedHere) | Err(IoError::Interrupted) if !self.is_leaving => {
                 if filesystem.note_in_use(number) {
                     orphan.used_since = None;
-                } else if orphan.used_since.get_or_insert_with(Instant::now).elapsed() > PATIENCE {
+                } else if orphan.used_since.get_or_insert_with(Instant::now).elapsed() > PATIENCE
+                    && attempt.is_ok()
+                {
+                    // An inode that only waits for a glock stays announced, because the holder may just be slow.
                     filesystem.orphans.awaited.remove(number);
                 }
                 // An interrupted attempt has cost messages, and its glock may be a dead node's.
