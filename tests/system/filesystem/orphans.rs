@@ -120,6 +120,7 @@ fn a_wait_with_a_time_limit_is_no_deadlock() {
     });
     // A deadline that the clock can never reach counts as no limit.
     for (limit, cycles) in [(Duration::from_secs(3600), 0), (Duration::MAX, 1)] {
+        until("nobody waits", || cluster.status().waiting == 0);
         let both_hold = Barrier::new(3);
         let graph = thread::scope(|threads| {
             for (own, glocks) in (0..).zip(&tables) {

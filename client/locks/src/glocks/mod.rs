@@ -201,7 +201,7 @@ impl Glocks {
     /// On a thread of the runtime, if it would have to wait.
     pub fn lock(&self, request: HolderRequest) -> Result<Holder, GlockError> {
         let _span = span(&request).entered();
-        let (holder, enqueued) = self.enqueue(request);
+        let (holder, enqueued) = self.enqueue(request, false);
         let answer = match enqueued {
             Enqueued::Answered(answer) => Ok(answer),
             Enqueued::Waits(answer) => {
@@ -217,7 +217,7 @@ impl Glocks {
     /// [`GlockError`].
     pub async fn lock_async(&self, request: HolderRequest) -> Result<Holder, GlockError> {
         let span = span(&request);
-        let (holder, enqueued) = span.in_scope(|| self.enqueue(request));
+        let (holder, enqueued) = span.in_scope(|| self.enqueue(request, false));
         let answer = match enqueued {
             Enqueued::Answered(answer) => {
                 // A task that only takes cached locks never waits. It would starve other tasks, including the driver
@@ -231,9 +231,9 @@ impl Glocks {
     }
 
     /// Queues a holder. Dropping the holder dequeues it.
-    fn enqueue(&self, request: HolderRequest) -> (Holder, Enqueued) {
+    fn enqueue(&self, request: HolderRequest, is_timed: bool) -> (Holder, Enqueued) {
         let since = self.inner.recorder.now();
-        let (id, enqueued) = self.inner.enqueue(request);
+        let (id, enqueued) = self.inner.enqueue(request, is_timed, 1);
         let waits = matches!(enqueued, Enqueued::Waits(_));
         let holder = Holder {
             traced: since.map(|since| Traced {

@@ -217,15 +217,12 @@ impl GlockTable {
         Some((id, shard.hold_at_once(now, id, request)?))
     }
 
-    /// Adds a holder, which is granted or refused at once, or waits.
-    pub(super) fn enqueue(self: &Arc<Self>, request: HolderRequest) -> (HolderId, Enqueued) {
-        self.enqueue_counting(request, 1)
-    }
-
-    /// Works like [`Self::enqueue`], and adds `round_trips` to the count if the holder has to wait for a server.
-    pub(super) fn enqueue_counting(
+    /// Adds a holder, which is granted or refused at once, or waits. Adds `round_trips` to the count if the holder has
+    /// to wait for a server. The lock graph counts no wait that `is_timed` as part of a deadlock.
+    pub(super) fn enqueue(
         self: &Arc<Self>,
         request: HolderRequest,
+        is_timed: bool,
         round_trips: u64,
     ) -> (HolderId, Enqueued) {
         let HolderRequest {
@@ -260,6 +257,7 @@ impl GlockTable {
         entry.last_holder = id;
         entry.slots.push(HolderSlot {
             trace: traces::current(),
+            is_timed,
             ..HolderSlot::new(id, role)
         });
         let sent = shard.counters.messages;

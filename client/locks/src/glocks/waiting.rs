@@ -107,7 +107,7 @@ impl Glocks {
         if is_optional && self.may_be_recovering() {
             return self.try_until(request, until);
         }
-        let (holder, enqueued) = self.enqueue_until(request, until);
+        let (holder, enqueued) = self.enqueue(request, until.is_some());
         self.wait(holder, enqueued, until)
     }
 
@@ -121,7 +121,7 @@ impl Glocks {
         request.flags |= HolderFlags::TRY_1CB;
         let mut pause = TRY_PAUSE_FIRST;
         loop {
-            let (holder, enqueued) = self.enqueue_until(request, until);
+            let (holder, enqueued) = self.enqueue(request, until.is_some());
             match self.wait(holder, enqueued, until) {
                 Err(GlockError::TryFailed) => {}
                 result => return result,
@@ -150,7 +150,7 @@ impl Glocks {
         let tries = HolderFlags::TRY | HolderFlags::TRY_1CB | HolderFlags::NOBLOCK;
         let (may_wait, mut checks) = (!request.flags.intersects(tries), Checks::default());
         let (holder, mut answer) = loop {
-            match self.enqueue(request) {
+            match self.enqueue(request, false) {
                 (holder, Enqueued::Waits(answer)) => break (holder, answer),
                 (holder, Enqueued::Answered(answer)) => match self.granted(holder, Ok(answer)) {
                     Err(GlockError::Limit { what: HOLDERS, .. }) if may_wait => {}
@@ -195,7 +195,7 @@ impl Glocks {
         let until = Instant::now().checked_add(within);
         let asked: Vec<_> = requests
             .iter()
-            .map(|&request| span(&request).in_scope(|| self.enqueue_until(request, until)))
+            .map(|&request| span(&request).in_scope(|| self.enqueue(request, until.is_some())))
             .collect();
         // After a failure the remaining holders are dropped, which dequeues them.
         let waits = |(holder, enqueued)| self.wait(holder, enqueued, until);
@@ -215,7 +215,7 @@ impl Glocks {
         let mut optional = Vec::new();
         let ask = |&request: &HolderRequest| {
             let name = request.name;
-            let (id, enqueued) = self.inner.enqueue_counting(request, round_trips);
+            let (id, enqueued) = self.inner.enqueue(request, true, round_trips);
             round_trips *= u64::from(matches!(enqueued, Enqueued::Answered(_)));
             let is_try = (request.flags).intersects(HolderFlags::TRY | HolderFlags::TRY_1CB);
             // If the caller does not wait for a trylock, dequeue its holder. The reply needs no waiter, and a queued
@@ -224,7 +224,7 @@ impl Glocks {
                 && let Some(slot) = self.inner.shard(name).slot_mut(name, id)
                 && slot.waiting.is_some()
             {
-                (slot.is_timed, slot.is_prefetch) = (true, true);
+                slot.is_prefetch = true;
                 if !is_try && request.flags.contains(HolderFlags::OPTIONAL) {
                     optional.push((name, id));
                 }
@@ -249,18 +249,6 @@ impl Glocks {
             });
         }
         granted
-    }
-
-    /// Queues a holder, and records for the lock graph whether its wait has a timeout.
-    fn enqueue_until(&self, request: HolderRequest, until: Option<Instant>) -> (Holder, Enqueued) {
-        let name = request.name;
-        let (holder, enqueued) = self.enqueue(request);
-        if matches!(enqueued, Enqueued::Waits(_))
-            && let Some(slot) = self.inner.shard(name).slot_mut(name, holder.id)
-        {
-            slot.is_timed = until.is_some();
-        }
-        (holder, enqueued)
     }
 
     fn wait(
