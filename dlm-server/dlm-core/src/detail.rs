@@ -2,7 +2,7 @@
 
 use alloc::vec::Vec;
 
-use crate::deadlock::Queue;
+use crate::deadlock::{LockView, Queue, ResourceView};
 use crate::flags::{RequestFlags, StatusFlags};
 use crate::ids::{LockId, LockspaceId, Owner, ResourceName, SessionId, Tick, Token};
 use crate::mode::Mode;
@@ -45,8 +45,32 @@ pub struct LockDetail {
     pub told: Option<Mode>,
     /// When it entered its queue.
     pub since: Tick,
+    /// See [`LockView::serial`].
+    pub serial: u64,
     /// Whether its owner has ended and it was not adopted.
     pub orphan: bool,
+}
+
+/// Keeps what the wait-for graph needs.
+impl From<ResourceDetail> for ResourceView {
+    fn from(resource: ResourceDetail) -> Self {
+        let locks = resource.locks.iter().map(|lock| LockView {
+            session: lock.session,
+            lock: lock.lock,
+            owner: lock.owner,
+            queue: lock.queue,
+            granted: lock.granted,
+            requested: lock.requested,
+            since: lock.since,
+            serial: lock.serial,
+            flags: lock.flags,
+        });
+        Self {
+            lockspace: resource.lockspace,
+            name: resource.name,
+            locks: locks.collect(),
+        }
+    }
 }
 
 impl LockTable {
@@ -68,7 +92,7 @@ impl LockTable {
         Some((lock.granted?, lock.token))
     }
 
-    fn detail_of(&self, place: ResourceKey) -> ResourceDetail {
+    pub(crate) fn detail_of(&self, place: ResourceKey) -> ResourceDetail {
         let locks = self.keys_of(place).map(|key| self.lock_detail(key));
         ResourceDetail {
             locks: locks.collect(),
@@ -101,6 +125,7 @@ impl LockTable {
             token: lock.token,
             told: (lock.told != Mode::Nl).then_some(lock.told),
             since: lock.since,
+            serial: lock.serial,
             orphan: lock.marks.contains(LockFlags::ORPHAN),
         }
     }

@@ -89,5 +89,4 @@ pub use slot::SlotId;
 pub use status::{Refusal, Status};
 pub use table::LockTable;
 pub use value::{ValueBlock, ValueLength};
-pub use view::SessionCounts;
 pub use visible::visible;

@@ -3,33 +3,19 @@
 use alloc::vec::Vec;
 use core::iter;
 
-use crate::deadlock::{LockView, Queue, ResourceView};
+use crate::deadlock::{LockView, ResourceView};
 use crate::ids::{LockId, LockspaceId, ResourceName, SessionId};
-use crate::resource::lock::{LockFlags, LockKey, ResourceKey};
+use crate::resource::lock::{LockKey, ResourceKey};
 use crate::table::LockTable;
-
-/// How many locks a session has.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct SessionCounts {
-    /// All locks, held or requested.
-    pub locks: usize,
-    /// Converting or waiting locks.
-    pub waiting: usize,
-}
 
 impl LockTable {
     /// Returns all resources, or those of one lockspace, sorted by lockspace and name.
     #[must_use]
     pub fn view(&self, lockspace: Option<LockspaceId>) -> Vec<ResourceView> {
-        let wanted = |id: LockspaceId| lockspace.is_none_or(|only| only == id);
-        let places = self.resources.iter();
-        let places = places.filter(|(_, resource)| wanted(resource.lockspace));
-        let mut views: Vec<ResourceView> = places.map(|(place, _)| self.view_of(place)).collect();
-        views.sort_unstable_by(|a, b| (a.lockspace, &a.name).cmp(&(b.lockspace, &b.name)));
-        views
+        self.detail(lockspace).into_iter().map(Into::into).collect()
     }
 
-    /// Returns the resources that have waiters, unsorted, for the deadlock search.
+    /// Returns the resources that have waiters, unsorted.
     #[must_use]
     pub fn view_waiting(&self) -> Vec<ResourceView> {
         if self.waiting() == 0 {
@@ -37,7 +23,9 @@ impl LockTable {
         }
         let places = self.resources.iter();
         let waited = places.filter(|(_, resource)| resource.queue_length() > 0);
-        waited.map(|(place, _)| self.view_of(place)).collect()
+        waited
+            .map(|(place, _)| self.detail_of(place).into())
+            .collect()
     }
 
     /// Returns the number of resources.
@@ -58,29 +46,10 @@ impl LockTable {
         self.counters.waiting
     }
 
-    /// Returns whether deadlock breaking is enabled in the lockspace.
+    /// Returns whether the table keeps a record of the session.
     #[must_use]
-    pub fn breaks_deadlocks(&self, lockspace: LockspaceId) -> bool {
-        let options = self.lockspaces.get(&lockspace);
-        options.is_some_and(|options| options.breaks_deadlocks)
-    }
-
-    /// Returns whether the lock is an orphan, or `None` if the session has no such lock.
-    #[must_use]
-    pub fn is_orphan(&self, session: SessionId, lock: LockId) -> Option<bool> {
-        let key = self.find(session, lock).ok()?;
-        Some(self.locks[key].marks.contains(LockFlags::ORPHAN))
-    }
-
-    /// Counts a session's locks by scanning them. Returns `None` for an unknown session.
-    #[must_use]
-    pub fn session_counts(&self, session: SessionId) -> Option<SessionCounts> {
-        let session = self.sessions.get(&session)?;
-        let waits = |key: &LockKey| self.locks[*key].queue != Queue::Granted;
-        Some(SessionCounts {
-            locks: session.locks,
-            waiting: self.locks_of(session).filter(waits).count(),
-        })
+    pub fn has_session(&self, session: SessionId) -> bool {
+        self.sessions.contains_key(&session)
     }
 
     /// Returns a lock with the lockspace and name of its resource.
@@ -103,15 +72,5 @@ impl LockTable {
             .chain(resource.granted.iter(&self.locks))
             .chain(resource.converting().list.iter(&self.locks))
             .chain(resource.waiting().list.iter(&self.locks))
-    }
-
-    fn view_of(&self, place: ResourceKey) -> ResourceView {
-        let resource = &self.resources[place];
-        let locks = self.keys_of(place).map(|key| self.locks[key].view());
-        ResourceView {
-            lockspace: resource.lockspace,
-            name: resource.name.to_name(),
-            locks: locks.collect(),
-        }
     }
 }

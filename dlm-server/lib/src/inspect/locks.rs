@@ -7,7 +7,6 @@
 use std::time::{Duration, Instant};
 
 use dlm_core::Tick;
-use dlm_core::detail::ResourceDetail;
 use glockwork_proto::coverage::Coverage;
 use glockwork_proto::limits::LOCKS_PER_PAGE_MAX;
 use glockwork_proto::render::{ListedResource, LocksPages};
@@ -28,8 +27,6 @@ use crate::view::names_in;
 
 /// A page is sent at this interval even if it is empty, because a reader times out if the server sends nothing.
 const PAGE_EVERY: Duration = Duration::from_millis(250);
-
-type LocalListing = Listing<ResourceDetail>;
 
 /// Another server, and the stream of its listing.
 type RemoteListing = (Other, Streaming<wire::LocksPage>);
@@ -97,7 +94,7 @@ impl Pager {
     async fn merge<L: Look>(
         &mut self,
         look: &L,
-        mut ours: LocalListing,
+        mut ours: Listing,
         mut theirs: Vec<RemoteListing>,
         mut coverage: Coverage,
     ) -> Result<(), Status> {
@@ -162,9 +159,9 @@ impl Pager {
 
 async fn read_local<L: Look>(
     look: &L,
-    ours: LocalListing,
+    ours: Listing,
     began: Tick,
-) -> Result<(LocalListing, LocksPages), LookError> {
+) -> Result<(Listing, LocksPages), LookError> {
     let stepped = pieces::step(look, ours, |ours, machine, _| {
         ours.step(machine);
         (names_in(machine, ours.found()), machine.server())

@@ -115,7 +115,7 @@ pub(super) async fn graph_part<L: Look>(
     pattern: Option<&str>,
 ) -> Result<(SlotLocks, LeftOut), LookError> {
     let listing =
-        |waited_for| Listing::of_graph(lockspaces.to_vec(), waited_for, pattern.map(str::to_owned));
+        |waited_for| Listing::filtered(lockspaces.to_vec(), waited_for, pattern.map(str::to_owned));
     if !waited_for {
         let (collected, is_whole) = read(look, listing(false), GRAPH_IDLE_LOCKS_MAX, true).await?;
         if is_whole {
@@ -137,7 +137,7 @@ pub(super) async fn graph_part<L: Look>(
 /// means that the caller discards a partial result, so the reading stops once more than `max` resources are found.
 async fn read<L: Look>(
     look: &L,
-    mut listing: Listing<ResourceView>,
+    mut listing: Listing,
     max: usize,
     all_or_nothing: bool,
 ) -> Result<(SlotLocks, bool), LookError> {
@@ -146,7 +146,8 @@ async fn read<L: Look>(
     let mut holders = [0; Mode::ALL.len()];
     while !listing.is_done() && locks <= max {
         (listing, _) = step(look, listing, |listing, machine, _| listing.step(machine)).await?;
-        for (epoch, mut part) in listing.take() {
+        for (epoch, part) in listing.take() {
+            let mut part = ResourceView::from(part);
             // A resource with many locks comes in several parts. This part may continue the last resource.
             let continued = collected.resources.last_mut().map(|(_, last)| last);
             let continued = continued

@@ -3,7 +3,6 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use dlm_core::SessionCounts;
 use dlm_core::cluster::ClusterState;
 use dlm_core::{LockspaceId, SessionId, SlotId, Tick};
 use glockwork_proto::coverage::Coverage;
@@ -12,6 +11,15 @@ use glockwork_proto::{render, wire};
 
 use super::scan::Scan;
 use crate::machine::ServerMachine;
+
+/// How many locks a session has.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct SessionCounts {
+    /// All locks, held or requested.
+    pub locks: usize,
+    /// Converting or waiting locks.
+    pub waiting: usize,
+}
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct LockspaceCounts {

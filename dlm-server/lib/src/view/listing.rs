@@ -7,10 +7,9 @@
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet, BinaryHeap, VecDeque};
 
-use dlm_core::deadlock::ResourceView;
 use dlm_core::detail::ResourceDetail;
-use dlm_core::scan::{Part, QueueCursor};
-use dlm_core::{Epoch, LockTable, LockspaceId, ResourceName, SlotId};
+use dlm_core::scan::QueueCursor;
+use dlm_core::{Epoch, LockspaceId, ResourceName, SlotId};
 use glockwork_proto::limits::LOCKS_PER_PAGE_MAX;
 use glockwork_views::graph::Object;
 use glockwork_views::pattern::fits_object;
@@ -18,20 +17,12 @@ use prost::bytes::Bytes;
 
 use super::scan::Scan;
 use super::trylocks::with_trylocks;
-use crate::machine::DelayedTrylock;
 use crate::machine::ServerMachine;
-
-type Read<T> =
-    fn(&LockTable, (LockspaceId, &ResourceName), Option<QueueCursor>, usize) -> Option<Part<T>>;
-type AddTrylocks<T> =
-    fn(Option<T>, bool, (LockspaceId, &ResourceName), &[DelayedTrylock]) -> Option<T>;
 
 /// A listing in progress. Alternate [`step`](Self::step) inside the event loop with [`take`](Self::take) outside it,
 /// until it [is done](Self::is_done).
 #[derive(Debug)]
-pub struct Listing<T> {
-    read: Read<T>,
-    add_trylocks: AddTrylocks<T>,
+pub struct Listing {
     lockspaces: Vec<LockspaceId>,
     /// Each lockspace's index in `lockspaces`.
     ranks: BTreeMap<LockspaceId, u16>,
@@ -50,7 +41,7 @@ pub struct Listing<T> {
     due: VecDeque<(SlotId, LockspaceId, ResourceName)>,
     /// The position within the first resource of `due`.
     cursor: Option<QueueCursor>,
-    found: Vec<(Epoch, T)>,
+    found: Vec<(Epoch, ResourceDetail)>,
 }
 
 /// The bytes before the name in a key: two for the rank, one for the length.
@@ -62,30 +53,6 @@ fn key_length(keys: &[u8]) -> Option<usize> {
 
 fn name_in(key: &[u8]) -> ResourceName {
     ResourceName::new(&key[KEY_HEAD..]).expect("a key holds a valid name")
-}
-
-impl Listing<ResourceDetail> {
-    /// Begins to list the locks of these lockspaces, in this order.
-    #[must_use]
-    pub fn of_locks(lockspaces: Vec<LockspaceId>) -> Self {
-        Self::new(LockTable::detail_part, with_trylocks, lockspaces)
-    }
-}
-
-impl Listing<ResourceView> {
-    /// Starts a listing for a graph. `waited_for` limits it to resources with waiters, and `pattern` to matching names.
-    #[must_use]
-    pub fn of_graph(
-        lockspaces: Vec<LockspaceId>,
-        waited_for: bool,
-        pattern: Option<String>,
-    ) -> Self {
-        Self {
-            waited_for,
-            pattern,
-            ..Self::new(LockTable::view_part, with_trylocks, lockspaces)
-        }
-    }
 }
 
 /// Checks whether a name may match the pattern, in any lockspace. Without a pattern, every name does.
@@ -104,15 +71,25 @@ fn fits(pattern: Option<&str>, name: impl FnOnce() -> ResourceName) -> bool {
     })
 }
 
-impl<T> Listing<T> {
-    fn new(read: Read<T>, add_trylocks: AddTrylocks<T>, lockspaces: Vec<LockspaceId>) -> Self {
+impl Listing {
+    /// Begins to list the locks of these lockspaces, in this order.
+    #[must_use]
+    pub fn of_locks(lockspaces: Vec<LockspaceId>) -> Self {
+        Self::filtered(lockspaces, false, None)
+    }
+
+    /// Begins to list some resources. `waited_for` selects those with waiters, and `pattern` those with matching names.
+    #[must_use]
+    pub fn filtered(
+        lockspaces: Vec<LockspaceId>,
+        waited_for: bool,
+        pattern: Option<String>,
+    ) -> Self {
         Self {
-            read,
-            add_trylocks,
             ranks: lockspaces.iter().copied().zip(0..=u16::MAX).collect(),
             lockspaces,
-            waited_for: false,
-            pattern: None,
+            waited_for,
+            pattern,
             scan: Scan::default(),
             copied: Vec::new(),
             runs: BinaryHeap::new(),
@@ -159,13 +136,13 @@ impl<T> Listing<T> {
 
     /// Returns the resources read, each with its slot's epoch, and prepares the next step. A resource with many locks
     /// comes in several parts.
-    pub fn take(&mut self) -> Vec<(Epoch, T)> {
+    pub fn take(&mut self) -> Vec<(Epoch, ResourceDetail)> {
         self.sort();
         std::mem::take(&mut self.found)
     }
 
     /// Iterates over the resources that [`take`](Self::take) will return.
-    pub(crate) fn found(&self) -> impl Iterator<Item = &T> {
+    pub(crate) fn found(&self) -> impl Iterator<Item = &ResourceDetail> {
         self.found.iter().map(|(_, resource)| resource)
     }
 
@@ -227,11 +204,11 @@ impl<T> Listing<T> {
         {
             let (of, from) = ((*lockspace, name), self.cursor.take());
             if let Some(master) = served.get(slot) {
-                let part = (self.read)(master.table(), of, from, LOCKS_PER_PAGE_MAX);
+                let part = master.table().detail_part(of, from, LOCKS_PER_PAGE_MAX);
                 work += part.as_ref().map_or(0, |part| part.work);
                 self.cursor = part.as_ref().and_then(|part| part.rest);
                 let resource = part.map(|part| part.resource);
-                let resource = (self.add_trylocks)(resource, self.cursor.is_none(), of, &trylocks);
+                let resource = with_trylocks(resource, self.cursor.is_none(), of, &trylocks);
                 self.found
                     .extend(resource.map(|resource| (master.epoch(), resource)));
             } else {

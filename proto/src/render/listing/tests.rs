@@ -23,6 +23,7 @@ fn lock(number: u64) -> LockDetail {
         token: Token(7),
         told: Some(Mode::Cw),
         since: Tick(10),
+        serial: 8,
         orphan: true,
     }
 }

@@ -5,7 +5,6 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use dlm_core::call::CallId;
 use dlm_core::cluster::{Master, Origin};
-use dlm_core::detail::ResourceDetail;
 use dlm_core::link::{Event, FromServer, Hello};
 use dlm_core::recovery::{EvictReason, PhaseName, SlotMaster};
 use dlm_core::{Epoch, Limits, LogIndex, ServerId, SessionId, SlotId, Tick};
@@ -95,7 +94,7 @@ pub struct Server {
     ticks_at: Tick,
     /// Whether the alarm is set for unfinished work rather than for the next tick.
     has_work_alarm: bool,
-    listing: Option<Listing<ResourceDetail>>,
+    listing: Option<Listing>,
     lists_at: Tick,
 }
 

@@ -76,7 +76,7 @@ fn records(world: &World, session: u64) -> usize {
         .runs()
         .flat_map(|server| world.machine(server).masters());
     masters
-        .filter_map(|one| one.table().session_counts(SessionId(session)))
+        .filter(|one| one.table().has_session(SessionId(session)))
         .count()
 }
 
