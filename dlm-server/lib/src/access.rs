@@ -22,7 +22,6 @@ use glockwork_proto::internal::carriers::denial;
 use thiserror::Error;
 use tonic::Status;
 use tonic::codegen::http::Extensions;
-use tonic::transport::server::{TcpConnectInfo, TlsConnectInfo};
 use x509_parser::prelude::{FromDer, GeneralName, X509Certificate};
 
 use self::local_user::{LocalUser, volume_of};
@@ -118,24 +117,15 @@ struct Certified {
 
 impl Policy {
     pub(crate) fn authorized(&self, extensions: &Extensions) -> Result<Caller, AccessError> {
-        if let Some(ours) = extensions.get::<ConnectInfo<gate::Caller>>() {
-            let mut caller = self.holder(ours.certificate.as_deref().map(AsRef::as_ref))?;
-            caller.local_user = ours.untrusted_user.map(|user| LocalUser {
-                user,
-                volumes: None,
-            });
-            return Ok(caller);
-        }
-        // A program that embeds these services may leave TLS to tonic, with or without our fault injection (`gate`).
-        let gated = extensions.get::<TlsConnectInfo<gate::Caller>>();
-        let plain = || extensions.get::<TlsConnectInfo<TcpConnectInfo>>();
-        let certificates = match gated {
-            Some(gated) => gated.peer_certs(),
-            None => plain().and_then(TlsConnectInfo::peer_certs),
+        let Some(info) = extensions.get::<ConnectInfo<gate::Caller>>() else {
+            return self.holder(None);
         };
-        // The peer's own certificate is first in the chain.
-        let first = certificates.as_deref().and_then(|all| all.first());
-        self.holder(first.map(|first| first.as_ref()))
+        let mut caller = self.holder(info.certificate.as_deref().map(AsRef::as_ref))?;
+        caller.local_user = info.untrusted_user.map(|user| LocalUser {
+            user,
+            volumes: None,
+        });
+        Ok(caller)
     }
 
     pub(crate) fn holder(&self, certificate: Option<&[u8]>) -> Result<Caller, AccessError> {

@@ -20,7 +20,7 @@ use rustls::client::danger::ServerCertVerifier;
 use rustls::client::{WebPkiServerVerifier, verify_server_name};
 use rustls::pki_types::{ServerName, UnixTime};
 use rustls::server::{ParsedCertificate, WebPkiClientVerifier};
-use tonic::transport::{Certificate, ClientTlsConfig, Identity, ServerTlsConfig};
+use tonic::transport::{Certificate, ClientTlsConfig, Identity};
 use x509_parser::prelude::{FromDer, X509Certificate};
 
 use crate::access::Pattern;
@@ -74,15 +74,6 @@ impl Tls {
     #[must_use]
     pub const fn files(&self) -> &TlsFiles {
         &self.files
-    }
-
-    /// Returns the configuration for listening. Every caller must present a certificate issued by the authority.
-    #[must_use]
-    pub fn server(&self) -> ServerTlsConfig {
-        let (identity, authority) = self.for_tonic();
-        ServerTlsConfig::new()
-            .identity(identity)
-            .client_ca_root(authority)
     }
 
     /// Returns the configuration for connecting to another server. That server must present a certificate that the

@@ -7,7 +7,6 @@ use std::sync::Arc;
 use glockwork_net::ConnectInfo;
 use glockwork_proto::fault_injection::Member;
 use thiserror::Error;
-use tonic::transport::server::TlsConnectInfo;
 use tonic::{Request, Status};
 
 use super::link::Link;
@@ -37,26 +36,11 @@ impl Caller {
         Self { link, remote }
     }
 
-    /// Returns a request's caller. If the connection did not come through [`Incoming`](super::Incoming), no fault
-    /// applies to it.
+    /// Returns a request's caller. If the connection did not come through a gate, no fault applies to it.
     #[must_use]
     pub fn of<T>(request: &Request<T>) -> Self {
-        let extensions = request.extensions();
-        if let Some(info) = extensions.get::<ConnectInfo<Self>>() {
-            return info.socket.clone();
-        }
-        let over_tls = || {
-            let info = extensions.get::<TlsConnectInfo<Self>>();
-            info.map(|info| info.get_ref().clone())
-        };
-        let plain = extensions.get().cloned();
-        plain.or_else(over_tls).unwrap_or_default()
-    }
-
-    /// Returns the remote address, if known.
-    #[must_use]
-    pub const fn remote(&self) -> Option<SocketAddr> {
-        self.remote
+        let info = request.extensions().get::<ConnectInfo<Self>>();
+        info.map(|info| info.socket.clone()).unwrap_or_default()
     }
 
     /// Returns whether the remote address belongs to this host. Only such an address can be bound.
@@ -79,17 +63,6 @@ impl Caller {
             return Ok(());
         };
         link.set_peer(member);
-        self.arrived().await
-    }
-
-    /// Waits while a fault blocks incoming data. Use it for a message that was read before the fault began.
-    ///
-    /// # Errors
-    /// [`CallerLost`] if a fault would have dropped the message.
-    pub async fn arrived(&self) -> Result<(), CallerLost> {
-        let Some(link) = &self.link else {
-            return Ok(());
-        };
         link.until(|link| !link.arriving().holds()).await;
         if link.arriving() != Passage::Lost {
             return Ok(());

@@ -2,62 +2,25 @@
 //! while a network fault is injected.
 
 use std::io;
-use std::pin::Pin;
-use std::task::{Context, Poll};
 
 use dlm_core::ServerId;
-use glockwork_net::{Listener, Port};
+use glockwork_net::tls::Credentials;
+use glockwork_net::{Incoming, Listener, Port};
 use glockwork_proto::fault_injection::Member;
-use hyper_util::rt::TokioIo;
 use tokio::net::{TcpListener, TcpStream};
-use tokio_stream::Stream;
-use tonic::codegen::Service;
-use tonic::transport::Uri;
 
 use super::{Gated, Gates};
 
-/// Dials another server for tonic's `Endpoint::connect_with_connector`, with or without TLS. During an injected
-/// partition, a dial hangs as if packets were lost, so give the endpoint a `connect_timeout`.
-#[derive(Clone, Debug)]
-pub struct Connector {
-    gates: Gates,
-    to: ServerId,
-}
-
-/// A listener's connections, each behind a gate; for tonic's `serve_with_incoming`, with TLS or without.
-#[derive(Debug)]
-pub struct Incoming {
-    sockets: Listener,
-    gates: Gates,
-}
-
 impl Gates {
-    /// Returns a connector for server `to`. The endpoint supplies the address.
-    #[must_use]
-    pub fn connector(&self, to: ServerId) -> Connector {
-        let gates = self.clone();
-        Connector { gates, to }
-    }
-
-    /// Returns the connections that `listener` accepts. [`Caller::is`](super::Caller::is) identifies each one's peer.
-    #[must_use]
-    pub fn incoming(&self, listener: TcpListener) -> Incoming {
-        let sockets = Listener::new(listener, Port::Locks);
-        let gates = self.clone();
-        Incoming { sockets, gates }
-    }
-
-    /// Puts an accepted socket behind a gate.
-    pub(crate) fn accepted(&self, socket: TcpStream) -> Gated<TcpStream> {
-        let remote = socket.peer_addr().ok();
-        Gated::new(socket, self.link(None), remote)
-    }
-}
-
-impl Connector {
-    /// Waits until no fault prevents a connection, then connects.
-    pub async fn dial(self, host: &str, port: u16) -> io::Result<Gated<TcpStream>> {
-        let link = self.gates.link(Some(Member::Server(self.to)));
+    /// Connects to server `to`. During an injected partition, the call hangs as if packets were lost, so the caller
+    /// needs a timeout.
+    pub(crate) async fn dial(
+        self,
+        to: ServerId,
+        host: &str,
+        port: u16,
+    ) -> io::Result<Gated<TcpStream>> {
+        let link = self.link(Some(Member::Server(to)));
         if let Some(link) = &link {
             link.until(|link| link.connects()).await;
         }
@@ -65,37 +28,20 @@ impl Connector {
         let remote = socket.peer_addr().ok();
         Ok(Gated::new(socket, link, remote))
     }
-}
 
-type Dialled = io::Result<TokioIo<Gated<TcpStream>>>;
-
-impl Service<Uri> for Connector {
-    type Response = TokioIo<Gated<TcpStream>>;
-    type Error = io::Error;
-    type Future = Pin<Box<dyn Future<Output = Dialled> + Send>>;
-
-    fn poll_ready(&mut self, _: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Poll::Ready(Ok(()))
+    /// Returns the connections that `listener` accepts. [`Caller::is`](super::Caller::is) identifies each one's peer.
+    pub(crate) fn incoming(
+        &self,
+        listener: TcpListener,
+        tls: Option<Credentials>,
+    ) -> Incoming<Gated<TcpStream>> {
+        let (listener, gates) = (Listener::new(listener, Port::Locks), self.clone());
+        Incoming::new(listener, tls, move |socket| gates.accepted(socket))
     }
 
-    fn call(&mut self, uri: Uri) -> Self::Future {
-        let connector = self.clone();
-        Box::pin(async move {
-            let host = uri.host().unwrap_or_default();
-            // A URI puts an IPv6 address in brackets.
-            let host = host.trim_start_matches('[').trim_end_matches(']');
-            let secure = uri.scheme_str() == Some("https");
-            let port = uri.port_u16().unwrap_or(if secure { 443 } else { 80 });
-            connector.dial(host, port).await.map(TokioIo::new)
-        })
-    }
-}
-
-impl Stream for Incoming {
-    type Item = io::Result<Gated<TcpStream>>;
-
-    fn poll_next(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<Self::Item>> {
-        let next = self.sockets.poll_accept(context);
-        next.map(|arrival| Some(Ok(self.gates.accepted(arrival.socket))))
+    /// Puts an accepted socket behind a gate.
+    pub(super) fn accepted(&self, socket: TcpStream) -> Gated<TcpStream> {
+        let remote = socket.peer_addr().ok();
+        Gated::new(socket, self.link(None), remote)
     }
 }

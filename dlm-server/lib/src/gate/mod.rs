@@ -38,7 +38,6 @@ use tokio::time::{Instant, sleep_until};
 use tracing::warn;
 
 pub use caller::{Caller, CallerLost};
-pub use connections::{Connector, Incoming};
 pub use gated::Gated;
 pub use table::{FAULTS_MAX, FaultInput, FaultOutput, Faults, FaultsFull, Passage};
 

@@ -92,18 +92,17 @@ impl Channels {
 
     /// Returns a channel whose packets are as large as the interfaces allow.
     pub(crate) fn with_full_packets(&self, endpoint: &Endpoint) -> Result<Channel, String> {
-        let tls = self.tls.as_ref().map(Tls::credentials);
-        let dialer = Dialer::new(endpoint.as_str(), tls.as_ref())?.between_servers();
+        let dialer = self.dialer(endpoint)?;
         let dialer = dialer.timeouts(CONNECT_WAIT_MAX, IDLE_PROBE_INTERVAL, PROBE_WAIT_MAX);
         let open = |host: String, port| async move { connect_with_full_packets(&host, port).await };
         Ok(dialer.through(open).connect_lazy())
     }
 
     fn gated(&self, to: ServerId, endpoint: &Endpoint) -> Result<Dialer, String> {
-        let connector = self.gates.connector(to);
+        let gates = self.gates.clone();
         Ok(self.dialer(endpoint)?.through(move |host, port| {
-            let connector = connector.clone();
-            async move { connector.dial(&host, port).await }
+            let gates = gates.clone();
+            async move { gates.dial(to, &host, port).await }
         }))
     }
 

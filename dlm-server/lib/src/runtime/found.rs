@@ -38,7 +38,7 @@ pub(super) async fn open_storage(
     bound: SocketAddr,
     context: &ServiceContext,
 ) -> Result<OpenedStorage, ServeError> {
-    let Some(dir) = &config.data else {
+    let Some(dir) = &config.settings.data else {
         if trusted(config) != TrustedCluster::Any {
             error!(
                 "this host already belongs to a cluster, and a server without --data would create a second cluster"
@@ -53,11 +53,11 @@ pub(super) async fn open_storage(
     retired::check(dir)?;
     let (storage, stored) = config.backends().open(dir)?;
     let of = stored.identity.server;
-    if of != config.server {
+    if of != config.settings.server {
         return Err(ServeError::OtherServer {
             dir: dir.clone(),
             of,
-            started_as: config.server,
+            started_as: config.settings.server,
         });
     }
     check_cluster(dir, stored.identity.cluster, config)?;
@@ -75,7 +75,7 @@ pub(super) async fn open_storage(
 }
 
 fn trusted(config: &Config) -> TrustedCluster {
-    let tls = config.tls.as_ref();
+    let tls = config.settings.tls.as_ref();
     tls.map_or(TrustedCluster::Any, |tls| {
         tls.credentials().current().cluster()
     })
@@ -113,7 +113,8 @@ async fn found_or_join(
     context: &ServiceContext,
 ) -> Result<(), ServeError> {
     let has_cluster = trusted(config) != TrustedCluster::Any;
-    if has_cluster && config.peers.keys().all(|one| *one == config.server) {
+    let settings = &config.settings;
+    if has_cluster && settings.peers.keys().all(|one| *one == settings.server) {
         error!(
             "only dlm cluster init may create this host's cluster; see \"All servers are lost\" in \
              docs/troubleshooting.md"
@@ -122,11 +123,11 @@ async fn found_or_join(
         return Err(StorageError::NotCreated { dir }.into());
     }
     let backends = config.backends();
-    let identity = backends.draw_identity(dir, config.server, random::number())?;
+    let identity = backends.draw_identity(dir, settings.server, random::number())?;
     let plan = Plan {
-        server: config.server,
-        peers: config.peers.keys().copied().collect(),
-        join: config.join || has_cluster,
+        server: settings.server,
+        peers: settings.peers.keys().copied().collect(),
+        join: settings.join || has_cluster,
     };
     context.start_founding(Founder::new(plan, identity)?);
     let (mut logged, mut failures) = (None, BTreeMap::new());
@@ -179,8 +180,8 @@ async fn ask_all(
         return Ok(false);
     };
     let mut asked = JoinSet::new();
-    for (&server, endpoint) in &config.peers {
-        if server != config.server {
+    for (&server, endpoint) in &config.settings.peers {
+        if server != config.settings.server {
             let (ours, channels) = (ours.clone(), context.channels.clone());
             let endpoint = endpoint.clone();
             asked.spawn(async move { (server, introduce(ours, &channels, &endpoint).await) });
@@ -201,7 +202,7 @@ async fn ask_all(
             Ok((server, Err(why))) => {
                 all = false;
                 if failures.get(&server) != Some(&why) {
-                    warn!(server = server.0, endpoint = %config.peers[&server], "no connection to server: {why}");
+                    warn!(server = server.0, endpoint = %config.settings.peers[&server], "no connection to server: {why}");
                     failures.insert(server, why);
                 }
             }

@@ -22,10 +22,10 @@ pub(super) async fn serve(
     let metrics = || context.metrics.clone();
     let whole = Site::whole(Arc::clone(context), metrics());
     let ports = [
-        ("http-listen", config.http_listen, whole),
+        ("http-listen", config.settings.http_listen, whole),
         (
             "metrics-listen",
-            config.metrics_listen,
+            config.settings.metrics_listen,
             Site::Metrics(Arc::new(metrics())),
         ),
     ];

@@ -28,7 +28,7 @@ pub(super) fn create_storage(
 ) -> Result<OpenedStorage, StorageError> {
     let dirs = last_run::directories();
     // With port 0 the kernel picks the port, so this run has no predecessor.
-    let (guarded, taken_over) = match config.listen.port() {
+    let (guarded, taken_over) = match config.settings.listen.port() {
         0 => Default::default(),
         _ => Guarded::inherit(&dirs.readable, bound)?,
     };
@@ -38,7 +38,7 @@ pub(super) fn create_storage(
         .map_err(|source| StorageError::io(format!("cannot take over {taken_over:?}"), source))?;
     // `Guarded` does not record the leases of its sessions, so assume a length that outlasts the old leases.
     let lease = SessionLease {
-        us: former.wait_us.max(config.timing.session_lease_us),
+        us: former.wait_us.max(config.settings.timing.session_lease_us),
         is_assumed: true,
     };
     for session in state.sessions().keys().copied().collect::<Vec<_>>() {
@@ -66,7 +66,7 @@ pub(super) fn create_storage(
     }
     let identity = Identity {
         cluster: ClusterId(random::number()),
-        server: config.server,
+        server: config.settings.server,
         server_identity: ServerIdentity(random::number().max(1)),
     };
     let mut storage = MemoryStorage::create(identity, Founding::First);
@@ -75,7 +75,8 @@ pub(super) fn create_storage(
     let storage = Backend {
         storage: Box::new(storage),
         name: "memory".into(),
-        promises: run.map(|run| Promises::new(run, guarded, config.timing, config.fence.is_some())),
+        promises: run
+            .map(|run| Promises::new(run, guarded, config.settings.timing, config.fence.is_some())),
     };
     Ok(OpenedStorage {
         storage,
@@ -91,7 +92,8 @@ fn take_over(
     bound: SocketAddr,
     dir: Option<&Path>,
 ) -> Result<(Option<LastRun>, Former), StorageError> {
-    let (lease_us, any_port) = (config.timing.session_lease_us, config.listen.port() == 0);
+    let lease_us = config.settings.timing.session_lease_us;
+    let any_port = config.settings.listen.port() == 0;
     let Some(dir) = dir else {
         warn!(
             "this server has no writable directory, so it repeats the fencing tokens of earlier runs; give it \

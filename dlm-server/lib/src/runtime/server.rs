@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::task::{Context, Poll};
 
 use dlm_core::cluster::Endpoint;
-use glockwork_net::{Incoming, Listener, Port, address};
+use glockwork_net::{Incoming, address};
 use glockwork_proto::frames::link_server::LinkServer;
 use glockwork_proto::peer::PeerHello;
 use glockwork_proto::wire::cluster_server::ClusterServer;
@@ -117,7 +117,7 @@ impl Server {
         let failed = |source| ServeError::listen(settings.listen, source);
         let addr = listener.local_addr().map_err(failed)?;
         let config = &Config::new(settings, backends, addr);
-        if !addr.ip().is_loopback() && config.tls.is_none() {
+        if !addr.ip().is_loopback() && config.settings.tls.is_none() {
             warn!(%addr, "clients are not authenticated: anyone who reaches this address can take locks");
         }
         aside::start().map_err(ServeError::Runtime)?;
@@ -128,7 +128,7 @@ impl Server {
         let (announce, announced) = watch::channel(false);
         let (is_running, running) = watch::channel(false);
         let (incoming, mut links_open) =
-            incoming(listener, config, &context, links.clone(), running.clone());
+            incoming(listener, &context, links.clone(), running.clone());
         let (health, router) = router(&context, links, running.clone()).await;
         let (stop, stopped) = oneshot::channel();
         let (storage_open, storage_closed) = oneshot::channel();
@@ -179,7 +179,7 @@ impl Server {
             finished,
             storage_closed,
         };
-        if config.peers.is_empty() {
+        if config.settings.peers.is_empty() {
             server.unless_ended(server.announcement()).await?;
         }
         Ok(server)
@@ -276,22 +276,22 @@ async fn break_deadlocks_while(mut wanted: watch::Receiver<bool>, context: Arc<S
 }
 
 fn service_context(config: &Config, vital: &mut Vital) -> Arc<ServiceContext> {
-    for endpoint in config.peers.values() {
+    for endpoint in config.settings.peers.values() {
         address::note_zone(endpoint.as_str());
     }
-    let gates = if config.faults {
-        let (gates, timer) = Gates::with_timer(config.server);
+    let gates = if config.settings.faults {
+        let (gates, timer) = Gates::with_timer(config.settings.server);
         vital.spawn("ends injected faults", timer);
         gates
     } else {
         Gates::absent()
     };
-    let tls = config.tls.clone();
+    let tls = config.settings.tls.clone();
     let channels = Channels { tls, gates };
     Arc::new(ServiceContext::new(
-        config.server,
+        config.settings.server,
         channels,
-        Arc::clone(&config.access),
+        Arc::new(config.settings.access.clone()),
         config.fence.clone(),
     ))
 }
@@ -300,17 +300,13 @@ fn service_context(config: &Config, vital: &mut Vital) -> Arc<ServiceContext> {
 /// channel closes when the last session's link has ended.
 fn incoming(
     listener: TcpListener,
-    config: &Config,
     context: &Arc<ServiceContext>,
     links: LinkService,
     running: watch::Receiver<bool>,
 ) -> (Incoming<Gated<TcpStream>>, mpsc::Receiver<()>) {
-    let (gates, (open, all_open)) = (context.channels.gates.clone(), mpsc::channel(1));
-    let incoming = Incoming::new(
-        Listener::new(listener, Port::Locks),
-        config.tls.as_ref().map(Tls::credentials),
-        move |socket| gates.accepted(socket),
-    );
+    let (open, all_open) = mpsc::channel(1);
+    let Channels { tls, gates } = &context.channels;
+    let incoming = gates.incoming(listener, tls.as_ref().map(Tls::credentials));
     let incoming = incoming.with_links(move |connection| {
         let (links, open) = (links.clone(), open.clone());
         tokio::spawn(async move {
@@ -441,7 +437,7 @@ impl ServerTask {
         let (handle, receiver) = Handle::new();
         let (searches, wanted) = watch::channel(false);
         let server_loop = self.server_loop(opened, storage_open, handle.clone(), searches)?;
-        if let Some(dir) = &self.config.data {
+        if let Some(dir) = &self.config.settings.data {
             self.context.load_fencing_servers(dir)?;
             self.context.load_owners(dir);
             if self.config.fence.is_none() {
@@ -452,14 +448,14 @@ impl ServerTask {
         // A server that keeps no state waits only for the default lease after a restart, so it must not grant a longer
         // lease.
         let lease_us_max = if keeps_fences {
-            self.config.session_limits.lease_us_max
+            self.config.settings.session_limits.lease_us_max
         } else {
             0
         };
         self.context.set_running(Running {
             identity,
             keeps_fences,
-            lease_us_max: lease_us_max.max(self.config.timing.session_lease_us),
+            lease_us_max: lease_us_max.max(self.config.settings.timing.session_lease_us),
             handle: handle.clone(),
         });
         report(&self.health, ServingStatus::Serving).await;
@@ -467,11 +463,11 @@ impl ServerTask {
         lease_ends::watch(&handle, &mut vital);
         let search = break_deadlocks_while(wanted, Arc::clone(&self.context));
         vital.spawn("breaks deadlocks", aside::run(search));
-        if self.config.tls.is_some() {
-            let follow = Arc::clone(&self.context).follow_owners(self.config.data.clone());
+        if self.config.settings.tls.is_some() {
+            let follow = Arc::clone(&self.context).follow_owners(self.config.settings.data.clone());
             vital.spawn("counts sessions by certificate", follow);
         }
-        if !self.config.peers.is_empty() {
+        if !self.config.settings.peers.is_empty() {
             let compare = Arc::clone(&self.context).compare_settings();
             vital.spawn("compares the servers' settings", aside::run(compare));
         }
@@ -512,7 +508,7 @@ impl ServerTask {
     ) -> Result<ServerLoop, ServeError> {
         let (config, endpoint, context) = (&self.config, &self.config.endpoint, &self.context);
         let identity = opened.stored.identity;
-        let timing = config.timing;
+        let timing = config.settings.timing;
         let dial = Dial {
             ours: peer_hello(identity, endpoint),
             channels: context.channels.clone(),
@@ -529,12 +525,12 @@ impl ServerTask {
             &mut actions,
         )?;
         let machine_config = MachineConfig {
-            server: config.server,
+            server: config.settings.server,
             nonce: random::number(),
             peer_endpoint: endpoint.clone(),
             endpoint: endpoint.clone(),
             timing,
-            limits: config.limits,
+            limits: config.settings.limits,
             fence_command: config.fence.is_some(),
             seed: random::number() as u64,
         };
@@ -546,23 +542,23 @@ impl ServerTask {
             Disk::new(opened.storage, storage_open, on_written).map_err(ServeError::Runtime)?;
         let mut first = Vec::new();
         let mut machine = ServerMachine::new(now, machine_config, replica, actions, &mut first);
-        if config.data.is_some() && config.fence.is_none() {
+        if config.settings.data.is_some() && config.fence.is_none() {
             machine.set_fence_rule(VOLUMES_NEED_A_FENCE);
         }
         let serves_from = now.plus(opened.wait_us);
         machine.serve_from(serves_from);
-        machine.limit_silence(self.config.session_limits.silence_us_max);
+        machine.limit_silence(config.settings.session_limits.silence_us_max);
         let asker = Arc::clone(context);
         let mut backups = BackupStreams::new(Arc::clone(context), identity.cluster.0);
         Ok(ServerLoop::new(LoopParts {
             machine,
             first,
             disk,
-            data: config.data.clone(),
+            data: config.settings.data.clone(),
             troubles: TroubleReport::new(context.metrics.clone(), self.health.clone()),
             inquire: Box::new(move |to, it| drop(tokio::spawn(Arc::clone(&asker).inquire(to, it)))),
             send_backup: Box::new(move |to, message| backups.send(to, message)),
-            peers: Peers::new(dial, config.peers.clone()),
+            peers: Peers::new(dial, config.settings.peers.clone()),
             metrics: context.metrics.clone(),
             spans: std::mem::take(&mut self.spans),
             fence: context

@@ -50,14 +50,15 @@ impl Authority {
     pub(crate) fn issue(&self, host: &str, purposes: &[ExtendedKeyUsagePurpose]) -> [String; 3] {
         let mut params = CertificateParams::new([host.to_owned()]).unwrap();
         params.extended_key_usages = purposes.to_vec();
-        self.issue_with(params)
+        self.issue_with(host, params)
     }
 
-    pub(crate) fn issue_with(&self, params: CertificateParams) -> [String; 3] {
+    /// Names the files after `host`, because a running server reloads its certificate if the file changes.
+    pub(crate) fn issue_with(&self, host: &str, params: CertificateParams) -> [String; 3] {
         let key = KeyPair::generate().unwrap();
         let certificate = params.signed_by(&key, &self.issuer).unwrap();
-        let cert = self.write("server.pem", &certificate.pem());
-        let key = self.write("server.key", &key.serialize_pem());
+        let cert = self.write(&format!("{host}.pem"), &certificate.pem());
+        let key = self.write(&format!("{host}.key"), &key.serialize_pem());
         [cert, key, self.ca()]
     }
 

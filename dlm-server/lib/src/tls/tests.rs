@@ -5,7 +5,6 @@ use std::sync::{Arc, Mutex};
 
 use rcgen::{CertificateParams, KeyPair};
 use tokio::net::TcpListener;
-use tonic::transport::server::TcpIncoming;
 use tonic::transport::{ClientTlsConfig, Server};
 use tonic::{Code, Request, Status};
 use tonic_health::pb::HealthCheckRequest;
@@ -14,6 +13,7 @@ use tonic_health::pb::health_client::HealthClient;
 use super::authority::{Authority, BOTH};
 use super::*;
 use crate::access::{Caller, Grants, Policy, Rule};
+use crate::gate::Gates;
 
 type Seen = Arc<Mutex<Vec<Caller>>>;
 
@@ -39,11 +39,10 @@ async fn serve(tls: &Tls) -> (SocketAddr, Seen) {
     };
     let (_, health) = tonic_health::server::health_reporter();
     let router = Server::builder()
-        .tls_config(tls.server())
-        .unwrap()
         .layer(tonic::service::InterceptorLayer::new(note))
         .add_service(health);
-    tokio::spawn(router.serve_with_incoming(TcpIncoming::from(listener)));
+    let incoming = Gates::absent().incoming(listener, Some(tls.credentials()));
+    tokio::spawn(router.serve_with_incoming(incoming));
     (at, seen)
 }
 
@@ -188,6 +187,6 @@ fn invalid_certificate_files_are_refused() {
     let mut params = CertificateParams::new(["dlm2".to_owned()]).unwrap();
     params.not_after = rcgen::date_time_ymd(2020, 1, 1);
     params.not_before = rcgen::date_time_ymd(2019, 1, 1);
-    let expired = read(authority.issue_with(params)).unwrap_err();
+    let expired = read(authority.issue_with("dlm2", params)).unwrap_err();
     assert!(expired[0].to_string().contains("and not now"));
 }

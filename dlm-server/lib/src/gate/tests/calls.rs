@@ -58,7 +58,7 @@ impl Cluster {
             let others = numbered.filter(|(server, _)| *server != me).collect();
             context.others.send_replace(others);
             let service = FaultServer::new(FaultService(Arc::new(context)));
-            let incoming = gates[at].incoming(listener);
+            let incoming = gates[at].incoming(listener, None);
             let router = Server::builder().add_service(service);
             tokio::spawn(router.serve_with_incoming(incoming));
         }

@@ -5,16 +5,16 @@ use std::io;
 use std::time::Duration;
 
 use dlm_core::ServerId;
+use glockwork_net::{Listener, Port};
 use glockwork_proto::fault_injection::{Fault, Healing, Injection};
 use glockwork_testing::wait::PATIENCE;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::time::{Instant, sleep, timeout};
-use tokio_stream::StreamExt;
 use tonic::transport::server::Connected;
 
 use super::{both_ways, member, one_way};
-use crate::gate::{Gated, Gates, Incoming};
+use crate::gate::{Gated, Gates};
 
 /// How long to check that nothing arrives. Blocked bytes do not depend on a timer, so a shorter time could hide a bug,
 /// but not cause a false failure.
@@ -26,7 +26,7 @@ const DELAY: Duration = Duration::from_micros(DELAY_US);
 /// The gates of servers 1 and 2, and the listener of server 2.
 struct Pair {
     gates: [Gates; 2],
-    incoming: Incoming,
+    listener: Listener,
     port: u16,
 }
 
@@ -35,23 +35,27 @@ impl Pair {
         let gates = [Gates::new(ServerId(1)), Gates::new(ServerId(2))];
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let port = listener.local_addr().unwrap().port();
-        let incoming = gates[1].incoming(listener);
+        let listener = Listener::new(listener, Port::Locks);
         Self {
             gates,
-            incoming,
+            listener,
             port,
         }
     }
 
     /// Dials server 2 from server 1.
     fn dial(&self) -> impl Future<Output = io::Result<Gated<TcpStream>>> + use<> {
-        let connector = self.gates[0].connector(ServerId(2));
-        connector.dial("127.0.0.1", self.port)
+        let gates = self.gates[0].clone();
+        gates.dial(ServerId(2), "127.0.0.1", self.port)
+    }
+
+    async fn accept_anonymous(&mut self) -> Gated<TcpStream> {
+        self.gates[1].accepted(self.listener.accept().await.socket)
     }
 
     /// Accepts a connection at server 2, and tells its gate who the peer is.
     async fn accept(&mut self, peer: &str) -> Gated<TcpStream> {
-        let accepted = self.incoming.next().await.unwrap().unwrap();
+        let accepted = self.accept_anonymous().await;
         accepted.connect_info().is(member(peer)).await.unwrap();
         accepted
     }
@@ -173,14 +177,14 @@ async fn a_cut_blocks_connecting_but_a_stall_does_not() {
             assert!(timeout(SILENCE, &mut dial).await.is_err());
             pair.heal();
             timeout(PATIENCE, dial).await.unwrap().unwrap();
-            pair.incoming.next().await.unwrap().unwrap();
+            pair.accept_anonymous().await;
         }
     }
     let mut pair = Pair::new().await;
     pair.inject(&both_ways(Fault::Stall, "1", "2"));
     timeout(PATIENCE, pair.dial()).await.unwrap().unwrap();
     // The stall also applies to a connection that is accepted during it.
-    let accepted = pair.incoming.next().await.unwrap().unwrap();
+    let accepted = pair.accept_anonymous().await;
     let caller = accepted.connect_info();
     let mut identified = Box::pin(caller.is(member("1")));
     assert!(timeout(SILENCE, &mut identified).await.is_err());
@@ -322,7 +326,7 @@ async fn faults_do_not_apply_to_an_unidentified_peer() {
     let mut pair = Pair::new().await;
     pair.inject(&both_ways(Fault::Cut, "client", "2"));
     let mut nobody = TcpStream::connect(("127.0.0.1", pair.port)).await.unwrap();
-    let mut server = pair.incoming.next().await.unwrap().unwrap();
+    let mut server = pair.accept_anonymous().await;
     nobody.write_all(b"heal").await.unwrap();
     assert_receives(&mut server, b"heal").await;
 }
@@ -334,10 +338,9 @@ async fn without_gates_bytes_always_pass() {
     assert!(gates.list().is_empty() && !gates.allowed());
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let port = listener.local_addr().unwrap().port();
-    let mut incoming = gates.incoming(listener);
-    let dial = gates.connector(ServerId(2)).dial("127.0.0.1", port);
+    let dial = gates.clone().dial(ServerId(2), "127.0.0.1", port);
     let mut one = dial.await.unwrap();
-    let mut two = incoming.next().await.unwrap().unwrap();
+    let mut two = gates.accepted(listener.accept().await.unwrap().0);
     two.connect_info().is(member("1")).await.unwrap();
     assert_passes(&mut one, &mut two, b"there").await;
     assert_passes(&mut two, &mut one, b"back").await;
