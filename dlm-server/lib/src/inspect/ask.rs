@@ -143,16 +143,26 @@ pub(super) async fn others<L: Look>(look: &L, local: bool) -> Result<Others, Loo
     Ok(others)
 }
 
-/// Returns the channel to the server `master`, which keeps the locks of some resource.
-pub(super) async fn master<L: Look>(look: &L, master: ServerId) -> Result<Channel, LookError> {
-    let others = others(look, false).await?;
-    let found = others.all.into_iter().find(|other| other.server == master);
-    found.map(|other| other.channel).ok_or_else(|| {
-        let why = others.coverage.unreachable.get(&master);
-        let why = why.map_or_else(|| "it is down".to_owned(), |one| one.why.clone());
-        let server = master.0;
-        LookError::NotReached { server, why }
-    })
+/// Queries the server `master`, which keeps the locks of some resource.
+pub(super) async fn ask_master<L: Look, R, F>(
+    look: &L,
+    master: ServerId,
+    ask: impl FnOnce(Channel) -> F,
+) -> Result<R, LookError>
+where
+    F: Future<Output = Result<Response<R>, Status>>,
+{
+    let mut others = others(look, false).await?;
+    let reply = match others.all.into_iter().find(|other| other.server == master) {
+        Some(other) => with_timeout(ask(other.channel)).await,
+        None => {
+            let unreachable = others.coverage.unreachable.remove(&master);
+            Err(unreachable.map_or_else(|| "it is down".to_owned(), |one| one.why))
+        }
+    };
+    let server = master.0;
+    let reply = reply.map_err(|why| LookError::NotReached { server, why })?;
+    Ok(reply.into_inner())
 }
 
 impl Other {

@@ -24,7 +24,7 @@ use tokio::time::{sleep, timeout};
 use tonic::{Request, Response, Status};
 
 use super::Look;
-use super::ask::{master, with_timeout};
+use super::ask::ask_master;
 use super::limiter::Limiter;
 use crate::error::LookError;
 use crate::limits::WATCH_EVERY;
@@ -158,11 +158,8 @@ async fn leader<L: Look>(look: &L, election: Election, local: bool) -> Result<Le
         known_token: None,
         local: true,
     };
-    let mut client = ElectionsClient::new(master(look, server).await?);
-    let reply = with_timeout(client.leader(request)).await;
-    let server = server.0;
-    let reply = reply.map_err(|why| LookError::NotReached { server, why })?;
-    Ok(reply.into_inner())
+    let ask = |channel| async move { ElectionsClient::new(channel).leader(request).await };
+    Ok(ask_master(look, server, ask).await?)
 }
 
 const RECOVERING: &str =

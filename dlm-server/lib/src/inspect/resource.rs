@@ -10,11 +10,12 @@ use dlm_core::scan::QueueCursor;
 use dlm_core::{Epoch, ResourceName};
 use glockwork_proto::limits::LOCKS_PER_PAGE_MAX;
 use glockwork_proto::render::Names;
+use glockwork_proto::wire::inspect_client::InspectClient;
 use glockwork_proto::{convert, render, wire};
 use glockwork_views::graph::part::ONE_RESOURCE_KEY;
 use tonic::metadata::MetadataValue;
 
-use super::ask::{master, with_timeout};
+use super::ask::ask_master;
 use super::graph::{Scope, fetch_part};
 use super::{Look, pieces};
 use crate::aside::compute;
@@ -43,15 +44,12 @@ pub(super) async fn history<L: Look>(
     let Some(server) = place.master.filter(|_| !request.local) else {
         return Err(LookError::NoMaster { slot });
     };
-    let mut client = wire::inspect_client::InspectClient::new(master(look, server).await?);
     let local = wire::HistoryRequest {
         local: true,
         ..request
     };
-    let reply = with_timeout(client.history(local)).await;
-    let server = server.0;
-    let reply = reply.map_err(|why| LookError::NotReached { server, why });
-    Ok(reply?.into_inner())
+    let ask = |channel| async move { InspectClient::new(channel).history(local).await };
+    ask_master(look, server, ask).await
 }
 
 /// Returns a graph with only this resource's locks, and without names, tasks or edges.
@@ -73,10 +71,8 @@ pub(super) async fn locks<L: Look>(
         let mut request = scope.request();
         let name = MetadataValue::from_bytes(name.as_bytes());
         request.metadata_mut().insert_bin(ONE_RESOURCE_KEY, name);
-        let reply = with_timeout(fetch_part(master(look, server).await?, request)).await;
-        let server = server.0;
-        let reply = reply.map_err(|why| LookError::NotReached { server, why });
-        return Ok(reply?.into_inner().0);
+        let (reply, _) = ask_master(look, server, |channel| fetch_part(channel, request)).await?;
+        return Ok(reply);
     }
     let (mut found, mut cursor) = (None::<(Epoch, ResourceView)>, None::<QueueCursor>);
     while found.is_none() || cursor.is_some() {
