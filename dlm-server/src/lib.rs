@@ -17,5 +17,5 @@ pub mod embedded {
     pub use dlm_server_lib::embedded::{ServeError, Settings};
 
     pub use crate::cluster::Cluster;
-    pub use crate::server::{Server, run, run_watched};
+    pub use crate::server::{Server, run};
 }

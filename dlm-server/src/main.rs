@@ -123,7 +123,7 @@ fn serve(loaded: &Loaded) -> ExitCode {
         }));
     }
     let ready = |addr| info!("serving on {}", glockwork_net::address::text(addr));
-    let run = panic::AssertUnwindSafe(|| embedded::run_watched(settings, ready, Some(stalled)));
+    let run = panic::AssertUnwindSafe(|| embedded::run(settings, ready, Some(stalled)));
     match panic::catch_unwind(run) {
         Ok(Ok(())) => ExitCode::SUCCESS,
         // The hook has logged the panic.

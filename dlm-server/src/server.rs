@@ -28,12 +28,7 @@ const FLUSH_WAIT_MAX: Duration = Duration::from_secs(1);
 const EXPORT_WAIT_MAX: Duration = Duration::from_secs(5);
 
 /// Serves until the process gets SIGINT or SIGTERM, as [`embedded::run`] describes.
-pub fn run(settings: &Settings, ready: impl FnOnce(SocketAddr)) -> Result<(), ServeError> {
-    run_watched(settings, ready, None)
-}
-
-/// Serves as [`run`] does, and calls `stalled` if the server's thread stalls permanently.
-pub fn run_watched(
+pub fn run(
     settings: &Settings,
     ready: impl FnOnce(SocketAddr),
     stalled: Option<fn(Duration)>,

@@ -16,11 +16,6 @@ use crate::limits::{
 /// Why a received message is invalid. Each error text states the problem and what the sender can do about it.
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
 pub enum WireError {
-    /// A client's first frame must contain a Hello and nothing else.
-    #[error(
-        "the first frame has no hello; send one, alone, with your protocol versions and a name"
-    )]
-    HelloMissing,
     /// The first frame carried more than the Hello.
     #[error(
         "the first frame carries more than the hello; send the hello alone and the rest after it"
@@ -31,15 +26,6 @@ pub enum WireError {
         "the trace of an operation needs a nonzero 16-byte ID and a nonzero span; correct it or leave it out"
     )]
     Trace,
-    /// A Hello after the first frame.
-    #[error("a second hello on one stream; open another stream for another session")]
-    HelloAgain,
-    /// A server's first frame must contain a Welcome.
-    #[error("the first frame has no welcome; is this a Glockwork lock server?")]
-    WelcomeMissing,
-    /// A Welcome after the first frame.
-    #[error("a second welcome on one stream; the server is broken, connect again")]
-    WelcomeAgain,
     /// A setting that is sent by its name has a value that this version does not have.
     #[error("this version has no {what} {name:?}; check the name, or upgrade")]
     Setting { what: &'static str, name: String },
@@ -85,13 +71,6 @@ pub enum WireError {
         index: u32,
         /// How many servers there are.
         servers: usize,
-    },
-    /// An operation whose number is not greater than the previous one's.
-    #[error("operation {op} came after operation {before}; number them in the order they are sent")]
-    OperationOrder {
-        op: u64,
-        /// The previous operation's number.
-        before: u64,
     },
     /// An event of a kind that is not set or not known.
     #[error("an event of no known kind; the server is newer than the version it agreed to")]

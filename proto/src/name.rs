@@ -2,6 +2,8 @@
 
 use std::fmt;
 
+use dlm_core::cluster::Text;
+
 use crate::error::WireError;
 use crate::limits::NAME_BYTES_MAX;
 
@@ -32,18 +34,7 @@ impl Name {
     /// text into `?`. Meant for generated names, for which an error would be useless.
     #[must_use]
     pub fn lossy(text: &str) -> Self {
-        let mut name = String::new();
-        for each in text.chars() {
-            let each = if each.is_control() { '?' } else { each };
-            if name.len() + each.len_utf8() > NAME_BYTES_MAX {
-                break;
-            }
-            name.push(each);
-        }
-        if name.is_empty() {
-            name.push('?');
-        }
-        Self(name)
+        Self(Text::<NAME_BYTES_MAX>::lossy(text).into())
     }
 
     #[must_use]

@@ -29,7 +29,6 @@ pub struct LocksPages {
     names: Names,
     server: ServerId,
     now: Tick,
-    uptime_us: u64,
 }
 
 impl LocksPages {
@@ -46,20 +45,7 @@ impl LocksPages {
             names,
             server,
             now,
-            uptime_us: now.0,
         }
-    }
-
-    /// Sets the server's uptime. The default assumes that its clock started at zero.
-    #[must_use]
-    pub fn since(self, uptime_us: u64) -> Self {
-        Self { uptime_us, ..self }
-    }
-
-    /// Returns the server's uptime at the time of the listing.
-    #[must_use]
-    pub const fn uptime_us(&self) -> u64 {
-        self.uptime_us
     }
 
     /// Encodes a resource with at most `room` locks, and returns their count. Keeps the remainder for the next page.
@@ -98,7 +84,7 @@ impl Iterator for LocksPages {
 
     fn next(&mut self) -> Option<wire::LocksPage> {
         let mut page = wire::LocksPage {
-            uptime_us: self.uptime_us,
+            uptime_us: self.now.0,
             ..wire::LocksPage::default()
         };
         let mut room = LOCKS_PER_PAGE_MAX;

@@ -92,9 +92,6 @@ pub struct Timing {
     /// How long a live session may take to send its claims for a recovering slot before it is evicted. A session that
     /// was paused for less than its lease meets this deadline.
     pub reassert_us_max: u64,
-    /// How long a session may take to respond to a blocking callback. `None` means no limit, since a lock's holder may
-    /// work for as long as it likes.
-    pub callback_us_max: Option<u64>,
     /// How long the transfer of a slot's table to another server may take before the slot is rebuilt from the clients'
     /// claims instead.
     pub handover_us_max: u64,
@@ -140,7 +137,6 @@ impl Timing {
         keepalive_us: 1_000_000,
         session_margin_us: 500_000,
         reassert_us_max: 10_000_000,
-        callback_us_max: None,
         handover_us_max: 10_000_000,
         replay_us_max: 600_000_000,
         fence_us_max: 60_000_000,

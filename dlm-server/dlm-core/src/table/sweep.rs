@@ -3,12 +3,11 @@
 //! held `PERSISTENT` lock is not removed when its task (its *owner*) ends, but becomes an *orphan*.
 
 use alloc::collections::{BTreeMap, VecDeque};
-use alloc::vec::Vec;
 
 use super::LockTable;
 use super::state::{BackgroundJob, Scope, Sweep};
 use crate::flags::RequestFlags;
-use crate::ids::{LockId, LockspaceId, OpId, Owner, SessionId, Tick};
+use crate::ids::{OpId, SessionId, Tick};
 use crate::link::Event;
 use crate::outputs::{Change, Outputs};
 use crate::resource::lock::{Lock, LockFlags, LockKey};
@@ -102,19 +101,6 @@ impl LockTable {
             }
             Scope::Lockspace(lockspace) => is_there(lockspace),
         }
-    }
-
-    /// Returns the orphans that [`Input::PurgeOrphans`](crate::Input::PurgeOrphans) would remove, in order of removal.
-    #[must_use]
-    pub fn orphans(
-        &self,
-        session: SessionId,
-        (lockspace, owner): (LockspaceId, Option<Owner>),
-    ) -> Vec<LockId> {
-        let known = self.sessions.get(&session).into_iter();
-        let keys = known.flat_map(|known| self.locks_of(known));
-        let orphans = keys.filter(|&key| self.is_in_scope(Scope::Orphans(lockspace, owner), key));
-        orphans.map(|key| self.locks[key].id).collect()
     }
 
     /// Removes a lock, unless it stays as an orphan.

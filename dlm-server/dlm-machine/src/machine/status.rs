@@ -27,11 +27,6 @@ impl ServerMachine {
     }
 
     #[must_use]
-    pub const fn journal(&self) -> &LockHistory {
-        self.history()
-    }
-
-    #[must_use]
     pub const fn server(&self) -> ServerId {
         self.config.server
     }

@@ -52,12 +52,8 @@ impl Queue for PeerQueue {
     type Item = wire::PeerFrame;
 
     fn take(&mut self) -> Option<wire::PeerFrame> {
-        let hello = self.hello.take();
-        if hello.is_some() {
-            return Some(render::peer_frame(PeerFrame {
-                hello,
-                ..PeerFrame::default()
-            }));
+        if let Some(hello) = self.hello.take() {
+            return Some(render::peer_frame(hello.into()));
         }
         while !self.messages.is_empty() {
             match PeerFrame::of_queue(&mut self.messages) {
