@@ -6,6 +6,8 @@ use glockwork_proto::wire;
 use glockwork_proto::wire::blocked::By;
 use serde::Serialize;
 
+use crate::plural::counted;
+
 /// A condition that blocks progress.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 #[serde(tag = "by", rename_all = "snake_case")]
@@ -152,10 +154,7 @@ impl fmt::Display for Blocked {
 }
 
 fn slot_count(slots: u32) -> String {
-    match slots {
-        1 => "1 slot".into(),
-        slots => format!("{slots} slots"),
-    }
+    counted(slots.into(), "slot")
 }
 
 /// Decodes a blocking condition. Returns `None` for an unknown kind from a newer server.

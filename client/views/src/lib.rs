@@ -23,6 +23,7 @@ pub mod protection;
 mod blocked;
 mod cluster;
 mod coverage;
+mod plural;
 mod ranges;
 
 pub use blocked::{Blocked, Named};

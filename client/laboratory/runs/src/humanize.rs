@@ -2,18 +2,10 @@
 
 use std::time::{Duration, UNIX_EPOCH};
 
+pub use dlm_admin::internal::counted;
 use glockwork_common::terminal::visible;
 
 use crate::config::Config;
-
-/// Formats `1 operation` or `2 operations`.
-pub fn counted(count: u64, noun: &str) -> String {
-    if count == 1 {
-        format!("1 {noun}")
-    } else {
-        format!("{count} {noun}s")
-    }
-}
 
 /// Formats a duration with three digits: `12 us`, `3.45 ms`, `26.1 ms`, `12.3 s`, `120 s`.
 pub(crate) fn span(us: u64) -> String {

@@ -9,14 +9,13 @@ use dlm_core::visible;
 use dlm_locks::{ConnectError, Servers};
 use glockwork_common::table::{Table, or_dash};
 use glockwork_hosts::health::{self, Health, HealthStatus};
+use glockwork_views::internal::counted;
 
 use crate::cluster::{self, this_host};
 use crate::error::CommandError;
 
 pub(crate) fn text(health: &Health, cluster: Option<&ClusterStatus>) -> String {
-    let count = |number: usize, noun: &str| {
-        format!("{number} {noun}{}", if number == 1 { "" } else { "s" })
-    };
+    let count = |number: usize, noun| counted(number as u64, noun);
     let size = format!(
         "{}, {}",
         count(health.hosts.len(), "host"),

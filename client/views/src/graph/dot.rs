@@ -3,7 +3,6 @@
 use std::collections::BTreeSet;
 use std::fmt::{self, Write};
 
-use super::labels::time;
 use super::{GraphSnapshot, Task};
 
 /// Renders a `digraph`. Tasks are boxes, an arrow points from each waiter to the task that blocks it, and cycles are
@@ -53,13 +52,8 @@ fn write_graph(text: &mut String, snapshot: &GraphSnapshot) -> fmt::Result {
         } else {
             ""
         };
-        let (object, waited) = (&edge.object, time(edge.waited_us));
-        let label = format!(
-            "{object}\nwants {}, {waited}\n{}",
-            object.mode(edge.wants),
-            edge.obstacle()
-        );
-        let (from, to, label) = (id(&edge.waiter), id(&edge.holder), quoted(&label));
+        let label = quoted(&edge.label());
+        let (from, to) = (id(&edge.waiter), id(&edge.holder));
         writeln!(text, "  {from} -> {to} [label={label}{color}];")?;
     }
     writeln!(text, "}}")

@@ -8,6 +8,7 @@ use glock_core::{GlockName, GlockType, State};
 use glockwork_proto::internal::details::FIRST_PROGRAM;
 
 use super::{Edge, Object, nesting};
+use crate::plural::counted;
 use crate::ranges::{Bytes, SUFFIX};
 
 const UNOPPOSED: &str = "with no conflicting lock";
@@ -103,18 +104,12 @@ fn protected(glock: GlockName) -> String {
 
 /// Describes the purpose for which a task holds or wants a lock.
 pub(super) fn role(role: Role, pins: u32) -> String {
+    let pages = counted(pins.into(), "page");
     match (role, pins) {
         (Role::Operation, 0) => "operation".into(),
-        (Role::Operation, _) => format!("operation, {}", pages(pins)),
-        (Role::Pin, _) => format!("pin of {}", pages(pins)),
+        (Role::Operation, _) => format!("operation, {pages}"),
+        (Role::Pin, _) => format!("pin of {pages}"),
         (Role::Fault, _) => "fault".into(),
-    }
-}
-
-fn pages(pins: u32) -> String {
-    match pins {
-        1 => "1 page".into(),
-        _ => format!("{pins} pages"),
     }
 }
 
@@ -176,8 +171,15 @@ impl Edge {
         (self.holder.session, self.holder.owner, self.holds) == (self.waiter.session, 0, Mode::Nl)
     }
 
+    /// Returns the three lines that label the edge in a picture.
+    pub(super) fn label(&self) -> String {
+        let object = &self.object;
+        let (wants, waited) = (object.mode(self.wants), time(self.waited_us));
+        format!("{object}\nwants {wants}, {waited}\n{}", self.obstacle())
+    }
+
     /// Describes the blocking lock, as a label for the edge's arrow.
-    pub(super) fn obstacle(&self) -> String {
+    fn obstacle(&self) -> String {
         let mode = self.object.mode(self.holds);
         match self.reason {
             Reason::Holds => format!("held in {mode}, {}", role(self.role, self.pins)),

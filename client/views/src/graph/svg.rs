@@ -10,8 +10,8 @@ use layout::core::style::{LineStyleKind, StyleAttr};
 use layout::std_shapes::shapes::{Arrow, Element, LineEndKind, ShapeKind};
 use layout::topo::layout::VisualGraph;
 
-use super::labels::time;
-use super::{Edge, GraphSnapshot, Task};
+use super::{GraphSnapshot, Task};
+use crate::plural;
 
 mod canvas;
 
@@ -52,10 +52,9 @@ pub fn render(snapshot: &GraphSnapshot) -> String {
 
 fn caption(snapshot: &GraphSnapshot, left_out: usize) -> String {
     let suspected = snapshot.suspected().count();
-    let counted = |count, kind| match count {
+    let counted = |count: usize, kind| match count {
         0 => format!("no {kind}"),
-        1 => format!("1 {kind}"),
-        _ => format!("{count} {kind}s"),
+        _ => plural::counted(count as u64, kind),
     };
     let mut caption = match (snapshot.cycles.len() - suspected, suspected) {
         (certain, 0) => counted(certain, "deadlock"),
@@ -116,7 +115,7 @@ impl<'a> Picture<'a> {
         let red = self.in_cycle.contains(&index);
         let (color, width) = if red { (RED, 2) } else { (GREY, 1) };
         let waiter = self.task(&edge.waiter);
-        let label = boxed(&label(edge), style_of(color, TRANSPARENT, 0));
+        let label = boxed(&edge.label(), style_of(color, TRANSPARENT, 0));
         let label = self.graph.add_node(label);
         let holder = self.task(&edge.holder);
         let line = |end| {
@@ -127,12 +126,6 @@ impl<'a> Picture<'a> {
         self.graph.add_edge(line(LineEndKind::None), waiter, label);
         self.graph.add_edge(line(LineEndKind::Arrow), label, holder);
     }
-}
-
-fn label(edge: &Edge) -> String {
-    let object = &edge.object;
-    let (wants, waited) = (object.mode(edge.wants), time(edge.waited_us));
-    format!("{object}\nwants {wants}, {waited}\n{}", edge.obstacle())
 }
 
 fn style_of(color: u32, fill: u32, line_width: usize) -> StyleAttr {

@@ -10,6 +10,7 @@ pub use super::explanation::explain;
 use super::labels::{role, time};
 use super::part::LeftOut;
 use super::{Cycle, GraphSnapshot, Holder, Lock, Resource};
+use crate::plural::counted;
 use crate::ranges::Bytes;
 
 /// The maximum number of uncontended resources to list. Above this, only their count is printed, because readers are
@@ -52,14 +53,13 @@ pub fn ring(cycle: &Cycle) -> String {
 /// Formats the line above a deadlock's edges.
 #[must_use]
 pub fn title(cycle: &Cycle, is_suspected: bool) -> String {
-    let count = cycle.edges.len();
-    let tasks = if count == 1 { "task" } else { "tasks" };
+    let tasks = counted(cycle.edges.len() as u64, "task");
     let kind = if is_suspected {
         "Suspected deadlock"
     } else {
         "DEADLOCK"
     };
-    format!("{kind} of {count} {tasks}:")
+    format!("{kind} of {tasks}:")
 }
 
 /// Writes the byte ranges that each task holds, merging the locked blocks into ranges. Returns the files that it has

@@ -2,6 +2,7 @@
 
 pub mod failures;
 
+pub use crate::plural::counted;
 pub use crate::ranges::SUFFIX as RANGES_SUFFIX;
 use glockwork_common::terminal::Stderr;
 

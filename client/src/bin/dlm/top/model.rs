@@ -8,6 +8,7 @@ use dlm_admin::graph::{Cycle, Edge, GraphSnapshot, Object, Resource, Task};
 use dlm_admin::inspect::{Caches, Coverage, Heard, News, SLOTS, ServerStatus};
 use dlm_admin::pattern::{fits, fits_object};
 use dlm_locks::Mode;
+use glockwork_views::internal::counted;
 
 use super::nodes::{NodeRow, Nodes};
 use super::rates::Window;
@@ -189,10 +190,7 @@ impl Model {
 
     /// Returns the top line.
     pub(super) fn header(&self, now_us: u64) -> String {
-        let count = |count: usize, what: &str| match count {
-            1 => format!("1 {what}"),
-            _ => format!("{count} {what}s"),
-        };
+        let count = |count: usize, noun| counted(count as u64, noun);
         let status = &self.status;
         let servers = self.servers.max(1);
         let leader = match status.leader {
