@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use anyhow::anyhow;
 use clap::Args;
-use dlm_admin::inspect::{self, ClusterStatus, InspectError, Overview, Program};
+use dlm_admin::inspect::{self, ClusterStatus, Overview, Program};
 use dlm_admin::inspect::{SLOTS, ServerStatus};
 use dlm_admin::nodes::here::{self, Trouble};
 use dlm_admin::nodes::{FoundMount, find_faults, find_mounts};
@@ -18,6 +18,7 @@ use dlm_locks::{Servers, Tls};
 use glockwork_common::duration::brief;
 use glockwork_common::table::{Table, or_dash};
 use glockwork_hosts::health::{self, Health, Seen};
+use glockwork_views::internal::counted;
 use glockwork_views::protection::{Guard, Protection};
 use serde::Serialize;
 use tokio::time::timeout;
@@ -44,7 +45,7 @@ pub(crate) struct StatusArguments {
 struct Document<'a> {
     #[serde(flatten)]
     status: &'a ServerStatus,
-    cluster: Option<&'a ClusterStatus>,
+    cluster: &'a ClusterStatus,
     /// The id of each server's backup. A server that did not reply is missing.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     backups: Backups,
@@ -123,12 +124,12 @@ pub(crate) async fn run(
             return Err(error);
         }
     };
-    let seen = replies.overview.as_ref().map(|overview| Seen {
+    let overview = &replies.overview;
+    let seen = Seen {
         overview,
         mounts: replies.mounts.as_deref(),
-    });
-    let mut health =
-        seen.and_then(|seen| assess(servers, Some(seen), &lines, &replies.silent_services));
+    };
+    let mut health = assess(servers, Some(seen), &lines, &replies.silent_services);
     if let Some(health) = health.as_mut().filter(|_| replies.waits.has_deadlock()) {
         health.add(
             "programs wait for each other in a deadlock",
@@ -137,14 +138,13 @@ pub(crate) async fn run(
     }
     let mut troubled = replies.mounts.take().unwrap_or_default();
     troubled.retain(|one| one.failure.is_some() || one.stall.is_some() || one.hindrance.is_some());
-    let overview = replies.overview.as_ref();
     let document = Document {
         status: &replies.status,
-        cluster: overview.map(|all| &all.status),
-        backups: overview.map(|all| backups(&all.status)).unwrap_or_default(),
-        protection: overview.map_or(&[], |all| &all.protection),
-        disagreements: overview.map_or(&[], |all| &all.disagreements),
-        warnings: overview.map_or(&[], |all| &all.warnings),
+        cluster: &overview.status,
+        backups: backups(&overview.status),
+        protection: &overview.protection,
+        disagreements: &overview.disagreements,
+        warnings: &overview.warnings,
         programs: &replies.programs,
         mounts_in_trouble: &troubled,
         mounts_here: &here,
@@ -154,16 +154,15 @@ pub(crate) async fn run(
     match (is_json, &health) {
         (true, _) => output::write(None, &output::json(&document))?,
         (false, Some(health)) => print(document.text_on_host(health))?,
-        (false, None) => print(document.text(&servers.to_string()))?,
+        (false, None) => print(document.text())?,
     }
     warning::incomplete(&replies.status.coverage);
-    match document.cluster {
-        Some(cluster) if arguments.check && cluster.leader.is_none() => Err(anyhow!(
-            "there is no leader; start a majority of the lock servers, or repair their network"
-        )
-        .into()),
-        _ => Ok(()),
+    if arguments.check && overview.status.leader.is_none() {
+        let why =
+            "there is no leader; start a majority of the lock servers, or repair their network";
+        return Err(anyhow!(why).into());
     }
+    Ok(())
 }
 
 /// Assesses the cluster's health if this is one of its hosts. `here` lists the problems of this host's mounts.
@@ -183,8 +182,7 @@ fn assess(
 /// The servers' replies.
 struct Replies {
     status: ServerStatus,
-    /// An older, standalone server has none.
-    overview: Option<Overview>,
+    overview: Overview,
     programs: Vec<Program>,
     waits: Waits,
     mounts: Option<Vec<FoundMount>>,
@@ -194,10 +192,7 @@ struct Replies {
 impl Replies {
     async fn fetch(servers: &Servers) -> Result<Self, CommandError> {
         let status = inspect::status(servers).await?;
-        let mut overview = match inspect::overview(servers).await {
-            Err(InspectError::Unknown { .. }) => None,
-            overview => Some(overview?),
-        };
+        let mut overview = inspect::overview(servers).await?;
         let live = status.sessions.iter().filter(|one| !one.dead);
         let locking = live.filter(|one| one.locks + one.waiting > 0);
         let programs = programs(servers, locking.map(|one| one.session).collect());
@@ -207,19 +202,17 @@ impl Replies {
                 _ => Waits::of(&waits::graph(servers, None, None).await.0),
             }
         };
-        let (host, mut mounts) = (this_host(), None);
+        let host = this_host();
         let (programs, waits, silent_services) =
             tokio::join!(programs, waits, health::silent_services(&host, servers));
-        if let Some(all) = &mut overview {
-            all.ask_absent_servers(servers).await;
-            let own = servers.tls().and_then(Tls::expiry_warning);
-            all.warnings
-                .extend(own.map(|text| format!("this client: {text}")));
-            if all.status.servers.len() == 2 {
-                all.warnings.push(health::TWO_SERVERS.into());
-            }
-            mounts = list_mounts(servers, &status, &mut all.warnings).await;
+        overview.ask_absent_servers(servers).await;
+        let warnings = &mut overview.warnings;
+        let own = servers.tls().and_then(Tls::expiry_warning);
+        warnings.extend(own.map(|text| format!("this client: {text}")));
+        if overview.status.servers.len() == 2 {
+            warnings.push(health::TWO_SERVERS.into());
         }
+        let mounts = list_mounts(servers, &status, warnings).await;
         Ok(Self {
             status,
             overview,
@@ -257,14 +250,9 @@ async fn list_mounts(
 }
 
 impl Document<'_> {
-    fn text(&self, asked: &str) -> String {
-        text(
-            asked,
-            self.status,
-            self.cluster,
-            &self.backups,
-            self.warnings,
-        ) + &self.waits.text()
+    fn text(&self) -> String {
+        text(self.status, self.cluster, &self.backups, self.warnings)
+            + &self.waits.text()
             + &mount_table(self.mounts_in_trouble)
             + &program_table(self.status, self.programs)
             + &protection_table(self.protection)
@@ -279,13 +267,13 @@ impl Document<'_> {
         let is_volume = |name: &str| health.volumes.iter().any(|volume| volume.lockspace == name);
         protection
             .retain(|one| !Health::is_auxiliary(&one.lockspace) && !is_volume(&one.lockspace));
-        let cluster = self.cluster.map(|all| ClusterStatus {
+        let cluster = ClusterStatus {
             blocked: Vec::new(),
-            ..all.clone()
-        });
-        health_summary::text(health, self.cluster)
+            ..self.cluster.clone()
+        };
+        health_summary::text(health, Some(self.cluster))
             + "\n"
-            + &text("", &status, cluster.as_ref(), &self.backups, self.warnings)
+            + &text(&status, &cluster, &self.backups, self.warnings)
             + &self.waits.text()
             + &program_table(&status, self.programs)
             + &protection_table(&protection)
@@ -293,30 +281,23 @@ impl Document<'_> {
 }
 
 fn text(
-    asked: &str,
     status: &ServerStatus,
-    cluster: Option<&ClusterStatus>,
+    cluster: &ClusterStatus,
     backups: &Backups,
     warnings: &[String],
 ) -> String {
     let mut lines = String::new();
-    write_text(&mut lines, (asked, status), cluster, backups).expect("writing to a string");
+    write_text(&mut lines, status, cluster, backups).expect("writing to a string");
     lines + &session_table(status, warnings).section()
 }
 
 fn write_text(
     text: &mut String,
-    (asked, status): (&str, &ServerStatus),
-    cluster: Option<&ClusterStatus>,
+    status: &ServerStatus,
+    cluster: &ClusterStatus,
     backups: &Backups,
 ) -> std::fmt::Result {
-    match cluster {
-        None => {
-            let (version, uptime) = (&status.version, brief(status.uptime_us));
-            writeln!(text, "server      {asked}, version {version}, up {uptime}")?;
-        }
-        Some(cluster) => write_cluster(text, cluster)?,
-    }
+    write_cluster(text, cluster)?;
     let lockspaces = match &status.lockspaces[..] {
         [] => "none".into(),
         open => comma_lines(open, COLUMNS - 12).join("\n            "),
@@ -331,7 +312,7 @@ fn write_text(
         writeln!(text, "sessions    none")?;
     } else {
         let dead = status.sessions.iter().filter(|one| one.dead).count();
-        let all = cluster.into_iter().flat_map(|cluster| &cluster.sessions);
+        let all = cluster.sessions.iter();
         let silent = all.filter(|one| one.is_live() && one.is_silent()).count();
         let live = status.sessions.len().saturating_sub(dead + silent);
         let silent = if silent > 0 {
@@ -341,15 +322,9 @@ fn write_text(
         };
         writeln!(text, "sessions    {live} live, {silent}{dead} dead")?;
     }
-    if let Some(cluster) = cluster {
-        write!(
-            text,
-            "\n{}\n{}",
-            server_table(cluster),
-            load_table(cluster, backups)
-        )?;
-        *text += &section("blocked", &cluster.blocked);
-    }
+    let (servers, load) = (server_table(cluster), load_table(cluster, backups));
+    write!(text, "\n{servers}\n{load}")?;
+    *text += &section("blocked", &cluster.blocked);
     Ok(())
 }
 
@@ -360,15 +335,17 @@ fn write_cluster(text: &mut String, cluster: &ClusterStatus) -> std::fmt::Result
         .filter_map(|one| one.report.as_ref())
         .map(|one| one.term);
     let term = term.max().unwrap_or_default();
-    let (count, applied) = (cluster.servers.len(), cluster.applied);
+    let (servers, applied) = (
+        counted(cluster.servers.len() as u64, "server"),
+        cluster.applied,
+    );
     let leads = match cluster.leader {
         Some(leader) => format!("server {leader} leads"),
         None => "no leader".into(),
     };
-    let servers = if count == 1 { "server" } else { "servers" };
     writeln!(
         text,
-        "cluster     {count} {servers}, {leads}; term {term}, entry {applied}"
+        "cluster     {servers}, {leads}; term {term}, entry {applied}"
     )?;
     if let Some(isolation) = cluster.isolation() {
         writeln!(text, "            {isolation}")?;
@@ -585,6 +562,10 @@ mod tests {
         }
     }
 
+    fn text_of(status: &ServerStatus, warnings: &[String]) -> String {
+        text(status, &ClusterStatus::default(), &Backups::new(), warnings)
+    }
+
     #[test]
     fn a_long_line_is_broken_between_its_words() {
         let (fits, long) = (format!("  {}", "ä".repeat(78)), "word ".repeat(40));
@@ -600,28 +581,19 @@ mod tests {
     #[test]
     fn the_status_of_a_standalone_server_has_a_line_for_each_session() {
         let expected = "\
-server      host:1, version 1.2.3, up 61.0 s
-lockspaces  jobs, volume
-locks       5 on 3 resources, 1 waiting
-sessions    1 live, 0 dead
-
 SESSION  NAME   STATE  LOCKS  WAITING  MESSAGES
       4  node1  live       5        1        77
 ";
-        assert_eq!(
-            text("host:1", &status(), None, &Backups::new(), &[]),
-            expected
-        );
+        assert!(text_of(&status(), &[]).ends_with(expected));
         let warnings = ["server 1: node1 (4) is silent, and dies".into()];
-        assert!(
-            text("host:1", &status(), None, &Backups::new(), &warnings).contains("node1  silent")
-        );
+        assert!(text_of(&status(), &warnings).contains("node1  silent"));
         let nobody = ServerStatus {
             sessions: Vec::new(),
             ..status()
         };
-        let said = text("host:1", &nobody, None, &Backups::new(), &[]);
-        assert!(said.ends_with("sessions    none\n"), "{said}");
+        let said = text_of(&nobody, &[]);
+        assert!(said.contains("sessions    none\n"), "{said}");
+        assert!(!said.contains("MESSAGES"), "{said}");
     }
 
     #[test]
@@ -631,7 +603,7 @@ SESSION  NAME   STATE  LOCKS  WAITING  MESSAGES
             lockspaces,
             ..status()
         };
-        let said = text("host:1", &status, None, &Backups::new(), &[]);
+        let said = text_of(&status, &[]);
         assert!(said.lines().all(|line| line.len() <= COLUMNS), "{said}");
         let words = Vec::from_iter(said.split_whitespace()).join(" ");
         assert!(words.contains(&status.lockspaces.join(", ")), "{said}");
@@ -706,9 +678,6 @@ SESSION  NAME   STATE  LOCKS  WAITING  MESSAGES
       4  node1  live       5        1        77
 ";
         let backups = Backups::from([(1, None)]);
-        assert_eq!(
-            text("host:1", &status(), Some(&cluster), &backups, &[]),
-            expected
-        );
+        assert_eq!(text(&status(), &cluster, &backups, &[]), expected);
     }
 }
