@@ -9,8 +9,8 @@ use std::process;
 use clap::{Args, ValueEnum};
 use dlm_admin::fencing::{Action, Agent, AgentConfig, AgentService, Engine, Others};
 use dlm_locks::{Servers, Tls};
+use glockwork_common::signals::{Signal, Signals};
 use glockwork_net::{address, files, log};
-use tokio::signal::unix::{SignalKind, signal};
 
 use crate::error::CommandError;
 
@@ -107,8 +107,8 @@ pub(super) async fn run(servers: &Servers, arguments: &AgentArguments) -> Result
             tell: log_line,
         },
     );
-    let mut interrupt = signal(SignalKind::interrupt()).map_err(CommandError::Runtime)?;
-    let mut terminate = signal(SignalKind::terminate()).map_err(CommandError::Runtime)?;
+    let ending = [Signal::INT, Signal::TERM];
+    let mut signals = Signals::listen_even_if_ignored(&ending).map_err(CommandError::Runtime)?;
     let listener = AgentService::bind(listen).await?.guarded_by(servers);
     let at = address::text(listener.addr());
     log_line(&format!("the container fencer listens on {at}"));
@@ -118,8 +118,7 @@ pub(super) async fn run(servers: &Servers, arguments: &AgentArguments) -> Result
     }
     tokio::select! {
         ended = listener.serve(agent, servers.tls()) => Ok(ended?),
-        _ = interrupt.recv() => Ok(()),
-        _ = terminate.recv() => Ok(()),
+        _ = signals.next() => Ok(()),
     }
 }
 

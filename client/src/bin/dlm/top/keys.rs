@@ -1,5 +1,6 @@
 //! Handles key presses in `dlm top`: sorting, filtering and selection.
 
+use crossterm::event::{KeyCode, KeyEvent, KeyEventKind, KeyModifiers};
 use dlm_admin::graph::Object;
 
 use super::model::{List, Model, Sort, View};
@@ -7,56 +8,44 @@ use super::model::{List, Model, Sort, View};
 /// The maximum length of the filter in bytes, which exceeds that of any resource name.
 const FILTER_MAX: usize = 128;
 
-/// The keys that `dlm top` uses.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Key {
-    Character(char),
-    Enter,
-    Escape,
-    Backspace,
-    Tab,
-    Up,
-    Down,
-    /// Ctrl-C.
-    Interrupt,
-}
-
 impl Model {
-    pub(super) fn press(&mut self, now_us: u64, key: Key) {
-        if key == Key::Interrupt {
-            self.view.ended = true;
-        } else if self.view.is_typing() {
-            self.view.edit_filter(key);
-        } else {
-            self.command(now_us, key);
+    pub(super) fn press(&mut self, now_us: u64, key: impl Into<KeyEvent>) {
+        let key = key.into();
+        let has_control = key.modifiers.contains(KeyModifiers::CONTROL);
+        match key.code {
+            _ if key.kind == KeyEventKind::Release => {}
+            KeyCode::Char('c') if has_control => self.view.ended = true,
+            KeyCode::Char(_) if has_control => {}
+            code if self.view.is_typing() => self.view.edit_filter(code),
+            code => self.command(now_us, code),
         }
     }
 
-    fn command(&mut self, now_us: u64, key: Key) {
+    fn command(&mut self, now_us: u64, key: KeyCode) {
         let view = &mut self.view;
         match key {
-            Key::Character('q') => view.ended = true,
-            Key::Escape | Key::Backspace if view.detail.is_some() => view.detail = None,
-            Key::Escape if !view.filter.is_empty() => view.filter.clear(),
-            Key::Escape => view.ended = true,
-            Key::Character('/') => {
+            KeyCode::Char('q') => view.ended = true,
+            KeyCode::Esc | KeyCode::Backspace if view.detail.is_some() => view.detail = None,
+            KeyCode::Esc if !view.filter.is_empty() => view.filter.clear(),
+            KeyCode::Esc => view.ended = true,
+            KeyCode::Char('/') => {
                 view.detail = None;
                 view.filter_before_typing = Some(view.filter.clone());
             }
-            Key::Character('g') => view.sort = Sort::Grants,
-            Key::Character('w') => view.sort = Sort::Waits,
-            Key::Character('c') => view.sort = Sort::Callbacks,
-            Key::Character('d') => view.sort = Sort::Demotions,
-            Key::Character('n') => view.sort = Sort::Name,
-            Key::Tab => {
+            KeyCode::Char('g') => view.sort = Sort::Grants,
+            KeyCode::Char('w') => view.sort = Sort::Waits,
+            KeyCode::Char('c') => view.sort = Sort::Callbacks,
+            KeyCode::Char('d') => view.sort = Sort::Demotions,
+            KeyCode::Char('n') => view.sort = Sort::Name,
+            KeyCode::Tab => {
                 view.list = match view.list {
                     List::Hot => List::Waiters,
                     List::Waiters => List::Hot,
                 }
             }
-            Key::Up | Key::Character('k') => self.select(now_us, -1),
-            Key::Down | Key::Character('j') => self.select(now_us, 1),
-            Key::Enter => self.view.detail = self.selected(now_us),
+            KeyCode::Up | KeyCode::Char('k') => self.select(now_us, -1),
+            KeyCode::Down | KeyCode::Char('j') => self.select(now_us, 1),
+            KeyCode::Enter => self.view.detail = self.selected(now_us),
             _ => {}
         }
     }
@@ -110,12 +99,12 @@ impl Model {
 }
 
 impl View {
-    fn edit_filter(&mut self, key: Key) {
+    fn edit_filter(&mut self, key: KeyCode) {
         match key {
-            Key::Character(each) if self.filter.len() < FILTER_MAX => self.filter.push(each),
-            Key::Backspace => drop(self.filter.pop()),
-            Key::Enter => self.filter_before_typing = None,
-            Key::Escape => self.filter = self.filter_before_typing.take().unwrap_or_default(),
+            KeyCode::Char(each) if self.filter.len() < FILTER_MAX => self.filter.push(each),
+            KeyCode::Backspace => drop(self.filter.pop()),
+            KeyCode::Enter => self.filter_before_typing = None,
+            KeyCode::Esc => self.filter = self.filter_before_typing.take().unwrap_or_default(),
             _ => {}
         }
     }

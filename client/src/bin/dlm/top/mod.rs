@@ -29,9 +29,10 @@ use std::process::ExitCode;
 use std::time::{Duration, Instant};
 
 use clap::{Args, ValueEnum};
-use crossterm::event::{Event, EventStream, KeyCode, KeyEvent, KeyEventKind, KeyModifiers};
+use crossterm::event::{Event, EventStream};
 use dlm_admin::inspect;
 use dlm_locks::Servers;
+use glockwork_common::duration::micros;
 use ratatui::DefaultTerminal;
 use ratatui::buffer::Buffer;
 use ratatui::layout::Rect;
@@ -42,7 +43,6 @@ use crate::error::CommandError;
 use crate::output;
 use crate::signals::until_interrupted;
 use feed::Updates;
-use keys::Key;
 use model::Model;
 
 #[derive(Debug, Args)]
@@ -134,7 +134,7 @@ struct Clock(Instant);
 
 impl Clock {
     fn now_us(&self) -> u64 {
-        u64::try_from(self.0.elapsed().as_micros()).unwrap_or(u64::MAX) + 1
+        micros(self.0.elapsed()) + 1
     }
 }
 
@@ -201,11 +201,8 @@ async fn run_interactive(servers: &Servers) -> Result<(), CommandError> {
     while !model.view.ended {
         tokio::select! {
             event = keys.next() => match event {
-                Some(Ok(event)) => {
-                    if let Some(key) = key(&event) {
-                        model.press(clock.now_us(), key);
-                    }
-                }
+                Some(Ok(Event::Key(key))) => model.press(clock.now_us(), key),
+                Some(Ok(_)) => {}
                 Some(Err(error)) => return Err(CommandError::Terminal(error)),
                 // The terminal is gone.
                 None => return Ok(()),
@@ -224,27 +221,4 @@ async fn run_interactive(servers: &Servers) -> Result<(), CommandError> {
             .map_err(CommandError::Terminal)?;
     }
     Ok(())
-}
-
-fn key(event: &Event) -> Option<Key> {
-    let Event::Key(KeyEvent {
-        code,
-        modifiers,
-        kind: KeyEventKind::Press | KeyEventKind::Repeat,
-        ..
-    }) = event
-    else {
-        return None;
-    };
-    Some(match code {
-        KeyCode::Char('c') if modifiers.contains(KeyModifiers::CONTROL) => Key::Interrupt,
-        KeyCode::Char(each) if !modifiers.contains(KeyModifiers::CONTROL) => Key::Character(*each),
-        KeyCode::Enter => Key::Enter,
-        KeyCode::Esc => Key::Escape,
-        KeyCode::Backspace => Key::Backspace,
-        KeyCode::Tab => Key::Tab,
-        KeyCode::Up => Key::Up,
-        KeyCode::Down => Key::Down,
-        _ => return None,
-    })
 }

@@ -1,5 +1,6 @@
 //! Tests of `dlm top` without a terminal: they feed sample data and keys to its state (`Model`), and check the screen.
 
+use crossterm::event::{KeyCode, KeyEvent, KeyModifiers};
 use dlm_admin::events::EventKind;
 use dlm_admin::graph::{Cycle, GraphSnapshot};
 use dlm_admin::inspect::{Heard, Missed, News};
@@ -9,7 +10,6 @@ use ratatui::buffer::Buffer;
 use ratatui::style::Color;
 
 use super::examples::{deadlock, event, event_update, full_coverage, inode, poll_update};
-use super::keys::Key;
 use super::model::{Model, Sort, Update};
 use super::{draw, frame};
 
@@ -54,7 +54,7 @@ fn screen_text(model: &Model, now_us: u64) -> String {
 
 fn press(model: &mut Model, now_us: u64, keys: &str) {
     for each in keys.chars() {
-        model.press(now_us, Key::Character(each));
+        model.press(now_us, KeyCode::Char(each));
     }
 }
 
@@ -156,34 +156,35 @@ fn a_filter_is_typed_kept_and_dropped() {
     assert!(screen_text(&model, now).contains("/0x2_"));
     assert_eq!(names(&model, now), ["inode 0x2"]);
     assert_eq!(model.waiters().len(), 1);
-    model.press(now, Key::Escape);
+    model.press(now, KeyCode::Esc);
     assert_eq!(names(&model, now).len(), 3);
     press(&mut model, now, "/2/?q");
-    model.press(now, Key::Backspace);
-    model.press(now, Key::Enter);
+    model.press(now, KeyCode::Backspace);
+    model.press(now, KeyCode::Enter);
     assert_eq!(names(&model, now).len(), 3);
     assert!(screen_text(&model, now).contains("Hottest resources like 2/? (3)"));
-    model.press(now, Key::Escape);
+    model.press(now, KeyCode::Esc);
     assert!(!model.view.ended && model.view.filter.is_empty());
-    model.press(now, Key::Escape);
+    model.press(now, KeyCode::Esc);
     assert!(model.view.ended);
 }
 
 #[test]
 fn selection_follows_its_resource_when_rows_move() {
     let (mut model, now) = model(deadlock());
-    model.press(now, Key::Down);
+    model.press(now, KeyCode::Down);
     press(&mut model, now, "c");
-    model.press(now, Key::Enter);
+    model.press(now, KeyCode::Enter);
     assert_eq!(model.view.detail, Some(inode(2)));
-    model.press(now, Key::Escape);
-    model.press(now, Key::Tab);
+    model.press(now, KeyCode::Esc);
+    model.press(now, KeyCode::Tab);
     for _ in 0..9 {
-        model.press(now, Key::Down);
+        model.press(now, KeyCode::Down);
     }
-    model.press(now, Key::Enter);
+    model.press(now, KeyCode::Enter);
     assert_eq!(model.view.detail, Some(inode(0x102ab)));
-    model.press(now, Key::Interrupt);
+    let ctrl_c = KeyEvent::new(KeyCode::Char('c'), KeyModifiers::CONTROL);
+    model.press(now, ctrl_c);
     assert!(model.view.ended);
 }
 
