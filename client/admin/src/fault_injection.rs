@@ -3,6 +3,7 @@
 
 use std::time::Duration;
 
+use glockwork_common::duration::micros;
 use glockwork_proto::fault_injection::{
     ActiveFault as Active, Healing, Injection, Missed as ProtoMissed,
 };
@@ -78,13 +79,12 @@ async fn send_injection(
     options: FaultOptions,
     here_only: bool,
 ) -> Result<Vec<Missed>, InspectError> {
-    let us = |time: Duration| u64::try_from(time.as_micros()).unwrap_or(u64::MAX);
     let injection = Injection {
         from: options.from,
         to: options.to,
         one_way: options.one_way,
         fault: options.fault,
-        for_us: options.lasts.map(us),
+        for_us: options.lasts.map(micros),
         here_only,
     };
     let (endpoint, mut client) = connect(servers).await?;

@@ -31,7 +31,7 @@ const ABSENT_WAIT_MAX: Duration = Duration::from_millis(500);
 /// # Errors
 /// [`InspectError`]; [`InspectError::Unknown`] if the server has no cluster service.
 pub async fn cluster(servers: &Servers) -> Result<ClusterStatus, InspectError> {
-    Ok(cluster_with_protection(servers).await?.0)
+    Ok(overview(servers).await?.status)
 }
 
 /// Returns whether the leader says that it has a fence command.
@@ -43,17 +43,6 @@ pub async fn has_fence_command(servers: &Servers) -> Result<bool, InspectError> 
     let mut client = ClusterClient::new(channel);
     let asking = client.status(wire::ClusterStatusRequest::default());
     Ok(answer(&endpoint, asking).await?.fence_command)
-}
-
-/// Works like [`cluster`], and also says what protects each lockspace.
-///
-/// # Errors
-/// As [`cluster`].
-pub async fn cluster_with_protection(
-    servers: &Servers,
-) -> Result<(ClusterStatus, Vec<Protection>), InspectError> {
-    let overview = overview(servers).await?;
-    Ok((overview.status, overview.protection))
 }
 
 /// A cluster's status, with each lockspace's protection and the servers' warnings.
@@ -72,7 +61,7 @@ pub struct Overview {
     pub has_fence_command: bool,
 }
 
-/// Works like [`cluster_with_protection`], and also compares the servers' settings.
+/// Works like [`cluster`], and also says what protects each lockspace and compares the servers' settings.
 ///
 /// # Errors
 /// As [`cluster`].

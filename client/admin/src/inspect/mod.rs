@@ -17,8 +17,8 @@ use tonic::metadata::MetadataValue;
 
 pub use caches::{Cache, Caches, SilentSession, caches};
 pub use cluster::{
-    Overview, add_server, cluster, cluster_with_protection, confirm_fence, confirm_unless_fenced,
-    evict, has_fence_command, overview, remove_server,
+    Overview, add_server, cluster, confirm_fence, confirm_unless_fenced, evict, has_fence_command,
+    overview, remove_server,
 };
 pub use dlm_core::deadlock::Queue;
 pub use glocks::{Glocks, NodeGlock, NodeGlocks, glocks};

@@ -8,11 +8,10 @@ use glockwork_proto::wire::{self, workload_report};
 use glockwork_proto::{Name, WireError};
 
 use super::{
-    Errors, Group, IoEvent, LEDGER_PAGES_MAX, Latencies, Legal, NodeCounters, NodeStatus,
-    PART_PAGES_MAX, Policy, Progress, Quota, QuotaLimits, QuotaOwner, QuotaPage, Report,
-    STORE_DELAY_US_MAX, StoreFailure, StoreFault, Tally, WORKLOAD_FILES_MAX, WORKLOAD_NODES_MAX,
-    WORKLOAD_PAGES_MAX, WORKLOAD_TASKS_MAX, Witnessed, Workload, WorkloadLedger, WorkloadPhase,
-    WorkloadResult,
+    Errors, Group, IoEvent, LEDGER_PAGES_MAX, Latencies, Legal, NodeStatus, PART_PAGES_MAX, Policy,
+    Quota, QuotaLimits, QuotaOwner, QuotaPage, Report, STORE_DELAY_US_MAX, StoreFailure,
+    StoreFault, Tally, WORKLOAD_FILES_MAX, WORKLOAD_NODES_MAX, WORKLOAD_PAGES_MAX,
+    WORKLOAD_TASKS_MAX, Witnessed, Workload, WorkloadLedger, WorkloadPhase, WorkloadResult,
 };
 
 /// Decodes a node's status.
@@ -34,7 +33,7 @@ pub(super) fn node_status(wire: wire::NodeStatusReply) -> Result<NodeStatus, Wir
         policy: policy(wire.policy, &wire.other_policy)?,
         phase: phase(wire.phase)?,
         run: wire.run,
-        counters: wire.counters.map_or_else(NodeCounters::default, counters),
+        counters: wire.counters.unwrap_or_default(),
         // The status does not carry a delay's length. An unknown fault from a newer node decodes as no fault.
         store_fault: store_fault(wire.store_fault, 0).unwrap_or(StoreFault::None),
         settings: wire
@@ -109,20 +108,6 @@ fn store_fault(value: i32, us: u64) -> Result<StoreFault, WireError> {
         Ok(Wire::Delay) if us <= STORE_DELAY_US_MAX => Ok(StoreFault::Delay { us }),
         Ok(Wire::Delay) => Err(WireError::StoreDelay { us }),
         Ok(Wire::Unspecified) | Err(_) => Err(unknown("kind of storage fault", value)),
-    }
-}
-
-fn counters(wire: wire::NodeCounters) -> NodeCounters {
-    NodeCounters {
-        lock_messages: wire.lock_messages,
-        faults: wire.faults,
-        page_fills: wire.page_fills,
-        page_write_backs: wire.page_write_backs,
-        invalidations: wire.invalidations,
-        io_errors: wire.io_errors,
-        glock_requests: wire.glock_requests,
-        glock_hits: wire.glock_hits,
-        demotions: wire.demotions,
     }
 }
 
@@ -227,11 +212,7 @@ fn within(what: &'static str, value: u32, min: usize, max: usize) -> Result<usiz
 /// [`WireError::Missing`], [`WireError::Latencies`], [`WireError::Ledger`].
 pub(super) fn workload_report(wire: wire::WorkloadReport) -> Result<Report, WireError> {
     match required("a report", wire.report)? {
-        workload_report::Report::Progress(progress) => Ok(Report::Progress(Progress {
-            first: progress.first,
-            ops: progress.ops,
-            elapsed_us: progress.elapsed_us,
-        })),
+        workload_report::Report::Progress(progress) => Ok(Report::Progress(progress)),
         workload_report::Report::Result(result) => {
             let witness = result.witness.unwrap_or_default();
             Ok(Report::Ended(Box::new(WorkloadResult {
@@ -319,7 +300,7 @@ fn tally(wire: wire::WorkloadTally) -> Result<Tally, WireError> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::nodes::encode;
+    use crate::nodes::{NodeCounters, Progress, encode};
 
     #[test]
     fn a_node_status_round_trips() {

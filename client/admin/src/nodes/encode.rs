@@ -8,7 +8,6 @@ use super::{
 };
 
 pub(super) fn node_status(status: NodeStatus) -> wire::NodeStatusReply {
-    let counters = status.counters;
     let (policy, other_policy) = policy(status.policy);
     wire::NodeStatusReply {
         name: status.name.into(),
@@ -25,17 +24,7 @@ pub(super) fn node_status(status: NodeStatus) -> wire::NodeStatusReply {
         other_policy,
         phase: phase(status.phase).into(),
         run: status.run,
-        counters: Some(wire::NodeCounters {
-            lock_messages: counters.lock_messages,
-            faults: counters.faults,
-            page_fills: counters.page_fills,
-            page_write_backs: counters.page_write_backs,
-            invalidations: counters.invalidations,
-            io_errors: counters.io_errors,
-            glock_requests: counters.glock_requests,
-            glock_hits: counters.glock_hits,
-            demotions: counters.demotions,
-        }),
+        counters: Some(status.counters),
         store_fault: store_fault(status.store_fault).0,
         settings: status
             .settings
@@ -165,11 +154,7 @@ pub(super) fn workload(workload: &Workload) -> wire::Workload {
 /// Encodes a node's progress report or final result.
 pub(super) fn workload_report(report: Report) -> wire::WorkloadReport {
     let report = match report {
-        Report::Progress(progress) => workload_report::Report::Progress(wire::WorkloadProgress {
-            first: progress.first,
-            ops: progress.ops,
-            elapsed_us: progress.elapsed_us,
-        }),
+        Report::Progress(progress) => workload_report::Report::Progress(progress),
         Report::Ended(result) => workload_report::Report::Result(workload_result(*result)),
     };
     wire::WorkloadReport {

@@ -5,6 +5,7 @@ use std::fmt;
 
 use dlm_core::SessionId;
 use glockwork_proto::Name;
+pub use glockwork_proto::wire::NodeCounters;
 
 use super::workload::Policy;
 
@@ -91,29 +92,6 @@ pub struct NodeStatus {
     pub store_fault: StoreFault,
     /// The settings that affect its performance, by name.
     pub settings: BTreeMap<String, String>,
-}
-
-/// Event counts since the node started.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct NodeCounters {
-    /// Lock operations sent and callbacks received.
-    pub lock_messages: u64,
-    /// Page faults served.
-    pub faults: u64,
-    /// Pages read from the volume.
-    pub page_fills: u64,
-    /// Pages written back to the volume.
-    pub page_write_backs: u64,
-    /// Inodes dropped from the cache because the node gave up their glock.
-    pub invalidations: u64,
-    /// Write-backs that failed.
-    pub io_errors: u64,
-    /// Glock requests by tasks.
-    pub glock_requests: u64,
-    /// Glock requests that were granted without a message.
-    pub glock_hits: u64,
-    /// Glocks that were released or demoted.
-    pub demotions: u64,
 }
 
 /// A request to inject a fault into a node's storage.

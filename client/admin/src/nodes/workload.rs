@@ -8,6 +8,7 @@ use std::time::Duration;
 
 pub use glock_core::direct_io::Policy;
 pub use glock_core::glock::HoldRule;
+pub use glockwork_proto::wire::WorkloadProgress as Progress;
 use serde::{Deserialize, Serialize};
 
 use super::tally::{Errors, Tally};
@@ -168,17 +169,6 @@ pub struct Workload {
     pub mappings: usize,
     /// The hold rule while the tasks run. `None` keeps the node's own.
     pub hold_rule: Option<HoldRule>,
-}
-
-/// A node's report while its tasks are running.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Progress {
-    /// The number of the first interval in `ops`, counted from the start; each is [`INTERVAL_US`] long.
-    pub first: u64,
-    /// Operations that ended in each interval.
-    pub ops: Vec<u32>,
-    /// The time since the start, in microseconds.
-    pub elapsed_us: u64,
 }
 
 /// A message from a node that runs a workload.
