@@ -81,6 +81,6 @@ pub use recovery::Recovery;
 pub use run::{FORMAT, Finding, FindingKind, Run, Verdict};
 pub use scenario::{Action, Direction, Expect, Scenario, ScenarioError, Target, Trigger, Verb};
 pub use settings::{Settings, SettingsError};
-pub use summary::Summary;
+pub use summary::{Summary, ratio, rounded};
 pub use trace::Recording;
 pub use trouble::{Member, Trouble, troubles};

@@ -79,12 +79,14 @@ impl Summary {
 }
 
 /// Returns `of / to`, or 0 if `to` is not positive.
-pub(crate) fn ratio(of: f64, to: f64) -> f64 {
+#[must_use]
+pub fn ratio(of: f64, to: f64) -> f64 {
     if to > 0.0 { of / to } else { 0.0 }
 }
 
 /// Rounds to `digits` decimal places, to keep noise out of the saved JSON.
-pub(crate) fn rounded(value: f64, digits: i32) -> f64 {
+#[must_use]
+pub fn rounded(value: f64, digits: i32) -> f64 {
     let scale = 10_f64.powi(digits);
     (value * scale).round() / scale
 }

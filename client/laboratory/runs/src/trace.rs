@@ -10,7 +10,7 @@ use glockwork_proto::wire::{TraceBatch, TraceEvent, TraceGap, TraceKind};
 use serde_json::{Value, json};
 
 use crate::event::{Event, EventKind};
-use crate::trouble::{Member, troubles};
+use crate::trouble::{Member, members, troubles};
 
 /// The first threads of each process.
 const FAULTS: usize = 1;
@@ -213,12 +213,7 @@ fn add_events(entries: &mut Entries, events: &[Event], end_us: u64) {
         entries.slices((pid, FAULTS), &slices);
     }
     for event in events {
-        let nodes = event.nodes.iter().cloned().map(Member::Node);
-        let mut members = Vec::from_iter(
-            nodes
-                .chain(event.servers.iter().copied().map(Member::Server))
-                .map(Some),
-        );
+        let mut members = Vec::from_iter(members(event).map(Some));
         if members.is_empty() {
             members.push(None);
         }

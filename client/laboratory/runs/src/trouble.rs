@@ -78,7 +78,7 @@ fn undo(troubles: &mut [Trouble], event: &Event) -> Vec<Member> {
     undone
 }
 
-fn members(event: &Event) -> impl Iterator<Item = Member> {
+pub(crate) fn members(event: &Event) -> impl Iterator<Item = Member> {
     let nodes = event.nodes.iter().cloned().map(Member::Node);
     nodes.chain(event.servers.iter().copied().map(Member::Server))
 }

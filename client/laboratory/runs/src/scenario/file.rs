@@ -12,20 +12,20 @@ use crate::config::Config;
 use crate::settings::Settings;
 
 /// The whole file.
-#[derive(Debug, Default, Deserialize)]
+#[derive(Debug, Default, Deserialize, Serialize)]
 #[serde(deny_unknown_fields)]
 pub(super) struct File {
     #[serde(default)]
     pub(super) workload: Workload,
     #[serde(default)]
     pub(super) expect: Expected,
-    #[serde(default)]
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(super) at: Vec<Timed>,
     pub(super) random: Option<Spanned<RandomFaults>>,
 }
 
 /// The `[random]` section.
-#[derive(Debug, Deserialize)]
+#[derive(Debug, Deserialize, Serialize)]
 #[serde(deny_unknown_fields)]
 pub(super) struct RandomFaults {
     pub(super) faults: Option<Vec<Spanned<String>>>,
@@ -35,7 +35,7 @@ pub(super) struct RandomFaults {
 type Text = Option<Spanned<String>>;
 type Number = Option<Spanned<u64>>;
 
-#[derive(Debug, Default, Deserialize)]
+#[derive(Debug, Default, Deserialize, Serialize)]
 #[serde(deny_unknown_fields, rename_all = "kebab-case")]
 pub(super) struct Workload {
     pub(super) policy: Text,
@@ -52,7 +52,7 @@ pub(super) struct Workload {
     pub(super) delay: Text,
 }
 
-#[derive(Debug, Default, Deserialize)]
+#[derive(Debug, Default, Deserialize, Serialize)]
 #[serde(deny_unknown_fields)]
 pub(super) struct Expected {
     pub(super) verdict: Text,
@@ -61,7 +61,7 @@ pub(super) struct Expected {
 }
 
 /// One `[[at]]` entry: an action and its time.
-#[derive(Debug, Deserialize)]
+#[derive(Debug, Deserialize, Serialize)]
 #[serde(deny_unknown_fields, rename_all = "kebab-case")]
 pub(super) struct Timed {
     pub(super) time: Spanned<String>,
@@ -100,54 +100,6 @@ pub(super) fn parse(mistakes: &mut Mistakes<'_>) -> Option<File> {
     }
 }
 
-/// The counterpart of `File` for serializing.
-#[derive(Debug, Serialize)]
-pub(super) struct Written<'s> {
-    pub(super) workload: WrittenWorkload,
-    pub(super) expect: WrittenExpected,
-    #[serde(skip_serializing_if = "Vec::is_empty")]
-    pub(super) at: Vec<WrittenTimed<'s>>,
-}
-
-#[derive(Debug, Serialize)]
-#[serde(rename_all = "kebab-case")]
-pub(super) struct WrittenWorkload {
-    pub(super) policy: Option<&'static str>,
-    pub(super) group: Option<&'static str>,
-    pub(super) seconds: Option<u64>,
-    pub(super) tasks: Option<usize>,
-    pub(super) files: Option<usize>,
-    pub(super) file_size: Option<String>,
-    pub(super) io: Option<String>,
-    pub(super) reads_percent: Option<u8>,
-    pub(super) seed: Option<u64>,
-    pub(super) mappings: Option<usize>,
-    pub(super) hold_rule: Option<&'static str>,
-    pub(super) delay: Option<String>,
-}
-
-#[derive(Debug, Serialize)]
-pub(super) struct WrittenExpected {
-    pub(super) verdict: &'static str,
-    pub(super) stall: Option<String>,
-    pub(super) recovery: Option<String>,
-}
-
-#[derive(Debug, Serialize)]
-#[serde(rename_all = "kebab-case")]
-pub(super) struct WrittenTimed<'s> {
-    pub(super) time: String,
-    #[serde(rename = "do")]
-    pub(super) verb: &'static str,
-    pub(super) target: Option<String>,
-    pub(super) groups: Option<Vec<Vec<String>>>,
-    pub(super) peer: Option<String>,
-    pub(super) one_way: Option<&'s str>,
-    pub(super) on: Option<&'static str>,
-    pub(super) of: Option<String>,
-    pub(super) delay: Option<String>,
-}
-
 impl Scenario {
     /// Builds the scenario that repeats a run with this configuration and these actions.
     #[must_use]
@@ -181,39 +133,41 @@ impl Scenario {
             hold_rule,
             delay_us,
         } = self.settings;
-        let written = Written {
-            workload: WrittenWorkload {
-                policy: policy.map(|policy| policy.name()),
-                group: group.map(|group| group.name()),
-                seconds,
-                tasks,
-                files,
-                file_size: file_bytes.map(units::format_bytes),
-                io: io_bytes.map(units::format_bytes),
-                reads_percent,
+        let count = |count: Option<usize>| count.map(|count| unplaced(count as u64));
+        let written = File {
+            workload: Workload {
+                policy: policy.map(|policy| text(policy.name())),
+                group: group.map(|group| text(group.name())),
+                seconds: seconds.map(unplaced),
+                tasks: count(tasks),
+                files: count(files),
+                file_size: file_bytes.map(units::format_bytes).map(unplaced),
+                io: io_bytes.map(units::format_bytes).map(unplaced),
+                reads_percent: reads_percent.map(u64::from).map(unplaced),
                 // TOML has no larger integer, and a checked configuration has no larger seed.
-                seed: seed.map(|seed| seed.min(i64::MAX as u64)),
-                mappings,
-                hold_rule: hold_rule.map(|rule| rule.name()),
-                delay: delay_us.map(units::format_time),
+                seed: seed.map(|seed| unplaced(seed.min(i64::MAX as u64))),
+                mappings: count(mappings),
+                hold_rule: hold_rule.map(|rule| text(rule.name())),
+                delay: delay_us.map(time),
             },
-            expect: WrittenExpected {
-                verdict: match self.expect {
+            expect: Expected {
+                verdict: Some(text(match self.expect {
                     Expect::Clean => "clean",
                     Expect::Deadlock => "deadlock",
-                },
-                stall: self.bounds.stall_us_max.map(units::format_time),
-                recovery: self.bounds.recovery_us_max.map(units::format_time),
+                })),
+                stall: self.bounds.stall_us_max.map(time),
+                recovery: self.bounds.recovery_us_max.map(time),
             },
             at: self.actions.iter().map(timed).collect(),
+            random: None,
         };
         toml::to_string(&written).expect("plain data always serializes")
     }
 }
 
-fn timed(action: &Action) -> WrittenTimed<'static> {
+fn timed(action: &Action) -> Timed {
     let groups = Some(&action.groups).filter(|groups| !groups.is_empty());
-    let names = |group: &Vec<Target>| group.iter().map(Target::to_string).collect();
+    let names = |group: &Vec<Target>| group.iter().map(text).collect();
     let (direction, delay_us) = match action.verb {
         Verb::Cut(direction) => (direction, None),
         Verb::Slow {
@@ -223,19 +177,29 @@ fn timed(action: &Action) -> WrittenTimed<'static> {
         Verb::SlowStore { delay_us } => (Direction::Both, Some(delay_us)),
         _ => (Direction::Both, None),
     };
-    WrittenTimed {
-        time: units::format_time(action.at_us),
-        verb: if groups.is_some() {
-            SPLIT
-        } else {
-            action.verb.name()
-        },
-        target: groups.is_none().then(|| action.target.to_string()),
-        groups: groups.map(|groups| groups.iter().map(names).collect()),
-        peer: action.peer.as_ref().map(Target::to_string),
-        one_way: direction.name(),
-        on: action.on.as_ref().map(|on| on.event.name()),
-        of: action.on.as_ref().map(|on| on.node.clone()),
-        delay: delay_us.map(units::format_time),
+    Timed {
+        time: time(action.at_us),
+        verb: text(groups.map_or_else(|| action.verb.name(), |_| SPLIT)),
+        target: groups.is_none().then(|| text(&action.target)),
+        groups: groups.map(|groups| unplaced(groups.iter().map(names).collect())),
+        peer: action.peer.as_ref().map(text),
+        one_way: direction.name().map(text),
+        lasts: None,
+        on: action.on.as_ref().map(|on| text(on.event.name())),
+        of: action.on.as_ref().map(|on| text(&on.node)),
+        delay: delay_us.map(time),
     }
+}
+
+/// Wraps a value that has no place in a file yet. Only the value is serialized.
+fn unplaced<T>(value: T) -> Spanned<T> {
+    Spanned::new(0..0, value)
+}
+
+fn text(value: impl ToString) -> Spanned<String> {
+    unplaced(value.to_string())
+}
+
+fn time(us: u64) -> Spanned<String> {
+    unplaced(units::format_time(us))
 }

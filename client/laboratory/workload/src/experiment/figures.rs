@@ -1,8 +1,8 @@
 //! The results of one run of the experiment or of the demo's stress test, as `--json` prints them.
 
 use dlm_admin::nodes::{HoldRule, Policy};
-use glockwork_runs::Run;
 use glockwork_runs::outcome::RunOutcome;
+use glockwork_runs::{Run, ratio, rounded};
 use serde::Serialize;
 
 use super::deadlock::{Deadlock, EdgeReport};
@@ -116,15 +116,6 @@ impl Figures {
             deadlock,
         }
     }
-}
-
-fn ratio(of: f64, to: f64) -> f64 {
-    if to > 0.0 { of / to } else { 0.0 }
-}
-
-fn rounded(value: f64, digits: i32) -> f64 {
-    let scale = 10_f64.powi(digits);
-    (value * scale).round() / scale
 }
 
 fn shares(node_ops: &[u64]) -> [f64; 2] {
