@@ -7,14 +7,14 @@
 //! `reset` undoes the setup of the local host without informing the cluster. It is needed, for example, on a clone of a
 //! host, or on the last host of a cluster.
 
-use anyhow::{Context, Result, bail, ensure};
+use anyhow::{Result, bail, ensure};
 use dlm_admin::inspect::{self, ClusterSession};
 use dlm_locks::Servers;
 use glockwork_proto::node::nodes_lockspace;
 
 use crate::calls::{self, Request};
 use crate::cluster_lock::{self, ClusterLock, retry};
-use crate::member_list::{Digest, Host, MemberList};
+use crate::member_list::{Digest, Host};
 use crate::servers::{self, await_majority, server_count_advice};
 use crate::store::Store;
 use crate::{keys, units, volumes};
@@ -26,7 +26,7 @@ pub async fn remove(store: &Store, name: &str, is_off: bool) -> Result<String> {
     if store.standing(&all).is_barred() {
         store.member()?;
     }
-    let (id, host) = find(&all.member_list, name)?;
+    let (id, host) = all.member_list.named(name)?;
     await_majority(store, &store.servers()?, host).await?;
     let mut others = all.member_list.clone();
     others.remove(id);
@@ -48,12 +48,6 @@ pub async fn remove(store: &Store, name: &str, is_off: bool) -> Result<String> {
     .await
 }
 
-fn find<'a>(member_list: &'a MemberList, name: &str) -> Result<(&'a Digest, &'a Host)> {
-    member_list
-        .find(name)
-        .with_context(|| format!("the cluster has no host {name}; dlm cluster list shows them"))
-}
-
 async fn answers(store: &Store, host: (&Digest, &Host)) -> Result<bool> {
     let request = Request::Exchange(store.membership()?.member_list);
     Ok(calls::ask(store, host, &request).await.is_ok())
@@ -67,7 +61,7 @@ async fn remove_under_cluster_lock(cluster_lock: &ClusterLock<'_>, name: &str) -
         !all.is_removed(),
         "this host has just been removed; run this on another host"
     );
-    let (id, host) = find(&all.member_list, name)?;
+    let (id, host) = all.member_list.named(name)?;
     await_majority(store, servers, host).await?;
     if !silent.contains(&host.name) {
         await_sessions(store, servers, id, |one| {

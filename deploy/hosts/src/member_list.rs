@@ -15,6 +15,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use anyhow::Context;
 use serde::{Deserialize, Serialize};
 use thiserror::Error;
 
@@ -202,6 +203,12 @@ impl MemberList {
         });
         let joined = self.hosts.iter().find(|(_, host)| host.name == name);
         joined.or_else(|| renamed.next().filter(|_| renamed.next().is_none()))
+    }
+
+    /// Works like [`Self::find`] for a name that the operator has given, so an unknown name is an error.
+    pub(crate) fn named(&self, name: &str) -> anyhow::Result<(&Digest, &Host)> {
+        self.find(name)
+            .with_context(|| format!("the cluster has no host {name}; dlm cluster list shows them"))
     }
 
     /// Lists the mounts of all hosts, each with its directory.

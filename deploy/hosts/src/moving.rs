@@ -4,7 +4,7 @@
 //! the new addresses of the hosts that have moved before it. So of any two servers, the server that moves later can
 //! connect to the other.
 
-use anyhow::{Context, Result, ensure};
+use anyhow::{Result, ensure};
 
 use crate::calls::{self, Move, Request};
 use crate::keys::now;
@@ -79,9 +79,7 @@ fn new_entries<'a>(
 ) -> Result<Vec<(&'a Digest, Host)>> {
     let (mut after, mut moving) = (before.hosts.clone(), Vec::new());
     for (name, address) in wanted {
-        let (id, host) = (before.find(name)).with_context(|| {
-            format!("the cluster has no host {name}; dlm cluster list shows them")
-        })?;
+        let (id, host) = before.named(name)?;
         ensure!(
             !moving.contains(&id),
             "{name} is given twice; give each host one address"

@@ -73,6 +73,12 @@ impl Store {
         )
     }
 
+    /// Returns the name of the device from which a volume is mounted on `directory`.
+    pub(crate) fn mounted_on(&self, directory: &str) -> Option<String> {
+        let source = self.system.mounted_on(&self.place(directory))?;
+        Some(self.name_of(&source))
+    }
+
     pub(crate) fn directory(&self) -> PathBuf {
         self.place(machine::DIRECTORY)
     }

@@ -136,7 +136,7 @@ async fn add_or_replace(
     started?;
     let (directory, unit) = (&wanted.directory, addition.unit.name());
     ensure!(
-        store.system.mounted_on(&store.place(directory)).is_some(),
+        store.mounted_on(directory).is_some(),
         "{directory} is not mounted although its daemon is running, as happens after umount -l; stop the programs that \
          use it, and run systemctl restart {unit}"
     );
@@ -195,7 +195,7 @@ impl Addition<'_> {
             records: with_older_hosts(records.all, &others)?,
             others,
         };
-        let is_mounted = store.system.mounted_on(&store.place(directory)).is_some();
+        let is_mounted = store.mounted_on(directory).is_some();
         let before = self.look(is_mounted)?;
         let (settings, record) = self.decide(cluster_lock, &before, &cluster)?;
         let has_changed = before.settings.as_ref() != Some(&settings);
@@ -431,10 +431,9 @@ impl Addition<'_> {
     /// Fails if this host's mount has another disk open.
     fn check_mounted(&self, disk: &Disk, before: &Before) -> Result<()> {
         let (store, directory) = (self.unit.store, &self.wanted.directory);
-        let Some(source) = store.system.mounted_on(&store.place(directory)) else {
+        let Some(source) = store.mounted_on(directory) else {
             return Ok(());
         };
-        let source = store.name_of(&source);
         // The device name may refer to another disk by now, so prefer the disk id that was recorded when the mount
         // started.
         let noted = before.record.as_ref().and_then(|it| it.mount.disk.as_ref());
@@ -490,13 +489,7 @@ impl Addition<'_> {
         for (directory, other) in recorded(self.unit.store) {
             let is_same =
                 other.volume.id() == volume.id() && other.node_name == record.mount.node_name;
-            let is_mounted = || {
-                self.unit
-                    .store
-                    .system
-                    .mounted_on(&self.unit.store.place(&directory))
-                    .is_some()
-            };
+            let is_mounted = || self.unit.store.mounted_on(&directory).is_some();
             ensure!(
                 !(is_same && directory != record.directory && is_mounted()),
                 "this host has that volume on {directory}; use mount --bind, or, if this disk is a copy, add -o \

@@ -141,12 +141,11 @@ fn cover(unit: &Unit<'_>) -> Result<()> {
 /// and version 0.1.2 could record a copy of the volume.
 pub fn record_mounted(store: &Store, storage: &dyn Storage) -> Result<()> {
     let record = |unit: &Unit<'_>| {
-        let source = store.system.mounted_on(&store.place(&unit.directory()?));
+        let source = store.mounted_on(&unit.directory()?);
         let (noted, Some(settings), Some(source)) = (unit.record()?, unit.settings()?, source)
         else {
             return Ok(());
         };
-        let source = store.name_of(&source);
         if noted.as_ref().is_some_and(|it| it.mount.device == source) {
             return Ok(());
         }
