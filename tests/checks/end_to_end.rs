@@ -9,9 +9,10 @@ use std::process::Stdio;
 use std::time::Duration;
 
 use glockwork_testing::needs::{has, has_program};
+use glockwork_testing::output::succeeded;
 use glockwork_testing::programs::program;
 use serde_json::Value;
-use tests::process::{Process, Servers, within};
+use tests::process::{Process, Servers, run, within};
 use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader};
 use tokio::process::{Child, Command};
 use tokio::time::sleep;
@@ -31,7 +32,7 @@ struct Holder {
 
 impl Holder {
     async fn start(servers: &Servers) -> Self {
-        let mut dlm = servers.dlm_command(&servers.endpoints());
+        let mut dlm = servers.dlm_command();
         dlm.args(["lock", "ledger", "--", "sh", "-c"]);
         dlm.arg("echo $GLOCKWORK_TOKEN; read line");
         let child = dlm.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn();
@@ -107,9 +108,7 @@ async fn the_demo_deadlocks_only_without_a_policy() {
     let output = within(LIMIT, "the demo", output)
         .await
         .expect("the demo starts");
-    let errors = String::from_utf8_lossy(&output.stderr);
-    assert!(output.status.success(), "{}: {errors}", output.status);
-    let report: Value = serde_json::from_slice(&output.stdout).expect("JSON");
+    let report: Value = succeeded(&output).parse().expect("JSON");
     let runs = report["policies"].as_array().expect("a list");
     assert_eq!(runs.len(), fs_node::Policy::ALL.len(), "{report}");
     for run in runs {
@@ -184,8 +183,7 @@ async fn one_mount_reads_the_other_mounts_writes() {
         let volume = servers.dir().join("volume");
         let mut mkfs = Command::new(program("fs-node"));
         mkfs.args(["mkfs", "-q", "-j", "2", "-J", "8", "-t", "test:test"]);
-        let made = mkfs.arg(&volume).arg("64m").status().await;
-        assert!(made.expect("fs-node starts").success());
+        run(mkfs.arg(&volume).arg("64m")).await;
         let one = Mounted::start(&servers, &volume, "one").await;
         let other = Mounted::start(&servers, &volume, "other").await;
         for (from, to, text) in [(&one, &other, "hello"), (&other, &one, "hi")] {

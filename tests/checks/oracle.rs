@@ -14,6 +14,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use dlm_core::{Input, Limits, Output, RequestFlags, Tick};
 use glockwork_testing::effort::pick;
+use glockwork_testing::output::assert_one_line;
 use model::table::Model;
 use tests::oracle::device::{Device, LOCKSPACE, Locks, SESSION};
 use tests::oracle::random::{Random, scenario};
@@ -247,11 +248,7 @@ fn a_malformed_recording_is_reported_with_its_line() {
     ] {
         std::fs::write(&path, format!("{good}\n{line}\n")).expect("a file");
         let error = read(&path).expect_err("no recording").to_string();
-        assert!(
-            error.contains("wrong.jsonl:2: ") && error.contains(what),
-            "{error}"
-        );
-        assert_eq!(error.lines().count(), 1);
+        assert_one_line(&error, &["wrong.jsonl:2: ", what]);
     }
     std::fs::write(&path, "\n").expect("a file");
     let error = read(&path).expect_err("no recording").to_string();

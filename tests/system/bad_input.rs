@@ -5,6 +5,7 @@ use std::fs;
 use std::path::Path;
 use std::process::{Command, Output};
 
+use glockwork_testing::output::assert_contains;
 use glockwork_testing::programs::program;
 use tempfile::TempDir;
 
@@ -69,10 +70,7 @@ fn unreachable_server_is_named_with_a_remedy() {
     let dir = tempfile::tempdir().expect("a directory");
     let volume = volume(&dir);
     let text = run(&volume);
-    assert!(
-        text.contains(NOBODY) && text.contains("dlm-server"),
-        "the cause and the remedy: {text}"
-    );
+    assert_contains(&text, &[NOBODY, "dlm-server"]);
 }
 
 #[test]

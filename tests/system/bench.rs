@@ -1,12 +1,13 @@
 //! Tests `dlm bench`, the lock benchmark, and the tool `compare-locks`, with servers that they start themselves.
 
-use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 use std::process::{Output, Stdio};
 
+use glockwork_testing::child::{self, write_program};
 use glockwork_testing::needs::has_installed;
+use glockwork_testing::output::succeeded;
 use glockwork_testing::programs::program;
-use rustix::process::{Pid, Signal, kill_process};
+use rustix::process::Signal;
 use serde_json::Value;
 use tests::process::{PATIENCE, until, within};
 use tokio::io::{AsyncBufReadExt, BufReader, Lines};
@@ -36,9 +37,7 @@ async fn bench(mut command: Command, arguments: &[&str]) -> Output {
 
 /// Asserts that the run succeeded, and parses its output.
 pub(crate) fn document(ran: &Output) -> Value {
-    let said = String::from_utf8_lossy(&ran.stderr);
-    assert!(ran.status.success(), "{said}");
-    serde_json::from_slice(&ran.stdout).expect("a document")
+    succeeded(ran).parse().expect("a document")
 }
 
 /// Asserts that a benchmark has warned of its build if, and only if, that is a debug build.
@@ -151,9 +150,7 @@ async fn redis_is_measured_too_and_exits_with_the_benchmark() {
 async fn missing_services_are_skipped() {
     let programs = tempfile::tempdir().expect("a directory");
     let fails = programs.path().join("redis-server");
-    std::fs::write(&fails, "#!/bin/sh\necho there is no room; exit 1\n").expect("a program");
-    std::fs::set_permissions(&fails, PermissionsExt::from_mode(0o755))
-        .expect("the script is executable");
+    write_program(&fails, "#!/bin/sh\necho there is no room; exit 1\n");
     let arguments = ["--start=1", "--peers=redis,etcd", "seq"];
     let mut tool = compare_locks();
     tool.args(SHORT).env("PATH", programs.path());
@@ -210,8 +207,7 @@ pub(crate) async fn end_with_children(
     let children = std::fs::read_to_string(format!("/proc/{id}/task/{id}/children"));
     let children = children.expect("the list of child processes");
     assert_eq!(children.split_whitespace().count(), count, "{children}");
-    let pid = Pid::from_raw(id.cast_signed()).expect("a process");
-    kill_process(pid, signal).expect("the signal is sent");
+    child::signal(running, signal);
     let ended = within(PATIENCE, "the process ends", running.wait()).await;
     for child in children.split_whitespace() {
         // A killed process stays in `/proc` until it is reaped.

@@ -305,8 +305,7 @@ fn all_policies_also_run_under_gfs2s_rule_for_holding() {
         .args("demo --json --svg /dev/null --hold-rule gfs2 --stress --seconds 1".split(' '))
         .output()
         .unwrap();
-    assert!(output.status.success(), "{output:?}");
-    let report: Value = serde_json::from_slice(&output.stdout).unwrap();
+    let report = document(&output);
     assert_eq!(report["hold_rule"], "gfs2");
     let runs = report["policies"].as_array().unwrap();
     assert!(

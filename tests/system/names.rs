@@ -21,29 +21,27 @@ async fn run_group(servers: &Servers, group: &str, seconds: &str) -> Output {
     finished(servers, &[&what[..], &["--no-save", "--json"]].concat()).await
 }
 
-async fn stop_and_fsck(nodes: &mut Nodes) {
-    for number in 1..=NODES {
-        let process = nodes.process(number);
-        assert!(
-            process.terminate().await.success(),
-            "{}",
-            process.log_tail()
-        );
+/// Runs `test` with three lock servers and three nodes. Then stops the nodes, and checks the volume.
+async fn on_nodes(test: impl AsyncFnOnce(&Servers, &mut Nodes)) {
+    if !has_userfaultfd() || !has_gfs2_utils() {
+        return;
     }
-    volume::check(nodes.volume());
+    within(PATIENCE * 3, "the test", async {
+        let servers = Servers::new(3, &[]).await;
+        let mut nodes = Nodes::start(&servers, NODES, &[]).await;
+        test(&servers, &mut nodes).await;
+        nodes.stop().await;
+        volume::check(nodes.volume());
+    })
+    .await;
 }
 
 #[tokio::test]
 async fn namespace_workloads_lose_duplicate_and_leak_nothing() {
-    if !has_userfaultfd() || !has_gfs2_utils() {
-        return;
-    }
-    within(PATIENCE * 3, "the workloads", async {
-        let servers = Servers::new(3, &[]).await;
-        let mut nodes = Nodes::start(&servers, NODES, &[]).await;
+    on_nodes(async |servers, nodes| {
         nodes.found(NODES, &[]).await;
         for group in ["append", "spool", "tree", "unlinked", "everything"] {
-            let output = run_group(&servers, group, "1").await;
+            let output = run_group(servers, group, "1").await;
             let run = document(&output);
             assert!(output.status.success(), "{group}: {}", run["verdict"]);
             assert!(
@@ -52,19 +50,13 @@ async fn namespace_workloads_lose_duplicate_and_leak_nothing() {
                 run["total"]
             );
         }
-        stop_and_fsck(&mut nodes).await;
     })
     .await;
 }
 
 #[tokio::test]
 async fn killing_a_node_loses_no_change_that_others_have_seen() {
-    if !has_userfaultfd() || !has_gfs2_utils() {
-        return;
-    }
-    within(PATIENCE * 3, "the workload", async {
-        let servers = Servers::new(3, &[]).await;
-        let mut nodes = Nodes::start(&servers, NODES, &[]).await;
+    on_nodes(async |servers, nodes| {
         let handles = nodes.handles(NODES).await;
         let killed = async {
             // If a node dies during the preparation, there is no run.
@@ -78,7 +70,7 @@ async fn killing_a_node_loses_no_change_that_others_have_seen() {
             servers.bury("node2").await;
             nodes.start_again(2);
         };
-        let (output, ()) = tokio::join!(run_group(&servers, "everything", "12"), killed);
+        let (output, ()) = tokio::join!(run_group(servers, "everything", "12"), killed);
         let run = document(&output);
         assert_eq!(run["checked"]["count"], 0, "{}", run["checked"]);
         let errors = &run["total"]["data_errors"];
@@ -91,7 +83,6 @@ async fn killing_a_node_loses_no_change_that_others_have_seen() {
         let is_reported = faults.iter().any(|fault| fault["kind"] == "locks-lost");
         assert!(is_reported, "{faults:?}");
         assert_eq!(output.status.code(), Some(1), "{faults:?}");
-        stop_and_fsck(&mut nodes).await;
     })
     .await;
 }

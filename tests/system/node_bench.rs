@@ -4,6 +4,7 @@
 use std::process::{Output, Stdio};
 
 use dlm_admin::nodes::Policy;
+use glockwork_testing::output::succeeded;
 use glockwork_testing::programs::program;
 use rustix::process::Signal;
 use serde_json::Value;
@@ -109,8 +110,7 @@ async fn single_scenario_prints_a_table() {
     }
     let temporary = TempDir::new().expect("a directory");
     let ran = output(&temporary, &["fault", "fault", "--rounds=1", "--turn-ms=1"]).await;
-    let said = String::from_utf8_lossy(&ran.stdout);
-    assert!(ran.status.success(), "{said}");
+    let said = succeeded(&ran);
     assert!(said.contains("TIMES BASELINE"), "{said}");
     let rows = said.lines().filter(|line| line.starts_with("fault"));
     assert_eq!(rows.count(), 3, "{said}");

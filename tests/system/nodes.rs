@@ -7,10 +7,11 @@ use dlm_admin::nodes::{
     FoundNode, Group, NodeHandle, Policy, Quota, QuotaLimits, QuotaOwner, Report, StoreFailure,
     StoreFault, Workload, WorkloadPhase, WorkloadResult,
 };
+use glockwork_testing::metrics;
+use glockwork_testing::net::get;
+use glockwork_testing::output::assert_contains;
 use tests::cluster::has_userfaultfd;
 use tests::process::{Nodes, PATIENCE, Servers, within};
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
-use tokio::net::TcpStream;
 use tokio::time::sleep;
 
 /// The number of files that a workload's tasks use, without the extra file that the nodes write in turn.
@@ -119,9 +120,7 @@ async fn nodes_run_every_workload_together_and_read_what_others_wrote() {
                 }
             }
         }
-        for number in 1..=3 {
-            assert!(nodes.process(number).terminate().await.success());
-        }
+        nodes.stop().await;
     })
     .await;
 }
@@ -176,11 +175,7 @@ async fn a_node_that_is_killed_comes_back_under_its_name_when_it_is_fenced() {
         let handles = nodes.handles(2).await;
         handles[1].withdraw("a test").await.expect("withdrawn");
         assert_eq!(nodes.process(2).wait().await.code(), Some(1));
-        assert!(
-            nodes.process(2).log().contains("a test"),
-            "{}",
-            nodes.process(2).log()
-        );
+        assert_contains(&nodes.process(2).log(), &["a test"]);
     })
     .await;
 }
@@ -209,16 +204,14 @@ async fn quotas_are_set_and_listed_through_the_control_service() {
             };
             assert_eq!(said(group), Some(&none));
         }
-        for number in 1..=2 {
-            assert!(nodes.process(number).terminate().await.success());
-        }
+        nodes.stop().await;
 
         // A node without quota accounting refuses to list quotas.
         let servers = Servers::new(3, &[]).await;
         let mut nodes = Nodes::start(&servers, 1, &[]).await;
         let refused = nodes.handles(1).await[0].quotas().await.unwrap_err();
         assert!(refused.to_string().contains("--quota"), "{refused}");
-        assert!(nodes.process(1).terminate().await.success());
+        nodes.stop().await;
     })
     .await;
 }
@@ -320,7 +313,7 @@ async fn invalid_control_requests_fail_with_an_explanation() {
             handle.stop(3, false).await.expect("stopped");
             handle.prepare(&one).await.expect("prepared");
         }
-        assert!(nodes.process(1).terminate().await.success());
+        nodes.stop().await;
     })
     .await;
 }
@@ -335,36 +328,14 @@ async fn node_metrics_are_documented_and_served() {
             .nth(1)
             .and_then(|rest| rest.split('/').next());
         let at = at.expect("an address");
-        let text = get(at, "/metrics").await;
-        let types = text.lines().filter_map(|line| line.strip_prefix("# TYPE "));
-        let mut served: Vec<String> = types
-            .map(|line| match line.split_once(' ').expect("a type") {
-                (name, "counter") => format!("{name}_total"),
-                (name, "info") => format!("{name}_info"),
-                (name, _) => name.to_owned(),
-            })
-            .filter(|name| name.starts_with("glockwork_"))
-            .collect();
-        served.sort();
-        let document = include_str!("../../docs/monitoring.md");
-        let rows = document.lines().filter_map(|line| line.strip_prefix("| `"));
-        let names = rows.filter_map(|row| row.split(['`', '{']).next());
-        let mut documented: Vec<&str> = names
-            .filter(|name| name.starts_with("glockwork_node_"))
-            .collect();
-        documented.sort_unstable();
+        let text = get(at, "/metrics").unwrap();
+        let mut served = metrics::served(&text);
+        served.retain(|name| name.starts_with("glockwork_"));
+        let mut documented = metrics::documented();
+        documented.retain(|name| name.starts_with("glockwork_node_"));
         assert_eq!(served, documented);
-        assert!(get(at, "/health").await.contains(" 200 "));
-        assert!(get(at, "/else").await.contains(" 404 "));
+        assert!(get(at, "/health").unwrap().contains(" 200 "));
+        assert!(get(at, "/else").unwrap().contains(" 404 "));
     })
     .await;
-}
-
-async fn get(at: &str, path: &str) -> String {
-    let mut stream = TcpStream::connect(at).await.expect("the node listens");
-    let request = format!("GET {path} HTTP/1.1\r\nHost: {at}\r\n\r\n");
-    stream.write_all(request.as_bytes()).await.expect("sent");
-    let mut text = String::new();
-    stream.read_to_string(&mut text).await.expect("an answer");
-    text
 }

@@ -6,6 +6,7 @@ use std::process::Command;
 use std::{env, fs};
 
 use glockwork_testing::needs::has_installed;
+use glockwork_testing::output::succeeded;
 use glockwork_testing::programs::program;
 use glockwork_testing::repository;
 
@@ -34,9 +35,7 @@ fn sh(directory: &Path, script: &str) -> String {
     let mut shell = Command::new("sh");
     shell.args(["-ec", script]).current_dir(directory);
     let output = shell.env("DEPLOY", repository("deploy")).output().unwrap();
-    let errors = String::from_utf8_lossy(&output.stderr);
-    assert!(output.status.success(), "{script}: {errors}");
-    String::from_utf8(output.stdout).unwrap()
+    succeeded(&output)
 }
 
 #[test]

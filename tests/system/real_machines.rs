@@ -5,6 +5,7 @@ use std::fs;
 use std::time::Duration;
 
 use glockwork_testing::needs::has_strace;
+use glockwork_testing::output::succeeded;
 use tests::process::{Process, Servers, Stage, StageOptions, run_alone, until};
 use tokio::process::Command;
 
@@ -23,27 +24,21 @@ async fn inject(servers: &mut Servers, server: usize, fault: &str) -> Process {
         .arg("-p")
         .arg(&thread);
     let strace = Process::start("strace", &mut command, &servers.dir().join(thread)).unwrap();
-    until("strace attaches", async || strace.log().contains("attach")).await;
+    strace.until_it_says("attach").await;
     assert!(strace.log().contains("attached"), "{}", strace.log());
     strace
 }
 
 async fn nothing_was_lost(mut stage: Stage) {
     let result = stage.verify().await;
-    assert_eq!(result.violation, None);
-    assert!(
-        result.locks_lost == 0 && result.lost.is_empty(),
-        "{result:?}"
-    );
+    assert!(result.is_clean(), "{result:?}");
 }
 
 /// Runs a script under a lock, and returns what it printed.
 async fn locked(servers: &Servers, script: &str) -> String {
     let arguments = ["lock", "a", "--", "sh", "-c", script];
     let output = servers.dlm(&servers.endpoints(), &arguments).await;
-    let output = output.expect("the lock is granted");
-    assert!(output.status.success(), "{output:?}");
-    String::from_utf8(output.stdout).unwrap()
+    succeeded(&output.expect("the lock is granted"))
 }
 
 async fn token(servers: &Servers) -> u64 {
@@ -126,7 +121,7 @@ async fn all_servers_move_at_once_and_serve() {
             servers.kill(server).await;
             servers.readdress(server);
         }
-        servers.numbers().for_each(|server| servers.restart(server));
+        servers.restart_all();
         servers.ready().await;
         assert!(token(&servers).await > before);
     })
@@ -139,8 +134,7 @@ async fn a_server_without_data_repeats_no_token_and_waits_for_its_former_clients
     run_alone(LIMIT, "a restart in memory", async {
         let mut servers = Servers::as_shipped(1, &[]).await;
         let first = token(&servers).await;
-        servers.kill(1).await;
-        servers.restart(1);
+        servers.crash(1).await;
         servers.ready().await;
         let second = token(&servers).await;
         assert!(second > first);
@@ -151,7 +145,7 @@ async fn a_server_without_data_repeats_no_token_and_waits_for_its_former_clients
 
         // The kernel's lock on a file shows whether the first command still runs.
         let file = servers.dir().join("held").display().to_string();
-        let mut command = servers.dlm_command(&servers.endpoints());
+        let mut command = servers.dlm_command();
         command.args([
             "lock",
             "a",
@@ -162,15 +156,11 @@ async fn a_server_without_data_repeats_no_token_and_waits_for_its_former_clients
             "echo held; sleep 1000",
         ]);
         let holder = Process::start("holder", &mut command, &servers.dir().join("holder")).unwrap();
-        until("the command holds the lock", async || {
-            holder.log().contains("held")
-        })
-        .await;
+        holder.until_it_says("held").await;
         // The holder does not notice the restarts; its watchdog ends the command when the lease expires.
         holder.stop();
         for waits in 1..=2 {
-            servers.kill(1).await;
-            servers.restart(1);
+            servers.crash(1).await;
             let said_so = async || servers.process(1).log().matches(WAITS).count() == waits;
             until(WAITS, said_so).await;
         }

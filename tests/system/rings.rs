@@ -8,7 +8,9 @@ use dlm_admin::graph::{Edge, GraphSnapshot, Holder, Lock, Task, text};
 use dlm_admin::inspect;
 use dlm_core::deadlock::Reason;
 use fs_node::Policy;
-use rustix::process::{Pid, Signal, kill_process};
+use glockwork_testing::child::signal;
+use glockwork_testing::output::assert_contains;
+use rustix::process::Signal;
 
 use crate::workload::{document, finished, on_nodes, stderr, workload};
 
@@ -63,14 +65,9 @@ async fn the_block_policy_deadlocks_and_the_graph_shows_a_true_cycle() {
             crate::bench::read_until(&mut lines, "is kept until Ctrl-C").await;
             let graph = inspect::graph(&endpoints).await.expect("the graph");
             check_cycles(&graph, nodes);
-            let text = text::render(&graph);
-            assert!(
-                text.contains(" in DF for a direct ")
-                    && text.contains("its page fault needs inode"),
-                "{text}"
-            );
-            let pid = child.id().and_then(|id| Pid::from_raw(id.cast_signed()));
-            kill_process(pid.expect("it runs"), Signal::INT).expect("a signal");
+            let explanation = [" in DF for a direct ", "its page fault needs inode"];
+            assert_contains(&text::render(&graph), &explanation);
+            signal(&child, Signal::INT);
             let output = child.wait_with_output().await.expect("it ends");
             // Confirm that it was a deadlock and not just slow: a task must still have been waiting.
             let interrupted = document(&output)["total"]["interrupted"].as_u64();

@@ -4,9 +4,11 @@
 
 use std::process::Stdio;
 
+use glockwork_testing::child::signal;
 use glockwork_testing::needs::has_installed;
+use glockwork_testing::output::assert_contains;
 use glockwork_testing::programs::program;
-use rustix::process::{Pid, Signal, kill_process};
+use rustix::process::Signal;
 use serde_json::Value;
 use tests::cluster::has_userfaultfd;
 use tests::process::{Nodes, PATIENCE, Servers, until, within};
@@ -158,10 +160,7 @@ async fn a_workload_reports_the_livelock_and_verifies_its_data() {
         &within(PATIENCE * 2, "the workload", finished(&servers, &arguments)).await,
     );
     let findings = run["verdict"]["faults"].to_string();
-    assert!(
-        findings.contains("livelock: a direct I/O retried"),
-        "{findings}"
-    );
+    assert_contains(&findings, &["livelock: a direct I/O retried"]);
     assert!(
         run["deadlock"].is_null() && run["checked"]["count"] == 0,
         "{run}"
@@ -208,11 +207,7 @@ async fn a_program_in_a_livelock_is_warned_about_and_ends_on_an_interrupt() {
         read_until(lines, "livelock on inode").await;
     }
     for (mut child, lines) in writers {
-        let pid = child
-            .id()
-            .and_then(|id| Pid::from_raw(id.cast_signed()))
-            .expect("it runs");
-        kill_process(pid, Signal::INT).expect("a signal");
+        signal(&child, Signal::INT);
         let status = within(PATIENCE, "the end", child.wait())
             .await
             .expect("a status");
@@ -223,10 +218,7 @@ async fn a_program_in_a_livelock_is_warned_about_and_ends_on_an_interrupt() {
             .await
             .expect("text");
         assert_eq!(status.code(), Some(130), "{rest}");
-        assert!(
-            rest.contains("fs-node: livelock: a direct I/O retried"),
-            "{rest}"
-        );
+        assert_contains(&rest, &["fs-node: livelock: a direct I/O retried"]);
         assert!(!rest.contains("without leaving"), "{rest}");
     }
 }
@@ -236,25 +228,19 @@ async fn the_graph_and_the_web_page_explain_the_old_deadlock_by_its_page_faults(
     if !has_userfaultfd() {
         return;
     }
-    let mut servers = Servers::new(1, &["--http-listen", "127.0.0.1:0"]).await;
+    let servers = Servers::new(1, &["--http-listen", "127.0.0.1:0"]).await;
     let mut nodes = Nodes::start(&servers, 2, &["--hold-rule", "gfs2"]).await;
     nodes.found(2, &[]).await;
-    let mut workload = servers.dlm_command(&servers.endpoints());
+    let mut workload = servers.dlm_command();
     workload
         .args("workload --policy block --tasks 1 --files 2 --keep-deadlock --no-save".split(' '));
-    let _running = workload
-        .stderr(Stdio::null())
-        .kill_on_drop(true)
-        .spawn()
-        .expect("dlm starts");
+    let _running = workload.stderr(Stdio::null()).spawn().expect("dlm starts");
     let explains = |text: &str| {
         text.contains(" in DF for a direct ") && text.contains("its page fault needs inode")
     };
     until("dlm graph explains the deadlock", async || {
-        let output = servers
-            .dlm(&servers.endpoints(), &["graph", "--cycles-only"])
-            .await;
-        output.is_some_and(|output| explains(&String::from_utf8_lossy(&output.stdout)))
+        let graph = servers.printed(&["graph", "--cycles-only"]).await;
+        graph.is_some_and(|graph| explains(&graph))
     })
     .await;
     until("the page explains it", async || {

@@ -6,6 +6,7 @@ use std::process::{Child, Command, Output};
 use std::thread::sleep;
 use std::time::{Duration, Instant};
 
+use glockwork_testing::child::write_program;
 use glockwork_testing::needs::has_docker;
 use glockwork_testing::programs::program;
 use glockwork_testing::repository;
@@ -132,14 +133,7 @@ esac
 fn with_engine(script: &str, line: &str) -> (Output, String) {
     let programs = tempfile::tempdir().expect("a directory");
     let engine = programs.path().join("docker");
-    // A child process writes the file: if this process had it open for writing while another test forks, it could not
-    // be executed.
-    let written = Command::new("sh")
-        .args(["-c", r#"printf %s "$1" >"$0" && chmod +x "$0""#])
-        .arg(&engine)
-        .arg(script)
-        .status();
-    assert!(written.expect("a shell").success());
+    write_program(&engine, script);
     let path = std::env::var("PATH").expect("a path");
     let output = Command::new(repository("deploy/cluster"))
         .args(line.split(' '))

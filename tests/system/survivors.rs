@@ -5,6 +5,7 @@ use std::env;
 use std::process::Command;
 
 use glockwork_testing::needs::{has_netns, has_program};
+use glockwork_testing::output::succeeded;
 use glockwork_testing::programs::program;
 
 const SCRIPTS: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/mount/survivors");
@@ -26,12 +27,7 @@ fn assert_passes(script: &str, flags: &str) {
         .env("PATH", env::join_paths(path).unwrap())
         .output()
         .unwrap();
-    let said = [output.stdout, output.stderr].concat();
-    assert!(
-        output.status.success(),
-        "{}",
-        String::from_utf8_lossy(&said)
-    );
+    succeeded(&output);
 }
 
 fn assert_all_calls_return(flags: &str) {

@@ -1,14 +1,14 @@
 //! Tests the lock server's web page in a real browser: its contents, that it updates without a reload, and that it
 //! loads nothing from other origins.
 
-use std::io::{Write, read_to_string};
 use std::net::{SocketAddr, TcpStream};
 use std::process::Command;
 
 use dlm_locks::{Client, Lockspace, Mode};
 use dlm_server::embedded::{Server, Settings};
 use glockwork_testing::child::Process;
-use glockwork_testing::net::free_address;
+use glockwork_testing::net::{self, free_address};
+use glockwork_testing::output::assert_contains;
 use glockwork_testing::server_settings;
 use glockwork_testing::servers::{Leases, server};
 use glockwork_testing::wait::until;
@@ -135,10 +135,7 @@ fn deadlock_is_shown_in_red_until_it_ends() {
     browser.until("document.getElementById('history').textContent.includes('wants EX')");
     let shown = browser.value("document.getElementById('history').textContent");
     let shown = shown.as_str().expect("a text");
-    assert!(
-        shown.contains("jobs \"left\"") && shown.contains("granted"),
-        "{shown}"
-    );
+    assert_contains(shown, &["jobs \"left\"", "granted"]);
     assert_eq!(browser.value("document.activeElement.id"), "history");
 
     waits[0].abort();
@@ -219,7 +216,7 @@ async fn page_names_an_isolated_server_and_a_failed_session_and_hides_idle_locks
 }
 
 async fn check_failures() {
-    let mut servers = Servers::new(3, &["--allow-faults", "--http-listen", "127.0.0.1:0"]).await;
+    let servers = Servers::new(3, &["--allow-faults", "--http-listen", "127.0.0.1:0"]).await;
     let mut held = Vec::new();
     for (name, mode) in [
         ("bystander", Mode::Nl),
@@ -253,12 +250,8 @@ async fn check_failures() {
     for link in ["1,2", "1,3"] {
         servers.fault(2, &["partition", link], true).await;
     }
-    assert!(
-        servers
-            .get(1, "/")
-            .await
-            .contains("server 1 cannot reach a majority")
-    );
+    let page = servers.get(1, "/").await;
+    assert_contains(&page, &["server 1 cannot reach a majority"]);
     assert!(
         !servers
             .get(2, "/")
@@ -279,12 +272,9 @@ fn no_http_path_reveals_a_fencing_token() {
         .token()
         .0
         .to_string();
-    let get = |path| {
-        let at = stage.server.as_ref().and_then(|server| server.http_addr());
-        let mut stream = TcpStream::connect(at.expect("a page")).unwrap();
-        write!(stream, "GET {path} HTTP/1.1\r\nHost: a\r\n\r\n").unwrap();
-        read_to_string(stream).unwrap()
-    };
+    let at = stage.server.as_ref().and_then(|server| server.http_addr());
+    let at = at.expect("a page").to_string();
+    let get = |path| net::get(&at, path).unwrap();
     let history = "/history?lockspace=jobs&name=r";
     assert!(get(history).contains("granted"));
     for path in [

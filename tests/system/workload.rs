@@ -2,11 +2,12 @@
 //! servers and nodes what it prints and saves, and how it handles faults and an interrupt from the user.
 
 use std::fs;
-use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use std::process::Output;
 use std::time::Duration;
 
+use glockwork_testing::child::write_program;
+use glockwork_testing::output::{assert_contains, assert_one_line, succeeded};
 use glockwork_testing::programs::program;
 use glockwork_testing::servers::Leases;
 use rustix::process::Signal;
@@ -81,9 +82,7 @@ async fn a_run_is_printed_kept_and_read_again_and_policies_are_compared() {
         let out = servers.dir().join("runs");
         let at = out.display().to_string();
         let one = ["--seconds", "1", "--group", "mixed", "--out", &at];
-        let output = finished(servers, &one).await;
-        assert!(output.status.success(), "{}", stderr(&output));
-        let report = String::from_utf8_lossy(&output.stdout).into_owned();
+        let report = succeeded(&finished(servers, &one).await);
         assert!(report.contains("The run was clean"), "{report}");
         assert!(
             report.lines().all(|line| line.chars().count() <= 100),
@@ -149,10 +148,7 @@ async fn nodes_keep_their_own_policy_unless_a_run_gives_them_another() {
         ("--policy=ordered,try-cycle", "try-cycle+ordered"),
     ] {
         let report = dlm(&servers, &format!("workload --seconds 1 --no-save {flag}")).await;
-        assert!(
-            report.contains(&format!("cross under {name}\n")),
-            "{report}"
-        );
+        assert_contains(&report, &[&format!("cross under {name}\n")]);
         assert_eq!(
             dlm(&servers, "node list").await.matches("nofault").count(),
             2
@@ -169,10 +165,7 @@ async fn a_kept_deadlock_outlasts_its_run_until_an_interrupt_and_is_saved_with_i
         );
         let log = servers.dir().join("kept.log");
         let mut run = Process::start("workload", command.current_dir(servers.dir()), &log).unwrap();
-        until("a deadlock", async || {
-            run.log().contains("is kept until Ctrl-C")
-        })
-        .await;
+        run.until_it_says("is kept until Ctrl-C").await;
         sleep(Duration::from_secs(4)).await;
         let endpoints = servers.endpoints().parse().unwrap();
         until("the graph shows it", async || {
@@ -253,11 +246,8 @@ async fn workload_survives_a_killed_node_and_a_partitioned_server() {
         assert_eq!(run["verdict"]["clean"], true);
         assert_eq!(run["verdict"]["sessions_excused"], 1, "{}", run["verdict"]);
         let said = stderr(&output);
-        assert!(said.contains("declared dead: its lease ran out"), "{said}");
-        assert!(
-            said.contains("a new session resumes the workload"),
-            "{said}"
-        );
+        assert_contains(&said, &["declared dead: its lease ran out"]);
+        assert_contains(&said, &["a new session resumes the workload"]);
         assert_eq!(run["checked"]["count"], 0);
     })
     .await;
@@ -289,11 +279,7 @@ async fn a_run_whose_faults_fail_or_are_left_out_has_a_report_and_is_not_clean()
                 .unwrap();
             let run = document(&output);
             assert_eq!(output.status.code(), Some(1), "{script}");
-            assert!(
-                run["verdict"].to_string().contains(finding),
-                "{}",
-                run["verdict"]
-            );
+            assert_contains(&run["verdict"].to_string(), &[finding]);
             let events = run["events"].as_array().unwrap().iter();
             assert_eq!(events.filter(|event| event["kind"] == "cut").count(), cuts);
         }
@@ -303,11 +289,8 @@ async fn a_run_whose_faults_fail_or_are_left_out_has_a_report_and_is_not_clean()
 
 /// Runs a command line of `dlm`, and returns its output.
 pub(crate) async fn dlm(servers: &Servers, line: &str) -> String {
-    let mut command = Command::new(program("dlm"));
-    command.args(["--endpoints", &servers.endpoints()]);
-    let output = command.args(line.split(' ')).output().await.unwrap();
-    assert!(output.status.success(), "{line}: {}", stderr(&output));
-    String::from_utf8_lossy(&output.stdout).into_owned()
+    let output = servers.dlm_command().args(line.split(' ')).output().await;
+    succeeded(&output.unwrap())
 }
 
 #[tokio::test]
@@ -407,13 +390,9 @@ async fn interrupt(signal: Signal) {
         assert_eq!(ended.code(), Some(130), "{}", process.log_tail());
         assert!(process.log().contains("were not verified afterwards"), "{}", process.log());
         // No fault remains, and the nodes accept the next workload.
-        let mut list = Command::new(program("dlm"));
-        list.args(["--endpoints", &servers.endpoints(), "fault", "list", "--json"]);
-        let listed: Value = document(&list.output().await.expect("a program"));
+        let listed: Value = dlm(servers, "fault list --json").await.parse().unwrap();
         assert_eq!(listed["faults"].as_array().map(Vec::len), Some(0), "{listed}");
-        let next = ["--seconds", "1", "--no-save"];
-        let output = finished(servers, &next).await;
-        assert!(output.status.success(), "{}", stderr(&output));
+        dlm(servers, "workload --seconds 1 --no-save").await;
     })
     .await;
 }
@@ -435,11 +414,7 @@ async fn invalid_workload_fails_with_a_one_line_error() {
             );
             stderr(&output)
         };
-        let text = said(&["--no-save"], 1).await;
-        assert!(
-            text.contains("fs-node run") && text.lines().count() == 1,
-            "{text}"
-        );
+        assert_one_line(&said(&["--no-save"], 1).await, &["fs-node run"]);
         let mut nodes = Nodes::start(&servers, 2, &[]).await;
         nodes.found(2, &[]).await;
         let kill = servers.dir().join("kill.toml");
@@ -514,8 +489,7 @@ impl Control {
             orders.display(),
             done.display()
         );
-        fs::write(&script, text).unwrap();
-        fs::set_permissions(&script, fs::Permissions::from_mode(0o755)).unwrap();
+        write_program(&script, &text);
         Self {
             script,
             orders,

@@ -79,7 +79,7 @@ async fn a_server_keeps_a_pending_fence_and_raises_its_tokens() {
         // A starved `dlm` must not lose its session.
         let flags = ["--session-lease-ms", "60000", "--data"];
         let servers = Servers::new(1, &[&flags[..], &[data.to_str().unwrap()]].concat()).await;
-        let dlm = || servers.dlm_command(&servers.endpoints());
+        let dlm = || servers.dlm_command();
 
         let print_token = "lock --lockspace jobs kept -- printenv GLOCKWORK_TOKEN";
         let token = json_of(dlm().args(print_token.split(' '))).await;

@@ -5,6 +5,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::process::{ExitStatus, Stdio};
 
+use glockwork_testing::wait::eventually;
 use rustix::process::{Pid, Signal, kill_process, kill_process_group};
 use tokio::process::{Child, Command};
 
@@ -104,6 +105,11 @@ impl Process {
     pub fn log(&self) -> String {
         let said = fs::read(&self.log).unwrap_or_default();
         String::from_utf8_lossy(&said).into_owned()
+    }
+
+    /// Waits until the log contains `words`.
+    pub async fn until_it_says(&self, words: &str) {
+        eventually(words, async || self.log().contains(words)).await;
     }
 
     /// Returns the last lines of the log, headed by the process's name.

@@ -29,8 +29,11 @@ pub use servers::{Servers, ServersOptions};
 pub use stage::{Stage, StageOptions, TestResult};
 pub use witness::Witness;
 
+use std::process::{Output, Stdio};
 use std::time::Duration;
 
+use glockwork_testing::output::text;
+use tokio::process::Command;
 use tokio::sync::Mutex;
 use tokio::time::timeout;
 
@@ -38,6 +41,22 @@ use tokio::time::timeout;
 pub async fn within<T>(limit: Duration, what: &str, body: impl Future<Output = T>) -> T {
     let done = timeout(limit, body).await;
     done.unwrap_or_else(|_| panic!("{what}: not done within {limit:?}"))
+}
+
+/// Runs a command to its end, with a timeout.
+pub async fn output(command: &mut Command) -> Output {
+    let what = format!("{:?} ends", command.as_std());
+    let running = command.stdin(Stdio::null()).kill_on_drop(true).output();
+    let ended = within(5 * PATIENCE, &what, running).await;
+    ended.expect("the program starts")
+}
+
+/// Runs a command that must succeed, and returns what it has printed.
+pub async fn run(command: &mut Command) -> String {
+    let output = output(command).await;
+    let (status, said) = (output.status, text(&output));
+    assert!(status.success(), "{:?}: {status}\n{said}", command.as_std());
+    said
 }
 
 /// Works like [`within`], but runs only one body at a time. Several clusters under load could overload the machine and

@@ -7,7 +7,7 @@ use glockwork_testing::programs::program;
 use tokio::process::Command;
 use tokio::time::{Duration, sleep};
 
-use super::{Process, Servers};
+use super::{Process, Servers, run};
 
 /// The lockspace that the nodes use by default.
 const LOCKSPACE: &str = "glockwork";
@@ -29,14 +29,9 @@ impl Nodes {
     /// Starts `count` nodes, named `node1` and so on, on a new volume. Each gets the extra `arguments`.
     pub async fn start(servers: &Servers, count: usize, arguments: &[&str]) -> Self {
         let volume = servers.dir().join("volume");
-        let made = Command::new(program("fs-node"))
-            .args(["mkfs", "-q", "-j", "6", "-J", "8", "-t", "test:glockwork"])
-            .arg(&volume)
-            .arg(VOLUME_SIZE)
-            .status()
-            .await
-            .expect("a program");
-        assert!(made.success());
+        let mut mkfs = Command::new(program("fs-node"));
+        mkfs.args(["mkfs", "-q", "-j", "6", "-J", "8", "-t", "test:glockwork"]);
+        run(mkfs.arg(&volume).arg(VOLUME_SIZE)).await;
         let mut nodes = Self {
             volume,
             dir: servers.dir().to_owned(),
@@ -53,8 +48,8 @@ impl Nodes {
 
     fn spawn(&self, number: usize) -> Process {
         let name = format!("node{number}");
-        let mut run = Command::new(program("fs-node"));
-        run.args(["run", "--name", &name])
+        let mut node = Command::new(program("fs-node"));
+        node.args(["run", "--name", &name])
             // Keep no session ids on disk, so that a restarted node waits for its old lease, as on another machine.
             .env("GLOCKWORK_SESSIONS", "/dev/null")
             .args(["--endpoints", &self.endpoints])
@@ -62,7 +57,7 @@ impl Nodes {
             .arg("--volume")
             .arg(&self.volume);
         let log = self.dir.join(format!("{name}.log"));
-        Process::start(&name, &mut run, &log).expect("a node")
+        Process::start(&name, &mut node, &log).expect("a node")
     }
 
     #[must_use]
@@ -73,6 +68,14 @@ impl Nodes {
     /// Returns a node's process. Nodes are numbered from 1.
     pub fn process(&mut self, number: usize) -> &mut Process {
         &mut self.processes[number - 1]
+    }
+
+    /// Sends SIGTERM to each node in turn, and asserts that it exits with 0.
+    pub async fn stop(&mut self) {
+        for process in &mut self.processes {
+            let status = process.terminate().await;
+            assert!(status.success(), "{}", process.log_tail());
+        }
     }
 
     /// Restarts a node whose process has exited.

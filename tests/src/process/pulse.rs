@@ -96,6 +96,13 @@ impl Pulse {
         }
         (Duration::from_micros(longest.0), longest.1)
     }
+
+    /// Returns the length of the longest gap of any of the `locks`, or zero if there are none.
+    #[must_use]
+    pub fn longest_gap_of(&self, locks: &[String], from_us: u64, until_us: u64) -> Duration {
+        let gap = |lock: &String| self.longest_gap(lock, from_us, until_us).0;
+        locks.iter().map(gap).max().unwrap_or_default()
+    }
 }
 
 #[cfg(test)]

@@ -19,7 +19,7 @@ use tokio::net::TcpStream;
 use tokio::process::Command;
 use tokio::time::{sleep, timeout};
 
-use super::{PATIENCE, Process};
+use super::{PATIENCE, Process, output, run};
 
 /// The timeout for one request to a server.
 const ANSWER_WAIT: Duration = Duration::from_secs(15);
@@ -163,6 +163,22 @@ impl Servers {
         self.run(number);
     }
 
+    /// Kills a server, and restarts it without waiting until it is ready.
+    pub async fn crash(&mut self, number: usize) {
+        self.kill(number).await;
+        self.restart(number);
+    }
+
+    pub async fn kill_all(&mut self) {
+        for number in self.numbers() {
+            self.kill(number).await;
+        }
+    }
+
+    pub fn restart_all(&mut self) {
+        self.numbers().for_each(|number| self.restart(number));
+    }
+
     /// Gives a server a new address. Each server gets it in its settings at its next start.
     pub fn readdress(&mut self, number: usize) {
         self.addresses[number - 1] = free_addresses(1)[0];
@@ -217,16 +233,23 @@ impl Servers {
     ///
     /// # Panics
     /// If it serves none.
-    pub async fn metrics(&mut self, number: usize) -> String {
+    pub async fn metrics(&self, number: usize) -> String {
         self.get(number, "/metrics").await
     }
 
-    /// Fetches a path from the port of [`Self::metrics`], with the head of the reply.
-    pub async fn get(&mut self, number: usize, path: &str) -> String {
-        let said = self.process(number).log();
+    /// Returns the address of the port of [`Self::metrics`].
+    #[must_use]
+    pub fn http_address(&self, number: usize) -> String {
+        let process = self.processes[number - 1].as_ref();
+        let said = process.expect("the server was started").log();
         let at = said.rsplit("metrics are at http://").next();
         let at = at.and_then(|rest| rest.split('/').next());
-        let at = at.expect("the server says where they are").to_owned();
+        at.expect("the server says where they are").to_owned()
+    }
+
+    /// Fetches a path from that port, with the head of the reply.
+    pub async fn get(&self, number: usize, path: &str) -> String {
+        let at = self.http_address(number);
         let mut connection = TcpStream::connect(&at).await.expect("its metrics");
         let request = format!("GET {path} HTTP/1.1\r\nHost: {at}\r\nConnection: close\r\n\r\n");
         let mut reply = String::new();
@@ -241,19 +264,26 @@ impl Servers {
 
     /// Runs `dlm` against `endpoint` and returns its output. On timeout, kills it and returns `None`.
     pub async fn dlm(&self, endpoint: &str, arguments: &[&str]) -> Option<Output> {
-        let output = self.dlm_command(endpoint).args(arguments).output();
+        let mut command = self.dlm_command();
+        command.env("GLOCKWORK_ENDPOINTS", endpoint);
+        let output = command.args(arguments).output();
         let output = timeout(ANSWER_WAIT, output).await.ok()?;
         Some(output.expect("dlm runs"))
     }
 
-    /// Returns a `dlm` command for the test to start. The process is killed when its handle is dropped.
+    /// Runs `dlm` against all servers, and returns its standard output, whatever its exit status. On timeout, kills it
+    /// and returns `None`.
+    pub async fn printed(&self, arguments: &[&str]) -> Option<String> {
+        let output = self.dlm(&self.endpoints(), arguments).await?;
+        Some(String::from_utf8(output.stdout).expect("UTF-8"))
+    }
+
+    /// Prepares a `dlm` command that uses all servers. The process is killed when its handle is dropped.
     #[must_use]
-    pub fn dlm_command(&self, endpoint: &str) -> Command {
+    pub fn dlm_command(&self) -> Command {
         let mut command = Command::new(program("dlm"));
-        command
-            .env("GLOCKWORK_ENDPOINT", endpoint)
-            .env("GLOCKWORK_ENDPOINTS", endpoint)
-            .kill_on_drop(true);
+        command.env("GLOCKWORK_ENDPOINTS", self.endpoints());
+        command.kill_on_drop(true);
         command
     }
 
@@ -274,13 +304,9 @@ impl Servers {
 
     /// Ends the session of a node that the test has killed, without a wait for its lease.
     pub async fn bury(&self, name: &str) {
-        let dlm = || self.dlm_command(&self.endpoints());
-        let evicted = dlm().args(["evict", name]).output().await;
-        let evicted = evicted.expect("dlm runs");
-        assert!(evicted.status.success(), "{evicted:?}");
+        run(self.dlm_command().args(["evict", name])).await;
         // This fails if the servers have fenced it already.
-        let confirmed = dlm().args(["fence", "confirm", name]).output().await;
-        confirmed.expect("dlm runs");
+        output(self.dlm_command().args(["fence", "confirm", name])).await;
     }
 
     fn run(&mut self, number: usize) {

@@ -77,6 +77,14 @@ pub struct TestResult {
     pub locks_lost: usize,
 }
 
+impl TestResult {
+    /// Returns whether no session and no lock was lost, and no two clients held conflicting locks.
+    #[must_use]
+    pub fn is_clean(&self) -> bool {
+        self.lost.is_empty() && self.locks_lost == 0 && self.violation.is_none()
+    }
+}
+
 impl Stage {
     /// Starts servers and clients, and waits until every contended lock has been granted.
     pub async fn start(options: StageOptions) -> Self {

@@ -5,9 +5,10 @@ use std::collections::BTreeSet;
 use std::fs;
 
 use glockwork_testing::repository;
+use tests::process::run;
 use tokio::process::Command;
 
-use super::stage::{LONG_LEASE_MS, Stage, run};
+use super::stage::{LONG_LEASE_MS, Stage};
 
 /// The symbols that both libraries export.
 const SYMBOLS: &str = "dlm_close_lockspace dlm_create_lockspace dlm_dispatch dlm_get_fd dlm_kernel_version \

@@ -8,11 +8,11 @@ use glockwork_testing::programs::program;
 use glockwork_testing::repository;
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
-use tests::process::{Process, until};
+use tests::process::{Process, run, until};
 use tokio::process::Command;
 
 use super::holds::python;
-use super::stage::{Agent, Stage, run};
+use super::stage::{Agent, Stage};
 
 const LEASE_MS: u32 = 4000;
 

@@ -1,40 +1,27 @@
 //! Tests the agent while another program has filled the filesystem of its directory, as happens to `/run`.
 
 use std::fs;
-use std::path::PathBuf;
-use std::process::Command;
 
 use dlm_core::{Mode, RequestFlags};
 use dlm_socket::{Call, Kind};
-use glockwork_testing::needs::has_program;
+use glockwork_testing::needs::SmallDisk;
 use rustix::io::Errno;
 
 use super::stage::{LONG_LEASE_MS, Stage, request, try_lock, unlock, wait_for};
 
-/// A small tmpfs.
-struct Mounted(PathBuf);
-
-impl Drop for Mounted {
-    fn drop(&mut self) {
-        let _ = Command::new("umount").arg("--lazy").arg(&self.0).status();
-    }
-}
-
 #[tokio::test]
 async fn a_full_filesystem_costs_no_held_lock_and_no_restart() {
     let stage = Stage::new(1, LONG_LEASE_MS).await;
-    let small = Mounted(stage.path("one"));
-    let directory = small.0.display();
-    let mount = format!("mkdir '{directory}' && mount -t tmpfs -o size=8m run '{directory}'");
-    if !has_program("mount", &mount) {
+    let small = stage.path("one");
+    let Some(_disk) = SmallDisk::at(&small, 8 << 10) else {
         return;
-    }
+    };
     let (mut one, two) = (stage.agent("one", &[]).await, stage.agent("two", &[]).await);
     let [here, there] = [&one, &two].map(|agent| agent.open(Kind::Create, "disk").unwrap());
     let leader = try_lock(&here, "leader").unwrap();
     let fill = || {
         fs::write(
-            small.0.join(format!("filler{}", rand::random::<u64>())),
+            small.join(format!("filler{}", rand::random::<u64>())),
             vec![1; 8 << 20],
         )
     };
@@ -71,7 +58,7 @@ async fn a_full_filesystem_costs_no_held_lock_and_no_restart() {
     }
     unlock(&here, held[0]).unwrap();
 
-    for entry in fs::read_dir(&small.0).unwrap().map(Result::unwrap) {
+    for entry in fs::read_dir(&small).unwrap().map(Result::unwrap) {
         if entry.file_name().to_string_lossy().starts_with("filler") {
             fs::remove_file(entry.path()).unwrap();
         }

@@ -12,10 +12,8 @@ use std::{env, fs};
 use glockwork_testing::needs::has_program;
 use glockwork_testing::programs::program;
 use glockwork_testing::repository;
-use tests::process::Process;
+use tests::process::{Process, run};
 use tokio::process::Command;
-
-use super::stage::run;
 
 const RUN_MAX: Duration = Duration::from_secs(900);
 

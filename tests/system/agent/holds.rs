@@ -5,13 +5,14 @@ use std::path::PathBuf;
 use std::{env, fs};
 
 use glockwork_testing::needs::has_program;
+use glockwork_testing::output::assert_contains;
 use glockwork_testing::programs::program;
 use glockwork_testing::repository;
 use rustix::process::Signal;
-use tests::process::{Process, until};
+use tests::process::{Process, run, until};
 use tokio::process::Command;
 
-use super::stage::{Agent, LONG_LEASE_MS, Stage, run};
+use super::stage::{Agent, LONG_LEASE_MS, Stage};
 
 /// Long enough for an agent's restart on a busy machine.
 const LEASE_MS: u32 = 4000;
@@ -52,6 +53,15 @@ impl Worker {
     fn start(stage: &Stage, agent: &Agent, line: &[PathBuf], name: &str) -> Self {
         let mut command = stage.program(agent, &line[0]);
         Self(stage.start(name, command.args(&line[1..]).env("STEPS", "100000")))
+    }
+
+    /// Starts a worker that has the lock through the first agent, and a worker that waits through the second.
+    async fn holder_and_waiter(stage: &Stage, agents: [&Agent; 2], line: &[PathBuf]) -> [Self; 2] {
+        let holder = Self::start(stage, agents[0], line, "first");
+        holder.works_for(0.0).await;
+        let waiter = Self::start(stage, agents[1], line, "second");
+        is_queued(stage).await;
+        [holder, waiter]
     }
 
     /// Returns the time and the fencing token of each check that the program has printed.
@@ -97,10 +107,7 @@ async fn is_queued(stage: &Stage) {
 /// Passes the lock between two machines while a server, the network and the agents fail in turn.
 async fn assert_exclusion_under_faults(mut stage: Stage, line: &[PathBuf]) {
     let (mut one, mut two) = (stage.agent("one", &[]).await, stage.agent("two", &[]).await);
-    let first = Worker::start(&stage, &one, line, "first");
-    first.works_for(0.0).await;
-    let second = Worker::start(&stage, &two, line, "second");
-    is_queued(&stage).await;
+    let [first, second] = Worker::holder_and_waiter(&stage, [&one, &two], line).await;
     stage.servers.kill(1).await;
     first.works_for(1.0).await;
     stage.servers.restart(1);
@@ -129,10 +136,7 @@ async fn assert_exclusion_under_faults(mut stage: Stage, line: &[PathBuf]) {
 /// Restarts the agent while a program holds a lock. The program does not reclaim the lock from the new agent.
 async fn assert_exclusion_after_an_agent_restart(stage: Stage, line: &[PathBuf]) {
     let (mut one, two) = (stage.agent("one", &[]).await, stage.agent("two", &[]).await);
-    let first = Worker::start(&stage, &one, line, "first");
-    first.works_for(0.0).await;
-    let second = Worker::start(&stage, &two, line, "second");
-    is_queued(&stage).await;
+    let [first, second] = Worker::holder_and_waiter(&stage, [&one, &two], line).await;
     one.crash().await;
     first.loses_to(&second).await;
 }
@@ -162,10 +166,7 @@ async fn the_python_package_keeps_its_lock_through_an_agent_restart_and_reports_
     };
     let stage = Stage::new(1, LEASE_MS).await;
     let (mut one, mut two) = (stage.agent("one", &[]).await, stage.agent("two", &[]).await);
-    let first = Worker::start(&stage, &one, &line, "first");
-    first.works_for(0.0).await;
-    let mut second = Worker::start(&stage, &two, &line, "second");
-    is_queued(&stage).await;
+    let [first, mut second] = Worker::holder_and_waiter(&stage, [&one, &two], &line).await;
     for agent in [&mut one, &mut two] {
         agent.crash().await;
     }
@@ -173,10 +174,7 @@ async fn the_python_package_keeps_its_lock_through_an_agent_restart_and_reports_
     assert_eq!(second.checks(), []);
     stage.cut("one").await;
     let said = first.loses_to(&second).await;
-    assert!(
-        said.contains("told\n") && said.contains("LockLost: the lock \"nightly\" is lost"),
-        "{said}"
-    );
+    assert_contains(&said, &["told\n", "LockLost: the lock \"nightly\" is lost"]);
     second.0.kill().await;
     // A killed program's lock becomes free.
     stage.until_dlm_says("locks", "no locks").await;
@@ -197,10 +195,7 @@ with locks.hold('nightly') as lock:
     line.splice(1.., ["-c".into(), script.into()]);
     let stage = Stage::new(1, LEASE_MS).await;
     let (one, two) = (stage.agent("one", &[]).await, stage.agent("two", &[]).await);
-    let first = Worker::start(&stage, &one, &line, "first");
-    first.works_for(0.0).await;
-    let second = Worker::start(&stage, &two, &line, "second");
-    is_queued(&stage).await;
+    let [first, second] = Worker::holder_and_waiter(&stage, [&one, &two], &line).await;
     stage.cut("one").await;
     let said = first.loses_to(&second).await;
     assert!(said.contains("ending the process"), "{said}");

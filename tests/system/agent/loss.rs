@@ -7,10 +7,11 @@ use std::fs;
 
 use dlm_core::{Mode, RequestFlags, StatusFlags};
 use dlm_socket::{Call, Kind};
+use glockwork_testing::output::{assert_contains, assert_one_line, text};
 use rustix::io::Errno;
-use tests::process::until;
+use tests::process::{output, run, until};
 
-use super::stage::{LONG_LEASE_MS, Stage, output, request, run, text, try_lock, unlock, wait_for};
+use super::stage::{LONG_LEASE_MS, Stage, request, try_lock, unlock, wait_for};
 
 #[tokio::test]
 async fn a_machine_that_is_cut_off_stops_its_writing_and_keeps_its_locks_until_its_fence() {
@@ -102,11 +103,7 @@ async fn a_machine_without_locks_needs_no_fence() {
     let mut agent = stage.agent("one", &[]).await;
     let handle = agent.open(Kind::Create, "disk").unwrap();
     assert!(agent.process.terminate().await.success());
-    assert!(
-        run(&mut stage.dlm("status"))
-            .await
-            .contains("sessions    none")
-    );
+    assert_contains(&run(&mut stage.dlm("status")).await, &["sessions    none"]);
     assert_eq!(agent.open(Kind::Open, "disk").err(), Some(Errno::NOENT));
     agent.start_again().await;
     wait_for(&handle, request("a", Mode::Nl, RequestFlags::empty())).unwrap();
@@ -203,11 +200,8 @@ async fn an_agent_that_cannot_start_says_why_and_disturbs_no_other() {
             agent.directory.display()
         )))
         .await;
-        let said = text(&ended);
-        assert!(
-            ended.status.code() == Some(1) && said.lines().count() == 1 && said.contains(advice),
-            "{said}"
-        );
+        assert_eq!(ended.status.code(), Some(1), "{ended:?}");
+        assert_one_line(&text(&ended), &[advice]);
     }
     try_lock(&agent.open(Kind::Create, "disk").unwrap(), "a").unwrap();
 }

@@ -7,13 +7,14 @@
 use std::env;
 use std::fs::{self, File};
 
-use glockwork_testing::needs::has_program;
+use glockwork_testing::needs::{LoopDevice, has_program};
+use glockwork_testing::output::text;
 use glockwork_testing::programs::program;
 use glockwork_testing::repository;
-use tests::process::{PATIENCE, Process, until, within};
+use tests::process::{PATIENCE, Process, output, run, until, within};
 use tokio::process::Command;
 
-use super::stage::{Agent, LONG_LEASE_MS, Stage, output, run, text};
+use super::stage::{Agent, LONG_LEASE_MS, Stage};
 
 /// Gives the host its own `/run`, and the agent's files in place of configfs. It first unmounts the copies of other
 /// tests' mounts, which would keep their daemons from ending.
@@ -21,16 +22,6 @@ const HOST: &str = "umount -acil -t fuse.glockwork,fuseblk.glockwork || true
     mount -t tmpfs run /run; mkdir -p /run/lvm /run/lock/lvm
     mount -t tmpfs kernel /sys/kernel; mkdir /sys/kernel/config
     mount --bind -o ro $GLOCKWORK_AGENT/configfs /sys/kernel/config; echo ready; exec sleep infinity";
-
-struct Loop(String);
-
-impl Drop for Loop {
-    fn drop(&mut self) {
-        let _ = std::process::Command::new("losetup")
-            .args(["-d", &self.0])
-            .status();
-    }
-}
 
 struct Host {
     name: &'static str,
@@ -54,10 +45,7 @@ impl Host {
                 .program(&agent, "unshare")
                 .args(["-m", "sh", "-ec", HOST]),
         );
-        until("the host is ready", async || {
-            namespace.log().contains("ready")
-        })
-        .await;
+        namespace.until_it_says("ready").await;
         let mut host = Self {
             name,
             agent,
@@ -116,7 +104,7 @@ const ACTIVATE: &str = "lvchange -aey shared/volume";
 const DEACTIVATE: &str = "lvchange -an shared/volume";
 
 /// Makes the volume group with one volume, which the first host has activated.
-async fn shared_volume_group(servers: usize) -> Option<(Stage, [Host; 2], Loop)> {
+async fn shared_volume_group(servers: usize) -> Option<(Stage, [Host; 2], LoopDevice)> {
     if !has_program(
         "lvmlockd",
         "lvmlockd --version && unshare -m true && losetup --find",
@@ -128,16 +116,13 @@ async fn shared_volume_group(servers: usize) -> Option<(Stage, [Host; 2], Loop)>
         .unwrap()
         .set_len(64 << 20)
         .unwrap();
-    let device = run(Command::new("losetup")
-        .args(["--find", "--show"])
-        .arg(stage.path("disk")))
-    .await;
-    let device = Loop(device.trim().to_owned());
+    let device = LoopDevice::over(&stage.path("disk"), "0").unwrap();
+    let path = device.0.to_str().unwrap();
     let [one, two] = [
-        Host::new(&stage, "one", &device.0).await,
-        Host::new(&stage, "two", &device.0).await,
+        Host::new(&stage, "one", path).await,
+        Host::new(&stage, "two", path).await,
     ];
-    one.must_run(&stage, &format!("vgcreate --shared shared {}", device.0))
+    one.must_run(&stage, &format!("vgcreate --shared shared {path}"))
         .await;
     two.must_run(&stage, "vgchange --lockstart").await;
     one.must_run(&stage, "lvcreate -an -Zn -L 8m -n volume shared")
@@ -254,10 +239,7 @@ async fn the_lockstart_script_starts_a_volume_group_once_a_lock_server_answers()
     command.arg(format!("PATH={}:{path}", programs.display()));
     command.arg(repository("deploy/systemd/glockwork-lockstart"));
     let mut starting = stage.start("lockstart", &mut command);
-    until("the start waits", async || {
-        starting.log().contains("no session")
-    })
-    .await;
+    starting.until_it_says("no session").await;
     stage.servers.restart(1);
     let status = within(5 * PATIENCE, "the start ends", starting.wait()).await;
     assert!(status.success(), "{}", starting.log());

@@ -10,10 +10,10 @@ use dlm_socket::{Call, Handle, Kind};
 use glockwork_testing::machine::{disguise, may_disguise};
 use glockwork_testing::programs::program;
 use rustix::io::Errno;
-use tests::process::until;
+use tests::process::{output, run, until};
 use tokio::process::Command;
 
-use super::stage::{LONG_LEASE_MS, Stage, output, run, try_lock};
+use super::stage::{LONG_LEASE_MS, Stage, try_lock};
 
 #[tokio::test]
 async fn libdlm_keeps_its_locks_through_an_outage_but_a_hold_stream_ends_with_the_lease() {
@@ -35,9 +35,7 @@ async fn libdlm_keeps_its_locks_through_an_outage_but_a_hold_stream_ends_with_th
     let mut lines = BufReader::new(&hold).lines().map(Result::unwrap);
     assert!(lines.any(|line| line.contains(r#""granted":true"#)));
 
-    for server in 1..=3 {
-        stage.servers.kill(server).await;
-    }
+    stage.servers.kill_all().await;
     assert!(lines.any(|line| line.contains(r#""end":"lost""#)));
     agent.until_it_says("paused: ", 1).await;
     let fed = fs::read_to_string(&watchdog).unwrap();
@@ -46,9 +44,7 @@ async fn libdlm_keeps_its_locks_through_an_outage_but_a_hold_stream_ends_with_th
     assert!(!output(&mut status).await.status.success());
     assert_eq!(fs::read_to_string(&watchdog).unwrap(), fed);
 
-    for server in 1..=3 {
-        stage.servers.restart(server);
-    }
+    stage.servers.restart_all();
     agent.until_it_says("resumed: ", 1).await;
     run(&mut status).await;
     until("the watchdog is fed", async || {
@@ -78,10 +74,7 @@ async fn only_a_later_boot_of_the_same_machine_counts_as_a_fence_for_a_dead_agen
         ]);
         command.env("GLOCKWORK_AGENT", stage.path(run));
         let agent = stage.start(run, command.env("GLOCKWORK_SESSIONS", stage.path("disk")));
-        until("the agent has joined", async || {
-            agent.log().contains("has session")
-        })
-        .await;
+        agent.until_it_says("has session").await;
         agent
     };
     let mut first = boot(1, 1, "first").await;

@@ -11,12 +11,11 @@ use dlm_core::{Mode, RequestFlags};
 use dlm_socket::{Addresses, Call, FORCE, Kind};
 use glockwork_testing::effort::is_long;
 use glockwork_testing::needs::has_program;
+use glockwork_testing::output::text;
 use rustix::io::Errno;
-use tests::process::{Process, until};
+use tests::process::{Process, output, run, until};
 
-use super::stage::{
-    Agent, LONG_LEASE_MS, Stage, output, request, run, text, try_lock, unlock, wait_for,
-};
+use super::stage::{Agent, LONG_LEASE_MS, Stage, request, try_lock, unlock, wait_for};
 
 async fn compile(stage: &Stage) -> Option<PathBuf> {
     stage
@@ -32,10 +31,7 @@ async fn holder(stage: &Stage, agent: &Agent, program: &Path, arguments: &[&str]
         arguments[0],
         stage.program(agent, program).arg("holds").args(arguments),
     );
-    until("the program holds its locks", async || {
-        holder.log().contains("holds")
-    })
-    .await;
+    holder.until_it_says("holds").await;
     holder
 }
 

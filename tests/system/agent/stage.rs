@@ -4,19 +4,17 @@
 use std::ffi::OsStr;
 use std::os::unix::fs::{PermissionsExt, symlink};
 use std::path::PathBuf;
-use std::process::{Output, Stdio};
 use std::{env, fs};
 
 use dlm_core::{Mode, RequestFlags};
 use dlm_socket::{Call, Handle, Kind};
 use glockwork_testing::needs::has_program;
-use glockwork_testing::programs::program;
 use glockwork_testing::repository;
 pub(crate) use glockwork_testing::servers::LONG_LEASE_MS;
 use glockwork_testing::servers::Leases;
 use rustix::io::Errno;
 use serde_json::Value;
-use tests::process::{PATIENCE, Process, Servers, until, within};
+use tests::process::{Process, Servers, output, run, until};
 use tokio::process::Command;
 
 pub(crate) struct Stage {
@@ -29,31 +27,6 @@ pub(crate) struct Agent {
     pub(crate) process: Process,
     pub(crate) directory: PathBuf,
     command: Command,
-}
-
-pub(crate) fn text(output: &Output) -> String {
-    String::from_utf8_lossy(&[&output.stdout[..], &output.stderr].concat()).into_owned()
-}
-
-pub(crate) async fn output(command: &mut Command) -> Output {
-    let what = format!("{:?} ends", command.as_std());
-    let running = command.stdin(Stdio::null()).kill_on_drop(true).output();
-    within(5 * PATIENCE, &what, running)
-        .await
-        .expect("the program starts")
-}
-
-/// Runs a command that must succeed, and returns what it has printed.
-pub(crate) async fn run(command: &mut Command) -> String {
-    let output = output(command).await;
-    assert!(
-        output.status.success(),
-        "{:?}: {}\n{}",
-        command.as_std(),
-        output.status,
-        text(&output)
-    );
-    text(&output)
 }
 
 impl Stage {
@@ -86,8 +59,7 @@ impl Stage {
     }
 
     pub(crate) fn dlm(&self, arguments: &str) -> Command {
-        let mut command = Command::new(program("dlm"));
-        command.env("GLOCKWORK_ENDPOINTS", self.servers.endpoints());
+        let mut command = self.servers.dlm_command();
         command.env("GLOCKWORK_LINK", self.link);
         command.env("GLOCKWORK_SESSIONS", self.path("sessions"));
         command.args(arguments.split(' '));
@@ -149,8 +121,7 @@ impl Stage {
         let incarnation =
             |status: &Value| status["cluster"]["servers"][server - 1]["incarnation"].as_u64();
         let before = incarnation(&self.servers.status(server).await.unwrap());
-        self.servers.kill(server).await;
-        self.servers.restart(server);
+        self.servers.crash(server).await;
         let has_recovered = |status: &Value| {
             incarnation(status) > before && status["cluster"]["slots"]["serving"] == 256
         };

@@ -11,16 +11,17 @@ use dlm_socket::Kind;
 use glockwork_proto::wire::agent_client::AgentClient;
 use glockwork_proto::wire::{HoldReply, HoldRequest, hold_request};
 use glockwork_testing::needs::has_program;
+use glockwork_testing::output::text;
 use glockwork_testing::programs::program;
 use rustix::io::Errno;
 use rustix::net::{self, AddressFamily, SocketAddrUnix, SocketFlags, SocketType};
 use rustix::process::{Resource, Rlimit, Uid, prlimit};
-use tests::process::{PATIENCE, until, within};
+use tests::process::{PATIENCE, output, run, until, within};
 use tokio_stream::StreamExt;
 use tonic::transport::{Channel, Endpoint};
 use tonic::{Code, Streaming};
 
-use super::stage::{LONG_LEASE_MS, Stage, output, run, text, try_lock, unlock};
+use super::stage::{LONG_LEASE_MS, Stage, try_lock, unlock};
 
 async fn client(directory: &Path) -> AgentClient<Channel> {
     let endpoint = Endpoint::from_shared(format!("unix://{}/hold", directory.display()));

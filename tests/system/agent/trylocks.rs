@@ -3,11 +3,12 @@
 use std::thread;
 
 use dlm_socket::Kind;
+use glockwork_testing::output::text;
 use rustix::io::Errno;
-use tests::process::until;
+use tests::process::{output, run, until};
 
 use super::holds::python;
-use super::stage::{LONG_LEASE_MS, Stage, output, run, text, try_lock};
+use super::stage::{LONG_LEASE_MS, Stage, try_lock};
 
 /// Tries 20 free locks, and prints the class of each error.
 const TRY_FREE_LOCKS: &str = "from concurrent.futures import ThreadPoolExecutor
@@ -56,7 +57,7 @@ async fn a_free_lock_is_never_called_busy_during_a_recovery() {
 #[tokio::test]
 async fn every_view_shows_a_trylock_that_waits_for_a_fence() {
     let flags = ["--fence-command=false", "--metrics-listen=127.0.0.1:0"];
-    let mut stage = Stage::with_flags(1, LONG_LEASE_MS, &flags).await;
+    let stage = Stage::with_flags(1, LONG_LEASE_MS, &flags).await;
     let (mut dead, alive) = (
         stage.agent("dead", &[]).await,
         stage.agent("alive", &[]).await,

@@ -4,9 +4,10 @@
 use std::fs;
 
 use dlm_socket::Kind;
-use tests::process::until;
+use glockwork_testing::output::assert_one_line;
+use tests::process::{run, until};
 
-use super::stage::{LONG_LEASE_MS, Stage, run, try_lock};
+use super::stage::{LONG_LEASE_MS, Stage, try_lock};
 
 /// Starts an agent that must fail, and returns its error line.
 async fn refusal(stage: &Stage, name: &str, flags: &str) -> String {
@@ -15,10 +16,8 @@ async fn refusal(stage: &Stage, name: &str, flags: &str) -> String {
     let mut agent = stage.start(name, &mut command);
     until("the agent has ended", async || agent.ended().is_some()).await;
     let said = agent.log();
-    assert!(
-        agent.wait().await.code() == Some(1) && said.lines().count() == 1,
-        "{said}"
-    );
+    assert_eq!(agent.wait().await.code(), Some(1), "{said}");
+    assert_one_line(&said, &[]);
     said
 }
 

@@ -6,19 +6,11 @@ use dlm_admin::health;
 use dlm_locks::Servers;
 use rustix::process::Signal;
 use tests::cluster::has_userfaultfd;
-use tests::process::{PATIENCE, Process};
+use tests::process::PATIENCE;
 
 use super::site::{AGENT, SERVER, Site, authority, cert_flags, free, member, tls, word_after};
 
-async fn node(site: &Site, server: &str, options: &str) -> (Process, String) {
-    site.succeeds("fs-node mkfs -q -j 1 -J 8 -t test:glockwork volume 64m")
-        .await;
-    let mut node = site.start(&format!(
-        "fs-node run --volume volume --endpoints {server} {options}"
-    ));
-    let at = word_after(&mut node, "accepts commands at ").await;
-    (node, at)
-}
+const NODE: &str = "fs-node run --volume volume";
 
 #[tokio::test]
 async fn a_server_an_agent_and_a_client_take_renewed_files_by_themselves() {
@@ -102,7 +94,8 @@ async fn a_node_takes_renewed_files_and_keeps_its_session() {
     let site = Site::new();
     site.issue(&authority(), &["server", "node"]);
     let (at, _server) = site.tls_server().await;
-    let (mut node, at) = node(&site, &at, &tls("node")).await;
+    let run = format!("{NODE} --endpoints {at} {}", tls("node"));
+    let (at, mut node) = site.node(&run).await;
     site.issue(&authority(), &["server", "node", "client"]);
     node.signal(Signal::HUP);
     word_after(&mut node, "reloaded the certificates").await;
@@ -119,7 +112,7 @@ async fn sighup_does_not_end_a_service_that_has_no_tls() {
     word_after(&mut agent, "listens on").await;
     let mut all = vec![agent, server];
     if has_userfaultfd() {
-        all.insert(0, node(&site, &at, "").await.0);
+        all.insert(0, site.node(&format!("{NODE} --endpoints {at}")).await.1);
     }
     for process in &mut all {
         process.signal(Signal::HUP);
@@ -166,13 +159,9 @@ async fn client_conf_is_enough_to_reach_the_servers_and_a_node_on_loopback() {
     assert!(overridden.contains("127.0.0.1:1"), "{overridden}");
 
     if has_userfaultfd() {
-        site.succeeds("fs-node mkfs -q -j 1 -J 8 -t test:glockwork volume 64m")
-            .await;
         // The certificate does not name this address.
-        let mut node = site.start(&with_file(
-            "fs-node run --volume volume --listen 127.0.0.9:0",
-        ));
-        word_after(&mut node, "accepts commands at ").await;
+        let line = with_file(&format!("{NODE} --listen 127.0.0.9:0"));
+        let _node = site.node(&line).await;
         run("dlm node glocks node").await.unwrap();
     }
     site.write("client.conf", "endpoints: a");

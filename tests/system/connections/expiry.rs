@@ -5,6 +5,7 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use glockwork_testing::needs::has_installed;
 use glockwork_testing::net::get;
+use glockwork_testing::output::assert_contains;
 use rcgen::{BasicConstraints, CertificateParams, CertifiedIssuer, DnType, IsCa, KeyPair};
 use tests::cluster::has_userfaultfd;
 
@@ -17,8 +18,7 @@ fn in_days(days: u64) -> SystemTime {
 async fn status(site: &Site, at: &str) -> String {
     let line = format!("dlm status --endpoints {at} {}", cert_flags("client"));
     site.succeeds(&line).await;
-    let output = site.command(&line).output().await.unwrap();
-    String::from_utf8(output.stdout).unwrap()
+    site.printed(&line).await
 }
 
 /// Checks that the metrics at `at` give `until` as the certificate's expiry, and that promtool accepts them all.
@@ -57,23 +57,18 @@ async fn a_server_a_node_and_a_client_warn_until_their_certificates_are_renewed(
     assert!(check.status.success());
     assert!(String::from_utf8_lossy(&check.stderr).contains(&warning("server")));
 
-    let mut server = site.start(&command);
-    let at = word_after(&mut server, "serving on ").await;
+    let (at, mut server) = site.server(&command).await;
     word_after(&mut server, &warning("server")).await;
     let said = status(&site, &at).await;
     for (whose, name) in [("server 1", "server"), ("this client", "client")] {
-        assert!(
-            said.contains(&format!("{whose}: {}", warning(name))),
-            "{said}"
-        );
+        assert_contains(&said, &[&format!("{whose}: {}", warning(name))]);
     }
     let page = word_after(&mut server, "metrics are at http://").await;
     check_metrics(&site, &page, soon).await;
     if has_userfaultfd() {
-        site.succeeds("fs-node mkfs -q -j 1 -J 8 -t test:glockwork volume 64m")
-            .await;
         let options = format!("--endpoints {at} --http-listen 127.0.0.1:0 {}", tls("node"));
-        let mut node = site.start(&format!("fs-node run --volume volume {options}"));
+        let run = format!("fs-node run --volume volume {options}");
+        let (_, mut node) = site.node(&run).await;
         word_after(&mut node, &warning("node")).await;
         check_metrics(
             &site,

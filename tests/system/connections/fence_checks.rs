@@ -1,10 +1,11 @@
 //! Tests the servers' periodic checks of their fence agents, which must not harm the fence that they check.
 
 use std::fs;
-use std::os::unix::fs::PermissionsExt;
 
-use dlm_locks::{Client, ClusterOptions, ConnectOptions};
+use dlm_locks::ClusterOptions;
+use glockwork_testing::child::write_program;
 use tempfile::TempDir;
+use tests::cluster::connect;
 use tests::process::{Servers, until};
 
 /// A fence agent that logs the calling server's process, the action and the plug. If the file `off` exists, it reports
@@ -30,8 +31,7 @@ impl Switch {
     async fn with(file: &str) -> Self {
         let dir = tempfile::tempdir().unwrap();
         let (agent, config) = (dir.path().join("fence_site"), dir.path().join("config"));
-        fs::write(&agent, AGENT).unwrap();
-        fs::set_permissions(&agent, PermissionsExt::from_mode(0o755)).unwrap();
+        write_program(&agent, AGENT);
         fs::write(dir.path().join(file), "").unwrap();
         let table = |(number, check): (u32, &str)| {
             format!(
@@ -61,13 +61,8 @@ impl Switch {
 
     async fn until_status_has(&self, words: &str, times: usize) {
         until(words, async || {
-            let output = self
-                .servers
-                .dlm(&self.servers.endpoints(), &["status"])
-                .await;
-            output.is_some_and(|it| {
-                String::from_utf8_lossy(&it.stdout).matches(words).count() == times
-            })
+            let status = self.servers.printed(&["status"]).await;
+            status.is_some_and(|status| status.matches(words).count() == times)
         })
         .await;
     }
@@ -96,10 +91,7 @@ async fn only_the_leader_logs_in_and_a_refused_login_is_not_repeated() {
 #[tokio::test]
 async fn no_leader_trusts_an_agent_that_has_reported_a_running_host_as_off() {
     let mut switch = Switch::with("off").await;
-    let (servers, name) = (switch.servers.endpoints().parse().unwrap(), "h1".into());
-    let node = Client::connect(ConnectOptions { servers, name })
-        .await
-        .unwrap();
+    let node = connect(&switch.servers.endpoints(), "h1").await;
     let fenced = ClusterOptions {
         fenced: true,
         ..ClusterOptions::default()
@@ -113,12 +105,8 @@ async fn no_leader_trusts_an_agent_that_has_reported_a_running_host_as_off() {
 
     node.abandon("it stalls");
     // No server can find the wrong table out again, so only their logs have the fact.
-    for number in switch.servers.numbers() {
-        switch.servers.kill(number).await;
-    }
-    for number in switch.servers.numbers() {
-        switch.servers.restart(number);
-    }
+    switch.servers.kill_all().await;
+    switch.servers.restart_all();
     switch.servers.ready().await;
     let endpoints = switch.servers.endpoints();
     let is_evicted = async || {

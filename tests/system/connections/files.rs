@@ -2,6 +2,7 @@
 
 use std::fs;
 
+use glockwork_testing::net::get;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 
@@ -10,8 +11,8 @@ use super::site::{SERVER, Site, free, member, word_after};
 #[tokio::test]
 async fn a_server_raises_its_limit_and_says_if_it_still_runs_out() {
     let site = Site::new();
-    let mut server = site.start(&format!("prlimit --nofile=100:900 {SERVER}"));
-    let at = word_after(&mut server, "serving on ").await;
+    let limited = format!("prlimit --nofile=100:900 {SERVER}");
+    let (at, mut server) = site.server(&limited).await;
     let pid = server.pid().unwrap().as_raw_nonzero();
     let limits = fs::read_to_string(format!("/proc/{pid}/limits")).unwrap();
     let line = limits.lines().find(|line| line.contains("open files"));
@@ -51,12 +52,7 @@ async fn a_server_at_its_file_limit_refuses_clients_and_reserves_descriptors_for
     // Founding a cluster takes connections in both directions, and new files on the disk.
     let _second = site.start(&member(2, &all));
     word_after(&mut full, "serving on").await;
-    let (mut monitor, mut answer) = (TcpStream::connect(http).await.unwrap(), String::new());
-    monitor
-        .write_all(b"GET /metrics HTTP/1.0\r\n\r\n")
-        .await
-        .unwrap();
-    monitor.read_to_string(&mut answer).await.unwrap();
+    let answer = get(&http, "/metrics").unwrap();
     assert!(answer.contains(" 200 "), "{answer}");
     drop(crowd);
     site.succeeds(&health).await;

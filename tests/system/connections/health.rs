@@ -4,7 +4,8 @@
 use std::io::{self, BufRead, BufReader, Write};
 use std::thread;
 
-use rustix::process::{Pid, Signal, kill_process};
+use glockwork_testing::child::signal;
+use rustix::process::Signal;
 use tests::process::PATIENCE;
 use tokio::time::{Duration, sleep, timeout};
 
@@ -40,8 +41,7 @@ async fn without_an_address_all_endpoints_are_checked() {
 #[tokio::test]
 async fn a_server_exits_if_its_thread_blocks_but_not_after_an_equally_long_sigstop() {
     let (site, [at]) = (Site::new(), free("127.0.71.4"));
-    let mut stopped = site.start(SERVER);
-    let stopped_at = word_after(&mut stopped, "serving on ").await;
+    let (stopped_at, mut stopped) = site.server(SERVER).await;
     stopped.stop();
 
     let (unread, mut log) = io::pipe().unwrap();
@@ -52,10 +52,9 @@ async fn a_server_exits_if_its_thread_blocks_but_not_after_an_equally_long_sigst
     assert!(lines.any(|line| line.unwrap().contains("serving on")));
     // Once the pipe is full, the next line of the log blocks the server's thread. SIGHUP causes one.
     thread::spawn(move || while log.write_all(&[b'\n'; 4096]).is_ok() {});
-    let pid = Pid::from_raw(stalling.id().unwrap().try_into().unwrap()).unwrap();
     let ends = async {
         while stalling.try_wait().unwrap().is_none() {
-            kill_process(pid, Signal::HUP).unwrap();
+            signal(&stalling, Signal::HUP);
             sleep(Duration::from_millis(100)).await;
         }
     };

@@ -7,7 +7,7 @@ use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tonic::Code;
 
-use super::site::{SERVER, Site, authority, word_after};
+use super::site::{SERVER, Site, authority};
 
 const PING: [u8; 5] = [2, 0, 0, 0, 0];
 const PONG: [u8; 5] = [3, 0, 0, 0, 0];
@@ -31,8 +31,7 @@ async fn ends(mut link: impl AsyncRead + AsyncWrite + Unpin, record: &[u8]) -> (
 #[tokio::test]
 async fn a_server_answers_the_preface_and_names_the_error_in_a_bad_record() {
     let site = Site::new();
-    let mut server = site.start(SERVER);
-    let at = word_after(&mut server, "serving on ").await;
+    let (at, _server) = site.server(SERVER).await;
     for (record, code, words) in [
         (&[0, 0, 0, 0, 0][..], Code::InvalidArgument, "hello"),
         (&[0, 0, 0, 0, 1, 0xff], Code::InvalidArgument, "frame"),

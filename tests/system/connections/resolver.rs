@@ -37,11 +37,8 @@ async fn a_failover_needs_no_resolver() {
     let dlm = |id| format!("{there} dlm --endpoints dlm{id}:717{id}");
     site.succeeds(&format!("{} lock ready -- true", dlm(1)))
         .await;
-    let status = site
-        .command(&format!("{} status --json", dlm(1)))
-        .output()
-        .await;
-    let status: serde_json::Value = serde_json::from_slice(&status.unwrap().stdout).unwrap();
+    let status = site.printed(&format!("{} status --json", dlm(1))).await;
+    let status: serde_json::Value = status.parse().unwrap();
     let leader = status["leader"].as_u64().expect("a leader") as usize;
     site.write(
         "work",

@@ -20,13 +20,9 @@ const VOLUME: (bool, bool) = (false, true);
 const LEASES: Leases = Leases::Of(3000);
 
 async fn start(site: &Site, at: &str, more: &str) -> Process {
-    let state = site.path("state");
-    let mut server = site.start(&format!(
-        "STATE_DIRECTORY={} dlm-server --listen {at} {more}",
-        state.display()
-    ));
-    word_after(&mut server, "serving on ").await;
-    server
+    let state = site.path("state").display().to_string();
+    let line = format!("STATE_DIRECTORY={state} dlm-server --listen {at} {more}");
+    site.server(&line).await.1
 }
 
 fn options((fenced, replayed): (bool, bool)) -> ClusterOptions {
@@ -127,8 +123,7 @@ async fn a_server_without_a_persistent_state_directory_refuses_fenced_lockspaces
         mount -t tmpfs -o ro none /var/tmp; mount -t tmpfs none /tmp
         exec /proc/self/fd/3 --listen 127.0.0.1:0",
     );
-    let mut server = site.start("unshare -m sh -e homeless dlm-server");
-    let at = word_after(&mut server, "serving on ").await;
+    let (at, mut server) = site.server("unshare -m sh -e homeless dlm-server").await;
     let client = connect(&at, "lvm").await;
     let refused = client.lockspace_with("lvm", options(FENCED)).await;
     assert!(refused.is_err());

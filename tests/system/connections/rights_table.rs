@@ -297,8 +297,7 @@ async fn every_method_needs_the_right_that_the_manual_says() {
 async fn commands(site: &Site) -> BTreeSet<String> {
     let (mut open, mut found) = (vec![String::new()], BTreeSet::new());
     while let Some(command) = open.pop() {
-        let help = site.command(&format!("dlm {command} -h")).output().await;
-        let help = String::from_utf8(help.unwrap().stdout).unwrap();
+        let help = site.printed(&format!("dlm {command} -h")).await;
         let names = tests::reference::commands(&help);
         open.extend(names.iter().map(|name| format!("{command} {name}")));
         if !help

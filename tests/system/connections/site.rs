@@ -148,10 +148,23 @@ impl Site {
         .unwrap()
     }
 
-    /// Starts a lone server with the certificate `server`. Returns its address once it serves.
-    pub(crate) async fn tls_server(&self) -> (String, Process) {
-        let mut server = self.start(&format!("{SERVER} {}", tls("server")));
+    /// Starts a lock server. Returns its address once it serves.
+    pub(crate) async fn server(&self, line: &str) -> (String, Process) {
+        let mut server = self.start(line);
         (word_after(&mut server, "serving on ").await, server)
+    }
+
+    /// Starts a lone server with the certificate `server`.
+    pub(crate) async fn tls_server(&self) -> (String, Process) {
+        self.server(&format!("{SERVER} {}", tls("server"))).await
+    }
+
+    /// Formats the file `volume`, and starts a node that uses it. Returns the node's address once it accepts commands.
+    pub(crate) async fn node(&self, line: &str) -> (String, Process) {
+        let mkfs = "fs-node mkfs -q -j 1 -J 8 -t test:glockwork volume 64m";
+        self.succeeds(mkfs).await;
+        let mut node = self.start(line);
+        (word_after(&mut node, "accepts commands at ").await, node)
     }
 
     /// Reads the files that [`Self::issue`] wrote.
@@ -166,6 +179,12 @@ impl Site {
         let output = output.expect(line).unwrap();
         let said = String::from_utf8_lossy(&output.stderr).into_owned();
         output.status.success().then_some(()).ok_or(said)
+    }
+
+    /// Runs a command, and returns its standard output, whatever its exit status.
+    pub(crate) async fn printed(&self, line: &str) -> String {
+        let output = self.command(line).output().await.unwrap();
+        String::from_utf8(output.stdout).unwrap()
     }
 
     /// Repeats a command until it succeeds.

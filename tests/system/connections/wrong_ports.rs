@@ -62,8 +62,8 @@ async fn both_sides_report_why_a_certificate_is_refused() {
 async fn both_sides_say_that_the_port_is_wrong() {
     let site = Site::new();
     site.issue(&authority(), &["client"]);
-    let mut server = site.start(&format!("{SERVER} --http-listen 127.0.0.1:0"));
-    let at = word_after(&mut server, "serving on ").await;
+    let with_page = format!("{SERVER} --http-listen 127.0.0.1:0");
+    let (at, mut server) = site.server(&with_page).await;
     let http = word_after(&mut server, "the page is at http://").await;
     let ssh = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let ssh_at = ssh.local_addr().unwrap().to_string();

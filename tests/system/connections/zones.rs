@@ -67,11 +67,9 @@ async fn a_cluster_runs_on_link_local_addresses() {
     if !has_userfaultfd() {
         return;
     }
-    site.succeeds("fs-node mkfs -q -j 1 -J 8 -t test:glockwork volume 64m")
-        .await;
-    let mut node = site.start(&format!(
+    let run = format!(
         "{left} fs-node run {client} --volume volume --endpoints [fe80::1%left]:7170 --listen [fe80::1%left]:0"
-    ));
-    word_after(&mut node, "accepts commands").await;
+    );
+    let _node = site.node(&run).await;
     site.succeeds(&format!("{dlm} node glocks node")).await;
 }

@@ -9,8 +9,8 @@ use rustix::process::{Pid, Signal, kill_process};
 use tests::process::until;
 use tokio::time::sleep;
 
-use super::programs::{check_hooks, compile_endings, run};
-use super::{finish, on_volume, start};
+use super::programs::{check_hooks, compile_endings};
+use super::{finish, on_volume, run, start};
 
 /// The node cannot leave while the lock server is stopped, so the process lingers after the signal.
 #[tokio::test]

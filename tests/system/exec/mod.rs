@@ -4,16 +4,18 @@ mod like_local;
 mod programs;
 
 use std::os::unix::fs::PermissionsExt;
-use std::process::{Output, Stdio};
+use std::process::Stdio;
 use std::{env, fs};
 
 use dlm_admin::inspect;
+use glockwork_testing::child::signal;
 use glockwork_testing::needs::has_installed;
+use glockwork_testing::output::{assert_one_line, text};
 use glockwork_testing::programs::program;
 use glockwork_testing::repository;
-use rustix::process::{Pid, Signal, kill_process};
+use rustix::process::Signal;
 use tests::cluster::has_userfaultfd;
-use tests::process::{Nodes, PATIENCE, Servers, until, within};
+use tests::process::{self, Nodes, PATIENCE, Servers, until, within};
 use tokio::process::{Child, Command};
 
 use crate::workload::document;
@@ -26,13 +28,7 @@ async fn on_volume(needed: &str, test: impl AsyncFnOnce(&Servers)) {
     let servers = Servers::new(1, &["--allow-faults"]).await;
     let mut mkfs = Command::new(program("fs-node"));
     mkfs.args("mkfs -q -j 2 -J 8 -t test:exec own 256m".split(' '));
-    assert!(
-        mkfs.current_dir(servers.dir())
-            .status()
-            .await
-            .unwrap()
-            .success()
-    );
+    process::run(mkfs.current_dir(servers.dir())).await;
     within(PATIENCE * 3, "the test", test(&servers)).await;
 }
 
@@ -50,14 +46,14 @@ fn start(servers: &Servers, flags: &[&str], command: &[&str]) -> Child {
 
 /// Checks a command's exit status, and returns all that it has printed.
 async fn finish(command: Child, code: i32) -> String {
-    let Output {
-        status,
-        stdout,
-        stderr,
-    } = command.wait_with_output().await.unwrap();
-    let said = String::from_utf8_lossy(&[stdout, stderr].concat()).into_owned();
-    assert_eq!(status.code(), Some(code), "{said}");
+    let output = command.wait_with_output().await.unwrap();
+    let said = text(&output);
+    assert_eq!(output.status.code(), Some(code), "{said}");
     said
+}
+
+async fn run(servers: &Servers, command: &[&str], code: i32) -> String {
+    finish(start(servers, &[], command), code).await
 }
 
 fn cross_fio() -> String {
@@ -89,11 +85,7 @@ async fn fio_deadlocks_under_block_and_finishes_verified_under_the_other_policie
         };
         until("a deadlock", is_deadlocked).await;
         for node in stuck {
-            kill_process(
-                Pid::from_raw(node.id().unwrap() as i32).unwrap(),
-                Signal::INT,
-            )
-            .unwrap();
+            signal(&node, Signal::INT);
             let said = finish(node, 130).await;
             assert!(!said.contains("without leaving"), "{said}");
         }
@@ -124,12 +116,9 @@ async fn fio_deadlocks_under_block_and_finishes_verified_under_the_other_policie
 #[tokio::test]
 async fn served_calls_answer_as_on_a_local_filesystem_and_all_others_fail() {
     on_volume("python3", async |servers| {
-        finish(
-            start(
-                servers,
-                &[],
-                &["python3", "-c", include_str!("calls.py"), "."],
-            ),
+        run(
+            servers,
+            &["python3", "-c", include_str!("calls.py"), "."],
             0,
         )
         .await;
@@ -140,18 +129,14 @@ async fn served_calls_answer_as_on_a_local_filesystem_and_all_others_fail() {
 #[tokio::test]
 async fn asynchronous_io_forks_and_static_programs_fail() {
     on_volume("fio", async |servers| {
-        finish(
-            start(servers, &[], &["fallocate", "-l", "1m", "/glockwork/x"]),
-            0,
-        )
-        .await;
+        run(servers, &["fallocate", "-l", "1m", "/glockwork/x"], 0).await;
         for (options, says) in [
             ("--thread --ioengine=libaio", "fs-node: io_submit: "),
             ("--thread --ioengine=posixaio", "fs-node: aio_write64: "),
             ("--ioengine=psync", "a forked child"),
         ] {
             let line = format!("fio --name=a --filename=/glockwork/x --rw=write {options}");
-            let said = finish(start(servers, &[], &["sh", "-c", &line]), 1).await;
+            let said = run(servers, &["sh", "-c", &line], 1).await;
             assert!(said.contains(says), "{said}");
         }
         // This is the head of an ELF program without an interpreter.
@@ -164,7 +149,7 @@ async fn asynchronous_io_forks_and_static_programs_fail() {
             (&["--directory", "/tmp"], "true", "/tmp exists"),
         ] {
             let said = finish(start(servers, flags, &[command]), 1).await;
-            assert!(said.contains(says) && said.lines().count() == 1, "{said}");
+            assert_one_line(&said, &[says]);
         }
     })
     .await;
@@ -178,20 +163,13 @@ async fn changes_outlive_an_exit_an_exec_and_a_signal_and_a_crash_is_reported() 
             ("exec true", 0),
             ("kill $$; while :; do :; done", 143),
         ] {
-            finish(
-                start(
-                    servers,
-                    &[],
-                    &["sh", "-c", &format!("echo {code} >>/glockwork/log; {end}")],
-                ),
-                code,
-            )
-            .await;
+            let script = format!("echo {code} >>/glockwork/log; {end}");
+            run(servers, &["sh", "-c", &script], code).await;
         }
-        let said = finish(start(servers, &[], &["cat", "/glockwork/log"]), 0).await;
+        let said = run(servers, &["cat", "/glockwork/log"], 0).await;
         assert!(said.starts_with("7\n0\n143\n"), "{said}");
         let crash = "sh -c 'echo lost >/glockwork/log; kill -9 $$'; true";
-        let said = finish(start(servers, &[], &["sh", "-c", crash]), 1).await;
+        let said = run(servers, &["sh", "-c", crash], 1).await;
         assert!(said.contains("had not synced are lost"), "{said}");
     })
     .await;
@@ -203,13 +181,12 @@ async fn a_workload_runs_a_program_on_all_nodes_under_each_policy() {
         let mut nodes = Nodes::start(servers, 2, &[]).await;
         nodes.found(2, &[]).await;
         let programs = program("fs-node").with_file_name("");
-        let mut dlm = servers.dlm_command(&servers.endpoints());
+        let mut dlm = servers.dlm_command();
         dlm.env(
             "PATH",
             format!("{}:{}", programs.display(), env::var("PATH").unwrap()),
         );
-        dlm.env("GLOCKWORK_ENDPOINTS", servers.endpoints())
-            .env("GLOCKWORK_VOLUME", nodes.volume());
+        dlm.env("GLOCKWORK_VOLUME", nodes.volume());
         dlm.args([
             "workload",
             "--control",
@@ -233,7 +210,7 @@ async fn a_workload_runs_a_program_on_all_nodes_under_each_policy() {
         let mut saved = Vec::from_iter(saved.map(|it| it.unwrap().path()));
         saved.sort();
         assert!(saved[0].join("deadlock.svg").exists());
-        let mut report = servers.dlm_command(&servers.endpoints());
+        let mut report = servers.dlm_command();
         let table = report
             .args(["workload", "report"])
             .args(saved)

@@ -8,14 +8,10 @@ use glockwork_testing::needs::has_installed;
 use glockwork_testing::programs::program;
 use glockwork_testing::repository;
 use rustix::process::{Pid, Signal, kill_process};
-use tests::process::{Servers, until};
+use tests::process::{self, Servers, until};
 use tokio::process::Command;
 
-use super::{finish, on_volume, start};
-
-pub(super) async fn run(servers: &Servers, command: &[&str], code: i32) -> String {
-    finish(start(servers, &[], command), code).await
-}
+use super::{finish, on_volume, run, start};
 
 pub(super) async fn check_hooks(servers: &Servers, mode: &str) -> String {
     let library = program("libglockwork_preload.so").display().to_string();
@@ -31,13 +27,7 @@ pub(super) async fn compile_endings(servers: &Servers) {
     let mut cc = Command::new("cc");
     cc.args(["-pthread", "-o", "endings"])
         .arg(repository("tests/system/exec/endings.c"));
-    assert!(
-        cc.current_dir(servers.dir())
-            .status()
-            .await
-            .unwrap()
-            .success()
-    );
+    process::run(cc.current_dir(servers.dir())).await;
 }
 
 #[tokio::test]
@@ -143,7 +133,7 @@ async fn check_commands(servers: &Servers, stuck: &str) {
         ("/glockwork/z", "no file is known"),
         ("/glockwork/log", "filters hide: 1"),
     ] {
-        let mut dlm = servers.dlm_command(&servers.endpoints());
+        let mut dlm = servers.dlm_command();
         let said = dlm.args(["graph", "--resource", path]).output().await;
         let said = String::from_utf8(said.unwrap().stdout).unwrap();
         assert!(

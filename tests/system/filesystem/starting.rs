@@ -4,6 +4,7 @@ use std::os::unix::fs::FileExt;
 
 use fs_node::Policy::Ordered;
 use glockwork_testing::net::get;
+use glockwork_testing::output::assert_contains;
 use glockwork_testing::wait::until;
 use glockwork_volume::{Access, Device};
 use rustix::process::Signal;
@@ -56,11 +57,8 @@ fn a_node_terminated_while_another_has_its_name_leaves_a_clean_journal() {
     assert_eq!(sessions(&cluster), ["twin"]);
 
     first.signal(Signal::HUP);
-    assert!(
-        get(&http, "/metrics")
-            .unwrap_or_default()
-            .contains("glockwork_node_replays_total 0")
-    );
+    let metrics = get(&http, "/metrics").unwrap_or_default();
+    assert_contains(&metrics, &["glockwork_node_replays_total 0"]);
     first.signal(Signal::TERM);
     assert_eq!(first.exit_code(), Some(0));
     let next = cluster.node("next", Ordered);

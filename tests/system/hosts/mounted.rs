@@ -10,7 +10,8 @@ use dlm_admin::nodes::only_volume;
 use fs_core::tenure::{BEAT_OFFSET, SECTOR_BYTES};
 use fs_node::Policy::Ordered;
 use fs_node::store::writer_name;
-use glockwork_testing::needs::has;
+use glockwork_testing::needs::{LoopDevice, has};
+use glockwork_testing::output::{assert_contains, assert_one_line};
 use glockwork_testing::programs::program;
 use glockwork_volume::{Access, Device, Usage, Use};
 use rustix::fs::{CWD, FileType, Mode, mknodat};
@@ -29,11 +30,7 @@ const READERS: [&str; 3] = ["inspect", "replay --dry-run", "quotacheck --dry-run
 const HERE: &str = "a node has it mounted";
 
 fn assert_refused(command: &mut Command, why: &str) {
-    let said = assert_exit(command, 1);
-    assert!(
-        said.contains(why) && said.lines().count() == 1,
-        "{command:?}: {said}"
-    );
+    assert_one_line(&assert_exit(command, 1), &[why]);
 }
 
 /// Reads the volume, except for the heartbeat sector that a running node keeps changing.
@@ -50,10 +47,7 @@ fn assert_left_alone(cluster: &Cluster, path: &Path, why: &str) {
     }
     for reader in READERS {
         let said = assert_exit(&mut cluster.command(reader, path), 0);
-        assert!(
-            said.contains("warning") && said.contains(why),
-            "{reader}: {said}"
-        );
+        assert_contains(&said, &["warning", why]);
     }
     assert_exit(&mut cluster.command("mkfs --if-missing", path), 0);
     assert!(contents(path) == before, "the volume was changed");
@@ -129,41 +123,16 @@ fn writing_command_excludes_mounts_and_other_writers() {
     start_node(&mut run);
 }
 
-struct Loop(PathBuf);
-
-impl Loop {
-    fn over(path: &Path, offset: &str) -> Result<Self, String> {
-        let mut losetup = Command::new("losetup");
-        losetup
-            .args(["--find", "--show", "--offset", offset])
-            .arg(path);
-        let output = losetup.output().map_err(|error| error.to_string())?;
-        match output.status.success() {
-            true => Ok(Self(String::from_utf8_lossy(&output.stdout).trim().into())),
-            false => Err(String::from_utf8_lossy(&output.stderr).into()),
-        }
-    }
-}
-
-impl Drop for Loop {
-    fn drop(&mut self) {
-        let _ = Command::new("losetup")
-            .arg("--detach")
-            .arg(&self.0)
-            .status();
-    }
-}
-
 #[test]
 fn mount_is_detected_through_every_path_to_the_device() {
     let Some(cluster) = new_cluster() else { return };
-    let first = Loop::over(&cluster.volume(), "0");
+    let first = LoopDevice::over(&cluster.volume(), "0");
     if !has("loop", first.as_ref()) {
         return;
     }
     let first = first.expect("a loop device");
     let [second, part, other_part] = ["0", "1M", "24M"]
-        .map(|offset| Loop::over(&cluster.volume(), offset).expect("a loop device"));
+        .map(|offset| LoopDevice::over(&cluster.volume(), offset).expect("a loop device"));
     // A container has device files of its own.
     let devices = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).expect("a directory");
     let (twin, number) = (

@@ -13,8 +13,6 @@ use tokio::net::TcpStream;
 pub(super) struct Crowd {
     pub(super) servers: Servers,
     pub(super) at: dlm_locks::Servers,
-    /// The HTTP address of each server.
-    pages: Vec<String>,
     /// Keeps the sessions and their locks alive.
     kept: Vec<Box<dyn Send + Sync>>,
     pub(super) locks: usize,
@@ -39,13 +37,7 @@ impl Crowd {
         servers
             .until(1, "has shared the slots out", is_settled)
             .await;
-        let pages = servers.numbers().map(|number| {
-            let said = servers.process(number).log();
-            let (_, rest) = said.split_once("the page is at http://").unwrap();
-            rest.split('/').next().unwrap().to_owned()
-        });
         Self {
-            pages: pages.collect(),
             at: dlm_locks::Servers::parse(&servers.endpoints()).unwrap(),
             servers,
             kept: Vec::new(),
@@ -99,7 +91,7 @@ impl Crowd {
 
     /// Runs `dlm`, and returns its output or its error message.
     pub(super) async fn dlm(&self, line: &str) -> Result<String, String> {
-        let mut command = self.servers.dlm_command(&self.servers.endpoints());
+        let mut command = self.servers.dlm_command();
         let output = command.args(line.split(' ')).output().await.unwrap();
         let said = String::from_utf8([output.stdout, output.stderr].concat()).unwrap();
         if output.status.success() {
@@ -110,7 +102,9 @@ impl Crowd {
     }
 
     pub(super) async fn request(&self, server: usize, path: &str) -> TcpStream {
-        let mut connection = TcpStream::connect(&self.pages[server - 1]).await.unwrap();
+        let mut connection = TcpStream::connect(self.servers.http_address(server))
+            .await
+            .unwrap();
         let request = format!("GET {path} HTTP/1.1\r\nHost: test\r\n\r\n");
         connection.write_all(request.as_bytes()).await.unwrap();
         connection

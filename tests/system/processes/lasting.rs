@@ -20,7 +20,7 @@ async fn until_warns(stage: &mut Stage, server: usize, words: &str) {
     stage.servers.until(server, words, warns).await;
 }
 
-async fn until_health(stage: &mut Stage, server: usize, code: &str) {
+async fn until_health(stage: &Stage, server: usize, code: &str) {
     let head = format!("HTTP/1.1 {code}");
     until(&head, async || {
         stage
@@ -92,10 +92,10 @@ async fn a_late_leader_leaves_the_lead_and_its_slots_to_the_others() {
         stage.until_all_granted("without it").await;
         until_warns(&mut stage, late % 3 + 1, &format!("server {late} is late")).await;
         until_warns(&mut stage, late % 3 + 1, "it takes no slots").await;
-        until_health(&mut stage, late, "503").await;
+        until_health(&stage, late, "503").await;
         stage.servers.fault(late, &["heal"], true).await;
         stage.until_balanced().await;
-        until_health(&mut stage, late, "200").await;
+        until_health(&stage, late, "200").await;
         assert_only_ended(&stage.verify().await, &[]);
     })
     .await;

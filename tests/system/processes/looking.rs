@@ -10,6 +10,7 @@ use dlm_admin::inspect;
 use dlm_locks::{LockError, LockspaceOptions, Mode};
 use dlm_server::limits::LOOKS_MAX;
 use glockwork_testing::effort::is_long;
+use glockwork_testing::output::assert_contains;
 use tests::process::{PATIENCE, run_alone};
 use tokio::io::{AsyncBufReadExt, BufReader, copy, sink};
 use tokio::time::sleep;
@@ -81,7 +82,7 @@ fn assert_answered_or_late(query: &str, output: &Output) {
 /// `dlm lock` has been timed often enough.
 async fn time_under_queries(crowd: &Crowd, rounds: usize, lists: [&[&str]; 3]) -> String {
     let dlm = |line: &str| {
-        let mut command = crowd.servers.dlm_command(&crowd.servers.endpoints());
+        let mut command = crowd.servers.dlm_command();
         command
             .args(line.split(' '))
             .stdout(Stdio::null())
@@ -135,10 +136,7 @@ async fn assert_inspection_is_harmless(crowd: &Crowd) {
         "dlm lock, nobody looks: {}",
         time_locks(crowd, |done| done < rounds / 5).await
     );
-    let (began, mut command) = (
-        Instant::now(),
-        crowd.servers.dlm_command(&crowd.servers.endpoints()),
-    );
+    let (began, mut command) = (Instant::now(), crowd.servers.dlm_command());
     let mut listing = command
         .args(["locks", "--lockspace", "many"])
         .stdout(Stdio::piped())
@@ -180,10 +178,7 @@ async fn inspect_spread_locks(servers: usize) -> Crowd {
     crowd.add(numbered(7..8), Mode::Ex).await;
     assert_inspection_is_harmless(&crowd).await;
     let graph = crowd.dlm("graph").await.unwrap();
-    assert!(
-        graph.contains("\"r7\"") && graph.contains("left out"),
-        "{graph}"
-    );
+    assert_contains(&graph, &["\"r7\"", "left out"]);
     let idle = crowd.dlm("graph --resource r4711").await.unwrap();
     assert!(
         idle.contains("\"r4711\"") && !idle.contains("left out"),
@@ -212,13 +207,8 @@ async fn one_server_loses_no_session_and_stalled_readers_keep_nobody_out() {
         inspect::cluster(&crowd.at).await.unwrap();
         let few = crowd.join("node").await.lockspace("few").await.unwrap();
         let _held = few.lock("mine", Mode::Ex).await.unwrap();
-        assert!(
-            crowd
-                .dlm("locks --lockspace few")
-                .await
-                .unwrap()
-                .contains("mine")
-        );
+        let listed = crowd.dlm("locks --lockspace few").await.unwrap();
+        assert_contains(&listed, &["mine"]);
         while let Err(why) = crowd.dlm("locks --waiting").await {
             assert!(why.contains("too many queries"), "{why}");
         }
@@ -261,10 +251,7 @@ async fn a_graph_of_too_many_waits_is_refused_and_each_suggested_filter_works() 
             .await;
         let refusal = crowd.dlm("graph").await.unwrap_err();
         for less in ["--lockspace stuck", "--resource ring*", "--cycles-only"] {
-            assert!(
-                refusal.contains(less.split(' ').next().unwrap()),
-                "{refusal}"
-            );
+            assert_contains(&refusal, &[less.split(' ').next().unwrap()]);
             let graph = crowd.dlm(&format!("graph {less}")).await.unwrap();
             assert!(graph.contains("DEADLOCK of 2 tasks"), "{less}: {graph}");
         }

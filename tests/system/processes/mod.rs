@@ -14,6 +14,7 @@ mod switches;
 use std::time::Duration;
 
 use glockwork_testing::needs::SmallDisk;
+use glockwork_testing::output::assert_contains;
 use tests::process::{
     PATIENCE, Process, Servers, Stage, StageOptions, TestResult, Witness, run_alone, until, within,
 };
@@ -24,7 +25,7 @@ const LIMIT: Duration = Duration::from_secs(240);
 
 /// Starts a process that holds the lock briefly if `ends` is set, and otherwise until it is killed.
 fn holder(servers: &Servers, witness: &Witness, name: &str, ends: bool) -> Process {
-    let mut command = servers.dlm_command(&servers.endpoints());
+    let mut command = servers.dlm_command();
     let grant = "grant $GLOCKWORK_TOKEN $me $GLOCKWORK_LOCK $GLOCKWORK_MODE";
     let rest = if ends {
         "echo \"write $GLOCKWORK_TOKEN $me $GLOCKWORK_LOCK\" >> $witness; sleep 0.02
@@ -99,8 +100,7 @@ async fn a_server_is_stopped_goes_on_is_killed_and_comes_back() {
 /// Asserts the outcome of a fault that ends no session: every client is alive, no lock is lost, and no two clients held
 /// conflicting locks.
 fn assert_nothing_lost(result: &TestResult, clients: usize) {
-    assert_eq!(result.violation, None);
-    assert_eq!(result.locks_lost, 0, "{result:?}");
+    assert!(result.is_clean(), "{result:?}");
     assert_eq!(result.lived, clients, "{result:?}");
     assert!(result.grants > 0);
 }
@@ -156,12 +156,8 @@ async fn the_leader_is_killed_again_and_again() {
 #[tokio::test]
 async fn all_servers_are_killed_at_once_and_start_again_within_a_lease() {
     assert_survives(LIMIT, async |stage| {
-        for server in stage.servers.numbers() {
-            stage.servers.kill(server).await;
-        }
-        for server in stage.servers.numbers() {
-            stage.servers.restart(server);
-        }
+        stage.servers.kill_all().await;
+        stage.servers.restart_all();
         stage.servers.ready().await;
         stage.until_all_served().await;
         stage.until_all_granted("after all servers came back").await;
@@ -174,17 +170,13 @@ async fn all_servers_are_killed_at_once_and_start_again_within_a_lease() {
 async fn all_servers_are_away_for_longer_than_a_lease_and_every_session_is_over() {
     run_alone(LIMIT, "all servers away", async {
         let mut stage = Stage::start(StageOptions::default()).await;
-        for server in stage.servers.numbers() {
-            stage.servers.kill(server).await;
-        }
+        stage.servers.kill_all().await;
         for contender in &mut stage.contenders {
             contender
                 .until("the end of its session", |said| !said.lost.is_empty())
                 .await;
         }
-        for server in stage.servers.numbers() {
-            stage.servers.restart(server);
-        }
+        stage.servers.restart_all();
         stage.servers.ready().await;
         stage.until_all_served().await;
         stage.until_all_granted("after all servers came back").await;
@@ -374,11 +366,8 @@ async fn a_server_whose_disk_is_full_ends_and_comes_back_when_there_is_room() {
         let ended = ended.expect("a server that cannot write ends");
         let said = stage.servers.process(3).log();
         assert!(!ended.success(), "{said}");
-        assert!(said.contains("no space is left in"), "{said}");
-        assert!(
-            said.contains("make room and start the server again"),
-            "{said}"
-        );
+        let remedy = "make room and start the server again";
+        assert_contains(&said, &["no space is left in", remedy]);
         stage.until_all_granted("with a server less").await;
         disk.make_room();
         stage.servers.restart(3);

@@ -4,13 +4,13 @@ use std::fs;
 use std::path::Path;
 
 use serde_json::Value;
-use tests::process::{Process, Servers, run_alone, until};
+use tests::process::{Process, Servers, run, run_alone, until};
+use tokio::process::Command;
 
 use super::{LIMIT, succeeds};
 
 async fn restart(servers: &mut Servers, number: usize) {
-    servers.kill(number).await;
-    servers.restart(number);
+    servers.crash(number).await;
     let is_whole = |status: &Value| {
         let mut all = status["cluster"]["servers"]
             .as_array()
@@ -23,7 +23,7 @@ async fn restart(servers: &mut Servers, number: usize) {
 }
 
 fn job(servers: &Servers, name: &str, script: &str) -> Process {
-    let mut command = servers.dlm_command(&servers.endpoints());
+    let mut command = servers.dlm_command();
     command
         .args(["lock", "job", "--", "sh", "-c", script])
         .current_dir(servers.dir());
@@ -101,15 +101,7 @@ async fn a_stored_session_without_a_lease_does_not_get_the_shorter_setting() {
     run_alone(LIMIT, "an older server's data", async {
         let data = tempfile::tempdir().unwrap();
         let stored = Path::new(env!("CARGO_MANIFEST_DIR")).join("system/processes/older-data/.");
-        let mut copy = std::process::Command::new("cp");
-        assert!(
-            copy.arg("-r")
-                .arg(stored)
-                .arg(data.path())
-                .status()
-                .unwrap()
-                .success()
-        );
+        run(Command::new("cp").arg("-r").arg(stored).arg(data.path())).await;
         let mut servers = Servers::as_shipped(1, &["--data", data.path().to_str().unwrap()]).await;
         let left_us = |status: &Value| status["cluster"]["sessions"][0]["lease_left_us"].as_u64();
         servers

@@ -2,10 +2,11 @@
 //! a server. The test simulates the switches, and plain client sessions stand in for the nodes.
 
 use std::fs;
-use std::os::unix::fs::PermissionsExt;
 
-use dlm_locks::{Client, ClusterOptions, ConnectOptions};
+use dlm_locks::ClusterOptions;
+use glockwork_testing::child::write_program;
 use tempfile::TempDir;
+use tests::cluster::connect;
 use tests::process::{Servers, run_alone, until};
 
 use super::LIMIT;
@@ -30,8 +31,7 @@ impl Hosts {
     async fn with_dead_nodes() -> Self {
         let switch = tempfile::tempdir().unwrap();
         let (agent, config) = (switch.path().join("agent"), switch.path().join("config"));
-        fs::write(&agent, AGENT).unwrap();
-        fs::set_permissions(&agent, PermissionsExt::from_mode(0o755)).unwrap();
+        write_program(&agent, AGENT);
         let agent = agent.display();
         let table = |n| {
             format!(
@@ -42,11 +42,7 @@ impl Hosts {
         let servers = Servers::as_shipped(3, &["--config", config.to_str().unwrap()]).await;
         let mut nodes = Vec::new();
         for number in servers.numbers() {
-            let options = ConnectOptions {
-                servers: servers.endpoints().parse().unwrap(),
-                name: format!("h{number}"),
-            };
-            let node = Client::connect(options).await.unwrap();
+            let node = connect(&servers.endpoints(), &format!("h{number}")).await;
             let fenced = ClusterOptions {
                 fenced: true,
                 ..ClusterOptions::default()
@@ -63,16 +59,6 @@ impl Hosts {
     fn wanted(&self) -> Vec<usize> {
         let is_wanted = |host: &usize| self.switch.path().join(format!("wanted{host}")).exists();
         self.servers.numbers().filter(is_wanted).collect()
-    }
-
-    async fn status(&self) -> String {
-        let output = self
-            .servers
-            .dlm(&self.servers.endpoints(), &["status"])
-            .await;
-        output.map_or_else(String::new, |output| {
-            String::from_utf8(output.stdout).unwrap()
-        })
     }
 }
 
@@ -101,7 +87,7 @@ async fn hosts_are_fenced_one_at_a_time_and_never_by_their_own_server() {
                 // After an election, the new leader may repeat the last fence.
                 let _ = fs::remove_file(hosts.switch.path().join(format!("wanted{host}")));
                 assert!(hosts.wanted().iter().all(|&other| other == host));
-                let status = hosts.status().await;
+                let status = hosts.servers.printed(&["status"]).await.unwrap_or_default();
                 status.contains(if left.is_empty() {
                     "sessions    none"
                 } else {

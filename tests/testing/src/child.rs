@@ -1,6 +1,7 @@
-//! Child processes that end with the test.
+//! Child processes that end with the test, their signals, and scripts that stand in for other programs.
 
 use std::fs;
+use std::path::Path;
 use std::process::{Child, Command, Stdio};
 
 use rustix::process::{Pid, Signal, kill_process};
@@ -71,4 +72,20 @@ impl Drop for Process {
     fn drop(&mut self) {
         println!("{}", self.said());
     }
+}
+
+/// Sends a signal to a child of tokio, which must not have been reaped.
+#[track_caller]
+pub fn signal(child: &tokio::process::Child, signal: Signal) {
+    let pid = child.id().and_then(|id| Pid::from_raw(id.cast_signed()));
+    kill_process(pid.expect("the child is not reaped yet"), signal).expect("sent");
+}
+
+/// Writes an executable script. A child process writes the file: if this process had it open for writing while another
+/// test forks, it could not be executed.
+pub fn write_program(path: &Path, script: &str) {
+    let mut shell = Command::new("sh");
+    shell.args(["-c", r#"printf %s "$1" >"$0" && chmod 755 "$0""#]);
+    let written = shell.arg(path).arg(script).status();
+    assert!(written.expect("a shell").success());
 }

@@ -40,13 +40,15 @@ pub fn has<T>(feature: &str, found: Result<T, impl Display>) -> bool {
     false
 }
 
-/// Runs a command, and says what went wrong if it fails.
-fn succeeds(command: &mut Command) -> Result<(), String> {
+/// Runs a command, and returns its standard output. Says what went wrong if it fails.
+fn succeeds(command: &mut Command) -> Result<String, String> {
     let output = command.output().map_err(|error| error.to_string())?;
+    if output.status.success() {
+        return Ok(String::from_utf8_lossy(&output.stdout).into_owned());
+    }
     let errors = String::from_utf8_lossy(&output.stderr);
     let why = errors.lines().next().map(String::from);
-    let why = || why.unwrap_or_else(|| format!("{command:?} fails"));
-    output.status.success().then_some(()).ok_or_else(why)
+    Err(why.unwrap_or_else(|| format!("{command:?} fails")))
 }
 
 /// Works like [`has`], for a feature that is there if the shell command `probe` succeeds.
@@ -157,5 +159,28 @@ impl Drop for SmallDisk {
     fn drop(&mut self) {
         // Unmount lazily: a process that still has a file open there keeps it.
         let _ = Command::new("umount").arg("-l").arg(&self.0).status();
+    }
+}
+
+/// A loop device. It is detached on drop.
+#[derive(Debug)]
+pub struct LoopDevice(pub PathBuf);
+
+impl LoopDevice {
+    /// Attaches a free device to the file at `path`, from an `offset` such as `1M`.
+    ///
+    /// # Errors
+    /// If `losetup` fails.
+    pub fn over(path: &Path, offset: &str) -> Result<Self, String> {
+        let mut losetup = Command::new("losetup");
+        losetup.args(["--find", "--show", "--offset", offset]);
+        let device = succeeds(losetup.arg(path))?;
+        Ok(Self(device.trim().into()))
+    }
+}
+
+impl Drop for LoopDevice {
+    fn drop(&mut self) {
+        let _ = Command::new("losetup").arg("-d").arg(&self.0).status();
     }
 }

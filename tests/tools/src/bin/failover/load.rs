@@ -77,7 +77,7 @@ async fn run_once(load: Load, lasts: Duration, as_json: bool) -> bool {
         ..StageOptions::default()
     };
     let mut stage = Stage::start(options).await;
-    let before = counts(&mut stage).await;
+    let before = counts(&stage).await;
     let with = Contending {
         locks: (0..16).map(|number| format!("fast{number}")).collect(),
         tasks: TASKS,
@@ -94,13 +94,9 @@ async fn run_once(load: Load, lasts: Duration, as_json: bool) -> bool {
     sleep(lasts).await;
     let until_us = now_us();
     drop(busy);
-    let after = counts(&mut stage).await;
+    let after = counts(&stage).await;
     let pulse = stage.pulse();
-    let gaps = stage
-        .locks()
-        .iter()
-        .map(|lock| pulse.longest_gap(lock, from_us, until_us).0);
-    let gap = gaps.max().unwrap_or_default();
+    let gap = pulse.longest_gap_of(stage.locks(), from_us, until_us);
     let mut lost = 0;
     for contender in &mut fast {
         contender.end().await;
@@ -191,7 +187,7 @@ fn busy(stage: &Stage) -> Process {
     Process::start("busy", &mut command, &log).expect("a shell starts")
 }
 
-async fn counts(stage: &mut Stage) -> Counts {
+async fn counts(stage: &Stage) -> Counts {
     let mut counts = Counts::default();
     for server in stage.servers.numbers() {
         let metrics = stage.servers.metrics(server).await;

@@ -53,8 +53,7 @@ async fn run_once(as_json: bool) -> bool {
     let removal = measure_removal(&mut stage).await;
     let result = stage.verify().await;
     progress("");
-    let mut passed = result.locks_lost == 0 && result.lost.is_empty();
-    passed &= result.violation.is_none();
+    let mut passed = result.is_clean();
     for moves in [back, removal] {
         passed &= moves.gaps.iter().all(|gap| *gap <= PAUSE_MAX);
         moves.print_results(&result, as_json);

@@ -62,12 +62,7 @@ async fn run_once(locks: usize, leads: bool, as_json: bool) -> bool {
     stage.servers.restart(victim);
     stage.until_all_granted("after the recovery").await;
     let pulse = stage.pulse();
-    let gaps = hot.iter().map(|lock| {
-        pulse
-            .longest_gap(lock, from_us, from_us + timings.served_us)
-            .0
-    });
-    let gap = gaps.max().unwrap_or_default();
+    let gap = pulse.longest_gap_of(&hot, from_us, from_us + timings.served_us);
     stage.servers.ready().await;
     progress("everybody is asked what is left");
     let result = stage.verify().await;
@@ -149,6 +144,5 @@ fn print_results(
             println!("    WRONG: {violation}");
         }
     }
-    let nothing_lost = result.locks_lost == 0 && result.lost.is_empty();
-    nothing_lost && result.violation.is_none() && asserted_us <= 1_000_000
+    result.is_clean() && asserted_us <= 1_000_000
 }

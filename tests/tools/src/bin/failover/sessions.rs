@@ -151,8 +151,7 @@ impl Run {
 
     async fn lose_servers(&mut self) {
         if self.options.servers == 1 && self.options.data {
-            self.servers.kill(1).await;
-            self.servers.restart(1);
+            self.servers.crash(1).await;
             self.begun.1[0] = Duration::ZERO;
             self.until_balanced(None).await;
             // Until the new process masters the slots, the map is that of the old one.
@@ -204,7 +203,7 @@ impl Run {
     }
 
     /// Waits until the cluster has purged the crowd. Servers count their sessions once a second.
-    async fn until_purged(&mut self) {
+    async fn until_purged(&self) {
         sleep(Duration::from_secs(1)).await;
         while self.gauge(1, "glockwork_sessions{").await > 1 {
             sleep(POLL_INTERVAL).await;
@@ -212,7 +211,7 @@ impl Run {
     }
 
     /// Sums a server's metrics whose lines start with `prefix`.
-    async fn gauge(&mut self, server: usize, prefix: &str) -> u64 {
+    async fn gauge(&self, server: usize, prefix: &str) -> u64 {
         let metrics = self.servers.metrics(server).await;
         let lines = metrics.lines().filter(|line| line.starts_with(prefix));
         let values = lines.filter_map(|line| line.rsplit(' ').next()?.parse::<u64>().ok());

@@ -80,16 +80,10 @@ async fn run_once(fault: &'static Fault) -> Row {
     let until_us = now_us();
     sleep(CALM).await;
     let pulse = stage.pulse();
-    let longest = |locks: &mut dyn Iterator<Item = &String>| {
-        let gaps = locks.map(|lock| pulse.longest_gap(lock, injected.from_us, until_us).0);
-        gaps.max().unwrap_or_default()
-    };
-    let gap = longest(&mut injected.locks.iter());
-    let mut others = stage
-        .locks()
-        .iter()
-        .filter(|it| !injected.locks.contains(it));
-    let other_gap = longest(&mut others);
+    let gap = pulse.longest_gap_of(&injected.locks, injected.from_us, until_us);
+    let mut others = stage.locks().to_vec();
+    others.retain(|lock| !injected.locks.contains(lock));
+    let other_gap = pulse.longest_gap_of(&others, injected.from_us, until_us);
     let client = stage.contenders[CLIENT].name().to_owned();
     let result = stage.verify().await;
     let mut row = Row {
