@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use dlm_locks::{CommandRefusal, ConnectError, LockError, Lockspace, Mode, Servers, SessionId};
 use glockwork_testing::net::free_address;
+use glockwork_testing::output::assert_one_line;
 use glockwork_testing::servers::needs_real_time;
 
 use super::mock::{MockServer, connect};
@@ -121,9 +122,8 @@ async fn unreachable_servers_are_all_named_in_one_line() {
         "{error:?}"
     );
     let said = error.to_string();
-    assert!(said.contains(&one) && said.contains(&other), "{said}");
+    assert_one_line(&said, &[&one, &other]);
     assert_eq!(said.matches("refused").count(), 2, "{said}");
-    assert_eq!(said.lines().count(), 1, "{said}");
 }
 
 #[tokio::test]

@@ -4,15 +4,14 @@ use std::fs::{self, File};
 
 use dlm_locks::Mode;
 use glockwork_testing::needs::has_program;
+use glockwork_testing::output::assert_contains;
 use rustix::fs::{FlockOperation, flock};
 use rustix::process::{Pid, Signal, kill_process};
 use tempfile::TempDir;
 use tokio::process::Command;
 use tokio::task::JoinSet;
 
-use super::fixture::{
-    Held, assert_contains, children, dlm, is_alive, serve_allowing_faults, succeeds,
-};
+use super::fixture::{Held, children, dlm, is_alive, serve_allowing_faults, succeeds};
 use super::terminal::Terminal;
 use crate::{SHORT_LEASES, eventually, open, serve};
 

@@ -2,51 +2,27 @@
 //! lets the real glocktop read the output.
 
 use std::path::Path;
-use std::sync::Arc;
 
-use dlm_locks::glocks::{GlockConfig, Glocks, Holder, HolderRequest, Objects};
-use dlm_locks::{Client, GlockName, HolderFlags, Mode, Owner, Role, State};
+use dlm_locks::glocks::Holder;
+use dlm_locks::{Mode, Role, State};
 use glockwork_testing::needs::has_program;
+use glockwork_testing::output::assert_contains;
 use glockwork_testing::wait::PATIENCE;
 use tokio::process::Command;
 use tokio::time::timeout;
 
-use super::fixture::{assert_contains, fails, succeeds};
-use crate::{join, serve};
-
-/// A stub for the data that glocks protect. It only supplies the inode line of a gfs2 dump.
-struct File;
-
-impl Objects for File {
-    fn sync(&self, _: GlockName) {}
-    fn invalidate(&self, _: GlockName, _: State) {}
-    fn dump(&self, name: GlockName) -> Option<String> {
-        let number = name.number;
-        Some(format!(
-            "I: n:1/{number} t:8 f:0x00 d:0x00000000 s:4096 p:1"
-        ))
-    }
-}
+use super::fixture::{fails, succeeds};
+use super::node::Node;
+use crate::serve;
+use crate::server::fixture::FILE;
 
 /// Two nodes: the first holds a file, and the second waits for it.
 struct Cluster {
     _server: dlm_server::embedded::Server,
     endpoint: String,
-    nodes: Vec<(Client, Glocks, Owner)>,
+    nodes: Vec<Node>,
     _held: Holder,
     waits: tokio::task::JoinHandle<()>,
-}
-
-const FILE: GlockName = GlockName::inode(0x102ab);
-
-fn request(owner: Owner) -> HolderRequest {
-    HolderRequest {
-        name: FILE,
-        state: State::Ex,
-        flags: HolderFlags::empty(),
-        owner,
-        role: Role::Operation,
-    }
 }
 
 impl Cluster {
@@ -54,18 +30,12 @@ impl Cluster {
         let (server, endpoint) = serve().await;
         let mut nodes = Vec::new();
         for name in ["node1", "node2"] {
-            let client = join(&endpoint, name).await;
-            let lockspace = client.lockspace("volume").await.unwrap();
-            let glocks = Glocks::new(&lockspace, Arc::new(File), GlockConfig::default());
-            let task = glocks.task(&format!("task of {name}"));
-            nodes.push((client, glocks, task));
+            nodes.push(Node::with_task(&endpoint, name, &format!("task of {name}")).await);
         }
-        let (_, glocks, task) = &nodes[0];
-        let held = glocks.lock_async(request(*task)).await.unwrap();
-        let (_, glocks, task) = &nodes[1];
-        let (glocks, task) = (glocks.clone(), *task);
+        let held = nodes[0].hold(FILE.number, State::Ex).await;
+        let second = nodes[1].clone();
         let waits = tokio::spawn(async move {
-            let _ = glocks.lock_async(request(task)).await;
+            let _ = second.lock(FILE.number, State::Ex, Role::Operation).await;
         });
         let cluster = Self {
             _server: server,
@@ -76,7 +46,7 @@ impl Cluster {
         };
         // After a long wait, the second node cancels its new lock, takes another in NL and converts that. Wait for
         // this.
-        let converts = format!("{}00000002 2 ", cluster.nodes[1].0.id().0);
+        let converts = format!("{}00000002 2 ", cluster.nodes[1].client.id().0);
         let waits = async {
             while !cluster
                 .dump(&["--file", "waiters"])
@@ -102,7 +72,7 @@ impl Drop for Cluster {
 #[tokio::test]
 async fn each_format_has_every_lock_and_glock() {
     let cluster = Cluster::start().await;
-    let [a, b] = [0, 1].map(|node: usize| cluster.nodes[node].0.id().0);
+    let [a, b] = [0, 1].map(|node: usize| cluster.nodes[node].client.id().0);
     let locks = cluster.dump(&[]).await;
     let row = format!("{a}00000001 {a} 1 1 0 ");
     let rows: Vec<_> = locks.lines().collect();
@@ -164,7 +134,7 @@ async fn each_format_has_every_lock_and_glock() {
 #[tokio::test]
 async fn dump_file_covers_one_lockspace_and_goes_to_the_output_path() {
     let cluster = Cluster::start().await;
-    let _other = cluster.nodes[0].0.lockspace("other").await.unwrap();
+    let _other = cluster.nodes[0].client.lockspace("other").await.unwrap();
     let said = fails(&cluster.endpoint, &["dump"]).await;
     assert_contains(&said, &["volume, other; name one with --lockspace"]);
     let directory = tempfile::tempdir().unwrap();
@@ -215,7 +185,7 @@ async fn glocktop_reads_the_tree() {
     }
     let cluster = Cluster::start().await;
     // glocktop does not show converting locks, so add a waiting one.
-    let space = cluster.nodes[1].0.lockspace("volume").await.unwrap();
+    let space = cluster.nodes[1].client.lockspace("volume").await.unwrap();
     let waits = tokio::spawn(async move { space.lock(FILE.resource().as_bytes(), Mode::Ex).await });
     let waiters = async { while cluster.dump(&["--file", "waiters"]).await.lines().count() < 2 {} };
     timeout(PATIENCE, waiters).await.expect("a lock waits");
@@ -232,7 +202,7 @@ async fn glocktop_reads_the_tree() {
         .await
         .unwrap();
     let said = String::from_utf8_lossy(&output.stdout);
-    let waiter = cluster.nodes[1].0.id().0;
+    let waiter = cluster.nodes[1].client.id().0;
     assert_contains(
         &said,
         &[

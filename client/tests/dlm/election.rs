@@ -4,11 +4,12 @@ use dlm_admin::inspect;
 use dlm_core::ServerId;
 use dlm_locks::election::options;
 use dlm_locks::{ClusterOptions, Election, ElectionError, Leader, Mode, Observer};
-use rustix::process::{Signal, kill_process};
+use glockwork_testing::child;
+use glockwork_testing::output::{assert_contains, failed};
+use rustix::process::Signal;
 
 use super::fixture::{
-    Held, assert_contains, document, fails, lines_of, next_line, pid_of, run, servers, spawn,
-    succeeds, wait_for_counts,
+    Held, document, fails, lines_of, next_line, run, servers, spawn, succeeds, wait_for_counts,
 };
 use crate::{join, open, serve, serve_cluster, while_waiting, within};
 
@@ -56,7 +57,7 @@ async fn leaders_in_the_shell_and_in_rust_take_turns_with_growing_tokens() {
         while_waiting(&mut campaign, wait_for_counts(&endpoint, 2, 1)).await;
         let waiting = succeeds(&endpoint, &["locks", "--waiting"]).await;
         assert_contains(&waiting, &["elections", "db", "rust"]);
-        kill_process(pid_of(&shell), Signal::TERM).unwrap();
+        child::signal(&shell, Signal::TERM);
         let leadership = within(campaign).await.unwrap();
         last_token = leadership.token().0;
         assert!(last_token > token);
@@ -115,14 +116,14 @@ async fn a_stopped_observer_has_no_session_and_delays_no_candidate() {
     let mut lines = lines_of(&mut observer);
     assert_eq!(next_line(&mut lines).await, "");
     wait_for_counts(&endpoint, 0, 0).await;
-    kill_process(pid_of(&observer), Signal::STOP).unwrap();
+    child::signal(&observer, Signal::STOP);
     let client = join(&endpoint, "rust").await;
     let first = within(election().campaign(&client, "first")).await.unwrap();
     first.resign().await.unwrap();
     let _second = within(election().campaign(&client, "second\n\x1b"))
         .await
         .unwrap();
-    kill_process(pid_of(&observer), Signal::CONT).unwrap();
+    child::signal(&observer, Signal::CONT);
     // The call that was under way may have been answered while the first candidate led.
     let mut line = next_line(&mut lines).await;
     if line == "first" {
@@ -183,13 +184,7 @@ async fn bad_names_and_values_are_refused_before_any_wait() {
         (&["campaign", &over_256, "value"], "1 to 64 bytes"),
     ] {
         let output = within(run(&endpoint, &[arguments, &["--", "true"]].concat())).await;
-        let said = String::from_utf8(output.stderr).unwrap();
-        assert_eq!(
-            (output.status.code(), said.lines().count()),
-            (Some(2), 1),
-            "{said}"
-        );
-        assert_contains(&said, &[limit]);
+        assert_contains(&failed(&output, 2), &[limit]);
     }
     let in_use = [
         "campaign",

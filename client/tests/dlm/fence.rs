@@ -3,7 +3,8 @@
 
 use std::time::Duration;
 
-use glockwork_testing::wait::PATIENCE;
+use glockwork_testing::output::{failed, succeeded, text};
+use glockwork_testing::wait;
 use tokio::io::{AsyncBufReadExt, BufReader};
 use tokio::process::{Child, Command};
 use tonic_reflection::pb::v1::ServerReflectionRequest;
@@ -57,20 +58,13 @@ impl Fencer {
     /// Runs `dlm fence call`, asserts that it succeeds, and returns its output.
     async fn fences(&self, session: &str, name: &str, environment: &[(&str, &str)]) -> String {
         let mut call = self.call(session, name, environment);
-        let output = call.output().await.unwrap();
-        let said = String::from_utf8_lossy(&output.stderr);
-        assert_eq!(output.status.code(), Some(0), "{said}");
-        String::from_utf8(output.stdout).unwrap()
+        succeeded(&call.output().await.unwrap())
     }
 
     /// Runs `dlm fence call`, asserts that it fails, and returns its one-line error.
     async fn refuses(&self, session: &str, name: &str, environment: &[(&str, &str)]) -> String {
         let mut call = self.call(session, name, environment);
-        let output = call.output().await.unwrap();
-        assert_eq!(output.status.code(), Some(1));
-        let said = String::from_utf8(output.stderr).unwrap();
-        assert_eq!(said.lines().count(), 1, "{said}");
-        said
+        failed(&call.output().await.unwrap(), 1)
     }
 }
 
@@ -200,11 +194,7 @@ async fn fencer_is_healthy_only_while_its_engine_answers() {
             .code()
     };
     for (code, stops_engine) in [(0, true), (1, false)] {
-        let until = tokio::time::Instant::now() + PATIENCE;
-        while ask().await != Some(code) {
-            assert!(tokio::time::Instant::now() < until);
-            tokio::time::sleep(Duration::from_millis(50)).await;
-        }
+        wait::eventually("the health changes", async || ask().await == Some(code)).await;
         if stops_engine {
             engine.stop();
         }
@@ -247,8 +237,7 @@ async fn health_shows_whether_a_server_is_serving() {
     let (server, endpoint) = serve().await;
     let ask = async |service: &str| {
         let output = run("127.0.0.1:1", &["health", &endpoint, "--service", service]).await;
-        let said = [output.stdout, output.stderr].concat();
-        (output.status.code(), String::from_utf8(said).unwrap())
+        (output.status.code(), text(&output))
     };
     assert_eq!(ask("").await, (Some(0), format!("{endpoint} serves.\n")));
     assert_eq!(ask("glockwork.v1.Link").await.0, Some(0));

@@ -8,6 +8,7 @@ use std::time::{Duration, Instant};
 use dlm_admin::inspect;
 use dlm_locks::{Guard, Mode, Servers};
 use dlm_server::embedded::{Server, Settings};
+use glockwork_testing::output::{failed, succeeded};
 use glockwork_testing::server_settings;
 use glockwork_testing::servers::Leases;
 use glockwork_testing::wait::PATIENCE;
@@ -44,10 +45,7 @@ pub(crate) async fn run(endpoint: &str, arguments: &[&str]) -> Output {
 
 /// Asserts that `dlm` exits with 0, and returns its output.
 pub(crate) async fn succeeds(endpoint: &str, arguments: &[&str]) -> String {
-    let output = run(endpoint, arguments).await;
-    let said = String::from_utf8_lossy(&output.stderr);
-    assert_eq!(output.status.code(), Some(0), "{said}");
-    String::from_utf8(output.stdout).unwrap()
+    succeeded(&run(endpoint, arguments).await)
 }
 
 /// Works like [`succeeds`], and parses the output as JSON.
@@ -69,13 +67,6 @@ pub(crate) async fn wait_for_output(endpoint: &str, arguments: &[&str], wanted: 
     }
 }
 
-#[track_caller]
-pub(crate) fn assert_contains(text: &str, parts: &[&str]) {
-    for part in parts {
-        assert!(text.contains(part), "no {part:?} in:\n{text}");
-    }
-}
-
 /// Closes the output of `dlm` after its first bytes, and asserts that it exits with 0 and no message.
 pub(crate) async fn assert_survives_closed_pipe(endpoint: &str, arguments: &[&str]) {
     let (mut reading, writing) = std::io::pipe().unwrap();
@@ -94,11 +85,8 @@ pub(crate) async fn assert_survives_closed_pipe(endpoint: &str, arguments: &[&st
 /// Asserts that `dlm` exits with 1 and prints only one line, to standard error. Returns that line.
 pub(crate) async fn fails(endpoint: &str, arguments: &[&str]) -> String {
     let output = run(endpoint, arguments).await;
-    assert_eq!(output.status.code(), Some(1));
     assert!(output.stdout.is_empty());
-    let said = String::from_utf8(output.stderr).unwrap();
-    assert_eq!(said.lines().count(), 1, "{said}");
-    said
+    failed(&output, 1)
 }
 
 pub(crate) async fn serve_allowing_faults(leases: Leases) -> (Server, String) {

@@ -5,13 +5,14 @@ use std::fs;
 
 use dlm_admin::{graph, inspect};
 use dlm_locks::{Mode, Role, State};
+use glockwork_testing::output::assert_contains;
 use glockwork_testing::wait::PATIENCE;
 use serde_json::Value;
 use tokio::time::timeout;
 
 use super::fixture::{
-    assert_contains, assert_survives_closed_pipe, document, fails, hold_many, hold_nightly,
-    lines_of, next_line, run, servers, spawn, succeeds, wait_for_output,
+    assert_survives_closed_pipe, document, fails, hold_many, hold_nightly, lines_of, next_line,
+    run, servers, spawn, succeeds, wait_for_output,
 };
 use super::node::{Node, during_deadlock};
 use crate::{eventually, open, serve};
@@ -246,7 +247,6 @@ async fn watch_with_svg_or_dot_requires_an_output_file() {
     for format in ["svg", "dot"] {
         let output = run("127.0.0.1:1", &["graph", "--watch", "--format", format]).await;
         assert_eq!(output.status.code(), Some(2));
-        let said = String::from_utf8_lossy(&output.stderr).into_owned();
-        assert!(said.contains("--output"), "{said}");
+        assert_contains(&String::from_utf8_lossy(&output.stderr), &["--output"]);
     }
 }

@@ -4,9 +4,10 @@
 use std::net::TcpListener;
 
 use dlm_admin::inspect;
-use rustix::process::{Signal, kill_process};
+use glockwork_testing::child;
+use rustix::process::Signal;
 
-use super::fixture::{Held, pid_of, run, servers, spawn, succeeds, wait_for_counts};
+use super::fixture::{Held, run, servers, spawn, succeeds, wait_for_counts};
 use crate::{SHORT_LEASES, serve, serve_with};
 
 #[tokio::test]
@@ -22,7 +23,7 @@ async fn interrupted_waiter_closes_its_session_before_it_exits() {
     ] {
         let mut waiter = spawn(&endpoint, &["lock", "job", "--", "true"]);
         wait_for_counts(&endpoint, 2, 1).await;
-        kill_process(pid_of(&waiter), signal).unwrap();
+        child::signal(&waiter, signal);
         assert_eq!(
             waiter.wait().await.unwrap().code(),
             Some(128 + signal.as_raw())
@@ -38,7 +39,7 @@ async fn interrupted_benchmark_leaves_no_session() {
     let (_server, endpoint) = serve().await;
     let mut bench = spawn(&endpoint, &["bench", "conc", "--clients", "3"]);
     wait_for_counts(&endpoint, 3, 0).await;
-    kill_process(pid_of(&bench), Signal::INT).unwrap();
+    child::signal(&bench, Signal::INT);
     assert_eq!(bench.wait().await.unwrap().code(), Some(130));
     let listed = succeeds(&endpoint, &["lockspaces"]).await;
     assert!(!listed.contains("bench0"), "{listed}");

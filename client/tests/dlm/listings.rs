@@ -2,11 +2,12 @@
 
 use dlm_locks::asts::{Ast, AstEvents, Asts};
 use dlm_locks::{Lockspace, Mode, Owner, RequestFlags};
+use glockwork_testing::output::assert_contains;
 use serde_json::Value;
 
 use super::fixture::{
-    assert_contains, assert_survives_closed_pipe, document, fails, hold_many, hold_nightly, run,
-    succeeds, wait_for_output,
+    assert_survives_closed_pipe, document, fails, hold_many, hold_nightly, run, succeeds,
+    wait_for_output,
 };
 use crate::{join, open, serve};
 

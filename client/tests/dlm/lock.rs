@@ -1,15 +1,13 @@
 //! Tests of `dlm lock`, which runs a command under a cluster lock: the locking, the command's environment, and the exit
 //! status. Status 75 (`EX_TEMPFAIL`) means that the lock was busy.
 
-use std::time::Duration;
-
 use dlm_admin::inspect;
 use dlm_locks::{LockError, Mode};
+use glockwork_testing::output::{assert_contains, failed};
 use tokio::io::AsyncWriteExt;
 use tokio::process::Command;
-use tokio::time::sleep;
 
-use super::fixture::{Held, assert_contains, dlm, fails, run, servers, spawn, succeeds};
+use super::fixture::{Held, dlm, fails, run, servers, spawn, succeeds, wait_for_counts};
 use crate::{open, serve};
 
 #[tokio::test]
@@ -26,9 +24,7 @@ async fn the_lock_is_held_while_the_command_runs() {
 
     // Now dlm waits for this session's lock.
     let mut waiting = spawn(&endpoint, &["lock", "nightly", "--", "echo", "mine"]);
-    while inspect::status(&servers(&endpoint)).await.unwrap().waiting == 0 {
-        sleep(Duration::from_millis(10)).await;
-    }
+    wait_for_counts(&endpoint, 2, 1).await;
     assert!(waiting.try_wait().unwrap().is_none());
     drop(guard);
     let output = waiting.wait_with_output().await.unwrap();
@@ -58,13 +54,8 @@ async fn busy_lock_exits_with_75_and_leaves_no_request() {
     for waits in [&["--try"][..], &["--timeout", "200ms"]] {
         let arguments = [&["lock", "nightly"], waits, &["--", "echo", "ran"]].concat();
         let output = run(&endpoint, &arguments).await;
-        assert_eq!(output.status.code(), Some(75));
+        assert_contains(&failed(&output, 75), &["\"nightly\""]);
         assert!(output.stdout.is_empty());
-        let said = String::from_utf8(output.stderr).unwrap();
-        assert!(
-            said.contains("\"nightly\"") && said.lines().count() == 1,
-            "{said}"
-        );
     }
     let status = inspect::status(&servers(&endpoint)).await.unwrap();
     assert_eq!((status.locks, status.waiting), (1, 0));

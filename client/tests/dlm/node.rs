@@ -3,33 +3,35 @@
 
 use std::sync::Arc;
 
-use dlm_locks::glocks::{GlockConfig, GlockError, Glocks, Holder, HolderRequest, Objects};
+use dlm_locks::glocks::{GlockConfig, GlockError, Glocks, Holder, HolderRequest};
 use dlm_locks::{Client, GlockName, HolderFlags, Role, State};
 
 use crate::join;
-
-/// A stub for the data that glocks protect: there is nothing to write back or invalidate.
-struct Nothing;
-
-impl Objects for Nothing {
-    fn sync(&self, _: GlockName) {}
-    fn invalidate(&self, _: GlockName, _: State) {}
-}
+use crate::server::fixture::Hooks;
 
 /// A node with one task.
+#[derive(Clone)]
 pub(crate) struct Node {
     glocks: Glocks,
     task: dlm_locks::Owner,
-    client: Client,
+    pub(crate) client: Client,
 }
 
 impl Node {
     pub(crate) async fn join(endpoint: &str, name: &str) -> Self {
+        Self::with_task(endpoint, name, "dio 0").await
+    }
+
+    pub(crate) async fn with_task(endpoint: &str, name: &str, task: &str) -> Self {
         let client = join(endpoint, name).await;
         let lockspace = client.lockspace("volume").await.unwrap();
-        let glocks = Glocks::new(&lockspace, Arc::new(Nothing), GlockConfig::default());
+        let glocks = Glocks::new(
+            &lockspace,
+            Arc::new(Hooks::default()),
+            GlockConfig::default(),
+        );
         Self {
-            task: glocks.task("dio 0"),
+            task: glocks.task(task),
             glocks,
             client,
         }
@@ -49,7 +51,12 @@ impl Node {
         self.lock(inode, state, Role::Operation).await.unwrap()
     }
 
-    async fn lock(&self, inode: u64, state: State, role: Role) -> Result<Holder, GlockError> {
+    pub(crate) async fn lock(
+        &self,
+        inode: u64,
+        state: State,
+        role: Role,
+    ) -> Result<Holder, GlockError> {
         let request = HolderRequest {
             name: GlockName::inode(inode),
             state,

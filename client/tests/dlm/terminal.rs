@@ -8,7 +8,8 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 use std::{ffi::OsStr, process::Stdio};
 
-use rustix::process::{Signal, kill_process};
+use glockwork_testing::child;
+use rustix::process::Signal;
 use rustix::pty::{OpenptFlags, grantpt, openpt, ptsname, unlockpt};
 use tokio::process::{Child, Command};
 
@@ -90,7 +91,7 @@ impl Terminal {
 
     /// Sends TERM to the program.
     pub(crate) fn terminate(&self) {
-        kill_process(pid_of(&self.child), Signal::TERM).unwrap();
+        child::signal(&self.child, Signal::TERM);
     }
 
     /// Closes the terminal, and waits for the program to end.

@@ -4,6 +4,7 @@
 use std::fs;
 
 use dlm_locks::State;
+use glockwork_testing::output::{assert_contains, failed};
 use rustix::termios::{LocalModes, tcgetattr};
 
 use super::fixture::{run, succeeds, wait_for_output};
@@ -53,10 +54,7 @@ async fn a_frame_shows_the_deadlock_the_waiters_and_the_caches() {
 async fn without_a_terminal_top_prints_one_line_and_exits_with_2() {
     let (server, endpoint) = serve().await;
     let output = run(&endpoint, &["top"]).await;
-    assert_eq!(output.status.code(), Some(2));
-    let said = String::from_utf8_lossy(&output.stderr).into_owned();
-    assert_eq!(said.lines().count(), 1, "{said}");
-    assert!(said.contains("dlm watch --json"), "{said}");
+    assert_contains(&failed(&output, 2), &["dlm watch --json"]);
     server.stop().await;
     let output = run(&endpoint, &["top", "--once"]).await;
     assert_eq!(output.status.code(), Some(1));

@@ -1,14 +1,15 @@
 //! Tests of `dlm watch`, which prints lock events live.
 
 use dlm_locks::{Mode, State};
-use rustix::process::{Signal, kill_process};
+use glockwork_testing::child;
+use rustix::process::Signal;
 use serde_json::Value;
 use tokio::io::{BufReader, Lines, copy_bidirectional};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::process::{Child, ChildStdout};
 use tokio::task::JoinSet;
 
-use super::fixture::{hold_nightly, lines_of, next_line, pid_of, spawn};
+use super::fixture::{hold_nightly, lines_of, next_line, spawn};
 use super::node::{Node, during_deadlock};
 use crate::{open, serve};
 
@@ -49,7 +50,7 @@ impl Watching {
     }
 
     async fn interrupt(mut self) -> Option<i32> {
-        kill_process(pid_of(&self.child), Signal::INT).expect("dlm is running");
+        child::signal(&self.child, Signal::INT);
         self.child.wait().await.expect("dlm exits").code()
     }
 }

@@ -199,7 +199,7 @@ impl Objects for Hooks {
 
     fn dump(&self, name: GlockName) -> Option<String> {
         Some(format!(
-            "I: n:1/{} t:8 f:0x00 d:0x00000000 s:0 p:0",
+            "I: n:1/{} t:8 f:0x00 d:0x00000000 s:4096 p:1",
             name.number
         ))
     }

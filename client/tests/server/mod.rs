@@ -8,7 +8,7 @@
 mod asts;
 mod cached;
 mod caching;
-mod fixture;
+pub(crate) mod fixture;
 mod freeing;
 mod glock_values;
 mod lock_together;

@@ -3,6 +3,7 @@
 use dlm_locks::glocks::{GlockConfig, GlockError};
 use dlm_locks::{ConnectError, LockError, Mode, Servers, State};
 use glockwork_testing::net::free_address;
+use glockwork_testing::output::assert_one_line;
 
 use super::fixture::{FILE, Hooks, Node, client, lockspace, request, server, two_nodes};
 use crate::{SHORT_LEASES, connect, serve_with, while_waiting, within};
@@ -16,12 +17,7 @@ async fn connect_error_names_the_unreachable_server_in_one_line() {
         matches!(error, ConnectError::Unreachable { .. }),
         "{error:?}"
     );
-    let text = error.to_string();
-    assert!(
-        text.contains(&free) && text.contains("refused") && text.contains("dlm-server"),
-        "{text}"
-    );
-    assert_eq!(text.lines().count(), 1);
+    assert_one_line(&error.to_string(), &[&free, "refused", "dlm-server"]);
 
     let nameless = connect(servers, "").await;
     assert!(matches!(nameless, Err(ConnectError::Name(_))));
@@ -74,8 +70,7 @@ async fn losing_the_server_is_reported_to_holders_and_waiters() {
 
     let error = within(waits).await.unwrap().err().unwrap();
     assert!(matches!(error, LockError::SessionLost(_)), "{error:?}");
-    assert!(error.to_string().contains(&endpoint), "{error}");
-    assert_eq!(error.to_string().lines().count(), 1);
+    assert_one_line(&error.to_string(), &[&endpoint]);
     assert_eq!(within(held.blocked()).await, None);
     assert!(held.is_lost());
     assert!(matches!(
